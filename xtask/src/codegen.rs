@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 
 use crate::process;
 use crate::setup::Machine;
+use crate::test::WITH_FAIL_POINTS;
 
 /// Examples and the document they print.
 pub(crate) const DOCUMENTS: &[(&[&str], &str)] = &[
@@ -27,9 +28,9 @@ pub(crate) enum Mode {
 
 /// Writes every document, or fails naming those that are not what the code prints.
 pub(crate) fn codegen(machine: &Machine, mode: Mode) -> anyhow::Result<()> {
-    // With `--workspace` the features are those of the test build, which is then shared.
+    // With the features of the test build, which is then shared.
     let mut build = machine.cargo();
-    build.args(["build", "--workspace"]);
+    build.args(["build", "--workspace"]).args(WITH_FAIL_POINTS);
     for example in DOCUMENTS.iter().flat_map(|(examples, _)| *examples) {
         build.args(["--example", example]);
     }
