@@ -4,11 +4,16 @@
 //! own reconnection delays.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grpcio::{CallOption, Channel, ChannelBuilder, Environment};
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use grpcio::{CallOption, Channel, ChannelBuilder, Environment, RpcStatus, RpcStatusCode};
 use kvproto::{keyspacepb, pdpb};
+use parking_lot::Mutex;
+use runtime::{Shutdown, ShutdownTrigger, shutdown_pair};
 use security::Security;
 
 use crate::config::dial_address;
@@ -26,8 +31,10 @@ pub(crate) struct Connection {
     pub(crate) pd: pdpb::PdClient,
     /// The calls for keyspaces.
     pub(crate) keyspace: keyspacepb::KeyspaceClient,
-    /// What the leader answered when it was found.
-    pub(crate) members: pdpb::GetMembersResponse,
+    /// What the leader answered last.
+    members: Mutex<pdpb::GetMembersResponse>,
+    /// Set off when another member is found to lead. Connections to one leader share it.
+    deposed: Arc<(ShutdownTrigger, Shutdown)>,
 }
 
 impl Connection {
@@ -36,14 +43,65 @@ impl Connection {
             generation,
             pd: pdpb::PdClient::new(channel.clone()),
             keyspace: keyspacepb::KeyspaceClient::new(channel),
-            members,
+            members: Mutex::new(members),
+            deposed: Arc::new(shutdown_pair()),
         }
     }
 
     /// The cluster of that leader.
     pub(crate) fn cluster_id(&self) -> u64 {
-        self.members.get_header().get_cluster_id()
+        self.members.lock().get_header().get_cluster_id()
     }
+
+    pub(crate) fn members(&self) -> pdpb::GetMembersResponse {
+        self.members.lock().clone()
+    }
+
+    pub(crate) fn leader_id(&self) -> u64 {
+        self.members.lock().get_leader().get_member_id()
+    }
+
+    /// Whether the member says in time that it still leads. Whom else it names is kept for the next search.
+    pub(crate) async fn still_leads(&self, timeout: Duration) -> bool {
+        match get_members(&self.pd, timeout).await {
+            Ok(told)
+                if told.get_header().get_cluster_id() == self.cluster_id()
+                    && told.get_leader().get_member_id() == self.leader_id() =>
+            {
+                *self.members.lock() = told;
+                true
+            }
+            Ok(_) | Err(_) => false,
+        }
+    }
+
+    /// Takes the place of `former`. If that leads to another member, nobody waits for it any more.
+    pub(crate) fn succeed(&mut self, former: &Connection) {
+        match self.leader_id() == former.leader_id() {
+            true => self.deposed = Arc::clone(&former.deposed),
+            false => former.deposed.0.trigger(),
+        }
+    }
+
+    /// The future's output, unless another member is found to lead first: one that hangs ends no call by itself.
+    pub(crate) async fn while_leading<F: Future>(&self, future: F) -> grpcio::Result<F::Output> {
+        match select(pin!(future), self.deposed.1.wait()).await {
+            Either::Left((output, _)) => Ok(output),
+            Either::Right(_) => Err(grpcio::Error::RpcFailure(RpcStatus::with_message(
+                RpcStatusCode::UNAVAILABLE,
+                "another placement driver leads".to_owned(),
+            ))),
+        }
+    }
+}
+
+async fn get_members(
+    client: &pdpb::PdClient,
+    timeout: Duration,
+) -> grpcio::Result<pdpb::GetMembersResponse> {
+    let options = CallOption::default().timeout(timeout);
+    let request = pdpb::GetMembersRequest::default();
+    client.get_members_async_opt(&request, options)?.await
 }
 
 /// Searches for leaders.
@@ -78,6 +136,29 @@ impl Connector {
             endpoints: candidates,
             detail: last_problem,
         })
+    }
+
+    /// Asks all other members at once whether one of them leads in the place of `former`, which is not waited for.
+    pub(crate) async fn find_successor(&self, former: &Connection) -> Option<Connection> {
+        let (known, leader_id) = (former.members(), former.leader_id());
+        let others = known.get_members().iter();
+        let others = others.filter(|member| member.get_member_id() != leader_id);
+        let mut asked = FuturesUnordered::new();
+        for member in others {
+            for url in member.get_client_urls() {
+                asked.push(async move {
+                    let told = self.members_of(dial_address(url).ok()?, Some(former.cluster_id()));
+                    let (channel, told) = told.await.ok()?.ok()?;
+                    let leads = told.get_leader().get_member_id() == member.get_member_id();
+                    leads.then(|| Connection::new(former.generation + 1, channel, told))
+                });
+            }
+        }
+        loop {
+            if let Some(found) = asked.next().await? {
+                return Some(found);
+            }
+        }
     }
 
     /// The leader of last time first, then the endpoints of the settings, then other members.
@@ -144,13 +225,7 @@ impl Connector {
     ) -> Result<std::result::Result<(Channel, pdpb::GetMembersResponse), String>> {
         let channel = self.dial(address);
         let client = pdpb::PdClient::new(channel.clone());
-        let options = CallOption::default().timeout(self.timeout);
-        let call = client.get_members_async_opt(&pdpb::GetMembersRequest::default(), options);
-        let answer = match call {
-            Ok(receiver) => receiver.await,
-            Err(error) => Err(error),
-        };
-        let members = match answer {
+        let members = match get_members(&client, self.timeout).await {
             Ok(members) => members,
             Err(error) => return Ok(Err(format!("{address}: {error}"))),
         };

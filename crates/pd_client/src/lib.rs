@@ -7,6 +7,7 @@ mod client;
 mod config;
 mod connection;
 mod error;
+mod leader_watch;
 mod outbox;
 mod reports;
 mod rpc_client;

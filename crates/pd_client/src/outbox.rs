@@ -6,11 +6,13 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use kvproto::pdpb::RegionHeartbeatRequest;
+use protobuf::Message as _;
 
 /// See the module.
 #[derive(Default)]
 pub(crate) struct HeartbeatOutbox {
-    newest: HashMap<u64, RegionHeartbeatRequest>,
+    /// Encoded, in which form they take a tenth of the memory.
+    newest: HashMap<u64, Vec<u8>>,
     order: VecDeque<u64>,
     unsent: HashSet<u64>,
 }
@@ -19,7 +21,8 @@ impl HeartbeatOutbox {
     /// Takes a report in place of the region's earlier one.
     pub(crate) fn put(&mut self, heartbeat: RegionHeartbeatRequest) {
         let region_id = heartbeat.get_region().get_id();
-        self.newest.insert(region_id, heartbeat);
+        let encoded = heartbeat.write_to_bytes().expect("no field is required");
+        self.newest.insert(region_id, encoded);
         self.mark(region_id);
     }
 
@@ -35,7 +38,8 @@ impl HeartbeatOutbox {
     pub(crate) fn next(&mut self) -> Option<RegionHeartbeatRequest> {
         let region_id = self.order.pop_front()?;
         self.unsent.remove(&region_id);
-        self.newest.get(&region_id).cloned()
+        let decoded = RegionHeartbeatRequest::parse_from_bytes(self.newest.get(&region_id)?);
+        Some(decoded.expect("it was encoded here"))
     }
 
     /// A new stream begins: its other end may know nothing.

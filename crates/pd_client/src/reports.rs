@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use futures::{SinkExt as _, StreamExt as _, pin_mut};
+use futures::{SinkExt as _, StreamExt as _, pin_mut, stream};
 use grpcio::WriteFlags;
 
 use crate::Result;
@@ -48,10 +48,7 @@ pub(crate) async fn keep_streaming(
         }
         let reason = outcome.map_or_else(|error| error.to_string(), |()| "closed".to_owned());
         tracing::info!(stream = name, reason = %reason, "stream to placement driver ended");
-        if pause_and_reconnect(inner, connection.generation, wait)
-            .await
-            .is_err()
-        {
+        if pause_and_reconnect(inner, &connection, wait).await.is_err() {
             return;
         }
         wait = (wait * 2).min(inner.config.retry_interval_max);
@@ -59,9 +56,12 @@ pub(crate) async fn keep_streaming(
 }
 
 /// Fails only when the client is closed: whatever else is wrong shows again on the next stream.
-async fn pause_and_reconnect(inner: &Inner, generation: u64, wait: Duration) -> Result<()> {
-    inner.unless_closed(inner.runtime.timer.sleep(wait)).await?;
-    if let Err(error) = inner.reconnect(generation).await {
+async fn pause_and_reconnect(inner: &Inner, failed: &Connection, wait: Duration) -> Result<()> {
+    let pause = failed.while_leading(inner.runtime.timer.sleep(wait));
+    if inner.unless_closed(pause).await?.is_err() {
+        return Ok(());
+    }
+    if let Err(error) = inner.reconnect(failed.generation).await {
         if inner.closed.is_triggered() {
             return Err(error);
         }
@@ -72,15 +72,14 @@ async fn pause_and_reconnect(inner: &Inner, generation: u64, wait: Duration) -> 
 
 async fn run_heartbeats(inner: &Inner, connection: &Connection) -> grpcio::Result<()> {
     let (mut sink, mut responses) = connection.pd.region_heartbeat()?;
+    // All regions report at once: many of them share a write to the socket.
+    sink.enhance_batch(true);
     inner.outbox.lock().restart();
     let send = async {
         loop {
-            loop {
-                let Some(heartbeat) = inner.outbox.lock().next() else {
-                    break;
-                };
-                sink.send((heartbeat, WriteFlags::default())).await?;
-            }
+            let waiting = std::iter::from_fn(|| inner.outbox.lock().next());
+            let waiting = waiting.map(|heartbeat| Ok((heartbeat, WriteFlags::default())));
+            sink.send_all(&mut stream::iter(waiting)).await?;
             inner.outbox_bell.wait().await;
         }
     };
@@ -107,7 +106,7 @@ async fn run_heartbeats(inner: &Inner, connection: &Connection) -> grpcio::Resul
         }
         Ok(())
     };
-    first_of(send, receive).await
+    connection.while_leading(first_of(send, receive)).await?
 }
 
 async fn run_buckets(inner: &Inner, connection: &Connection) -> grpcio::Result<()> {
@@ -125,7 +124,7 @@ async fn run_buckets(inner: &Inner, connection: &Connection) -> grpcio::Result<(
         }
     };
     let receive = async { receiver.await.map(drop) };
-    first_of(send, receive).await
+    connection.while_leading(first_of(send, receive)).await?
 }
 
 /// The output of whichever direction of a stream ends first.

@@ -5,6 +5,7 @@
 //! 2. Searches are single: whoever fails on a connection that was replaced meanwhile just takes
 //!    the new one. Between fruitless searches the wait doubles up to its bound.
 //! 3. The streams have tasks of their own, which follow the connection in the same way.
+//! 4. When another member is found to lead (`leader_watch`), whatever waits for the former one ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::connection::{Connection, Connector};
 use crate::outbox::HeartbeatOutbox;
 use crate::tso_batcher::TsoBatcher;
 use crate::{Config, Error, ReconnectHandler, RegionHeartbeatHandler, Result};
-use crate::{reports, tso_stream};
+use crate::{leader_watch, reports, tso_stream};
 
 /// A [`PdClient`](crate::PdClient) over gRPC. Clones share everything; the tasks end with the last
 /// clone or with [`close`](RpcClient::close).
@@ -46,7 +47,7 @@ pub(crate) struct Inner {
     pub(crate) runtime: Runtime,
     pub(crate) cluster_id: u64,
     pub(crate) closed: Shutdown,
-    connector: Connector,
+    pub(crate) connector: Connector,
     connection: RwLock<Arc<Connection>>,
     /// The next wait between searches. Held while a search runs, so that there is one at a time.
     search: futures::lock::Mutex<Duration>,
@@ -113,6 +114,7 @@ impl RpcClient {
         });
         tso_stream::spawn(&inner);
         reports::spawn(&inner);
+        leader_watch::spawn(&inner);
         Ok(RpcClient {
             inner,
             trigger: Arc::new(trigger),
@@ -124,9 +126,9 @@ impl RpcClient {
         self.trigger.trigger();
     }
 
-    /// The members as the leader named them when it was last found.
+    /// The members as the leader named them last.
     pub fn members(&self) -> pdpb::GetMembersResponse {
-        self.inner.connection().members.clone()
+        self.inner.connection().members()
     }
 
     /// Sends reports of buckets; see [`PdClient::report_buckets`](crate::PdClient::report_buckets).
@@ -179,7 +181,7 @@ impl Inner {
             let connection = self.connection();
             let options = CallOption::default().timeout(self.config.request_timeout);
             let answer = match send(&connection, options) {
-                Ok(receiver) => receiver.await,
+                Ok(receiver) => connection.while_leading(receiver).await.flatten(),
                 Err(error) => Err(error),
             };
             let error = match answer {
@@ -216,24 +218,34 @@ impl Inner {
         if current.generation != failed_generation {
             return Ok(());
         }
-        let search = self.connector.find_leader(
-            &current.members,
-            Some(self.cluster_id),
-            failed_generation + 1,
-        );
-        match self.unless_closed(search).await? {
-            Ok(connection) => {
-                *wait = self.config.retry_interval;
-                *self.connection.write() = Arc::new(connection);
-            }
-            Err(error) => {
-                let pause = self.runtime.timer.sleep(*wait);
+        let search = async {
+            let (known, next) = (current.members(), failed_generation + 1);
+            let found = self
+                .connector
+                .find_leader(&known, Some(self.cluster_id), next)
+                .await;
+            if found.is_err() {
+                self.runtime.timer.sleep(*wait).await;
                 *wait = (*wait * 2).min(self.config.retry_interval_max);
-                self.unless_closed(pause).await?;
-                return Err(error);
             }
+            found
+        };
+        if let Ok(found) = self.unless_closed(current.while_leading(search)).await? {
+            self.replace(found?);
         }
-        drop(wait);
+        *wait = self.config.retry_interval;
+        Ok(())
+    }
+
+    /// Uses this connection from now on, unless somebody was faster with another one.
+    pub(crate) fn replace(&self, mut found: Connection) {
+        let mut current = self.connection.write();
+        if found.generation <= current.generation {
+            return;
+        }
+        found.succeed(&current);
+        *current = Arc::new(found);
+        drop(current);
         tracing::info!(
             cluster_id = self.cluster_id,
             "connected to placement driver"
@@ -242,7 +254,6 @@ impl Inner {
         if let Some(handler) = handler {
             handler();
         }
-        Ok(())
     }
 
     /// The future's output, or [`Error::Closed`] when the client is closed first.

@@ -62,10 +62,10 @@ async fn run(inner: &Inner, connection: &Connection) -> grpcio::Result<()> {
     while inner.tso.lock().is_idle() {
         inner.tso_bell.wait().await;
     }
-    let outcome = stream(inner, connection).await;
+    let outcome = connection.while_leading(stream(inner, connection)).await;
     inner.tso.lock().on_stream_lost();
     inner.tso_bell.ring();
-    outcome
+    outcome?
 }
 
 async fn stream(inner: &Inner, connection: &Connection) -> grpcio::Result<()> {

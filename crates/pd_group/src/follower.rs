@@ -33,6 +33,9 @@ const MEMBERS: &str = "/pdpb.PD/GetMembers";
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 /// Between two looks at who does.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// Between two looks at whether a call was passed on to the right one.
+const STILL_LEADS: Duration = Duration::from_millis(250);
+const REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
 /// Every RPC that the leader answers.
@@ -165,9 +168,32 @@ impl<E: KvEngine> Follower<E> {
             }
             Ok(())
         });
-        match select(asking, answering).await {
-            Either::Left(((), answering)) => answering.await,
-            Either::Right((answered, _)) => answered,
+        let passed_on = Box::pin(async {
+            match select(asking, answering).await {
+                Either::Left(((), answering)) => answering.await,
+                Either::Right((answered, _)) => answered,
+            }
+        });
+        // A leader that is asked to remove itself answers when another one leads.
+        if method.name == REMOVE {
+            return passed_on.await;
+        }
+        match select(passed_on, Box::pin(self.replaced(&leader))).await {
+            Either::Left((answered, _)) => answered,
+            Either::Right(_) => Err(unavailable(
+                "not leader: another placement driver leads now".to_owned(),
+            )),
+        }
+    }
+
+    /// Done when another member leads than the one at `url`, which ends no call by itself if it hangs.
+    async fn replaced(&self, url: &String) {
+        loop {
+            self.timer.sleep(STILL_LEADS).await;
+            let leader = self.roster.leader().await;
+            if leader.is_some_and(|it| !it.get_client_urls().contains(url)) {
+                return;
+            }
         }
     }
 
