@@ -2,10 +2,13 @@
 //!
 //! It needs a thread of its own: a beat that waits behind other work costs the store its leaderships.
 
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 
 use fail::fail_point;
-use futures::future::{BoxFuture, Either, select};
+use futures::future::{BoxFuture, select};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use runtime::{Instant, Runtime, Shutdown};
 
 use crate::messages::{Answer, Beat};
@@ -36,6 +39,7 @@ pub async fn run(
     let (clock, timer) = (&runtime.clock, &runtime.timer);
     let interval = liveness.settings().beat_interval;
     let mut next = clock.now();
+    let mut unanswered = FuturesUnordered::new();
     while !shutdown.is_triggered() {
         let now = clock.now();
         // Whoever waits until others have given a store up should hear of it at once.
@@ -44,19 +48,20 @@ pub async fn run(
             next = now + interval;
             if !liveness.is_stuck(now) {
                 for store_id in liveness.asked() {
-                    let asked = ask(liveness.clone(), ways.clone(), runtime.clone(), store_id);
-                    drop(runtime.spawner.spawn(asked));
+                    unanswered.push(ask(&liveness, &*ways, &runtime, store_id));
                 }
             }
         }
         let wake = liveness.next_end().map_or(next, |end| end.min(next));
-        if let Either::Left(_) = select(shutdown.wait(), timer.sleep_until(wake)).await {
-            return;
-        }
+        let listening = pin!(async {
+            while unanswered.next().await.is_some() {}
+            pending::<()>().await;
+        });
+        select(listening, select(shutdown.wait(), timer.sleep_until(wake))).await;
     }
 }
 
-async fn ask(liveness: Arc<Liveness>, ways: Arc<dyn Ways>, runtime: Runtime, store_id: u64) {
+async fn ask(liveness: &Liveness, ways: &dyn Ways, runtime: &Runtime, store_id: u64) {
     // In this order: support counts from here on.
     let asked = runtime.clock.now();
     let beat = liveness.beat(store_id);

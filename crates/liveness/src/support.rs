@@ -20,6 +20,8 @@ struct Promise {
     generation: u64,
     /// The newest beat of this life.
     number: u64,
+    /// When it came.
+    heard: Option<Instant>,
     /// Whom that store supports, as it has said last.
     supports: Vec<(u64, u64)>,
 }
@@ -54,9 +56,19 @@ impl Support {
             promise.number = 0;
         }
         if beat.number <= promise.number {
-            return 0;
+            // It was overtaken. But if nothing newer comes, the number that all others fall behind was wrong.
+            if promise.heard.is_none_or(|heard| now < heard + PROMISE_MAX) {
+                return 0;
+            }
+            tracing::warn!(
+                store_id = beat.store_id,
+                number = beat.number,
+                before = promise.number,
+                "the beats of a store have gone back, and count from here on: if this is repeated, look for a clone of its machine"
+            );
         }
         promise.number = beat.number;
+        promise.heard = Some(now);
         promise.supports.clone_from(&beat.supports);
         if beat.number.saturating_sub(beat.answered) > UNANSWERED_MAX {
             return 0;

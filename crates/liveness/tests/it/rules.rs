@@ -147,3 +147,20 @@ fn others_say_whom_they_have_given_up() {
     two.expire(start + MS * 2_000);
     assert!(!two.has_given_up(3, (1, 101)));
 }
+
+#[test]
+fn a_beat_with_a_number_that_lies_does_not_silence_a_store_for_good() {
+    let (one, two, start) = (store(1), store(2), VirtualClock::new().now());
+    let first = ask(&one, &two, start);
+    let lie = Beat {
+        number: u64::MAX,
+        answered: u64::MAX,
+        ..one.beat(2)
+    };
+    two.heard(&lie, start);
+    assert_eq!(ask(&one, &two, start + MS * 100).generation, 0);
+    let later = start + PROMISE_MAX;
+    let second = ask(&one, &two, later);
+    assert!(keeps(&two, second, later));
+    assert!(!keeps(&two, first, later));
+}

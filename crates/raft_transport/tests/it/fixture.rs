@@ -70,7 +70,7 @@ impl Fixture {
         Fixture::serve(|service, runtime, server| (with(service, runtime), server))
     }
 
-    fn serve(
+    pub(crate) fn serve(
         with: impl FnOnce(RaftService, &Runtime, ServerBuilder) -> (RaftService, ServerBuilder),
     ) -> Fixture {
         let runtime = Runtime::system("transport-test", 1).unwrap();

@@ -9,11 +9,12 @@ use futures::channel::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use futures::executor::block_on;
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use futures::stream::StreamExt as _;
+use grpcio::{CallOption, Client, Method, MethodType, ServiceBuilder};
 use kvproto::raft_serverpb::RaftMessage;
-use liveness::{Liveness, NoAnswer, Settings};
+use liveness::{Answer, Beat, Liveness, NoAnswer, Settings};
 use raft_transport::{
-    Addresses, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient, RaftInbox, RaftReports,
-    ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox, SnapshotLimits,
+    Addresses, BYTES, ConnectionSettings, InboxFull, Links, NoAddress, RaftClient, RaftInbox,
+    RaftReports, ServiceIdentity, SnapshotEnd, SnapshotFiles, SnapshotInbox, SnapshotLimits,
 };
 use runtime::{ShutdownTrigger, shutdown_pair};
 use security::Security;
@@ -177,4 +178,47 @@ fn stores_of_one_cluster_hear_that_they_live() {
     let original = Fixture::new();
     let (client, _trigger) = client(&original, told);
     assert_eq!(ask(&client, STORE), Err(NoAnswer::Foreign));
+}
+
+/// How stores of an earlier version ask and answer.
+const UNARY_BEAT: Method<Vec<u8>, Vec<u8>> = Method {
+    ty: MethodType::Unary,
+    name: "/tikv_server.Liveness/Beat",
+    req_mar: BYTES,
+    resp_mar: BYTES,
+};
+
+#[test]
+fn a_store_that_makes_a_call_for_each_beat_is_answered() {
+    let fixture = Fixture::with_liveness(Arc::new(Liveness::new(STORE, 5, Settings::default())));
+    let client = Client::new(fixture.channel.clone());
+    let ask = |beat| client.unary_call(&UNARY_BEAT, &beat, CallOption::default());
+    let beat = Liveness::new(STORE + 1, 6, Settings::default()).beat(STORE);
+    let answer = Answer::from_bytes(&ask(beat.to_bytes()).unwrap()).unwrap();
+    assert_eq!((answer.life, answer.generation), (5, 1));
+    let refused = ask(vec![1, 2, 3]).unwrap_err().to_string();
+    assert!(refused.contains("this is no beat"), "{refused}");
+}
+
+#[test]
+fn a_store_that_ends_the_call_with_each_answer_misses_no_beat() {
+    let echo = ServiceBuilder::new().add_unary_handler(&UNARY_BEAT, |ctx, beat, sink| {
+        let answer = Answer {
+            life: 5,
+            generation: Beat::from_bytes(&beat).unwrap().number,
+        };
+        ctx.spawn(sink.success(answer.to_bytes()).map(drop));
+    });
+    let fixture =
+        Fixture::serve(|service, _, server| (service, server.register_service(echo.build())));
+    let (client, _trigger) = client(&fixture, Arc::new(Told(mpsc::unbounded().0)));
+    let ways = client.beats();
+    for number in 1..=20 {
+        let beat = Beat {
+            number,
+            promise: Duration::from_secs(30),
+            ..Beat::default()
+        };
+        assert_eq!(block_on(ways.ask(STORE, beat)).unwrap().generation, number);
+    }
 }
