@@ -138,6 +138,22 @@ impl<L: RaftLog> Peer<L> {
         is_free
     }
 
+    /// Frees it of a leader whose store is promised nothing, and tells which life of which store that is. No promise would
+    /// run out if it died: this store may have just started, and have heard the leader before any of its beats.
+    pub(crate) fn leave_unsupported(&mut self) -> Option<(u64, u64)> {
+        let Allegiance {
+            store_id,
+            life,
+            bond,
+            ..
+        } = self.allegiance;
+        let is_unbound = self.has_leader() && life != 0 && bond.is_none();
+        let liveness = self.liveness.as_ref().filter(|_| is_unbound)?;
+        let is_left =
+            liveness.promised_to(store_id, life).is_none() && self.is_left_by((store_id, life));
+        is_left.then_some((store_id, life))
+    }
+
     /// Whether it has heard of a leader since it became free, or is one.
     pub(crate) fn has_leader(&self) -> bool {
         self.is_leader() || self.allegiance.leader_id != raft::INVALID_ID

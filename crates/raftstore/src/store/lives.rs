@@ -66,6 +66,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn rely_on(&mut self, liveness: &Arc<Liveness>, opened: Instant) -> Result<()> {
         self.lives.liveness = Some(liveness.clone());
         self.lives.moved = true;
+        self.choose_neighbours();
         self.lives.is_brief = self.engine.get(Cf::Raft, BRIEF_PROMISES_KEY)?.is_some();
         if self.lives.is_brief {
             // What it has forgotten cannot have been more.

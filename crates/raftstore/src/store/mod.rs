@@ -262,6 +262,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             if peer.has_work() {
                 self.awake.insert(region_id);
             }
+            if let Some(life) = peer.leave_unsupported() {
+                self.vacate(region_id, life.0, Some(life), now);
+            }
         }
     }
 

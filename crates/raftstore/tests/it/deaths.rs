@@ -88,3 +88,23 @@ fn a_new_leader_does_not_wait_long_for_what_was_lost() {
         assert!(matches!(*written.lock(), Fate::Done(_)), "loses {loses}");
     }
 }
+
+#[test]
+fn a_leader_that_dies_before_its_first_beat_has_arrived_is_missed_all_the_same() {
+    let mut lives = Lives::new();
+    lives.stores.remove(&1);
+    lives.cluster.store(1).wake(1).unwrap().campaign();
+    lives.cluster.run(1);
+    lives.step(&mut false);
+    assert_eq!(lives.cluster.leader(1), Some(1));
+
+    lives.cluster.crash(1, None);
+    let now = lives.cluster.now();
+    for store_id in [2, 3] {
+        lives.cluster.store(store_id).tick(now);
+    }
+    for _ in 0..SOON {
+        lives.step(&mut false);
+    }
+    assert!(matches!(lives.cluster.leader(1), Some(2 | 3)));
+}
