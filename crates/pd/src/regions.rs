@@ -136,7 +136,8 @@ pub struct Stale(pub String);
 /// See the module.
 #[derive(Debug, Default)]
 pub struct RegionTree {
-    by_id: HashMap<u64, RegionInfo>,
+    /// Boxed: up to half of the places of a map are empty.
+    by_id: HashMap<u64, Box<RegionInfo>>,
     by_start: BTreeMap<Vec<u8>, u64>,
     /// How often something has changed that decides where replicas and leaders should be.
     moves: u64,
@@ -155,13 +156,13 @@ impl RegionTree {
 
     /// The region of this id.
     pub fn get(&self, region_id: u64) -> Option<&RegionInfo> {
-        self.by_id.get(&region_id)
+        self.by_id.get(&region_id).map(Box::as_ref)
     }
 
     /// The region that holds this key.
     pub fn find(&self, key: &[u8]) -> Option<&RegionInfo> {
         let (_, id) = self.up_to(Bound::Included(key)).next_back()?;
-        let info = self.by_id.get(id)?;
+        let info = self.get(*id)?;
         before_end(key, info.region.get_end_key()).then_some(info)
     }
 
@@ -169,7 +170,7 @@ impl RegionTree {
     pub fn find_previous(&self, key: &[u8]) -> Option<&RegionInfo> {
         let start = self.find(key)?.region.get_start_key();
         let (_, id) = self.up_to(Bound::Excluded(start)).next_back()?;
-        let info = self.by_id.get(id)?;
+        let info = self.get(*id)?;
         (info.region.get_end_key() == start).then_some(info)
     }
 
@@ -185,7 +186,7 @@ impl RegionTree {
         let rest = self
             .by_start
             .range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded))
-            .filter_map(|(_, id)| self.by_id.get(id));
+            .filter_map(|(_, id)| self.get(*id));
         first
             .into_iter()
             .chain(rest)
@@ -292,7 +293,7 @@ impl RegionTree {
         }
         self.by_start
             .insert(info.region.get_start_key().to_vec(), region_id);
-        self.by_id.insert(region_id, info);
+        self.by_id.insert(region_id, Box::new(info));
     }
 
     /// Removes a region.

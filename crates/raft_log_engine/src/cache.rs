@@ -68,6 +68,10 @@ impl Tail {
         for kept in self.entries.drain(overwritten..) {
             self.bytes -= kept.bytes();
         }
+        if self.entries.is_empty() {
+            // Many regions get no entry but the first of their leader.
+            self.entries.reserve_exact(entries.len());
+        }
         for entry in entries {
             let kept = Kept { age, entry };
             self.bytes += kept.bytes();

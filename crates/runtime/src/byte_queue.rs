@@ -11,6 +11,9 @@ use std::{
 
 use parking_lot::Mutex;
 
+/// Room for so many items is always kept.
+const ROOM_KEPT: usize = 1024;
+
 /// The queue. Clones are the same queue; at most one of them may wait in [`ByteQueue::pop_all`] at
 /// a time.
 pub struct ByteQueue<T> {
@@ -96,6 +99,10 @@ impl<T> ByteQueue<T> {
             if !state.items.is_empty() {
                 out.append(&mut state.items);
                 state.bytes = 0;
+                // Or a single burst would decide for good how much both take.
+                let room = ROOM_KEPT.max(16 * out.len());
+                state.items.shrink_to(room);
+                out.shrink_to(room);
                 return Poll::Ready(Ok(()));
             }
             if state.closed {
@@ -149,6 +156,17 @@ mod tests {
     use futures::{FutureExt, executor::block_on};
 
     use super::*;
+
+    #[test]
+    fn the_room_of_a_burst_is_given_back() {
+        let (queue, mut out) = (ByteQueue::new(usize::MAX), Vec::new());
+        for count in [100 * ROOM_KEPT, 1] {
+            (0..count).for_each(|item| queue.push(item, 1).unwrap());
+            block_on(queue.pop_all(&mut out)).unwrap();
+            assert!(out.drain(..).eq(0..count));
+        }
+        assert!(out.capacity() + queue.state.lock().items.capacity() <= 2 * ROOM_KEPT);
+    }
 
     #[test]
     fn it_is_bounded_and_gives_all_in_order() {

@@ -96,7 +96,11 @@ impl Stream {
     async fn take(&mut self) -> Option<()> {
         let mut taken = Vec::new();
         self.queue.pop_all(&mut taken).await.ok()?;
-        self.waiting.extend(taken);
+        match self.waiting.is_empty() {
+            // The room that an earlier burst has needed goes with it.
+            true => self.waiting = taken.into(),
+            false => self.waiting.extend(taken),
+        }
         Some(())
     }
 

@@ -128,9 +128,9 @@ pub struct Peer<L: RaftLog> {
     /// Data of snapshots whose messages the library has still to send, by the last entry that they contain.
     outgoing: BTreeMap<u64, SnapshotFiles>,
     /// A snapshot whose message the library has not looked at yet.
-    incoming: Option<Incoming>,
+    incoming: Option<Box<Incoming>>,
     /// A snapshot that is replacing what is here. Until then it does nothing else.
-    restoring: Option<Restoring>,
+    restoring: Option<Box<Restoring>>,
     /// Bytes of the log's entries, roughly: of those that were there at the start nobody knows.
     log_bytes: u64,
     /// What is stored of it cannot be right: it does nothing any more.
@@ -140,7 +140,7 @@ pub struct Peer<L: RaftLog> {
 /// Between the beginning of a round and its end.
 #[derive(Default)]
 struct RoundState {
-    ready: Option<Ready>,
+    ready: Option<Box<Ready>>,
     last_written: Option<Position>,
     /// The place up to which a snapshot has replaced everything.
     restored: Option<Position>,
@@ -267,8 +267,10 @@ impl<L: RaftLog> Peer<L> {
         };
         let region_id = apply.region().get_id();
         let logger = crate::library_log::logger(region_id);
-        let raft = RawNode::new(&raft_config, log, &logger)
+        let mut raft = RawNode::new(&raft_config, log, &logger)
             .map_err(|error| Error::corrupt(region_id, error))?;
+        // Two kilobytes for each member, of use only to a leader that writes.
+        raft.raft.maybe_free_inflight_buffers();
         let mut peer = Peer {
             lease: Lease::new(config.lease()),
             context,
@@ -467,7 +469,7 @@ impl<L: RaftLog> Peer<L> {
         ahead.extend(self.take_ahead(&mut messages, &ready));
         self.send(messages, output);
         // The library has looked at the message by now: either it wants the snapshot, or it never will.
-        let incoming = self.incoming.take();
+        let incoming = self.incoming.take().map(|incoming| *incoming);
         for state in ready.take_read_states() {
             if let Some(began) = self.reads.confirmed(&state.request_ctx, state.index) {
                 self.lease.renew(began);
@@ -480,7 +482,7 @@ impl<L: RaftLog> Peer<L> {
         }
         let last = self.raft.store().last();
         let written = self.write_log(&mut ready, batch, last);
-        self.round.ready = Some(ready);
+        self.round.ready = Some(Box::new(ready));
         Ok(written)
     }
 
@@ -528,7 +530,7 @@ impl<L: RaftLog> Peer<L> {
                 self.raft.mut_store().written(last);
             }
             self.send(ready.take_persisted_messages(), output);
-            let mut light = self.raft.advance_append(ready);
+            let mut light = self.raft.advance_append(*ready);
             self.send(light.take_messages(), output);
             let mut committed = std::mem::take(&mut self.round.committed);
             committed.extend(light.take_committed_entries());

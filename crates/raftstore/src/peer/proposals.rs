@@ -36,6 +36,10 @@ impl Proposals {
         self.0.push_back(proposal);
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.0.shrink_to_fit();
+    }
+
     /// The entry at this place is committed.
     pub(super) fn committed(&mut self, at: Position) {
         let mut waiting = self.0.iter_mut();

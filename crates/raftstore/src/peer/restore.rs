@@ -133,7 +133,7 @@ impl<L: RaftLog> Peer<L> {
             index: snapshot.get_metadata().index,
             term: snapshot.get_metadata().term,
         };
-        self.incoming = Some(Incoming { at, data, files });
+        self.incoming = Some(Box::new(Incoming { at, data, files }));
         Ok(())
     }
 
@@ -204,20 +204,20 @@ impl<L: RaftLog> Peer<L> {
             files,
         };
         output.restores.push(restore.clone());
-        self.restoring = Some(Restoring { at, restore, ready });
+        self.restoring = Some(Box::new(Restoring { at, restore, ready }));
         Ok(())
     }
 
     /// What is here was replaced: the round goes on that has waited.
     pub(crate) fn restored(&mut self) {
         let restoring = self.restoring.take();
-        let Restoring { at, restore, ready } = restoring.expect("only what has begun can end");
+        let Restoring { at, restore, ready } = *restoring.expect("only what has begun can end");
         let Restore {
             state, progress, ..
         } = restore;
         self.apply = Apply::new(self.context.store_id, state, progress, at.term);
         self.proposals.skip_to(at.index);
-        self.round.ready = Some(ready);
+        self.round.ready = Some(Box::new(ready));
         self.round.restored = Some(at);
     }
 }

@@ -39,8 +39,10 @@ impl<L: RaftLog> Peer<L> {
             self.raft.raft.leader_id != raft::INVALID_ID && self.is_bound()
         };
         if may_sleep {
-            // Two kilobytes for each member.
+            // Room for what is under way: kilobytes, and nothing is.
             self.raft.raft.maybe_free_inflight_buffers();
+            self.raft.raft.raft_log.unstable.entries.shrink_to_fit();
+            self.proposals.shrink();
         }
         may_sleep
     }
