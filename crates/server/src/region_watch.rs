@@ -126,15 +126,20 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
                 RegionEvent::Elected { region_id, term } => {
                     unsynced.insert(region_id, term);
                     changed.insert(region_id);
-                    self.leads_first(region_id, Role::Leader);
+                    if self.is_first(region_id) {
+                        self.detector.region_changed(region_id, Role::Leader);
+                    }
                 }
                 RegionEvent::Left { region_id } => {
                     unsynced.remove(&region_id);
                     self.refused.forget(region_id);
                     self.left(region_id);
-                    self.leads_first(region_id, Role::Follower);
+                    self.detector.region_changed(region_id, Role::Follower);
                 }
                 RegionEvent::Changed { region_id } => {
+                    if !self.is_first(region_id) {
+                        self.detector.region_changed(region_id, Role::Follower);
+                    }
                     changed.insert(region_id);
                 }
                 RegionEvent::Split(regions) => {
@@ -149,6 +154,7 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
                     unsynced.remove(&region_id);
                     self.refused.forget(region_id);
                     changed.remove(&region_id);
+                    self.detector.region_changed(region_id, Role::Follower);
                     self.pd.forget_region(region_id);
                 }
             }
@@ -171,13 +177,9 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
         }
     }
 
-    fn leads_first(&self, region_id: u64, role: Role) {
+    fn is_first(&self, region_id: u64) -> bool {
         let region = self.storage.engine().region_by_id(region_id);
-        if region.is_some_and(|region| region.get_start_key().is_empty())
-            && self.detector.role() != role
-        {
-            self.detector.set_role(role);
-        }
+        region.is_some_and(|region| region.get_start_key().is_empty())
     }
 
     async fn sync_max_ts(&self, unsynced: &mut BTreeMap<u64, u64>) {

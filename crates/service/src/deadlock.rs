@@ -16,6 +16,7 @@ use kvproto::deadlock::{
     WaitForEntriesResponse,
 };
 use lock_manager::{DetectStream, Detector, DetectorPeers, NotLeader, Role, StreamEnd};
+use parking_lot::Mutex;
 
 /// Messages that may wait to be sent to the leader; it takes them faster than stores make them.
 const UNSENT_MAX: usize = 1024;
@@ -101,6 +102,8 @@ pub type OpenChannel = Arc<dyn Fn(&str) -> Channel + Send + Sync>;
 pub struct DeadlockPeers {
     find_leader: FindLeader,
     open_channel: OpenChannel,
+    /// The address to which the last stream was opened.
+    connected: Arc<Mutex<String>>,
 }
 
 impl DeadlockPeers {
@@ -109,6 +112,7 @@ impl DeadlockPeers {
         DeadlockPeers {
             find_leader,
             open_channel,
+            connected: Arc::default(),
         }
     }
 }
@@ -117,10 +121,22 @@ impl DetectorPeers for DeadlockPeers {
     fn connect(&self) -> BoxFuture<'static, Result<DetectStream, StreamEnd>> {
         let leader = (self.find_leader)();
         let open_channel = self.open_channel.clone();
+        let connected = self.connected.clone();
         async move {
             let address = leader.await.map_err(StreamEnd)?;
             let client = DeadlockClient::new(open_channel(&address));
+            *connected.lock() = address;
             open(client).map_err(|error| StreamEnd(error.to_string()))
+        }
+        .boxed()
+    }
+
+    fn has_moved(&self) -> BoxFuture<'static, bool> {
+        let (leader, connected) = ((self.find_leader)(), self.connected.clone());
+        async move {
+            leader
+                .await
+                .is_ok_and(|address| address != *connected.lock())
         }
         .boxed()
     }

@@ -8,6 +8,7 @@
 //!    the second and last attempt; then the waits go on without detection, and for a moment nobody is asked again.
 //! 4. A leader that takes its messages slowly is waited for. What finds no room meanwhile is dropped, the beginnings
 //!    of waits first: without its end a wait goes on for the leader, and closes circles that there are not.
+//! 5. A leader that hangs or is cut off ends no stream. It is left when the detector has found out that another one leads.
 //!
 //! Must never: hold back a newer wait for an older one for longer than the two attempts take.
 
@@ -50,6 +51,11 @@ pub struct DetectStream {
 pub trait DetectorPeers: Send + Sync + 'static {
     /// Opens a stream to the store that holds the region with the empty key, as it is known now.
     fn connect(&self) -> BoxFuture<'static, Result<DetectStream, StreamEnd>>;
+
+    /// Whether another store is known to hold that region than the one to which the last stream was opened.
+    fn has_moved(&self) -> BoxFuture<'static, bool> {
+        std::future::ready(false).boxed()
+    }
 }
 
 /// The end of the queue to the leader that waits are put into.
@@ -101,6 +107,8 @@ type Tell = Box<dyn Fn(DeadlockResponse) + Send>;
 /// See the module.
 pub(super) struct Follower {
     queued: Queued,
+    /// Tells that the stream leads to the wrong store.
+    moved: mpsc::Receiver<()>,
     peers: Arc<dyn DetectorPeers>,
     tell: Tell,
     clock: Clock,
@@ -147,12 +155,14 @@ enum Event {
 impl Follower {
     pub(super) fn new(
         queued: Queued,
+        moved: mpsc::Receiver<()>,
         peers: Arc<dyn DetectorPeers>,
         tell: Tell,
         clock: Clock,
     ) -> Self {
         Follower {
             queued,
+            moved,
             peers,
             tell,
             clock,
@@ -209,6 +219,7 @@ impl Follower {
                 Some(Err(end)) => Event::Ended(end),
                 None => Event::Ended(StreamEnd("the leader closed it".to_owned())),
             },
+            () = self.moved.select_next_some() => Event::Ended(StreamEnd("another store leads".to_owned())),
             event = message => event,
         }
     }
@@ -230,6 +241,8 @@ impl Follower {
     }
 
     async fn connect(&mut self) -> Option<OpenStream> {
+        // That was said of an earlier stream.
+        self.moved.next().now_or_never();
         match self.peers.connect().await {
             Ok(stream) => Some(OpenStream::new(stream)),
             Err(end) => {

@@ -7,6 +7,7 @@
 mod detector;
 mod follower;
 mod graph;
+mod open_waits;
 
 #[cfg(test)]
 mod tests;

@@ -193,9 +193,14 @@ struct Network {
     connects: Mutex<u32>,
     /// The leader takes no message of the next stream before this.
     busy: Mutex<Option<oneshot::Receiver<()>>>,
+    has_moved: Mutex<bool>,
 }
 
 impl DetectorPeers for Network {
+    fn has_moved(&self) -> BoxFuture<'static, bool> {
+        std::future::ready(std::mem::take(&mut *self.has_moved.lock())).boxed()
+    }
+
     fn connect(&self) -> BoxFuture<'static, Result<DetectStream, StreamEnd>> {
         *self.connects.lock() += 1;
         let leader = self.leader.lock().clone();
@@ -361,6 +366,48 @@ fn the_end_of_a_wait_finds_room_where_a_beginning_does_not() {
     let known = leader.wait_for_entries();
     assert_eq!(known.len(), 63, "64 had room");
     assert!(known.iter().all(|wait| wait.get_txn() != 1));
+}
+
+#[test]
+fn a_leader_that_hangs_is_left_and_the_next_hears_of_all_that_still_waits() {
+    let stores = Stores::new();
+    let [store, next] = [Role::Follower; 2].map(|role| stores.detector(role));
+    *stores.network.leader.lock() = Some(stores.detector(Role::Leader));
+    let mut hanging = Vec::new();
+    for (detector, waits) in [(&store, wait(1, 2, "b")), (&next, wait(2, 1, "a"))] {
+        let (go_on, busy) = oneshot::channel();
+        hanging.push(go_on);
+        *stores.network.busy.lock() = Some(busy);
+        detector.detect(vec![waits, wait(3, 4, "over")]);
+        detector.forget(vec![wait(3, 4, "over")]);
+        stores.stepper.run_until_stalled();
+    }
+    assert_eq!(stores.heard.steps(), []);
+    next.set_role(Role::Leader);
+    *stores.network.leader.lock() = Some(next.clone());
+    *stores.network.has_moved.lock() = true;
+    stores.stepper.advance(detector::REPEAT * 3);
+    let mut told = stores.heard.steps();
+    told.dedup();
+    assert!(told == [(1, 2)] || told == [(2, 1)], "{told:?}");
+    assert_eq!(next.wait_for_entries().len(), 1, "that of the other one");
+}
+
+#[test]
+fn the_role_goes_with_the_empty_key() {
+    let stores = Stores::new();
+    let store = stores.detector(Role::Follower);
+    for (region_id, told, role) in [
+        (2, Role::Leader, Role::Leader),
+        (3, Role::Follower, Role::Leader),
+        // Cut off from region 2, of which that is heard later.
+        (4, Role::Leader, Role::Leader),
+        (2, Role::Follower, Role::Leader),
+        (4, Role::Follower, Role::Follower),
+    ] {
+        store.region_changed(region_id, told);
+        assert_eq!(store.role(), role, "after {told:?} of region {region_id}");
+    }
 }
 
 #[test]
