@@ -13,6 +13,7 @@
 //!    holding the oracle's lock, and [`Tso::persisted`] puts it in force. Requests go on meanwhile
 //!    under the old bound.
 
+use fail::fail_point;
 use kvproto::pdpb;
 
 /// Counters of one millisecond: `0..LOGICAL_END`.
@@ -121,6 +122,14 @@ impl Tso {
             return self.start(now_ms);
         }
         let now_ms = now_ms.min(PHYSICAL_MAX);
+        fail_point!(
+            "pd_clock_followed_back",
+            now_ms + BOUND_AHEAD_MS < self.physical,
+            |_| {
+                self.physical = now_ms;
+                None
+            }
+        );
         let next = if now_ms > self.physical + GUARD_MS {
             now_ms
         } else if self.logical > LOGICAL_END / 2 {

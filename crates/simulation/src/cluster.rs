@@ -16,7 +16,7 @@ use futures::channel::mpsc::{UnboundedSender, unbounded};
 use kv::OnFatal;
 use kvproto::metapb::{Peer, Region};
 use kvproto::pdpb::RegionHeartbeatRequest;
-use lock_manager::{Detector, DetectorLimits};
+use lock_manager::Detector;
 use parking_lot::Mutex;
 use raft_log_engine::MemoryLog;
 use raftkv::{Inbox, RaftEngine, SplitConfig, Start};
@@ -28,7 +28,7 @@ use txn_types::TimeStamp;
 
 use crate::driver::Driver;
 use crate::network::{Ids, Network, Port};
-use crate::{garbage, heartbeats};
+use crate::{detectors, garbage, heartbeats};
 
 pub(crate) const STORES: u64 = 5;
 /// How much faster or slower than others the clock of a store may be, in millionths: together less than
@@ -58,6 +58,7 @@ impl Life {
 #[derive(Clone)]
 pub(crate) struct Running {
     pub(crate) storage: Serving,
+    pub(crate) detector: Detector,
     pub(crate) inbox: Inbox,
     /// What its regions have to tell the placement driver.
     pub(crate) reports: UnboundedSender<RegionHeartbeatRequest>,
@@ -284,11 +285,7 @@ impl Cluster {
         };
         let engine = RaftEngine::start(start, &runtime).unwrap();
         let pool = |name: &str| yatp::Builder::new(name).build_stepped(&process);
-        let limits = DetectorLimits {
-            wait_ttl: Duration::from_secs(1),
-            max_graph_bytes: BYTES_MAX,
-            max_queued: 1,
-        };
+        let detector = detectors::start(self, store_id, &life, &runtime);
         let concurrency = ConcurrencyManager::new(TimeStamp::zero());
         let cluster = Arc::downgrade(self);
         concurrency.ask_limit_of(Arc::new(move || {
@@ -309,7 +306,7 @@ impl Cluster {
         );
         let storage = Storage::new(
             engine,
-            Detector::alone(limits, &runtime),
+            detector.clone(),
             concurrency,
             &runtime,
             pool("read"),
@@ -322,6 +319,7 @@ impl Cluster {
         drop(runtime.spawner.spawn(heartbeats));
         node.running = Some(Running {
             storage,
+            detector,
             inbox,
             reports,
             life,
@@ -455,7 +453,7 @@ impl Cluster {
 }
 
 /// The same files in a new folder.
-fn copy_of(folder: &TempDir) -> TempDir {
+pub(crate) fn copy_of(folder: &TempDir) -> TempDir {
     let copy = TempDir::new().unwrap();
     copy_files(folder.path(), copy.path()).unwrap();
     copy

@@ -31,6 +31,7 @@ const JUMP_MS: u64 = 5_000;
 /// How long those wait who find it away.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Those of the beginning.
 const MEMBERS: [u64; 3] = [11, 12, 13];
 
 /// Ids that the first region and its stores may have.
@@ -40,7 +41,7 @@ const IDS_TAKEN: u32 = 1_000;
 const OUTDATED_MAX: usize = 16;
 
 /// Where a region can be found, as its leader has said.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Route {
     pub(crate) region: Region,
     pub(crate) leader: Peer,
@@ -106,7 +107,46 @@ impl Driver {
     /// Starts all members that do not run, and opens the ways between them.
     pub(crate) fn heal(&self) {
         self.members.cut.lock().clear();
-        MEMBERS.iter().for_each(|id| self.members.start(*id));
+        self.members
+            .ids()
+            .into_iter()
+            .for_each(|id| self.members.start(id));
+    }
+
+    /// All members end at this moment.
+    pub(crate) fn crash(&self) {
+        self.members
+            .ids()
+            .into_iter()
+            .for_each(|id| self.members.crash(id));
+    }
+
+    /// Lets a new member join and then one of the others leave for good, through whoever leads, and tells which left and which
+    /// came. Nothing happens while another one is being replaced.
+    pub(crate) async fn replace_member(&self) -> Option<(u64, u64)> {
+        let ids = Some(self.members.ids()).filter(|ids| ids.len() == MEMBERS.len())?;
+        let gone = ids[self.members.rng.below(ids.len() as u64) as usize];
+        let new = ids.last()? + 1;
+        self.members.new_disks(new);
+        self.members.start(new);
+        loop {
+            self.runtime.timer.sleep(PAUSE).await;
+            let Some((leader, _)) = self.members.drivers().pop() else {
+                continue;
+            };
+            let member = self.members.member(leader);
+            let replaced = self.answer(async {
+                member.add(new).await?;
+                match leader == gone {
+                    true => member.hand_over(new).await.map(|()| false),
+                    false => member.remove(gone).await.map(|()| true),
+                }
+            });
+            if replaced.await == Ok(true) {
+                self.members.destroy(gone);
+                return Some((gone, new));
+            }
+        }
     }
 
     /// Something befalls a member, mostly the one that leads. The answer says what.
@@ -116,7 +156,8 @@ impl Driver {
         if let Some((id, driver)) = &leader {
             self.wait_for(*id, driver);
         }
-        let id = leader.map_or_else(|| MEMBERS[rng.below(3) as usize], |(id, _)| id);
+        let ids = members.ids();
+        let id = leader.map_or_else(|| ids[rng.below(ids.len() as u64) as usize], |(id, _)| id);
         match rng.below(5) {
             0 => {
                 let length = Duration::from_millis(rng.below(3_000));
@@ -125,7 +166,7 @@ impl Driver {
                 "is paused"
             }
             1 => {
-                let others = MEMBERS.iter().filter(|other| **other != id);
+                let others = ids.iter().filter(|other| **other != id);
                 let ways = others.flat_map(|other| [(id, *other), (*other, id)]);
                 members.cut.lock().extend(ways);
                 "is alone"

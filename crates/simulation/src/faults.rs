@@ -63,7 +63,14 @@ async fn one(cluster: &Arc<Cluster>) {
             cluster.crash(store_id);
         }
         10..12 => leave(cluster, store_id).await,
-        12..40 => {
+        12..13 => restart_everything(cluster),
+        13..14 => drop(
+            cluster
+                .runtime
+                .spawner
+                .spawn(replace_driver(cluster.clone())),
+        ),
+        14..40 => {
             cluster.tell(format!("store {store_id} starts"));
             cluster.start(store_id);
         }
@@ -148,12 +155,27 @@ async fn leave(cluster: &Cluster, store_id: u64) {
 
 /// Nothing gets from or to a store, unless everything is healed by now.
 pub(crate) fn cut_off(cluster: &Cluster, store_id: u64) {
-    if !cluster.troubled.load(Ordering::Relaxed) {
-        return;
+    if cluster.troubled.load(Ordering::Relaxed) {
+        cluster.network.isolate(store_id);
     }
-    let others = (1..=STORES).filter(|other| *other != store_id);
-    let ways = others.flat_map(|other| [(store_id, other), (other, store_id)]);
-    cluster.network.cut.lock().extend(ways);
+}
+
+/// The power fails for all stores and placement drivers at once, and comes back.
+fn restart_everything(cluster: &Arc<Cluster>) {
+    cluster.tell("everything crashes, and starts again".to_owned());
+    cluster.count("everything restarted");
+    (1..=STORES).for_each(|store_id| cluster.crash(store_id));
+    cluster.driver.crash();
+    (1..=STORES).for_each(|store_id| cluster.start(store_id));
+    cluster.driver.heal();
+}
+
+/// A placement driver joins and another one leaves, while other faults go on.
+async fn replace_driver(cluster: Arc<Cluster>) {
+    if let Some((gone, new)) = cluster.driver.replace_member().await {
+        cluster.tell(format!("placement driver {new} has replaced {gone}"));
+        cluster.count("placement driver replaced");
+    }
 }
 
 /// Some region, and the store that leads it.

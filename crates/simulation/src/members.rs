@@ -16,6 +16,8 @@ use raftstore::SnapshotFiles;
 use runtime::{Rng, Runtime, Stepper};
 use tempfile::TempDir;
 
+use crate::cluster::copy_of;
+
 /// How much faster or slower than others a clock may be, in millionths.
 const DRIFT_MAX: u64 = 20_000;
 
@@ -85,11 +87,12 @@ impl Transport for Ways {
     fn send_snapshot(&self, message: RaftMessage, files: SnapshotFiles) {
         let to = message.get_to_peer().clone();
         let (region_id, from) = (message.get_region_id(), self.from);
-        let Some((group, _)) = self.way(to.get_store_id()) else {
+        let Some(group) = self.group.upgrade() else {
             return;
         };
+        let is_open = self.way(to.get_store_id()).is_some();
         drop(self.runtime.spawner.spawn(async move {
-            let arrived = match group.inbox(to.get_store_id()) {
+            let arrived = match group.inbox(to.get_store_id()).filter(|_| is_open) {
                 Some(inbox) => inbox.receive_snapshot(message, files).await,
                 None => false,
             };
@@ -107,10 +110,7 @@ impl Group {
         let group = Arc::new(Group {
             rng: stepper.runtime().rng.fork(),
             stepper: stepper.clone(),
-            config: PdConfig {
-                on_fatal: Arc::new(|reason| panic!("a placement driver: {reason}")),
-                ..config
-            },
+            config,
             disks: Mutex::default(),
             running: Mutex::default(),
             cut: Mutex::default(),
@@ -134,6 +134,17 @@ impl Group {
         self.disks.lock().insert(id, disks);
     }
 
+    /// All that have disks, whether they run or not.
+    pub(crate) fn ids(&self) -> Vec<u64> {
+        self.disks.lock().keys().copied().collect()
+    }
+
+    /// A member never comes back.
+    pub(crate) fn destroy(&self, id: u64) {
+        self.crash(id);
+        self.disks.lock().remove(&id);
+    }
+
     fn inbox(&self, id: u64) -> Option<Inbox> {
         Some(self.running.lock().get(&id)?.inbox.clone())
     }
@@ -149,6 +160,7 @@ impl Group {
         let process = self.stepper.process(faster);
         let (runtime, inbox) = (process.runtime(), Inbox::new(64 << 20));
         let alive = Arc::new(AtomicBool::new(true));
+        let lives = alive.clone();
         let start = Start {
             id,
             engine: disks.engine.clone(),
@@ -162,7 +174,16 @@ impl Group {
             }),
             snapshots: disks.snapshots.path().to_owned(),
             election_timeout: ELECTION_TIMEOUT,
-            config: self.config.clone(),
+            config: PdConfig {
+                // What is left of one that has crashed has lost its folder.
+                on_fatal: Arc::new(move |reason| {
+                    assert!(
+                        !lives.load(Ordering::Relaxed),
+                        "a placement driver: {reason}"
+                    )
+                }),
+                ..self.config.clone()
+            },
         };
         let started = Running {
             member: Arc::new(Member::start(start, &runtime).unwrap()),
@@ -184,6 +205,7 @@ impl Group {
         let seed = self.rng.u64();
         disks.engine = disks.engine.crash_torn(seed);
         disks.log = disks.log.crash_torn(seed);
+        disks.snapshots = copy_of(&disks.snapshots);
         drop(ended);
     }
 

@@ -16,8 +16,9 @@ use raftkv::{SplitId, SplitIds, Transport};
 use raftstore::{Event, SnapshotFiles};
 use runtime::Runtime;
 
-use crate::cluster::{Cluster, Life};
+use crate::cluster::{Cluster, Life, STORES};
 use crate::coincidences;
+use crate::detectors;
 use crate::elections::Elections;
 use crate::leases;
 
@@ -37,6 +38,13 @@ pub(crate) struct Network {
 }
 
 impl Network {
+    /// Nothing gets from or to a store.
+    pub(crate) fn isolate(&self, store_id: u64) {
+        let others = (1..=STORES).filter(|other| *other != store_id);
+        let ways = others.flat_map(|other| [(store_id, other), (other, store_id)]);
+        self.cut.lock().extend(ways);
+    }
+
     pub(crate) fn heal(&self) {
         self.cut.lock().clear();
         self.losses.store(0, Ordering::Relaxed);
@@ -234,8 +242,10 @@ async fn heed(cluster: Arc<Cluster>, store_id: u64, life: Life, event: Event) {
         }
         Event::CaughtUp { region_id } => vec![*region_id],
         Event::Corrupt { region_id, what } => panic!("region {region_id} is corrupt: {what}"),
-        Event::Removed { .. } | Event::LogCompacted { .. } => return,
+        Event::Removed { region_id } => return detectors::heed(&store, *region_id),
+        Event::LogCompacted { .. } => return,
     };
+    changed.iter().for_each(|id| detectors::heed(&store, *id));
     for report in engine.reports(Some(changed)).await {
         // A store that has crashed meanwhile reports no more.
         let _ = store.reports.unbounded_send(report);

@@ -43,6 +43,23 @@ impl Held {
     pub(crate) fn primary(&self) -> &Vec<u8> {
         &self.keys[0]
     }
+
+    /// The request for the lock of one of its keys.
+    pub(crate) fn request(&self, key: &[u8], wait_ms: i64) -> PessimisticLockRequest {
+        let mut mutation = Mutation::default();
+        mutation.set_op(Op::PessimisticLock);
+        mutation.set_key(key.to_vec());
+        let mut request = PessimisticLockRequest::default();
+        request.mut_mutations().push(mutation);
+        request.set_primary_lock(self.primary().clone());
+        request.set_start_version(self.start.into_inner());
+        request.set_for_update_ts(self.for_update_ts.into_inner());
+        request.set_lock_ttl(self.ttl_ms);
+        request.set_is_first_lock(self.keys.len() == 1);
+        request.set_wait_timeout(wait_ms);
+        request.set_return_values(true);
+        request
+    }
 }
 
 impl Client {
@@ -54,18 +71,7 @@ impl Client {
         let encoded = Key::from_raw(key);
         loop {
             held.for_update_ts = self.cluster.driver.timestamp().await;
-            let mut mutation = Mutation::default();
-            mutation.set_op(Op::PessimisticLock);
-            mutation.set_key(key.to_vec());
-            let mut request = PessimisticLockRequest::default();
-            request.mut_mutations().push(mutation);
-            request.set_primary_lock(held.primary().clone());
-            request.set_start_version(held.start.into_inner());
-            request.set_for_update_ts(held.for_update_ts.into_inner());
-            request.set_lock_ttl(held.ttl_ms);
-            request.set_is_first_lock(held.keys.len() == 1);
-            request.set_wait_timeout(WAIT_MS);
-            request.set_return_values(true);
+            let request = held.request(key, WAIT_MS);
             let locked = self.insist(encoded.as_encoded(), |store, ctx| {
                 let mut request = request.clone();
                 request.set_context(ctx);

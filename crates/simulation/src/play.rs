@@ -11,6 +11,7 @@ use crate::bank::Bank;
 use crate::client::Client;
 use crate::cluster::{Cluster, STORES};
 use crate::counters::Counters;
+use crate::deadlocks;
 use crate::deaths;
 use crate::faults;
 use crate::flashback;
@@ -128,6 +129,8 @@ async fn run(cluster: Arc<Cluster>, clock: Clock) {
     parting::check(&client).await;
     settle(&client, &clock).await;
     deaths::check(&cluster).await;
+    let checked = timer.timeout(PATIENCE, deadlocks::check(&client)).await;
+    checked.expect("nobody answers after the detector of deadlocks has moved");
 }
 
 /// Clients work while faults befall the cluster, until all is healed and they have finished.

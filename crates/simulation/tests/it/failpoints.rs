@@ -9,7 +9,7 @@ use simulation::first_failure;
 const SEEDS: u64 = 400;
 
 /// The bugs, by the fail point that brings them in.
-pub(crate) const BUGS: [(&str, &str); 23] = [
+pub(crate) const BUGS: [(&str, &str); 26] = [
     (
         "liveness_counted_from_answer",
         "a store counts on the support of another one from its answer on, instead of from the question",
@@ -21,6 +21,18 @@ pub(crate) const BUGS: [(&str, &str); 23] = [
     (
         "kv_locks_left_at_transfer",
         "a leader hands over without the locks that it has in memory",
+    ),
+    (
+        "lock_manager_end_of_wait_lost",
+        "a wait that is over closes a circle",
+    ),
+    (
+        "lock_manager_move_unnoticed",
+        "stores tell their waits to a detector of deadlocks that was replaced",
+    ),
+    (
+        "pd_clock_followed_back",
+        "timestamps follow a wall clock that jumps back",
     ),
     (
         "pd_bound_forgotten",

@@ -16,14 +16,16 @@ const SEEDS: u64 = 500;
 const TWICE: u64 = 12;
 
 /// What runs are for: a fault that never comes tests nothing.
-const REACHED: [&str; 34] = [
+const REACHED: [&str; 37] = [
     "asynchronous commit decided by others",
     "client died",
     "committed asynchronously",
     "committed in one phase",
     "counters raised",
     "deadlock found",
+    "deadlock found after its detector moved",
     "disk refused",
+    "everything restarted",
     "former leader cut off",
     "leader asked to go",
     "leader elected",
@@ -37,6 +39,7 @@ const REACHED: [&str; 34] = [
     "message lost",
     "order of the placement driver",
     "placement driver in trouble",
+    "placement driver replaced",
     "question slept on",
     "region cut",
     "request repeated late",

@@ -1,0 +1,164 @@
+//! Two transactions wait for each other while the store that finds deadlocks is cut off or dies: one of them is told within a
+//! second after another store has taken over, and neither before there is a circle.
+//!
+//! The placement driver goes on moving leaders. A run in which that comes between shows nothing, and is not counted.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{Either, select};
+use mvcc::Error as MvccError;
+use storage::{AcquirePessimisticLock, Error};
+use tracker::TrackerHandle;
+use txn_types::Key;
+
+use crate::client::{Client, Heard};
+use crate::cluster::Cluster;
+use crate::detectors;
+use crate::driver::Route;
+use crate::pessimistic::Held;
+
+const SOON: Duration = Duration::from_secs(1);
+/// By then another store leads the first region.
+const ELECTED: Duration = Duration::from_secs(5);
+/// Longer than the end of a wait is on its way.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const TTL_MS: u64 = 60_000;
+/// A wait that is over while the detector would still remember it, and one as long as stores allow.
+const BRIEF_MS: i64 = 20;
+const LONG_MS: i64 = 1_000;
+
+#[derive(Debug, PartialEq)]
+enum Outcome {
+    Locked,
+    TimedOut,
+    Deadlock,
+    /// A region has changed.
+    Disturbed,
+}
+
+/// Does it in some of the runs.
+pub(crate) async fn check(client: &Client) {
+    let cluster = &client.cluster;
+    let Some(detector) = detectors::leader(cluster).filter(|_| cluster.rng.chance(1, 3)) else {
+        return;
+    };
+    // Locks may be lost with the store that has them.
+    let keys = ('a'..='z').map(|letter| format!("{letter}/circle").into_bytes());
+    let mut keys = keys
+        .filter(|key| route(cluster, key).is_some_and(|it| it.leader.get_store_id() != detector));
+    let (Some(first), Some(last)) = (keys.next(), keys.next_back()) else {
+        return;
+    };
+    let mut one = Held::begin(client, TTL_MS).await;
+    let mut other = Held::begin(client, TTL_MS).await;
+    one.keys = vec![first.clone(), last.clone()];
+    other.keys = vec![last, first];
+    if wait_in_turn(client, &one, &other).await {
+        wait_in_circle(client, &one, &other, detector).await;
+    }
+    cluster.network.heal();
+    cluster.start(detector);
+    client.give_up(&one).await;
+    client.give_up(&other).await;
+}
+
+/// Each locks its first key. Then each waits for the other's, but never at the same time. Whether all of that took place.
+async fn wait_in_turn(client: &Client, one: &Held, other: &Held) -> bool {
+    for held in [one, other] {
+        if lock(client, held, held.primary(), BRIEF_MS).await != Outcome::Locked {
+            return false;
+        }
+    }
+    for held in [one, other] {
+        let outcome = lock(client, held, &held.keys[1], BRIEF_MS).await;
+        assert_ne!(
+            outcome,
+            Outcome::Deadlock,
+            "nobody waits for {}",
+            held.start
+        );
+        if outcome != Outcome::TimedOut {
+            return false;
+        }
+        client.cluster.runtime.timer.sleep(LOOK_AGAIN).await;
+    }
+    true
+}
+
+async fn wait_in_circle(client: &Client, one: &Held, other: &Held, detector: u64) {
+    let cluster = &client.cluster;
+    let timer = &cluster.runtime.timer;
+    cluster.tell(format!(
+        "store {detector}, which finds deadlocks, goes away"
+    ));
+    match cluster.rng.chance(1, 2) {
+        true => cluster.crash(detector),
+        false => cluster.network.isolate(detector),
+    }
+    let (first, second) = (pin!(wait(client, one)), pin!(wait(client, other)));
+    let routes = || [b"", &one.keys[0][..], &one.keys[1]].map(|key| route(cluster, key));
+    let overdue = pin!(async {
+        let moved = async {
+            while detectors::leader(cluster) == Some(detector) {
+                timer.sleep(LOOK_AGAIN).await;
+            }
+        };
+        let has_moved = timer.timeout(ELECTED, moved).await.is_ok();
+        let before = routes();
+        timer.sleep(SOON).await;
+        let is_served = |route: &Option<Route>| {
+            route
+                .as_ref()
+                .is_some_and(|it| it.leader.get_store_id() != detector)
+        };
+        has_moved && before.iter().all(is_served) && before == routes()
+    });
+    match select(select(first, second), overdue).await {
+        Either::Left((ended, _)) => {
+            if ended.factor_first().0 == Outcome::Deadlock {
+                cluster.count("deadlock found after its detector moved");
+            }
+        }
+        Either::Right((is_overdue, _)) => assert!(
+            !is_overdue,
+            "{} and {} wait for each other, {SOON:?} after store {detector} was replaced",
+            one.start, other.start
+        ),
+    }
+}
+
+/// Asks for the second key again and again.
+async fn wait(client: &Client, held: &Held) -> Outcome {
+    loop {
+        match lock(client, held, &held.keys[1], LONG_MS).await {
+            Outcome::TimedOut => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+fn route(cluster: &Cluster, key: &[u8]) -> Option<Route> {
+    cluster.driver.holder(Key::from_raw(key).as_encoded())
+}
+
+async fn lock(client: &Client, held: &Held, key: &[u8], wait_ms: i64) -> Outcome {
+    let Some(route) = route(&client.cluster, key) else {
+        return Outcome::Disturbed;
+    };
+    let mut request = held.request(key, wait_ms);
+    let heard = client.ask_at(route, |store, ctx| {
+        request.set_context(ctx);
+        let command = AcquirePessimisticLock::try_from(request).unwrap();
+        store
+            .sched_txn_command(command, TrackerHandle::default())
+            .boxed()
+    });
+    match heard.await {
+        Heard::Answer(Ok(_)) => Outcome::Locked,
+        Heard::Answer(Err(Error::Mvcc(MvccError::KeyIsLocked(_)))) => Outcome::TimedOut,
+        Heard::Answer(Err(Error::Mvcc(MvccError::Deadlock { .. }))) => Outcome::Deadlock,
+        Heard::Answer(Err(_)) | Heard::Nobody | Heard::Nothing => Outcome::Disturbed,
+    }
+}
