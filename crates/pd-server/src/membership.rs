@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 use clap::Args;
+use pd_group::MEMBERS_MAX;
 use serde::Deserialize;
 
 use crate::settings::first_given;
@@ -53,10 +54,12 @@ pub(crate) struct MemberKeys {
     force_new_cluster: Option<bool>,
 }
 
-/// More would make each write wait for more disks.
 fn count(text: &str) -> Result<usize, String> {
-    let count = text.parse().ok().filter(|count| (1..=5).contains(count));
-    count.ok_or_else(|| "1 to 5 members are possible".to_owned())
+    let count = text
+        .parse()
+        .ok()
+        .filter(|count| (1..=MEMBERS_MAX).contains(count));
+    count.ok_or_else(|| format!("1 to {MEMBERS_MAX} members are possible"))
 }
 
 fn checked_count<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Option<usize>, D::Error> {

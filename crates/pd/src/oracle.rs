@@ -134,7 +134,7 @@ impl Oracle {
         match lag {
             Lag::Tell => tracing::warn!(
                 behind_seconds = ahead_ms / 1_000,
-                "the machine's clock is behind the timestamps, which stand still until it has caught up"
+                "the machine's clock is behind the timestamps, which stand still until it has caught up: set the clocks of all placement drivers right"
             ),
             Lag::Over => tracing::info!("the machine's clock has caught up with the timestamps"),
             Lag::None | Lag::Known => {}

@@ -178,7 +178,7 @@ impl Stores {
                 && other.get_peer_address() == store.get_peer_address();
             if other.get_address() == store.get_address() || same_peer_address {
                 return Err(Error::Refused(format!(
-                    "duplicated store address: {} of store {} is already registered by store {}",
+                    "duplicated store address: {} of store {} is already registered by store {}; use another address, or take that store out first",
                     store.get_address(),
                     store.get_id(),
                     other.get_id()

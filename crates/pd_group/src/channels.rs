@@ -63,8 +63,21 @@ impl Channels {
 
     /// Whom the placement driver at a URL knows.
     pub(crate) async fn members(&self, url: &str) -> grpcio::Result<GetMembersResponse> {
+        self.ask(url, CallOption::default().wait_for_ready(true))
+            .await
+    }
+
+    /// The same without waiting for somebody to listen there.
+    pub(crate) async fn members_if_there(&self, url: &str) -> grpcio::Result<GetMembersResponse> {
+        let told = self.ask(url, CallOption::default()).await;
+        // A channel that has failed refuses calls for a while.
+        self.open.lock().remove(url);
+        told
+    }
+
+    async fn ask(&self, url: &str, option: CallOption) -> grpcio::Result<GetMembersResponse> {
         let client = PdClient::new(self.to(url)?);
-        let option = CallOption::default().timeout(ASK_MAX).wait_for_ready(true);
+        let option = option.timeout(ASK_MAX);
         client
             .get_members_async_opt(&GetMembersRequest::default(), option)?
             .await

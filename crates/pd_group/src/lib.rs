@@ -10,6 +10,7 @@ mod lost;
 mod member;
 mod members;
 mod metadata;
+mod mistakes;
 mod records;
 mod registration;
 mod removed;
@@ -20,7 +21,7 @@ mod ways;
 
 pub use member::{ELECTION_TIMEOUT, Member, Start, found};
 pub use removed::others_if_removed;
-pub use server::{MEMBERS, Options, Server, members_at};
+pub use server::{MEMBERS, MEMBERS_MAX, Options, Server, members_at};
 pub use settings::OnlineSettings;
 
 /// What Raft says went wrong, in the words of a placement driver.

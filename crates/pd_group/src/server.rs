@@ -11,7 +11,7 @@ use std::time::Duration;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::executor::block_on;
-use futures::future::{Either, FutureExt as _, select};
+use futures::future::{Either, FutureExt as _, join, select};
 use grpcio::{EnvBuilder, Environment, RpcStatus, RpcStatusCode};
 use kvproto::{metapb, pdpb};
 use pd::{Behind, Driver, Error, Frontend, PdConfig, Port, Result, described};
@@ -35,10 +35,12 @@ use crate::removed::REMOVED;
 use crate::roster::{Ears, Roster};
 use crate::settings::OnlineSettings;
 use crate::ways::Ways;
-use crate::{records, refused_by_raft};
+use crate::{mistakes, records, refused_by_raft};
 
 /// As many members as most clusters need: one of them may be gone.
 pub const MEMBERS: usize = 3;
+/// As many as there can be: more would make each write wait for more disks.
+pub const MEMBERS_MAX: usize = 5;
 /// Bytes of messages from other members that wait.
 const INBOX_BYTES_MAX: usize = 64 << 20;
 /// The longest message between members. A write is one, whatever it holds.
@@ -204,9 +206,7 @@ struct Running<E> {
 impl<E: KvEngine> Running<E> {
     async fn run(mut self) {
         let ended = self.take_roles().await;
-        if let Some(port) = &self.port {
-            port.close().await;
-        }
+        self.close_for_clients().await;
         let Err(error) = ended else {
             tracing::info!("placement driver stopped");
             return;
@@ -220,6 +220,7 @@ impl<E: KvEngine> Running<E> {
     async fn take_roles(&mut self) -> Result<()> {
         let engine = self.options.engine.clone();
         if let Some(identity) = directory::identity(&engine)? {
+            mistakes::refuse_copy(&engine, identity, &self.channels).await?;
             directory::tidy_up(&engine)?;
             let peers = self.open_for_members()?;
             let roster = Roster::new(identity, engine, self.runtime.clock.clone());
@@ -375,7 +376,8 @@ impl<E: KvEngine> Running<E> {
             let _ = self.runtime.timer.timeout(LEAVE_MAX, handing_over).await;
         }
         speaking.trigger();
-        peers.close().await;
+        // At once: as long as it answers, a former leader names itself to clients that look for the next one.
+        join(self.close_for_clients(), peers.close()).await;
         member.stop().await;
         ended
     }
@@ -547,6 +549,12 @@ impl<E: KvEngine> Running<E> {
         Ok(())
     }
 
+    async fn close_for_clients(&self) {
+        if let Some(port) = &self.port {
+            port.close().await;
+        }
+    }
+
     fn client_urls(&self) -> &[String] {
         self.port.as_ref().map_or(&[], |port| port.client_urls())
     }
@@ -556,6 +564,13 @@ impl<E: KvEngine> Running<E> {
             let urls = port.client_urls();
             tracing::info!(cluster_id, member_id, ?urls, "placement driver serves");
             let _ = begun.send(Ok((cluster_id, port)));
+            if !self.options.join.is_empty() {
+                let (join, timer) = (self.options.join.clone(), self.runtime.timer.clone());
+                let look =
+                    mistakes::notice_other_cluster(cluster_id, join, self.channels.clone(), timer);
+                let look = select(Box::pin(look), self.stop.wait()).map(drop);
+                drop(self.runtime.spawner.spawn(look));
+            }
         }
     }
 }

@@ -19,6 +19,7 @@ use pd_client::PdClient;
 use runtime::{Instant, Runtime, Shutdown};
 use txn_types::TimeStamp;
 
+use crate::clock_skew::ClockSkew;
 use crate::config::RaftstoreConfig;
 use crate::node_engine::NodeEngine;
 use crate::{metrics, sys};
@@ -209,10 +210,14 @@ impl<N: NodeEngine> Heartbeats<N> {
     /// this node hears of it.
     async fn timestamps(self: Arc<Self>) {
         let mut known: Option<(TimeStamp, Instant)> = None;
+        let mut skew = ClockSkew::default();
         loop {
             let now = self.runtime.clock.now();
             match self.pd.get_tso(1).await {
-                Ok(ts) => known = Some((ts, now)),
+                Ok(ts) => {
+                    known = Some((ts, now));
+                    skew.look(ts, self.runtime.clock.unix_millis());
+                }
                 Err(error) => tracing::warn!(%error, "no timestamp from the placement driver"),
             }
             if let Some((ts, at)) = known {

@@ -5,6 +5,7 @@ mod addresses;
 mod below;
 mod bootstrap;
 mod builder;
+mod clock_skew;
 pub mod config;
 mod data_dir;
 mod debug;

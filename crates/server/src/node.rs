@@ -5,6 +5,7 @@
 
 mod embedded_pd;
 mod first_region;
+mod original;
 mod parts;
 
 use std::net::SocketAddr;

@@ -185,6 +185,10 @@ impl Pd for Service {
 impl Service {
     /// Answered whatever cluster the client believes in: it is the first question of everybody.
     async fn members(&self, _: GetMembersRequest) -> Result<GetMembersResponse> {
+        // One that leads no longer must not name itself: the client would stay.
+        if self.shared.stop.is_triggered() {
+            return Err(Error::Stopped);
+        }
         let mut response = GetMembersResponse::default();
         let member = self.shared.member()?;
         response.set_members(self.shared.members()?.into());

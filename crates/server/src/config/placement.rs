@@ -16,7 +16,7 @@ pub struct PdConfig {
     /// runs a placement driver of its own.
     pub endpoints: Vec<String>,
     /// Addresses of placement drivers whose cluster this server joins. It runs one of them itself as long as there are fewer
-    /// than three, so that any of the three servers may fail; `endpoints` are for a server that is to run none.
+    /// than `embedded.max-members`, so that any server may fail; `endpoints` are for a server that is to run none.
     pub join: Vec<String>,
     /// The placement driver that this server runs when there are no `endpoints`.
     pub embedded: EmbeddedPdConfig,
@@ -34,6 +34,9 @@ pub struct EmbeddedPdConfig {
     pub peer_addr: String,
     /// The address that they are told. Empty: `peer-addr`.
     pub advertise_peer_addr: String,
+    /// How many servers run a placement driver, 1 to 5; the same on all of them. Three survive the loss of one, five that of
+    /// two, if regions have five replicas as well.
+    pub max_members: usize,
     /// How long old versions stay readable: the safe point of garbage collection is moved along
     /// this far behind the present, as long as no client (TiDB, or an application) moves it
     /// itself. `0s` leaves it to clients. Longer when transactions or backups read further back;
@@ -61,6 +64,7 @@ impl Default for EmbeddedPdConfig {
             advertise_addr: String::new(),
             peer_addr: "127.0.0.1:2380".to_owned(),
             advertise_peer_addr: String::new(),
+            max_members: pd_group::MEMBERS,
             gc_life_time: ReadableDuration::minutes(10),
             gc_run_interval: ReadableDuration::minutes(10),
             gc_reclaim: false,
@@ -175,6 +179,11 @@ impl PdConfig {
         let key = "pd.embedded.advertise-peer-addr";
         let told = &embedded.advertise_peer_addr;
         dialled(problems, key, told, &embedded.peer_addr);
+        if !(1..=pd_group::MEMBERS_MAX).contains(&embedded.max_members) {
+            let allowed = format!("must be from 1 to {}", pd_group::MEMBERS_MAX);
+            let value = embedded.max_members.to_string();
+            problems.push(Problem::new("pd.embedded.max-members", &value, allowed));
+        }
         let (low, high) = (pd::GC_TIME_MIN, pd::GC_TIME_MAX);
         let key = "pd.embedded.gc-life-time";
         if !embedded.gc_life_time.0.is_zero() {

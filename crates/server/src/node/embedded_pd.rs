@@ -75,7 +75,7 @@ impl EmbeddedPd {
             join: join.iter().map(|it| self.url(it)).collect(),
             engine,
             folder: self.member_folder.clone(),
-            members_max: pd_group::MEMBERS,
+            members_max: embedded.max_members,
             replaces_lost: true,
         };
         let opened = pd_group::Server::open(options, &self.runtime, self.env()?).await;
@@ -151,7 +151,7 @@ impl<P: KvEngine> Spare<P> {
         let members = members.map_err(refused)?;
         let urls = members.iter().flat_map(|it| it.get_client_urls());
         let urls: Vec<String> = urls.cloned().collect();
-        if members.len() >= pd_group::MEMBERS || urls.is_empty() {
+        if members.len() >= pd.config.pd.embedded.max_members || urls.is_empty() {
             return Ok(None);
         }
         self.others = urls;

@@ -27,7 +27,7 @@ use yatp::Pool;
 
 use super::embedded_pd::{EmbeddedPd, Spare};
 use super::first_region::wait_for_cut;
-use super::{Addrs, NodeBuilder};
+use super::{Addrs, NodeBuilder, original};
 use crate::below::Below;
 use crate::bootstrap::{Identity, bootstrap};
 use crate::builder::ServiceFactory;
@@ -150,6 +150,7 @@ impl Parts {
         let format = config.storage.format();
         let mut store = store_description(&config, &addrs, started);
         let mut identity = bootstrap(&engine, pd.as_ref(), &mut store, format).await?;
+        self.refuse_copy(&identity, pd.as_ref()).await?;
         let concurrency = self.concurrency_manager(&config, pd.as_ref()).await?;
         know_safe_point(pd.as_ref(), &concurrency, format).await?;
         let (trigger, transport) = shutdown_pair();
@@ -373,7 +374,7 @@ impl Parts {
         let members = pd_group::members_at(join, security, &env, &self.runtime).await;
         let members = members.map_err(|error| Error::EmbeddedPd(error.to_string()))?;
         let urls = members.iter().flat_map(|it| it.get_client_urls()).cloned();
-        Ok((members.len() >= pd_group::MEMBERS).then(|| urls.collect()))
+        Ok((members.len() >= config.pd.embedded.max_members).then(|| urls.collect()))
     }
 
     async fn connect_pd(&mut self, endpoints: &[String]) -> Result<RpcClient> {
@@ -384,6 +385,26 @@ impl Parts {
         self.pd_client = Some(client.clone());
         self.state.pd.store(true, Ordering::Relaxed);
         Ok(client)
+    }
+
+    /// Fails when this store runs already, where the placement driver knows it.
+    async fn refuse_copy(&self, identity: &Identity, pd: &dyn PdClient) -> Result<()> {
+        let stores = pd.get_all_stores(true).await?;
+        // A copy of the only store together with its placement driver is a cluster of its own.
+        let is_all = self.pd_server.is_some() && stores.len() == 1;
+        let known = stores.iter().find(|it| it.get_id() == identity.store_id);
+        if let Some(address) = known.filter(|_| !is_all).map(|it| it.get_address())
+            && original::answers_at(address, identity, &self.security, self.threads.env()).await
+        {
+            return Err(Error::DataDir {
+                path: self.data_dir.path().to_owned(),
+                reason: format!(
+                    "it is a copy of that of store {}, which runs at {address}; to add a server, start it with an empty data directory",
+                    identity.store_id
+                ),
+            });
+        }
+        Ok(())
     }
 
     fn detector(&self, config: &Config, pd: Arc<dyn PdClient>) -> Detector {
@@ -588,6 +609,7 @@ impl Parts {
         let Some(leave) = self.leave.take() else {
             return;
         };
+        self.leaving.0.trigger();
         let limit = self
             .state
             .config()
