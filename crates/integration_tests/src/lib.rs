@@ -3,6 +3,7 @@
 #![doc = include_str!("../README.md")]
 
 pub mod binaries;
+mod cluster;
 pub mod history;
 mod http;
 mod pd_server;
@@ -13,9 +14,10 @@ mod small_disk;
 mod tikv_server;
 mod tls;
 
+pub use cluster::Cluster;
 pub use http::{Response, exchange, get, request};
 pub use pd_server::PdServer;
-pub use ports::free_address;
+pub use ports::{free_address, ports_in_a_row};
 pub use process::Process;
 pub use resources::{allocated_bytes, peak_resident_bytes, resident_bytes};
 pub use small_disk::SmallDisk;

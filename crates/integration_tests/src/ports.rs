@@ -32,6 +32,16 @@ pub fn free_address() -> SocketAddr {
     panic!("no free port between {FIRST} and {}", FIRST + COUNT);
 }
 
+/// The first of so many ports in a row that nobody else gets.
+pub fn ports_in_a_row(count: usize) -> u16 {
+    loop {
+        let ports: Vec<u16> = (0..count).map(|_| free_address().port()).collect();
+        if ports.windows(2).all(|pair| pair[0] + 1 == pair[1]) {
+            return ports[0];
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;

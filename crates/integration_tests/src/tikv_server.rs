@@ -42,6 +42,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Joins the cluster of another server, with a placement driver of its own while there is room for one.
+    #[must_use]
+    pub fn join(self, other: &TikvServer) -> Self {
+        self.argument("--join")
+            .argument(other.pd_endpoints().join(","))
+    }
+
     /// Adds TOML to its configuration file.
     #[must_use]
     pub fn config(mut self, toml: &str) -> Self {
@@ -233,6 +240,16 @@ impl TikvServer {
     /// SIGTERM, without waiting.
     pub fn terminate(&mut self) -> anyhow::Result<()> {
         self.process.terminate()
+    }
+
+    /// SIGSTOP.
+    pub fn pause(&mut self) -> anyhow::Result<()> {
+        self.process.pause()
+    }
+
+    /// SIGCONT.
+    pub fn go_on(&mut self) -> anyhow::Result<()> {
+        self.process.go_on()
     }
 
     /// Waits for the process to end by itself.

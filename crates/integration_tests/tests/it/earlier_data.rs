@@ -164,15 +164,15 @@ async fn now(server: &TikvServer) -> u64 {
 }
 
 /// Starts a server on the directory in `home` and compares all that `manifest` says, also after its placement driver has
-/// become one of two, and after a restart.
+/// become one of three, and after a restart.
 async fn assert_opens(format: &Format, home: TempDir, manifest: &Manifest) {
     let builder = TikvServer::builder()
         .one_region()
         .config(format.config)
         .config(NOTHING_IS_COLLECTED);
     let mut server = builder.start_in(home).await.unwrap();
-    let mut other = None;
-    for start in ["the first start", "another driver joined", "a restart"] {
+    let mut others = Vec::new();
+    for start in ["the first start", "other drivers joined", "a restart"] {
         let mut wire = Wire::connect(&server).await;
         wire.speak(format.version);
         assert_eq!(wire.envelope().get_cluster_id(), manifest.cluster_id);
@@ -194,23 +194,23 @@ async fn assert_opens(format: &Format, home: TempDir, manifest: &Manifest) {
             differences[0]
         );
         match start {
-            "the first start" => other = Some(join(&server).await),
-            "another driver joined" => {
+            "the first start" => others = vec![join(&server, 2).await, join(&server, 3).await],
+            "other drivers joined" => {
                 server.stop().await.unwrap();
                 server.restart().await.unwrap();
             }
             _ => server.stop().await.unwrap(),
         }
     }
-    drop(other);
+    drop(others);
 }
 
-/// A placement driver beside the one in the server. From then on each needs the other.
-async fn join(server: &TikvServer) -> PdServer {
+/// A placement driver beside the one in the server, with which there are `count` of them.
+async fn join(server: &TikvServer, count: usize) -> PdServer {
     let join = format!("--join=http://{}", server.pd_endpoints()[0]);
     let arguments = [
-        &join,
-        "--name=other",
+        join.as_str(),
+        &format!("--name=member-{count}"),
         "--peer-urls=http://127.0.0.1:0",
         // Whoever leads goes by its own settings: they have to be those of the server.
         "--separate-keyspaces=false",
@@ -222,7 +222,7 @@ async fn join(server: &TikvServer) -> PdServer {
     let members = client
         .get_members_async(&GetMembersRequest::default())
         .unwrap();
-    assert_eq!(members.await.unwrap().get_members().len(), 2);
+    assert_eq!(members.await.unwrap().get_members().len(), count);
     other
 }
 

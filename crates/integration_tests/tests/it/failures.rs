@@ -121,7 +121,7 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
-async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     let mut ticks = interval(Duration::from_millis(100));
     while !is_so() {
@@ -136,6 +136,11 @@ async fn the_page_on_failures_tells_what_to_do() {
     let client = RawClient::new_with_config(cluster.drivers(), clients::config()).await;
     let client = client.unwrap();
     client.put("k".to_owned(), "1".to_owned()).await.unwrap();
+
+    for command in commands("A server has to be restarted") {
+        let output = cluster.ctl(&command.replace("ADDRESS", &cluster.servers[1].address));
+        assert!(output.status.success(), "{command}: {}", text(&output));
+    }
 
     cluster.servers[2].process.kill().unwrap();
     client.put("k".to_owned(), "2".to_owned()).await.unwrap();
@@ -172,7 +177,7 @@ async fn the_page_on_failures_tells_what_to_do() {
     for number in [0, 1] {
         cluster.servers[number].process.kill().unwrap();
     }
-    let output = cluster.ctl("status");
+    let output = cluster.ctl(commands("Two of three servers do not answer")[0]);
     let told = text(&output);
     assert_eq!(output.status.code(), Some(5), "{told}");
     for number in [0, 1] {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, WriteFlags};
-use integration_tests::{PdServer, request};
+use integration_tests::{PdServer, TikvServer, request};
 use kvproto::pdpb::{AllocIDRequest, GetMembersRequest, GetMembersResponse, PdClient, TsoRequest};
 use tokio::time::{Instant, interval};
 
@@ -172,4 +172,18 @@ async fn a_member_that_was_removed_stays_away() {
     let says_what_to_do = "start it with an empty data directory";
     assert!(refused.contains(says_what_to_do), "{refused}");
     client.until_served().await;
+}
+
+#[tokio::test]
+async fn five_servers_can_have_a_member_each_and_lose_two() {
+    let builder = || TikvServer::builder().config("[pd.embedded]\nmax-members = 5");
+    let mut servers = vec![builder().start().await.unwrap()];
+    while servers.len() < 5 {
+        servers.push(builder().join(&servers[0]).start().await.unwrap());
+    }
+    let client = Client::of(servers[4].pd_endpoints()[0].parse().unwrap()).await;
+    assert_eq!(client.members().await.get_members().len(), 5);
+    let before = client.until_served().await;
+    drop(servers.drain(..2));
+    assert!(client.until_served().await > before);
 }

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use integration_tests::{Process, binaries, free_address};
+use integration_tests::{Process, binaries, free_address, ports_in_a_row};
 use serde_json::Value;
 use tempfile::TempDir;
 use tikv_client::TransactionClient;
@@ -24,16 +24,6 @@ fn words() -> Vec<String> {
         .skip(1)
         .map(str::to_owned)
         .collect()
-}
-
-/// The first of so many ports in a row that nobody else gets.
-fn ports_in_a_row(count: usize) -> u16 {
-    loop {
-        let ports: Vec<u16> = (0..count).map(|_| free_address().port()).collect();
-        if ports.windows(2).all(|pair| pair[0] + 1 == pair[1]) {
-            return ports[0];
-        }
-    }
 }
 
 /// What it tells as soon as it is ready.

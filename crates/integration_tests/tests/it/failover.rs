@@ -1,0 +1,80 @@
+//! What programs notice when servers that have a placement driver each are restarted, die or hang.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use integration_tests::Cluster;
+use tikv_client::{CheckLevel, RawClient, TransactionClient, TransactionOptions};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+use crate::clients;
+use crate::replicas::{FIRST_REGIONS, until};
+
+/// Sooner than gRPC gives up a connection on which nobody answers, which takes 13 s.
+const SOON: Duration = Duration::from_secs(8);
+/// The published client looks for another placement driver only when it has had its own for so long.
+const RECONNECT: Duration = Duration::from_secs(1);
+
+#[tokio::test]
+async fn stores_leave_a_placement_driver_that_hangs() {
+    let mut cluster = Cluster::start().await.unwrap();
+    let hanging = cluster.pd_leader().await.unwrap();
+    let address = cluster.servers[hanging].client_address().to_string();
+    cluster.servers[hanging].pause().unwrap();
+    // Its first call is passed on to the one that hangs.
+    let other = &cluster.servers[(hanging + 1) % 3];
+    let endpoint = &other.pd_endpoints()[0];
+    let reported = until(endpoint, ("other leaders", FIRST_REGIONS), |_, leader| {
+        !leader.is_empty() && leader != address
+    });
+    timeout(SOON, reported)
+        .await
+        .expect("the next placement driver knows no leaders");
+    let client = clients::transactional(other).await;
+    clients::write(&client, &[("k", "v")]).await;
+}
+
+#[tokio::test]
+async fn no_request_fails_and_no_transaction_ends_while_each_server_is_restarted() {
+    let mut cluster = Cluster::start().await.unwrap();
+    let raw = RawClient::new_with_config(cluster.pd_endpoints(), clients::config());
+    let client = TransactionClient::new_with_config(cluster.pd_endpoints(), clients::config());
+    let (raw, client) = (raw.await.unwrap(), client.await.unwrap());
+    let options = TransactionOptions::new_pessimistic().drop_check(CheckLevel::None);
+    let mut long = client.begin_with_options(options).await.unwrap();
+    long.put("long".to_owned(), "kept".to_owned())
+        .await
+        .unwrap();
+
+    let (is_over, worked) = (Cell::new(false), Notify::new());
+    let work = async {
+        for value in (0_u64..).take_while(|_| !is_over.get()) {
+            let value = value.to_string();
+            raw.put("plain".to_owned(), value.clone()).await.unwrap();
+            assert_eq!(
+                raw.get("plain".to_owned()).await.unwrap().unwrap(),
+                value.as_bytes()
+            );
+            clients::write(&client, &[("a", &value), ("z", &value)]).await;
+            assert_eq!(clients::read(&client, "z").await.unwrap(), value);
+            worked.notify_waiters();
+        }
+    };
+    let restarts = async {
+        for server in &mut cluster.servers {
+            let connected = Instant::now();
+            while connected.elapsed() <= RECONNECT {
+                worked.notified().await;
+            }
+            server.stop().await.unwrap();
+            worked.notified().await;
+            server.restart().await.unwrap();
+            worked.notified().await;
+        }
+        is_over.set(true);
+    };
+    tokio::join!(work, restarts);
+    long.commit().await.unwrap();
+    assert_eq!(clients::read(&client, "long").await.unwrap(), "kept");
+}
