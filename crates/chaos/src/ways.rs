@@ -78,8 +78,7 @@ impl Ways {
         let ways = self.clone();
         tokio::spawn(async move {
             while let Ok((caller, socket)) = listener.accept().await {
-                let from = ways.0.borrow().owner(socket);
-                tokio::spawn(ways.clone().connect(caller, from, to, address));
+                tokio::spawn(ways.clone().connect(caller, socket, to, address));
             }
         });
         Ok(door)
@@ -116,10 +115,12 @@ impl Ways {
         });
     }
 
-    async fn connect(self, caller: TcpStream, from: Option<usize>, to: usize, address: SocketAddr) {
+    async fn connect(self, caller: TcpStream, socket: SocketAddr, to: usize, address: SocketAddr) {
         let Ok(server) = TcpStream::connect(address).await else {
             return;
         };
+        // It takes milliseconds, and a server that is down is called very often.
+        let from = self.0.borrow().owner(socket);
         // Small requests must not wait for others to fill a packet.
         if caller.set_nodelay(true).is_err() || server.set_nodelay(true).is_err() {
             return;
