@@ -23,7 +23,8 @@ pub(crate) struct Plan {
     /// Print the scenarios and measure nothing.
     #[arg(long)]
     list: bool,
-    /// Write the report to docs/bench, to be committed, instead of target/bench.
+    /// Write the report to docs/bench, to be committed, instead of target/bench. With --only the other scenarios stay as
+    /// they are there.
     #[arg(long)]
     save: bool,
     /// Write the report in docs/bench again, with the notes there as they are now, and measure nothing.
@@ -41,7 +42,9 @@ pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     }
     let mut build = machine.cargo();
     build.args(["build", "--release"]);
-    build.args(["--package", "tikv-server", "--package", "bench"]);
+    for package in ["tikv-server", "tikv-ctl", "bench"] {
+        build.args(["--package", package]);
+    }
     run(&mut build)?;
 
     let target = machine.target_directory();
@@ -83,6 +86,9 @@ fn arguments(plan: &Plan) -> Vec<String> {
     }
     if plan.renew {
         arguments.push("--renew".to_owned());
+    }
+    if plan.save && !plan.only.is_empty() {
+        arguments.push("--amend".to_owned());
     }
     if plan.quick {
         arguments.extend(["--mode".to_owned(), "quick".to_owned()]);

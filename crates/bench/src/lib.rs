@@ -24,7 +24,7 @@ pub use compare::{Abba, Repeats};
 pub use interrupt::end_children_when_asked;
 pub use lab::{Lab, Programs, Settings};
 pub use progress::Progress;
-pub use report::{Machine, Report, Saved, table};
+pub use report::{Amendment, Machine, Report, Saved, table};
 pub use sample::{Percentiles, Sample};
 pub use scenario::{Line, Run, SCENARIOS, Scenario, Target, Verdict, run_scenario};
 pub use target::Alone;

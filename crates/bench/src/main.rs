@@ -34,6 +34,9 @@ struct Flags {
     /// Write the report in --out again, with the notes there as they are now, and measure nothing
     #[arg(long)]
     renew: bool,
+    /// Keep what the report in --out says of other scenarios
+    #[arg(long)]
+    amend: bool,
     /// The etcd to compare with
     #[arg(long, value_name = "PROGRAM")]
     etcd: Option<PathBuf>,
@@ -112,6 +115,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         return renew(&flags.out);
     }
     let names = chosen(&flags.only)?;
+    let earlier = flags.amend.then(|| saved(&flags.out)).transpose()?;
     bench::end_children_when_asked().context("catch signals")?;
     let machine = Machine::look();
     let progress = Progress::of_stderr();
@@ -142,8 +146,13 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         machine,
         runs: lab.runs().to_vec(),
         lines,
+        amendments: Vec::new(),
     };
-    let saved = report.save(&flags.out).context("write the report")?;
+    let whole = match earlier {
+        Some(earlier) => earlier.amended(report.clone()),
+        None => report.clone(),
+    };
+    let saved = whole.save(&flags.out).context("write the report")?;
     println!("\n{}", bench::table(&report.lines));
     println!("{}", count(&report.lines));
     println!("report: {}", saved.markdown.display());
@@ -151,10 +160,14 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn renew(directory: &Path) -> anyhow::Result<()> {
+fn saved(directory: &Path) -> anyhow::Result<Report> {
     let json = directory.join("latest.json");
     let text = fs::read_to_string(&json).with_context(|| format!("read {}", json.display()))?;
-    let saved = Report::from_json(&text)?.save(directory)?;
+    Report::from_json(&text)
+}
+
+fn renew(directory: &Path) -> anyhow::Result<()> {
+    let saved = saved(directory)?.save(directory)?;
     println!("report: {}", saved.markdown.display());
     Ok(())
 }

@@ -57,6 +57,10 @@ fn head(text: &mut String, report: &Report) {
         machine.kernel,
         machine.load_before,
     );
+    for amendment in &report.amendments {
+        let scenarios = amendment.scenarios.join(", ");
+        let _ = writeln!(text, "- Measured apart ({scenarios}): {}", amendment.origin);
+    }
 }
 
 fn row(text: &mut String, line: &Line) {

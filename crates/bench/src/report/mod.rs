@@ -13,7 +13,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use crate::procfs;
-use crate::scenario::{Line, Run};
+use crate::scenario::{Line, Run, SCENARIOS};
 
 pub use table::table;
 
@@ -32,6 +32,18 @@ pub struct Report {
     pub lines: Vec<Line>,
     /// The runs that they were computed from.
     pub runs: Vec<Run>,
+    /// Scenarios whose figures are from other calls.
+    #[serde(default)]
+    pub amendments: Vec<Amendment>,
+}
+
+/// Scenarios that were measured apart from the rest of a report.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Amendment {
+    /// Their names.
+    pub scenarios: Vec<String>,
+    /// Date, commit, mode and machine.
+    pub origin: String,
 }
 
 /// The machine, as far as it explains figures.
@@ -78,6 +90,36 @@ pub struct Saved {
 const NOTES: &str = "NOTES.md";
 
 impl Report {
+    /// This report with the scenarios of a newer one in the place of its own.
+    #[must_use]
+    pub fn amended(mut self, newer: Report) -> Report {
+        let mut scenarios: Vec<_> = newer.lines.iter().map(|it| it.scenario.clone()).collect();
+        scenarios.dedup();
+        let place = |name: &str| SCENARIOS.iter().position(|it| it.name == name);
+        self.lines.retain(|it| !scenarios.contains(&it.scenario));
+        self.lines.extend(newer.lines);
+        self.lines.sort_by_key(|it| place(&it.scenario));
+        self.runs.retain(|it| !scenarios.contains(&it.scenario));
+        // One that has failed has runs and no lines.
+        self.runs.extend(
+            newer
+                .runs
+                .into_iter()
+                .filter(|it| scenarios.contains(&it.scenario)),
+        );
+        self.runs.sort_by_key(|it| place(&it.scenario));
+        for earlier in &mut self.amendments {
+            earlier.scenarios.retain(|it| !scenarios.contains(it));
+        }
+        let origin = format!(
+            "{}, commit {}, mode: {}, on {} × {}",
+            newer.date, newer.commit, newer.mode, newer.machine.processors, newer.machine.processor
+        );
+        self.amendments.push(Amendment { scenarios, origin });
+        self.amendments.retain(|it| !it.scenarios.is_empty());
+        self
+    }
+
     /// Writes `latest.json`, `REPORT.md` and `plot.svg` into `directory`. What `NOTES.md` there
     /// says about a scenario whose goal was missed goes into the report.
     pub fn save(&self, directory: &Path) -> anyhow::Result<Saved> {

@@ -20,7 +20,7 @@ const IDLE: u64 = 10_000;
 const WOKEN: usize = 100;
 
 /// The value below which this part of them is.
-fn quantile(mut values: Vec<Duration>, part: f64) -> Option<Duration> {
+pub(super) fn quantile(mut values: Vec<Duration>, part: f64) -> Option<Duration> {
     values.sort();
     let last = values.len().checked_sub(1)?;
     values.get((last as f64 * part).round() as usize).copied()
@@ -41,7 +41,9 @@ pub(super) fn failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     )?;
     let line = |what: &str, part, goal| {
         let found = quantile(gaps.clone(), part).context("no regions")?;
-        let what = format!("{what} that a region gives no answer when its leader is killed");
+        let what = format!(
+            "{what} that a region gives no answer when its leader is killed under half load"
+        );
         let line = Line::new(SCENARIO, what).value(found.as_secs_f64(), "s");
         let line = line.target(Target::AtMost(goal));
         anyhow::Ok(line.remark(format!("it leads {regions}")))
@@ -82,7 +84,8 @@ pub(super) fn idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let (tokio, env) = (&lab.tokio, &lab.env);
     let regions = lab.settings.amount(IDLE) as usize;
     let few = 1 + lab.settings.amount(64) as usize;
-    let (settle, window) = (lab.settings.settle * 5, lab.settings.timing.window * 4);
+    // By default the window is longer than the minute in which each region is reported once.
+    let (settle, window) = (lab.settings.settle * 5, lab.settings.timing.window * 8);
     let (bytes, cpu, firsts, seconds) = lab.progress.during(
         "idle-regions: start three servers, cut regions, leave them alone",
         || {

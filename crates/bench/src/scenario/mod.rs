@@ -4,6 +4,7 @@
 //! is not installed says so in its line.
 
 mod bulk_load;
+mod cluster;
 mod failover;
 mod garbage;
 mod latency;
@@ -126,6 +127,21 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "failover",
         about: "how long regions give no answer when the server that leads them is killed",
         run: failover::failover,
+    },
+    Scenario {
+        name: "pd-failover",
+        about: "how long there are no timestamps when the leader of the placement drivers is killed",
+        run: cluster::pd_failover,
+    },
+    Scenario {
+        name: "idle-member",
+        about: "memory of an idle server in a cluster, and the time until it is ready",
+        run: cluster::idle_member,
+    },
+    Scenario {
+        name: "playground",
+        about: "how soon the cluster of the playground is ready",
+        run: cluster::playground,
     },
     Scenario {
         name: "rolling-restart",

@@ -123,7 +123,7 @@ pub(super) fn tso(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     Ok(vec![
         Line::new(SCENARIO, what)
             .repeats(Repeats::mean([first, second]), "million")
-            .target(Target::AtLeast(1.0)),
+            .target(Target::AtLeast(3.0)),
     ])
 }
 

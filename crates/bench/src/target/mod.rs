@@ -18,6 +18,7 @@ pub(crate) use etcd::{Etcd, put as etcd_put};
 pub(crate) use keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
 pub(crate) use local::{PlainFile, RaftLog, Rocks};
 pub(crate) use modes::{etcd_get, etcd_set_unchanged};
+pub(crate) use ready::until;
 pub(crate) use redis::{Fsync, Redis};
 pub(crate) use regions::LargeRegion;
 pub(crate) use store::{Pending, Store, bytes_of_thread};

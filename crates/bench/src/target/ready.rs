@@ -12,7 +12,7 @@ use integration_tests::Process;
 const POLL: Duration = Duration::from_millis(20);
 
 /// What `look` finds in the end. It says why there is nothing yet, which is the error if it stays so for `patience`.
-pub(super) fn until<T>(
+pub(crate) fn until<T>(
     patience: Duration,
     mut look: impl FnMut() -> anyhow::Result<Result<T, String>>,
 ) -> anyhow::Result<T> {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use grpcio::{CallOption, Environment};
 use integration_tests::TikvServer;
 use kvproto::tikvpb::TikvClient;
@@ -283,7 +283,32 @@ impl Trio {
         Ok((all, given_up))
     }
 
-    /// Writes to some regions all the time, and kills their leader after `before`. How long each of them gives no answer.
+    /// How long a write takes when every `step`th region is written to without a pause: the servers can do no more.
+    fn turn_at_capacity(
+        &self,
+        tokio: &Runtime,
+        step: usize,
+        length: Duration,
+    ) -> anyhow::Result<Duration> {
+        let (client, end) = (&self.members[&self.leader].client, Instant::now() + length);
+        let writers = (0..self.regions.len())
+            .step_by(step)
+            .map(|number| async move {
+                let put = put(context(&self.regions[number], self.leader)?, number);
+                let mut written = 0_u32;
+                while Instant::now() < end {
+                    written += u32::from(!client.raw_put_async(&put)?.await?.has_region_error());
+                }
+                anyhow::Ok(written)
+            });
+        let written = tokio.block_on(try_join_all(writers))?;
+        let spent = length * u32::try_from(written.len())?;
+        spent
+            .checked_div(written.iter().sum())
+            .context("nothing was written")
+    }
+
+    /// Writes to some regions half as fast as can be, and kills their leader after `before`. How long each of them gives no answer.
     pub(crate) fn kill_leader(
         &mut self,
         tokio: &Runtime,
@@ -294,6 +319,7 @@ impl Trio {
         let stores: Vec<_> = self.members.keys().copied().collect();
         let clients = self.clients();
         let step = (self.regions.len() / asked).max(1);
+        let turn = 2 * self.turn_at_capacity(tokio, step, before)?;
         let begin = Instant::now();
         let killed = begin + before;
         let end = killed + after;
@@ -303,7 +329,7 @@ impl Trio {
             let (clients, stores) = (&clients, &stores);
             async move {
                 let (mut store, mut answered, mut longest) = (leader, begin, Duration::ZERO);
-                let mut pause = tokio::time::interval(PAUSE);
+                let mut pause = tokio::time::interval(turn);
                 while Instant::now() < end {
                     pause.tick().await;
                     let put = put(context(&region, store)?, number);

@@ -75,6 +75,7 @@ fn report() -> Report {
         ..line("floors", "RocksDB get", Some(812_345.6), None)
     };
     Report {
+        amendments: Vec::new(),
         date: "2026-01-31".to_owned(),
         commit: "0123456789ab".to_owned(),
         mode: "default".to_owned(),
@@ -132,6 +133,30 @@ fn a_report_is_read_again_as_it_was_written() {
     let text = report().to_json().unwrap();
     assert_eq!(Report::from_json(&text).unwrap(), report());
     assert!(Report::from_json("{}").is_err());
+}
+
+#[test]
+fn a_scenario_that_is_measured_again_replaces_its_own_figures_and_says_so() {
+    let again = |commit: &str, value| Report {
+        commit: commit.to_owned(),
+        lines: vec![line("kv-scan", "rows", Some(value), None)],
+        ..Report::default()
+    };
+    let amended = report()
+        .amended(again("first", 1.0))
+        .amended(again("second", 2.0));
+    let (scans, others): (Vec<_>, Vec<_>) = amended
+        .lines
+        .iter()
+        .partition(|it| it.scenario == "kv-scan");
+    assert_eq!(scans, [&again("", 2.0).lines[0]]);
+    assert_eq!(others.len(), report().lines.len() - 1);
+    assert_eq!(amended.runs, report().runs);
+    let text = amended.markdown("");
+    assert!(
+        text.contains("commit second") && !text.contains("commit first"),
+        "{text}"
+    );
 }
 
 #[test]

@@ -23,6 +23,8 @@ fn every_driver_of_our_server_works() {
         "one-phase",
         "pessimistic-lock",
         "rolled-back",
+        "idle-member",
+        "playground",
         "floors",
     ];
     for name in names {

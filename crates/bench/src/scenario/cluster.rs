@@ -1,0 +1,177 @@
+//! Three servers with a placement driver each: how soon they are there, what they take when idle, and how long nobody gets a
+//! timestamp when the leader of the drivers dies.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use futures::executor::block_on;
+use futures::{SinkExt as _, TryStreamExt as _};
+use grpcio::{CallOption, Environment, WriteFlags};
+use integration_tests::{Cluster, Process, binaries, ports_in_a_row};
+use kvproto::pdpb::{GetMembersRequest, PdClient, TsoRequest};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use super::failover::quantile;
+use super::line::{Line, Target};
+use crate::client::connect;
+use crate::lab::Lab;
+use crate::target::until;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Kills for each start that other scenarios measure.
+const KILLS: usize = 4;
+/// A member that has just started votes for nobody; after this it does.
+const RESTED: Duration = Duration::from_secs(1);
+/// Ports that a playground of three servers needs in a row.
+const PLAYGROUND_PORTS: usize = 24;
+
+fn median_seconds(times: Vec<Duration>) -> anyhow::Result<f64> {
+    Ok(quantile(times, 0.5).context("no starts")?.as_secs_f64())
+}
+
+pub(super) fn idle_member(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    const SCENARIO: &str = "idle-member";
+    let (tokio, settings) = (&lab.tokio, lab.settings);
+    let (mib, joined, restarts) = lab.progress.during(
+        "idle-member: start three servers, leave them alone, restart them",
+        || {
+            let mut servers = tokio.block_on(Cluster::start())?.servers;
+            let joined = servers.iter().map(|it| it.ready_after()).max();
+            // Being left alone is what is measured.
+            std::thread::sleep(settings.settle * 2);
+            let (mut bytes, mut restarts) = (0, Vec::new());
+            for server in &servers {
+                bytes = server.resident_bytes()?.max(bytes);
+            }
+            for number in (0..servers.len()).cycle().take(settings.starts) {
+                tokio.block_on(servers[number].stop())?;
+                tokio.block_on(servers[number].restart())?;
+                restarts.push(servers[number].ready_after());
+            }
+            Ok((
+                bytes as f64 / f64::from(1 << 20),
+                joined.context("no servers")?,
+                restarts,
+            ))
+        },
+        |(mib, ..)| format!("{mib:.0} MiB"),
+    )?;
+    Ok(vec![
+        Line::new(
+            SCENARIO,
+            "resident memory of the largest of three idle servers with a placement driver each",
+        )
+        .value(mib, "MiB")
+        .target(Target::AtMost(80.0)),
+        Line::new(SCENARIO, "time until one of them is ready after a restart")
+            .value(median_seconds(restarts)? * 1e3, "ms")
+            .target(Target::AtMost(700.0)),
+        Line::new(SCENARIO, "time until the slowest was ready when it joined")
+            .value(joined.as_secs_f64() * 1e3, "ms")
+            .target(Target::AtMost(700.0)),
+    ])
+}
+
+pub(super) fn pd_failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let (tokio, env, kills) = (&lab.tokio, &lab.env, lab.settings.starts * KILLS);
+    let gaps: Vec<Duration> = lab.progress.during(
+        &format!("pd-failover: kill the leader of the placement drivers {kills} times"),
+        || {
+            let mut cluster = tokio.block_on(Cluster::start())?;
+            (0..kills)
+                .map(|_| kill_pd_leader(tokio, env, &mut cluster))
+                .collect()
+        },
+        |_| "timestamps have grown each time".to_owned(),
+    )?;
+    let line = |what: &str, part, goal| {
+        let found = quantile(gaps.clone(), part).context("no kills")?;
+        let what = format!(
+            "{what} time without timestamps, of {kills} kills of the placement drivers' leader"
+        );
+        let line = Line::new("pd-failover", what).value(found.as_secs_f64(), "s");
+        Ok(line.target(Target::AtMost(goal)))
+    };
+    [line("median", 0.5, 1.0), line("longest", 1.0, 2.0)]
+        .into_iter()
+        .collect()
+}
+
+/// The time from the kill until a client that asks another member has a timestamp. The server runs again afterwards.
+fn kill_pd_leader(
+    tokio: &Runtime,
+    env: &Arc<Environment>,
+    cluster: &mut Cluster,
+) -> anyhow::Result<Duration> {
+    // Nothing tells when that time is over.
+    std::thread::sleep(RESTED);
+    let leader = tokio.block_on(cluster.pd_leader())?;
+    let endpoints = cluster.pd_endpoints();
+    let client = PdClient::new(connect(env, &endpoints[(leader + 1) % endpoints.len()]));
+    let next = || {
+        until(PATIENCE, || {
+            Ok(timestamp(&client).map_err(|error| error.to_string()))
+        })
+    };
+    let before = next()?;
+    let killed = Instant::now();
+    cluster.servers[leader].kill()?;
+    let after = next()?;
+    let gap = killed.elapsed();
+    ensure!(after > before, "timestamp {after:?} follows {before:?}");
+    tokio.block_on(cluster.servers[leader].restart())?;
+    Ok(gap)
+}
+
+fn timestamp(client: &PdClient) -> anyhow::Result<(i64, i64)> {
+    let members = client.get_members(&GetMembersRequest::default())?;
+    let mut request = TsoRequest::default();
+    request
+        .mut_header()
+        .set_cluster_id(members.get_header().get_cluster_id());
+    request.set_count(1);
+    let (mut asking, mut answers) = client.tso_opt(CallOption::default().timeout(PATIENCE))?;
+    block_on(asking.send((request, WriteFlags::default())))?;
+    let ts = block_on(answers.try_next())?
+        .context("no answer")?
+        .take_timestamp();
+    Ok((ts.get_physical(), ts.get_logical()))
+}
+
+pub(super) fn playground(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let mut times = Vec::new();
+    for _ in 0..lab.settings.starts {
+        let start = || start_playground(&lab.tokio);
+        times.push(lab.progress.during("playground: start", start, |took| {
+            format!("ready after {took:.1?}")
+        })?);
+    }
+    let line = Line::new(
+        "playground",
+        "time until the three servers of the playground are ready",
+    );
+    Ok(vec![
+        line.value(median_seconds(times)?, "s")
+            .target(Target::AtMost(5.0)),
+    ])
+}
+
+fn start_playground(tokio: &Runtime) -> anyhow::Result<Duration> {
+    let home = TempDir::with_prefix("tikv-bench-")?;
+    let port = ports_in_a_row(PLAYGROUND_PORTS).to_string();
+    let arguments = ["playground", "--json", "--first-port", &port].map(str::to_owned);
+    let log = home.path().join("log");
+    let mut playground =
+        Process::spawn("the playground", &binaries::tikv_ctl()?, &arguments, &log)?;
+    let took = until(PATIENCE, || {
+        let told = playground.log();
+        let is_ready = told.lines().any(|line| line.starts_with('{'));
+        Ok(is_ready.then(|| playground.started().elapsed()).ok_or(told))
+    });
+    // Killed, it would leave its servers behind.
+    playground.terminate()?;
+    tokio.block_on(playground.wait(PATIENCE))?;
+    took
+}
