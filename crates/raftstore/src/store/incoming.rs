@@ -109,7 +109,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     }
 
     /// Whether it has forgotten nobody who may still have a lease.
-    fn may_vote(&self, now: Instant) -> bool {
+    pub(super) fn may_vote(&self, now: Instant) -> bool {
         fail_point!("raftstore_votes_after_start", |_| true);
         now >= self.votes_from
     }

@@ -249,6 +249,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         for region_id in asleep.copied().collect::<Vec<_>>() {
             self.wake(region_id).into_iter().for_each(Peer::stir);
         }
+        // Who stands for election votes for itself.
+        let may_stand = self.may_vote(now);
         let can_sleep = self.lives.liveness.is_some();
         for region_id in std::mem::take(&mut self.ticking) {
             let Some(peer) = self.peers.get_mut(&region_id) else {
@@ -262,7 +264,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             if peer.has_work() {
                 self.awake.insert(region_id);
             }
-            if let Some(life) = peer.leave_unsupported() {
+            if may_stand && let Some(life) = peer.leave_unsupported() {
                 self.vacate(region_id, life.0, Some(life), now);
             }
         }
