@@ -200,6 +200,11 @@ impl Liveness {
         })
     }
 
+    /// Whether a store was heard before, and has fallen silent.
+    pub fn is_silent(&self, store_id: u64) -> bool {
+        self.known.lock().support.has_run_out(store_id)
+    }
+
     /// Whether a store is still promised what it was.
     pub fn keeps(&self, store_id: u64, promise: Answer) -> bool {
         let promised = self.known.lock().support.promised_to(store_id);

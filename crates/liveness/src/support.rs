@@ -1,6 +1,7 @@
 //! What this store has promised to others.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use runtime::Instant;
 
@@ -9,6 +10,8 @@ use crate::settings::PROMISE_MAX;
 
 /// So many beats may be without an answer before support is no longer renewed.
 const UNANSWERED_MAX: u64 = 3;
+/// For so long after a beat, one with a lower number is taken for a late one.
+const OVERTAKEN_MAX: Duration = PROMISE_MAX.saturating_mul(2);
 
 #[derive(Default)]
 struct Promise {
@@ -57,7 +60,10 @@ impl Support {
         }
         if beat.number <= promise.number {
             // It was overtaken. But if nothing newer comes, the number that all others fall behind was wrong.
-            if promise.heard.is_none_or(|heard| now < heard + PROMISE_MAX) {
+            if promise
+                .heard
+                .is_none_or(|heard| now < heard + OVERTAKEN_MAX)
+            {
                 return 0;
             }
             tracing::warn!(
@@ -85,6 +91,11 @@ impl Support {
     pub(crate) fn promised_to(&self, store_id: u64) -> Option<(u64, u64)> {
         let promise = self.to.get(&store_id)?;
         promise.until.map(|_| (promise.life, promise.generation))
+    }
+
+    /// Whether a store has asked before, and is promised nothing now.
+    pub(crate) fn has_run_out(&self, store_id: u64) -> bool {
+        self.to.get(&store_id).is_some_and(|it| it.until.is_none())
     }
 
     /// When the next promise runs out.

@@ -159,7 +159,7 @@ fn a_beat_with_a_number_that_lies_does_not_silence_a_store_for_good() {
     };
     two.heard(&lie, start);
     assert_eq!(ask(&one, &two, start + MS * 100).generation, 0);
-    let later = start + PROMISE_MAX;
+    let later = start + PROMISE_MAX * 2;
     let second = ask(&one, &two, later);
     assert!(keeps(&two, second, later));
     assert!(!keeps(&two, first, later));

@@ -30,6 +30,21 @@ impl<L: RaftLog> Peer<L> {
         }
     }
 
+    /// Goes on leading at once if the store of the one that is awaited has fallen silent.
+    pub(crate) fn give_up_hopeless_transfer(&mut self) {
+        let awaited = self.raft.raft.lead_transferee;
+        if awaited.is_some_and(|peer_id| self.is_on_silent_store(peer_id)) {
+            self.raft.raft.abort_leader_transfer();
+        }
+    }
+
+    /// Stores know that seconds before a region or the placement driver does.
+    fn is_on_silent_store(&self, peer_id: u64) -> bool {
+        let member = members::by_id(self.region(), peer_id);
+        let known = self.liveness.as_ref().zip(member);
+        known.is_some_and(|(liveness, member)| liveness.is_silent(member.get_store_id()))
+    }
+
     /// Hands the leadership to another member. It is an attempt: whether it succeeds is seen by who leads.
     pub fn transfer_leader(&mut self, peer_id: u64) -> Result<(), Refusal> {
         let region_id = self.region().get_id();
@@ -46,7 +61,9 @@ impl<L: RaftLog> Peer<L> {
             return Err(refusals::refused(region_id, what));
         }
         // Nothing is written while the other one is awaited, and it may be gone for good.
-        if self.silent_ticks(peer_id) > self.context.config.election_ticks / 2 {
+        if self.silent_ticks(peer_id) > self.context.config.election_ticks / 2
+            || self.is_on_silent_store(peer_id)
+        {
             let what = format!("peer {peer_id} has not answered for a while, and may be gone");
             return Err(refusals::refused(region_id, what));
         }

@@ -132,6 +132,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         fail_point!("raftstore_death_unnoticed", |_| ());
         let mut left = Vec::new();
         for (region_id, peer) in &mut self.peers {
+            peer.give_up_hopeless_transfer();
             let leaver = news.given_up.iter().find(|it| peer.is_left_by(**it));
             if let Some(life) = leaver {
                 left.push((*region_id, *life));

@@ -90,6 +90,29 @@ fn a_new_leader_does_not_wait_long_for_what_was_lost() {
 }
 
 #[test]
+fn a_leader_does_not_wait_for_a_dead_store_to_take_over() {
+    let mut lives = Lives::new();
+    lives.cluster.store(1).wake(1).unwrap().campaign();
+    lives.step(&mut false);
+    lives.stores.remove(&2);
+    lives.cluster.crash(2, None);
+    let hand_over = |lives: &mut Lives| {
+        let leader = lives.cluster.store(1).wake(1).unwrap();
+        let mut peers = leader.region().get_peers().iter();
+        let dead = peers.find(|it| it.get_store_id() == 2).unwrap().get_id();
+        leader.transfer_leader(dead)
+    };
+    assert!(hand_over(&mut lives).is_ok(), "nobody can know yet");
+    for _ in 0..SOON {
+        lives.step(&mut false);
+    }
+    assert!(hand_over(&mut lives).is_err());
+    let written = lives.cluster.put(1, 1, "a", "1");
+    lives.step(&mut false);
+    assert!(matches!(*written.lock(), Fate::Done(_)));
+}
+
+#[test]
 fn a_leader_that_dies_before_its_first_beat_has_arrived_is_missed_all_the_same() {
     let mut lives = Lives::new();
     lives.stores.remove(&1);
