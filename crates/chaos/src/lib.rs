@@ -16,6 +16,7 @@ use tempfile::TempDir;
 use tokio::time::{Instant, interval};
 
 mod accounts;
+mod callers;
 mod cluster;
 mod commit;
 mod disk;
@@ -37,6 +38,8 @@ const LOOK: Duration = Duration::from_millis(50);
 const ROUND: Duration = Duration::from_secs(30);
 /// After the last trouble the cluster is whole within this.
 const WHOLE_MAX: Duration = Duration::from_secs(60);
+/// Meanwhile it is told so often what is missing.
+const TELL_MISSING: Duration = Duration::from_secs(10);
 /// Regions begin at these letters, so that transactions reach over several.
 const BOUNDS: [&str; 3] = ["e", "k", "r"];
 
@@ -158,6 +161,7 @@ impl Run<'_> {
     async fn until_whole(&mut self, work: &Work) -> anyhow::Result<Duration> {
         let healed = Instant::now();
         let before = work.counts();
+        let mut told = healed;
         let mut ticks = interval(LOOK);
         loop {
             ticks.tick().await;
@@ -175,6 +179,10 @@ impl Run<'_> {
                 return Ok(healed.elapsed());
             };
             ensure!(healed.elapsed() < WHOLE_MAX, "not whole in time: {missing}");
+            if told.elapsed() > TELL_MISSING {
+                self.tell(&format!("not whole yet: {missing}"));
+                told = Instant::now();
+            }
             // A server whose disk was full may give up only now.
             self.troubles.heal(&mut self.cluster)?;
         }

@@ -7,16 +7,18 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use integration_tests::free_address;
-use procfs::process::{FDTarget, Process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
+
+use crate::callers::Callers;
 
 /// Bytes that are read at once.
 const CHUNK: usize = 64 << 10;
@@ -35,7 +37,6 @@ struct Way {
 #[derive(Default)]
 struct State {
     ways: BTreeMap<(usize, usize), Way>,
-    pids: BTreeMap<usize, u32>,
 }
 
 impl State {
@@ -44,30 +45,21 @@ impl State {
         let known = from.zip(to).and_then(|way| self.ways.get(&way));
         known.copied().unwrap_or_default()
     }
-
-    /// Whose socket this is, if it is a server's.
-    fn owner(&self, socket: SocketAddr) -> Option<usize> {
-        let sockets = procfs::net::tcp().ok()?;
-        let inode = sockets.iter().find(|it| it.local_address == socket)?.inode;
-        let has_it = |pid: u32| {
-            let files = Process::new(i32::try_from(pid).ok()?).ok()?.fd().ok()?;
-            let mut targets = files.filter_map(Result::ok).map(|file| file.target);
-            targets.find(|target| matches!(target, FDTarget::Socket(found) if *found == inode))
-        };
-        let mut servers = self.pids.iter();
-        servers
-            .find(|(_, pid)| has_it(**pid).is_some())
-            .map(|(server, _)| *server)
-    }
 }
 
 /// Numbered servers, and the state of the ways from each to each.
 #[derive(Clone)]
-pub(crate) struct Ways(watch::Sender<State>);
+pub(crate) struct Ways {
+    state: watch::Sender<State>,
+    callers: Arc<Callers>,
+}
 
 impl Ways {
     pub(crate) fn new() -> Ways {
-        Ways(watch::Sender::new(State::default()))
+        Ways {
+            state: watch::Sender::new(State::default()),
+            callers: Arc::default(),
+        }
     }
 
     /// A door to `address`, where a server listens or will. The answer is the address of the door.
@@ -78,7 +70,7 @@ impl Ways {
         let ways = self.clone();
         tokio::spawn(async move {
             while let Ok((caller, socket)) = listener.accept().await {
-                tokio::spawn(ways.clone().connect(caller, socket, to, address));
+                tokio::spawn(ways.clone().connect(caller, (socket, door), to, address));
             }
         });
         Ok(door)
@@ -86,13 +78,11 @@ impl Ways {
 
     /// Tells which process a server is from now on.
     pub(crate) fn started(&self, server: usize, pid: u32) {
-        self.0.send_modify(|state| {
-            state.pids.insert(server, pid);
-        });
+        self.callers.started(server, pid);
     }
 
     fn change(&self, from: usize, to: usize, change: impl Fn(&mut Way)) {
-        self.0
+        self.state
             .send_modify(|state| change(state.ways.entry((from, to)).or_default()));
     }
 
@@ -115,17 +105,22 @@ impl Ways {
         });
     }
 
-    async fn connect(self, caller: TcpStream, socket: SocketAddr, to: usize, address: SocketAddr) {
+    async fn connect(
+        self,
+        caller: TcpStream,
+        (socket, door): (SocketAddr, SocketAddr),
+        to: usize,
+        address: SocketAddr,
+    ) {
         let Ok(server) = TcpStream::connect(address).await else {
             return;
         };
-        // It takes milliseconds, and a server that is down is called very often.
-        let from = self.0.borrow().owner(socket);
+        let from = self.callers.owner(socket, door).await;
         // Small requests must not wait for others to fill a packet.
         if caller.set_nodelay(true).is_err() || server.set_nodelay(true).is_err() {
             return;
         }
-        let mut state = self.0.subscribe();
+        let mut state = self.state.subscribe();
         let before = state.borrow().way(from, Some(to)).broken;
         let broken = state.wait_for(|state| state.way(from, Some(to)).broken != before);
         let (from_caller, to_caller) = caller.into_split();
@@ -146,7 +141,7 @@ impl Ways {
         (from, to): (Option<usize>, Option<usize>),
     ) {
         let (queue, mut queued) = mpsc::channel(UNDER_WAY);
-        let state = self.0.subscribe();
+        let state = self.state.subscribe();
         let read = async move {
             let mut buffer = vec![0; CHUNK];
             while let Ok(count @ 1..) = source.read(&mut buffer).await {
@@ -159,7 +154,7 @@ impl Ways {
             drop(queue);
             pending::<()>().await;
         };
-        let mut state = self.0.subscribe();
+        let mut state = self.state.subscribe();
         let write = async move {
             while let Some((due, bytes)) = queued.recv().await {
                 if due > Instant::now() {
