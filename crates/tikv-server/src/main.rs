@@ -6,6 +6,8 @@ mod heap;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -31,6 +33,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 pub static malloc_conf: &[u8; 110] =
     b"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0,narenas:4,\
 tcache:true,prof:true,prof_active:false\0";
+
+/// How long a start may go on after the server was asked to stop.
+const START_GRACE: Duration = Duration::from_secs(3);
 
 const SUCCESS: i32 = 0;
 const FAILURE: i32 = 1;
@@ -121,6 +126,31 @@ fn read(path: &Path) -> anyhow::Result<Loaded<Config>> {
     })
 }
 
+/// Waits for the signal to stop. A start may wait long for other servers: if it has not closed `started` soon after the signal the
+/// process ends where it is, which is as safe as a crash.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the runtime comes with the node, which is not there yet"
+)]
+fn watch_signals(
+    started: Receiver<()>,
+) -> std::io::Result<JoinHandle<std::io::Result<&'static str>>> {
+    let signals = StopSignals::register()?;
+    thread::Builder::new()
+        .name("signals".to_owned())
+        .spawn(move || {
+            let name = signals.wait()?;
+            if started.recv_timeout(START_GRACE) == Err(RecvTimeoutError::Timeout) {
+                say(
+                    &mut std::io::stderr(),
+                    &format!("tikv-server: stopped by {name} before it was ready"),
+                );
+                signal::leave(SUCCESS);
+            }
+            Ok(name)
+        })
+}
+
 fn serve(
     config: Config,
     config_file: Option<PathBuf>,
@@ -134,7 +164,8 @@ fn serve(
         data_dir = %data_dir.display(),
         "starting"
     );
-    let signals = StopSignals::register().context("cannot handle signals")?;
+    let (starting, started) = mpsc::channel();
+    let signals = watch_signals(started).context("cannot handle signals")?;
     let mut builder = NodeBuilder::new(config)
         .log(log)
         .heap_profiler(Arc::new(heap::Heap));
@@ -142,6 +173,7 @@ fn serve(
         builder = builder.config_file(path);
     }
     let node = builder.start()?;
+    drop(starting);
     let addrs = node.addrs();
     tracing::info!(
         addr = addrs.advertised,
@@ -159,7 +191,10 @@ fn serve(
             data_dir.display()
         ),
     );
-    let signal = signals.wait().context("cannot wait for signals")?;
+    let signal = signals
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    let signal = signal.context("cannot wait for signals")?;
     tracing::info!(signal, within = ?stop_within, "stopping; another signal forces it");
     futures::executor::block_on(node.shutdown());
     tracing::info!("stopped");

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use grpcio::{CallOption, ChannelBuilder, EnvBuilder};
-use integration_tests::{PdServer, TikvServer, binaries, get};
+use integration_tests::{PdServer, Process, TikvServer, binaries, free_address, get};
 use kvproto::healthpb::{HealthCheckRequest, HealthCheckResponse_ServingStatus, HealthClient};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -157,6 +157,24 @@ async fn a_stop_right_after_the_start_is_orderly() {
         server.restart().await.unwrap();
     }
     server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_server_that_waits_for_its_placement_driver_can_be_stopped() {
+    let home = tempfile::tempdir().unwrap();
+    let silent = tokio::net::TcpListener::bind(free_address()).await.unwrap();
+    let arguments = [
+        format!("--data-dir={}", home.path().join("data").display()),
+        format!("--addr={}", free_address()),
+        format!("--status-addr={}", free_address()),
+        format!("--pd-endpoints={}", silent.local_addr().unwrap()),
+    ];
+    let (program, log) = (binaries::tikv_server().unwrap(), home.path().join("log"));
+    let mut server = Process::spawn("a server", &program, &arguments, &log).unwrap();
+    let _asked = tokio::time::timeout(STOP, silent.accept()).await.unwrap();
+    server.terminate().unwrap();
+    assert!(server.wait(STOP).await.unwrap().success());
+    assert!(server.log().contains("before it was ready"));
 }
 
 #[tokio::test]
