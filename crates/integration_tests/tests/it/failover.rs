@@ -31,7 +31,9 @@ async fn stores_leave_a_placement_driver_that_hangs() {
     timeout(SOON, reported)
         .await
         .expect("the next placement driver knows no leaders");
-    let client = clients::transactional(other).await;
+    // The published client may ask any member when it connects, and waits for it without a limit.
+    cluster.servers[hanging].go_on().unwrap();
+    let client = clients::transactional(&cluster.servers[(hanging + 1) % 3]).await;
     clients::write(&client, &[("k", "v")]).await;
 }
 
