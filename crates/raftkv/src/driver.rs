@@ -171,7 +171,8 @@ impl<E: KvEngine, L: RaftLog> Driver<E, L> {
             Order::Read(region_id, command) => self.store.read(region_id, command, now),
             Order::Tell(question) => self.tell(question),
             order => {
-                let error = region_error::undetermined_result("no space left on the disk");
+                // Nothing of it has begun. Were that left in doubt, its keys would stay latched.
+                let error = region_error::disk_full(self.store_id, "no space left on the disk");
                 order.refuse(error.into());
             }
         }

@@ -268,7 +268,7 @@ async fn a_log_that_could_not_be_made_ends_the_process_when_there_is_room() {
     while writer.write().await.is_none() {
         assert!(Instant::now() < deadline, "never refused");
     }
-    assert!(writer.write().await.unwrap().has_undetermined_result());
+    assert!(writer.write().await.unwrap().has_disk_full());
     writer.check_acknowledged().await;
     disk.empty_of_files().unwrap();
     let put = |request: &mut RawPutRequest| request.set_value(b"once more".to_vec());

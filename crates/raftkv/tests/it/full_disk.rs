@@ -65,12 +65,12 @@ impl Subject {
     fn check(&self, fill: impl Fn(&Disks, bool)) {
         self.put("before").unwrap();
         fill(&self.disks, true);
-        for name in ["first", "second"] {
-            match self.put(name) {
-                Err(Error::Region(error)) if error.has_undetermined_result() => {}
-                outcome => panic!("{outcome:?}"),
-            }
-        }
+        let refusal = |name| match self.put(name) {
+            Err(Error::Region(error)) => error,
+            outcome => panic!("{outcome:?}"),
+        };
+        assert!(refusal("first").has_undetermined_result());
+        assert!(refusal("second").has_disk_full(), "it has not begun");
         // Longer than any lease.
         self.stepper.advance(Duration::from_secs(60));
         assert_eq!(self.get("before").unwrap(), b"before");

@@ -709,7 +709,13 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// The disk is full in the middle of a round. What was proposed may take place when there is room again.
+    ///
+    /// An answer that leaves this open keeps the keys latched until a restart. So where other members can serve the clients
+    /// meanwhile, the answer waits until it is known.
     pub(crate) fn stalled(&mut self) {
+        if !self.raft.raft.prs().is_singleton() {
+            return;
+        }
         let error = kv::region_error::undetermined_result("no space left on the disk").into();
         self.proposals.answer_all(&error);
     }

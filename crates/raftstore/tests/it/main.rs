@@ -7,6 +7,7 @@ mod cluster;
 mod deaths;
 mod elections;
 mod faults;
+mod full_disk;
 mod input;
 mod restarts;
 mod scripts;

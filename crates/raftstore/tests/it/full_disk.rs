@@ -1,0 +1,24 @@
+//! A leader among others whose disk is full in the middle of a round.
+
+use raftstore::Config;
+
+use crate::cluster::{Cluster, Fate};
+
+#[test]
+fn a_write_is_answered_when_its_fate_is_known() {
+    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    cluster.store(1).wake(1).unwrap().campaign();
+    cluster.run(1);
+    cluster.settle();
+
+    cluster.nodes[&1].log.fill_disk(true);
+    let written = cluster.put(1, 1, "a", "1");
+    cluster.run(1);
+    assert!(cluster.store(1).is_stalled());
+    assert!(matches!(*written.lock(), Fate::Waiting));
+
+    cluster.nodes[&1].log.fill_disk(false);
+    cluster.run(1);
+    cluster.settle();
+    assert!(matches!(*written.lock(), Fate::Done(_)));
+}
