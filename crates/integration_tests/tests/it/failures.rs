@@ -131,16 +131,20 @@ pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
+async fn the_page_on_failures_tells_how_to_restart() {
+    let cluster = Cluster::of_three().await;
+    for command in commands("A server has to be restarted") {
+        let output = cluster.ctl(&command.replace("ADDRESS", &cluster.servers[1].address));
+        assert!(output.status.success(), "{command}: {}", text(&output));
+    }
+}
+
+#[tokio::test]
 async fn the_page_on_failures_tells_what_to_do() {
     let mut cluster = Cluster::of_three().await;
     let client = RawClient::new_with_config(cluster.drivers(), clients::config()).await;
     let client = client.unwrap();
     client.put("k".to_owned(), "1".to_owned()).await.unwrap();
-
-    for command in commands("A server has to be restarted") {
-        let output = cluster.ctl(&command.replace("ADDRESS", &cluster.servers[1].address));
-        assert!(output.status.success(), "{command}: {}", text(&output));
-    }
 
     cluster.servers[2].process.kill().unwrap();
     client.put("k".to_owned(), "2".to_owned()).await.unwrap();
