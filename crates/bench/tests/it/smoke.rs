@@ -23,9 +23,9 @@ fn every_driver_of_our_server_works() {
         "one-phase",
         "pessimistic-lock",
         "rolled-back",
+        "floors",
         "idle-member",
         "playground",
-        "floors",
     ];
     for name in names {
         let lines =
