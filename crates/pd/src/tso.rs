@@ -22,6 +22,9 @@ pub const LOGICAL_END: u64 = 1 << 18;
 pub const TICK_MS: u64 = 50;
 /// How far ahead of the physical part a new bound is set.
 pub(crate) const BOUND_AHEAD_MS: u64 = 5_000;
+/// What a start sets aside at least. It counts its bound from the clock: counted from the bound before, each change of the
+/// leader would put timestamps further ahead, where they stand still and no lock expires.
+const START_ROOM_MS: u64 = 100;
 /// The clock must be ahead by more than this before a tick follows it, and a bound is renewed when
 /// no more than this is left of it.
 const GUARD_MS: u64 = 1;
@@ -108,9 +111,10 @@ impl Tso {
     /// What must be on disk before the first timestamp. `None` when time has run out, which only a
     /// damaged bound can bring about.
     pub fn start(&self, now_ms: u64) -> Option<BoundWrite> {
-        let next = now_ms.min(PHYSICAL_MAX).max(self.bound + GUARD_MS);
+        let now_ms = now_ms.min(PHYSICAL_MAX);
+        let next = now_ms.max(self.bound + GUARD_MS);
         (next <= PHYSICAL_MAX + BOUND_AHEAD_MS).then_some(BoundWrite {
-            bound: next + BOUND_AHEAD_MS,
+            bound: (now_ms + BOUND_AHEAD_MS).max(next + START_ROOM_MS),
             next,
         })
     }

@@ -25,7 +25,7 @@ fn nothing_is_handed_out_before_a_bound_is_on_disk() {
     let mut tso = Tso::new(5_000);
     assert_eq!(tso.allocate(1), Allocation::NotStarted);
     let write = tso.tick(1_000).unwrap();
-    assert_eq!(write.bound, 5_001 + BOUND_AHEAD_MS);
+    assert_eq!(write.bound, 1_000 + BOUND_AHEAD_MS);
     assert_eq!(tso.allocate(1), Allocation::NotStarted);
     tso.persisted(write);
     let first = granted(&mut tso, 1);
@@ -36,6 +36,32 @@ fn nothing_is_handed_out_before_a_bound_is_on_disk() {
             logical: 1
         }
     );
+}
+
+/// Timestamps that are ahead of the clock stand still, and no lock expires meanwhile.
+#[test]
+fn one_start_after_another_does_not_run_away_from_the_clock() {
+    let mut saved = 0;
+    for now in (1_000..100_000).step_by(500) {
+        let mut tso = Tso::new(saved);
+        let write = tso.start(now).unwrap();
+        saved = write.bound;
+        tso.persisted(write);
+        let ahead = granted(&mut tso, 1).physical - now;
+        assert!(ahead <= BOUND_AHEAD_MS, "{ahead} ms ahead at {now}");
+    }
+}
+
+#[test]
+fn a_start_far_ahead_of_the_clock_hands_out_as_many_as_are_asked_for() {
+    let mut tso = Tso::new(3_600_000);
+    let most = u32::try_from(LOGICAL_END - 1).unwrap();
+    for _ in 0..3 * START_ROOM_MS {
+        if let Some(write) = tso.tick(1_000) {
+            tso.persisted(write);
+        }
+        assert!(granted(&mut tso, most).physical > 3_600_000);
+    }
 }
 
 #[test]
