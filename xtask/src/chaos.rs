@@ -14,6 +14,9 @@ pub(crate) struct Troubles {
     /// How long.
     #[arg(long, value_name = "M", default_value_t = 1)]
     minutes: u64,
+    /// One server is in trouble at a time instead of two, so that the cluster should answer all the time.
+    #[arg(long)]
+    keep_majority: bool,
     /// Builds everything with all optimisation.
     #[arg(long)]
     release: bool,
@@ -34,5 +37,6 @@ pub(crate) fn chaos(machine: &Machine, troubles: &Troubles) -> anyhow::Result<()
     command.env("TIKV_TEST_BINARIES", &place);
     command.args(["--seed", &troubles.seed.to_string()]);
     command.args(["--minutes", &troubles.minutes.to_string()]);
+    command.args(troubles.keep_majority.then_some("--keep-majority"));
     run(&mut command)
 }

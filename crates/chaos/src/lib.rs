@@ -50,6 +50,8 @@ pub struct Plan {
     pub seed: u64,
     /// No round begins after that, once every trouble has come.
     pub length: Duration,
+    /// One server is in trouble at a time. Otherwise two may be, which leaves no majority.
+    pub keep_majority: bool,
 }
 
 /// What happened. Nothing was wrong.
@@ -143,6 +145,7 @@ impl Run<'_> {
         }
         let took = self.until_whole(&work).await?;
         self.report.recoveries.push(took);
+        let silence = work.counts().get(&Kind::Write).map(|count| count.silence);
         for (kind, count) in work.counts() {
             self.report.counts.entry(kind).or_default().add(count);
         }
@@ -151,7 +154,8 @@ impl Run<'_> {
             bail!("after round {number}: {wrong}");
         }
         self.tell(&format!(
-            "round {number}: whole again after {:.1} s, and nothing is wrong",
+            "round {number}: no raw write for {:.1} s, whole again after {:.1} s, and nothing is wrong",
+            silence.unwrap_or_default().as_secs_f64(),
             took.as_secs_f64()
         ));
         Ok(())
@@ -207,8 +211,9 @@ async fn run_in(home: &TempDir, plan: &Plan, tell: &dyn Fn(&str)) -> anyhow::Res
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let cluster = Cluster::start(home.path()).await?;
     cluster.split_at(&BOUNDS)?;
+    let at_once = if plan.keep_majority { 1 } else { 2 };
     let mut run = Run {
-        troubles: Troubles::new(rng.random()),
+        troubles: Troubles::new(rng.random(), at_once),
         cluster,
         rng,
         timestamps: Arc::default(),

@@ -19,13 +19,21 @@ struct Arguments {
     /// How long, in minutes. The last round is played to its end.
     #[arg(long, default_value_t = 1)]
     minutes: u64,
+    /// One server is in trouble at a time instead of two, so that the cluster should answer all the time.
+    #[arg(long)]
+    keep_majority: bool,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Arguments { seed, minutes } = Arguments::parse();
+    let Arguments {
+        seed,
+        minutes,
+        keep_majority,
+    } = Arguments::parse();
     let plan = Plan {
         seed,
         length: Duration::from_secs(60 * minutes),
+        keep_majority,
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

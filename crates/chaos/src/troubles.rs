@@ -16,8 +16,6 @@ const PAUSE_MS: std::ops::Range<u64> = 500..4_000;
 /// Beyond every lease and election.
 const LENGTH_MS: std::ops::Range<u64> = 200..9_000;
 const DELAY_MS: std::ops::Range<u64> = 10..200;
-/// So many servers may be in trouble at once; two of three are no majority.
-const AT_ONCE: usize = 2;
 /// Until a server that was asked to has ended.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
@@ -85,6 +83,8 @@ impl Trouble {
 /// Chooses troubles, and remembers which go on.
 pub(crate) struct Troubles {
     rng: StdRng,
+    /// So many servers may be in trouble at once.
+    at_once: usize,
     /// Those that come next: each comes before any comes again.
     deck: Vec<Trouble>,
     /// By server.
@@ -95,9 +95,10 @@ pub(crate) struct Troubles {
 }
 
 impl Troubles {
-    pub(crate) fn new(seed: u64) -> Troubles {
+    pub(crate) fn new(seed: u64, at_once: usize) -> Troubles {
         Troubles {
             rng: StdRng::seed_from_u64(seed),
+            at_once,
             deck: Vec::new(),
             running: BTreeMap::new(),
             next: Instant::now(),
@@ -117,7 +118,7 @@ impl Troubles {
             return Ok(told);
         }
         self.next = now + Duration::from_millis(self.rng.random_range(PAUSE_MS));
-        if self.running.len() < AT_ONCE {
+        if self.running.len() < self.at_once {
             told.extend(self.begin(cluster).await?);
         }
         Ok(told)

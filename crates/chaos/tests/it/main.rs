@@ -17,6 +17,7 @@ fn nothing_is_lost_and_the_cluster_recovers() {
     let plan = Plan {
         seed,
         length: LENGTH,
+        keep_majority: false,
     };
     let report = runtime.block_on(run(&plan, &|told| println!("{told}")));
     let report = report.unwrap();
