@@ -15,15 +15,11 @@ const README: &str = include_str!("../../../../README.md");
 const PATIENCE: Duration = Duration::from_secs(90);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// The words after the program in the README's command.
+/// The words after the program in the README's first command.
 fn words() -> Vec<String> {
-    let mut lines = README.lines();
-    let line = lines.find(|line| line.starts_with("target/release/tikv-ctl playground"));
-    line.unwrap()
-        .split(' ')
-        .skip(1)
-        .map(str::to_owned)
-        .collect()
+    let mut block = README.lines().skip_while(|line| *line != "```sh");
+    let words = block.nth(1).unwrap().strip_prefix("tikv-ctl ").unwrap();
+    words.split(' ').map(str::to_owned).collect()
 }
 
 /// What it tells as soon as it is ready.
