@@ -422,3 +422,27 @@ impl Service {
         Ok(GetDCLocationInfoResponse::default())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use engine_mem::MemEngine;
+    use kvproto::pdpb::Member;
+    use runtime::Stepper;
+
+    use super::*;
+    use crate::{Driver, PdConfig};
+
+    #[test]
+    fn a_leader_that_stops_names_itself_no_longer() {
+        let stepper = Stepper::new(1);
+        let driver = Driver::start(&PdConfig::default(), MemEngine::new(), &stepper.runtime());
+        let driver = driver.unwrap();
+        let mut me = Member::default();
+        me.set_member_id(7);
+        driver.service.set_member(me.clone(), None);
+        let ask = || stepper.block_on(driver.service.members(GetMembersRequest::default()));
+        assert_eq!(ask().unwrap().get_leader(), &me);
+        driver.stop();
+        assert_eq!(ask(), Err(Error::Stopped));
+    }
+}

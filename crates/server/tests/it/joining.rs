@@ -129,6 +129,8 @@ fn a_stop_refuses_clients_first_and_ends_the_transport_last() {
 
     let waiting = client.raw_put_async(&request).unwrap();
     block_on(writes.next()).unwrap();
+    let is_busy = || block_on(pd.get_store(store_id)).unwrap().1.get_is_busy();
+    assert!(!is_busy());
     let stopping = runtime.spawner.spawn_dedicated("stop", node.shutdown());
     let refused = loop {
         let soon = CallOption::default().timeout(Duration::from_millis(100));
@@ -155,6 +157,7 @@ fn a_stop_refuses_clients_first_and_ends_the_transport_last() {
     while last_report() < before + 2 {
         block_on(runtime.timer.sleep(Duration::from_millis(50)));
     }
+    assert!(is_busy(), "leaders could be moved to a store that stops");
 
     elect.send(()).unwrap();
     let answer = block_on(waiting).unwrap();
