@@ -16,6 +16,8 @@ const PAUSE_MS: std::ops::Range<u64> = 500..4_000;
 /// Beyond every lease and election.
 const LENGTH_MS: std::ops::Range<u64> = 200..9_000;
 const DELAY_MS: std::ops::Range<u64> = 10..200;
+/// Where a majority is to be kept, a server has so long to start and catch up before the next one is in trouble.
+const RESPITE: Duration = Duration::from_secs(3);
 /// Until a server that was asked to has ended.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
@@ -253,6 +255,9 @@ impl Troubles {
             }
         }
         self.running.remove(&server);
+        if self.at_once == 1 {
+            self.next = Instant::now() + RESPITE;
+        }
         Ok(Some(format!("server {server} is well again")))
     }
 
