@@ -129,6 +129,18 @@ pub fn undetermined_result(reason: &str) -> errorpb::Error {
     error
 }
 
+const DECIDED_ELSEWHERE: &str = "this replica is cut off from the others, or was overtaken by them";
+
+/// This store cannot tell whether the write took place, but the region's next leader can.
+pub fn decided_elsewhere() -> errorpb::Error {
+    undetermined_result(DECIDED_ELSEWHERE)
+}
+
+/// Whether it is [`decided_elsewhere`].
+pub fn is_decided_elsewhere(error: &errorpb::Error) -> bool {
+    error.get_undetermined_result().get_message() == DECIDED_ELSEWHERE
+}
+
 /// The region is being set back to an older version; clients end their request.
 pub fn flashback_in_progress(region_id: u64, flashback_start_ts: u64) -> errorpb::Error {
     let mut error = with_message(format!(

@@ -1,6 +1,6 @@
 //! What others have promised to this store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -152,6 +152,12 @@ impl Backing {
         let neighbour = self.by.get(&store_id)?;
         let backer = neighbour.backer.as_ref()?;
         (neighbour.answer == promise && !backer.is_over()).then(|| backer.clone())
+    }
+
+    pub(crate) fn lacking(&self) -> BTreeSet<u64> {
+        let all = self.by.iter();
+        let lacking = all.filter(|(_, it)| it.backer.is_none() && !it.is_foreign);
+        lacking.map(|(store_id, _)| *store_id).collect()
     }
 
     pub(crate) fn foreign(&mut self, store_id: u64) {

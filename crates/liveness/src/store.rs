@@ -205,6 +205,11 @@ impl Liveness {
         self.known.lock().support.has_run_out(store_id)
     }
 
+    /// The stores that are asked for their support and give none, but for those that know no beats.
+    pub fn lacking(&self) -> BTreeSet<u64> {
+        self.known.lock().backing.lacking()
+    }
+
     /// Whether a store is still promised what it was.
     pub fn keeps(&self, store_id: u64, promise: Answer) -> bool {
         let promised = self.known.lock().support.promised_to(store_id);

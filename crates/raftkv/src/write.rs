@@ -133,8 +133,7 @@ impl Reply for Answer {
     /// The latches of its keys need not be kept: the next write decides on what it finds.
     fn overtaken(mut self: Box<Self>) {
         self.locks.take().into_iter().for_each(LocksInWrite::failed);
-        let told = region_error::undetermined_result("this replica was overtaken by others");
-        let error = Error::NotInEffect(Box::new(told));
+        let error = Error::NotInEffect(Box::new(region_error::decided_elsewhere()));
         self.tell(WriteEvent::Finished(Err(error)));
     }
 }

@@ -45,7 +45,7 @@ pub trait Reply: Send {
     fn finish(self: Box<Self>, outcome: Result<Done, Refusal>);
 
     /// This replica will never tell what became of it. But whoever sees the region's data here from now on, sees that, too:
-    /// they were replaced by newer ones, or are gone until newer ones come.
+    /// they were replaced by newer ones, or are not served until newer ones come.
     fn overtaken(self: Box<Self>) {}
 }
 

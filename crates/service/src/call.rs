@@ -126,6 +126,17 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     }
 }
 
+/// The status that takes the place of a response whose write other stores decide.
+///
+/// After a call that broke, every client asks the next leader and remembers that the write may have taken place. After
+/// `undetermined_result` newer clients would give a commit up, and older ones take it for a refusal.
+pub(crate) fn broken(response: &impl Response) -> Option<RpcStatus> {
+    let error = response.region_error()?;
+    kv::region_error::is_decided_elsewhere(error).then(|| {
+        RpcStatus::with_message(RpcStatusCode::UNAVAILABLE, error.get_message().to_owned())
+    })
+}
+
 /// The response to a request that panicked: how far it had come nobody knows.
 fn panicked<Resp: Response>(region_id: u64) -> Resp {
     let error = kv::region_error::undetermined_result("the request panicked");

@@ -87,6 +87,11 @@ pub(crate) trait Response: Default + Send + 'static {
 
     /// The place for what the request cost.
     fn exec_details(&mut self) -> Option<&mut ExecDetailsV2>;
+
+    /// Why the region has not served it, of a request that may write.
+    fn region_error(&self) -> Option<&errorpb::Error> {
+        None
+    }
 }
 
 /// Implements [`Request`]: the field of the timestamp, the key (`@`), and what is checked here (`=>`).
@@ -202,6 +207,10 @@ macro_rules! responses {
 
             fn exec_details(&mut self) -> Option<&mut ExecDetailsV2> {
                 responses!(@$details self)
+            }
+
+            fn region_error(&self) -> Option<&errorpb::Error> {
+                self.region_error.as_ref()
             }
         }
     )*};

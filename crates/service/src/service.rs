@@ -179,6 +179,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         ctx.spawn(async move {
             let mut response = answer.await;
             let elapsed = call.finish(&mut response);
+            if let Some(status) = crate::call::broken(&response) {
+                metrics::failed(rpc);
+                // The client may have gone.
+                let _ = sink.fail(status).await;
+                return;
+            }
             call.deliver(message::size(&response));
             match sink.success(response).await {
                 Ok(()) => call.answered(elapsed),

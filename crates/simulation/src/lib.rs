@@ -10,6 +10,7 @@ mod client;
 mod cluster;
 mod coincidences;
 mod counters;
+mod cuts;
 mod deadlocks;
 mod deaths;
 mod detectors;

@@ -11,6 +11,7 @@ use crate::bank::Bank;
 use crate::client::Client;
 use crate::cluster::{Cluster, STORES};
 use crate::counters::Counters;
+use crate::cuts;
 use crate::deadlocks;
 use crate::deaths;
 use crate::faults;
@@ -127,6 +128,8 @@ async fn run(cluster: Arc<Cluster>, clock: Clock) {
     checked.expect("nobody answers after all was healed");
     settle(&client, &clock).await;
     parting::check(&client).await;
+    settle(&client, &clock).await;
+    cuts::check(&client).await;
     settle(&client, &clock).await;
     deaths::check(&cluster).await;
     let checked = timer.timeout(PATIENCE, deadlocks::check(&client)).await;

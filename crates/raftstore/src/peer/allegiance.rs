@@ -29,6 +29,7 @@ use kvproto::metapb;
 use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use liveness::{Answer, Backer, Liveness};
 use raft_log_engine::RaftLog;
+use runtime::Instant;
 
 use super::Peer;
 use super::notes::Note;
@@ -89,7 +90,8 @@ impl<L: RaftLog> Peer<L> {
             return false;
         }
         if self.allegiance.leader_id == message.from {
-            // It asks because it leads no longer.
+            // It asks because it leads no longer. If the word of that was lost, the library would still ignore it.
+            self.allegiance.doubts |= self.allegiance.bond.is_some();
             return false;
         }
         let is_bound = self.is_bound();
@@ -302,6 +304,25 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn is_backed_by(&self, peer_id: u64) -> bool {
         let backer = self.backers.by.get(&peer_id);
         backer.is_some_and(|backer| !backer.is_over())
+    }
+
+    /// No majority can be reached: it leads no longer, and lets those go who wait for what it has proposed, in this term or before.
+    /// Whether it has led.
+    pub(crate) fn resign(&mut self, now: Instant) -> bool {
+        if self.corrupt || self.is_restoring() {
+            return false;
+        }
+        let has_led = self.is_leader();
+        if has_led {
+            let term = self.term();
+            self.raft.raft.become_follower(term, raft::INVALID_ID);
+            self.set_election_timeout();
+        }
+        // In this order: whoever gets the keys of a proposal next must not read here before it is decided.
+        self.lease.end();
+        self.proposals.abandon();
+        self.release_held(now);
+        has_led
     }
 
     /// It leads no longer, and says so to those who are bound.

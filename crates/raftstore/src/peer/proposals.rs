@@ -2,8 +2,8 @@
 //!
 //! Every proposal is known by its place, index and term. When an entry of another term is applied at its index, it can
 //! never be; when this one is, it has happened, whoever leads by then. Where neither is seen, because the data came by
-//! a snapshot or the replica was removed, nobody here knows. Still nothing stands in the way of later writes of the same
-//! keys: before this store can serve the region again, it has data in which the proposal is decided.
+//! a snapshot or the replica was removed or is cut off, nobody here knows. Still nothing stands in the way of later writes of the
+//! same keys: before this store can serve the region again, it has data in which the proposal is decided.
 
 use std::collections::VecDeque;
 
@@ -82,7 +82,7 @@ impl Proposals {
         }
     }
 
-    /// The peer is removed: what it proposed may be applied elsewhere.
+    /// The peer is removed or cut off: what it proposed may be applied elsewhere.
     pub(super) fn abandon(&mut self) {
         self.0.drain(..).for_each(Proposal::overtaken);
     }

@@ -56,7 +56,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     fn holds(&self, region_id: u64) -> bool {
         self.lives.is_vacant(region_id)
             && self.held.count < HELD_MAX
-            && self.peer(region_id).is_some_and(|peer| !peer.has_leader())
+            && self.peer(region_id).is_some_and(|peer| {
+                !peer.has_leader() && !self.lives.cut_off.leaves_no_majority(peer.region())
+            })
     }
 
     /// Takes a write, if it has to wait. Otherwise gives it back.

@@ -18,6 +18,7 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use super::Store;
+use super::cut_off::CutOff;
 use crate::peer::{Note, mix, told};
 use crate::{Result, members};
 
@@ -44,6 +45,7 @@ struct Vacancy {
 #[derive(Default)]
 pub(super) struct Lives {
     pub(super) liveness: Option<Arc<Liveness>>,
+    pub(super) cut_off: CutOff,
     vacancies: BTreeMap<u64, Vacancy>,
     /// Until when some replica may still owe a leader its votes for an election timeout.
     long_until: Option<Instant>,
@@ -130,6 +132,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         };
         let news = liveness.news();
         fail_point!("raftstore_death_unnoticed", |_| ());
+        self.lives.cut_off.heed(&news.changed, liveness, now);
         let mut left = Vec::new();
         for (region_id, peer) in &mut self.peers {
             peer.give_up_hopeless_transfer();
@@ -195,14 +198,16 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// When [`fill_vacancies`](Self::fill_vacancies) has something to do next.
     pub fn next_vacancy(&self) -> Option<Instant> {
         let next = self.lives.vacancies.values().map(|it| it.next);
+        let next = next.chain(self.lives.cut_off.next_end());
         next.chain(self.held.next_end()).min()
     }
 
-    /// Lets members stand for election whose turn it is.
+    /// Lets members stand for election whose turn it is, and leaders resign whose store is cut off.
     pub fn fill_vacancies(&mut self, now: Instant) {
         let Some(liveness) = self.lives.liveness.clone() else {
             return;
         };
+        self.resign_where_cut_off(&liveness, now);
         let mut vacancies = std::mem::take(&mut self.lives.vacancies);
         vacancies.retain(|region_id, vacancy| {
             if vacancy.next > now {
@@ -238,6 +243,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 peer.campaign();
                 self.awake.insert(*region_id);
                 self.ticking.insert(*region_id);
+            }
+            if self.lives.cut_off.leaves_no_majority(peer.region()) {
+                // Most likely nobody has heard it. News of the others give it another turn at once.
+                vacancy.attempts = 0;
+                vacancy.next = now + LATER;
+                return true;
             }
             vacancy.attempts += 1;
             vacancy.next = now + TURN + luck(*region_id, now);

@@ -5,6 +5,7 @@
 //! something, and the ranges of the store's regions never overlap.
 
 mod apart;
+mod cut_off;
 mod held;
 mod incoming;
 mod lives;

@@ -1,4 +1,4 @@
-//! A region whose leader's store dies, where stores tell each other that they live.
+//! A region whose leader's store dies or is cut off, where stores tell each other that they live.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,6 +33,21 @@ impl Lives {
         Lives { cluster, stores }
     }
 
+    /// Store 1 leads, and then nothing passes between these pairs of stores.
+    fn cut(pairs: &[(u64, u64)]) -> Lives {
+        let mut lives = Lives::new();
+        lives.cluster.store(1).wake(1).unwrap().campaign();
+        lives.steps(SOON);
+        for (one, other) in pairs.iter().copied() {
+            lives.cluster.cut.extend([(one, other), (other, one)]);
+        }
+        lives
+    }
+
+    fn steps(&mut self, count: u32) {
+        (0..count).for_each(|_| self.step(&mut false));
+    }
+
     /// Time passes for those that run. What is sent arrives, but for the first entries of a new leader.
     fn step(&mut self, loses: &mut bool) {
         self.cluster.clock.advance(STEP);
@@ -40,6 +55,9 @@ impl Lives {
         for (from, one) in &self.stores {
             for (to, other) in self.stores.iter().filter(|(to, _)| *to != from) {
                 let beat = one.beat(*to);
+                if self.cluster.cut.contains(&(*from, *to)) {
+                    continue;
+                }
                 let answer = other.heard(&beat, now);
                 one.answered(*to, beat.number, now, answer);
             }
@@ -130,4 +148,40 @@ fn a_leader_that_dies_before_its_first_beat_has_arrived_is_missed_all_the_same()
         lives.step(&mut false);
     }
     assert!(matches!(lives.cluster.leader(1), Some(2 | 3)));
+}
+
+#[test]
+fn a_leader_that_is_cut_off_lets_nobody_wait() {
+    let mut lives = Lives::cut(&[(1, 2), (1, 3)]);
+    let under_way = lives.cluster.put(1, 1, "a", "1");
+    lives.steps(SOON / 2);
+    let read = lives.cluster.get(1, 1, "a");
+    lives.steps(SOON / 2);
+    assert_eq!(*under_way.lock(), Fate::Unknown);
+    assert!(matches!(*read.lock(), Some(Err(_))));
+    let late = lives.cluster.put(1, 1, "a", "2");
+    assert!(matches!(&*late.lock(), Fate::Refused(it) if it.has_not_leader()));
+    assert!(matches!(lives.cluster.leader(1), Some(2 | 3)));
+}
+
+#[test]
+fn a_leader_that_reaches_a_majority_stays() {
+    let mut lives = Lives::cut(&[(1, 2)]);
+    let term = lives.cluster.store(1).peer(1).unwrap().term();
+    lives.steps(2 * SOON);
+    assert_eq!(lives.cluster.leader(1), Some(1));
+    assert_eq!(lives.cluster.store(1).peer(1).unwrap().term(), term);
+}
+
+#[test]
+fn a_leader_that_has_resigned_returns_with_its_majority() {
+    let mut lives = Lives::cut(&[(1, 2), (1, 3), (2, 3)]);
+    lives.cluster.put(1, 1, "a", "1");
+    lives.steps(2 * SOON);
+    assert_eq!(lives.cluster.leader(1), None);
+    lives.cluster.cut.retain(|way| way.0 == 3 || way.1 == 3);
+    lives.steps(SOON / 2);
+    let read = lives.cluster.get(1, 1, "a");
+    lives.steps(1);
+    assert_eq!(*read.lock(), Some(Ok(Some(b"1".to_vec()))));
 }

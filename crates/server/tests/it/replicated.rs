@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use engine_mem::MemEngine;
 use futures::executor::block_on;
+use futures::future::{join_all, join3};
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
-use grpcio::{ChannelBuilder, Environment, RpcStatusCode, WriteFlags};
+use grpcio::{CallOption, ChannelBuilder, Environment, RpcStatusCode, WriteFlags};
 use kvproto::deadlock::{DeadlockClient, DeadlockRequest};
 use kvproto::kvrpcpb::{Context, RawGetRequest, RawPutRequest, SplitRegionRequest};
 use kvproto::metapb::{self, PeerRole};
+use kvproto::tikvpb::BatchCommandsRequest;
 use online_config::{ReadableDuration, ReadableSize};
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
@@ -155,6 +157,17 @@ impl Cluster {
         Some((node, context))
     }
 
+    fn until_replicated(&self) {
+        retried(&self.runtime, "there are no three replicas", || {
+            let voters = |region: &metapb::Region| {
+                let peers = region.get_peers().iter();
+                peers.filter(|it| it.get_role() == PeerRole::Voter).count()
+            };
+            self.leader()
+                .is_some_and(|(region, _)| voters(&region) == 3)
+        });
+    }
+
     fn put(&self, key: &[u8], value: &[u8]) {
         retried(&self.runtime, "nobody takes the write", || {
             let Some((node, context)) = self.way() else {
@@ -231,15 +244,7 @@ fn three_nodes_keep_three_replicas_and_lose_one_of_them() {
             assert_eq!(roles.collect::<Vec<_>>(), [true, false]);
         }
     }
-    retried(&cluster.runtime, "there are no three replicas", || {
-        let voters = |region: &metapb::Region| {
-            let peers = region.get_peers().iter();
-            peers.filter(|it| it.get_role() == PeerRole::Voter).count()
-        };
-        cluster
-            .leader()
-            .is_some_and(|(region, _)| voters(&region) == 3)
-    });
+    cluster.until_replicated();
     assert_eq!(cluster.get(b"k"), b"alone");
     cluster.put(b"k", b"together");
 
@@ -253,6 +258,72 @@ fn three_nodes_keep_three_replicas_and_lose_one_of_them() {
     cluster.put(b"l", b"without one");
     assert_eq!(cluster.get(b"k"), b"together");
     assert_eq!(cluster.get(b"l"), b"without one");
+    cluster.end(driver);
+}
+
+/// The next leader decides them, so no answer may pass for a refusal.
+#[test]
+fn writes_under_way_when_the_majority_goes_end_as_broken_calls() {
+    let (driver, mut cluster) = placed();
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    for dir in &dirs {
+        let mut config = quick(dir.path());
+        config.pd.endpoints = driver.client_urls();
+        config.raftstore.raft_base_tick_interval = ReadableDuration::millis(500);
+        config.raftstore.store_liveness_timeout = ReadableDuration::secs(1);
+        cluster.nodes.push(Some(Node::start(config).unwrap()));
+    }
+    cluster.until_replicated();
+    cluster.put(b"k", b"together");
+    let (leader, context) = cluster.way().unwrap();
+    let (store_id, client) = (leader.identity().store_id, client(leader));
+    let request = |key: &[u8]| {
+        let mut request = RawPutRequest::default();
+        request.set_context(context.clone());
+        request.set_key(key.to_vec());
+        request.set_value(b"v".to_vec());
+        request
+    };
+    let patient = || CallOption::default().timeout(PATIENCE);
+    let unary = async {
+        loop {
+            let answer = client.raw_put_async_opt(&request(b"a"), patient());
+            match answer.unwrap().await {
+                Ok(answer) => assert!(!answer.has_region_error(), "{answer:?}"),
+                Err(error) => break error,
+            }
+        }
+    };
+    let batched = async {
+        let (mut requests, mut answers) = client.batch_commands_opt(patient()).unwrap();
+        loop {
+            let mut batch = BatchCommandsRequest::default();
+            batch.set_request_ids(vec![1]);
+            batch
+                .mut_requests()
+                .push_default()
+                .set_RawPut(request(b"b"));
+            requests.send((batch, WriteFlags::default())).await.unwrap();
+            match answers.next().await.unwrap() {
+                Ok(it) => assert!(!it.get_responses()[0].get_RawPut().has_region_error()),
+                Err(error) => break error,
+            }
+        }
+    };
+    let others = cluster.nodes.iter_mut();
+    let others = others.filter_map(|it| it.take_if(|it| it.identity().store_id != store_id));
+    let spawner = &cluster.runtime.spawner;
+    let stops = others.map(|node| spawner.spawn_dedicated("stop", node.shutdown()));
+    let (unary, batched, _) = block_on(join3(unary, batched, join_all(stops)));
+    for error in [unary, batched] {
+        let grpcio::Error::RpcFailure(status) = error else {
+            panic!("{error:?}");
+        };
+        assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE, "{status:?}");
+        assert!(status.message().contains("cut off"), "{status:?}");
+    }
+    let next = client.raw_put(&request(b"a")).unwrap();
+    assert!(next.get_region_error().has_not_leader(), "{next:?}");
     cluster.end(driver);
 }
 

@@ -24,7 +24,7 @@ use tracker::TrackerHandle;
 use super::Event;
 use super::answers::Answer;
 use super::lateness::{self, Late};
-use crate::call::Call;
+use crate::call::{Call, broken};
 use crate::rpc_table::{self, RpcId};
 use crate::rpcs::live_rpcs;
 use crate::service::Service;
@@ -172,7 +172,16 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             Some(error) => Either::Right(ready(call.refuse(error))),
             None => Either::Left(self.start(&call, request, future)),
         };
-        async move { Event::Answer(slot.answer(call, answer.await, case)) }.boxed()
+        async move {
+            let response = answer.await;
+            let status = broken(&response);
+            let answer = slot.answer(call, response, case);
+            match status {
+                None => Event::Answer(answer),
+                Some(status) => Event::Broken(answer, Box::new(status)),
+            }
+        }
+        .boxed()
     }
 }
 

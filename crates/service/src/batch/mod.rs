@@ -30,7 +30,8 @@
 //! *Ends.* When the client has closed its side, or the server stops, the client still gets all
 //! answers, and then OK; another status would let some clients forget answers that they have not
 //! looked at. A message that is wrong as a whole ends the stream with INVALID_ARGUMENT and none of its
-//! requests is begun; of one that is too long to be decoded at once, none after the request that is wrong. In any case,
+//! requests is begun; of one that is too long to be decoded at once, none after the request that is wrong. A write
+//! that other stores decide ends it with UNAVAILABLE ([`broken`](crate::call::broken)). In any case,
 //! and also when the client is gone, what was begun runs to its end before the task is over.
 
 mod answers;
@@ -108,9 +109,10 @@ enum End {
 }
 
 /// What the task waits for besides its client and its read pool.
-#[expect(clippy::large_enum_variant, reason = "almost every event is an answer")]
 enum Event {
     Answer(Answer),
+    /// An answer that must not leave: the stream ends with this status instead.
+    Broken(Answer, Box<RpcStatus>),
     /// The server takes no more requests.
     Closing,
 }
@@ -257,6 +259,10 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
         while let Poll::Ready(Some(event)) = self.pending.poll_next_unpin(cx) {
             match event {
                 Event::Answer(answer) => self.answers.push(answer),
+                Event::Broken(answer, status) => {
+                    self.answers.push(answer);
+                    self.end = Some(End::Now(*status));
+                }
                 Event::Closing => self.end = self.end.take().or(Some(End::AfterAnswers)),
             }
         }

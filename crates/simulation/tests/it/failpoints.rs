@@ -9,7 +9,7 @@ use simulation::first_failure;
 const SEEDS: u64 = 400;
 
 /// The bugs, by the fail point that brings them in.
-pub(crate) const BUGS: [(&str, &str); 26] = [
+pub(crate) const BUGS: [(&str, &str); 27] = [
     (
         "liveness_counted_from_answer",
         "a store counts on the support of another one from its answer on, instead of from the question",
@@ -53,6 +53,10 @@ pub(crate) const BUGS: [(&str, &str); 26] = [
     (
         "raftstore_bond_forgotten",
         "a follower elects somebody else while its store still supports that of its leader",
+    ),
+    (
+        "raftstore_cut_unnoticed",
+        "a leader that is cut off lets its clients wait",
     ),
     (
         "raftstore_death_unnoticed",
