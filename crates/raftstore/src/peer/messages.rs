@@ -42,6 +42,10 @@ impl<L: RaftLog> Peer<L> {
         let note = Note::from_bytes(message.get_extra_ctx());
         let message = message.take_message();
         if let Err(what) = self.check_message(&message) {
+            if is_of_leader(&message) && message.term < self.term() {
+                // What a former leader has sent into a cut arrives afterwards, and need not fit the log any more.
+                return;
+            }
             tracing::warn!(
                 region_id = self.region().get_id(),
                 peer_id = self.me.get_id(),
