@@ -1,7 +1,8 @@
 //! What a member answers that does not lead: it passes every call on to the one that does, so that clients may know any
 //! member. Who the members are it tells by itself, also while nobody leads.
 //!
-//! An election takes about a second. Calls wait for its end, so that clients need not know of it.
+//! An election takes about a second. Calls wait for its end, so that clients need not know of it. They do not wait at a member
+//! that hears no other one: their clients should ask elsewhere.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -125,13 +126,17 @@ impl<E: KvEngine> Follower<E> {
             loop {
                 let leader = self.roster.serving_leader().await;
                 if let Some(url) = leader.as_ref().and_then(|it| it.get_client_urls().first()) {
-                    return url.clone();
+                    return Some(url.clone());
+                }
+                if self.roster.is_cut_off() {
+                    return None;
                 }
                 self.timer.sleep(LOOK_AGAIN).await;
             }
         };
         let url = self.timer.timeout(ELECTION_MAX, Box::pin(waiting)).await;
-        url.map_err(|_| unavailable(self.roster.why_no_leader()))
+        let url = url.ok().flatten();
+        url.ok_or_else(|| unavailable(self.roster.why_no_leader()))
     }
 
     async fn pass_on(

@@ -25,6 +25,9 @@ use crate::directory::Identity;
 use crate::metadata::REGION;
 use crate::records;
 
+/// Even when the leader has died some other member is heard within this, if there is a majority.
+const UNHEARD_MAX: Duration = Duration::from_millis(1_500);
+
 /// See the module.
 pub(crate) struct Roster<E: KvEngine> {
     pub(crate) identity: Identity,
@@ -36,6 +39,8 @@ pub(crate) struct Roster<E: KvEngine> {
     heard: Mutex<BTreeMap<u64, (Member, bool)>>,
     /// Those whom nothing reaches, and since when.
     silent: Mutex<BTreeMap<u64, Instant>>,
+    /// When any other member was heard last.
+    last_word: Mutex<Option<Instant>>,
     clock: Clock,
     /// Whether this member answers as the leader.
     serves: AtomicBool,
@@ -50,6 +55,7 @@ impl<E: KvEngine> Roster<E> {
             told: Mutex::default(),
             heard: Mutex::default(),
             silent: Mutex::default(),
+            last_word: Mutex::default(),
             clock,
             serves: AtomicBool::new(false),
         })
@@ -71,7 +77,19 @@ impl<E: KvEngine> Roster<E> {
         if let Some(member) = registration.get_members().first().filter(|_| is_ours) {
             let heard = (member.clone(), true);
             self.heard.lock().insert(member.get_member_id(), heard);
+            self.hear_word();
         }
+    }
+
+    fn hear_word(&self) {
+        *self.last_word.lock() = Some(self.clock.now());
+    }
+
+    /// Whether all other members have fallen silent, so that no election will be heard of here.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let last = *self.last_word.lock();
+        last.is_some_and(|last| self.clock.now() > last + UNHEARD_MAX)
+            && self.members().is_ok_and(|members| members.len() > 1)
     }
 
     /// What it told, every other time.
@@ -147,9 +165,10 @@ impl<E: KvEngine> Roster<E> {
         }
         let silent = self.silent.lock().clone();
         let members = self.members().unwrap_or_default();
-        let named = members
-            .iter()
-            .filter(|it| silent.contains_key(&it.get_member_id()));
+        let is_cut_off = self.is_cut_off();
+        let is_missing =
+            |id| silent.contains_key(&id) || (is_cut_off && id != self.identity.member_id);
+        let named = members.iter().filter(|it| is_missing(it.get_member_id()));
         let named =
             named.map(|it| format!("{} at {}", it.get_name(), it.get_peer_urls().join(", ")));
         let named: Vec<String> = named.collect();
@@ -198,6 +217,7 @@ impl<E: KvEngine> RaftInbox for Ears<E> {
     fn receive(&self, message: RaftMessage) -> std::result::Result<(), InboxFull> {
         let from = message.get_from_peer().get_store_id();
         self.roster.silent.lock().remove(&from);
+        self.roster.hear_word();
         RaftInbox::receive(&self.inbox, message)
     }
 }
@@ -214,5 +234,35 @@ impl<E: KvEngine> RaftReports for Ears<E> {
 
     fn snapshot_ended(&self, message: &RaftMessage, end: SnapshotEnd) {
         self.inbox.snapshot_ended(message, end);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_mem::MemEngine;
+    use runtime::Stepper;
+
+    use super::*;
+
+    #[test]
+    fn a_member_is_cut_off_when_others_were_heard_and_are_no_longer() {
+        let stepper = Stepper::new(1);
+        let identity = Identity {
+            cluster_id: 1,
+            member_id: 1,
+        };
+        let roster = Roster::new(identity, MemEngine::new(), stepper.clock());
+        roster.believe(vec![Member::default(); 3]);
+        stepper.advance(UNHEARD_MAX * 2);
+        assert!(!roster.is_cut_off(), "the others may be starting too");
+        for _ in 0..2 {
+            roster.hear_word();
+            stepper.advance(UNHEARD_MAX);
+            assert!(!roster.is_cut_off());
+            stepper.advance(Duration::from_millis(1));
+            assert!(roster.is_cut_off());
+        }
+        roster.believe(vec![Member::default()]);
+        assert!(!roster.is_cut_off(), "it needs nobody");
     }
 }
