@@ -60,6 +60,8 @@ pub(crate) struct Driver<E: KvEngine, L: RaftLog> {
     pub(crate) transferring: BTreeMap<u64, Instant>,
     /// Who waits for logs to be compacted.
     pub(crate) compacting: Vec<oneshot::Sender<u64>>,
+    /// What came while the disk was full, and nobody would say again.
+    pub(crate) put_off: Vec<Order>,
     /// The disk is nearly full, and logs are to give space back.
     pub(crate) shrinking: bool,
     /// Who makes snapshots and takes them over.
@@ -170,6 +172,8 @@ impl<E: KvEngine, L: RaftLog> Driver<E, L> {
         match order {
             Order::Read(region_id, command) => self.store.read(region_id, command, now),
             Order::Tell(question) => self.tell(question),
+            Order::Liveness if matches!(self.put_off.last(), Some(Order::Liveness)) => {}
+            Order::Liveness | Order::SnapshotSent { .. } => self.put_off.push(order),
             order => {
                 // Nothing of it has begun. Were that left in doubt, its keys would stay latched.
                 let error = region_error::disk_full(self.store_id, "no space left on the disk");
@@ -257,13 +261,18 @@ impl<E: KvEngine, L: RaftLog> Driver<E, L> {
         Ok(())
     }
 
-    /// Tells the regions what was done beside them.
+    /// Tells the regions what was done beside them, and what they could not hear while the disk was full.
     fn heed_finished(&mut self, now: Instant) -> raftstore::Result<()> {
         for finished in self.results.take() {
             match finished {
                 Finished::Made(made) => self.store.snapshot_made(made),
                 Finished::Restored(restored) => self.store.restored(restored)?,
                 Finished::Applied(applied) => self.store.applied(applied, now)?,
+            }
+        }
+        if !self.store.is_stalled() {
+            for order in std::mem::take(&mut self.put_off) {
+                self.carry_out(order, now)?;
             }
         }
         Ok(())

@@ -190,6 +190,7 @@ impl<E: KvEngine> RaftEngine<E> {
             ticks: 0,
             transferring: BTreeMap::new(),
             compacting: Vec::new(),
+            put_off: Vec::new(),
             shrinking: false,
             on_fatal,
             liveness: liveness.clone(),

@@ -149,3 +149,50 @@ fn no_room_at_all() {
         disks.engine.fill_disk(full);
     });
 }
+
+#[test]
+fn a_snapshot_that_fails_while_there_is_no_room_is_sent_again() {
+    let mut region = LocalRegion::all_keys(2, 1, 11).region;
+    for store_id in [2, 3] {
+        let peer = LocalRegion::all_keys(2, store_id, 10 + store_id).peer;
+        region.mut_peers().push(peer);
+    }
+    let (stepper, wire) = (Stepper::new(0), Arc::new(Wire::default()));
+    let start = |store_id| {
+        let config = Config {
+            log_max_entries: 100,
+            ..Config::default()
+        };
+        let disks = Disks::with(&region);
+        let engine = start_with(config, &stepper, &wire, store_id, disks.clone());
+        (store_id, disks, engine)
+    };
+    let stores = [1, 2].map(start);
+    stepper.advance(Duration::from_secs(60));
+    let leader = stores.iter().find(|it| it.2.leading(2).is_some());
+    let (store_id, disks, engine) = leader.unwrap();
+    let is_written = || {
+        let data = WriteData::new(vec![Modify::Put(Cf::Default, key("k"), b"v".to_vec())]);
+        let written = kv::write(engine, engine.leading(2).unwrap().ctx, data);
+        let timer = stepper.runtime().timer;
+        let written = stepper.block_on(timer.timeout(Duration::from_secs(1), written));
+        matches!(written, Ok(Ok(())))
+    };
+    assert!((0..300).all(|_| is_written()));
+    stepper.advance(Duration::from_secs(20));
+    *wire.stuck_snapshots.lock() = Some(Vec::new());
+    let _behind = start(3);
+    let sent_soon = || {
+        stepper.advance(Duration::from_secs(8));
+        wire.stuck_snapshots.lock().as_ref().unwrap().len()
+    };
+    assert_eq!(sent_soon(), 1);
+
+    disks.log.fill_disk(true);
+    assert!(!is_written());
+    let inbox = wire.stores.lock()[store_id].inbox.clone();
+    inbox.snapshot_sent(2, 13, false);
+    stepper.advance(Duration::from_secs(1));
+    disks.log.fill_disk(false);
+    assert_eq!(sent_soon(), 2);
+}

@@ -64,13 +64,15 @@ impl Disks {
 #[derive(Clone)]
 pub(crate) struct Connected {
     pub(crate) engine: RaftEngine<MemEngine>,
-    inbox: Inbox,
+    pub(crate) inbox: Inbox,
 }
 
 /// The wire between stores, by their ids.
 #[derive(Default)]
 pub(crate) struct Wire {
     pub(crate) stores: Mutex<BTreeMap<u64, Connected>>,
+    /// If there is a list, snapshots get no further than into it.
+    pub(crate) stuck_snapshots: Mutex<Option<Vec<RaftMessage>>>,
 }
 
 struct Port {
@@ -94,6 +96,11 @@ impl Transport for Port {
     }
 
     fn send_snapshot(&self, message: RaftMessage, files: SnapshotFiles) {
+        if let Some(wire) = self.wire.upgrade()
+            && let Some(stuck) = &mut *wire.stuck_snapshots.lock()
+        {
+            return stuck.push(message);
+        }
         let (from, to) = (
             message.get_from_peer().clone(),
             message.get_to_peer().clone(),
