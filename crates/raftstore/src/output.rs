@@ -19,7 +19,7 @@ pub enum Event {
     },
     /// The region has another range, other members or another state.
     RegionChanged(Box<Region>),
-    /// A member that waited for a snapshot goes on with the log: whoever reported it as pending should report again.
+    /// A member that waited for a snapshot goes on with the log, or one that was down is heard: whoever reported it so should report again.
     CaughtUp {
         /// Of which region, which is led here.
         region_id: u64,

@@ -90,8 +90,11 @@ impl<L: RaftLog> Peer<L> {
             return false;
         }
         if self.allegiance.leader_id == message.from {
-            // It asks because it leads no longer. If the word of that was lost, the library would still ignore it.
-            self.allegiance.doubts |= self.allegiance.bond.is_some();
+            // It asks because it leads no longer. The library would ignore it for an election timeout after its last heartbeat. But
+            // a request for this term may be a late one, from before it was elected.
+            if self.liveness.is_some() && message.term > self.term() {
+                self.be_free();
+            }
             return false;
         }
         let is_bound = self.is_bound();

@@ -60,6 +60,7 @@ impl<L: RaftLog> Peer<L> {
             self.correspondents.insert(from.get_id(), from.clone());
         }
         if self.is_leader() {
+            self.has_returned |= self.is_silent(message.from);
             self.silence.insert(message.from, 0);
         }
         if is_of_leader(&message) {

@@ -116,6 +116,8 @@ pub struct Peer<L: RaftLog> {
     led: Option<u64>,
     /// Members that wait for a snapshot, while this one leads.
     waiting: usize,
+    /// A member that counted as down was heard, and that is not told yet.
+    has_returned: bool,
     /// Ticks since it has heard of a leader.
     leaderless: usize,
     allegiance: Allegiance,
@@ -290,6 +292,7 @@ impl<L: RaftLog> Peer<L> {
             silence: BTreeMap::new(),
             led: None,
             waiting: 0,
+            has_returned: false,
             leaderless: 0,
             allegiance: Allegiance::default(),
             backers: Backers::default(),
@@ -603,6 +606,7 @@ impl<L: RaftLog> Peer<L> {
                 Ok(Done::Regions(parts))
             }
             Outcome::Compacted(to) => {
+                self.notice_caught_up(output);
                 self.log_compacted(to);
                 self.waiting = self.members_without_log().count();
                 output.events.push(Event::LogCompacted {
@@ -639,11 +643,12 @@ impl<L: RaftLog> Peer<L> {
     }
 
     fn notice_caught_up(&mut self, output: &mut Output) {
-        if self.waiting == 0 {
+        let has_returned = std::mem::take(&mut self.has_returned);
+        if self.waiting == 0 && !has_returned {
             return;
         }
         let left = self.members_without_log().count();
-        if left < self.waiting {
+        if self.is_leader() && (left < self.waiting || has_returned) {
             let region_id = self.region().get_id();
             output.events.push(Event::CaughtUp { region_id });
         }

@@ -185,3 +185,33 @@ fn a_leader_that_has_resigned_returns_with_its_majority() {
     lives.steps(1);
     assert_eq!(*read.lock(), Some(Ok(Some(b"1".to_vec()))));
 }
+
+#[test]
+fn a_late_heartbeat_does_not_keep_a_former_leader_from_being_elected() {
+    let mut lives = Lives::cut(&[(1, 2), (1, 3), (2, 3)]);
+    lives.cluster.put(1, 1, "a", "1");
+    lives.cluster.wire.clear();
+    lives.cluster.tick(&[1], 2);
+    let held_up = std::mem::take(&mut lives.cluster.wire);
+    assert!(!held_up.is_empty());
+    lives.steps(2 * SOON);
+    lives.cluster.cut.retain(|way| way.0 == 3 || way.1 == 3);
+    held_up.into_iter().for_each(|it| lives.cluster.deliver(it));
+    lives.steps(SOON / 2);
+    assert_eq!(lives.cluster.leader(1), Some(1));
+}
+
+#[test]
+fn a_member_that_was_down_is_told_to_be_back() {
+    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    cluster.store(1).wake(1).unwrap().campaign();
+    cluster.live(3);
+    cluster.crash(3, None);
+    cluster.live(50);
+    assert!(cluster.store(1).peer(1).unwrap().is_silent(13));
+    cluster.told.lock().clear();
+    cluster.start(3);
+    cluster.live(3);
+    let told = cluster.told.lock();
+    assert!(told.iter().any(|line| line.ends_with("has caught up")));
+}
