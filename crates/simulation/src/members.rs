@@ -90,10 +90,12 @@ impl Transport for Ways {
         let Some(group) = self.group.upgrade() else {
             return;
         };
-        let is_open = self.way(to.get_store_id()).is_some();
+        let files = self
+            .way(to.get_store_id())
+            .and_then(|_| crate::network::carried(&files));
         drop(self.runtime.spawner.spawn(async move {
-            let arrived = match group.inbox(to.get_store_id()).filter(|_| is_open) {
-                Some(inbox) => inbox.receive_snapshot(message, files).await,
+            let arrived = match group.inbox(to.get_store_id()).zip(files) {
+                Some((inbox, files)) => inbox.receive_snapshot(message, files).await,
                 None => false,
             };
             if let Some(inbox) = group.inbox(from) {

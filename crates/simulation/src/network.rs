@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use raftkv::{SplitId, SplitIds, Transport};
 use raftstore::{Event, SnapshotFiles};
 use runtime::Runtime;
+use tempfile::TempDir;
 
 use crate::cluster::{Cluster, Life, STORES};
 use crate::coincidences;
@@ -119,13 +120,14 @@ impl Transport for Port {
         let to = message.get_to_peer().get_store_id();
         let (late, from) = (self.way(&cluster, to), self.store_id);
         cluster.count("snapshot sent");
+        let files = carried(&files);
         let runtime = cluster.runtime.clone();
         drop(runtime.spawner.spawn(async move {
             let longest = Duration::from_millis(100);
             cluster.runtime.timer.sleep(late.unwrap_or(longest)).await;
             let receiver = cluster.running(to).filter(|_| late.is_some());
-            let arrived = match receiver {
-                Some(store) => {
+            let arrived = match receiver.zip(files) {
+                Some((store, files)) => {
                     coincidences::before_snapshot(&cluster, to);
                     store.inbox.receive_snapshot(message, files).await
                 }
@@ -172,6 +174,18 @@ impl Transport for Port {
         let heeded = heed(cluster, self.store_id, self.life.clone(), event.clone());
         drop(self.runtime.spawner.spawn(heeded));
     }
+}
+
+/// The files as the receiver has them: they stay when the sender crashes. None if it has crashed already.
+pub(crate) fn carried(files: &SnapshotFiles) -> Option<SnapshotFiles> {
+    let folder = TempDir::new().unwrap();
+    let mut paths = files.paths().to_vec();
+    for (number, path) in paths.iter_mut().flatten().enumerate() {
+        let own = folder.path().join(number.to_string());
+        std::fs::copy(&*path, &own).ok()?;
+        *path = own;
+    }
+    Some(SnapshotFiles::new(paths, folder))
 }
 
 /// The ways of the questions whether other stores live.

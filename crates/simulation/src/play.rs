@@ -59,7 +59,7 @@ impl Drop for Witness {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let told = self.0.told();
-            let last = told.len().saturating_sub(60);
+            let last = told.len().saturating_sub(200);
             self.0.tell("the run fails here".to_owned());
             #[allow(clippy::print_stderr, reason = "for who looks for the reason")]
             for line in &told[last..] {
