@@ -166,14 +166,9 @@ impl<E: KvEngine> RaftEngine<E> {
         let results = Results::new(&orders);
         let (give, appliers) = appliers::start(&engine, &results, &on_fatal, runtime)?;
         store.apply_apart(give);
-        let (snapshots, jobs) = snapshots::start(
-            &engine,
-            &raft_log,
-            snapshots.join("made"),
-            &results,
-            &on_fatal,
-            runtime,
-        );
+        let made = snapshots.join("made");
+        let (snapshots, jobs) =
+            snapshots::start(&engine, &raft_log, made, &results, &on_fatal, runtime);
         let mut driver = Driver {
             store_id,
             store,
