@@ -171,6 +171,12 @@ impl Transport for Port {
             // Soon, but not from within a round of the winner.
             drop(cluster.runtime.spawner.spawn(look));
         }
+        if let Event::Removed { region_id } = event {
+            cluster.tell(format!(
+                "store {} has left region {region_id}",
+                self.store_id
+            ));
+        }
         let heeded = heed(cluster, self.store_id, self.life.clone(), event.clone());
         drop(self.runtime.spawner.spawn(heeded));
     }

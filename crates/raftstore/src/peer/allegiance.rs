@@ -204,6 +204,11 @@ impl<L: RaftLog> Peer<L> {
         false
     }
 
+    /// Whether [`ask_leader`](Self::ask_leader) may have a question.
+    pub(super) fn has_doubts(&self) -> bool {
+        self.allegiance.doubts
+    }
+
     /// Asks the leader that binds it whether it still leads, if there is reason to.
     pub(super) fn ask_leader(&mut self) -> Option<RaftMessage> {
         let doubts = std::mem::take(&mut self.allegiance.doubts);
@@ -328,13 +333,16 @@ impl<L: RaftLog> Peer<L> {
         has_led
     }
 
-    /// It leads no longer, and says so to those who are bound.
+    /// It leads no longer, and says so to all: some may be bound and not have told it yet.
     pub(super) fn release_followers(&mut self, led: u64, output: &mut Output) {
-        for peer_id in std::mem::take(&mut self.backers.by).into_keys() {
-            if let Some(member) = members::by_id(self.region(), peer_id) {
-                let released = told(self.region(), &self.me, member, Note::Released(led));
-                output.messages.push(released);
-            }
+        self.backers.by.clear();
+        if !self.lease.rests() {
+            return;
+        }
+        let members = self.region().get_peers().iter();
+        for member in members.filter(|it| it.get_id() != self.me.get_id()) {
+            let released = told(self.region(), &self.me, member, Note::Released(led));
+            output.messages.push(released);
         }
     }
 }

@@ -426,7 +426,7 @@ impl<L: RaftLog> Peer<L> {
         !self.corrupt
             && !self.is_restoring()
             && !self.is_held_up()
-            && (self.raft.has_ready() || self.decided.can_go_on())
+            && (self.raft.has_ready() || self.decided.can_go_on() || self.has_doubts())
     }
 
     /// Whether nothing has been heard of a member for long.

@@ -215,3 +215,19 @@ fn a_member_that_was_down_is_told_to_be_back() {
     let told = cluster.told.lock();
     assert!(told.iter().any(|line| line.ends_with("has caught up")));
 }
+
+#[test]
+fn a_follower_asks_a_leader_that_is_silent_on_a_living_store() {
+    let mut lives = Lives::cut(&[]);
+    // It never hears what became of this, so it does not fall asleep.
+    lives.cluster.put(1, 1, "a", "1");
+    for packet in std::mem::take(&mut lives.cluster.wire) {
+        lives.cluster.deliver(packet);
+    }
+    let ticks = Config::default().missing_leader_ticks as u64;
+    lives.cluster.tick(&[2], ticks);
+    lives.cluster.wire.clear();
+    lives.cluster.tick(&[2], 1);
+    let ways: Vec<_> = lives.cluster.wire.iter().map(|it| it.way()).collect();
+    assert_eq!(ways, [(2, 1)]);
+}
