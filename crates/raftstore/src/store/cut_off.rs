@@ -18,6 +18,8 @@ use crate::members;
 
 /// Support that returns within this costs nobody an answer. And clients that are sent away find the next leader.
 const GRACE: Duration = Duration::from_millis(500);
+/// The first answer of a store takes longer: it has to be found and connected to.
+const FIRST_GRACE: Duration = Duration::from_millis(1_500);
 
 /// Whose support this store lacks.
 #[derive(Default)]
@@ -39,6 +41,12 @@ impl CutOff {
                 false => self.lately.remove(store_id),
             };
         }
+    }
+
+    /// A store is asked from now on. If it never answers there will be no news of it.
+    pub(super) fn await_first_answer(&mut self, store_id: u64, now: Instant) {
+        self.from.remove(&store_id);
+        self.lately.insert(store_id, now + FIRST_GRACE);
     }
 
     pub(super) fn next_end(&self) -> Option<Instant> {

@@ -52,10 +52,21 @@ pub(super) struct Lives {
     /// Whether [`keys::BRIEF_PROMISES_KEY`] is on the disk.
     is_brief: bool,
     /// Members have come or gone since the others were chosen whose support is asked for.
-    pub(super) moved: bool,
+    moved: bool,
+    /// The stores that had members then, with this one.
+    neighbours: BTreeSet<u64>,
+    /// A member is on none of them. That cannot wait for a tick: a leader whose store asks for no support is taken for dead.
+    pub(super) has_new_neighbour: bool,
 }
 
 impl Lives {
+    /// A region has come to this store, or may have other members.
+    pub(super) fn note_members(&mut self, region: &Region) {
+        self.moved = true;
+        let mut stores = region.get_peers().iter().map(|it| it.get_store_id());
+        self.has_new_neighbour |= stores.any(|it| !self.neighbours.contains(&it));
+    }
+
     /// Whether a region has had no leader when somebody looked last.
     pub(super) fn is_vacant(&self, region_id: u64) -> bool {
         self.vacancies.contains_key(&region_id)
@@ -68,7 +79,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn rely_on(&mut self, liveness: &Arc<Liveness>, opened: Instant) -> Result<()> {
         self.lives.liveness = Some(liveness.clone());
         self.lives.moved = true;
-        self.choose_neighbours();
+        self.choose_neighbours(opened);
         self.lives.is_brief = self.engine.get(Cf::Raft, BRIEF_PROMISES_KEY)?.is_some();
         if self.lives.is_brief {
             // What it has forgotten cannot have been more.
@@ -291,15 +302,20 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     }
 
     /// Asks those stores for their support that share regions with this one.
-    pub(super) fn choose_neighbours(&mut self) {
+    pub(super) fn choose_neighbours(&mut self, now: Instant) {
+        self.lives.has_new_neighbour = false;
         if !std::mem::take(&mut self.lives.moved) {
             return;
         }
         if let Some(liveness) = &self.lives.liveness {
             let members = self.peers.values().flat_map(|it| it.region().get_peers());
             let stores: BTreeSet<_> = members.map(|it| it.get_store_id()).collect();
-            let others = stores.into_iter().filter(|it| *it != self.context.store_id);
-            liveness.ask_only(&others.collect::<Vec<_>>());
+            let is_other = |store_id: &&u64| **store_id != self.context.store_id;
+            liveness.ask_only(&stores.iter().filter(is_other).copied().collect::<Vec<_>>());
+            for new in stores.difference(&self.lives.neighbours).filter(is_other) {
+                self.lives.cut_off.await_first_answer(*new, now);
+            }
+            self.lives.neighbours = stores;
         }
     }
 }

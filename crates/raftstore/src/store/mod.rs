@@ -241,7 +241,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// A tick has passed for all regions.
     pub fn tick(&mut self, now: Instant) {
         self.ticks += 1;
-        self.choose_neighbours();
+        self.choose_neighbours(now);
         let stirs = |region_id: &u64| *region_id % STIR_TICKS == self.ticks % STIR_TICKS;
         let asleep = self
             .peers
@@ -266,7 +266,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 self.awake.insert(region_id);
             }
             if may_stand && let Some(life) = peer.leave_unsupported() {
-                self.vacate(region_id, life.0, Some(life), now);
+                // Its first beat may be on the way. When that is answered it lets itself be heard again.
+                self.vacate(region_id, life.0, Some(life), now + TURN * 3);
             }
         }
     }
@@ -302,6 +303,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             if self.is_stalled() {
                 break;
             }
+        }
+        if self.lives.has_new_neighbour {
+            self.choose_neighbours(now);
         }
         Ok(std::mem::take(&mut self.output))
     }
@@ -401,7 +405,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         if let Some(liveness) = &self.lives.liveness {
             peer.rely_on(liveness);
         }
-        self.lives.moved = true;
+        self.lives.note_members(peer.region());
         self.ticking.insert(region_id);
         self.peers.insert(region_id, Box::new(peer));
     }
@@ -418,7 +422,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             Event::LogCompacted { region_id, first } => {
                 self.compactions.insert(*region_id, *first);
             }
-            Event::RegionChanged(_) => self.lives.moved = true,
+            Event::RegionChanged(region) => self.lives.note_members(region),
             Event::Role { .. } | Event::CaughtUp { .. } | Event::Corrupt { .. } => {}
         }
         Ok(())

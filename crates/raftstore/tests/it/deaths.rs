@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvproto::eraftpb::MessageType;
+use kvproto::eraftpb::{ConfChangeType, MessageType};
+use kvproto::raft_cmdpb::ChangePeerRequest;
 use liveness::{Liveness, Settings};
 use raftstore::Config;
 
-use crate::cluster::{Cluster, Fate};
+use crate::cluster::requests::change_members;
+use crate::cluster::{Cluster, Fate, peer};
 
 const STEP: Duration = Duration::from_millis(50);
 /// In steps: a death is noticed, members take turns, and ask again for what was lost.
@@ -22,7 +24,12 @@ struct Lives {
 
 impl Lives {
     fn new() -> Lives {
-        let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+        Lives::with_members(3)
+    }
+
+    /// Three stores, of which so many have a replica.
+    fn with_members(members: u64) -> Lives {
+        let mut cluster = Cluster::new(3, members, Config::default(), 1);
         let now = cluster.now();
         let mut stores = BTreeMap::new();
         for store_id in 1..=3 {
@@ -148,6 +155,56 @@ fn a_leader_that_dies_before_its_first_beat_has_arrived_is_missed_all_the_same()
         lives.step(&mut false);
     }
     assert!(matches!(lives.cluster.leader(1), Some(2 | 3)));
+}
+
+#[test]
+fn a_leader_whose_first_beat_is_yet_to_come_stays() {
+    let mut lives = Lives::new();
+    let late = lives.stores.remove(&1).unwrap();
+    lives.cluster.store(1).wake(1).unwrap().campaign();
+    lives.cluster.run(1);
+    lives.steps(1);
+    let term = lives.cluster.store(1).peer(1).unwrap().term();
+    let now = lives.cluster.now();
+    for store_id in [2, 3] {
+        lives.cluster.store(store_id).tick(now);
+    }
+    // The time between two beats.
+    lives.steps(2);
+    lives.stores.insert(1, late);
+    lives.steps(SOON);
+    assert_eq!(lives.cluster.leader(1), Some(1));
+    assert_eq!(lives.cluster.store(1).peer(1).unwrap().term(), term);
+}
+
+#[test]
+fn stores_ask_for_support_as_soon_as_they_share_a_region() {
+    let Lives {
+        mut cluster,
+        stores,
+    } = Lives::with_members(1);
+    let mut change = ChangePeerRequest::default();
+    change.set_change_type(ConfChangeType::AddLearnerNode);
+    change.set_peer(peer(12, 2));
+    cluster.administer(1, 1, change_members(vec![change]));
+    assert_eq!(stores[&1].lacking(), [2].into());
+    for _ in 0..SOON {
+        cluster.tick(&[1], 1);
+        cluster.settle();
+    }
+    assert_eq!(stores[&2].lacking(), [1].into());
+}
+
+#[test]
+fn a_leader_that_was_never_supported_lets_nobody_wait() {
+    let mut lives = Lives::new();
+    lives.cluster.store(1).wake(1).unwrap().campaign();
+    lives.cluster.run(1);
+    lives.cluster.settle();
+    lives.cluster.cut.extend([(1, 2), (2, 1), (1, 3), (3, 1)]);
+    let under_way = lives.cluster.put(1, 1, "a", "1");
+    lives.steps(2 * SOON);
+    assert_eq!(*under_way.lock(), Fate::Unknown);
 }
 
 #[test]

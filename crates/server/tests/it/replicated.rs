@@ -266,26 +266,14 @@ fn three_nodes_keep_three_replicas_and_lose_one_of_them() {
 fn writes_under_way_when_the_majority_goes_end_as_broken_calls() {
     let (driver, mut cluster) = placed();
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let mut lives = Vec::new();
     for dir in &dirs {
         let mut config = quick(dir.path());
         config.pd.endpoints = driver.client_urls();
         config.raftstore.raft_base_tick_interval = ReadableDuration::millis(500);
         config.raftstore.store_liveness_timeout = ReadableDuration::secs(1);
-        let node = NodeBuilder::new(config).start_with(server::RocksEngines, |on| {
-            server::replicated(on).inspect(|it| lives.push(it.liveness().unwrap().clone()))
-        });
-        cluster.nodes.push(Some(node.unwrap()));
+        cluster.nodes.push(Some(Node::start(config).unwrap()));
     }
     cluster.until_replicated();
-    // Beats to a new member begin with the next tick, and only support that was there can be lost.
-    retried(&cluster.runtime, "the stores support nobody", || {
-        lives.iter().all(|one| {
-            let all = lives.iter();
-            let promises = all.filter_map(|other| other.promised_to(one.store_id(), one.life()));
-            promises.count() == 2 && one.lacking().is_empty()
-        })
-    });
     cluster.put(b"k", b"together");
     let (leader, context) = cluster.way().unwrap();
     let (store_id, client) = (leader.identity().store_id, client(leader));
