@@ -90,12 +90,11 @@ impl Accounts {
             return Err(error);
         }
         self.bank.lock().begin(&receipt, transfer);
-        let witness = Some(receipt.clone());
-        let outcome = commit(client, &mut transaction, witness, |it| it.is_some()).await?;
+        let outcome = commit(transaction).await?;
         match outcome {
             Outcome::Done => self.bank.lock().acknowledge(&receipt),
             Outcome::Refused => self.bank.lock().refuse(&receipt),
-            Outcome::Unconfirmed => {}
+            Outcome::Abandoned => {}
         }
         Ok(outcome)
     }

@@ -84,13 +84,13 @@ impl fmt::Display for Report {
                 done,
                 failed,
                 refused,
-                unconfirmed,
+                abandoned,
                 reconnected,
                 silence,
             } = count;
             writeln!(
                 f,
-                "{done:>8}  {}; {failed} failed, {refused} refused, {unconfirmed} not confirmed, \
+                "{done:>8}  {}; {failed} failed, {refused} refused, {abandoned} abandoned, \
                  {reconnected} times connected anew; the longest time without any {:.1} s",
                 kind.words(),
                 silence.as_secs_f64()
@@ -208,6 +208,7 @@ pub async fn run(plan: &Plan, tell: &dyn Fn(&str)) -> anyhow::Result<Report> {
 }
 
 async fn run_in(home: &TempDir, plan: &Plan, tell: &dyn Fn(&str)) -> anyhow::Result<Report> {
+    commit::drop_process_metrics();
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let cluster = Cluster::start(home.path()).await?;
     cluster.split_at(&BOUNDS)?;

@@ -71,10 +71,7 @@ impl Lists {
             let _ = transaction.rollback().await;
             return Err(error);
         }
-        let appends = self.history.lock()[&number].appends.clone();
-        let witness = appends.first().map(|which| self.key(*which));
-        let is_there = |value| numbers(value).contains(&number);
-        let outcome = commit(client, &mut transaction, witness, is_there).await;
+        let outcome = commit(transaction).await;
         let now = self.moments.next();
         let mut history = self.history.lock();
         let noted = history.entry(number).or_default();
@@ -82,7 +79,7 @@ impl Lists {
         noted.fate = match outcome {
             Ok(Outcome::Done) => Fate::Committed,
             Ok(Outcome::Refused) => Fate::Failed,
-            Ok(Outcome::Unconfirmed) | Err(_) => Fate::Unknown,
+            Ok(Outcome::Abandoned) | Err(_) => Fate::Unknown,
         };
         if locked && noted.fate != Fate::Committed {
             // Without its locks it has seen each list at another moment.

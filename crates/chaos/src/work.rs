@@ -75,7 +75,7 @@ pub(crate) struct Count {
     pub(crate) done: u64,
     pub(crate) failed: u64,
     pub(crate) refused: u64,
-    pub(crate) unconfirmed: u64,
+    pub(crate) abandoned: u64,
     pub(crate) reconnected: u64,
     pub(crate) silence: Duration,
 }
@@ -85,7 +85,7 @@ impl Count {
         self.done += other.done;
         self.failed += other.failed;
         self.refused += other.refused;
-        self.unconfirmed += other.unconfirmed;
+        self.abandoned += other.abandoned;
         self.reconnected += other.reconnected;
         self.silence = self.silence.max(other.silence);
     }
@@ -224,7 +224,7 @@ impl Work {
             match outcome {
                 Outcome::Done => counted.count.done += 1,
                 Outcome::Refused => counted.count.refused += 1,
-                Outcome::Unconfirmed => counted.count.unconfirmed += 1,
+                Outcome::Abandoned => counted.count.abandoned += 1,
             }
             counted.count.silence = counted.count.silence.max(counted.last.elapsed());
             counted.last = Instant::now();
