@@ -85,12 +85,17 @@ impl Cluster {
             let server = cluster.prepare(home, number, &config).await?;
             cluster.servers.push(server);
         }
+        cluster.until_ready().await?;
+        Ok(cluster)
+    }
+
+    async fn until_ready(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_MAX;
         let mut ticks = interval(LOOK_AGAIN);
         loop {
             ticks.tick().await;
-            match cluster.missing(SERVERS)? {
-                None => return Ok(cluster),
+            match self.missing(SERVERS)? {
+                None => return Ok(()),
                 Some(missing) => ensure!(Instant::now() < deadline, "not ready: {missing}"),
             }
         }
@@ -204,5 +209,37 @@ impl Cluster {
             ensure!(done.status.success(), "cut region {id} at {key}: {said}");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use integration_tests::go;
+
+    use super::*;
+
+    /// Each server in turn, so that every leader has its turn. The client goes on reaching it.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_go_client_leaves_a_server_that_is_cut_off() {
+        if go::skips("the Go client beside a cut").await {
+            return;
+        }
+        let home = tempfile::tempdir().unwrap();
+        let cluster = Cluster::start(home.path()).await.unwrap();
+        let operate = async |order: &str| {
+            let (what, server) = order.split_once(' ').unwrap();
+            let server = server.parse().unwrap();
+            let change = if what == "cut" { Ways::cut } else { Ways::heal };
+            for other in (0..SERVERS).filter(|other| *other != server) {
+                change(&cluster.ways, server, other);
+                change(&cluster.ways, other, server);
+            }
+            if what == "heal" {
+                cluster.until_ready().await.unwrap();
+            }
+        };
+        let orders = ["cut 0", "heal 0", "cut 1", "heal 1", "cut 2", "heal 2"];
+        let printed = go::work_through(&cluster.drivers()[0], &orders, operate).await;
+        println!("{}", printed.unwrap());
     }
 }

@@ -4,6 +4,7 @@
 
 pub mod binaries;
 mod cluster;
+pub mod go;
 pub mod history;
 mod http;
 mod pd_server;

@@ -1,6 +1,7 @@
-// Package failover_test works with three servers while they are restarted, killed and paused.
+// Package failover_test works with three servers while they are restarted, killed, paused or cut off.
 //
-// PD_ADDR names one of their placement drivers. At OPERATOR_ADDR somebody does to them what the test asks for.
+// PD_ADDR names one of their placement drivers. At OPERATOR_ADDR somebody does to them what the test asks for:
+// the ORDERS, which commas separate.
 package failover_test
 
 import (
@@ -11,6 +12,7 @@ import (
 	"net"
 	"os"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -89,10 +91,7 @@ func TestNothingFailsAndALongTransactionCommits(t *testing.T) {
 	check(t, "set", long.Set([]byte("long"), []byte("kept")))
 
 	work := counter{raw: raw, client: client}
-	for _, what := range []string{
-		"stop 0", "start it", "stop 1", "start it", "stop 2", "start it",
-		"kill leader", "start it", "pause leader", "resume it",
-	} {
+	for _, what := range strings.Split(os.Getenv("ORDERS"), ",") {
 		done := make(chan error, 1)
 		go func() { done <- order(what) }()
 		var longest time.Duration
