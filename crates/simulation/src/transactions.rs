@@ -172,8 +172,8 @@ impl Client {
     }
 
     async fn give_up_writing(&self, transaction: Transaction<'_>) -> Told {
-        self.roll_back(transaction.start, transaction.writes).await;
-        self.repeat_late(transaction, Told::Failed).await
+        let told = self.roll_back(&transaction).await;
+        self.repeat_late(transaction, told).await
     }
 
     /// Some requests are so long on their way that they arrive when their transaction is over. They lock nothing any more.
@@ -319,8 +319,10 @@ impl Client {
         .await
     }
 
-    async fn roll_back(&self, start: TimeStamp, writes: &Writes) {
-        for key in writes.keys() {
+    /// The answer is what has become of the primary key. A flashback takes locks away also where that is committed.
+    async fn roll_back(&self, transaction: &Transaction<'_>) -> Told {
+        let (start, mut told) = (transaction.start, Told::Failed);
+        for key in transaction.writes.keys() {
             let encoded = Key::from_raw(key);
             let done = self.insist(encoded.as_encoded(), |store, ctx| {
                 let mut request = BatchRollbackRequest::default();
@@ -333,10 +335,16 @@ impl Client {
                     .boxed()
             });
             match done.await {
-                Err(Error::Mvcc(_)) if flashback::has(key) => {}
+                Err(Error::Mvcc(error)) if flashback::has(key) => {
+                    if matches!(error, MvccError::Committed { .. }) && key == transaction.primary()
+                    {
+                        told = Told::Committed;
+                    }
+                }
                 done => done.unwrap(),
             }
         }
+        told
     }
 }
 
