@@ -312,6 +312,15 @@ impl PdState {
             .collect())
     }
 
+    /// Whether a report would be accepted and change nothing, like that of a region that sleeps.
+    pub(crate) fn knows_already(&self, heartbeat: &RegionHeartbeatRequest) -> bool {
+        let planned = self.plan_region_heartbeat(heartbeat.clone());
+        let Ok([Change::RegionSeen(info)]) = planned.as_deref() else {
+            return false;
+        };
+        self.regions.get(info.region.get_id()) == Some(info.as_ref())
+    }
+
     /// A region was split into these. They come all at once: a heartbeat of one part alone leaves the keys of the others
     /// without a region. What has reported itself since stays as it is. Until an election says otherwise, the new parts are
     /// led from where the region was.

@@ -260,15 +260,8 @@ async fn record(
     }
     // Only what is replicated can be split.
     let can_split = shared.separate_keyspaces && request.get_term() > 0;
-    let bytes = usize::try_from(request.compute_size()).unwrap_or(usize::MAX);
-    let plan = move |state: &crate::state::PdState| Ok((state.plan_region_heartbeat(request)?, ()));
     let count = |status: &str| REGION_HEARTBEATS.with_label_values(&[status]).inc();
-    match shared
-        .cluster
-        .mutate_sized(bytes, plan)
-        .await
-        .map_err(Refusal::from)
-    {
+    match remember(service, request).await.map_err(Refusal::from) {
         Ok(()) => {
             count("ok");
             line.bind(store_id);
@@ -297,6 +290,17 @@ async fn record(
             Ok(Some(answer))
         }
     }
+}
+
+/// Puts a report into the metadata. Most say what the last one did: for these the writer's thread is not woken.
+async fn remember(service: &Service, report: RegionHeartbeatRequest) -> crate::Result<()> {
+    let (cluster, stop) = (&service.shared.cluster, &service.shared.stop);
+    if !stop.is_triggered() && cluster.read(|state| state.knows_already(&report)) {
+        return Ok(());
+    }
+    let bytes = usize::try_from(report.compute_size()).unwrap_or(usize::MAX);
+    let plan = move |state: &crate::state::PdState| Ok((state.plan_region_heartbeat(report)?, ()));
+    cluster.mutate_sized(bytes, plan).await
 }
 
 /// Accepts buckets. Nothing asks for them yet, so they are not kept.

@@ -16,6 +16,15 @@ fn first_store() -> Store {
     store
 }
 
+/// What the first member says as the leader.
+fn report(region: Region, term: u64) -> RegionHeartbeatRequest {
+    let mut heartbeat = RegionHeartbeatRequest::default();
+    heartbeat.set_leader(region.get_peers()[0].clone());
+    heartbeat.set_region(region);
+    heartbeat.set_term(term);
+    heartbeat
+}
+
 fn first_region() -> Region {
     let mut region = Region::default();
     region.set_id(2);
@@ -73,11 +82,7 @@ impl Disk {
     }
 
     fn heartbeat(&mut self, region: Region, term: u64) -> Result<()> {
-        let mut heartbeat = RegionHeartbeatRequest::default();
-        heartbeat.set_leader(region.get_peers()[0].clone());
-        heartbeat.set_region(region);
-        heartbeat.set_term(term);
-        let changes = self.state.plan_region_heartbeat(heartbeat)?;
+        let changes = self.state.plan_region_heartbeat(report(region, term))?;
         self.commit(changes);
         Ok(())
     }
@@ -172,6 +177,25 @@ fn heartbeats_bring_regions_and_a_restart_keeps_their_shape() {
     assert_eq!((known.term, known.leader.as_ref()), (0, None));
 }
 
+#[test_case(|_| {}, true; "the same")]
+#[test_case(|r| r.mut_interval().set_end_timestamp(60), true; "a minute later")]
+#[test_case(|r| r.set_term(7), false; "another term")]
+#[test_case(|r| r.set_term(5), false; "a stale term")]
+#[test_case(|r| r.set_approximate_size(1), false; "grown")]
+#[test_case(|r| r.set_bytes_read(1), false; "read")]
+#[test_case(|r| r.mut_pending_peers().push(Peer::default()), false; "a member is behind")]
+#[test_case(|r| r.mut_region().mut_region_epoch().set_version(9), false; "cut")]
+#[test_case(|r| r.clear_leader(), false; "one to be refused")]
+fn a_report_is_known_if_it_changes_nothing(change: fn(&mut RegionHeartbeatRequest), known: bool) {
+    let mut disk = Disk::bootstrapped();
+    disk.heartbeat(first_region(), 6).unwrap();
+    let mut again = report(first_region(), 6);
+    change(&mut again);
+    assert_eq!(disk.state.knows_already(&again), known);
+    disk.restart();
+    assert!(!disk.state.knows_already(&again));
+}
+
 #[test_case(|r| r.mut_region().set_id(0), "region id"; "id 0")]
 #[test_case(|r| r.mut_region().mut_peers().clear(), "no peers"; "no peers")]
 #[test_case(|r| r.clear_leader(), "no leader"; "no leader")]
@@ -180,9 +204,7 @@ fn heartbeats_bring_regions_and_a_restart_keeps_their_shape() {
 #[test_case(|r| { r.mut_region().set_start_key(b"b".to_vec()); r.mut_region().set_end_key(b"b".to_vec()) }, "ends before"; "empty range")]
 fn bad_heartbeats_are_refused(spoil: fn(&mut RegionHeartbeatRequest), words: &str) {
     let disk = Disk::bootstrapped();
-    let mut heartbeat = RegionHeartbeatRequest::default();
-    heartbeat.set_region(first_region());
-    heartbeat.set_leader(first_region().get_peers()[0].clone());
+    let mut heartbeat = report(first_region(), 0);
     spoil(&mut heartbeat);
     let error = disk.state.plan_region_heartbeat(heartbeat).unwrap_err();
     assert!(error.to_string().contains(words), "{error}");
