@@ -168,7 +168,7 @@ impl Cluster {
         let code = told.status.code();
         let is_well = code.is_some_and(|code| WELL.contains(&code));
         let problems = report["problems"].as_array().into_iter().flatten();
-        let others = problems.filter(|it| !it.as_str().is_some_and(|it| it.contains("space")));
+        let others = problems.filter(|it| !it.as_str().is_some_and(|it| it.ends_with("disk left")));
         if is_well && others.count() == 0 && report["servers"] == servers {
             return Ok(None);
         }

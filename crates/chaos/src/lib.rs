@@ -24,6 +24,7 @@ mod lists;
 mod moments;
 mod registers;
 mod troubles;
+mod twin;
 mod ways;
 mod work;
 
@@ -63,6 +64,7 @@ pub struct Report {
     pub all_have_happened: bool,
     /// From the end of a round's last trouble until the cluster was whole again, the longest first.
     pub recoveries: Vec<Duration>,
+    aimed_at_leader: u64,
     counts: BTreeMap<Kind, Count>,
 }
 
@@ -79,6 +81,11 @@ impl fmt::Display for Report {
         for (trouble, count) in &self.troubles {
             writeln!(f, "{count:>8}  a server {}", trouble.words())?;
         }
+        let aimed = self.aimed_at_leader;
+        writeln!(
+            f,
+            "{aimed:>8}  of these were aimed at the leader of the placement drivers"
+        )?;
         for (kind, count) in &self.counts {
             let Count {
                 done,
@@ -238,6 +245,7 @@ async fn run_in(home: &TempDir, plan: &Plan, tell: &dyn Fn(&str)) -> anyhow::Res
     }
     let mut report = run.report;
     report.all_have_happened = run.troubles.all_have_happened(&run.cluster);
+    report.aimed_at_leader = run.troubles.aimed_at_leader;
     report.troubles = run.troubles.counts;
     report.recoveries.sort_unstable_by(|a, b| b.cmp(a));
     Ok(report)

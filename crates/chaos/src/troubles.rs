@@ -16,6 +16,10 @@ const PAUSE_MS: std::ops::Range<u64> = 500..4_000;
 /// Beyond every lease and election.
 const LENGTH_MS: std::ops::Range<u64> = 200..9_000;
 const DELAY_MS: std::ops::Range<u64> = 10..200;
+/// From at once to beyond the support that stores promise each other.
+const REPEAT_MS: std::ops::Range<u64> = 0..1_500;
+/// These come twice as often as the others.
+const FREQUENT: [Trouble; 3] = [Trouble::Killed, Trouble::Paused, Trouble::CutOff];
 /// Where a majority is to be kept, a server has so long to start and catch up before the next one is in trouble.
 const RESPITE: Duration = Duration::from_secs(3);
 /// Until a server that was asked to has ended.
@@ -44,11 +48,13 @@ pub enum Trouble {
     DiskHangs,
     /// Somebody else has taken all space.
     DiskFull,
+    /// Everything between it and the others arrives twice.
+    Repeated,
 }
 
 impl Trouble {
     /// All of them.
-    pub const ALL: [Trouble; 10] = [
+    pub const ALL: [Trouble; 11] = [
         Trouble::Killed,
         Trouble::Stopped,
         Trouble::Paused,
@@ -59,6 +65,7 @@ impl Trouble {
         Trouble::Disconnected,
         Trouble::DiskHangs,
         Trouble::DiskFull,
+        Trouble::Repeated,
     ];
 
     /// What is said of a server.
@@ -74,6 +81,7 @@ impl Trouble {
             Trouble::Disconnected => "loses its connections",
             Trouble::DiskHangs => "waits for its disk",
             Trouble::DiskFull => "has a full disk",
+            Trouble::Repeated => "says and hears everything twice",
         }
     }
 
@@ -87,13 +95,15 @@ pub(crate) struct Troubles {
     rng: StdRng,
     /// So many servers may be in trouble at once.
     at_once: usize,
-    /// Those that come next: each comes before any comes again.
+    /// Those that come next. It is filled when it is empty, with each of them.
     deck: Vec<Trouble>,
     /// By server.
     running: BTreeMap<usize, (Trouble, Instant)>,
     next: Instant,
     /// How often each has happened.
     pub(crate) counts: BTreeMap<Trouble, u64>,
+    /// How many were aimed at the leader of the placement drivers.
+    pub(crate) aimed_at_leader: u64,
 }
 
 impl Troubles {
@@ -105,6 +115,7 @@ impl Troubles {
             running: BTreeMap::new(),
             next: Instant::now(),
             counts: BTreeMap::new(),
+            aimed_at_leader: 0,
         }
     }
 
@@ -153,7 +164,7 @@ impl Troubles {
 
     async fn begin(&mut self, cluster: &mut Cluster) -> anyhow::Result<Option<String>> {
         if self.deck.is_empty() {
-            self.deck = Trouble::ALL.to_vec();
+            self.deck = Trouble::ALL.into_iter().chain(FREQUENT).collect();
             self.deck.shuffle(&mut self.rng);
         }
         let leader = match self.rng.random_ratio(1, 3) {
@@ -169,6 +180,7 @@ impl Troubles {
         }
         self.deck.pop();
         let others = (0..SERVERS).filter(|other| *other != server);
+        let both_ways = others.clone().flat_map(|it| [(server, it), (it, server)]);
         let ways = cluster.ways.clone();
         let process = cluster.servers[server].process();
         match trouble {
@@ -186,18 +198,19 @@ impl Troubles {
                 }
             }
             Trouble::Slow => {
-                for other in others {
-                    for (from, to) in [(server, other), (other, server)] {
-                        let delay = Duration::from_millis(self.rng.random_range(DELAY_MS));
-                        ways.delay(from, to, delay);
-                    }
+                for (from, to) in both_ways {
+                    let delay = Duration::from_millis(self.rng.random_range(DELAY_MS));
+                    ways.delay(from, to, delay);
+                }
+            }
+            Trouble::Repeated => {
+                for (from, to) in both_ways {
+                    let lag = Duration::from_millis(self.rng.random_range(REPEAT_MS));
+                    ways.repeat(from, to, lag);
                 }
             }
             Trouble::Disconnected => {
-                for other in others {
-                    ways.break_connections(server, other);
-                    ways.break_connections(other, server);
-                }
+                both_ways.for_each(|(from, to)| ways.break_connections(from, to))
             }
             Trouble::DiskHangs | Trouble::DiskFull => {
                 let Some(disk) = &mut cluster.servers[server].disk else {
@@ -210,6 +223,7 @@ impl Troubles {
             }
         }
         *self.counts.entry(trouble).or_default() += 1;
+        self.aimed_at_leader += u64::from(leader.is_some());
         let length = Duration::from_millis(self.rng.random_range(LENGTH_MS));
         self.running
             .insert(server, (trouble, Instant::now() + length));
@@ -241,7 +255,7 @@ impl Troubles {
                 cluster.restart(server)?;
             }
             Trouble::Paused => process.go_on()?,
-            Trouble::CutOff | Trouble::Deaf | Trouble::Mute | Trouble::Slow => {
+            Trouble::CutOff | Trouble::Deaf | Trouble::Mute | Trouble::Slow | Trouble::Repeated => {
                 for other in 0..SERVERS {
                     cluster.ways.heal(server, other);
                     cluster.ways.heal(other, server);

@@ -1,5 +1,5 @@
 //! The ways between the servers. Every connection to one passes through a door here that knows who calls, and may hold up
-//! what goes one way or both, delay it, or break connections with all that is under way.
+//! what goes one way or both, delay it, repeat it, or break connections with all that is under way.
 //!
 //! What is held up arrives later, as it does when a network is repaired. A connection that breaks leaves its caller in doubt
 //! whether the last request was carried out, so that it is sent again.
@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::callers::Callers;
+use crate::twin::Twin;
 
 /// Bytes that are read at once.
 const CHUNK: usize = 64 << 10;
@@ -30,6 +31,8 @@ const UNDER_WAY: usize = 64;
 struct Way {
     cut: bool,
     delay: Duration,
+    /// Connections that are opened meanwhile have a twin, which is so much later.
+    repeat: Option<Duration>,
     /// How often its connections were broken.
     broken: u64,
 }
@@ -98,10 +101,16 @@ impl Ways {
         self.change(from, to, |way| way.broken += 1);
     }
 
-    /// Opens the way, without delay.
+    /// Lets everything arrive again after `lag`. Connections break, because they can only be repeated from their first byte.
+    pub(crate) fn repeat(&self, from: usize, to: usize, lag: Duration) {
+        self.change(from, to, |way| way.repeat = Some(lag));
+        self.break_connections(from, to);
+    }
+
+    /// Opens the way, without delay or repeats.
     pub(crate) fn heal(&self, from: usize, to: usize) {
         self.change(from, to, |way| {
-            (way.cut, way.delay) = (false, Duration::ZERO)
+            (way.cut, way.delay, way.repeat) = (false, Duration::ZERO, None)
         });
     }
 
@@ -125,12 +134,24 @@ impl Ways {
         let broken = state.wait_for(|state| state.way(from, Some(to)).broken != before);
         let (from_caller, to_caller) = caller.into_split();
         let (from_server, to_server) = server.into_split();
-        let there = self.carry(from_caller, to_server, (from, Some(to)));
-        let back = self.carry(from_server, to_caller, (Some(to), from));
+        let twin = self.twin(from, to, address);
+        let there = self.carry(from_caller, to_server, (from, Some(to)), twin);
+        let back = self.carry(from_server, to_caller, (Some(to), from), None);
         tokio::select! {
             _ = broken => {}
             _ = async { tokio::join!(there, back) } => {}
         }
+    }
+
+    /// The twin of a new connection, as long as its way repeats.
+    fn twin(&self, from: Option<usize>, to: usize, address: SocketAddr) -> Option<Twin> {
+        let mut state = self.state.subscribe();
+        let lag = state.borrow().way(from, Some(to)).repeat?;
+        let healed = async move {
+            let is_over = |state: &State| state.way(from, Some(to)).repeat.is_none();
+            let _ = state.wait_for(is_over).await;
+        };
+        Some(Twin::start(address, lag, healed))
     }
 
     /// Carries bytes one way until either end is closed.
@@ -139,6 +160,7 @@ impl Ways {
         mut source: OwnedReadHalf,
         mut sink: OwnedWriteHalf,
         (from, to): (Option<usize>, Option<usize>),
+        twin: Option<Twin>,
     ) {
         let (queue, mut queued) = mpsc::channel(UNDER_WAY);
         let state = self.state.subscribe();
@@ -149,9 +171,12 @@ impl Ways {
                 if queue.send((due, buffer[..count].to_vec())).await.is_err() {
                     return;
                 }
+                if let Some(twin) = &twin {
+                    twin.repeat(&buffer[..count]);
+                }
             }
             // What is queued is still carried: the end of the other half ends this one.
-            drop(queue);
+            drop((queue, twin));
             pending::<()>().await;
         };
         let mut state = self.state.subscribe();
@@ -233,6 +258,28 @@ mod tests {
         assert_eq!(exchange(&mut client, 7).await.unwrap(), 7);
         let mut again = TcpStream::connect(door).await.unwrap();
         assert_eq!(exchange(&mut again, 8).await.unwrap(), 8);
+    }
+
+    #[tokio::test]
+    async fn a_way_that_repeats_brings_everything_again_until_it_is_healed() {
+        let listener = TcpListener::bind(free_address()).await.unwrap();
+        let ways = Ways::new();
+        let door = ways.door(2, listener.local_addr().unwrap()).await.unwrap();
+        ways.started(1, std::process::id());
+        ways.repeat(1, 2, SOON);
+        let began = Instant::now();
+        let mut caller = TcpStream::connect(door).await.unwrap();
+        caller.write_u8(1).await.unwrap();
+        let (mut first, _) = listener.accept().await.unwrap();
+        assert_eq!(first.read_u8().await.unwrap(), 1);
+        let (mut twin, _) = listener.accept().await.unwrap();
+        assert_eq!(twin.read_u8().await.unwrap(), 1);
+        assert!(began.elapsed() >= SOON);
+
+        ways.heal(1, 2);
+        assert!(twin.read_u8().await.is_err());
+        caller.write_u8(2).await.unwrap();
+        assert_eq!(first.read_u8().await.unwrap(), 2);
     }
 
     #[tokio::test]
