@@ -1,12 +1,13 @@
-//! What many regions cost that nobody uses, and what is noticed when the server that leads them dies or is restarted.
+//! What many regions cost that nobody uses, and what is noticed when the server that leads them dies, hangs or is restarted.
 
 use std::time::Duration;
 
 use anyhow::Context;
+use integration_tests::TikvServer;
 
 use super::line::{Line, Target};
 use crate::lab::Lab;
-use crate::target::Trio;
+use crate::target::{Fault, Trio};
 
 /// Regions that are led by the server that is killed.
 const LED: u64 = 1_000;
@@ -27,22 +28,29 @@ pub(super) fn quantile(mut values: Vec<Duration>, part: f64) -> Option<Duration>
 }
 
 pub(super) fn failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let mut lines = gaps_when(lab, "killed", TikvServer::kill)?;
+    lines.extend(gaps_when(lab, "paused", TikvServer::pause)?);
+    Ok(lines)
+}
+
+/// How long regions give no answer when a fault befalls their leader.
+fn gaps_when(lab: &mut Lab, how: &str, fault: Fault) -> anyhow::Result<Vec<Line>> {
     const SCENARIO: &str = "failover";
     let (tokio, env) = (&lab.tokio, &lab.env);
     let regions = lab.settings.amount(LED) as usize;
     let gaps = lab.progress.during(
-        "failover: start three servers, cut regions, kill their leader",
+        &format!("failover: start three servers, cut regions; their leader is {how}"),
         || {
             let mut trio = Trio::start(tokio, env, regions)?;
             let (before, after) = (Duration::from_secs(2), Duration::from_secs(5));
-            trio.kill_leader(tokio, ASKED, before, after)
+            trio.lose_leader(tokio, fault, ASKED, before, after)
         },
         |gaps| format!("{} regions were written to", gaps.len()),
     )?;
     let line = |what: &str, part, goal| {
         let found = quantile(gaps.clone(), part).context("no regions")?;
         let what = format!(
-            "{what} that a region gives no answer when its leader is killed under half load"
+            "{what} that a region gives no answer when its leader is {how} under half load"
         );
         let line = Line::new(SCENARIO, what).value(found.as_secs_f64(), "s");
         let line = line.target(Target::AtMost(goal));

@@ -125,7 +125,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "failover",
-        about: "how long regions give no answer when the server that leads them is killed",
+        about: "how long regions give no answer when the server that leads them is killed or paused",
         run: failover::failover,
     },
     Scenario {

@@ -23,4 +23,4 @@ pub(crate) use redis::{Fsync, Redis};
 pub(crate) use regions::LargeRegion;
 pub(crate) use store::{Pending, Store, bytes_of_thread};
 pub(crate) use tikv::{CommandTimes, Tikv};
-pub(crate) use trio::Trio;
+pub(crate) use trio::{Fault, Trio};

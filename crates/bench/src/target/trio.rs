@@ -49,6 +49,9 @@ pub(crate) struct Trio {
 /// How long a region has given no answer.
 pub(crate) type Gaps = Vec<Duration>;
 
+/// What is done to a server.
+pub(crate) type Fault = fn(&mut TikvServer) -> anyhow::Result<()>;
+
 fn key(number: usize) -> Vec<u8> {
     format!("s{number:08}").into_bytes()
 }
@@ -308,10 +311,12 @@ impl Trio {
             .context("nothing was written")
     }
 
-    /// Writes to some regions half as fast as can be, and kills their leader after `before`. How long each of them gives no answer.
-    pub(crate) fn kill_leader(
+    /// Writes to some regions half as fast as can be, and lets `fault` befall their leader after `before`. How long each of them
+    /// gives no answer.
+    pub(crate) fn lose_leader(
         &mut self,
         tokio: &Runtime,
+        fault: Fault,
         asked: usize,
         before: Duration,
         after: Duration,
@@ -356,7 +361,7 @@ impl Trio {
         let kill = async {
             let mut pause = tokio::time::interval_at((killed).into(), PAUSE);
             pause.tick().await;
-            victim.kill()
+            fault(victim)
         };
         let (gaps, kill) = tokio.block_on(async { futures::join!(join_all(writers), kill) });
         kill?;
