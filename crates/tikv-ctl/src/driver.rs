@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::collector::CollectorReport;
 use crate::flags::Target;
+use crate::members::{self, Members};
 use crate::pd_http::PlacementDrivers;
 use crate::status::{Refusal, Request};
 
@@ -233,6 +234,11 @@ impl Driver {
     pub(crate) fn connect(target: &Target) -> anyhow::Result<Driver> {
         let pd = PlacementDrivers::new(target)?;
         Ok(Driver { pd })
+    }
+
+    /// All placement drivers, and which of them answer.
+    pub(crate) fn members(&self, target: &Target) -> anyhow::Result<Members> {
+        members::look(&self.pd, target)
     }
 
     /// The stores that are not buried.

@@ -229,6 +229,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         patience: WaitArgs,
     },
+    /// A new timestamp of the cluster, and how far this machine's clock is from it
+    Timestamp,
     /// Who collects old versions, and what holds the safe point
     Gc,
     /// Has the stores rewrite their files without what was deleted, so that its space comes back

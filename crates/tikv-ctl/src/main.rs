@@ -43,6 +43,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
+use runtime::Clock;
 
 use crate::answer::Answer;
 use crate::boundaries::Boundaries;
@@ -211,6 +212,10 @@ async fn answer(command: Command, target: Target, style: Style) -> anyhow::Resul
             carry_out(&target, region, &change, &names, patience.wait.0).await
         }
         Command::Members { op } => members::run(op, &target).await,
+        Command::Timestamp => {
+            let now = Cluster::connect(&target).await?.now().await?;
+            Ok(timestamp::beside_clock(now, Clock::system().unix_millis()))
+        }
         Command::Gc => Ok(Answer::of(&Driver::connect(&target)?.collector()?)?),
         Command::Compact(args) => {
             let reach = upkeep::Reach {

@@ -45,7 +45,7 @@ struct Member {
 /// All of a cluster.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct Members(Vec<Member>);
+pub(crate) struct Members(Vec<Member>);
 
 /// Shows them, after `op` if there is one.
 pub(crate) async fn run(op: Option<MembersOp>, target: &Target) -> anyhow::Result<Answer> {
@@ -107,7 +107,8 @@ pub(crate) async fn run(op: Option<MembersOp>, target: &Target) -> anyhow::Resul
     Err(why)
 }
 
-fn look(pd: &PlacementDrivers, target: &Target) -> anyhow::Result<Members> {
+/// Asks who they are, and each whether it is there.
+pub(crate) fn look(pd: &PlacementDrivers, target: &Target) -> anyhow::Result<Members> {
     let list: MemberList = pd.read("/pd/api/v1/members")?;
     let mut quick = target.clone();
     quick.timeout.0 = quick.timeout.0.min(PING_MAX);
@@ -129,6 +130,19 @@ fn look(pd: &PlacementDrivers, target: &Target) -> anyhow::Result<Members> {
 }
 
 impl Members {
+    /// Those that do not answer, for people.
+    pub(crate) fn silent(&self) -> Vec<String> {
+        let silent = self.0.iter().filter(|member| !member.answers);
+        let name = |it: &Member| format!("placement driver {} at {}", it.name, it.urls.join(","));
+        silent.map(name).collect()
+    }
+
+    /// Whether some are missing, and a majority needs all that are left.
+    pub(crate) fn are_at_risk(&self) -> bool {
+        let answering = self.0.iter().filter(|member| member.answers).count();
+        answering < self.0.len() && answering <= self.0.len() / 2 + 1
+    }
+
     fn find(&self, name: &str) -> anyhow::Result<&Member> {
         let mut members = self.0.iter();
         members.find(|member| member.name == name).with_context(|| {
@@ -196,13 +210,13 @@ impl fmt::Display for Members {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use test_case::test_case;
 
     use super::*;
 
     /// Those in capital letters answer; the first leads.
-    fn members(letters: &str) -> Members {
+    pub(crate) fn members(letters: &str) -> Members {
         let member = |(at, letter): (usize, char)| Member {
             name: letter.to_ascii_lowercase().to_string(),
             id: at as u64,

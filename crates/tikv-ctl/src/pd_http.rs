@@ -43,12 +43,12 @@ impl PlacementDrivers {
         path: &str,
     ) -> anyhow::Result<Result<String, Refusal>> {
         let mut error = anyhow!("no placement driver is named");
-        let (mut silent, mut leaderless) = (Vec::new(), Vec::new());
+        let (mut silent, mut leaderless) = (Vec::new(), None);
         let count = self.servers.len();
         for at in (0..count).map(|step| (self.last.get() + step) % count) {
             match self.servers[at].send(request, path) {
                 Ok(Err(refusal)) if refusal.code == NO_LEADER => {
-                    leaderless.push(self.servers[at].origin().to_string());
+                    leaderless = Some(format!("{} says: {refusal}", self.servers[at].origin()));
                 }
                 Ok(answer) => {
                     self.last.set(at);
@@ -60,13 +60,11 @@ impl PlacementDrivers {
                 }
             }
         }
-        if !leaderless.is_empty() {
-            let (known, silent) = (leaderless.join(" and "), silent.join(" and "));
-            let missing = match silent.is_empty() {
-                true => "it may be that they are choosing one".to_owned(),
-                false => format!("nobody answers at {silent}"),
-            };
-            bail!("no placement driver leads that is known at {known}; {missing}");
+        // A member knows who is missing, also of those that `--pd` does not name.
+        match leaderless {
+            Some(told) if silent.is_empty() => bail!("{told}"),
+            Some(told) => bail!("nobody answers at {}; {told}", silent.join(" and ")),
+            None => {}
         }
         Err(error.context(format!(
             "cannot reach a placement driver at {}; --pd names it",
@@ -189,6 +187,14 @@ mod tests {
         // The others are not asked again.
         let asked = drivers.ask(&Request::Delete, "/pd/x?a=b").unwrap();
         assert_eq!(asked.unwrap(), "DELETE /pd/x?a=b HTTP/1.1|");
+    }
+
+    #[test]
+    fn a_member_without_a_leader_is_heard_on_who_is_missing() {
+        let why = "no leader: start these placement drivers again: b; c";
+        let alone = serve(1, move |_| response(503, "", &json!(why).to_string()));
+        let error = drivers(&[&alone]).ask(&Request::Get, "/pd/x").unwrap_err();
+        assert_eq!(error.to_string(), format!("http://{alone} says: {why}"));
     }
 
     #[test]

@@ -2,7 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use serde_json::json;
 use txn_types::TimeStamp;
+
+use crate::answer::Answer;
 
 /// The number, and the time that it stands for.
 pub(crate) fn show(ts: u64) -> String {
@@ -19,6 +22,18 @@ pub(crate) fn show(ts: u64) -> String {
     }
 }
 
+/// A timestamp that was just handed out, and how far a wall clock is from it.
+pub(crate) fn beside_clock(ts: TimeStamp, unix_millis: u64) -> Answer {
+    let ahead_ms = unix_millis.wrapping_sub(ts.physical()).cast_signed();
+    let side = if ahead_ms < 0 { "behind" } else { "ahead" };
+    let seconds = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
+    let shown = show(ts.into_inner());
+    Answer::both(
+        format!("{shown}\nthe clock of this machine is {seconds:.1} s {side}"),
+        json!({ "timestamp": ts.into_inner(), "clock-ahead-ms": ahead_ms }),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -29,5 +44,15 @@ mod tests {
         assert_eq!(show(ts), format!("{ts} (2025-11-22T17:00:00.123Z)"));
         assert_eq!(show(10), "10");
         assert_eq!(show(u64::MAX), "max");
+    }
+
+    #[test]
+    fn a_clock_is_ahead_or_behind() {
+        let ts = TimeStamp::compose(3_600_000, 1);
+        let ahead = beside_clock(ts, 7_200_000).show(false);
+        assert!(ahead.ends_with("machine is 3600.0 s ahead"), "{ahead}");
+        let behind = beside_clock(ts, 3_598_500);
+        assert!(behind.show(false).ends_with("is 1.5 s behind"));
+        assert!(behind.show(true).contains(r#""clock-ahead-ms":-1500"#));
     }
 }

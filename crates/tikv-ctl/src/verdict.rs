@@ -1,7 +1,7 @@
 //! The cluster in one look: whether it serves, whether it could lose another server, what is wrong, and what to do.
 //!
-//! What the placement driver tells is judged by a pure function. A region is what counts: a server that is away harms
-//! nobody whose data is elsewhere.
+//! What the placement driver tells is judged by a pure function. Majorities are what counts, those of regions and that
+//! of the placement drivers: a server that is away harms nobody whose data is elsewhere.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::driver::{Driver, RegionInfo, StoreInfo};
 use crate::flags::Target;
+use crate::members::Members;
 use crate::region_table::{Health, Surroundings};
 use crate::regions;
 
@@ -128,10 +129,11 @@ fn ask(driver: &Driver, target: &Target) -> anyhow::Result<Report> {
     if !around.stores.is_empty() {
         regions::each(driver, |region| count.add(region, &around))?;
     }
-    Ok(judge(&around, &count, &target.call()))
+    let drivers = driver.members(target)?;
+    Ok(judge(&around, &count, &drivers, &target.call()))
 }
 
-fn judge(around: &Surroundings, count: &Count, call: &str) -> Report {
+fn judge(around: &Surroundings, count: &Count, drivers: &Members, call: &str) -> Report {
     let (mut problems, mut next) = (Vec::new(), Vec::new());
     let name = |id: u64, store: &StoreInfo| format!("server {id} at {}", store.address);
     let stores = || around.stores.iter();
@@ -154,9 +156,13 @@ fn judge(around: &Surroundings, count: &Count, call: &str) -> Report {
             regions_of(count.at_risk)
         ));
     }
-    for (id, store) in &silent {
-        problems.push(format!("{} does not answer", name(**id, store)));
+    if drivers.are_at_risk() {
+        problems.push("timestamps would stop with one placement driver less".to_owned());
     }
+    let silent_drivers = drivers.silent();
+    let away = silent.iter().map(|(id, store)| name(**id, store));
+    let away = away.chain(silent_drivers.iter().cloned());
+    problems.extend(away.map(|name| format!("{name} does not answer")));
     let unwell = count.unwell.iter().map(|(health, count)| {
         format!(
             "{} {} {health}",
@@ -183,6 +189,11 @@ fn judge(around: &Surroundings, count: &Count, call: &str) -> Report {
             "wait a moment: replicas are on their way, if there is a server for them".to_owned(),
         );
     }
+    if !silent_drivers.is_empty() {
+        next.push(format!(
+            "start that placement driver again; if it is gone for good: {call} members remove NAME"
+        ));
+    }
     if !count.unwell.is_empty() {
         next.push(format!("see which: {call} regions --unhealthy"));
     }
@@ -191,7 +202,7 @@ fn judge(around: &Surroundings, count: &Count, call: &str) -> Report {
     }
     let verdict = match () {
         () if count.without_leader > 0 || around.stores.is_empty() => Verdict::Down,
-        () if count.at_risk > 0 => Verdict::AtRisk,
+        () if count.at_risk > 0 || drivers.are_at_risk() => Verdict::AtRisk,
         () if !problems.is_empty() => Verdict::Degraded,
         () => Verdict::Whole,
     };
@@ -216,12 +227,9 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.verdict.words())?;
         if self.servers > 0 {
-            write!(
-                f,
-                ": {} servers, {}",
-                self.servers,
-                regions_of(self.regions)
-            )?;
+            let plural = if self.servers == 1 { "" } else { "s" };
+            let regions = regions_of(self.regions);
+            write!(f, ": {} server{plural}, {regions}", self.servers)?;
         }
         for problem in &self.problems {
             write!(f, "\n  {problem}")?;
@@ -240,15 +248,21 @@ mod tests {
 
     use super::*;
     use crate::driver::tests::{region, region_with, stores};
+    use crate::members::tests::members;
 
     fn judged(states: &[(u64, &str)], regions: &[RegionInfo]) -> Report {
+        judged_with("ABC", states, regions)
+    }
+
+    /// The placement drivers in capital letters answer.
+    fn judged_with(drivers: &str, states: &[(u64, &str)], regions: &[RegionInfo]) -> Report {
         let around = Surroundings {
             stores: stores(states),
             replicas_wanted: 3,
         };
         let mut count = Count::default();
         regions.iter().for_each(|region| count.add(region, &around));
-        judge(&around, &count, "tikv-ctl")
+        judge(&around, &count, &members(drivers), "tikv-ctl")
     }
 
     const UP: [(u64, &str); 3] = [(1, "Up"), (2, "Up"), (3, "Up")];
@@ -267,7 +281,26 @@ mod tests {
         let peers = json!([{ "id": 11, "store_id": 1, "role_name": "Voter" }]);
         let alone =
             region_with(json!({ "id": 7, "start_key": "61", "end_key": "63", "peers": peers }));
-        assert_eq!(judged(&[(1, "Up")], &[alone]).verdict, Verdict::Whole);
+        let report = judged_with("A", &[(1, "Up")], &[alone]);
+        assert_eq!(report.verdict, Verdict::Whole);
+        assert_eq!(report.to_string(), "whole: 1 server, 1 region");
+    }
+
+    #[test_case("AB", Verdict::Whole; "two of two")]
+    #[test_case("ABc", Verdict::AtRisk; "two of three")]
+    #[test_case("ABCDe", Verdict::Degraded; "four of five")]
+    #[test_case("ABCde", Verdict::AtRisk; "three of five")]
+    fn placement_drivers_count_too(drivers: &str, verdict: Verdict) {
+        assert_eq!(judged_with(drivers, &UP, &[region()]).verdict, verdict);
+    }
+
+    #[test]
+    fn a_placement_driver_that_is_missing_is_named() {
+        let expected = "at risk: 3 servers, 1 region
+  timestamps would stop with one placement driver less
+  placement driver c at http://c:1 does not answer
+next: start that placement driver again; if it is gone for good: tikv-ctl members remove NAME";
+        assert_eq!(judged_with("ABc", &UP, &[region()]).to_string(), expected);
     }
 
     #[test]
