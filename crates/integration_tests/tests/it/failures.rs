@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use integration_tests::{Process, binaries, free_address, request};
+use integration_tests::{Process, SmallDisk, TikvServer, binaries, free_address, request};
 use serde_json::Value;
 use tempfile::TempDir;
 use tikv_client::RawClient;
@@ -87,9 +87,7 @@ impl Cluster {
     }
 
     fn ctl(&self, words: &str) -> Output {
-        let mut command = Command::new(binaries::tikv_ctl().unwrap());
-        command.args(["--pd", &self.drivers().join(",")]);
-        command.args(words.split(' ')).output().unwrap()
+        ctl(&self.drivers(), words)
     }
 
     /// The placement drivers that answer, by name, and those that do not.
@@ -106,18 +104,35 @@ impl Cluster {
     }
 }
 
-/// The commands of a chapter.
-fn commands(chapter: &str) -> Vec<&'static str> {
+pub(crate) fn ctl(drivers: &[String], words: &str) -> Output {
+    let mut command = Command::new(binaries::tikv_ctl().unwrap());
+    command.args(["--pd", &drivers.join(",")]);
+    command.args(words.split(' ')).output().unwrap()
+}
+
+/// What a chapter has in blocks of one language, line by line. There is something.
+fn quoted(chapter: &str, language: &str) -> Vec<&'static str> {
     let (_, rest) = PAGE.split_once(&format!("## {chapter}\n")).unwrap();
-    let (chapter, _) = rest.split_once("\n## ").unwrap();
-    let blocks = chapter.split("```sh\n").skip(1);
+    let (text, fence) = (
+        rest.split("\n## ").next().unwrap(),
+        format!("```{language}\n"),
+    );
+    let blocks = text.split(&fence).skip(1);
     let lines = blocks.flat_map(|block| block.split("```").next().unwrap().lines());
+    let lines: Vec<_> = lines.collect();
+    assert!(!lines.is_empty(), "no {language} in: {chapter}");
+    lines
+}
+
+/// The commands of a chapter.
+pub(crate) fn commands(chapter: &str) -> Vec<&'static str> {
+    let lines = quoted(chapter, "sh").into_iter();
     lines
         .map(|line| line.strip_prefix("tikv-ctl ").unwrap())
         .collect()
 }
 
-fn text(output: &Output) -> String {
+pub(crate) fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }
 
@@ -130,6 +145,13 @@ pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
+#[test]
+fn every_chapter_has_a_command() {
+    for chapter in PAGE.lines().filter_map(|line| line.strip_prefix("## ")) {
+        assert_ne!(commands(chapter), [""; 0]);
+    }
+}
+
 #[tokio::test]
 async fn the_page_on_failures_tells_how_to_restart() {
     let cluster = Cluster::of_three().await;
@@ -137,6 +159,97 @@ async fn the_page_on_failures_tells_how_to_restart() {
         let output = cluster.ctl(&command.replace("ADDRESS", &cluster.servers[1].address));
         assert!(output.status.success(), "{command}: {}", text(&output));
     }
+}
+
+/// The commands for a server that does not answer work, and name it.
+async fn assert_missed(cluster: &Cluster, server: usize) {
+    eventually("a verdict", || {
+        cluster.ctl("status").status.code() == Some(4)
+    })
+    .await;
+    for command in commands("A server does not answer") {
+        let output = cluster.ctl(command);
+        let told = text(&output);
+        assert!(output.status.code() != Some(1), "{command}: {told}");
+        if ["status", "members"].contains(&command) {
+            let driver = &cluster.servers[server].driver;
+            let names_it = |line: &str| line.contains(driver) && line.contains("does not answer");
+            assert!(told.lines().any(names_it), "{command}: {told}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_page_on_failures_helps_with_a_server_that_hangs() {
+    let mut cluster = Cluster::of_three().await;
+    cluster.servers[2].process.pause().unwrap();
+    assert_missed(&cluster, 2).await;
+}
+
+#[tokio::test]
+async fn the_page_on_failures_helps_with_a_full_disk() {
+    let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
+        println!("SKIPPED: this user may not mount a file system");
+        return;
+    };
+    let config = "[raftstore]\npd-store-heartbeat-tick-interval = \"1s\"";
+    let first = TikvServer::start().await.unwrap();
+    let _second = TikvServer::builder().join(&first).start().await.unwrap();
+    let third = TikvServer::builder().config(config).join(&first);
+    let third = third.start_in(home).await.unwrap();
+    let drivers = first.pd_endpoints();
+    let replicated = ("three replicas", FIRST_REGIONS);
+    until(&drivers[0], replicated, |region, _| voters(region) == 3).await;
+
+    let is_named = || {
+        let told = text(&ctl(&drivers, commands("A disk is full")[0]));
+        told.contains(&format!("{} has 0 % of its disk", third.client_address()))
+    };
+    assert!(!is_named());
+    disk.fill().unwrap();
+    eventually("the disk is named", is_named).await;
+    let put = |value: &str| {
+        ctl(&drivers, &format!("raw put k {value}"))
+            .status
+            .success()
+    };
+    eventually("the others go on", || put("full")).await;
+    disk.empty().unwrap();
+    eventually("it has room", || !is_named()).await;
+
+    // Only a store that has caught up is given the lead.
+    let region = text(&ctl(&drivers, "--json regions --raw --key k"));
+    let region: Value = serde_json::from_str(&region).unwrap();
+    let stores: Value = serde_json::from_slice(&ctl(&drivers, "--json store").stdout).unwrap();
+    let address = third.client_address().to_string();
+    let mut stores = stores.as_array().unwrap().iter();
+    let store = stores.find(|it| it["address"] == *address).unwrap();
+    let lead = format!("transfer-leader {} {}", region[0]["id"], store["id"]);
+    eventually("it leads", || ctl(&drivers, &lead).status.success()).await;
+    assert_eq!(text(&ctl(&drivers, "raw get k")), "full\n");
+}
+
+#[tokio::test]
+async fn the_page_on_failures_helps_with_clocks_and_pauses() {
+    let pauses = "A network with long pauses";
+    let server = TikvServer::builder().config(&quoted(pauses, "toml").join("\n"));
+    let server = server.start().await.unwrap();
+    let run = |command: &str| {
+        let command = command.replace("ADDRESS", &server.status_address().to_string());
+        text(&ctl(&server.pd_endpoints(), &command))
+    };
+    let told = run(commands(pauses)[0]);
+    assert!(
+        told.contains("store-liveness-timeout = \"900ms\""),
+        "{told}"
+    );
+
+    let told = run(&format!("--json {}", commands("Clocks are apart")[0]));
+    let told: Value = serde_json::from_str(&told).unwrap();
+    assert!(
+        told["clock-ahead-ms"].as_i64().unwrap().abs() < 60_000,
+        "{told}"
+    );
 }
 
 #[tokio::test]
@@ -148,18 +261,7 @@ async fn the_page_on_failures_tells_what_to_do() {
 
     cluster.servers[2].process.kill().unwrap();
     client.put("k".to_owned(), "2".to_owned()).await.unwrap();
-    eventually("a verdict", || {
-        matches!(cluster.ctl("status").status.code(), Some(3 | 4))
-    })
-    .await;
-    for command in commands("A server does not answer") {
-        let output = cluster.ctl(command);
-        let told = text(&output);
-        assert!(output.status.code() != Some(1), "{command}: {told}");
-        if command == "members" {
-            assert!(told.contains("does not answer"), "{told}");
-        }
-    }
+    assert_missed(&cluster, 2).await;
 
     let (_, dead) = cluster.members();
     let gone = cluster.servers[2].address.clone();
@@ -188,6 +290,13 @@ async fn the_page_on_failures_tells_what_to_do() {
         let driver = &cluster.servers[number].driver;
         assert!(told.contains(driver), "{told}");
     }
+    // The one that is left knows them, too.
+    eventually("it names the others", || {
+        let told = text(&ctl(&cluster.drivers()[3..], "status"));
+        told.contains("start these placement drivers again")
+            && told.matches(" at http://").count() == 2
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use integration_tests::{Cluster, TikvServer};
 use tempfile::TempDir;
 
 use crate::clients;
-use crate::failures::eventually;
+use crate::failures::{commands, ctl, eventually, text};
 
 async fn copy_of(server: &mut TikvServer) -> TempDir {
     server.stop().await.unwrap();
@@ -47,6 +47,12 @@ async fn a_copy_does_not_start_beside_its_original_but_in_its_place() {
         &["copy of that of store", &address, what_to_do],
     );
     assert_serves(&cluster.servers[0], "beside").await;
+    let commands = commands("A server is started by mistake").into_iter();
+    let told: String = commands.map(|it| text(&ctl(&drivers, it))).collect();
+    assert!(
+        told.contains(&address) && told.contains(&drivers[2]),
+        "{told}"
+    );
 
     cluster.servers[2].stop().await.unwrap();
     let copy = cluster.servers[2].copy_home().unwrap();
