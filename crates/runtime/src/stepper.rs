@@ -11,7 +11,7 @@ use std::{
     future::Future,
     pin::pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
@@ -100,6 +100,8 @@ struct Core {
     last_id: AtomicU64,
     /// In the order of their numbers: libraries that wake many at once do so in any order.
     ready: Mutex<Vec<Ready>>,
+    /// The tasks of each runtime, the oldest first.
+    groups: Mutex<Vec<Weak<Group>>>,
     trace: Mutex<Trace>,
     panics: Mutex<Vec<String>>,
 }
@@ -112,6 +114,14 @@ impl Core {
             let place = ready.partition_point(|other| other.runnable.trace_id() <= id);
             ready.insert(place, one);
         }
+    }
+
+    fn remember(&self, group: &Arc<Group>) {
+        let mut groups = self.groups.lock();
+        if groups.len() == groups.capacity() {
+            groups.retain(|group| group.strong_count() > 0);
+        }
+        groups.push(Arc::downgrade(group));
     }
 }
 
@@ -153,6 +163,7 @@ impl Stepper {
                 streams: root.fork(),
                 last_id: AtomicU64::new(MAIN),
                 ready: Mutex::default(),
+                groups: Mutex::default(),
                 trace: Mutex::new(Trace {
                     steps: 0,
                     hash: 0xcbf2_9ce4_8422_2325,
@@ -215,12 +226,32 @@ impl Stepper {
             stepper: self.clone(),
             tasks: TaskSet::default(),
         });
+        self.core.remember(&group);
         Runtime {
             clock: self.clock(),
             timer: Timer::new(self.core.timers.clone(), self.clock()),
             rng: self.core.streams.fork(),
             spawner: Spawner::stepped(group),
         }
+    }
+
+    /// Shuts all of its runtimes down, and forgets whatever could run or waits for a time. Tasks and their driver hold each
+    /// other: without this, what a run has left unfinished is never given back.
+    pub fn shutdown(&self) {
+        let groups = std::mem::take(&mut *self.core.groups.lock());
+        let groups: Vec<_> = groups.iter().filter_map(Weak::upgrade).collect();
+        groups.iter().for_each(|group| group.shutdown());
+        self.core.timers.stop();
+        // Dropped outside of the locks: what ends may wake something else.
+        for group in groups {
+            let held = std::mem::take(&mut *group.stepper.process.held.lock());
+            drop(held);
+        }
+        while !self.take_ready().is_empty() {}
+    }
+
+    fn take_ready(&self) -> Vec<Ready> {
+        std::mem::take(&mut self.core.ready.lock())
     }
 
     /// The seed it was made from.

@@ -77,15 +77,21 @@ impl Drop for Witness {
 pub fn play(seed: u64) -> Report {
     let stepper = Stepper::new(seed);
     let cluster = Cluster::new(&stepper);
-    let _witness = Witness(cluster.clone());
+    let witness = Witness(cluster.clone());
     let start = stepper.clock().now();
     stepper.block_on(run(cluster.clone(), stepper.clock()));
-    Report {
+    let report = Report {
         reached: cluster.reached(),
         told: cluster.told(),
         trace: stepper.trace_hash(),
         length: stepper.clock().now() - start,
-    }
+    };
+    drop(witness);
+    stepper.shutdown();
+    // A cluster that stays takes a megabyte and some folders, and seeds are played by the ten thousand.
+    let holders = Arc::strong_count(&cluster) - 1;
+    assert_eq!(holders, 0, "the cluster outlives its run");
+    report
 }
 
 /// What clients do, and what they know of it.

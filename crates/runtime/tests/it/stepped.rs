@@ -322,3 +322,27 @@ fn the_order_in_which_tasks_are_woken_changes_nothing() {
     };
     assert_eq!(story(false), story(true));
 }
+
+#[test]
+fn a_shutdown_frees_what_the_tasks_of_all_runtimes_hold() {
+    let (stepper, held) = (Stepper::new(1), Arc::new(()));
+    let paused = stepper.process(0);
+    paused.pause();
+    for process in [&stepper, &paused] {
+        // More than the list of runtimes begins with, and some that are gone again.
+        for _ in 0..20 {
+            drop(process.runtime());
+            let (runtime, held) = (process.runtime(), held.clone());
+            let sleep = runtime.timer.sleep(SECOND);
+            drop(runtime.spawner.spawn(async move {
+                sleep.await;
+                drop(held);
+            }));
+        }
+    }
+    stepper.run_until_stalled();
+    assert_eq!(Arc::strong_count(&held), 41);
+    stepper.shutdown();
+    assert_eq!(Arc::strong_count(&held), 1);
+    assert!(!stepper.step());
+}
