@@ -13,10 +13,12 @@ use std::time::Duration;
 
 use concurrency_manager::{AskLimit, ConcurrencyManager};
 use engine_traits::KvEngine as _;
-use futures::future::{Either, select};
+use futures::FutureExt as _;
+use futures::future::{Either, pending, select};
 use kvproto::{metapb, pdpb};
 use pd_client::PdClient;
 use runtime::{Instant, Runtime, Shutdown};
+use tokio::sync::Notify;
 use txn_types::TimeStamp;
 
 use crate::clock_skew::ClockSkew;
@@ -113,6 +115,11 @@ impl<N: NodeEngine> Heartbeats<N> {
     async fn stores(self: Arc<Self>) {
         let started = self.runtime.clock.unix_millis() / 1000;
         let mut last = started;
+        // A driver that begins to lead knows only when the store was heard of minutes ago, and takes it for silent.
+        let reconnected = Arc::new(Notify::new());
+        let tell = reconnected.clone();
+        self.pd
+            .handle_reconnect(Arc::new(move || tell.notify_one()));
         loop {
             let now = self.runtime.clock.unix_millis() / 1000;
             let mut stats = self.store_stats(started, last, now);
@@ -122,15 +129,14 @@ impl<N: NodeEngine> Heartbeats<N> {
             if let Err(error) = self.pd.store_heartbeat(stats).await {
                 tracing::warn!(%error, "store heartbeat failed");
             }
-            let pause = self.pause(self.intervals.store());
-            let goes_on = match is_leaving {
-                true => pause.await,
-                false => match select(pin!(pause), self.leaving.wait()).await {
-                    Either::Left((goes_on, _)) => goes_on,
-                    Either::Right(_) => true,
-                },
+            let begins_to_leave = match is_leaving {
+                true => pending().left_future(),
+                false => self.leaving.wait().right_future(),
             };
-            if !goes_on {
+            let reconnection = pin!(reconnected.notified());
+            let news = select(begins_to_leave, reconnection);
+            let pause = pin!(self.pause(self.intervals.store()));
+            if let Either::Left((false, _)) = select(pause, news).await {
                 return;
             }
         }

@@ -3,12 +3,14 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use integration_tests::Cluster;
+use integration_tests::{Cluster, PdServer, TikvServer};
+use serde_json::Value;
 use tikv_client::{CheckLevel, RawClient, TransactionClient, TransactionOptions};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::clients;
+use crate::failures::{ctl, eventually};
 use crate::replicas::{FIRST_REGIONS, until};
 
 /// Sooner than gRPC gives up a connection on which nobody answers, which takes 13 s.
@@ -35,6 +37,25 @@ async fn stores_leave_a_placement_driver_that_hangs() {
     cluster.servers[hanging].go_on().unwrap();
     let client = clients::transactional(&cluster.servers[(hanging + 1) % 3]).await;
     clients::write(&client, &[("k", "v")]).await;
+}
+
+#[tokio::test]
+async fn a_placement_driver_that_begins_to_lead_hears_of_the_stores_at_once() {
+    let mut pd = PdServer::start().await.unwrap();
+    let drivers = [pd.address().to_string()];
+    let seldom = "[raftstore]\npd-store-heartbeat-tick-interval = \"10m\"";
+    let server = TikvServer::builder().config(seldom);
+    let _server = server.pd_endpoints(&drivers[0]).start().await.unwrap();
+    // What a store says of itself is kept in memory alone.
+    let has_reported = || {
+        let told = ctl(&drivers, "--json store").stdout;
+        let told: Value = serde_json::from_slice(&told).unwrap_or_default();
+        told[0]["capacity"].as_u64() > Some(0)
+    };
+    eventually("a first report", has_reported).await;
+    pd.kill().unwrap();
+    pd.restart().await.unwrap();
+    eventually("a report to the next leader", has_reported).await;
 }
 
 #[tokio::test]
