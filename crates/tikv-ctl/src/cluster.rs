@@ -15,6 +15,7 @@ use security::Security;
 use txn_types::TimeStamp;
 
 use crate::flags::Target;
+use crate::pd_http::why_no_leader;
 
 /// How often a request goes out again after the region moved.
 pub(crate) const ATTEMPTS: usize = 3;
@@ -42,7 +43,9 @@ impl Cluster {
         let pd = RpcClient::connect(config, security.clone(), env.clone(), &runtime);
         let pd = pd.await.with_context(|| {
             let pd = target.pd.join(",");
-            format!("cannot reach a placement driver at {pd}; --pd names it")
+            why_no_leader(target).unwrap_or_else(|| {
+                format!("cannot reach a placement driver at {pd}; --pd names it")
+            })
         })?;
         Ok(Cluster {
             pd,

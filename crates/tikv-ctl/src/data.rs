@@ -17,6 +17,7 @@ use crate::answer::Answer;
 use crate::cluster::Cluster;
 use crate::flags::{RawOp, ScanArgs, Target, TxnOp};
 use crate::key::{self, KeyForm};
+use crate::pd_http::why_no_leader;
 use crate::raw_scan::{Order, Pairs, RawScan};
 use crate::timestamp;
 
@@ -113,7 +114,9 @@ impl Data {
 
     fn unreachable(&self) -> String {
         let pd = self.target.pd.join(",");
-        format!("cannot connect to the cluster behind {pd}; --pd names its placement driver")
+        why_no_leader(&self.target).unwrap_or_else(|| {
+            format!("cannot connect to the cluster behind {pd}; --pd names its placement driver")
+        })
     }
 
     fn bytes(&self, text: &str) -> anyhow::Result<Vec<u8>> {

@@ -3,6 +3,7 @@
 //! Whoever does not lead says who does ([`Status`] follows), and whoever knows no leader counts as one that does not answer.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use serde::Deserialize;
@@ -14,6 +15,8 @@ use crate::status::{Refusal, Request, Status};
 const NO_LEADER: u16 = 503;
 /// A part of the words with which one refuses that has no server yet.
 const NOT_BEGUN: &str = "not bootstrapped";
+/// A member that hears no other one says so at once; any other waits three seconds for an election.
+const REASON_MAX: Duration = Duration::from_secs(4);
 
 /// All that `--pd` names.
 pub(crate) struct PlacementDrivers {
@@ -99,6 +102,16 @@ impl PlacementDrivers {
     }
 }
 
+/// Why nobody leads, if a member that answers says so: it names those that are missing. Clients of gRPC do not pass that on.
+pub(crate) fn why_no_leader(target: &Target) -> Option<String> {
+    let mut quick = target.clone();
+    quick.timeout.0 = quick.timeout.0.min(REASON_MAX);
+    let servers = PlacementDrivers::new(&quick).ok()?.servers;
+    let ask = |server: &Status| server.send(&Request::Get, "/pd/api/v1/leader").ok();
+    let refusal = servers.iter().find_map(ask)?.err()?;
+    (refusal.code == NO_LEADER).then_some(refusal.words)
+}
+
 /// `host:port` of a url, which may be that already.
 pub(crate) fn addr_of(url: &str) -> &str {
     let parts = url.split_once("://");
@@ -159,10 +172,12 @@ mod tests {
         )
     }
 
+    fn target(addresses: &[&str]) -> Target {
+        Flags::parse_from(["tikv-ctl", "--pd", &addresses.join(","), "status"]).target
+    }
+
     fn drivers(addresses: &[&str]) -> PlacementDrivers {
-        let pd = addresses.join(",");
-        let flags = Flags::parse_from(["tikv-ctl", "--pd", &pd, "status"]);
-        PlacementDrivers::new(&flags.target).unwrap()
+        PlacementDrivers::new(&target(addresses)).unwrap()
     }
 
     #[test]
@@ -192,9 +207,12 @@ mod tests {
     #[test]
     fn a_member_without_a_leader_is_heard_on_who_is_missing() {
         let why = "no leader: start these placement drivers again: b; c";
-        let alone = serve(1, move |_| response(503, "", &json!(why).to_string()));
+        let alone = serve(2, move |_| response(503, "", &json!(why).to_string()));
         let error = drivers(&[&alone]).ask(&Request::Get, "/pd/x").unwrap_err();
         assert_eq!(error.to_string(), format!("http://{alone} says: {why}"));
+        assert_eq!(why_no_leader(&target(&[&alone])).unwrap(), why);
+        let leader = serve(1, |_| response(200, "", "{}"));
+        assert_eq!(why_no_leader(&target(&[&leader])), None);
     }
 
     #[test]

@@ -290,13 +290,15 @@ async fn the_page_on_failures_tells_what_to_do() {
         let driver = &cluster.servers[number].driver;
         assert!(told.contains(driver), "{told}");
     }
-    // The one that is left knows them, too.
-    eventually("it names the others", || {
-        let told = text(&ctl(&cluster.drivers()[3..], "status"));
-        told.contains("start these placement drivers again")
-            && told.matches(" at http://").count() == 2
-    })
-    .await;
+    // The one that is left knows them too, and whatever is asked of it says so.
+    for command in ["status", "raw get k", "--timeout 1s store"] {
+        eventually(command, || {
+            let told = text(&ctl(&cluster.drivers()[3..], command));
+            told.contains("start these placement drivers again")
+                && told.matches(" at http://").count() == 2
+        })
+        .await;
+    }
 }
 
 #[tokio::test]
