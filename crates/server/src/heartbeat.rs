@@ -15,6 +15,7 @@ use concurrency_manager::{AskLimit, ConcurrencyManager};
 use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
 use futures::future::{Either, pending, select};
+use kv::DiskStatus;
 use kvproto::{metapb, pdpb};
 use pd_client::PdClient;
 use runtime::{Instant, Runtime, Shutdown};
@@ -171,6 +172,10 @@ impl<N: NodeEngine> Heartbeats<N> {
         metrics::store_size("available", stats.get_available());
         metrics::store_size("used", used);
         metrics::write_stall(engine.stats().stall_micros);
+        // What is left then is the reserve, and not for data. The driver lets others lead.
+        if self.regions.disk_status() != DiskStatus::Normal {
+            stats.set_available(0);
+        }
         stats
     }
 

@@ -205,6 +205,20 @@ async fn the_page_on_failures_helps_with_a_full_disk() {
         let told = text(&ctl(&drivers, commands("A disk is full")[0]));
         told.contains(&format!("{} has 0 % of its disk", third.client_address()))
     };
+    let json = |words| serde_json::from_slice::<Value>(&ctl(&drivers, words).stdout).unwrap();
+    let (region, stores) = (json("--json regions --raw --key k"), json("--json store"));
+    let address = third.client_address().to_string();
+    let mut stores = stores.as_array().unwrap().iter();
+    let store = stores.find(|it| it["address"] == *address).unwrap();
+    let lead = format!("transfer-leader {} {}", region[0]["id"], store["id"]);
+    let leads = || ctl(&drivers, &lead).status.success();
+    // Or the leader would move for another reason.
+    let unbalanced = br#"{"leader-schedule-limit": 0}"#;
+    let asked = drivers[0].parse().unwrap();
+    let set = request(asked, "POST", "/pd/api/v1/config", &[], unbalanced).await;
+    assert_eq!(set.unwrap().status, 200);
+    eventually("it leads", leads).await;
+
     assert!(!is_named());
     disk.fill().unwrap();
     eventually("the disk is named", is_named).await;
@@ -214,18 +228,13 @@ async fn the_page_on_failures_helps_with_a_full_disk() {
             .success()
     };
     eventually("the others go on", || put("full")).await;
+    let refused = text(&ctl(&drivers, &lead));
+    assert!(refused.contains("its disk is full"), "{refused}");
     disk.empty().unwrap();
     eventually("it has room", || !is_named()).await;
 
     // Only a store that has caught up is given the lead.
-    let region = text(&ctl(&drivers, "--json regions --raw --key k"));
-    let region: Value = serde_json::from_str(&region).unwrap();
-    let stores: Value = serde_json::from_slice(&ctl(&drivers, "--json store").stdout).unwrap();
-    let address = third.client_address().to_string();
-    let mut stores = stores.as_array().unwrap().iter();
-    let store = stores.find(|it| it["address"] == *address).unwrap();
-    let lead = format!("transfer-leader {} {}", region[0]["id"], store["id"]);
-    eventually("it leads", || ctl(&drivers, &lead).status.success()).await;
+    eventually("it leads again", leads).await;
     assert_eq!(text(&ctl(&drivers, "raw get k")), "full\n");
 }
 

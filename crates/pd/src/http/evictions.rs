@@ -72,7 +72,7 @@ pub(crate) fn mark<'a>(
 ) {
     let evictions = Evictions::lasting(etcd, cluster_id, unix_seconds);
     for store in stores {
-        store.may_lead = !evictions.store_id_ranges.contains_key(&store.id);
+        store.may_lead &= !evictions.store_id_ranges.contains_key(&store.id);
     }
 }
 

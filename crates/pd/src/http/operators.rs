@@ -172,11 +172,13 @@ impl Wanted {
         match self.name.as_str() {
             "transfer-leader" => {
                 let target = picture.stores.get(&self.to_store_id);
-                if target.is_some_and(|store| !store.may_lead) {
-                    return Err(refused(&format!(
-                        "store {} is to lead nothing (evict-leader-scheduler)",
-                        self.to_store_id
-                    )));
+                if let Some(store) = target.filter(|store| !store.may_lead) {
+                    let why = match store.capacity > 0 && store.available == 0 {
+                        true => "its disk is full",
+                        false => "evict-leader-scheduler",
+                    };
+                    let id = store.id;
+                    return Err(refused(&format!("store {id} is to lead nothing ({why})")));
                 }
                 let next = transfer_leader(region, self.to_store_id);
                 return next.ok_or_else(|| refused("no voter is on that store"));

@@ -92,6 +92,8 @@ fn store(info: &StoreInfo, unix_nanos: i64, listening: Duration) -> Store {
         reported_regions: stats.get_region_count().into(),
         snapshots: snapshots.into_iter().max().unwrap_or_default().into(),
         busy: stats.get_is_busy(),
+        // A leader without room refuses writes that the other members could take.
+        may_lead: stats.get_capacity() == 0 || stats.get_available() > 0,
         ..Store::new(meta.get_id())
     }
 }
