@@ -50,28 +50,44 @@ const LEVELS_MAX: usize = 400;
 const BATCH: (&str, u32) = ("tikvpb.BatchCommandsRequest", 1);
 
 /// Decodes the request of a handler.
-pub(crate) fn decode<M: Message>(mut reader: MessageReader) -> grpcio::Result<M> {
+pub(crate) fn decode<M: Message>(reader: MessageReader) -> grpcio::Result<M> {
+    let mut message = M::new();
+    read_into(&mut message, reader)?;
+    Ok(message)
+}
+
+/// Not generic, so that it is compiled once instead of for each of 300 request types.
+fn read_into(message: &mut dyn Message, mut reader: MessageReader) -> grpcio::Result<()> {
     let len = reader.len();
     if len <= SMALL {
-        return merge(CodedInputStream::from_buffered_reader(&mut reader), len);
+        let input = CodedInputStream::from_buffered_reader(&mut reader);
+        return merge(message, input, len);
     }
     // gRPC already holds these bytes, so the length can be trusted.
     let mut bytes = Vec::with_capacity(len);
     reader.read_to_end(&mut bytes).map_err(codec)?;
     drop(reader);
-    parse(&bytes)
+    merge_bounded(message, &bytes)
 }
 
 /// Decodes a complete message with the same memory bound as a handler.
 pub fn parse<M: Message>(bytes: &[u8]) -> grpcio::Result<M> {
-    let name = M::descriptor_static().full_name();
-    if bytes.len() > SMALL && !fits(name, bytes, DECODED_MAX) {
-        if name == BATCH.0 {
-            return without_list(bytes);
+    let mut message = M::new();
+    merge_bounded(&mut message, bytes)?;
+    Ok(message)
+}
+
+fn merge_bounded(message: &mut dyn Message, bytes: &[u8]) -> grpcio::Result<()> {
+    if bytes.len() > SMALL {
+        let name = message.descriptor().full_name();
+        if !fits(name, bytes, DECODED_MAX) {
+            if name == BATCH.0 {
+                return without_list(message, bytes);
+            }
+            check(name, bytes)?;
         }
-        check(name, bytes)?;
     }
-    merge(CodedInputStream::from_bytes(bytes), bytes.len())
+    merge(message, CodedInputStream::from_bytes(bytes), bytes.len())
 }
 
 fn check(name: &str, bytes: &[u8]) -> grpcio::Result<()> {
@@ -86,7 +102,7 @@ fn check(name: &str, bytes: &[u8]) -> grpcio::Result<()> {
 
 /// Decodes everything except the requests, which are kept as unknown fields. The message therefore
 /// re-encodes to the same content, and appears to have no requests unless [`undecoded`] is called.
-fn without_list<M: Message>(bytes: &[u8]) -> grpcio::Result<M> {
+fn without_list(message: &mut dyn Message, bytes: &[u8]) -> grpcio::Result<()> {
     let (mut left, mut rest, mut list) = (bytes, Vec::new(), Vec::new());
     while !left.is_empty() {
         let field = left;
@@ -107,12 +123,12 @@ fn without_list<M: Message>(bytes: &[u8]) -> grpcio::Result<M> {
         return Err(codec(format!("the message has {} requests", list.len())));
     }
     check(BATCH.0, &rest)?;
-    let mut message: M = merge(CodedInputStream::from_bytes(&rest), rest.len())?;
+    merge(message, CodedInputStream::from_bytes(&rest), rest.len())?;
     for element in list {
         let unknown = message.mut_unknown_fields();
         unknown.add_length_delimited(BATCH.1, element.to_vec());
     }
-    Ok(message)
+    Ok(())
 }
 
 /// Takes the requests that were left undecoded, in order. Either all requests of a message are left
@@ -126,11 +142,13 @@ pub fn undecoded(message: &mut BatchCommandsRequest) -> Vec<Vec<u8>> {
 /// Decodes with the input length as the limit. Without a limit the decoder trusts any length field
 /// outside a length-delimited message, reserves megabytes for it, and treats the end of the input
 /// as the end of that field.
-fn merge<M: Message>(mut input: CodedInputStream<'_>, len: usize) -> grpcio::Result<M> {
+fn merge(
+    message: &mut dyn Message,
+    mut input: CodedInputStream<'_>,
+    len: usize,
+) -> grpcio::Result<()> {
     input.push_limit(len as u64).map_err(codec)?;
-    let mut message = M::new();
-    message.merge_from(&mut input).map_err(codec)?;
-    Ok(message)
+    message.merge_from(&mut input).map_err(codec)
 }
 
 fn codec(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> grpcio::Error {

@@ -3,6 +3,7 @@
 #![doc = include_str!("../README.md")]
 
 pub mod bounded;
+mod boxed;
 
 pub use raft::eraftpb;
 
