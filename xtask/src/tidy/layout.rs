@@ -62,6 +62,7 @@ pub(super) fn check(tree: &Tree, graph: &Graph) -> Vec<Finding> {
             findings.push(Finding::new(root, message));
         }
         integration_tests(tree, directory, &mut findings);
+        doctests(tree, directory, &mut findings);
     }
     findings
 }
@@ -115,6 +116,34 @@ fn integration_tests(tree: &Tree, directory: &str, findings: &mut Vec<Finding>) 
                 path,
                 "tests of the public API go to tests/it/",
             ));
+        }
+    }
+}
+
+/// Reports a Rust example that no test runs. A crate without examples sets `doctest = false`,
+/// because rustdoc takes a second per crate to find none.
+fn doctests(tree: &Tree, directory: &str, findings: &mut Vec<Finding>) {
+    let manifest = tree.get(&format!("{directory}/Cargo.toml"));
+    if !manifest.is_some_and(|text| text.lines().any(|line| line == "doctest = false")) {
+        return;
+    }
+    let (readme, sources) = (
+        format!("{directory}/README.md"),
+        format!("{directory}/src/"),
+    );
+    let files = tree.files();
+    for (path, text) in files.filter(|(path, _)| *path == readme || path.starts_with(&sources)) {
+        let lines = text
+            .lines()
+            .map(|line| line.trim_start_matches([' ', '/', '!']));
+        let mut opening = lines.filter_map(|line| line.strip_prefix("```")).step_by(2);
+        let is_rust = |info: &str| {
+            let language = info.split(',').next().unwrap_or_default();
+            ["", "rust", "no_run", "should_panic", "compile_fail"].contains(&language)
+        };
+        if opening.any(is_rust) {
+            let message = "has a Rust example: remove `doctest = false` from the crate's manifest";
+            findings.push(Finding::new(path, message));
         }
     }
 }
@@ -183,6 +212,21 @@ mod tests {
             ("crates/kv/tests/more.rs", ""),
         ];
         assert_eq!(found(&files), ["crates/kv/tests/more.rs"]);
+    }
+
+    #[test]
+    fn example_in_a_crate_without_doctests_is_found() {
+        let found_with = |manifest, source| {
+            found(&[
+                ("crates/kv/README.md", README),
+                ("crates/kv/Cargo.toml", manifest),
+                ("crates/kv/src/a.rs", source),
+            ])
+        };
+        let (example, disabled) = ("/// ```\n/// f();\n/// ```\n", "[lib]\ndoctest = false\n");
+        assert_eq!(found_with(disabled, example), ["crates/kv/src/a.rs"]);
+        assert!(found_with("", example).is_empty());
+        assert!(found_with(disabled, "//! ```text\n//! x\n//! ```\n").is_empty());
     }
 
     #[test]
