@@ -205,13 +205,26 @@ fn extreme_numbers_get_a_response() {
     const NUMBERS: [u64; 5] = [0, u32::MAX as u64, 1 << 46, i64::MAX as u64, u64::MAX];
     let scene = Scene::new();
     for rpc in &live() {
-        for number in NUMBERS {
+        concurrently(NUMBERS, |number| {
             let message = scene.message(rpc, Some(number));
             // Twice: what the first changed meets the second.
             scene.check(rpc, &[message.clone(), message]).unwrap();
-        }
+        });
     }
     scene.serves();
+}
+
+/// Runs `test` for each item on a thread of its own. Some RPCs wait 10 s for a store to act, and
+/// the stores of these tests never do.
+fn concurrently<T: Send>(items: impl IntoIterator<Item = T>, test: impl Fn(T) + Sync) {
+    // `count_panics` recognizes a test's thread by its name.
+    let name = format!("{}::concurrently", module_path!());
+    std::thread::scope(|scope| {
+        for item in items {
+            let thread = std::thread::Builder::new().name(name.clone());
+            thread.spawn_scoped(scope, || test(item)).unwrap();
+        }
+    });
 }
 
 fn run<S: Strategy>(cases: u32, case: &S, test: impl Fn(S::Value) -> Result<(), TestCaseError>)
@@ -232,17 +245,19 @@ where
 fn no_input_crashes_pd() {
     let scene = Scene::new();
     let live = live();
-    let case = (
-        any::<prop::sample::Index>(),
-        prop::collection::vec(spoil(), 1..4),
-    );
-    run(400, &case, |(rpc, spoils)| {
-        let rpc = rpc.get(&live);
-        let mut bytes = scene.message(rpc, None);
-        for spoil in &spoils {
-            spoil.apply(&mut bytes);
-        }
-        scene.check(rpc, &[bytes])
+    concurrently([50; 8], |cases| {
+        let case = (
+            any::<prop::sample::Index>(),
+            prop::collection::vec(spoil(), 1..4),
+        );
+        run(cases, &case, |(rpc, spoils)| {
+            let rpc = rpc.get(&live);
+            let mut bytes = scene.message(rpc, None);
+            for spoil in &spoils {
+                spoil.apply(&mut bytes);
+            }
+            scene.check(rpc, &[bytes])
+        });
     });
     scene.serves();
 }

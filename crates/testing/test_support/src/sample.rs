@@ -1,6 +1,8 @@
 //! Builds messages with every field set, from the protobuf descriptors alone. This module must
 //! never need the Rust type of a message.
 
+use std::sync::LazyLock;
+
 use protobuf::Message as _;
 use protobuf::descriptor::{
     DescriptorProto, FieldDescriptorProto_Type as Type, FileDescriptorProto, FileDescriptorSet,
@@ -11,15 +13,13 @@ use crate::varint::varint;
 /// The maximum nesting depth of a sample message.
 const LEVELS: usize = 3;
 
-fn set() -> FileDescriptorSet {
-    FileDescriptorSet::parse_from_bytes(kvproto::FILE_DESCRIPTOR_SET).unwrap()
-}
+static SET: LazyLock<FileDescriptorSet> =
+    LazyLock::new(|| FileDescriptorSet::parse_from_bytes(kvproto::FILE_DESCRIPTOR_SET).unwrap());
 
 /// Returns the full name of the request type of an RPC.
 pub fn request_of(service: &str, rpc: &str) -> String {
-    let set = set();
     let named = |file: &FileDescriptorProto, name: &str| format!("{}.{name}", file.get_package());
-    let services = set.get_file().iter().flat_map(|file| {
+    let services = SET.get_file().iter().flat_map(|file| {
         let services = file.get_service().iter();
         services.map(move |found| (named(file, found.get_name()), found))
     });
@@ -33,7 +33,7 @@ pub fn request_of(service: &str, rpc: &str) -> String {
 /// Encodes a message of the type `name`. Varint fields other than booleans and enums are set to
 /// `numbers` if it is given, and otherwise each to a different value.
 pub fn message(name: &str, numbers: Option<u64>) -> Vec<u8> {
-    filled(&set(), name, numbers, LEVELS)
+    filled(&SET, name, numbers, LEVELS)
 }
 
 fn find<'a>(set: &'a FileDescriptorSet, name: &str) -> &'a DescriptorProto {
