@@ -4,7 +4,7 @@
 //! selection compiles shared dependencies a second time. Every debug build therefore selects the
 //! whole workspace with the same features, and differs only in its targets.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::setup::Machine;
@@ -33,8 +33,18 @@ impl Profile {
 /// Returns `cargo SUBCOMMAND` with the shared selection. The caller adds targets, and among them a
 /// test or an example: only then does cargo include the features of dev-dependencies.
 pub(crate) fn workspace(machine: &Machine, subcommand: &str) -> Command {
-    let mut command = machine.cargo();
+    let mut command = cargo(machine);
     command.args([subcommand, "--workspace", "--features", FEATURES]);
+    command
+}
+
+/// Returns a cargo command whose compilers use huge pages, which halves their time in the kernel.
+fn cargo(machine: &Machine) -> Command {
+    let mut command = machine.cargo();
+    if Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
+        // The allocator of rustc is jemalloc.
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    }
     command
 }
 
@@ -52,7 +62,7 @@ pub(crate) fn programs(
             (build, "--bin", "debug")
         }
         Profile::Release => {
-            let mut build = machine.cargo();
+            let mut build = cargo(machine);
             build.args(["build", "--release"]);
             (build, "--package", "release")
         }

@@ -31,13 +31,16 @@ pub(crate) fn run(machine: &Machine, profile: Profile, flags: &[String]) -> anyh
     exec(server)
 }
 
-/// Builds all programs and starts a cluster of them.
+/// Builds the programs and starts a cluster of them.
 pub(crate) fn playground(
     machine: &Machine,
     profile: Profile,
     flags: &[String],
 ) -> anyhow::Result<()> {
-    let programs = compile::programs(machine, profile, &["tikv-server", "pd-server", "tikv-ctl"])?;
+    let mut programs = vec!["tikv-server", "tikv-ctl"];
+    // Only the data directory of an older playground can have a standalone PD.
+    programs.extend(names_data_dir(flags).then_some("pd-server"));
+    let programs = compile::programs(machine, profile, &programs)?;
     let mut cluster = Command::new(programs.join("tikv-ctl"));
     cluster.arg("playground").args(flags);
     exec(cluster)

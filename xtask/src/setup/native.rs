@@ -97,6 +97,17 @@ pub(super) fn cache_directory(repo: &Repo) -> PathBuf {
 
 type Environment = BTreeMap<String, String>;
 
+/// jemalloc's Makefile compiles each file three times, optimised and with `-g3`: to list its
+/// symbols, for a library that Rust does not link, and for the one that it does. These variables
+/// skip the second, and do not optimise the first.
+const JEMALLOC: [(&str, &str); 2] = [
+    ("EXTRA_CFLAGS", "-g0"),
+    (
+        "MAKEFLAGS",
+        "--eval=%.sym.o:CFLAGS+=-O0 STATIC_LIBS=lib/libjemalloc_pic.a",
+    ),
+];
+
 /// Writes the file if it has changed, and returns the machine.
 pub(super) fn write(
     repo: &Repo,
@@ -110,8 +121,7 @@ pub(super) fn write(
         .unwrap_or_default();
     let mut wanted = decide(grpc, found.ccache, &host()?);
     wanted.extend(prebuilt(rocksdb));
-    // jemalloc's Makefile compiles each file three times with `-g3`, whatever the profile says.
-    wanted.insert("EXTRA_CFLAGS".to_owned(), "-g0".to_owned());
+    wanted.extend(JEMALLOC.map(|(name, value)| (name.to_owned(), value.to_owned())));
     if before != wanted {
         println!("setup: writing {}", path.display());
         fs::write(&path, render(&wanted))
