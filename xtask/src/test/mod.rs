@@ -1,6 +1,7 @@
 //! `cargo xtask test` and `cargo xtask bless`: builds everything once, then runs the selected test
 //! programs directly, so that a selection never causes another build.
 
+mod passes;
 mod plan;
 
 use std::fs::{self, File};
@@ -14,6 +15,7 @@ use clap::Args;
 use crate::setup::Machine;
 use crate::timings::{Timings, timed};
 use crate::{compile, dist, process};
+use passes::Passes;
 use plan::{Job, Kind, Program};
 
 /// The number of test programs whose time is printed.
@@ -27,10 +29,11 @@ pub(crate) struct Selection {
     /// Run only the tests of this crate. Can be repeated.
     #[arg(short, long = "package", value_name = "CRATE")]
     packages: Vec<String>,
-    /// Skip the tests that start real servers, the mutants and the doctests, and simulate 50 seeds.
+    /// Skip the tests that start real servers, the mutants, the doctests and the test programs that
+    /// have not changed since they passed, and simulate 20 seeds.
     #[arg(long)]
     quick: bool,
-    /// Run 500 seeds, all mutants and 100 kills, instead of a sample of each.
+    /// Run 500 seeds, all mutants, 100 kills and 256 scheduled clusters, not a sample of each.
     #[arg(long, conflicts_with = "quick")]
     full: bool,
 }
@@ -80,7 +83,7 @@ pub(crate) fn build(machine: &Machine) -> anyhow::Result<Vec<Program>> {
 
 fn run(machine: &Machine, selection: &Selection, vars: &[(&str, &str)]) -> anyhow::Result<()> {
     let programs = build(machine)?;
-    let jobs = plan::jobs(&programs, selection)?;
+    let mut jobs = plan::jobs(&programs, selection)?;
     if selection.filter.is_none() && jobs.iter().any(Job::makes_packages) {
         // Otherwise the test of the packages would compile the tool while other tests run.
         dist::tools(machine)?;
@@ -88,17 +91,30 @@ fn run(machine: &Machine, selection: &Selection, vars: &[(&str, &str)]) -> anyho
     let logs = machine.target_directory().join("test-logs");
     fs::create_dir_all(&logs)?;
 
-    let execute = |job: &Job<'_>| {
+    let passes = Passes::open(machine.repo(), &logs)?;
+    let prepare = |job: &Job<'_>| {
         let mut command = job.command(machine);
         command.envs(vars.iter().copied());
-        (
-            job.name(),
-            timed(|| run_logged(&job.name(), command, &logs)),
-        )
+        let executable = job.only_executable(&programs);
+        let record = executable.map(|it| passes.record(&job.name(), it, &command));
+        (command, record)
+    };
+    let selected = jobs.len();
+    if selection.quick && selection.filter.is_none() {
+        jobs.retain(|job| !prepare(job).1.is_some_and(|record| record.has_passed()));
+    }
+    let unchanged = selected - jobs.len();
+
+    let execute = |job: &Job<'_>| {
+        let (command, record) = prepare(job);
+        let passed = run_logged(&job.name(), command, &logs)?;
+        record.map(|it| it.set(passed.is_some())).transpose()?;
+        anyhow::Ok(passed)
     };
     let lanes = plan::lanes(jobs);
     let results = process::in_parallel(&lanes, lanes.len(), |lane| {
-        lane.iter().map(execute).collect::<Vec<_>>()
+        let execute = |job: &Job<'_>| (job.name(), timed(|| execute(job)));
+        process::in_parallel(&lane.jobs, lane.width, execute)
     });
 
     let mut timings = Timings::default();
@@ -120,7 +136,13 @@ fn run(machine: &Machine, selection: &Selection, vars: &[(&str, &str)]) -> anyho
         failed.join(", "),
         logs.display()
     );
-    ensure!(passed > 0, "no test matches the selection");
+    ensure!(
+        passed + unchanged as u64 > 0,
+        "no test matches the selection"
+    );
+    if unchanged > 0 {
+        println!("skipped {unchanged} test programs that have not changed since they passed");
+    }
     println!("{passed} passed, 0 failed");
     Ok(())
 }

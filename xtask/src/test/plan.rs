@@ -1,13 +1,13 @@
 //! Decides which test programs run, with which arguments, and which of them at the same time.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::ensure;
 
 use super::Selection;
-use crate::compile;
 use crate::setup::Machine;
+use crate::{compile, process};
 
 /// A fail point acts on every thread of a process, so the tests in modules of this name run one at
 /// a time, in a process of their own.
@@ -18,10 +18,12 @@ const EXAMPLES: [&str; 3] = ["engine_alone", "embedded_transactions", "two_nodes
 
 /// The crate of the end-to-end tests.
 const END_TO_END: &str = "integration_tests";
-const CHAOS: &str = "chaos";
 
 /// Crates whose tests start real servers, and mostly wait for them.
-const WITH_SERVERS: [&str; 3] = [END_TO_END, CHAOS, "bench"];
+const WITH_SERVERS: [&str; 3] = [END_TO_END, "chaos", "bench"];
+
+/// Crates with many tests that mostly wait, which get one thread more than there are cores.
+const MOSTLY_WAITING: [&str; 3] = [END_TO_END, "pd", "server"];
 
 const SIMULATION: &str = "simulation";
 
@@ -101,22 +103,33 @@ pub(super) fn jobs<'a>(
     Ok(jobs.collect())
 }
 
-/// Splits `jobs` into lanes that run at the same time. The jobs of one lane run in order.
+/// Jobs that start in order, and how many of them run at the same time.
+pub(super) struct Lane<'a> {
+    pub(super) jobs: Vec<Job<'a>>,
+    pub(super) width: usize,
+}
+
+/// Splits `jobs` into lanes that run at the same time.
 ///
-/// Tests with deadlines in real time must not compete for the CPU, so they share one lane. It
-/// starts with the end-to-end tests, which mostly wait, and chaos runs beside those. The third lane
-/// has the lowest priority, and uses the CPU time that is still idle.
-pub(super) fn lanes(jobs: Vec<Job<'_>>) -> Vec<Vec<Job<'_>>> {
-    let mut lanes: [Vec<Job<'_>>; 3] = Default::default();
+/// Tests with real servers spend more than half of their time waiting, so three lanes are needed to
+/// keep the cores busy: the end-to-end tests, chaos and the benchmarks, and all other tests with
+/// deadlines in real time. More would make them miss those deadlines. The last lane has the lowest
+/// priority, and uses the CPU time that is still idle.
+pub(super) fn lanes(jobs: Vec<Job<'_>>) -> Vec<Lane<'_>> {
+    let mut lanes = [(); 4].map(|()| Lane {
+        jobs: Vec::new(),
+        width: 1,
+    });
     for job in jobs {
         let lane = match job.package() {
-            Some(package) if VIRTUAL_TIME.contains(&package) => 2,
-            Some(CHAOS) => 1,
-            _ => 0,
+            Some(END_TO_END) => 0,
+            Some(package) if WITH_SERVERS.contains(&package) => 1,
+            Some(package) if VIRTUAL_TIME.contains(&package) => 3,
+            _ => 2,
         };
-        lanes[lane].push(job);
+        lanes[lane].jobs.push(job);
     }
-    lanes[0].sort_by_key(|job| job.package() != Some(END_TO_END));
+    lanes[2].width += lanes[..2].iter().filter(|it| it.jobs.is_empty()).count();
     lanes.into()
 }
 
@@ -125,8 +138,9 @@ impl Selection {
     fn samples(&self, package: &str) -> &'static [(&'static str, &'static str)] {
         match package {
             _ if self.full => &[],
-            SIMULATION if self.quick => &[("SEEDS", "50")],
+            SIMULATION if self.quick => &[("SEEDS", "20")],
             SIMULATION => &[("SEEDS", "100"), ("BUG", SAMPLE_MUTANTS)],
+            "placement" => &[("PROPTEST_CASES", "64")],
             END_TO_END => &[("CRASH_KILLS_STANDALONE", "30")],
             _ => &[],
         }
@@ -144,6 +158,18 @@ impl Job<'_> {
     /// Whether this job runs `cargo xtask dist`.
     pub(super) fn makes_packages(&self) -> bool {
         self.package() == Some(END_TO_END)
+    }
+
+    /// Returns the executable of this job, unless the job also runs other programs of the
+    /// workspace.
+    pub(super) fn only_executable(&self, programs: &[Program]) -> Option<&Path> {
+        let (What::Program(program) | What::FailPoints(program)) = self.what else {
+            return None;
+        };
+        let is_binary = |it: &Program| it.package == program.package && it.kind == Kind::Binary;
+        let runs_others = WITH_SERVERS.contains(&program.package.as_str())
+            || (program.kind == Kind::Integration && programs.iter().any(is_binary));
+        (!runs_others).then_some(&program.executable)
     }
 
     pub(super) fn name(&self) -> String {
@@ -187,6 +213,10 @@ impl Job<'_> {
             "TIKV_TEST_BINARIES",
             machine.target_directory().join("debug"),
         );
+        let waits = MOSTLY_WAITING.contains(&program.package.as_str());
+        if waits && std::env::var_os("RUST_TEST_THREADS").is_none() {
+            command.env("RUST_TEST_THREADS", (process::cores() + 1).to_string());
+        }
         for (name, value) in self.selection.samples(&program.package) {
             // The user's own value wins.
             if std::env::var_os(name).is_none() {
@@ -225,7 +255,7 @@ mod tests {
         let programs = programs();
         let lanes = lanes(jobs(&programs, selection).unwrap());
         let line = |job: &Job<'_>| format!("{}: {}", job.name(), job.arguments().join(" "));
-        let mut lines: Vec<_> = lanes.iter().flatten().map(line).collect();
+        let mut lines: Vec<_> = lanes.iter().flat_map(|it| &it.jobs).map(line).collect();
         lines.sort();
         lines
     }
@@ -260,6 +290,20 @@ mod tests {
             names.collect::<Vec<_>>(),
             ["chaos unit", "doctests", "simulation failpoints"]
         );
+    }
+
+    #[test]
+    fn lanes_of_skipped_server_tests_go_to_the_other_tests() {
+        let widths = |selection: &Selection| -> Vec<usize> {
+            let programs = programs();
+            let lanes = lanes(jobs(&programs, selection).unwrap());
+            let used = lanes.iter().filter(|lane| !lane.jobs.is_empty());
+            used.map(|lane| lane.width).collect()
+        };
+        let mut selection = Selection::default();
+        assert_eq!(widths(&selection), [1, 2, 1]);
+        selection.quick = true;
+        assert_eq!(widths(&selection), [3, 1]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use placement::{Peer, Region, Role, StepCommand, Store, StoreState, ready};
-use proptest::prelude::{ProptestConfig, Strategy, any, prop_oneof, proptest};
+use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use proptest::strategy::Just;
 
 use crate::cluster::{Cluster, has_quorum};
@@ -298,9 +298,8 @@ fn check_balanced(world: &World, scenario: &Scenario) {
     }
 }
 
+// 256 clusters, unless `PROPTEST_CASES` says otherwise.
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
-
     #[test]
     fn clusters_end_replicated_balanced_and_idle(scenario in scenarios()) {
         let mut world = World::new(&scenario);
