@@ -256,7 +256,9 @@ pub(crate) fn prepare_rolled_back(
     let crowded = [b"s-crowded-", how.word().as_bytes()].concat();
     let plain = [b"s-plain-", how.word().as_bytes()].concat();
     for key in [&crowded, &plain] {
-        check_prewritten(&client.kv_prewrite(&keyspace.one_phase(key.clone()))?)?;
+        let response = client.kv_prewrite(&keyspace.one_phase(key.clone()))?;
+        check_prewritten(&response)?;
+        keyspace.advance_past(response.get_one_pc_commit_ts());
     }
     for _ in 0..count {
         let start_ts = keyspace.timestamp();

@@ -71,6 +71,12 @@ impl Keyspace {
         self.next_ts.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Makes all later timestamps greater than `commit_ts`, as PD's would be. The server derives a
+    /// 1PC commit timestamp from its `max_ts`, which it may have fetched from PD after this counter.
+    pub(crate) fn advance_past(&self, commit_ts: u64) {
+        self.next_ts.fetch_max(commit_ts + 1, Ordering::Relaxed);
+    }
+
     /// Returns a random key of the initial transactional data.
     pub(crate) fn any_key(&self, random: &mut Random) -> Vec<u8> {
         key(b't', random.below(KEYS))
