@@ -1,19 +1,24 @@
 //! Runs the tests of the Go client, which are in the directory `go`.
 
+use std::fs::File;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("go")
+}
+
 /// Runs a command in the `go` directory and returns its output. Fails if the command does.
 pub async fn run(words: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<String> {
     let (program, arguments) = words.split_first().context("no program is named")?;
     let mut command = Command::new(program);
     command.args(arguments).envs(variables.iter().copied());
-    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("go"));
+    command.current_dir(directory());
     let output = tokio::task::spawn_blocking(move || command.output()).await?;
     let output = output.with_context(|| format!("start {program}"))?;
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -24,11 +29,22 @@ pub async fn run(words: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<S
 /// Returns whether Go or its modules are unavailable, and if so prints that `what` is skipped.
 pub async fn skips(what: &str) -> bool {
     let Err(obstacle) = run(&["go", "mod", "download"], &[]).await else {
+        // A compile error shows in the test itself.
+        let _ = compile().await;
         return false;
     };
     // Write directly, because libtest captures `eprintln!` in passing tests.
     let _ = writeln!(std::io::stderr(), "SKIPPED: {what}; {obstacle:#}");
     true
+}
+
+/// Fills Go's build cache, for one test at a time. With an empty cache, concurrent tests would each
+/// compile the whole client.
+async fn compile() -> anyhow::Result<()> {
+    let lock = File::open(directory())?;
+    let _lock = tokio::task::spawn_blocking(move || lock.lock().map(|()| lock)).await??;
+    run(&["go", "list", "-deps", "-test", "-export", "./..."], &[]).await?;
+    Ok(())
 }
 
 /// Runs the tests of a Go package and returns their output.
