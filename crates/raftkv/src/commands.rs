@@ -1,7 +1,8 @@
 //! The commands for the event loop, and their queue.
 //!
 //! The queue is bounded in bytes. When it is full, requests are rejected with `ServerIsBusy` and
-//! messages from other stores are dropped. The senders retry both.
+//! messages from other stores are dropped. The senders retry both. The few commands that their
+//! senders never repeat are queued beyond the limit.
 
 use futures::FutureExt as _;
 use futures::channel::oneshot;
@@ -82,6 +83,18 @@ pub(crate) enum Query {
 }
 
 impl Command {
+    /// Returns whether a region would be stuck if this command were dropped. At most a few of these
+    /// exist per region at any time, and they carry no data.
+    fn is_sent_once(&self) -> bool {
+        matches!(
+            self,
+            Command::SnapshotSent { .. }
+                | Command::LocksWritten { .. }
+                | Command::RenewLease(_)
+                | Command::Liveness
+        )
+    }
+
     /// Fails the command with `error`, if a caller is waiting for it.
     pub(crate) fn reject(self, error: Rejection) {
         match self {
@@ -116,7 +129,12 @@ impl CommandQueue {
 
     /// Queues a command that carries `bytes` of data. Returns `false` if it was rejected.
     pub(crate) fn submit(&self, command: Command, bytes: usize) -> bool {
-        match self.0.push(command, bytes.saturating_add(COMMAND_BYTES)) {
+        let bytes = bytes.saturating_add(COMMAND_BYTES);
+        let pushed = match command.is_sent_once() {
+            true => self.0.force_push(command, bytes),
+            false => self.0.push(command, bytes),
+        };
+        match pushed {
             Ok(()) => return true,
             Err(PushError::Full(command)) => command.reject(queue_full()),
             Err(PushError::Closed(command)) => command.reject(stopped()),
@@ -160,4 +178,34 @@ pub(crate) fn stopped() -> Rejection {
     let mut error = region_error::server_is_busy("the store is stopping");
     error.set_message("the store is stopping".to_owned());
     error.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_queue_drops_only_what_its_sender_repeats() {
+        let queue = CommandQueue::new(1024);
+        let (region_id, peer_id) = (1, 11);
+        assert!(queue.submit(Command::Receive(RaftMessage::default()), 1024));
+        assert!(!queue.submit(Command::Receive(RaftMessage::default()), 0));
+        assert!(!queue.submit(Command::Unreachable { region_id, peer_id }, 0));
+        let sent_once = [
+            Command::SnapshotSent {
+                region_id,
+                peer_id,
+                arrived: false,
+            },
+            Command::LocksWritten { region_id, peer_id },
+            Command::RenewLease(region_id),
+            Command::Liveness,
+        ];
+        for command in sent_once {
+            assert!(queue.submit(command, 0));
+        }
+        let mut commands = Vec::new();
+        queue.take(&mut commands).now_or_never().unwrap().unwrap();
+        assert_eq!(commands.len(), 5);
+    }
 }

@@ -29,7 +29,6 @@ pub(crate) fn start<E: KvEngine, L: RaftLog>(
     let incarnation = runtime.rng.u64();
     let liveness = Arc::new(Liveness::new(store.store_id(), incarnation, settings));
     let notify = commands.clone();
-    // If the queue is full, the next notification makes up for the dropped one.
     liveness.listen(move || _ = notify.submit(Command::Liveness, 0));
     store.enable_liveness(&liveness, now)?;
     let heartbeats = liveness::run(liveness.clone(), links, runtime.clone(), stopped);

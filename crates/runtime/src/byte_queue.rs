@@ -72,13 +72,22 @@ impl<T> ByteQueue<T> {
     /// Appends an item of size `bytes`. An empty queue accepts an item of any size, because an item
     /// above the limit would otherwise be rejected forever.
     pub fn push(&self, item: T, bytes: usize) -> Result<(), PushError<T>> {
+        self.push_within(self.limit, item, bytes)
+    }
+
+    /// Appends an item even if the queue is full. It fails only if the queue is closed.
+    pub fn force_push(&self, item: T, bytes: usize) -> Result<(), PushError<T>> {
+        self.push_within(usize::MAX, item, bytes)
+    }
+
+    fn push_within(&self, limit: usize, item: T, bytes: usize) -> Result<(), PushError<T>> {
         let consumer = {
             let mut state = self.state.lock();
             if state.closed {
                 return Err(PushError::Closed(item));
             }
             let total = state.bytes.saturating_add(bytes);
-            if total > self.limit && !state.items.is_empty() {
+            if total > limit && !state.items.is_empty() {
                 return Err(PushError::Full(item));
             }
             state.bytes = total;
