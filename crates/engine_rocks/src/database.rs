@@ -23,6 +23,7 @@ use crate::filter::{Slot, SlotFactory};
 use crate::live_log::{self, LiveLog};
 use crate::prefix;
 use crate::pressure::{self, StallLimits};
+use crate::sst_index::SstIndexes;
 use crate::wal_recovery;
 
 /// Column families are opened once and never created or dropped afterwards.
@@ -58,6 +59,7 @@ pub(crate) struct Database {
     live_log: LiveLog,
     config: Config,
     pub(crate) writes: AtomicU64,
+    pub(crate) sst_indexes: SstIndexes,
 }
 
 /// The block cache of an engine. Clones share the cache.
@@ -120,6 +122,7 @@ impl Database {
             live_log: LiveLog::opened(path),
             config: config.clone(),
             writes: AtomicU64::new(0),
+            sst_indexes: SstIndexes::default(),
         })
     }
 

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, EngineIterator, IterOptions, Result};
-use rocksdb::{LiveFile, Range, properties};
+use rocksdb::{Range, properties};
 
 use crate::database::Database;
-use crate::error::from_rocks;
 use crate::iterator::RocksIterator;
+use crate::sst_index::Sst;
 
 /// Estimates the bytes of `[start, end)` in memtables and SSTs.
 pub(crate) fn range_bytes(
@@ -40,52 +40,30 @@ pub(crate) fn range_keys(
     if is_empty(database, cf, start, end)? {
         return Ok(0);
     }
-    let (mut inside, mut total) = (0, 0);
-    for file in database
-        .db()
-        .live_files()
-        .map_err(|error| from_rocks(&error))?
-    {
-        if file.column_family_name == cf.name() {
-            // A deletion is an entry, and hides another one.
-            let live = file
-                .num_entries
-                .saturating_sub(file.num_deletions.saturating_mul(2));
-            total += live;
-            inside += keys_of_file(database, cf, &file, live, start, end)?;
-        }
+    let index = database.sst_indexes.get(database, cf)?;
+    let mut inside = 0;
+    for sst in index.overlapping(start, end) {
+        inside += keys_of_sst(database, cf, sst, start, end)?;
     }
     let buffered = database.property(cf, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE)
         + database.property(cf, properties::NUM_ENTRIES_IMM_MEM_TABLES);
-    Ok(inside + share(buffered, inside, total))
+    Ok(inside + share(buffered, inside, index.keys))
 }
 
-fn keys_of_file(
-    database: &Database,
-    cf: Cf,
-    file: &LiveFile,
-    live: u64,
-    start: &[u8],
-    end: &[u8],
-) -> Result<u64> {
-    let (Some(first), Some(last)) = (&file.start_key, &file.end_key) else {
-        return Ok(0);
-    };
-    if &last[..] < start || &first[..] >= end {
-        return Ok(0);
-    }
-    if &first[..] >= start && &last[..] < end {
-        return Ok(live);
+fn keys_of_sst(database: &Database, cf: Cf, sst: &Sst, start: &[u8], end: &[u8]) -> Result<u64> {
+    let (first, last) = (&sst.first[..], &sst.last[..]);
+    if first >= start && last < end {
+        return Ok(sst.keys);
     }
     // The SST overlaps the range partly. Other SSTs with the same keys only make the share less
     // precise.
-    let (from, to) = (start.max(&first[..]), end.min(&last[..]));
+    let (from, to) = (start.max(first), end.min(last));
     let bytes = if from < to {
         file_bytes(database, cf, from, to)?
     } else {
         0
     };
-    Ok(share(live, bytes, (file.size as u64).max(1)))
+    Ok(share(sst.keys, bytes, sst.bytes.max(1)))
 }
 
 fn file_bytes(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {

@@ -16,6 +16,7 @@ mod live_log;
 mod owned;
 mod prefix;
 mod pressure;
+mod sst_index;
 mod wal_recovery;
 
 pub use batch::RocksWriteBatch;

@@ -1,0 +1,157 @@
+//! The key ranges of the live SSTs, cached and indexed.
+//!
+//! RocksDB lists its files only all at once, and copies their metadata under the database mutex.
+//! With this index, an estimate for one range costs time for the SSTs in that range, and the list
+//! is copied once per flush or compaction at most.
+
+use std::sync::Arc;
+
+use engine_traits::{Cf, Result};
+use parking_lot::Mutex;
+use rocksdb::properties::CURRENT_SUPER_VERSION_NUMBER;
+
+use crate::database::Database;
+use crate::error::from_rocks;
+
+/// What an estimate needs to know of an SST.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Sst {
+    pub(crate) first: Vec<u8>,
+    /// Inclusive.
+    pub(crate) last: Vec<u8>,
+    pub(crate) bytes: u64,
+    /// The estimated number of live keys.
+    pub(crate) keys: u64,
+}
+
+/// The SSTs of one column family.
+#[derive(Default)]
+pub(crate) struct SstIndex {
+    /// Each run is sorted, and its SSTs do not overlap: a level, or one SST of level 0.
+    runs: Vec<Vec<Sst>>,
+    /// The live keys of all SSTs.
+    pub(crate) keys: u64,
+}
+
+impl SstIndex {
+    /// Builds the index from SSTs with their levels.
+    fn new(mut ssts: Vec<(i32, Sst)>) -> SstIndex {
+        fn order((level, sst): &(i32, Sst)) -> (i32, &[u8], &[u8]) {
+            (*level, &sst.first, &sst.last)
+        }
+        ssts.sort_unstable_by(|a, b| order(a).cmp(&order(b)));
+        let mut index = SstIndex::default();
+        let mut current_level = 0;
+        for (level, sst) in ssts {
+            index.keys += sst.keys;
+            match index.runs.last_mut() {
+                Some(run) if level == current_level && level > 0 => run.push(sst),
+                _ => index.runs.push(vec![sst]),
+            }
+            current_level = level;
+        }
+        index
+    }
+
+    /// Returns the SSTs that overlap `[start, end)`.
+    pub(crate) fn overlapping(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = &Sst> {
+        self.runs.iter().flat_map(move |run| {
+            let from = run.partition_point(|sst| &sst.last[..] < start);
+            run[from..]
+                .iter()
+                .take_while(move |sst| &sst.first[..] < end)
+        })
+    }
+}
+
+/// The index of each column family, with the super version for which it was built.
+#[derive(Default)]
+pub(crate) struct SstIndexes([Mutex<Option<Cached>>; Cf::ALL.len()]);
+
+type Cached = (u64, Arc<SstIndex>);
+
+impl SstIndexes {
+    /// Returns the current index of `cf`.
+    pub(crate) fn get(&self, database: &Database, cf: Cf) -> Result<Arc<SstIndex>> {
+        // Read before the files, so that a change in between causes another rebuild.
+        let version = database.property(cf, CURRENT_SUPER_VERSION_NUMBER);
+        let mut cached = self.0[cf.index()].lock();
+        if let Some((_, index)) = cached.as_ref().filter(|it| it.0 >= version) {
+            return Ok(index.clone());
+        }
+        let files = database.db().live_files();
+        let files = files.map_err(|error| from_rocks(&error))?.into_iter();
+        let files = files.filter(|file| file.column_family_name == cf.name());
+        let ssts = files.map(|file| {
+            // A deletion is an entry, and hides another one.
+            let hidden = file.num_deletions.saturating_mul(2);
+            let sst = Sst {
+                first: file.start_key.unwrap_or_default(),
+                last: file.end_key.unwrap_or_default(),
+                bytes: file.size as u64,
+                keys: file.num_entries.saturating_sub(hidden),
+            };
+            (file.level, sst)
+        });
+        let index = Arc::new(SstIndex::new(ssts.collect()));
+        *cached = Some((version, index.clone()));
+        Ok(index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::FlushOptions;
+
+    use super::*;
+    use crate::Config;
+
+    #[test]
+    fn finds_the_same_ssts_as_a_scan_of_all() {
+        // Level 0 overlaps itself, and neighbours in a level may share a key.
+        let layout = [
+            (2, 6, 9),
+            (0, 1, 8),
+            (1, 4, 5),
+            (0, 2, 3),
+            (2, 0, 2),
+            (1, 1, 1),
+            (2, 2, 4),
+        ];
+        let ssts = layout.map(|(level, first, last): (i32, u8, u8)| {
+            let sst = Sst {
+                first: vec![first],
+                last: vec![last],
+                bytes: 1,
+                keys: 1,
+            };
+            (level, sst)
+        });
+        let index = SstIndex::new(ssts.into());
+        assert_eq!(index.keys, 7);
+        for (start, end) in (0..11).flat_map(|start| (start + 1..11).map(move |end| (start, end))) {
+            let range = ([start], [end]);
+            let found = index.overlapping(&range.0, &range.1);
+            let mut found: Vec<_> = found.map(|sst| (sst.first[0], sst.last[0])).collect();
+            let mut expected = Vec::from(layout.map(|(_, first, last)| (first, last)));
+            expected.retain(|(first, last)| *first < end && start <= *last);
+            found.sort_unstable();
+            expected.sort_unstable();
+            assert_eq!(found, expected, "[{start}, {end})");
+        }
+    }
+
+    #[test]
+    fn files_are_listed_again_only_after_they_have_changed() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::open(directory.path(), &Config::default(), false).unwrap();
+        let (indexes, cf) = (SstIndexes::default(), database.cf(Cf::Write).unwrap());
+        let get = || indexes.get(&database, Cf::Write).unwrap();
+        let empty = get();
+        database.db().put_cf(&cf, b"k", b"v").unwrap();
+        assert!(Arc::ptr_eq(&empty, &get()));
+        let options = FlushOptions::default();
+        database.db().flush_cf_opt(&cf, &options).unwrap();
+        assert_eq!((empty.keys, get().keys), (0, 1));
+    }
+}
