@@ -5,7 +5,7 @@
 //! resends a message, but it reports each loss.
 //!
 //! 1. A store gets 1 to 4 streams, created with the first message to it. A region always uses the
-//!    same stream, so that its messages stay in order.
+//!    same stream, so that its messages stay in order. All streams run on one dedicated thread.
 //! 2. Each stream has a queue that is bounded in bytes. A message that does not fit is reported to
 //!    [`RaftReports`] and dropped. So is a message above the size limit, which would end the stream
 //!    for all other regions.
@@ -19,6 +19,7 @@
 //! This module must never block the sender or interpret Raft messages.
 
 mod addresses;
+mod executor;
 mod snapshot;
 mod stream;
 mod target;
@@ -36,6 +37,7 @@ use runtime::{Runtime, Shutdown};
 use security::Security;
 
 pub use self::addresses::{Addresses, NoAddress};
+use self::executor::StreamExecutor;
 use self::snapshot::Once;
 pub use self::snapshot::SnapshotLimits;
 use self::target::Target;
@@ -107,6 +109,7 @@ pub struct ConnectionSettings {
 pub struct RaftClient {
     links: Arc<Links>,
     stores: Arc<RwLock<HashMap<u64, Arc<Target>>>>,
+    executor: Arc<StreamExecutor>,
 }
 
 impl RaftClient {
@@ -116,6 +119,7 @@ impl RaftClient {
         RaftClient {
             links: Arc::new(links),
             stores: Arc::default(),
+            executor: Arc::default(),
         }
     }
 
@@ -156,7 +160,7 @@ impl RaftClient {
             return known.clone();
         }
         let mut stores = self.stores.write();
-        let open = || Target::open(store_id, self.links.clone());
+        let open = || Target::open(store_id, self.links.clone(), &self.executor);
         stores.entry(store_id).or_insert_with(open).clone()
     }
 }

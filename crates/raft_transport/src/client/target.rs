@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use protobuf::Message as _;
 use runtime::{ByteQueue, Instant, PushError, Runtime};
 
+use super::executor::StreamExecutor;
 use super::stream::{Stream, StreamError};
 use super::{Links, SnapshotEnd, SnapshotLimits};
 use crate::identity::{CLUSTER_HEADER, STORE_HEADER, ServiceIdentity};
@@ -50,7 +51,7 @@ struct Reported {
 
 impl Target {
     /// Starts the streams to a store. They connect when they have a message to send.
-    pub(super) fn open(store_id: u64, links: Arc<Links>) -> Arc<Target> {
+    pub(super) fn open(store_id: u64, links: Arc<Links>, executor: &StreamExecutor) -> Arc<Target> {
         let cpus = thread::available_parallelism().map_or(1, usize::from);
         let streams = (cpus / CPUS_PER_STREAM).clamp(1, STREAMS_MAX);
         let queue = |_| ByteQueue::new(QUEUED_MAX / streams);
@@ -62,8 +63,7 @@ impl Target {
         });
         for queue in &target.queues {
             let stream = Stream::new(target.clone(), queue.clone());
-            let running = target.until_stop(stream.run());
-            drop(target.runtime().spawner.spawn(running));
+            executor.spawn(&target.links, stream.run().boxed());
         }
         target
     }

@@ -232,3 +232,22 @@ fn unary_heartbeat_server_misses_no_heartbeat() {
         );
     }
 }
+
+#[test]
+fn messages_arrive_while_the_background_threads_are_busy() {
+    let (recorder, mut events) = mpsc::unbounded();
+    let recorder = Arc::new(Recorder(recorder));
+    let fixture = Fixture::with_raft_inbox(recorder.clone());
+    let (client, _trigger) = client(&fixture, recorder);
+
+    // Blocks the only background thread until the message has arrived, or the test gives up.
+    let (release, released) = std::sync::mpsc::channel();
+    let spawner = &fixture.runtime.spawner;
+    let busy = spawner.spawn(async move { released.recv_timeout(Duration::from_secs(10)) });
+    let mut message = RaftMessage::default();
+    message.mut_to_peer().set_store_id(STORE);
+    client.send(message.clone());
+    assert_eq!(next(&mut events), Event::Message(message));
+    let _ = release.send(());
+    assert_eq!(block_on(busy).unwrap(), Ok(()));
+}
