@@ -229,7 +229,9 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
     /// messages.
     pub(crate) fn round(&mut self, now: Instant) -> raftstore::Result<()> {
         let output = self.store.run(now)?;
-        metrics::round(self.clock.now() - now);
+        let end = self.clock.now();
+        metrics::round(end - now);
+        self.store.record_round_time(end - now, end);
         for event in &output.events {
             if let Event::Split {
                 region_id, parts, ..

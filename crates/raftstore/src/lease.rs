@@ -9,7 +9,8 @@
 //!    already overwritten.
 //! 3. In a leader transfer the transferee campaigns at once and the voters do not wait.
 //!    `MsgTimeoutNow` may be delivered late, even after this peer has aborted the transfer. So once
-//!    it is sent there is no lease for the rest of the term: reads use read index.
+//!    it is sent there is no lease for the rest of the term: reads use read index. If the transfer
+//!    fails, the leader campaigns for a new term.
 //! 4. Readers on other threads see the lease through [`SharedLease`]. It is revoked there before
 //!    anything happens that would invalidate it.
 //! 5. Between the commit of a change to the region's range and its apply on this store, another
@@ -131,6 +132,11 @@ impl Lease {
     pub(crate) fn switch_to_support(&mut self) {
         self.set(0);
         self.uses_support = true;
+    }
+
+    /// Returns whether no lease is possible before the next term.
+    pub(crate) fn has_ended(&self) -> bool {
+        !self.possible
     }
 
     pub(crate) fn uses_support(&self) -> bool {

@@ -1,4 +1,5 @@
-//! The safety checks that a leader makes before it proposes a conf change.
+//! The leader's part of a conf change: the safety checks before it proposes one, and the step-down
+//! after one that demotes it.
 //!
 //! A conf change must not cost the region its working quorum, either by removing responsive voters
 //! or by adding voters that first need a snapshot. A region that has already lost its quorum may be
@@ -57,8 +58,20 @@ impl<L: RaftLog> Peer<L> {
         None
     }
 
+    /// Steps down after a conf change has made this leader a learner, which raft-rs does not do.
+    /// The change was proposed by an earlier leader.
+    pub(super) fn step_down_if_demoted(&mut self) {
+        if self.is_leader() && self.me.get_role() == PeerRole::Learner {
+            // The next leader must know that the change is committed.
+            self.raft.ping();
+            let term = self.term();
+            self.raft.raft.become_follower(term, raft::INVALID_ID);
+            self.end_lease_if_deposed();
+        }
+    }
+
     /// Returns whether a quorum of `voters` has responded recently.
-    fn has_responsive_quorum(&self, voters: &BTreeSet<u64>) -> bool {
+    pub(super) fn has_responsive_quorum(&self, voters: &BTreeSet<u64>) -> bool {
         let silent = |id: &&u64| **id != self.me.get_id() && self.is_silent(**id);
         voters.iter().filter(silent).count() * 2 < voters.len()
     }

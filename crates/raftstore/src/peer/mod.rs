@@ -397,6 +397,11 @@ impl<L: RaftLog> Peer<L> {
 
     /// Advances the peer by one tick.
     pub fn tick(&mut self, now: Instant) {
+        self.tick_on_store(now, true);
+    }
+
+    /// Like [`tick`](Self::tick), but an election timeout waits until the store `may_campaign`.
+    pub(crate) fn tick_on_store(&mut self, now: Instant, may_campaign: bool) {
         if self.is_restoring() {
             return;
         }
@@ -406,9 +411,13 @@ impl<L: RaftLog> Peer<L> {
         }
         let timed_out =
             self.raft.raft.election_elapsed + 1 >= self.raft.raft.randomized_election_timeout();
+        if timed_out && !may_campaign && !self.is_leader() {
+            return;
+        }
         if self.raft.tick() && timed_out && !self.is_leader() {
             self.elections += 1;
         }
+        self.end_lease_if_deposed();
         if self.is_leader() {
             self.leaderless = 0;
             self.limit_transfer();
@@ -417,6 +426,7 @@ impl<L: RaftLog> Peer<L> {
             for peer in self.apply.region().get_peers() {
                 *self.silence.entry(peer.get_id()).or_default() += 1;
             }
+            self.renew_term_after_failed_transfer();
         }
         self.set_election_timeout();
     }
@@ -612,6 +622,7 @@ impl<L: RaftLog> Peer<L> {
                     panic!("region {region_id}: raft-rs rejects conf change {change:?}: {error}");
                 }
                 self.region_changed(output);
+                self.step_down_if_demoted();
                 if self.waiting > 0 && self.is_leader() {
                     // A Raft heartbeat makes the other store create the new peer, and the next
                     // regular one is seconds away.

@@ -37,6 +37,29 @@ impl<L: RaftLog> Peer<L> {
         }
     }
 
+    /// Campaigns for a new term if a transfer has ended this term's lease and then failed.
+    /// Otherwise every read would need read index for as long as the term lasts.
+    pub(super) fn renew_term_after_failed_transfer(&mut self) {
+        let raft = &self.raft.raft;
+        let has_failed = self.lease.has_ended() && raft.lead_transferee.is_none();
+        if !has_failed || self.corrupt || !self.has_own_entry_applied() || raft.has_pending_conf() {
+            return;
+        }
+        let sets = members::voters(self.region());
+        if !self.can_lead() || !sets.iter().all(|set| self.has_responsive_quorum(set)) {
+            return;
+        }
+        // A transfer to itself: the followers vote at once, which is safe without a lease.
+        let mut timeout_now = Message::default();
+        timeout_now.set_msg_type(MessageType::MsgTimeoutNow);
+        timeout_now.term = self.term();
+        self.raft
+            .raft
+            .become_follower(timeout_now.term, raft::INVALID_ID);
+        // A follower accepts this message from any peer.
+        let _ = self.raft.raft.step(timeout_now);
+    }
+
     /// Aborts the pending transfer at once if the transferee's store has gone silent.
     pub(crate) fn abort_transfer_to_silent_store(&mut self) {
         let transferee = self.raft.raft.lead_transferee;

@@ -34,8 +34,8 @@ use liveness::{HeartbeatResponse, Liveness, Supporter};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::Peer;
 use super::liveness_tag::LivenessTag;
+use super::{Peer, is_from_leader};
 use crate::lease::LeaseBasis;
 use crate::members;
 use crate::output::Output;
@@ -203,6 +203,15 @@ impl<L: RaftLog> Peer<L> {
                     needs_probe: false,
                 }
             }
+            // The leader of a term never returns to a time-based lease. It sent this message before
+            // its switch to support, or its version does not tag snapshots.
+            _ if self
+                .vote_guard
+                .binding
+                .is_some_and(|it| it.term == self.term()) =>
+            {
+                return;
+            }
             _ => VoteGuard {
                 leader_id: leader.get_id(),
                 store_id: leader.get_store_id(),
@@ -294,6 +303,15 @@ impl<L: RaftLog> Peer<L> {
         self.lease.begin_term(self.can_use_support());
     }
 
+    /// Ends the lease as soon as raft-rs has ended the leader's term. The next round would be too
+    /// late: a peer skips rounds while apply is stuck, but releases followers that probe it.
+    pub(super) fn end_lease_if_deposed(&mut self) {
+        let leads_in = self.is_leader().then(|| self.term());
+        if self.led.is_some() && self.led != leads_in {
+            self.lease.end();
+        }
+    }
+
     /// Switches a leader from a time-based to a support-based lease if that has become possible.
     pub(super) fn try_switch_to_support(&mut self) {
         if self.is_leader() && !self.lease.uses_support() && self.can_use_support() {
@@ -381,7 +399,7 @@ impl<L: RaftLog> Peer<L> {
     /// Returns the tag to attach to a raft-rs message.
     pub(super) fn tag(&self, message: &Message) -> Option<LivenessTag> {
         match message.get_msg_type() {
-            MessageType::MsgAppend | MessageType::MsgHeartbeat if self.lease.uses_support() => {
+            _ if is_from_leader(message) && self.lease.uses_support() => {
                 let incarnation = self.liveness.as_ref()?.incarnation();
                 let requests_binding = !self.is_supported_by(message.to);
                 Some(if requests_binding {

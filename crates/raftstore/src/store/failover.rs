@@ -19,6 +19,7 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use super::Store;
+use super::election_backoff::{Backoff, RoundTime};
 use super::step_down::Partition;
 use crate::peer::{LivenessTag, mix, tagged_message};
 use crate::{Result, members};
@@ -40,8 +41,7 @@ struct PendingElection {
     turn: Instant,
     /// The time of the next check.
     next: Instant,
-    /// How often the local peer has campaigned.
-    attempts: u32,
+    backoff: Backoff,
 }
 
 /// The store's state for liveness-driven elections and step-down.
@@ -50,6 +50,7 @@ pub(super) struct Failover {
     pub(super) liveness: Option<Arc<Liveness>>,
     pub(super) partition: Partition,
     pending_elections: BTreeMap<u64, PendingElection>,
+    round_time: RoundTime,
     /// Until when a local peer may still have a time-based vote guard.
     timed_guard_until: Option<Instant>,
     /// Whether [`keys::SHORT_VOTE_GUARD_KEY`] is persisted.
@@ -86,9 +87,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         self.update_heartbeat_targets(opened);
         self.failover.has_short_guard_marker =
             self.engine.get(Cf::Raft, SHORT_VOTE_GUARD_KEY)?.is_some();
-        if self.failover.has_short_guard_marker {
-            // No vote guard from before the restart can last longer than that.
-            self.votes_from = self.votes_from.min(opened + SUPPORT_DURATION_MAX);
+        if self.is_restarted {
+            // Support from before the restart can outlast a short election timeout.
+            let support_ends = opened + SUPPORT_DURATION_MAX;
+            self.votes_from = match self.failover.has_short_guard_marker {
+                true => support_ends,
+                false => support_ends.max(self.votes_from),
+            };
         }
         self.failover.timed_guard_until = Some(self.votes_from);
         for peer in self.peers.values_mut() {
@@ -188,9 +193,15 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         for (region_id, incarnation) in left {
             self.schedule_election(region_id, incarnation.0, Some(incarnation), now);
         }
-        for election in self.failover.pending_elections.values_mut() {
-            if election.attempts == 0 {
+        let own = self.context.store_id;
+        let has_changed = !changes.changed.is_empty() || !changes.given_up.is_empty();
+        for (region_id, election) in &mut self.failover.pending_elections {
+            if !election.backoff.has_campaigned() {
                 election.next = election.turn;
+            } else if has_changed {
+                // The reason for the failed campaigns may be gone.
+                election.backoff.shorten();
+                election.next = election.next.min(now + jitter(own, *region_id, now, TURN));
             }
         }
         self.run_pending_elections(now);
@@ -218,9 +229,15 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             former_leader,
             turn,
             next: turn,
-            attempts: 0,
+            backoff: Backoff::new(peer.term()),
         };
         self.failover.pending_elections.insert(region_id, election);
+    }
+
+    /// Records how long a [`run`](Self::run) that ended at `now` took. On a store with a slow disk,
+    /// a pending election gets more time before a peer campaigns again.
+    pub fn record_round_time(&mut self, time: Duration, now: Instant) {
+        self.failover.round_time.record(time, now);
     }
 
     /// Returns when [`run_pending_elections`](Self::run_pending_elections) has work next.
@@ -237,6 +254,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return;
         };
         self.step_down_without_quorum(&liveness, now);
+        let own = self.context.store_id;
         let mut pending_elections = std::mem::take(&mut self.failover.pending_elections);
         pending_elections.retain(|region_id, election| {
             if election.next > now {
@@ -250,11 +268,16 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 // until the next Raft heartbeat.
                 peer.broadcast_heartbeat();
                 self.awake.insert(*region_id);
-                election.next = now + TURN + jitter(*region_id, now);
+                election.next = now + TURN + jitter(own, *region_id, now, TURN);
                 return true;
             }
             if peer.has_leader() {
                 return false;
+            }
+            let round_time = self.failover.round_time.get(now);
+            if let Some(end) = election.backoff.pause(peer.term(), round_time, now) {
+                election.next = end + jitter(own, *region_id, now, TURN);
+                return true;
             }
             let has_withdrawn = |id: &u64| {
                 let member = members::by_id(peer.region(), *id);
@@ -277,12 +300,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             if self.failover.partition.leaves_no_quorum(peer.region()) {
                 // The campaign most likely reached no other store. A support change triggers
                 // another one at once.
-                election.attempts = 0;
+                election.backoff = Backoff::new(peer.term());
                 election.next = now + RECHECK_INTERVAL;
                 return true;
             }
-            election.attempts += 1;
-            election.next = now + TURN + jitter(*region_id, now);
+            let interval = election.backoff.campaigned();
+            election.next = now + interval + jitter(own, *region_id, now, interval);
             true
         });
         self.failover.pending_elections = pending_elections;
@@ -345,9 +368,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     }
 }
 
-/// Returns a pseudo-random delay, so that colliding candidates do not collide again.
-fn jitter(region_id: u64, now: Instant) -> Duration {
-    Duration::from_millis(mix(region_id ^ now.as_nanos()) % TURN.as_millis() as u64)
+/// Returns a pseudo-random delay below `max`, so that colliding candidates do not collide again.
+fn jitter(store_id: u64, region_id: u64, now: Instant, max: Duration) -> Duration {
+    let drawn = mix(mix(store_id) ^ region_id ^ now.as_nanos());
+    Duration::from_millis(drawn % max.as_millis() as u64)
 }
 
 /// Returns how many peers campaign before the one on `store_id`, after the leader on store `left`

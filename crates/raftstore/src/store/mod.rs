@@ -6,6 +6,7 @@
 //! overlap.
 
 mod async_apply;
+mod election_backoff;
 mod failover;
 mod held_requests;
 mod incoming;
@@ -49,9 +50,11 @@ pub struct Store<E: KvEngine, L: RaftLog> {
     /// This store does not vote before this time: it has forgotten which leaders it acknowledged
     /// before its restart.
     votes_from: Instant,
+    /// The store had a Raft log when it was opened, so it may have acknowledged a leader before.
+    is_restarted: bool,
     /// The new first log index of each region, to take effect once the engine is synced.
     compactions: BTreeMap<u64, u64>,
-    /// Stale peers that wait to be destroyed.
+    /// The regions whose current peer is stale and waits to be destroyed.
     stale_peers: BTreeSet<u64>,
     failover: Failover,
     held: Held,
@@ -73,6 +76,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn open(context: StoreContext<L>, engine: E, now: Instant) -> Result<Self> {
         let mut store = Store {
             votes_from: now,
+            is_restarted: false,
             context,
             engine,
             peers: BTreeMap::new(),
@@ -90,8 +94,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             submit_apply: None,
         };
         let mut logs: BTreeSet<u64> = store.context.log.regions().into_iter().collect();
-        // A store with a log may have acknowledged a leader.
-        if !logs.is_empty() {
+        store.is_restarted = !logs.is_empty();
+        if store.is_restarted {
             let config = &store.context.config;
             let ticks = u32::try_from(config.election_ticks).unwrap_or(u32::MAX);
             store.votes_from = now + config.tick_interval * ticks;
@@ -266,7 +270,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             let Some(peer) = self.peers.get_mut(&region_id) else {
                 continue;
             };
-            peer.tick(now);
+            peer.tick_on_store(now, may_campaign);
             self.output.messages.extend(peer.stale_peer_checks());
             if !can_hibernate || !peer.tick_hibernation() {
                 self.ticking.insert(region_id);
@@ -492,6 +496,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         // pending requests.
         peer.fail_pending_requests();
         self.awake.remove(&region_id);
+        self.stale_peers.remove(&region_id);
         self.compactions.remove(&region_id);
         if !peer.is_initialized() {
             return Ok(());

@@ -1,98 +1,14 @@
 //! Failover with store liveness, when the leader's store crashes or is partitioned.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvproto::eraftpb::{ConfChangeType, MessageType};
 use kvproto::raft_cmdpb::ChangePeerRequest;
-use liveness::{Liveness, Settings};
 use raftstore::Config;
 
+use crate::cluster::liveness::{LivenessCluster, SOON, STEP};
 use crate::cluster::requests::conf_change;
 use crate::cluster::{Cluster, Outcome, peer};
-
-const STEP: Duration = Duration::from_millis(50);
-/// Enough steps to detect a failure, campaign in turn, and resend lost messages.
-const SOON: u32 = 20;
-
-/// A cluster with store liveness, in which time passes without Raft ticks.
-struct LivenessCluster {
-    cluster: Cluster,
-    stores: BTreeMap<u64, Arc<Liveness>>,
-}
-
-impl LivenessCluster {
-    fn new() -> LivenessCluster {
-        LivenessCluster::with_members(3)
-    }
-
-    /// Creates three stores, of which the first `members` have a replica.
-    fn with_members(members: u64) -> LivenessCluster {
-        let mut cluster = Cluster::new(3, members, Config::default(), 1);
-        let now = cluster.now();
-        let mut stores = BTreeMap::new();
-        for store_id in 1..=3 {
-            let liveness = Arc::new(Liveness::new(store_id, store_id, Settings::default()));
-            cluster
-                .store(store_id)
-                .enable_liveness(&liveness, now)
-                .unwrap();
-            stores.insert(store_id, liveness);
-        }
-        LivenessCluster { cluster, stores }
-    }
-
-    /// Elects store 1, then partitions these pairs of stores.
-    fn partitioned(pairs: &[(u64, u64)]) -> LivenessCluster {
-        let mut env = LivenessCluster::new();
-        env.cluster.store(1).wake(1).unwrap().campaign();
-        env.steps(SOON);
-        for (one, other) in pairs.iter().copied() {
-            env.cluster
-                .blocked_links
-                .extend([(one, other), (other, one)]);
-        }
-        env
-    }
-
-    fn steps(&mut self, count: u32) {
-        (0..count).for_each(|_| self.step(&mut false));
-    }
-
-    /// Advances time for the running stores. All messages arrive, except that `loses` drops the
-    /// first `MsgAppend`.
-    fn step(&mut self, loses: &mut bool) {
-        self.cluster.clock.advance(STEP);
-        let now = self.cluster.now();
-        for (from, one) in &self.stores {
-            for (to, other) in self.stores.iter().filter(|(to, _)| *to != from) {
-                let heartbeat = one.next_heartbeat(*to);
-                if self.cluster.blocked_links.contains(&(*from, *to)) {
-                    continue;
-                }
-                let response = other.handle_heartbeat(&heartbeat, now);
-                one.handle_response(*to, heartbeat.number, now, response);
-            }
-        }
-        for (store_id, liveness) in &self.stores {
-            liveness.expire(now);
-            let store = self.cluster.store(*store_id);
-            store.handle_liveness_changes(now);
-            store.run_pending_elections(now);
-            self.cluster.run(*store_id);
-        }
-        while let Some(packet) = self.cluster.wire.pop_front() {
-            let message = packet.message().get_message();
-            if *loses && message.get_msg_type() == MessageType::MsgAppend {
-                *loses = false;
-                self.cluster.lose(&packet);
-            } else {
-                self.cluster.deliver(packet);
-            }
-        }
-    }
-}
 
 #[test]
 fn new_leader_resends_its_lost_first_entry_quickly() {
@@ -191,6 +107,7 @@ fn stores_request_support_as_soon_as_they_share_a_region() {
     let LivenessCluster {
         mut cluster,
         stores,
+        ..
     } = LivenessCluster::with_members(1);
     let mut change = ChangePeerRequest::default();
     change.set_change_type(ConfChangeType::AddLearnerNode);
@@ -306,4 +223,65 @@ fn follower_probes_a_silent_leader_on_a_live_store() {
     env.cluster.tick(&[2], 1);
     let links: Vec<_> = env.cluster.wire.iter().map(|it| it.link()).collect();
     assert_eq!(links, [(2, 1)]);
+}
+
+/// Crashes the leader's store, and returns how long the region then has no leader that can write.
+fn failover_time(env: &mut LivenessCluster, mut each_step: impl FnMut(&mut Cluster)) -> Duration {
+    let (applied, _) = env.cluster.store(1).peer(1).unwrap().applied();
+    env.stores.remove(&1);
+    env.cluster.crash(1, None);
+    for step in 1..=1_200 {
+        env.steps(1);
+        each_step(&mut env.cluster);
+        if let Some(leader) = env.cluster.leader(1)
+            && env.cluster.store(leader).peer(1).unwrap().applied().0 > applied
+        {
+            return STEP * step;
+        }
+    }
+    panic!("no leader after a minute: {:#?}", env.cluster.last_lines());
+}
+
+#[test]
+fn election_completes_when_messages_take_longer_than_the_retry_interval() {
+    for (millis, seconds_max) in [(150, 4), (300, 8), (600, 20)] {
+        let mut env = LivenessCluster::partitioned(&[]);
+        env.delay = Box::new(move |_| Duration::from_millis(millis));
+        let time = failover_time(&mut env, |_| ());
+        assert!(time.as_secs() < seconds_max, "{time:?} with {millis} ms");
+    }
+}
+
+#[test]
+fn first_election_completes_on_stores_that_know_their_fsync_is_slow() {
+    const FSYNC: Duration = Duration::from_millis(400);
+    let mut env = LivenessCluster::partitioned(&[]);
+    let term = env.cluster.store(1).peer(1).unwrap().term();
+    env.delay = Box::new(|message| match message.get_message().get_msg_type() {
+        MessageType::MsgRequestVote
+        | MessageType::MsgRequestVoteResponse
+        | MessageType::MsgAppendResponse => FSYNC,
+        _ => Duration::ZERO,
+    });
+    failover_time(&mut env, |cluster| {
+        let now = cluster.now();
+        for store_id in [2, 3] {
+            cluster.store(store_id).record_round_time(FSYNC, now);
+        }
+    });
+    assert_eq!(env.cluster.store(2).peer(1).unwrap().term(), term + 1);
+}
+
+#[test]
+fn long_back_off_ends_when_a_store_returns() {
+    let mut env = LivenessCluster::partitioned(&[]);
+    env.stores.remove(&1);
+    env.cluster.crash(1, None);
+    env.blocked_raft_links.extend([(2, 3), (3, 2)]);
+    env.steps(20 * SOON);
+    assert_eq!(env.cluster.leader(1), None);
+    env.blocked_raft_links.clear();
+    env.start(1);
+    env.steps(SOON / 2);
+    assert!(env.cluster.leader(1).is_some());
 }

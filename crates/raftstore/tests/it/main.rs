@@ -10,6 +10,8 @@ mod faults;
 mod full_disk;
 mod growth;
 mod input;
+mod leases;
+mod membership;
 mod restarts;
 mod scripts;
 mod unsupported;

@@ -2,6 +2,7 @@
 //!
 //! Every event is recorded in order as one line of [`Cluster::transcript`].
 
+pub(crate) mod liveness;
 mod replies;
 pub(crate) mod requests;
 pub(crate) mod show;
