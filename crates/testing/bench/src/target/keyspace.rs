@@ -72,7 +72,7 @@ impl Keyspace {
     }
 
     /// Makes all later timestamps greater than `commit_ts`, as PD's would be. The server derives a
-    /// 1PC commit timestamp from its `max_ts`, which it may have fetched from PD after this counter.
+    /// 1PC commit timestamp from its `max_ts`, which may be newer than this counter.
     pub(crate) fn advance_past(&self, commit_ts: u64) {
         self.next_ts.fetch_max(commit_ts + 1, Ordering::Relaxed);
     }
