@@ -59,9 +59,6 @@ pub(crate) fn programs(
             let mut build = workspace(machine, "build");
             let (examples, _) = codegen::DOCUMENTS[0];
             build.args(["--example", examples[0]]);
-            // The procedural macros use the same `syn` as xtask. Cargo gives that crate another
-            // identity when it is only a build dependency, and with it all crates above it.
-            build.args(["--bin", "xtask"]);
             (build, "--bin", "debug")
         }
         Profile::Release => {
