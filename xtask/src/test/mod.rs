@@ -111,11 +111,13 @@ fn run(machine: &Machine, selection: &Selection, vars: &[(&str, &str)]) -> anyho
         record.map(|it| it.set(passed.is_some())).transpose()?;
         anyhow::Ok(passed)
     };
+    let execute = |job: &Job<'_>| (job.name(), timed(|| execute(job)));
+    let (exclusive, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(Job::is_exclusive);
+    let mut results = vec![exclusive.iter().map(execute).collect()];
     let lanes = plan::lanes(jobs);
-    let results = process::in_parallel(&lanes, lanes.len(), |lane| {
-        let execute = |job: &Job<'_>| (job.name(), timed(|| execute(job)));
+    results.extend(process::in_parallel(&lanes, lanes.len(), |lane| {
         process::in_parallel(&lane.jobs, lane.width, execute)
-    });
+    }));
 
     let mut timings = Timings::default();
     let (mut passed, mut failed) = (0, Vec::new());

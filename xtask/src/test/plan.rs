@@ -13,6 +13,9 @@ use crate::{compile, process};
 /// a time, in a process of their own.
 const FAIL_POINT_TESTS: &str = "failpoints::";
 
+/// Tests in modules of this name compare rates in real time, so nothing else runs beside them.
+const EXCLUSIVE_TESTS: &str = "exclusive::";
+
 /// Examples that check their own results.
 const EXAMPLES: [&str; 3] = ["engine_alone", "embedded_transactions", "two_nodes"];
 
@@ -67,6 +70,7 @@ enum What<'a> {
     /// An example, or the tests of a program that use no fail point.
     Program(&'a Program),
     FailPoints(&'a Program),
+    Exclusive(&'a Program),
     Doctests,
 }
 
@@ -93,6 +97,7 @@ pub(super) fn jobs<'a>(
         let is_wanted = selection.filter.is_none() && !(selection.quick && are_mutants);
         if program.kind == Kind::Integration && is_wanted {
             jobs.push(What::FailPoints(program));
+            jobs.push(What::Exclusive(program));
         }
     }
     // Cargo runs doctests itself, and only those of the whole workspace share its build.
@@ -111,25 +116,23 @@ pub(super) struct Lane<'a> {
 
 /// Splits `jobs` into lanes that run at the same time.
 ///
-/// Tests with real servers spend more than half of their time waiting, so three lanes are needed to
-/// keep the cores busy: the end-to-end tests, chaos and the benchmarks, and all other tests with
-/// deadlines in real time. More would make them miss those deadlines. The last lane has the lowest
-/// priority, and uses the CPU time that is still idle.
+/// Tests with real servers spend more than half of their time waiting, so they share the cores with
+/// the other tests that have deadlines in real time. More lanes would make them miss those
+/// deadlines. The last lane has the lowest priority, and uses the CPU time that is still idle.
 pub(super) fn lanes(jobs: Vec<Job<'_>>) -> Vec<Lane<'_>> {
-    let mut lanes = [(); 4].map(|()| Lane {
+    let mut lanes = [(); 3].map(|()| Lane {
         jobs: Vec::new(),
         width: 1,
     });
     for job in jobs {
         let lane = match job.package() {
             Some(END_TO_END) => 0,
-            Some(package) if WITH_SERVERS.contains(&package) => 1,
-            Some(package) if VIRTUAL_TIME.contains(&package) => 3,
-            _ => 2,
+            Some(package) if VIRTUAL_TIME.contains(&package) => 2,
+            _ => 1,
         };
         lanes[lane].jobs.push(job);
     }
-    lanes[2].width += lanes[..2].iter().filter(|it| it.jobs.is_empty()).count();
+    lanes[1].width += usize::from(lanes[0].jobs.is_empty());
     lanes.into()
 }
 
@@ -150,9 +153,14 @@ impl Selection {
 impl Job<'_> {
     fn package(&self) -> Option<&str> {
         match self.what {
-            What::Program(it) | What::FailPoints(it) => Some(&it.package),
+            What::Program(it) | What::FailPoints(it) | What::Exclusive(it) => Some(&it.package),
             What::Doctests => None,
         }
+    }
+
+    /// Whether no other job may run at the same time.
+    pub(super) fn is_exclusive(&self) -> bool {
+        matches!(self.what, What::Exclusive(_))
     }
 
     /// Whether this job runs `cargo xtask dist`.
@@ -163,7 +171,9 @@ impl Job<'_> {
     /// Returns the executable of this job, unless the job also runs other programs of the
     /// workspace.
     pub(super) fn only_executable(&self, programs: &[Program]) -> Option<&Path> {
-        let (What::Program(program) | What::FailPoints(program)) = self.what else {
+        let (What::Program(program) | What::FailPoints(program) | What::Exclusive(program)) =
+            self.what
+        else {
             return None;
         };
         let is_binary = |it: &Program| it.package == program.package && it.kind == Kind::Binary;
@@ -178,6 +188,7 @@ impl Job<'_> {
             What::Program(it) if it.kind == Kind::Binary => format!("{} main", it.package),
             What::Program(it) => format!("{} {}", it.package, it.target),
             What::FailPoints(it) => format!("{} failpoints", it.package),
+            What::Exclusive(it) => format!("{} exclusive", it.package),
             What::Doctests => "doctests".to_owned(),
         }
     }
@@ -189,13 +200,16 @@ impl Job<'_> {
             (What::Doctests, filter) => filter.into_iter().collect(),
             // libtest cannot intersect two filters, and this one may match fail point tests.
             (_, Some(filter)) => vec![filter, "--test-threads", "1"],
-            (What::Program(_), None) => vec!["--skip", FAIL_POINT_TESTS],
+            (What::Program(_), None) => vec!["--skip", FAIL_POINT_TESTS, "--skip", EXCLUSIVE_TESTS],
+            (What::Exclusive(_), None) => vec![EXCLUSIVE_TESTS, "--test-threads", "1"],
             (What::FailPoints(_), None) => vec![FAIL_POINT_TESTS, "--test-threads", "1"],
         }
     }
 
     pub(super) fn command(&self, machine: &Machine) -> Command {
-        let (What::Program(program) | What::FailPoints(program)) = self.what else {
+        let (What::Program(program) | What::FailPoints(program) | What::Exclusive(program)) =
+            self.what
+        else {
             let mut command = compile::workspace(machine, "test");
             command.args(["--quiet", "--doc", "--no-fail-fast", "--"]);
             command.args(self.arguments());
@@ -238,6 +252,7 @@ mod tests {
             ("storage", "embedded_transactions", Kind::Example),
             ("server", "config_sample", Kind::Example),
             ("chaos", "chaos", Kind::Unit),
+            ("integration_tests", "integration_tests", Kind::Unit),
             ("simulation", "it", Kind::Integration),
         ];
         let program = |(package, target, kind): (&str, &str, Kind)| Program {
@@ -265,14 +280,17 @@ mod tests {
         assert_eq!(
             planned(&Selection::default()),
             [
-                "chaos unit: --skip failpoints::",
+                "chaos unit: --skip failpoints:: --skip exclusive::",
                 "doctests: ",
+                "integration_tests unit: --skip failpoints:: --skip exclusive::",
+                "simulation exclusive: exclusive:: --test-threads 1",
                 "simulation failpoints: failpoints:: --test-threads 1",
-                "simulation it: --skip failpoints::",
+                "simulation it: --skip failpoints:: --skip exclusive::",
                 "storage embedded_transactions: ",
+                "storage exclusive: exclusive:: --test-threads 1",
                 "storage failpoints: failpoints:: --test-threads 1",
-                "storage it: --skip failpoints::",
-                "storage unit: --skip failpoints::",
+                "storage it: --skip failpoints:: --skip exclusive::",
+                "storage unit: --skip failpoints:: --skip exclusive::",
             ]
         );
     }
@@ -288,7 +306,13 @@ mod tests {
         let names = skipped.iter().filter_map(|job| job.split(':').next());
         assert_eq!(
             names.collect::<Vec<_>>(),
-            ["chaos unit", "doctests", "simulation failpoints"]
+            [
+                "chaos unit",
+                "doctests",
+                "integration_tests unit",
+                "simulation exclusive",
+                "simulation failpoints"
+            ]
         );
     }
 
@@ -301,9 +325,9 @@ mod tests {
             used.map(|lane| lane.width).collect()
         };
         let mut selection = Selection::default();
-        assert_eq!(widths(&selection), [1, 2, 1]);
+        assert_eq!(widths(&selection), [1, 1, 1]);
         selection.quick = true;
-        assert_eq!(widths(&selection), [3, 1]);
+        assert_eq!(widths(&selection), [2, 1]);
     }
 
     #[test]

@@ -426,14 +426,21 @@ fn flood(enable: bool) -> Flood {
     flood
 }
 
-#[test]
-fn rocksdb_hardly_stalls_under_a_flood() {
-    let (free, held) = (flood(false), flood(true));
-    println!("without control {free:?}, with control {held:?}");
-    let both = format!("without control {free:?}, with control {held:?}");
-    assert!(free.stalled > LENGTH / 20, "the flood is none: {both}");
-    assert!(held.stalled * 4 <= free.stalled, "{both}");
-    assert!(held.p99 < Duration::from_secs(2), "{both}");
-    // Not by doing nothing: a part of what the other wrote only lies on level 0.
-    assert!(held.written * 3 >= free.written, "{both}");
+mod exclusive {
+    use super::*;
+
+    #[test]
+    fn rocksdb_hardly_stalls_under_a_flood() {
+        let (free, held) = (flood(false), flood(true));
+        println!("without control {free:?}, with control {held:?}");
+        let both = format!("without control {free:?}, with control {held:?}");
+        assert!(
+            free.stalled > LENGTH / 20,
+            "the flood causes no stall: {both}"
+        );
+        assert!(held.stalled * 4 <= free.stalled, "{both}");
+        assert!(held.p99 < Duration::from_secs(2), "{both}");
+        // Writes still make progress. Without flow control, part of the data only reaches level 0.
+        assert!(held.written * 3 >= free.written, "{both}");
+    }
 }

@@ -247,10 +247,18 @@ async fn join(server: &TikvServer, count: usize) -> PdServer {
     let other = PdServer::start_with(arguments.map(str::to_owned).to_vec()).await;
     let other = other.unwrap();
     let client = pd_client_at(&other.address().to_string());
-    let members = client
-        .get_members_async(&GetMembersRequest::default())
-        .unwrap();
-    assert_eq!(members.await.unwrap().get_members().len(), count);
+    // A member resets its connections until it has joined.
+    let begun = tokio::time::Instant::now();
+    let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
+    let members = loop {
+        let call = client.get_members_async(&GetMembersRequest::default());
+        match call.unwrap().await {
+            Ok(members) => break members,
+            Err(error) => assert!(begun.elapsed().as_secs() < 60, "{error}"),
+        }
+        ticks.tick().await;
+    };
+    assert_eq!(members.get_members().len(), count);
     other
 }
 
