@@ -8,6 +8,7 @@ mod messages;
 mod received;
 mod settings;
 mod store;
+mod watchdog;
 
 pub use deprecated::*;
 pub use heartbeats::{HeartbeatError, Transport, run};
@@ -15,3 +16,4 @@ pub use messages::{Heartbeat, HeartbeatResponse};
 pub use received::Supporter;
 pub use settings::{SUPPORT_DURATION_MAX, Settings};
 pub use store::{Liveness, SupportChanges};
+pub use watchdog::{STUCK_TIMEOUT, Watchdog};

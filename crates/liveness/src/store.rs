@@ -10,7 +10,7 @@
 //!    under one lock, whatever the number of threads.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,10 +20,7 @@ use crate::granted::GrantedSupport;
 use crate::messages::{Heartbeat, HeartbeatResponse};
 use crate::received::{ReceivedSupport, Supporter};
 use crate::settings::Settings;
-
-/// A store that is busy with one piece of work for longer stops its heartbeats and loses its
-/// leaders. The limit allows for an occasional slow disk.
-const STUCK_TIMEOUT: Duration = Duration::from_millis(1_500);
+use crate::watchdog::{STUCK_TIMEOUT, Watchdog};
 
 /// The changes in support since the last call of [`Liveness::take_changes`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,8 +42,9 @@ pub struct Liveness {
     incarnation: u64,
     settings: Settings,
     state: Mutex<State>,
-    /// When the store began its current work; 0 while it is idle.
-    busy_since: AtomicU64,
+    /// The watchdog of [`begin_work`](Self::begin_work).
+    work: Watchdog,
+    watchdogs: Mutex<Vec<Arc<Watchdog>>>,
     listener: Mutex<Option<Listener>>,
 }
 
@@ -81,7 +79,8 @@ impl Liveness {
             incarnation,
             settings,
             state: Mutex::default(),
-            busy_since: AtomicU64::new(0),
+            work: Watchdog::new(STUCK_TIMEOUT),
+            watchdogs: Mutex::default(),
             listener: Mutex::default(),
         }
     }
@@ -261,17 +260,24 @@ impl Liveness {
     /// Records that the store begins a piece of work. A store that gets stuck in it stops sending
     /// heartbeats.
     pub fn begin_work(&self, now: Instant) {
-        self.busy_since.store(now.as_nanos(), Ordering::Relaxed);
+        self.work.set_busy_since(Some(now));
     }
 
     /// Records that the store has finished its work.
     pub fn end_work(&self) {
-        self.busy_since.store(0, Ordering::Relaxed);
+        self.work.set_busy_since(None);
     }
 
-    /// Returns whether the current work has taken too long: the disk hangs or is full.
+    /// Adds a watchdog for one more thread or queue of the store. The store stops sending
+    /// heartbeats while that has made no progress for `timeout`.
+    pub fn add_watchdog(&self, timeout: Duration) -> Arc<Watchdog> {
+        let watchdog = Arc::new(Watchdog::new(timeout));
+        self.watchdogs.lock().push(watchdog.clone());
+        watchdog
+    }
+
+    /// Returns whether some work has taken too long: the disk hangs or is full.
     pub(crate) fn is_stuck(&self, now: Instant) -> bool {
-        let since = self.busy_since.load(Ordering::Relaxed);
-        since > 0 && u128::from(now.as_nanos().saturating_sub(since)) > STUCK_TIMEOUT.as_nanos()
+        self.work.is_stuck(now) || self.watchdogs.lock().iter().any(|it| it.is_stuck(now))
     }
 }

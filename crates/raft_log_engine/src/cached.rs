@@ -92,12 +92,24 @@ impl<L: RaftLog> RaftLog for CachedLog<L> {
         if indexes.is_empty() {
             return Ok(Vec::new());
         }
-        if let Some(cached) = self.cache.entries(region_id, indexes.clone(), max_bytes) {
-            self.hit();
+        if let Some(cached) = self.cached_entries(region_id, indexes.clone(), max_bytes) {
             return Ok(cached);
         }
         let entries = self.log.entries(region_id, indexes, max_bytes);
         entries.inspect(|_| self.miss())
+    }
+
+    fn cached_entries(
+        &self,
+        region_id: u64,
+        indexes: Range<u64>,
+        max_bytes: u64,
+    ) -> Option<Vec<Entry>> {
+        if indexes.is_empty() {
+            return Some(Vec::new());
+        }
+        let cached = self.cache.entries(region_id, indexes, max_bytes);
+        cached.inspect(|_| self.hit())
     }
 
     fn regions(&self) -> Vec<u64> {

@@ -40,6 +40,16 @@ pub trait RaftLog: Clone + Send + Sync + 'static {
     /// unless the log has the entire range.
     fn entries(&self, region_id: u64, indexes: Range<u64>, max_bytes: u64) -> Result<Vec<Entry>>;
 
+    /// Like [`entries`](Self::entries), but returns `None` instead of reading from disk.
+    fn cached_entries(
+        &self,
+        _region_id: u64,
+        _indexes: Range<u64>,
+        _max_bytes: u64,
+    ) -> Option<Vec<Entry>> {
+        None
+    }
+
     /// Returns the ids of the regions with entries or a Raft state, in ascending order.
     fn regions(&self) -> Vec<u64>;
 

@@ -1,8 +1,7 @@
-//! Async apply: applies large batches of committed entries outside the event loop, so that a
-//! write-heavy region does not delay the others.
+//! Async apply: applies committed entries outside the event loops.
 //!
 //! Each region has a stateless applier, created on its first task. The appliers share a few
-//! threads, and those that have work at the same time share one write to the engine
+//! threads, and those of one shard that have work at the same time share one write to the engine
 //! (`batch_system`).
 
 use std::sync::Arc;
@@ -10,47 +9,61 @@ use std::sync::Arc;
 use batch_system::{BatchSystem, Config, Held, Machine, Panicked, Poller, RegisterError, Router};
 use batch_system::{SendError, Turn};
 use engine_traits::KvEngine;
-use kv::OnFatal;
+use futures::channel::oneshot;
 use raftstore::{ApplyTask, Applying, Error, Result};
-use runtime::Runtime;
 
 use crate::results::{Finished, Results};
+use crate::threads::Threads;
 
-const THREADS: usize = 2;
+/// The threads of a store that applies only large batches asynchronously.
+const FEW_THREADS: usize = 2;
 
 /// The apply threads. Dropping this stops them after the rounds in progress.
-pub(crate) type Appliers = BatchSystem<Applier>;
+pub(crate) struct Appliers {
+    router: Router<Applier>,
+    _threads: BatchSystem<Applier>,
+}
 
-pub(crate) struct Applier;
+struct Applier;
 
 impl Machine for Applier {
     type Message = ApplyTask;
 }
 
-/// Starts the apply threads. Returns a function that submits tasks to them, and their owner.
-pub(crate) fn start<E: KvEngine>(
-    engine: &E,
-    results: &Results<E>,
-    on_fatal: &OnFatal,
-    runtime: &Runtime,
-) -> Result<(impl FnMut(ApplyTask) + Send + 'static + use<E>, Appliers)> {
-    let panicked = on_fatal.clone();
-    let config = Config {
-        threads: THREADS,
-        // Committed entries must be applied and callers are waiting for them, so a panic is fatal.
-        on_panic: Some(Arc::new(move |it: &Panicked| panicked(&it.message))),
-        ..Config::default()
-    };
-    let (engine, results, on_fatal) = (engine.clone(), results.clone(), on_fatal.clone());
-    let new_round = move |_: &Router<Applier>, _| Round {
-        applying: Some(Applying::new(engine.clone())),
-        results: results.clone(),
-        on_fatal: on_fatal.clone(),
-    };
-    let started = BatchSystem::start(runtime, "apply", config, new_round);
-    let (router, appliers) =
-        started.map_err(|error| Error::Engine(engine_traits::Error::Io(error.to_string())))?;
-    Ok((move |task| submit(&router, task), appliers))
+impl Appliers {
+    pub(crate) fn start<E: KvEngine>(
+        engine: &E,
+        count: usize,
+        results: &Results<E>,
+        threads: &Threads,
+    ) -> Result<Self> {
+        let on_fatal = threads.on_fatal.clone();
+        let config = Config {
+            threads: if count == 0 { FEW_THREADS } else { count },
+            // Committed entries must be applied and callers are waiting for them, so a panic is
+            // fatal.
+            on_panic: Some(Arc::new(move |it: &Panicked| on_fatal(&it.message))),
+            ..Config::default()
+        };
+        let template = Round {
+            engine: engine.clone(),
+            by_shard: Vec::new(),
+            results: results.clone(),
+            running: threads.running.clone(),
+        };
+        let template = parking_lot::Mutex::new(template);
+        let new_round = move |_: &Router<Applier>, _| template.lock().another();
+        let started = BatchSystem::start(&threads.runtime, "apply", config, new_round);
+        let (router, _threads) =
+            started.map_err(|error| Error::Engine(engine_traits::Error::Io(error.to_string())))?;
+        Ok(Appliers { router, _threads })
+    }
+
+    /// Returns a function that submits tasks.
+    pub(crate) fn submitter(&self) -> impl FnMut(ApplyTask) + Send + 'static + use<> {
+        let router = self.router.clone();
+        move |task| submit(&router, task)
+    }
 }
 
 fn submit(router: &Router<Applier>, task: ApplyTask) {
@@ -70,25 +83,38 @@ fn submit(router: &Router<Applier>, task: ApplyTask) {
     assert!(submitted.is_ok(), "region {region_id} has lost its applier");
 }
 
+/// The state of one apply thread.
 struct Round<E: KvEngine> {
-    /// `None` after a disk failure.
-    applying: Option<Applying<E>>,
+    engine: E,
+    /// Empty after a disk failure.
+    by_shard: Vec<Applying<E>>,
     results: Results<E>,
-    on_fatal: OnFatal,
+    /// Declared last: the engine must be released before the store counts as stopped.
+    running: Arc<oneshot::Sender<()>>,
 }
 
 impl<E: KvEngine> Round<E> {
+    fn another(&self) -> Self {
+        let shards = 0..self.results.shards();
+        Round {
+            engine: self.engine.clone(),
+            by_shard: shards.map(|_| Applying::new(self.engine.clone())).collect(),
+            results: self.results.clone(),
+            running: self.running.clone(),
+        }
+    }
+
     fn fail(&mut self, error: &Error) {
-        self.applying = None;
-        (self.on_fatal)(&error.to_string());
+        self.by_shard.clear();
+        self.results.fail(error);
     }
 }
 
 impl<E: KvEngine> Poller<Applier> for Round<E> {
-    fn handle(&mut self, _id: u64, _applier: &mut Applier, tasks: &mut Vec<ApplyTask>) -> Turn {
+    fn handle(&mut self, id: u64, _applier: &mut Applier, tasks: &mut Vec<ApplyTask>) -> Turn {
         for task in tasks.drain(..) {
-            let added = self.applying.as_mut().map(|applying| applying.add(task));
-            if let Some(Err(error)) = added {
+            let applying = self.by_shard.get_mut(self.results.shard_of(id));
+            if let Some(Err(error)) = applying.map(|applying| applying.add(task)) {
                 self.fail(&error);
             }
         }
@@ -96,10 +122,13 @@ impl<E: KvEngine> Poller<Applier> for Round<E> {
     }
 
     fn end_round(&mut self, _appliers: &mut [Held<Applier>]) {
-        match self.applying.as_mut().map(Applying::finish) {
-            Some(Ok(applied)) => self.results.push(Finished::Applied(applied)),
-            Some(Err(error)) => self.fail(&error),
-            None => {}
+        for shard in 0..self.by_shard.len() {
+            let applying = self.by_shard.get_mut(shard).filter(|it| !it.is_empty());
+            match applying.map(Applying::finish) {
+                Some(Ok(applied)) => self.results.push(shard, Finished::Applied(applied)),
+                Some(Err(error)) => self.fail(&error),
+                None => {}
+            }
         }
     }
 }

@@ -1,8 +1,11 @@
-//! The commands for the event loop, and their queue.
+//! The commands for the event loops, and their queues, one per shard.
 //!
-//! The queue is bounded in bytes. When it is full, requests are rejected with `ServerIsBusy` and
+//! A queue is bounded in bytes. When it is full, requests are rejected with `ServerIsBusy` and
 //! messages from other stores are dropped. The senders retry both. The few commands that their
 //! senders never repeat are queued beyond the limit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::channel::oneshot;
@@ -10,7 +13,9 @@ use kv::region_error::{self, server_is_busy};
 use kvproto::kvrpcpb::LeaderInfo;
 use kvproto::pdpb::RegionHeartbeatRequest;
 use kvproto::raft_serverpb::RaftMessage;
-use raftstore::{AdminCommand, PeerStatus, ReadCommand, Rejection, SnapshotFiles, WriteCommand};
+use raftstore::{
+    AdminCommand, ConsistencyReply, PeerStatus, ReadCommand, Rejection, SnapshotFiles, WriteCommand,
+};
 use runtime::{ByteQueue, PushError, QueueClosed};
 
 use crate::flashback::FlashbackCommand;
@@ -57,17 +62,20 @@ pub(crate) enum Command {
     Liveness,
     /// A worker has finished a task: see [`Results`](crate::results::Results).
     Finished,
-    /// Compacts all Raft logs as far as possible. The response is the number of entries left.
-    CompactLogs(oneshot::Sender<u64>),
-    /// The disk is almost full: releases the space that the Raft logs do not need.
-    ShrinkLogs,
+    CheckConsistency {
+        region_id: u64,
+        context: Vec<u8>,
+        reply: ConsistencyReply,
+    },
+    /// Compacts all Raft logs as far as possible and frees their space, then drops the sender.
+    ShrinkLogs(oneshot::Sender<()>),
 }
 
 /// A query of the regions' state.
 pub(crate) enum Query {
-    /// Builds region heartbeats for the given regions, or for all, if this store leads them.
+    /// Builds region heartbeats for those of the given regions that this store leads.
     RegionHeartbeats {
-        of: Option<Vec<u64>>,
+        of: Vec<u64>,
         responder: oneshot::Sender<Vec<RegionHeartbeatRequest>>,
     },
     /// Returns the Raft status of a region, for diagnostics.
@@ -92,7 +100,31 @@ impl Command {
                 | Command::LocksWritten { .. }
                 | Command::RenewLease(_)
                 | Command::Liveness
+                | Command::Finished
         )
+    }
+
+    /// Returns the region whose shard executes the command, if it is for one region.
+    fn region_id(&self) -> Option<u64> {
+        match self {
+            Command::Write(region_id, _)
+            | Command::Administer(region_id, _)
+            | Command::Read(region_id, _)
+            | Command::Flashback(region_id, _)
+            | Command::RenewLease(region_id)
+            | Command::TransferLeader { region_id, .. }
+            | Command::LocksWritten { region_id, .. }
+            | Command::SnapshotSent { region_id, .. }
+            | Command::Unreachable { region_id, .. }
+            | Command::CheckConsistency { region_id, .. }
+            | Command::Query(Query::Status { region_id, .. }) => Some(*region_id),
+            Command::Receive(message) | Command::ReceiveSnapshot { message, .. } => {
+                Some(message.get_region_id())
+            }
+            Command::Query(_) | Command::Liveness | Command::Finished | Command::ShrinkLogs(_) => {
+                None
+            }
+        }
     }
 
     /// Fails the command with `error`, if a caller is waiting for it.
@@ -104,10 +136,10 @@ impl Command {
             Command::Flashback(_, command) => command.reject(error),
             Command::TransferLeader { responder, .. } => drop(responder.send(Err(error))),
             Command::ReceiveSnapshot { responder, .. } => drop(responder.send(false)),
+            Command::CheckConsistency { reply, .. } => reply(Err(error)),
             // A waiting caller sees that its channel is closed.
             Command::Query(_)
-            | Command::CompactLogs(_)
-            | Command::ShrinkLogs
+            | Command::ShrinkLogs(_)
             | Command::Liveness
             | Command::Finished
             | Command::RenewLease(_)
@@ -120,19 +152,59 @@ impl Command {
 }
 
 #[derive(Clone)]
-pub(crate) struct CommandQueue(ByteQueue<Command>);
+pub(crate) struct CommandQueue(Arc<[ByteQueue<Command>]>);
 
 impl CommandQueue {
-    pub(crate) fn new(max_bytes: usize) -> Self {
-        CommandQueue(ByteQueue::new(max_bytes))
+    /// Creates the queues of `shards` shards, which together take `max_bytes`.
+    pub(crate) fn new(max_bytes: usize, shards: usize) -> Self {
+        CommandQueue(
+            (0..shards)
+                .map(|_| ByteQueue::new(max_bytes / shards))
+                .collect(),
+        )
     }
 
-    /// Queues a command that carries `bytes` of data. Returns `false` if it was rejected.
+    pub(crate) fn shards(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn shard_of(&self, region_id: u64) -> usize {
+        raftstore::shard_of(region_id, self.shards())
+    }
+
+    /// Groups `items` by the shard of their region, and leaves out the shards without any.
+    pub(crate) fn by_shard<T>(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        region_id: impl Fn(&T) -> u64,
+    ) -> BTreeMap<usize, Vec<T>> {
+        let mut groups = BTreeMap::<usize, Vec<T>>::new();
+        for item in items {
+            let shard = self.shard_of(region_id(&item));
+            groups.entry(shard).or_default().push(item);
+        }
+        groups
+    }
+
+    /// Queues a command for one region that carries `bytes` of data. Returns `false` if it was
+    /// rejected.
     pub(crate) fn submit(&self, command: Command, bytes: usize) -> bool {
+        let region_id = command.region_id().expect("the command is for one region");
+        self.submit_to(self.shard_of(region_id), command, bytes)
+    }
+
+    /// Queues a command for every shard.
+    pub(crate) fn broadcast(&self, mut command: impl FnMut() -> Command) {
+        for shard in 0..self.shards() {
+            self.submit_to(shard, command(), 0);
+        }
+    }
+
+    pub(crate) fn submit_to(&self, shard: usize, command: Command, bytes: usize) -> bool {
         let bytes = bytes.saturating_add(COMMAND_BYTES);
         let pushed = match command.is_sent_once() {
-            true => self.0.force_push(command, bytes),
-            false => self.0.push(command, bytes),
+            true => self.0[shard].force_push(command, bytes),
+            false => self.0[shard].push(command, bytes),
         };
         match pushed {
             Ok(()) => return true,
@@ -143,25 +215,29 @@ impl CommandQueue {
     }
 
     /// Waits for commands and moves all of them to `commands`.
-    pub(crate) async fn take(&self, commands: &mut Vec<Command>) -> Result<(), QueueClosed> {
-        self.0.pop_all(commands).await
+    pub(crate) async fn take(
+        &self,
+        shard: usize,
+        commands: &mut Vec<Command>,
+    ) -> Result<(), QueueClosed> {
+        self.0[shard].pop_all(commands).await
     }
 
     /// Rejects further commands. Those already queued are still executed.
     pub(crate) fn close(&self) {
-        self.0.close();
+        self.0.iter().for_each(ByteQueue::close);
     }
 
     /// Returns whether the queue is closed.
     pub(crate) fn is_closed(&self) -> bool {
-        self.0.is_closed()
+        self.0[0].is_closed()
     }
 
-    /// Closes the queue and rejects the queued commands, because the event loop has stopped.
-    pub(crate) fn abandon(&self) {
+    /// Closes all queues and rejects the commands of a shard whose event loop has stopped.
+    pub(crate) fn abandon(&self, shard: usize) {
         self.close();
         let mut left = Vec::new();
-        if let Some(Ok(())) = self.0.pop_all(&mut left).now_or_never() {
+        if let Some(Ok(())) = self.take(shard, &mut left).now_or_never() {
             left.into_iter()
                 .for_each(|command| command.reject(stopped()));
         }
@@ -186,7 +262,7 @@ mod tests {
 
     #[test]
     fn full_queue_drops_only_what_its_sender_repeats() {
-        let queue = CommandQueue::new(1024);
+        let queue = CommandQueue::new(1024, 1);
         let (region_id, peer_id) = (1, 11);
         assert!(queue.submit(Command::Receive(RaftMessage::default()), 1024));
         assert!(!queue.submit(Command::Receive(RaftMessage::default()), 0));
@@ -202,10 +278,14 @@ mod tests {
             Command::Liveness,
         ];
         for command in sent_once {
-            assert!(queue.submit(command, 0));
+            assert!(queue.submit_to(0, command, 0));
         }
         let mut commands = Vec::new();
-        queue.take(&mut commands).now_or_never().unwrap().unwrap();
+        queue
+            .take(0, &mut commands)
+            .now_or_never()
+            .unwrap()
+            .unwrap();
         assert_eq!(commands.len(), 5);
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine_traits::KvEngine;
+use futures::future::join_all;
 use kvproto::eraftpb::MessageType;
 use kvproto::raft_serverpb::RaftMessage;
 use raftstore::PeerStatus;
@@ -19,6 +20,8 @@ const POLLS_PER_ATTEMPT: u32 = 10;
 /// Number of consecutive polls without a completed transfer after which the store gives up: the
 /// other stores may be stopping too.
 const IDLE_POLLS_MAX: u32 = 50;
+/// Number of transfers that start together, and so share their rounds.
+const BATCH_REGIONS: usize = 256;
 
 impl<E: KvEngine> RaftEngine<E> {
     /// Transfers away the leadership of every region that has another voter, and rejects transfers
@@ -39,25 +42,23 @@ impl<E: KvEngine> RaftEngine<E> {
                 let gone = before - pending.len();
                 transferred += gone;
                 idle_polls = if gone > 0 { 0 } else { idle_polls + 1 };
+                let mut due = Vec::new();
                 for region_id in led {
                     let region = pending.entry(region_id).or_default();
-                    if region.polls_left > 0 {
-                        region.polls_left -= 1;
-                        continue;
+                    match region.polls_left {
+                        0 => due.push((region_id, region.attempts)),
+                        _ => region.polls_left -= 1,
                     }
-                    let status = engine.region_status(region_id).await;
-                    let successors = status.map(|status| successors(&status));
-                    let successors = successors.unwrap_or_default();
-                    if successors.is_empty() {
-                        pending.remove(&region_id);
-                        continue;
-                    }
-                    let next = successors[region.attempts % successors.len()];
-                    region.attempts += 1;
-                    // The transfer is rejected if the target has not responded recently, or during
-                    // a conf change.
-                    if engine.transfer_leader(region_id, next).await.is_ok() {
-                        region.polls_left = POLLS_PER_ATTEMPT;
+                }
+                for batch in due.chunks(BATCH_REGIONS) {
+                    let attempts = batch
+                        .iter()
+                        .map(|(id, attempts)| engine.attempt(*id, *attempts));
+                    for ((region_id, _), next) in batch.iter().zip(join_all(attempts).await) {
+                        match next {
+                            Some(next) => pending.insert(*region_id, next),
+                            None => pending.remove(region_id),
+                        };
                     }
                 }
                 if pending.is_empty() || idle_polls > IDLE_POLLS_MAX {
@@ -66,6 +67,19 @@ impl<E: KvEngine> RaftEngine<E> {
                 engine.inner.timer.sleep(POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// Starts a transfer after `attempts` earlier ones. Returns `None` if no other voter exists.
+    async fn attempt(&self, region_id: u64, attempts: usize) -> Option<PendingTransfer> {
+        let successors = successors(&self.region_status(region_id).await?);
+        let next = successors[attempts.checked_rem(successors.len())?];
+        // The transfer is rejected if the target has not responded recently, or during a conf
+        // change.
+        let has_started = self.transfer_leader(region_id, next).await.is_ok();
+        Some(PendingTransfer {
+            attempts: attempts + 1,
+            polls_left: if has_started { POLLS_PER_ATTEMPT } else { 0 },
+        })
     }
 }
 

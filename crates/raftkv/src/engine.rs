@@ -1,81 +1,40 @@
 //! The engine as the transaction layer sees it. Snapshots are lease reads on the caller's thread
 //! where possible; writes go through the regions' Raft logs.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use engine_traits::KvEngine;
 use futures::channel::{mpsc, oneshot};
-use futures::future::{Either, FutureExt, Shared, join_all, ready};
+use futures::future::{Either, FutureExt, Shared, ready};
 use futures::{Future, Stream};
 use kv::region_check::{check_key, check_ranges};
-use kv::space::{Deleted, DestroyQueue, Destroyer, DiskGate};
+use kv::space::{Deleted, DestroyQueue, DiskGate};
 use kv::{
-    Engine, Error, Modify, OnFatal, RegionBounds, RegionSnapshot, Result, SnapshotContext,
-    Subscribed, WriteData, WriteEvent, region_error,
+    Engine, Error, Modify, RegionBounds, RegionSnapshot, Result, SnapshotContext, Subscribed,
+    WriteData, WriteEvent, region_error,
 };
 use kvproto::kvrpcpb;
 use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, SplitRequest};
 use liveness::Liveness;
 use parking_lot::Mutex;
-use raft_log_engine::RaftLog;
 use raftstore::{
-    AdminCommand, Config, Done, ReadCommand, ReadView, Rejection, Reply, RequestContext, Store,
-    StoreContext, WriteCommand,
+    AdminCommand, Done, ReadCommand, ReadView, Rejection, Reply, RequestContext, StoreMeta,
+    WriteCommand,
 };
-use runtime::{Clock, Runtime, ShutdownTrigger, Timer, shutdown_pair};
+use runtime::{Clock, ShutdownTrigger, Timer};
 use txn_types::{Key, TimeStamp};
 
 use crate::commands::{Command, CommandQueue, queue_full};
-use crate::environment::{SplitIds, Transport};
-use crate::event_loop::EventLoop;
+use crate::environment::SplitIds;
 use crate::flashback::{Change, FlashbackCommand};
 use crate::inbox::Inbox;
-use crate::maintenance::delete_all;
-use crate::metrics;
 use crate::regions::{RegionView, Regions, stamp};
-use crate::results::Results;
-use crate::snapshots;
-use crate::split_check::{Halve, SplitCheck, SplitConfig};
-use crate::threads::spawn_critical;
+use crate::split_check::{Halve, SplitConfig};
 use crate::write::{FreedRanges, WriteQuota, WriteReply, nothing_to_write, rejected, requests};
-use crate::{appliers, store_liveness};
-
-/// Size limit of a Raft entry. Writes are rejected well below it: see [`Config::entry_max_bytes`].
-const ENTRY_BYTES_MAX: usize = 1 << 30;
-
-/// The arguments of [`RaftEngine::start`].
-pub struct Start<E, L> {
-    /// The store's id.
-    pub store_id: u64,
-    /// The KV engine, which holds the data and the states of the store's regions.
-    pub engine: E,
-    /// The Raft logs.
-    pub log: L,
-    /// The Raft configuration of the regions.
-    pub config: Config,
-    /// Limit on the total bytes of writes in flight. Further writes are rejected with
-    /// `ServerIsBusy`.
-    pub max_pending_bytes: usize,
-    /// Receives messages from other stores.
-    pub inbox: Inbox,
-    /// Sends messages to other stores.
-    pub transport: Arc<dyn Transport>,
-    /// Allocates the ids of regions created by splits.
-    pub split_ids: Arc<dyn SplitIds>,
-    /// The thresholds for automatic splits.
-    pub split: SplitConfig,
-    /// Directory for incoming and outgoing snapshots. The engine needs it exclusively, and it must
-    /// be on the same file system as the data.
-    pub snapshots: PathBuf,
-    /// Called after a disk failure. The process must then exit.
-    pub on_fatal: OnFatal,
-}
 
 /// A [`kv::Engine`] whose regions are replicated with Raft.
 ///
@@ -181,23 +140,20 @@ pub(crate) struct Inner<E> {
     pub(crate) destroy: Arc<DestroyQueue>,
     pub(crate) quota: Arc<WriteQuota>,
     pub(crate) max_write_bytes: AtomicUsize,
-    store_id: u64,
-    split_ids: Arc<dyn SplitIds>,
-    clock: Clock,
+    pub(crate) store_id: u64,
+    pub(crate) meta: Arc<StoreMeta>,
+    pub(crate) split_ids: Arc<dyn SplitIds>,
+    pub(crate) clock: Clock,
     pub(crate) timer: Timer,
     /// A lease that expires within this time is renewed.
-    renew_ahead: Duration,
-    stopped: Shared<oneshot::Receiver<()>>,
-    destroyer_stopped: Shared<oneshot::Receiver<()>>,
+    pub(crate) renew_ahead: Duration,
+    /// Completes when all threads have stopped.
+    pub(crate) stopped: Shared<oneshot::Receiver<()>>,
     pub(crate) split: Arc<Mutex<SplitConfig>>,
-    halve: mpsc::UnboundedSender<Halve>,
-    /// Stops the split checker when triggered or dropped.
-    stop_check: ShutdownTrigger,
-    check_stopped: Shared<oneshot::Receiver<()>>,
-    snapshots_stopped: [Shared<oneshot::Receiver<()>>; 2],
-    liveness: Option<Arc<Liveness>>,
-    /// Stops the liveness heartbeats when triggered or dropped.
-    stop_heartbeats: ShutdownTrigger,
+    pub(crate) halve: mpsc::UnboundedSender<Halve>,
+    pub(crate) liveness: Option<Arc<Liveness>>,
+    /// Stops the split checker and the liveness heartbeats when triggered or dropped.
+    pub(crate) stop: ShutdownTrigger,
 }
 
 impl<E> Drop for Inner<E> {
@@ -208,148 +164,14 @@ impl<E> Drop for Inner<E> {
 }
 
 impl<E: KvEngine> RaftEngine<E> {
-    /// Opens the regions stored in `start.engine` and runs them on a dedicated thread. Also starts
-    /// the apply, snapshot, split check and range destruction workers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the stored states or the Raft log cannot be read or written, or if the apply
-    /// threads cannot be started. Later disk failures and panics are reported to
-    /// [`Start::on_fatal`].
-    pub fn start<L: RaftLog>(start: Start<E, L>, runtime: &Runtime) -> raftstore::Result<Self> {
-        let Start {
-            store_id,
-            engine,
-            log,
-            mut config,
-            max_pending_bytes,
-            inbox,
-            transport,
-            split_ids,
-            split,
-            snapshots,
-            on_fatal,
-        } = start;
-        let (stopped, until_stopped) = oneshot::channel();
-        let election_ticks = u32::try_from(config.election_ticks).unwrap_or(u32::MAX);
-        let tick_interval = config.tick_interval;
-        // The size is checked only on admission, because the limit may change while a write is
-        // queued.
-        let max_write_bytes = config.entry_max_bytes;
-        config.entry_max_bytes = ENTRY_BYTES_MAX;
-        let raft_log = log.clone();
-        let context = StoreContext {
-            store_id,
-            config: Arc::new(config),
-            log,
-            seed: runtime.rng.u64(),
-            snapshots: snapshots.join("received"),
-        };
-        let now = runtime.clock.now();
-        let mut store = Store::open(context, engine.clone(), now)?;
-        let links = transport.clone();
-        store.enable_early_send(move |messages| {
-            messages.iter().for_each(metrics::sent);
-            links.send(messages);
-        });
-        let commands = inbox.commands().clone();
-        let (liveness, stop_heartbeats) =
-            store_liveness::start(&mut store, &transport, &commands, &on_fatal, (now, runtime))?;
-        let results = Results::new(&commands);
-        let (submit, appliers) = appliers::start(&engine, &results, &on_fatal, runtime)?;
-        store.enable_async_apply(submit);
-        let made = snapshots.join("made");
-        let (snapshots, jobs) =
-            snapshots::start(&engine, &raft_log, made, &results, &on_fatal, runtime);
-        let mut event_loop = EventLoop {
-            store_id,
-            store,
-            commands,
-            snapshots,
-            results,
-            regions: Arc::new(Regions::new(store_id)),
-            transport,
-            disk: Arc::default(),
-            clock: runtime.clock.clone(),
-            timer: runtime.timer.clone(),
-            tick_interval,
-            transfer_time: tick_interval * election_ticks * 2,
-            ticks: 0,
-            transferring: BTreeMap::new(),
-            compacting: Vec::new(),
-            deferred: Vec::new(),
-            shrinking: false,
-            on_fatal: on_fatal.clone(),
-            liveness: liveness.clone(),
-            _appliers: appliers,
-            _stopped: stopped,
-        };
-        event_loop.round(now)?;
-        let (ended, destroyer_stopped) = oneshot::channel();
-        let delete_all = delete_all(
-            engine.clone(),
-            raft_log,
-            event_loop.regions.clone(),
-            event_loop.commands.clone(),
-        );
-        let (destroyer, destroy) = Destroyer::new(engine.clone(), delete_all, ended);
-        let (halve, halve_requests) = mpsc::unbounded();
-        let (stop_check, stop) = shutdown_pair();
-        let (check_ended, check_stopped) = oneshot::channel();
-        let split = Arc::new(Mutex::new(split));
-        let inner = Arc::new(Inner {
-            engine,
-            commands: event_loop.commands.clone(),
-            regions: event_loop.regions.clone(),
-            disk: event_loop.disk.clone(),
-            destroy,
-            quota: WriteQuota::new(max_pending_bytes),
-            max_write_bytes: max_write_bytes.into(),
-            store_id,
-            split_ids,
-            clock: runtime.clock.clone(),
-            timer: runtime.timer.clone(),
-            renew_ahead: tick_interval * 2,
-            stopped: until_stopped.shared(),
-            destroyer_stopped: destroyer_stopped.shared(),
-            split: split.clone(),
-            halve,
-            stop_check,
-            check_stopped: check_stopped.shared(),
-            snapshots_stopped: jobs.map(FutureExt::shared),
-            liveness,
-            stop_heartbeats,
-        });
-        let check = SplitCheck {
-            engine: Arc::downgrade(&inner),
-            config: split,
-            halve_requests,
-            timer: runtime.timer.clone(),
-            stop,
-            _ended: check_ended,
-        };
-        spawn_critical("raftstore", event_loop.run(), &on_fatal, runtime);
-        spawn_critical("kv-destroyer", destroyer.run(), &on_fatal, runtime);
-        spawn_critical("split-check", check.run(), &on_fatal, runtime);
-        Ok(RaftEngine { inner })
-    }
-
     /// Rejects further requests. The returned future completes when no thread of this engine holds
     /// the KV engine any more.
     pub fn close(&self) -> impl Future<Output = ()> + Send + 'static + use<E> {
         let inner = &self.inner;
         inner.commands.close();
         inner.destroy.close();
-        inner.stop_check.trigger();
-        inner.stop_heartbeats.trigger();
-        let ends = [
-            &inner.stopped,
-            &inner.destroyer_stopped,
-            &inner.check_stopped,
-            &inner.snapshots_stopped[0],
-            &inner.snapshots_stopped[1],
-        ];
-        join_all(ends.map(Clone::clone)).map(drop)
+        inner.stop.trigger();
+        inner.stopped.clone().map(drop)
     }
 
     /// Returns the inbox for messages from other stores.
@@ -359,7 +181,7 @@ impl<E: KvEngine> RaftEngine<E> {
     }
 
     /// Returns the store's liveness state, which responds to the liveness heartbeats of other
-    /// stores, or `None` if [`Transport::liveness`] returned `None`.
+    /// stores, or `None` if [`Transport::liveness`](crate::Transport::liveness) returned `None`.
     #[must_use]
     pub fn liveness(&self) -> Option<&Arc<Liveness>> {
         self.inner.liveness.as_ref()
@@ -534,7 +356,8 @@ impl<E: KvEngine> Inner<E> {
     /// expires soon.
     pub(crate) fn holds_lease(&self, view: &RegionView) -> bool {
         let now = self.clock.now();
-        if !view.lease.held_at(now) || !view.is_current() {
+        let version = view.stamp().version;
+        if !view.lease.held_at(now) || !view.lease.covers_version(version) || !view.is_current() {
             return false;
         }
         if view.lease.needs_renewal_by(now + self.renew_ahead) && view.request_renewal() {
@@ -547,12 +370,18 @@ impl<E: KvEngine> Inner<E> {
     /// Rejects a write that is too large or for which there is not enough disk space.
     fn check_write_size(
         &self,
+        region: &Region,
         ctx: &kvrpcpb::Context,
         data: &WriteData,
         bytes: usize,
     ) -> Result<()> {
         self.disk
             .check(self.store_id, ctx.get_disk_full_opt(), &data.modifies)?;
+        if let Some((store_id, status)) = self.meta.fullest_needed_store(region) {
+            let follower = DiskGate::default();
+            follower.set(status, 0);
+            follower.check(store_id, ctx.get_disk_full_opt(), &data.modifies)?;
+        }
         if bytes > self.max_write_bytes.load(Ordering::Relaxed) {
             let region_id = ctx.get_region_id();
             return Err(region_error::raft_entry_too_large(region_id, bytes as u64).into());
@@ -660,7 +489,10 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         // If the context does not match the view, the peer reports the error.
         let matching = view.as_ref().filter(|view| view.matches_context(&ctx));
         if let Some(view) = matching {
-            if let Err(error) = self.inner.check_write_size(&ctx, &data, bytes) {
+            if let Err(error) = self
+                .inner
+                .check_write_size(&view.region, &ctx, &data, bytes)
+            {
                 return rejected(error);
             }
             if view

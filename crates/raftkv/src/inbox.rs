@@ -19,7 +19,19 @@ impl Inbox {
     /// queued for the store's regions.
     #[must_use]
     pub fn new(max_bytes: usize) -> Self {
-        Inbox(CommandQueue::new(max_bytes))
+        Inbox::with_shards(max_bytes, 1)
+    }
+
+    /// Like [`new`](Self::new), for a store that runs its regions on `shards` Raft threads. Each
+    /// gets an equal part of `max_bytes`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `shards` is 0.
+    #[must_use]
+    pub fn with_shards(max_bytes: usize, shards: usize) -> Self {
+        assert!(shards > 0, "a store has at least one Raft thread");
+        Inbox(CommandQueue::new(max_bytes, shards))
     }
 
     pub(crate) fn over(commands: &CommandQueue) -> Self {

@@ -6,19 +6,23 @@ use std::sync::atomic::Ordering;
 use engine_traits::{Cf, CompactionFilterFactory, KvEngine, WriteBatch as _, WriteOptions};
 use futures::Future;
 use futures::channel::oneshot;
-use futures::future::FutureExt as _;
+use futures::future::{FutureExt as _, join_all, ready};
 use kv::in_memory_locks::{LockTableLimits, LocksInWrite};
 use kv::space::{self, DeleteAll};
 use kv::{DiskStatus, Modify, Result};
 use kvproto::metapb::Region;
 use kvproto::pdpb::RegionHeartbeatRequest;
-use raft_log_engine::RaftLog;
+use raftstore::StoreMeta;
 use txn_types::Key;
 
 use crate::commands::{Command, CommandQueue, Query};
 use crate::engine::RaftEngine;
 use crate::regions::Regions;
 use crate::split_check::SplitConfig;
+
+/// The region heartbeats that are built in one step. Other work of the Raft threads and of the
+/// caller's thread runs between two steps.
+const HEARTBEAT_PAGE: usize = 128;
 
 impl<E: KvEngine> RaftEngine<E> {
     /// Returns this store's metadata of a region, or `None` if it has no peer of the region.
@@ -34,24 +38,42 @@ impl<E: KvEngine> RaftEngine<E> {
         self.inner.regions.len()
     }
 
+    /// Returns the ids of the regions that this store leads, in ascending order.
+    #[must_use]
+    pub fn led_regions(&self) -> Vec<u64> {
+        self.inner.regions.led()
+    }
+
+    /// Returns the store's cluster version and statistics, which it exchanges with PD in store
+    /// heartbeats.
+    #[must_use]
+    pub fn meta(&self) -> &Arc<StoreMeta> {
+        &self.inner.meta
+    }
+
     /// Builds region heartbeats for PD, with approximate sizes, for the regions `of` or for all if
-    /// it is `None`. Regions that this store does not lead are left out. The result is empty if the
-    /// store is busy or stopping.
+    /// it is `None`. Regions that this store does not lead are left out. So are all
+    /// regions while the store is busy or stopping.
     pub fn region_heartbeats(
         &self,
         of: Option<Vec<u64>>,
     ) -> impl Future<Output = Vec<RegionHeartbeatRequest>> + Send + 'static + use<E> {
-        let (responder, response) = oneshot::channel();
-        let command = Command::Query(Query::RegionHeartbeats { of, responder });
-        self.inner.commands.submit(command, 0);
-        let engine = self.inner.engine.clone();
-        response.map(move |heartbeats| {
-            let mut heartbeats = heartbeats.unwrap_or_default();
-            for heartbeat in &mut heartbeats {
-                measure(&engine, heartbeat);
+        let (engine, commands) = (self.inner.engine.clone(), self.inner.commands.clone());
+        let regions = of.unwrap_or_else(|| self.led_regions());
+        async move {
+            let mut all = Vec::new();
+            for page in regions.chunks(HEARTBEAT_PAGE) {
+                for (shard, of) in commands.by_shard(page.iter().copied(), |id| *id) {
+                    let (responder, response) = oneshot::channel();
+                    let query = Query::RegionHeartbeats { of, responder };
+                    commands.submit_to(shard, Command::Query(query), 0);
+                    let mut heartbeats = response.await.unwrap_or_default();
+                    heartbeats.iter_mut().for_each(|it| measure(&engine, it));
+                    all.append(&mut heartbeats);
+                }
             }
-            heartbeats
-        })
+            all
+        }
     }
 
     /// Installs a compaction filter factory for `cf`. See [`space::filter_compactions`].
@@ -73,6 +95,7 @@ impl<E: KvEngine> RaftEngine<E> {
     /// be measured again.
     pub fn set_disk_budget(&self, status: DiskStatus, budget: u64) {
         self.inner.disk.set(status, budget);
+        self.inner.meta.set_disk_status(status);
     }
 
     /// Completes when the budget of [`RaftEngine::set_disk_budget`] has been written. Only one task
@@ -84,7 +107,7 @@ impl<E: KvEngine> RaftEngine<E> {
     /// Schedules a flush of the KV engine's memtables and a release of unneeded Raft log space.
     /// Both run on other threads.
     pub fn flush_soon(&self) {
-        self.inner.commands.submit(Command::ShrinkLogs, 0);
+        drop(shrink_logs(&self.inner.commands));
         self.inner.destroy.flush();
     }
 
@@ -121,36 +144,31 @@ fn measure(engine: &impl KvEngine, heartbeat: &mut RegionHeartbeatRequest) {
     heartbeat.set_approximate_keys(keys);
 }
 
-/// Raft logs with more entries than this are not rewritten to release space.
-pub(crate) const REWRITTEN_MAX: u64 = 1024;
+/// Frees the space that the Raft logs do not need. The caller need not wait for the future.
+fn shrink_logs(commands: &CommandQueue) -> impl Future<Output = ()> + use<> {
+    let mut responses = Vec::new();
+    commands.broadcast(|| {
+        let (responder, response) = oneshot::channel();
+        responses.push(response);
+        Command::ShrinkLogs(responder)
+    });
+    join_all(responses).map(drop)
+}
 
 /// Returns a function that deletes a key range and its in-memory locks from this store, regardless
 /// of region boundaries.
-pub(crate) fn delete_all<E: KvEngine, L: RaftLog>(
-    engine: E,
-    log: L,
+pub(crate) fn delete_all(
+    engine: impl KvEngine,
     regions: Arc<Regions>,
     commands: CommandQueue,
 ) -> DeleteAll {
-    Box::new(move |start, end| {
-        let deleted = delete(&engine, &regions, &start, &end);
-        let (responder, response) = oneshot::channel();
-        if deleted.is_ok() {
-            commands.submit(Command::CompactLogs(responder), 0);
-        }
-        let log = log.clone();
-        async move {
-            deleted?;
+    Box::new(
+        move |start, end| match delete(&engine, &regions, &start, &end) {
             // The Raft entries that wrote the range take as much space as the range did.
-            if response.await.is_ok_and(|left| left <= REWRITTEN_MAX)
-                && let Err(error) = log.reclaim_all()
-            {
-                tracing::warn!(%error, "failed to reclaim Raft log space of a destroyed range");
-            }
-            Ok(())
-        }
-        .boxed()
-    })
+            Ok(()) => shrink_logs(&commands).map(Ok).boxed(),
+            Err(error) => ready(Err(error)).boxed(),
+        },
+    )
 }
 
 fn delete(engine: &impl KvEngine, regions: &Regions, start: &Key, end: &Key) -> Result<()> {

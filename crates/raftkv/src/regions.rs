@@ -286,6 +286,16 @@ impl Regions {
         self.quota.set_limits(limits);
     }
 
+    /// Returns the regions that this store leads, in ascending order.
+    pub(crate) fn led(&self) -> Vec<u64> {
+        let views = self.views.read();
+        let led = views.iter().filter(|(_, view)| view.leads);
+        let mut led: Vec<u64> = led.map(|(region_id, _)| *region_id).collect();
+        drop(views);
+        led.sort_unstable();
+        led
+    }
+
     /// Returns the regions that this store leads and that have other peers.
     pub(crate) fn led_with_others(&self) -> BTreeSet<u64> {
         let views = self.views.read();

@@ -1,90 +1,91 @@
 //! Generates snapshots for other stores and restores received ones. Both block on disk IO, so they
-//! run outside the event loop.
+//! run outside the event loops.
 //!
-//! Each has its own thread, so that generating a large snapshot does not delay incoming ones.
+//! Each has its own threads, so that generating a large snapshot does not delay incoming ones.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use engine_traits::KvEngine;
+use engine_traits::{CfPressure, KvEngine};
 use futures::StreamExt as _;
-use futures::channel::{mpsc, oneshot};
-use kv::OnFatal;
+use futures::channel::mpsc::UnboundedReceiver;
 use raft_log_engine::RaftLog;
-use raftstore::{Error, MakeSnapshot, Restore};
-use runtime::{Runtime, Timer};
+use raftstore::{MakeSnapshot, Restore};
+use runtime::Timer;
 
 use crate::results::{Finished, Results};
-use crate::threads::spawn_critical;
+use crate::threads::{Pool, Threads};
 
-/// Pause before a write to a full disk is retried.
-const FULL_PAUSE: Duration = Duration::from_millis(500);
+/// Pause before a restore is retried on a full disk, or checks the engine's backlog again.
+const PAUSE: Duration = Duration::from_millis(500);
 
-/// The handle of both snapshot workers. Dropping it stops them.
+/// The number of pauses after which a restore no longer waits for compactions.
+const BACKLOG_PAUSES_MAX: usize = 120;
+
+/// The handle of the snapshot workers. Dropping it stops them.
 pub(crate) struct Snapshots<E: KvEngine> {
-    to_make: mpsc::UnboundedSender<MakeSnapshot<E>>,
-    to_restore: mpsc::UnboundedSender<Restore>,
+    makers: Pool<(usize, MakeSnapshot<E>, PathBuf)>,
+    restorers: Pool<Restore>,
+    dir: PathBuf,
+    /// The numbers of the snapshots generated and restored so far.
+    made: AtomicUsize,
+    restored: AtomicUsize,
 }
 
 impl<E: KvEngine> Snapshots<E> {
-    pub(crate) fn make(&self, make: MakeSnapshot<E>) {
-        // The workers stop only after this handle is dropped.
-        let _ = self.to_make.unbounded_send(make);
+    /// Starts `count` workers of each kind. Generated files are placed in `dir`, whose contents are
+    /// removed first.
+    pub(crate) fn start(
+        (engine, log): (&E, &impl RaftLog),
+        count: usize,
+        dir: PathBuf,
+        results: &Results<E>,
+        threads: &Threads,
+    ) -> Self {
+        if let Err(error) = std::fs::remove_dir_all(&dir)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(dir = %dir.display(), %error, "failed to remove old snapshots");
+        }
+        let make = |wanted| make_all(engine.clone(), wanted, results.clone());
+        let restore = |received| {
+            let restorer = Restorer {
+                engine: engine.clone(),
+                log: log.clone(),
+                results: results.clone(),
+                timer: threads.runtime.timer.clone(),
+            };
+            restorer.run(received)
+        };
+        Snapshots {
+            makers: threads.pool("snapshot-make", count, make),
+            restorers: threads.pool("snapshot-take", count, restore),
+            dir,
+            made: AtomicUsize::new(1),
+            restored: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) fn make(&self, shard: usize, make: MakeSnapshot<E>) {
+        let number = self.made.fetch_add(1, Ordering::Relaxed);
+        let dir = self.dir.join(number.to_string());
+        self.makers.send(number, (shard, make, dir));
     }
 
     pub(crate) fn restore(&self, restore: Restore) {
-        let _ = self.to_restore.unbounded_send(restore);
+        let number = self.restored.fetch_add(1, Ordering::Relaxed);
+        self.restorers.send(number, restore);
     }
-}
-
-/// Starts both workers. Generated files are placed in `dir`, whose contents are removed first.
-pub(crate) fn start<E: KvEngine, L: RaftLog>(
-    engine: &E,
-    log: &L,
-    dir: PathBuf,
-    results: &Results<E>,
-    on_fatal: &OnFatal,
-    runtime: &Runtime,
-) -> (Snapshots<E>, [oneshot::Receiver<()>; 2]) {
-    let (to_make, wanted) = mpsc::unbounded();
-    let (to_restore, received) = mpsc::unbounded();
-    let (made, until_made) = oneshot::channel();
-    let (restored, until_restored) = oneshot::channel();
-    let making = make_all(engine.clone(), dir, wanted, results.clone(), made);
-    let restoring = Restorer {
-        engine: engine.clone(),
-        log: log.clone(),
-        results: results.clone(),
-        timer: runtime.timer.clone(),
-        on_fatal: on_fatal.clone(),
-        _stopped: restored,
-    };
-    spawn_critical("snapshot-make", making, on_fatal, runtime);
-    spawn_critical("snapshot-take", restoring.run(received), on_fatal, runtime);
-    let snapshots = Snapshots {
-        to_make,
-        to_restore,
-    };
-    (snapshots, [until_made, until_restored])
 }
 
 async fn make_all<E: KvEngine>(
     engine: E,
-    dir: PathBuf,
-    mut wanted: mpsc::UnboundedReceiver<MakeSnapshot<E>>,
+    mut wanted: UnboundedReceiver<(usize, MakeSnapshot<E>, PathBuf)>,
     results: Results<E>,
-    _stopped: oneshot::Sender<()>,
 ) {
-    if let Err(error) = std::fs::remove_dir_all(&dir)
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
-        tracing::warn!(dir = %dir.display(), %error, "failed to remove old snapshots");
-    }
-    let mut number = 0u64;
-    while let Some(make) = wanted.next().await {
-        number += 1;
-        let made = make.run(&engine, dir.join(number.to_string()));
-        results.push(Finished::Made(made));
+    while let Some((shard, make, dir)) = wanted.next().await {
+        results.push(shard, Finished::Made(make.run(&engine, dir)));
     }
 }
 
@@ -93,39 +94,41 @@ struct Restorer<E: KvEngine, L> {
     log: L,
     results: Results<E>,
     timer: Timer,
-    on_fatal: OnFatal,
-    _stopped: oneshot::Sender<()>,
 }
 
 impl<E: KvEngine, L: RaftLog> Restorer<E, L> {
-    async fn run(self, mut received: mpsc::UnboundedReceiver<Restore>) {
+    async fn run(self, mut received: UnboundedReceiver<Restore>) {
         while let Some(restore) = received.next().await {
-            loop {
+            let region_id = restore.region_id();
+            self.wait_for_compactions().await;
+            // An interrupted restore resumes after the next start.
+            while !self.results.is_closed() {
                 match restore.run(&self.engine, &self.log) {
                     Ok(restored) => {
-                        self.results.push(Finished::Restored(restored));
+                        let shard = self.results.shard_of(region_id);
+                        self.results.push(shard, Finished::Restored(restored));
                         break;
                     }
-                    Err(error) if is_full(&error) => {
-                        let region_id = restore.region_id();
+                    Err(error) if error.is_disk_full() => {
                         tracing::warn!(region_id, "disk full, snapshot restore stalled");
-                        self.timer.sleep(FULL_PAUSE).await;
-                        // The restore resumes after the next start.
-                        if self.results.is_closed() {
-                            return;
-                        }
+                        self.timer.sleep(PAUSE).await;
                     }
-                    Err(error) => return (self.on_fatal)(&error.to_string()),
+                    Err(error) => return self.results.fail(&error),
                 }
             }
         }
     }
-}
 
-fn is_full(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Engine(engine_traits::Error::NoSpace(_))
-            | Error::Log(raft_log_engine::Error::Full(_))
-    )
+    /// An ingest adds files to level 0. At the engine's limit that would stall all writes.
+    async fn wait_for_compactions(&self) {
+        let is_behind = |cf: &CfPressure| cf.backlog.level0_files * 2 > cf.limit.level0_files;
+        for _ in 0..BACKLOG_PAUSES_MAX {
+            let pressure = self.engine.write_pressure();
+            if self.results.is_closed() || !pressure.is_some_and(|it| it.cfs.iter().any(is_behind))
+            {
+                return;
+            }
+            self.timer.sleep(PAUSE).await;
+        }
+    }
 }

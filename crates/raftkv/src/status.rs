@@ -3,6 +3,7 @@
 
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
+use futures::future::join_all;
 use futures::{Future, FutureExt as _};
 use kvproto::kvrpcpb::LeaderInfo;
 use raftstore::PeerStatus;
@@ -31,10 +32,15 @@ impl<E: KvEngine> RaftEngine<E> {
         &self,
         leaders: Vec<LeaderInfo>,
     ) -> impl Future<Output = Vec<u64>> + Send + 'static + use<E> {
-        let (responder, response) = oneshot::channel();
-        let bytes = size_of::<LeaderInfo>() * leaders.len();
-        let command = Command::Query(Query::CheckLeaders { leaders, responder });
-        self.inner.commands.submit(command, bytes);
-        response.map(Result::unwrap_or_default)
+        let commands = &self.inner.commands;
+        let shards = commands.by_shard(leaders, LeaderInfo::get_region_id);
+        let responses = shards.into_iter().map(|(shard, leaders)| {
+            let (responder, response) = oneshot::channel();
+            let bytes = size_of::<LeaderInfo>() * leaders.len();
+            let command = Command::Query(Query::CheckLeaders { leaders, responder });
+            commands.submit_to(shard, command, bytes);
+            response.map(Result::unwrap_or_default)
+        });
+        join_all(responses).map(|agreed| agreed.concat())
     }
 }

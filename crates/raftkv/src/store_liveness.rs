@@ -1,37 +1,69 @@
 //! Starts the store liveness heartbeats and connects their results to the store's regions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine_traits::KvEngine;
-use kv::OnFatal;
-use liveness::Liveness;
+use liveness::{Liveness, STUCK_TIMEOUT, Watchdog};
 use raft_log_engine::RaftLog;
 use raftstore::Store;
-use runtime::{Instant, Runtime, ShutdownTrigger, shutdown_pair};
+use runtime::{Instant, Shutdown};
 
 use crate::commands::{Command, CommandQueue};
 use crate::environment::Transport;
-use crate::threads::spawn_critical;
+use crate::threads::Threads;
 
-/// Starts sending liveness heartbeats on a dedicated thread, if the transport supports them. `now`
-/// is the time at which the store was opened.
+/// The KV engine can stall its writers for seconds while it compacts. Its leaders still replicate
+/// and serve reads meanwhile, so they are given up only after this time.
+const APPLY_STUCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Starts sending liveness heartbeats on a dedicated thread until `stop`, if the transport supports
+/// them. `now` is the time at which the store was opened.
 pub(crate) fn start<E: KvEngine, L: RaftLog>(
-    store: &mut Store<E, L>,
+    shards: &mut [Store<E, L>],
     transport: &Arc<dyn Transport>,
     commands: &CommandQueue,
-    on_fatal: &OnFatal,
-    (now, runtime): (Instant, &Runtime),
-) -> raftstore::Result<(Option<Arc<Liveness>>, ShutdownTrigger)> {
-    let (stop, stopped) = shutdown_pair();
+    (now, stop): (Instant, Shutdown),
+    threads: &Threads,
+) -> raftstore::Result<Option<Arc<Liveness>>> {
     let Some((settings, links)) = transport.liveness() else {
-        return Ok((None, stop));
+        return Ok(None);
     };
-    let incarnation = runtime.rng.u64();
-    let liveness = Arc::new(Liveness::new(store.store_id(), incarnation, settings));
+    let incarnation = threads.runtime.rng.u64();
+    let liveness = Arc::new(Liveness::new(shards[0].store_id(), incarnation, settings));
     let notify = commands.clone();
-    liveness.listen(move || _ = notify.submit(Command::Liveness, 0));
-    store.enable_liveness(&liveness, now)?;
-    let heartbeats = liveness::run(liveness.clone(), links, runtime.clone(), stopped);
-    spawn_critical("store-liveness", heartbeats, on_fatal, runtime);
-    Ok((Some(liveness), stop))
+    liveness.listen(move || notify.broadcast(|| Command::Liveness));
+    for store in shards {
+        store.enable_liveness(&liveness, now)?;
+    }
+    let heartbeats = liveness::run(liveness.clone(), links, threads.runtime.clone(), stop);
+    threads.spawn("store-liveness", heartbeats);
+    Ok(Some(liveness))
+}
+
+/// Watches one shard. If it hangs or its disk is full, the store stops its heartbeats, and the
+/// other stores soon withdraw their support.
+pub(crate) struct Watchdogs {
+    /// The event loop and its log writes.
+    raft: Arc<Watchdog>,
+    apply: Arc<Watchdog>,
+}
+
+impl Watchdogs {
+    pub(crate) fn new(liveness: &Liveness) -> Self {
+        Watchdogs {
+            raft: liveness.add_watchdog(STUCK_TIMEOUT),
+            apply: liveness.add_watchdog(APPLY_STUCK_TIMEOUT),
+        }
+    }
+
+    /// Records the progress of `store`, whose event loop is busy since `working` or waits.
+    pub(crate) fn update<E: KvEngine, L: RaftLog>(
+        &self,
+        store: &Store<E, L>,
+        working: Option<Instant>,
+    ) {
+        self.raft.set_busy_since(store.log_busy_since().or(working));
+        self.apply.set_busy_since(store.apply_busy_since());
+    }
 }

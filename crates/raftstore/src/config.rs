@@ -26,6 +26,14 @@ pub struct Config {
     pub message_max_bytes: u64,
     /// Maximum number of unacknowledged `MsgAppend` messages per follower. Default 256.
     pub inflight_messages: usize,
+    /// Maximum bytes of new entries that all leaders together have sent to one store without an
+    /// acknowledgement. Followers that catch up get half as much in addition. Default 32 MiB.
+    pub inflight_max_bytes: u64,
+    /// Maximum number of snapshots that a store generates, keeps and sends at the same time, and
+    /// also the number that it admits from other stores. Default 8.
+    pub snapshots_max: usize,
+    /// Log GC runs ahead of its interval once this many bytes were appended. Default 64 MiB.
+    pub log_gc_bytes: u64,
     /// Log GC runs only if it removes more than this many entries. Default 50.
     pub log_min_removed: u64,
     /// A log with this many entries is compacted even if a follower lags behind; that follower then
@@ -53,6 +61,9 @@ impl Default for Config {
             shared_entry_max_bytes: 1 << 20,
             message_max_bytes: 1 << 20,
             inflight_messages: 256,
+            inflight_max_bytes: 32 << 20,
+            snapshots_max: 8,
+            log_gc_bytes: 64 << 20,
             log_min_removed: 50,
             log_max_entries: 196_608,
             log_max_bytes: 192 << 20,
@@ -109,6 +120,14 @@ impl Config {
             self.inflight_messages > 0,
             "the maximum number of in-flight messages must not be zero",
         );
+        require(
+            self.inflight_max_bytes > 0,
+            "the maximum of in-flight bytes must not be zero",
+        );
+        require(
+            self.snapshots_max > 0,
+            "the maximum number of concurrent snapshots must not be zero",
+        );
         problems
     }
 }
@@ -136,8 +155,10 @@ mod tests {
             max_clock_drift: f64::NAN,
             entry_max_bytes: 0,
             inflight_messages: 0,
+            inflight_max_bytes: 0,
+            snapshots_max: 0,
             ..Config::default()
         };
-        assert_eq!(config.validate().len(), 7);
+        assert_eq!(config.validate().len(), 9);
     }
 }

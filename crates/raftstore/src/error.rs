@@ -24,6 +24,16 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns whether a write failed because the disk is full, so that it can be repeated later.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        matches!(
+            self,
+            Error::Engine(engine_traits::Error::NoSpace(_))
+                | Error::Log(raft_log_engine::Error::Full(_))
+        )
+    }
+
     pub(crate) fn corrupt(region_id: u64, what: impl std::fmt::Display) -> Self {
         Error::Corrupt {
             region_id,

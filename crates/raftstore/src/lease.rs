@@ -14,7 +14,9 @@
 //! 4. Readers on other threads see the lease through [`SharedLease`]. It is revoked there before
 //!    anything happens that would invalidate it.
 //! 5. Between the commit of a change to the region's range and its apply on this store, another
-//!    store may already lead a part of the range. So the lease is suspended for that time.
+//!    store may already lead a part of the range. So the lease is suspended for that time. A
+//!    split of an earlier leader can be applied in the very round in which the lease begins, so
+//!    readers also check that their region metadata is not older than the last split.
 //!
 //! With store liveness the lease is based on the support of other stores instead of the region's
 //! quorum rounds, and needs no renewal: see `peer/vote_guard.rs`.
@@ -50,6 +52,8 @@ pub struct SharedLease(Arc<Shared>);
 struct Shared {
     until: AtomicU64,
     basis: RwLock<Option<LeaseBasis>>,
+    /// The epoch version after the last split.
+    split_version: AtomicU64,
 }
 
 impl SharedLease {
@@ -57,6 +61,13 @@ impl SharedLease {
     #[must_use]
     pub fn held_at(&self, time: Instant) -> bool {
         time.as_nanos() < self.0.until.load(Ordering::SeqCst) || self.supported_at(time)
+    }
+
+    /// Returns whether the lease covers the range that the region had at this epoch version. Must
+    /// be called after [`held_at`](Self::held_at).
+    #[must_use]
+    pub fn covers_version(&self, version: u64) -> bool {
+        version >= self.0.split_version.load(Ordering::SeqCst)
     }
 
     /// Returns whether the lease will have expired by `time` unless the region renews it.
@@ -154,6 +165,11 @@ impl Lease {
         fail_point!("raftstore_lease_while_splitting", |_| ());
         self.suspended = true;
         self.set(0);
+    }
+
+    /// Records that a split has given the region this epoch version.
+    pub(crate) fn split(&self, version: u64) {
+        self.shared.0.split_version.store(version, Ordering::SeqCst);
     }
 
     /// Allows the lease again after the range change was applied or dropped.

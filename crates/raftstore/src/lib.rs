@@ -7,9 +7,12 @@ mod config;
 mod deprecated;
 mod epoch;
 mod error;
+mod features;
 mod lease;
 mod log;
 pub mod members;
+mod meta;
+mod observer;
 mod output;
 mod peer;
 mod raft_logger;
@@ -18,6 +21,7 @@ pub mod round;
 mod snapshot;
 pub mod states;
 mod store;
+mod tasks;
 
 pub use apply::{Applied, ApplyTask, Applying};
 pub use command::{
@@ -27,8 +31,12 @@ pub use command::{
 pub use config::Config;
 pub use deprecated::*;
 pub use error::{Error, Result};
+pub use features::{Feature, store_version};
 pub use lease::SharedLease;
+pub use meta::{StoreMeta, shard_of};
+pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
-pub use peer::{MemberStatus, Peer, PeerStatus, StoreContext};
+pub use peer::{ConsistencyReply, ConsistencyReport, MemberStatus, Peer, PeerStatus, StoreContext};
 pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
-pub use store::Store;
+pub use store::{NewPeer, Offload, Store, Work};
+pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};

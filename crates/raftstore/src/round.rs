@@ -4,14 +4,13 @@
 //! Messages queue up for the next round during the sync, so a slower disk leads to larger batches.
 
 use engine_traits::{KvEngine, WriteBatch as _, WriteOptions};
-use fail::fail_point;
-use kv::metrics::RAFT_LOG_SYNCS;
 use kvproto::raft_serverpb::RaftMessage;
-use raft_log_engine::{Durability, LogBatch, RaftLog};
+use raft_log_engine::{LogBatch, RaftLog};
 use runtime::Instant;
 
-use crate::output::{Event, Output};
-use crate::peer::{ApplyTasks, Peer, Written};
+use crate::output::Output;
+use crate::peer::{ApplyTasks, Peer};
+use crate::tasks::write_log;
 use crate::{Error, Result};
 
 /// The outcome of a round.
@@ -40,18 +39,23 @@ impl<B> Stalled<B> {
     }
 }
 
-/// The next write of a round.
-enum Step<B> {
-    Log(LogBatch, Durability),
+/// The next step of a round.
+pub(crate) enum Step<B> {
+    /// Writes the log batch. No other write of these peers may be pending.
+    Log(LogBatch),
+    /// Applies the committed entries. A round whose log batch is written elsewhere continues here.
+    Apply,
     Data(B, WriteOptions),
 }
 
 /// A round whose log is not written yet.
+#[derive(Default)]
 pub(crate) struct Begun {
     /// Leader messages that can be sent before the log is synced.
     pub(crate) early_messages: Vec<RaftMessage>,
-    log: LogBatch,
-    durability: Durability,
+    pub(crate) log: LogBatch,
+    /// The regions that have changes in `log`.
+    pub(crate) writers: Vec<u64>,
 }
 
 /// Runs one round for `peers`. An error comes from the engine or the log: the state on disk is
@@ -63,16 +67,10 @@ pub fn run<E: KvEngine, L: RaftLog>(
     now: Instant,
     output: &mut Output,
 ) -> Result<Outcome<E::WriteBatch>> {
-    let mut begun = begin(peers, now, output)?;
+    let mut begun = begin(peers, now, output);
     output.messages.append(&mut begun.early_messages);
-    finish(
-        begun,
-        engine,
-        log,
-        peers,
-        (now, output),
-        &mut ApplyTasks::default(),
-    )
+    let (step, async_tasks) = (Step::Log(begun.log), &mut ApplyTasks::default());
+    proceed(step, engine, log, peers, (now, output), async_tasks)
 }
 
 /// Runs the part of [`run`] before any write.
@@ -80,38 +78,12 @@ pub(crate) fn begin<L: RaftLog>(
     peers: &mut [&mut Peer<L>],
     now: Instant,
     output: &mut Output,
-) -> Result<Begun> {
-    let mut log = LogBatch::default();
-    let mut early_messages = Vec::new();
-    let mut written = Written::Idle;
+) -> Begun {
+    let mut begun = Begun::default();
     for peer in peers {
-        match peer.begin_round(now, &mut log, output, &mut early_messages) {
-            Ok(needs) => written = written.max(needs),
-            Err(error) => failed(peer, error, output)?,
-        }
+        peer.begin_round(now, &mut begun, output);
     }
-    let durability = match written {
-        Written::Synced => Durability::Synced,
-        Written::Idle | Written::Buffered => Durability::Buffered,
-    };
-    Ok(Begun {
-        early_messages,
-        log,
-        durability,
-    })
-}
-
-/// Runs the rest of [`run`].
-pub(crate) fn finish<E: KvEngine, L: RaftLog>(
-    begun: Begun,
-    engine: &E,
-    log: &L,
-    peers: &mut [&mut Peer<L>],
-    (now, output): (Instant, &mut Output),
-    async_tasks: &mut ApplyTasks,
-) -> Result<Outcome<E::WriteBatch>> {
-    let step = Step::Log(begun.log, begun.durability);
-    proceed(step, engine, log, peers, (now, output), async_tasks)
+    begun
 }
 
 /// Retries a stalled round with the same peers.
@@ -126,7 +98,8 @@ pub fn resume<E: KvEngine, L: RaftLog>(
     proceed(stalled.step, engine, log, peers, (now, output), async_tasks)
 }
 
-fn proceed<E: KvEngine, L: RaftLog>(
+/// Runs a round from `step` on.
+pub(crate) fn proceed<E: KvEngine, L: RaftLog>(
     step: Step<E::WriteBatch>,
     engine: &E,
     log: &L,
@@ -136,11 +109,15 @@ fn proceed<E: KvEngine, L: RaftLog>(
 ) -> Result<Outcome<E::WriteBatch>> {
     let (mut batch, options) = match step {
         Step::Data(batch, options) => (batch, options),
-        Step::Log(batch, durability) => {
-            if !write_log(log, &batch, durability)? {
-                return Ok(stalled(peers, Step::Log(batch, durability)));
+        Step::Apply => apply(engine, peers, async_tasks)?,
+        Step::Log(batch) => {
+            // The clone shares the bytes of the entries.
+            if !write_log(log, batch.clone())? {
+                return Ok(stalled(peers, Step::Log(batch)));
             }
-            apply(engine, peers, output, async_tasks)?
+            let writers = peers.iter_mut().filter(|peer| peer.is_writing_log());
+            writers.for_each(|peer| peer.log_written());
+            apply(engine, peers, async_tasks)?
         }
     };
     if !batch.is_empty() {
@@ -168,68 +145,27 @@ fn stalled<B, L: RaftLog>(peers: &[&mut Peer<L>], step: Step<B>) -> Outcome<B> {
     })
 }
 
-/// Writes the log batch. Returns `false` if the disk is full.
-fn write_log(log: &impl RaftLog, batch: &LogBatch, durability: Durability) -> Result<bool> {
-    if batch.is_empty() {
-        return Ok(true);
-    }
-    fail_point!("raftstore_log_unsynced", |_| {
-        log.write(batch.clone(), Durability::Buffered)?;
-        Ok(true)
-    });
-    // The clone shares the bytes of the entries.
-    match log.write(batch.clone(), durability) {
-        Err(raft_log_engine::Error::Full(_)) => return Ok(false),
-        written => written?,
-    }
-    if durability == Durability::Synced {
-        RAFT_LOG_SYNCS.inc();
-    }
-    Ok(true)
-}
-
 /// Applies the committed entries of all peers to a new write batch.
 fn apply<E: KvEngine, L: RaftLog>(
     engine: &E,
     peers: &mut [&mut Peer<L>],
-    output: &mut Output,
     async_tasks: &mut ApplyTasks,
 ) -> Result<(E::WriteBatch, WriteOptions)> {
     let mut batch = engine.write_batch();
     let mut options = WriteOptions::default();
-    for peer in &mut *peers {
+    for peer in peers.iter_mut().filter(|peer| peer.can_apply()) {
         batch.set_save_point();
-        match peer.written(engine, &mut batch, output, async_tasks) {
+        match peer.apply_committed(engine, &mut batch, async_tasks) {
             Ok(()) => {
                 batch.pop_save_point()?;
                 options.sync |= peer.needs_synced_apply();
             }
-            Err(error) => {
+            Err(Error::Corrupt { what, .. }) => {
                 batch.rollback_to_save_point()?;
-                failed(peer, error, output)?;
+                peer.quarantine(what);
             }
+            Err(error) => return Err(error),
         }
     }
     Ok((batch, options))
-}
-
-/// Quarantines a corrupt region. Any other error is fatal for the store.
-fn failed<L: RaftLog>(peer: &mut Peer<L>, error: Error, output: &mut Output) -> Result<()> {
-    let Error::Corrupt { what, .. } = error else {
-        return Err(error);
-    };
-    quarantine(peer, what, output);
-    Ok(())
-}
-
-/// Quarantines a region whose persisted state is corrupt.
-pub(crate) fn quarantine<L: RaftLog>(peer: &mut Peer<L>, what: String, output: &mut Output) {
-    let region_id = peer.region().get_id();
-    tracing::error!(
-        region_id,
-        error = what,
-        "region is corrupt and has stopped serving"
-    );
-    peer.quarantine();
-    output.events.push(Event::Corrupt { region_id, what });
 }

@@ -131,8 +131,6 @@ pub(crate) struct SplitCheck<E> {
     pub(crate) halve_requests: mpsc::UnboundedReceiver<Halve>,
     pub(crate) timer: Timer,
     pub(crate) stop: Shutdown,
-    /// Dropped with the checker, which notifies the callers that wait for it to stop.
-    pub(crate) _ended: oneshot::Sender<()>,
 }
 
 impl<E: KvEngine> SplitCheck<E> {

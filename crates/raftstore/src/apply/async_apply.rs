@@ -1,16 +1,14 @@
-//! Async apply: applies a large batch of committed entries outside the Ready round, so that one
-//! region does not delay all others.
+//! Async apply: applies committed entries outside the Ready round.
 //!
 //! The peer submits the entries as a task and continues; the result carries its new apply state.
-//! Only data writes take this path. Admin commands and conf changes are applied in a round, after
-//! all earlier tasks, so a peer's region metadata is always current.
+//! Splits and conf changes take effect when the peer gets the result. Until then the engine may be
+//! ahead of the peer's region metadata.
 
 use engine_traits::{KvEngine, WriteBatch as _, WriteOptions};
 use kvproto::eraftpb::{Entry, EntryType};
 use protobuf::CodedInputStream;
 
-use super::{Apply, Outcome};
-use crate::log::Position;
+use super::{AppliedEntry, Apply, Committed};
 use crate::{Error, Result};
 
 /// The field numbers of `admin_request` and `status_request` in `RaftCmdRequest`.
@@ -19,7 +17,7 @@ const NON_DATA_FIELDS: [u32; 2] = [3, 4];
 /// Committed entries of one region, to be applied asynchronously by [`Applying`].
 pub struct ApplyTask {
     pub(crate) apply: Apply,
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) committed: Committed,
 }
 
 impl ApplyTask {
@@ -34,14 +32,23 @@ impl ApplyTask {
 pub struct Applying<E: KvEngine> {
     engine: E,
     batch: E::WriteBatch,
+    options: WriteOptions,
     regions: Vec<AppliedRegion>,
 }
 
 /// The result for one of the regions that were applied together.
 pub(crate) struct AppliedRegion {
     pub(crate) region_id: u64,
-    /// The new apply state and the outcome of each entry, or a description of the corruption.
-    pub(crate) now: std::result::Result<(Apply, Vec<(Position, Outcome)>), String>,
+    /// The result, or a description of the corruption.
+    pub(crate) now: std::result::Result<ApplyResult, String>,
+}
+
+/// The result of one task.
+pub(crate) struct ApplyResult {
+    pub(crate) apply: Apply,
+    pub(crate) applied: Vec<AppliedEntry>,
+    /// The entries that the task has left for the next one.
+    pub(crate) rest: Vec<Entry>,
 }
 
 /// The result of async apply, to be passed to [`Store::applied`](crate::Store::applied).
@@ -57,20 +64,34 @@ impl<E: KvEngine> Applying<E> {
         Applying {
             batch: engine.write_batch(),
             engine,
+            options: WriteOptions::default(),
             regions: Vec::new(),
         }
+    }
+
+    /// Returns whether no task was added since the last [`finish`](Self::finish).
+    pub fn is_empty(&self) -> bool {
+        self.regions.is_empty()
     }
 
     /// Applies a task to the shared batch, which [`finish`](Self::finish) writes. After an error
     /// the process must exit.
     pub fn add(&mut self, task: ApplyTask) -> Result<()> {
         let region_id = task.region_id();
-        let ApplyTask { mut apply, entries } = task;
+        let ApplyTask {
+            mut apply,
+            mut committed,
+        } = task;
         self.batch.set_save_point();
-        let now = match apply.apply_all(&entries, &self.engine, &mut self.batch) {
-            Ok(outcomes) => {
+        let now = match apply.apply_all(&mut committed, &self.engine, &mut self.batch) {
+            Ok(applied) => {
                 self.batch.pop_save_point()?;
-                Ok((apply, outcomes))
+                self.options.sync |= applied.iter().any(AppliedEntry::needs_sync);
+                Ok(ApplyResult {
+                    apply,
+                    applied,
+                    rest: committed.entries,
+                })
             }
             Err(Error::Corrupt { what, .. }) => {
                 self.batch.rollback_to_save_point()?;
@@ -86,7 +107,7 @@ impl<E: KvEngine> Applying<E> {
     /// the store retries the write.
     pub fn finish(&mut self) -> Result<Applied<E::WriteBatch>> {
         let mut batch = std::mem::replace(&mut self.batch, self.engine.write_batch());
-        let options = WriteOptions::default();
+        let options = std::mem::take(&mut self.options);
         let unwritten = match self.engine.write_or_keep(&mut batch, &options) {
             Err(engine_traits::Error::NoSpace(_)) => Some((batch, options)),
             written => {

@@ -14,7 +14,10 @@ mod conf_change;
 mod data;
 mod split;
 
+use std::sync::Arc;
+
 use engine_traits::KvEngine;
+use fail::fail_point;
 use kv::region_error;
 use kvproto::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType};
 use kvproto::errorpb;
@@ -24,15 +27,15 @@ use kvproto::raft_cmdpb::{
 };
 use kvproto::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState};
 
-pub(crate) use async_apply::writes_data;
 pub use async_apply::{Applied, ApplyTask, Applying};
+pub(crate) use async_apply::{ApplyResult, writes_data};
 pub(crate) use conf_change::{changed, changes_of};
 pub(crate) use data::check as check_write_request;
 pub(crate) use split::split_region;
 
 use crate::epoch::{self, EpochCheck};
 use crate::log::Position;
-use crate::{Result, states};
+use crate::{Result, StoreMeta, states};
 
 /// Flags in the header of a command.
 pub(crate) mod flags {
@@ -64,6 +67,51 @@ pub(crate) enum Outcome {
     Flashback,
     /// A `TransferLeader` command names this peer as the next leader.
     Transferee,
+    /// The region's data must be hashed as of this entry, with this context.
+    ComputeHash(Vec<u8>),
+    /// A majority of the voters had this hash at this index.
+    VerifyHash(u64, u32),
+}
+
+/// Starts the context of a consistency check. TiKV's checks lack it, and hash differently.
+pub(crate) const HASH_CONTEXT_PREFIX: &[u8] = b"majority:";
+
+/// An entry that has been applied.
+#[derive(Debug)]
+pub(crate) struct AppliedEntry {
+    pub(crate) at: Position,
+    pub(crate) outcome: Outcome,
+    /// The command, if it took effect and the store has an observer.
+    pub(crate) command: Option<Box<RaftCmdRequest>>,
+}
+
+impl AppliedEntry {
+    /// Returns whether the changes must be synced before they take effect.
+    ///
+    /// - After a split, the new regions write to their logs at once, which needs their states.
+    /// - After a conf change, the other peers count on the new quorum. A peer that fell back to its
+    ///   old configuration in a power loss could elect itself beside their leader.
+    pub(crate) fn needs_sync(&self) -> bool {
+        match self.outcome {
+            Outcome::Split { .. } => true,
+            Outcome::ConfChange(_) => persists_conf_changes(),
+            _ => false,
+        }
+    }
+}
+
+/// Returns true, except in the mutant with which the simulator proves its check.
+pub(crate) fn persists_conf_changes() -> bool {
+    fail_point!("raftstore_conf_change_unsynced", |_| false);
+    true
+}
+
+/// The work of one step of apply.
+#[derive(Default)]
+pub(crate) struct Committed {
+    pub(crate) entries: Vec<Entry>,
+    /// An applied entry up to which this replica compacts its log on its own.
+    pub(crate) compact_to: Option<Position>,
 }
 
 /// Converts a single conf change to `ConfChangeV2`.
@@ -83,6 +131,8 @@ pub(crate) struct Apply {
     state: RegionLocalState,
     progress: RaftApplyState,
     term: u64,
+    /// `None` for a peer that runs without a [`Store`](crate::Store).
+    pub(crate) meta: Option<Arc<StoreMeta>>,
 }
 
 impl Apply {
@@ -98,6 +148,7 @@ impl Apply {
             state,
             progress,
             term,
+            meta: None,
         }
     }
 
@@ -123,24 +174,36 @@ impl Apply {
         }
     }
 
-    /// Applies the next entries, and adds their changes and the new apply state to `batch`.
+    /// Applies the next entries, and adds their changes and the new apply state to `batch`. The
+    /// entries after a `ComputeHash` are left in `committed`, so that the hash can be computed on
+    /// an engine snapshot at its index.
     pub(crate) fn apply_all<E: KvEngine>(
         &mut self,
-        entries: &[Entry],
+        committed: &mut Committed,
         engine: &E,
         batch: &mut E::WriteBatch,
-    ) -> Result<Vec<(Position, Outcome)>> {
-        let mut outcomes = Vec::with_capacity(entries.len());
-        for entry in entries {
-            // A removed peer applies no further entries.
-            if self.is_removed() {
-                break;
+    ) -> Result<Vec<AppliedEntry>> {
+        let mut applied = Vec::with_capacity(committed.entries.len());
+        if let Some(to) = committed.compact_to.take() {
+            applied.push(AppliedEntry {
+                at: self.applied(),
+                outcome: self.compact(to),
+                command: None,
+            });
+        }
+        let mut entries = std::mem::take(&mut committed.entries).into_iter();
+        // A removed peer applies no further entries.
+        while !self.is_removed()
+            && let Some(entry) = entries.next()
+        {
+            let entry = self.apply(&entry, engine, batch)?;
+            if matches!(entry.outcome, Outcome::ComputeHash(_)) {
+                committed.entries.extend(entries.by_ref());
             }
-            let outcome = self.apply(entry, engine, batch)?;
-            outcomes.push((Position::from(entry), outcome));
+            applied.push(entry);
         }
         self.save(batch)?;
-        Ok(outcomes)
+        Ok(applied)
     }
 
     /// Applies the next entry and adds its changes to `batch`.
@@ -149,7 +212,7 @@ impl Apply {
         entry: &Entry,
         engine: &E,
         batch: &mut E::WriteBatch,
-    ) -> Result<Outcome> {
+    ) -> Result<AppliedEntry> {
         let before = self.progress.get_applied_index();
         assert_eq!(
             entry.index,
@@ -158,9 +221,21 @@ impl Apply {
             self.region().get_id(),
             entry.index
         );
+        let mut observed = None;
         let outcome = match entry.get_entry_type() {
             _ if entry.data.is_empty() => Outcome::Done,
-            EntryType::EntryNormal => self.apply_command(entry, engine, batch)?,
+            EntryType::EntryNormal => {
+                let command: RaftCmdRequest = self.parse(&entry.data)?;
+                let outcome = self.apply_command(entry.index, &command, engine, batch)?;
+                let has_observer = self
+                    .meta
+                    .as_ref()
+                    .is_some_and(|it| it.observer.get().is_some());
+                if has_observer && !matches!(outcome, Outcome::Rejected(_)) {
+                    observed = Some(Box::new(command));
+                }
+                outcome
+            }
             EntryType::EntryConfChange => {
                 let mut change: ConfChange = self.parse(&entry.data)?;
                 let command = self.parse(&std::mem::take(&mut change.context))?;
@@ -174,7 +249,11 @@ impl Apply {
         };
         self.progress.set_applied_index(entry.index);
         self.term = entry.term;
-        Ok(outcome)
+        Ok(AppliedEntry {
+            at: Position::from(entry),
+            outcome,
+            command: observed,
+        })
     }
 
     /// Adds the apply state to `batch`.
@@ -193,11 +272,11 @@ impl Apply {
 
     fn apply_command<E: KvEngine>(
         &mut self,
-        entry: &Entry,
+        index: u64,
+        command: &RaftCmdRequest,
         engine: &E,
         batch: &mut E::WriteBatch,
     ) -> Result<Outcome> {
-        let command: RaftCmdRequest = self.parse(&entry.data)?;
         let admin = command.has_admin_request();
         let epoch_check = match admin {
             true => EpochCheck::by(command.get_admin_request().get_cmd_type()),
@@ -206,8 +285,8 @@ impl Apply {
         if let Err(error) = self.check(command.get_header(), epoch_check) {
             return Ok(Outcome::Rejected(error));
         }
-        if let Some(what) = data::unsupported(&command) {
-            let what = format!("entry {} has an unsupported {what}", entry.index);
+        if let Some(what) = data::unsupported(command) {
+            let what = format!("entry {index} has an unsupported {what}");
             return Err(crate::Error::corrupt(self.region().get_id(), what));
         }
         if admin {
@@ -272,8 +351,20 @@ impl Apply {
                 self.set_flashback(start_ts, batch)
             }
             AdminCmdType::FinishFlashback => self.set_flashback(0, batch),
-            // Consistency checks between replicas change no data.
-            AdminCmdType::ComputeHash | AdminCmdType::VerifyHash => Ok(Outcome::Done),
+            AdminCmdType::ComputeHash => {
+                let context = request.get_compute_hash().get_context();
+                let context = context.strip_prefix(HASH_CONTEXT_PREFIX);
+                Ok(context.map_or(Outcome::Done, |it| Outcome::ComputeHash(it.to_vec())))
+            }
+            AdminCmdType::VerifyHash => {
+                let verify = request.get_verify_hash();
+                Ok(match verify.get_hash().try_into() {
+                    Ok(hash) if verify.get_context() == HASH_CONTEXT_PREFIX => {
+                        Outcome::VerifyHash(verify.get_index(), u32::from_be_bytes(hash))
+                    }
+                    _ => Outcome::Done,
+                })
+            }
             AdminCmdType::TransferLeader => {
                 let wanted = request.get_transfer_leader().get_peer();
                 let own = crate::members::on_store(self.region(), self.store_id);

@@ -27,7 +27,7 @@ impl Apply {
         states::put_region_state(batch, &self.state)?;
         let mut created = Vec::new();
         for region in &new {
-            if states::region_state(engine, region.get_id())?.is_none() {
+            if self.reserve(region.get_id(), engine)? {
                 states::put_new_region(batch, region)?;
                 created.push(region.clone());
             }
@@ -38,6 +38,20 @@ impl Apply {
             false => parts.insert(0, own),
         }
         Ok(Outcome::Split { parts, created })
+    }
+
+    /// Returns whether the split creates this region on this store, and if so reserves its id. The
+    /// reservation comes first, so that no other shard writes a tombstone after the check.
+    fn reserve(&self, region_id: u64, engine: &impl KvEngine) -> Result<bool> {
+        let (meta, parent) = (self.meta.as_deref(), self.region().get_id());
+        if meta.is_some_and(|meta| !meta.reserve_for_split(region_id, parent)) {
+            return Ok(false);
+        }
+        let is_new = states::region_state(engine, region_id)?.is_none();
+        if let Some(meta) = meta.filter(|_| !is_new) {
+            meta.end_split(region_id);
+        }
+        Ok(is_new)
     }
 }
 

@@ -1,52 +1,65 @@
 //! A peer's committed but unapplied entries, and the choice between inline and async apply.
 //!
-//! By default the round applies them inline, and the peer never waits. If async apply is enabled
-//! and the batch is large, it is submitted as a task instead ([`crate::apply::async_apply`]). The
-//! peer continues to take part in Raft meanwhile. Entries committed later wait until the task
-//! completes, and so does anything that needs all of the region's data.
+//! By default the round applies them inline, and the peer never waits. With async apply they are
+//! submitted as a task instead ([`crate::apply::async_apply`]). The peer continues to take part in
+//! Raft meanwhile. Entries committed later wait until the task completes, and so does anything that
+//! needs all of the region's data.
 
 use engine_traits::KvEngine;
-use fail::fail_point;
 use kvproto::eraftpb::Entry;
 use raft_log_engine::RaftLog;
 
 use super::Peer;
 use crate::Result;
-use crate::apply::{Apply, ApplyTask, Outcome, writes_data};
+use crate::apply::{AppliedEntry, ApplyResult, ApplyTask, Committed, writes_data};
 use crate::log::Position;
 
 /// The apply tasks that regions submit in one round.
 #[derive(Default)]
 pub(crate) struct ApplyTasks {
-    /// Smaller batches are applied inline. `None` disables async apply.
+    /// Batches of at least this many bytes are submitted, if they hold only data writes.
     pub(crate) min_bytes: Option<usize>,
+    /// Every batch is submitted.
+    pub(crate) takes_all: bool,
     pub(crate) tasks: Vec<ApplyTask>,
 }
 
-/// The entries that are committed and not yet applied or submitted.
+/// The entries between their commit and the end of the round that has applied them.
 #[derive(Default)]
 pub(super) struct Unapplied {
-    entries: Vec<Entry>,
+    /// The entries that are not yet applied or submitted, and their size.
+    waiting: Committed,
     bytes: usize,
     /// An apply task with earlier entries is in flight.
     is_applying: bool,
-    /// The commit index was withheld from followers, because it may cover a region change that is
-    /// not applied here yet.
-    commit_withheld: bool,
+    /// The entries that have been applied, until their changes are in the engine.
+    pub(super) applied: Vec<AppliedEntry>,
 }
 
 impl Unapplied {
     pub(super) fn extend(&mut self, entries: Vec<Entry>) {
         self.bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
-        match self.entries.is_empty() {
-            true => self.entries = entries,
-            false => self.entries.extend(entries),
+        match self.waiting.entries.is_empty() {
+            true => self.waiting.entries = entries,
+            false => self.waiting.entries.extend(entries),
         }
     }
 
-    /// Returns whether a round can apply or submit entries.
-    pub(super) fn can_apply(&self) -> bool {
-        !self.is_applying && !self.entries.is_empty()
+    /// Compacts the log up to an applied entry with the next batch.
+    pub(super) fn compact_to(&mut self, to: Position) {
+        self.waiting.compact_to = Some(to);
+    }
+
+    fn has_waiting(&self) -> bool {
+        !self.waiting.entries.is_empty() || self.waiting.compact_to.is_some()
+    }
+
+    /// Takes the result of one batch. `rest` precedes the entries that were committed meanwhile.
+    fn finish(&mut self, applied: Vec<AppliedEntry>, rest: Vec<Entry>) {
+        assert!(self.applied.is_empty(), "a round has not ended");
+        self.applied = applied;
+        self.bytes += rest.iter().map(|entry| entry.data.len()).sum::<usize>();
+        self.waiting.entries.splice(..0, rest);
     }
 }
 
@@ -56,70 +69,59 @@ impl<L: RaftLog> Peer<L> {
         self.unapplied.is_applying
     }
 
+    /// Returns whether a round can apply or submit entries.
+    pub(crate) fn can_apply(&self) -> bool {
+        self.unapplied.has_waiting() && !self.unapplied.is_applying && !self.is_quarantined()
+    }
+
     /// Returns whether the peer must skip rounds until apply catches up: a snapshot is waiting to
     /// be restored, or the backlog is too large.
     pub(super) fn is_apply_blocked(&self) -> bool {
-        let waits = self.unapplied.is_applying || !self.unapplied.entries.is_empty();
+        let waits = self.unapplied.is_applying || self.unapplied.has_waiting();
         let limit = self.context.config.apply_max_bytes;
         waits && (self.raft.snap().is_some() || self.unapplied.bytes as u64 >= limit)
     }
 
-    /// Returns the commit index that may be sent to followers. No follower may apply a region
-    /// change that readers on this store do not see yet.
-    pub(super) fn advertised_commit(&mut self, committed: u64) -> u64 {
-        fail_point!("raftstore_lease_while_splitting", |_| committed);
-        let applied = self.apply.applied().index;
-        if !self.unapplied.is_applying || committed <= applied {
-            return committed;
-        }
-        self.unapplied.commit_withheld = true;
-        applied
+    /// Returns whether the changes of this round must be synced before they take effect.
+    pub(crate) fn needs_synced_apply(&self) -> bool {
+        self.unapplied.applied.iter().any(AppliedEntry::needs_sync)
     }
 
     /// Applies the committed entries to `batch`, or submits them for async apply.
-    pub(super) fn apply_committed<E: KvEngine>(
+    pub(crate) fn apply_committed<E: KvEngine>(
         &mut self,
         engine: &E,
         batch: &mut E::WriteBatch,
         async_tasks: &mut ApplyTasks,
     ) -> Result<()> {
-        if !self.unapplied.can_apply() {
-            return Ok(());
-        }
-        let entries = std::mem::take(&mut self.unapplied.entries);
+        let mut committed = std::mem::take(&mut self.unapplied.waiting);
         let bytes = std::mem::take(&mut self.unapplied.bytes);
-        if async_tasks.min_bytes.is_some_and(|least| bytes >= least)
-            && entries.iter().all(writes_data)
-        {
+        let is_large = async_tasks.min_bytes.is_some_and(|least| bytes >= least);
+        if async_tasks.takes_all || (is_large && committed.entries.iter().all(writes_data)) {
             self.unapplied.is_applying = true;
             let apply = self.apply.clone();
-            async_tasks.tasks.push(ApplyTask { apply, entries });
+            async_tasks.tasks.push(ApplyTask { apply, committed });
             return Ok(());
         }
-        let outcomes = self.apply.apply_all(&entries, engine, batch)?;
-        self.round.outcomes.extend(outcomes);
-        if std::mem::take(&mut self.unapplied.commit_withheld) && self.is_leader() {
-            // Broadcast the withheld commit index.
-            self.raft.ping();
-        }
+        let applied = self.apply.apply_all(&mut committed, engine, batch)?;
+        self.unapplied.finish(applied, committed.entries);
         Ok(())
     }
 
-    /// Takes the result of an apply task, or `None` if the region is corrupt. The changes are in
-    /// the engine when the round ends.
-    pub(crate) fn finish_async_apply(
-        &mut self,
-        applied: Option<(Apply, Vec<(Position, Outcome)>)>,
-    ) {
+    /// Takes the result of an apply task. The changes are in the engine when the round ends.
+    pub(crate) fn finish_async_apply(&mut self, result: std::result::Result<ApplyResult, String>) {
         assert!(
             self.unapplied.is_applying,
             "region {} got an apply result without a task in flight",
             self.region().get_id()
         );
         self.unapplied.is_applying = false;
-        if let Some((apply, outcomes)) = applied {
-            self.apply = apply;
-            self.round.outcomes = outcomes;
+        match result {
+            Ok(result) => {
+                self.apply = result.apply;
+                self.unapplied.finish(result.applied, result.rest);
+            }
+            Err(what) => self.quarantine(what),
         }
     }
 }

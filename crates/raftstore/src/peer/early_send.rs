@@ -3,41 +3,38 @@
 //! An entry is committed when any quorum has persisted it. So the followers can write it in
 //! parallel with the leader, and a write waits for one fsync instead of two.
 
-use kvproto::eraftpb::{Message, MessageType};
+use kvproto::eraftpb::MessageType;
 use kvproto::raft_serverpb::RaftMessage;
-use raft::Ready;
 use raft_log_engine::RaftLog;
 
-use super::{Peer, term_or_vote_changed};
+use super::Peer;
 
 impl<L: RaftLog> Peer<L> {
-    /// Removes and returns the messages that may be sent before the round's log is written.
+    /// Moves the messages that need not wait for the end of the round to `early`.
     pub(super) fn take_early_messages(
         &self,
-        messages: &mut Vec<Message>,
-        ready: &Ready,
-    ) -> Vec<RaftMessage> {
-        let needs_sync = |state| term_or_vote_changed(&self.saved, state);
-        // A leader whose term is not persisted could, after a crash, send different entries for the
-        // same indexes. And the commit of a conf change is broadcast at once, before it is applied
-        // here.
-        if !self.is_leader()
-            || ready.hs().is_some_and(needs_sync)
-            || self.raft.raft.has_pending_conf()
-        {
-            return Vec::new();
+        messages: &mut Vec<RaftMessage>,
+        early: &mut Vec<RaftMessage>,
+    ) {
+        // The commit of a conf change is broadcast at once, before it is applied here. And messages
+        // that are still in the outbox must not be overtaken.
+        if self.raft.raft.has_pending_conf() || !self.outbox.is_empty() {
+            return;
         }
         let applied = self.apply.applied().index;
-        let early = messages.extract_if(.., |message| match message.get_msg_type() {
-            MessageType::MsgAppend if !message.entries.is_empty() => true,
-            MessageType::MsgAppend | MessageType::MsgHeartbeat => message.commit <= applied,
-            _ => false,
-        });
-        let early = early.filter_map(|mut message| {
+        let is_early = |message: &mut RaftMessage| {
+            let message = message.get_message();
+            match message.get_msg_type() {
+                MessageType::MsgAppend if !message.entries.is_empty() => true,
+                MessageType::MsgAppend | MessageType::MsgHeartbeat => message.commit <= applied,
+                _ => false,
+            }
+        };
+        early.extend(messages.extract_if(.., is_early).map(|mut message| {
             // No follower may apply a region change that readers on this store do not see yet.
-            message.commit = message.commit.min(applied);
-            self.wrap_message(message)
-        });
-        early.collect()
+            let commit = &mut message.mut_message().commit;
+            *commit = applied.min(*commit);
+            message
+        }));
     }
 }

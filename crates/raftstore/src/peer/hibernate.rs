@@ -1,12 +1,12 @@
 //! Hibernation of idle regions.
 //!
 //! With store liveness, an idle region needs neither ticks nor Raft heartbeats to keep its leader.
-//! So each peer hibernates on its own once all peers have the same log. Any request or message
-//! wakes it up.
+//! So each peer hibernates on its own once all peers on live stores have the same log. Any request
+//! or message wakes it up.
 
 use raft_log_engine::RaftLog;
 
-use super::Peer;
+use super::{Flow, Peer};
 use crate::members;
 
 /// The term, last index and commit index, and for how many ticks they have not changed.
@@ -30,7 +30,7 @@ impl<L: RaftLog> Peer<L> {
             return false;
         }
         let has_all = log.committed == log.last_index() && log.committed == self.applied().0;
-        if !has_all || self.corrupt || self.is_restoring() || self.is_apply_blocked() {
+        if !has_all || self.is_paused() || self.is_writing_log() {
             return false;
         }
         let may_hibernate = if self.is_leader() {
@@ -42,7 +42,10 @@ impl<L: RaftLog> Peer<L> {
             // Free the buffers for in-flight work: they take kilobytes and are empty.
             self.raft.raft.maybe_free_inflight_buffers();
             self.raft.raft.raft_log.unstable.entries.shrink_to_fit();
+            self.raft.mut_store().shrink();
             self.proposals.shrink();
+            self.log_writes.shrink();
+            self.flow = Flow::default();
         }
         may_hibernate
     }
@@ -52,22 +55,33 @@ impl<L: RaftLog> Peer<L> {
         let last = raft.raft_log.last_index();
         let others = self.region().get_peers().iter();
         let mut others = others.filter(|it| it.get_id() != self.me.get_id());
+        let is_caught_up = |peer_id| {
+            let progress = raft.prs().get(peer_id);
+            progress.is_some_and(|it| it.matched == last) && self.is_supported_by(peer_id)
+        };
+        // The peer is already reported as down, and its store's return wakes this leader up.
+        let is_down = |peer_id| self.is_silent(peer_id) && self.is_on_silent_store(peer_id);
         self.lease.uses_support()
             && raft.lead_transferee.is_none()
             && !raft.has_pending_conf()
             && !members::is_joint(self.region())
             && self.reads.is_empty()
-            && others.all(|it| {
-                let progress = raft.prs().get(it.get_id());
-                progress.is_some_and(|it| it.matched == last) && self.is_supported_by(it.get_id())
-            })
+            && !self.is_checking_consistency()
+            && others.all(|it| is_caught_up(it.get_id()) || is_down(it.get_id()))
+            && members::voters(self.region())
+                .iter()
+                .all(|set| self.has_responsive_quorum(set))
     }
 
     /// Checks on a peer that has hibernated for long. Otherwise a fault that affects only this
     /// region would go unnoticed.
-    pub(crate) fn check_hibernated(&mut self) {
+    pub(crate) fn check_hibernated(&mut self, ticks: usize) {
+        let silence = self.membership.silence.keys().copied();
+        for peer_id in silence.filter(|id| self.is_silent(*id)).collect::<Vec<_>>() {
+            *self.membership.silence.entry(peer_id).or_default() += ticks;
+        }
         self.broadcast_heartbeat();
         // After a few such checks without a message from the leader, a follower probes it.
-        self.leaderless += self.context.config.missing_leader_ticks / 2;
+        self.role.leaderless += self.context.config.missing_leader_ticks / 2;
     }
 }

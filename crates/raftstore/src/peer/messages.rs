@@ -36,12 +36,22 @@ impl<L: RaftLog> Peer<L> {
     /// Handles a message from another peer. The store has checked that it is addressed to this
     /// peer.
     pub fn step(&mut self, mut message: RaftMessage) {
-        if self.corrupt || self.is_restoring() {
+        let from = message.take_from_peer();
+        let is_member = crate::members::by_id(self.region(), from.get_id()).is_some();
+        if self.is_quarantined() && !is_member {
+            // The sender may be the leader, which has to learn of the quarantine.
+            self.membership
+                .peer_cache
+                .insert(from.get_id(), from.clone());
+        }
+        if self.is_quarantined() || self.is_restoring() {
             return;
         }
-        let from = message.take_from_peer();
         let tag = LivenessTag::from_bytes(message.get_extra_ctx());
-        let message = message.take_message();
+        let mut message = message.take_message();
+        if is_member && let Some(what) = self.lost_entries(&message) {
+            return self.quarantine(what);
+        }
         if let Err(what) = self.check_message(&message) {
             if is_from_leader(&message) && message.term < self.term() {
                 // A former leader's messages may arrive after a partition heals, and need not match
@@ -58,22 +68,28 @@ impl<L: RaftLog> Peer<L> {
             );
             return;
         }
-        if crate::members::by_id(self.region(), from.get_id()).is_none() {
-            self.peer_cache.insert(from.get_id(), from.clone());
+        if !is_member {
+            self.membership
+                .peer_cache
+                .insert(from.get_id(), from.clone());
         }
         if self.is_leader() {
-            self.has_returned |= self.is_silent(message.from);
-            self.silence.insert(message.from, 0);
+            self.membership.needs_report |= self.is_silent(message.from);
+            self.membership.silence.insert(message.from, 0);
         }
         if is_from_leader(&message) {
-            self.leaderless = 0;
+            self.role.leaderless = 0;
         }
         if message.get_msg_type() == MessageType::MsgTransferLeader {
             // raft-rs would treat it as a request to transfer leadership.
             self.respond_to_transfer_request(&message);
             return;
         }
-        if self.breaks_vote_guard(&message) {
+        let is_timeout = message.get_msg_type() == MessageType::MsgTimeoutNow;
+        if self.breaks_vote_guard(&message)
+            || (is_timeout && !self.can_campaign())
+            || !self.correct_rejection(&mut message)
+        {
             return;
         }
         if let Some(LivenessTag::Bound(support)) = tag
@@ -92,20 +108,52 @@ impl<L: RaftLog> Peer<L> {
         self.set_election_timeout();
     }
 
+    /// Describes the loss, if `message` shows that this peer has lost entries that it acknowledged:
+    /// the commit index in a Raft heartbeat never exceeds the follower's match index.
+    fn lost_entries(&self, message: &Message) -> Option<String> {
+        let last = self.raft.raft.raft_log.last_index();
+        let is_current = (self.term()..=MAX_TERM).contains(&message.term);
+        let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
+        (is_heartbeat && is_current && message.commit > last).then(|| {
+            format!(
+                "its log ends at index {last}, but it has acknowledged index {}; the data directory may be an earlier copy",
+                message.commit
+            )
+        })
+    }
+
+    /// Keeps a delayed rejection from moving a follower's next index to or below its match index,
+    /// as it would in raft-rs. Returns `false` if the message must be dropped.
+    fn correct_rejection(&self, message: &mut Message) -> bool {
+        let is_rejection = message.get_msg_type() == MessageType::MsgAppendResponse
+            && message.reject
+            && message.request_snapshot == raft::INVALID_INDEX;
+        if !is_rejection || !self.is_leader() || message.term != self.term() {
+            return true;
+        }
+        let raft = &self.raft.raft;
+        let matched = raft.prs().get(message.from).map_or(0, |it| it.matched);
+        let is_earlier = |term| message.log_term < term;
+        if message.reject_hint < matched || raft.raft_log.term(matched).is_ok_and(is_earlier) {
+            (message.reject_hint, message.log_term) = (message.reject_hint.max(matched), 0);
+        }
+        message.index > matched || matched == 0
+    }
+
     /// Returns whether the peer has been without a leader long enough to send a stale peer check
     /// now.
     pub(crate) fn misses_leader(&self) -> bool {
         let after = self.context.config.missing_leader_ticks;
-        !self.corrupt
+        !self.is_quarantined()
             && !self.is_restoring()
-            && self.leaderless > 0
-            && self.leaderless.is_multiple_of(after)
+            && self.role.leaderless > 0
+            && self.role.leaderless.is_multiple_of(after)
     }
 
     /// Returns the other peers of the region, including those known only from messages.
     pub(crate) fn known_peers(&self) -> Vec<metapb::Peer> {
         let members = self.region().get_peers().iter();
-        let all = members.chain(self.peer_cache.values());
+        let all = members.chain(self.membership.peer_cache.values());
         let others = all.filter(|other| other.get_store_id() != self.context.store_id);
         others.cloned().collect()
     }
@@ -113,7 +161,7 @@ impl<L: RaftLog> Peer<L> {
     /// Remembers peers that may have a newer state of the region.
     pub(crate) fn cache_peers(&mut self, peers: &[metapb::Peer]) {
         let unknown = peers.iter().map(|peer| (peer.get_id(), peer.clone()));
-        self.peer_cache.extend(unknown);
+        self.membership.peer_cache.extend(unknown);
     }
 
     /// Reports that the store of `peer_id` is unreachable.
@@ -134,7 +182,7 @@ impl<L: RaftLog> Peer<L> {
             }
             MessageType::MsgSnapshot => {
                 let metadata = message.get_snapshot().get_metadata();
-                let incoming = self.incoming.as_ref();
+                let incoming = self.incoming.received.as_ref();
                 let expected = incoming.map(|it| (it.at.index, it.at.term));
                 match expected == Some((metadata.index, metadata.term)) {
                     true => Ok(()),
@@ -142,7 +190,7 @@ impl<L: RaftLog> Peer<L> {
                 }
             }
             MessageType::MsgHeartbeat if message.commit > last => Err(format!(
-                "commit index {} exceeds last log index {last}; this store may have lost log entries",
+                "commit index {} exceeds last log index {last}",
                 message.commit
             )),
             MessageType::MsgAppend => {

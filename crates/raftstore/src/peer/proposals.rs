@@ -11,7 +11,8 @@ use std::collections::VecDeque;
 use kv::region_error;
 use runtime::Instant;
 
-use crate::command::{Done, Rejection, Reply};
+use super::proposal_batch::ProposalBatch;
+use crate::command::{Done, Rejection, Reply, WriteCommand};
 use crate::log::Position;
 
 pub(super) struct Proposal {
@@ -25,27 +26,39 @@ pub(super) struct Proposal {
 }
 
 #[derive(Default)]
-pub(super) struct Proposals(VecDeque<Proposal>);
+pub(super) struct Proposals {
+    /// The writes for the next entry.
+    pub(super) batch: ProposalBatch,
+    /// The appended entries, in log order.
+    pending: VecDeque<Proposal>,
+    /// The unapplied proposal that changes the region's range, if any.
+    pub(super) changing: Option<Position>,
+    /// Writes that wait for that proposal.
+    pub(super) held: Vec<WriteCommand>,
+}
 
 impl Proposals {
     pub(super) fn push(&mut self, proposal: Proposal) {
-        let last = self.0.back().map(|last| last.at);
+        let last = self.pending.back().map(|last| last.at);
         assert!(
             last.is_none_or(|last| last.term < proposal.at.term || last.index < proposal.at.index),
             "proposal {:?} after {last:?}",
             proposal.at
         );
-        self.0.push_back(proposal);
+        self.pending.push_back(proposal);
     }
 
     pub(super) fn shrink(&mut self) {
-        self.0.shrink_to_fit();
+        self.pending.shrink_to_fit();
     }
 
     /// Notifies the proposal at `at`, if any, that its entry is committed.
     pub(super) fn committed(&mut self, at: Position) {
-        let mut waiting = self.0.iter_mut();
-        if let Some(proposal) = waiting.find(|proposal| proposal.at == at)
+        let order = |at: Position| (at.term, at.index);
+        let found = self
+            .pending
+            .binary_search_by_key(&order(at), |it| order(it.at));
+        if let Some(proposal) = found.ok().map(|place| &mut self.pending[place])
             && proposal.certain
         {
             proposal
@@ -59,10 +72,10 @@ impl Proposals {
     /// own proposal. Terms never decrease along a log, so no proposal of an older term can follow
     /// this entry.
     pub(super) fn applied(&mut self, at: Position) -> Option<Proposal> {
-        while let Some(first) = self.0.front()
+        while let Some(first) = self.pending.front()
             && (first.at.index <= at.index || first.at.term < at.term)
         {
-            let first = self.0.pop_front()?;
+            let first = self.pending.pop_front()?;
             if first.at == at {
                 return Some(first);
             }
@@ -73,14 +86,14 @@ impl Proposals {
 
     /// Abandons the proposals up to `index`, which a snapshot covers.
     pub(super) fn skip_to(&mut self, index: u64) {
-        while let Some(first) = self.0.pop_front_if(|first| first.at.index <= index) {
+        while let Some(first) = self.pending.pop_front_if(|first| first.at.index <= index) {
             first.overtaken();
         }
     }
 
     /// Fails the callbacks of all proposals, although their outcome is still open.
     pub(super) fn fail_all(&mut self, error: &Rejection) {
-        for reply in self.0.iter_mut().flat_map(|it| it.replies.drain(..)) {
+        for reply in self.pending.iter_mut().flat_map(|it| it.replies.drain(..)) {
             reply.finish(Err(error.clone()));
         }
     }
@@ -88,7 +101,7 @@ impl Proposals {
     /// Abandons all proposals of a removed or partitioned peer. They may still be applied on other
     /// peers.
     pub(super) fn abandon(&mut self) {
-        self.0.drain(..).for_each(Proposal::overtaken);
+        self.pending.drain(..).for_each(Proposal::overtaken);
     }
 }
 

@@ -17,12 +17,13 @@ use protobuf::Message;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
+use super::Peer;
 use super::proposal_batch::size_of;
 use super::proposals::Proposal;
-use super::{Peer, Position};
 use crate::apply::{changes_of, check_write_request, flags, split_region};
 use crate::command::{AdminCommand, ReadCommand, Rejection, Reply, RequestContext, WriteCommand};
 use crate::epoch::EpochCheck;
+use crate::log::Position;
 use crate::rejections;
 
 /// Upper bound of an entry's overhead beyond keys and values: header, tags and lengths.
@@ -35,8 +36,8 @@ type Checked = Result<(), Rejection>;
 impl<L: RaftLog> Peer<L> {
     /// Adds a write to the batch that is proposed when the next round begins.
     pub fn write(&mut self, mut command: WriteCommand, now: Instant) {
-        if self.changing.is_some() {
-            self.held.push(command);
+        if self.proposals.changing.is_some() {
+            self.proposals.held.push(command);
             return;
         }
         if let Err(error) = self.check_write(&mut command, now) {
@@ -49,10 +50,11 @@ impl<L: RaftLog> Peer<L> {
         let limit = config
             .shared_entry_max_bytes
             .min(config.entry_max_bytes - ENTRY_OVERHEAD_BYTES);
-        if !self.proposal_batch.takes(&header, bytes, limit) {
+        if !self.proposals.batch.takes(&header, bytes, limit) {
             self.propose_batch(now);
         }
-        self.proposal_batch
+        self.proposals
+            .batch
             .push(header, command.requests, bytes, command.reply);
     }
 
@@ -83,7 +85,7 @@ impl<L: RaftLog> Peer<L> {
             _ => self.propose(&command, vec![reply], now),
         };
         if changes_range {
-            self.changing = at;
+            self.proposals.changing = at;
             if at.is_some() {
                 self.lease.suspend();
             }
@@ -121,19 +123,19 @@ impl<L: RaftLog> Peer<L> {
 
     /// Resubmits the writes held for a range change, which has been applied or never will be.
     pub(super) fn release_held(&mut self, now: Instant) {
-        if self.changing.take().is_some() {
+        if self.proposals.changing.take().is_some() {
             self.lease.resume();
             self.supporters_changed();
             self.raft.skip_bcast_commit(true);
-            for command in std::mem::take(&mut self.held) {
+            for command in std::mem::take(&mut self.proposals.held) {
                 self.write(command, now);
             }
         }
     }
 
     pub(super) fn propose_batch(&mut self, now: Instant) {
-        if !self.proposal_batch.is_empty() {
-            let (command, replies) = self.proposal_batch.take();
+        if !self.proposals.batch.is_empty() {
+            let (command, replies) = self.proposals.batch.take();
             self.propose(&command, replies, now);
         }
     }
@@ -155,7 +157,16 @@ impl<L: RaftLog> Peer<L> {
         header
     }
 
-    pub(super) fn propose(
+    /// Proposes an admin command of the store itself, which is valid in any epoch.
+    pub(super) fn propose_own(&mut self, request: AdminRequest, now: Instant) -> Option<Position> {
+        let mut command = RaftCmdRequest::default();
+        command.mut_header().set_region_id(self.region().get_id());
+        command.mut_header().set_peer(self.me.clone());
+        command.set_admin_request(request);
+        self.propose(&command, Vec::new(), now)
+    }
+
+    fn propose(
         &mut self,
         command: &RaftCmdRequest,
         replies: Vec<Box<dyn Reply>>,
@@ -170,8 +181,7 @@ impl<L: RaftLog> Peer<L> {
                 // be mistaken for it.
                 false if !self.is_leader() => Err("the peer is no longer leader".to_owned()),
                 false => self
-                    .raft
-                    .propose(Vec::new(), data)
+                    .propose_within_windows(data)
                     .map_err(|error| error.to_string()),
             }
         });
@@ -359,7 +369,7 @@ impl<L: RaftLog> Peer<L> {
         if !self.has_own_entry_applied() {
             return reject("the leader has not applied an entry of its term yet");
         }
-        if self.changing.is_some()
+        if self.proposals.changing.is_some()
             && EpochCheck::by(kind) != EpochCheck::by(AdminCmdType::CompactLog)
         {
             return reject("a split or flashback command is in flight");

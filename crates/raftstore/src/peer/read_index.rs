@@ -39,6 +39,11 @@ impl Reads {
         self.queued.is_empty() && self.pending.is_empty()
     }
 
+    /// Returns whether reads wait for a read index request to start.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
     /// Requests a quorum round without a read, so that later reads find a valid lease.
     pub(super) fn renew_lease(&mut self) {
         self.renew = self.pending.is_empty();

@@ -11,7 +11,7 @@ impl<L: RaftLog> Peer<L> {
     /// `None` if this peer is not the leader. The region's size is not set: only the engine knows
     /// it.
     pub fn region_heartbeat(&self) -> Option<RegionHeartbeatRequest> {
-        if !self.is_leader() || self.corrupt {
+        if !self.is_leader() {
             return None;
         }
         let mut heartbeat = RegionHeartbeatRequest::default();
@@ -29,11 +29,7 @@ impl<L: RaftLog> Peer<L> {
         let silent =
             members.filter(|it| it.get_id() != self.me.get_id() && self.is_silent(it.get_id()));
         let silent = silent.map(|member| {
-            let ticks = self
-                .silence
-                .get(&member.get_id())
-                .copied()
-                .unwrap_or_default();
+            let ticks = self.silent_ticks(member.get_id());
             let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
             let silence = self.context.config.tick_interval.saturating_mul(ticks);
             let mut stats = PeerStats::default();

@@ -1,47 +1,88 @@
-//! Wraps outgoing raft-rs messages in `RaftMessage` for other stores.
+//! Wraps outgoing raft-rs messages in `RaftMessage`, and releases them at the end of a round.
+//!
+//! No follower may apply a region change that readers on the leader's store do not see yet. So
+//! while such a change is unapplied here, the leader advertises its applied index as the commit
+//! index, and broadcasts the real one afterwards.
 
+use fail::fail_point;
 use kvproto::eraftpb::{Message, MessageType};
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto::metapb;
+use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use raft_log_engine::RaftLog;
 
 use super::{Peer, messages};
 use crate::members;
 use crate::output::Output;
 
-impl<L: RaftLog> Peer<L> {
-    /// Adds raft-rs messages to `output`, with the metadata that the receiver needs.
-    pub(super) fn send(&mut self, messages: Vec<Message>, output: &mut Output) {
-        for mut message in messages {
-            message.commit = self.advertised_commit(message.commit);
-            let kind = message.get_msg_type();
-            if kind == MessageType::MsgTimeoutNow {
-                // From now on the transferee may become leader at any time.
-                self.lease.end();
-            }
-            let Some(message) = self.wrap_message(message) else {
-                continue;
-            };
-            self.tag_sent(&message);
-            if kind != MessageType::MsgSnapshot {
-                output.messages.push(message);
-                continue;
-            }
-            let index = message.get_message().get_snapshot().get_metadata().index;
-            match self.outgoing.remove(&index) {
-                Some(files) => output.snapshots.push((message, files)),
-                None => self.snapshot_sent(message.get_to_peer().get_id(), false),
-            }
-        }
+/// The messages that leave the peer at the end of the round.
+#[derive(Default)]
+pub(super) struct Outbox {
+    messages: Vec<RaftMessage>,
+    /// The followers from which the commit index was withheld.
+    withheld_from: Vec<metapb::Peer>,
+}
+
+impl Outbox {
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
     }
 
-    pub(super) fn wrap_message(&self, message: Message) -> Option<RaftMessage> {
+    pub(super) fn push(&mut self, message: RaftMessage) {
+        self.messages.push(message);
+    }
+
+    pub(super) fn push_all(&mut self, messages: Vec<RaftMessage>) {
+        match self.messages.is_empty() {
+            true => self.messages = messages,
+            false => self.messages.extend(messages),
+        }
+    }
+}
+
+/// Builds a message that is not for raft-rs.
+pub(crate) fn extra_message(
+    region: &metapb::Region,
+    from: &metapb::Peer,
+    to: &metapb::Peer,
+    kind: ExtraMessageType,
+) -> RaftMessage {
+    let mut message = envelope(region, from, to);
+    message.mut_extra_msg().set_field_type(kind);
+    message
+}
+
+fn envelope(region: &metapb::Region, from: &metapb::Peer, to: &metapb::Peer) -> RaftMessage {
+    let mut message = RaftMessage::default();
+    message.set_region_id(region.get_id());
+    message.set_from_peer(from.clone());
+    message.set_to_peer(to.clone());
+    message.set_region_epoch(region.get_region_epoch().clone());
+    message
+}
+
+impl<L: RaftLog> Peer<L> {
+    /// Adds the metadata that the receivers need, and accounts for the messages as sent.
+    pub(super) fn wrap_all(&mut self, messages: Vec<Message>) -> Vec<RaftMessage> {
+        let mut wrapped = Vec::with_capacity(messages.len());
+        for message in messages {
+            match message.get_msg_type() {
+                // From now on the transferee may become leader at any time.
+                MessageType::MsgTimeoutNow => self.lease.end(),
+                MessageType::MsgAppend => self.charge_new_entries(&message),
+                _ => {}
+            }
+            if let Some(message) = self.wrap_message(message) {
+                self.tag_sent(&message);
+                wrapped.push(message);
+            }
+        }
+        wrapped
+    }
+
+    fn wrap_message(&self, message: Message) -> Option<RaftMessage> {
         let to = members::by_id(self.region(), message.to)
-            .or_else(|| self.peer_cache.get(&message.to))?;
-        let mut wrapped = RaftMessage::default();
-        wrapped.set_region_id(self.region().get_id());
-        wrapped.set_from_peer(self.me.clone());
-        wrapped.set_to_peer(to.clone());
-        wrapped.set_region_epoch(self.region().get_region_epoch().clone());
+            .or_else(|| self.membership.peer_cache.get(&message.to))?;
+        let mut wrapped = envelope(self.region(), &self.me, to);
         if self.is_initialized() && messages::is_initial(&message) {
             wrapped.set_start_key(self.region().get_start_key().to_vec());
             wrapped.set_end_key(self.region().get_end_key().to_vec());
@@ -51,5 +92,50 @@ impl<L: RaftLog> Peer<L> {
         }
         wrapped.set_message(message);
         Some(wrapped)
+    }
+
+    /// Moves the messages of this round to `output`.
+    pub(super) fn flush_outbox(&mut self, output: &mut Output) {
+        let (is_changing, applied) = (self.has_unapplied_change(), self.apply.applied().index);
+        if !is_changing && !self.outbox.withheld_from.is_empty() {
+            self.send_withheld_commit(output);
+        }
+        for mut message in std::mem::take(&mut self.outbox.messages) {
+            let inner = message.get_message();
+            match inner.get_msg_type() {
+                MessageType::MsgSnapshot => {
+                    self.send_snapshot(message, output);
+                    continue;
+                }
+                MessageType::MsgAppend | MessageType::MsgHeartbeat
+                    if is_changing && inner.commit > applied =>
+                {
+                    message.mut_message().commit = applied;
+                    if !self.outbox.withheld_from.contains(message.get_to_peer()) {
+                        let to = message.get_to_peer().clone();
+                        self.outbox.withheld_from.push(to);
+                    }
+                }
+                _ => {}
+            }
+            output.messages.push(message);
+        }
+    }
+
+    fn has_unapplied_change(&self) -> bool {
+        fail_point!("raftstore_lease_while_splitting", |_| false);
+        self.is_leader() && (self.proposals.changing.is_some() || self.raft.raft.has_pending_conf())
+    }
+
+    fn send_withheld_commit(&mut self, output: &mut Output) {
+        self.raft.ping();
+        for follower in std::mem::take(&mut self.outbox.withheld_from) {
+            // A removed peer gets no further Raft messages.
+            if members::by_id(self.region(), follower.get_id()).is_none() {
+                let mut tombstone = envelope(self.region(), &self.me, &follower);
+                tombstone.set_is_tombstone(true);
+                output.messages.push(tombstone);
+            }
+        }
     }
 }

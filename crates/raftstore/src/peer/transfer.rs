@@ -24,16 +24,16 @@ impl<L: RaftLog> Peer<L> {
     /// Counts a tick of the pending transfer, and aborts it on timeout.
     pub(super) fn limit_transfer(&mut self) {
         let is_pending = self.raft.raft.lead_transferee.is_some();
-        self.transfer_ticks = if is_pending {
-            self.transfer_ticks + 1
+        self.role.transfer_ticks = if is_pending {
+            self.role.transfer_ticks + 1
         } else {
             0
         };
-        if self.transfer_ticks > TICKS_MAX {
+        if self.role.transfer_ticks > TICKS_MAX {
             // The transferee may still win if `MsgTimeoutNow` arrives late. That is safe, because
             // the lease has ended.
             self.raft.raft.abort_leader_transfer();
-            self.transfer_ticks = 0;
+            self.role.transfer_ticks = 0;
         }
     }
 
@@ -42,7 +42,11 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn renew_term_after_failed_transfer(&mut self) {
         let raft = &self.raft.raft;
         let has_failed = self.lease.has_ended() && raft.lead_transferee.is_none();
-        if !has_failed || self.corrupt || !self.has_own_entry_applied() || raft.has_pending_conf() {
+        if !has_failed
+            || !self.can_campaign()
+            || !self.has_own_entry_applied()
+            || raft.has_pending_conf()
+        {
             return;
         }
         let sets = members::voters(self.region());
@@ -69,9 +73,9 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// Store liveness detects a failed store seconds before Raft or PD does.
-    fn is_on_silent_store(&self, peer_id: u64) -> bool {
+    pub(super) fn is_on_silent_store(&self, peer_id: u64) -> bool {
         let member = members::by_id(self.region(), peer_id);
-        let known = self.liveness.as_ref().zip(member);
+        let known = self.support.liveness.as_ref().zip(member);
         known.is_some_and(|(liveness, member)| liveness.is_silent(member.get_store_id()))
     }
 
@@ -110,8 +114,8 @@ impl<L: RaftLog> Peer<L> {
         );
         votes
             && self.raft.raft.promotable()
-            && self.incoming.is_none()
-            && !self.corrupt
+            && self.incoming.received.is_none()
+            && !self.is_quarantined()
             && !self.is_restoring()
     }
 

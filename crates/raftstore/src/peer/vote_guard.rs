@@ -35,7 +35,7 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use super::liveness_tag::LivenessTag;
-use super::{Peer, is_from_leader};
+use super::{Peer, extra_message, is_from_leader};
 use crate::lease::LeaseBasis;
 use crate::members;
 use crate::output::Output;
@@ -50,7 +50,7 @@ struct Binding {
 
 /// The restriction on a peer's votes that protects the lease of the leader it acknowledged last.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct VoteGuard {
+struct VoteGuard {
     leader_id: u64,
     /// The leader's store. It is kept when the guard is cleared.
     store_id: u64,
@@ -66,9 +66,18 @@ pub(super) struct VoteGuard {
     needs_probe: bool,
 }
 
+/// The state behind the lease, on the leader and on its followers.
+#[derive(Default)]
+pub(super) struct Support {
+    /// The store's liveness state, if store liveness is enabled.
+    pub(super) liveness: Option<Arc<Liveness>>,
+    guard: VoteGuard,
+    supporters: Supporters,
+}
+
 /// The support that binds a leader's followers.
 #[derive(Default)]
-pub(super) struct Supporters {
+struct Supporters {
     /// The support, by the peer id of the bound follower.
     by: BTreeMap<u64, Supporter>,
     /// The lease basis must be rebuilt.
@@ -94,30 +103,30 @@ impl<L: RaftLog> Peer<L> {
         if !votes || message.term < self.term() || is_transfer_vote(message) {
             return false;
         }
-        if self.vote_guard.leader_id == message.from {
+        if self.support.guard.leader_id == message.from {
             // The former leader is campaigning, so it has stepped down. raft-rs would ignore it for
             // an election timeout after its last heartbeat. But a request for the current term may
             // be a delayed one from before its election.
-            if self.liveness.is_some() && message.term > self.term() {
+            if self.support.liveness.is_some() && message.term > self.term() {
                 self.clear_vote_guard();
             }
             return false;
         }
         let is_bound = self.is_bound();
-        self.vote_guard.needs_probe |= is_bound;
-        self.vote_guard.ticks > 0 || is_bound
+        self.support.guard.needs_probe |= is_bound;
+        self.support.guard.ticks > 0 || is_bound
     }
 
     /// Returns whether support still forbids this peer to help elect another leader. Clears the
     /// guard if the support has expired.
     pub(super) fn is_bound(&mut self) -> bool {
-        let Some(binding) = self.vote_guard.binding else {
+        let Some(binding) = self.support.guard.binding else {
             return false;
         };
         fail_point!("raftstore_bond_forgotten", |_| false);
-        let liveness = self.liveness.as_ref();
-        let kept =
-            liveness.is_some_and(|it| it.still_supports(self.vote_guard.store_id, binding.support));
+        let liveness = self.support.liveness.as_ref();
+        let kept = liveness
+            .is_some_and(|it| it.still_supports(self.support.guard.store_id, binding.support));
         if !kept {
             self.clear_vote_guard();
         }
@@ -127,9 +136,9 @@ impl<L: RaftLog> Peer<L> {
     /// Clears the guard once the leader can no longer rely on it. Also expires the election timer,
     /// because raft-rs ignores vote requests while it remembers a recent leader.
     fn clear_vote_guard(&mut self) {
-        self.vote_guard = VoteGuard {
-            store_id: self.vote_guard.store_id,
-            incarnation: self.vote_guard.incarnation,
+        self.support.guard = VoteGuard {
+            store_id: self.support.guard.store_id,
+            incarnation: self.support.guard.incarnation,
             ..VoteGuard::default()
         };
         if !self.is_leader() {
@@ -141,13 +150,13 @@ impl<L: RaftLog> Peer<L> {
     /// Handles the withdrawal of support from an incarnation of another store. Returns whether the
     /// region's leader was on that store and no other leader is known.
     pub(crate) fn loses_leader_on(&mut self, (store_id, incarnation): (u64, u64)) -> bool {
-        let from = (self.vote_guard.store_id, self.vote_guard.incarnation);
+        let from = (self.support.guard.store_id, self.support.guard.incarnation);
         if self.is_leader() || from != (store_id, incarnation) {
             return false;
         }
         // A follower that never reported a binding is free as well: its leader relies only on
         // support.
-        let is_free = self.vote_guard.ticks == 0 && !self.is_bound();
+        let is_free = self.support.guard.ticks == 0 && !self.is_bound();
         if is_free {
             self.clear_vote_guard();
         }
@@ -163,9 +172,9 @@ impl<L: RaftLog> Peer<L> {
             incarnation,
             binding,
             ..
-        } = self.vote_guard;
+        } = self.support.guard;
         let is_unbound = self.has_leader() && incarnation != 0 && binding.is_none();
-        let liveness = self.liveness.as_ref().filter(|_| is_unbound)?;
+        let liveness = self.support.liveness.as_ref().filter(|_| is_unbound)?;
         let is_lost = liveness.support_for(store_id, incarnation).is_none()
             && self.loses_leader_on((store_id, incarnation));
         is_lost.then_some((store_id, incarnation))
@@ -174,13 +183,13 @@ impl<L: RaftLog> Peer<L> {
     /// Returns whether this peer is the leader, or has acknowledged one since its guard was last
     /// cleared.
     pub(crate) fn has_leader(&self) -> bool {
-        self.is_leader() || self.vote_guard.leader_id != raft::INVALID_ID
+        self.is_leader() || self.support.guard.leader_id != raft::INVALID_ID
     }
 
     /// Sets the guard after raft-rs has accepted a message from the leader.
     pub(super) fn acknowledge_leader(&mut self, leader: &metapb::Peer, tag: Option<LivenessTag>) {
         let must_report_binding = matches!(tag, Some(LivenessTag::RequestsBinding(_)));
-        self.vote_guard = match (&self.liveness, tag) {
+        self.support.guard = match (&self.support.liveness, tag) {
             (
                 Some(liveness),
                 Some(
@@ -199,14 +208,16 @@ impl<L: RaftLog> Peer<L> {
                         term: self.raft.raft.term,
                         support,
                     }),
-                    must_report_binding: must_report_binding || self.vote_guard.must_report_binding,
+                    must_report_binding: must_report_binding
+                        || self.support.guard.must_report_binding,
                     needs_probe: false,
                 }
             }
             // The leader of a term never returns to a time-based lease. It sent this message before
             // its switch to support, or its version does not tag snapshots.
             _ if self
-                .vote_guard
+                .support
+                .guard
                 .binding
                 .is_some_and(|it| it.term == self.term()) =>
             {
@@ -224,9 +235,9 @@ impl<L: RaftLog> Peer<L> {
     /// Handles the notice that the leader of `term` has stepped down. Returns whether this follower
     /// was bound to it.
     pub(crate) fn release(&mut self, from: &metapb::Peer, term: u64) -> bool {
-        let binding = self.vote_guard.binding;
+        let binding = self.support.guard.binding;
         let is_over = binding.is_some_and(|binding| binding.term <= term);
-        if is_over && self.vote_guard.leader_id == from.get_id() {
+        if is_over && self.support.guard.leader_id == from.get_id() {
             self.clear_vote_guard();
             return true;
         }
@@ -235,18 +246,18 @@ impl<L: RaftLog> Peer<L> {
 
     /// Returns whether [`probe_leader`](Self::probe_leader) may have a message to send.
     pub(super) fn needs_leader_probe(&self) -> bool {
-        self.vote_guard.needs_probe
+        self.support.guard.needs_probe
     }
 
     /// Returns a probe that asks the leader to which this follower is bound whether it still leads,
     /// if one is needed.
     pub(super) fn probe_leader(&mut self) -> Option<RaftMessage> {
-        let needs_probe = std::mem::take(&mut self.vote_guard.needs_probe);
-        let binding = self.vote_guard.binding.filter(|_| needs_probe)?;
+        let needs_probe = std::mem::take(&mut self.support.guard.needs_probe);
+        let binding = self.support.guard.binding.filter(|_| needs_probe)?;
         // The leader may have been removed from the region, which could be why it is silent.
         let mut leader = metapb::Peer::default();
-        leader.set_id(self.vote_guard.leader_id);
-        leader.set_store_id(self.vote_guard.store_id);
+        leader.set_id(self.support.guard.leader_id);
+        leader.set_store_id(self.support.guard.store_id);
         let tag = LivenessTag::LeaderProbe(binding.term);
         Some(tagged_message(self.region(), &self.me, &leader, tag))
     }
@@ -254,7 +265,7 @@ impl<L: RaftLog> Peer<L> {
     /// Takes over the guard of the peer that this one replaces. That peer may have just
     /// acknowledged a leader, whose lease must stay protected.
     pub(crate) fn inherit_vote_guard(&mut self, before: &Self) {
-        self.vote_guard = before.vote_guard;
+        self.support.guard = before.support.guard;
         let (term, leader) = (before.term(), before.raft.raft.leader_id);
         if leader != raft::INVALID_ID && term >= self.term() {
             self.raft.raft.become_follower(term, leader);
@@ -265,13 +276,13 @@ impl<L: RaftLog> Peer<L> {
     /// Advances the guard by one tick. Returns whether the peer is bound by support: it then does
     /// not campaign and needs no Raft heartbeats.
     pub(super) fn tick_vote_guard(&mut self) -> bool {
-        self.vote_guard.ticks = self.vote_guard.ticks.saturating_sub(1);
+        self.support.guard.ticks = self.support.guard.ticks.saturating_sub(1);
         if self.is_leader() || !self.is_bound() {
             return false;
         }
         // A higher term or a long silence may indicate a fault that affects only this region.
-        self.vote_guard.needs_probe |= self.raft.raft.leader_id == raft::INVALID_ID
-            || self.leaderless > self.context.config.missing_leader_ticks;
+        self.support.guard.needs_probe |= self.raft.raft.leader_id == raft::INVALID_ID
+            || self.role.leaderless > self.context.config.missing_leader_ticks;
         true
     }
 }
@@ -281,7 +292,7 @@ impl<L: RaftLog> Peer<L> {
     /// Returns whether the lease can be based on support: in each voter set, a quorum is on stores
     /// that are not known to lack store liveness.
     fn can_use_support(&self) -> bool {
-        let Some(liveness) = &self.liveness else {
+        let Some(liveness) = &self.support.liveness else {
             return false;
         };
         let has_liveness = |id: &u64| {
@@ -295,8 +306,8 @@ impl<L: RaftLog> Peer<L> {
 
     /// Resets the guard and the lease when this peer becomes leader in a new term.
     pub(super) fn begin_lease(&mut self) {
-        self.vote_guard = VoteGuard::default();
-        self.supporters = Supporters {
+        self.support.guard = VoteGuard::default();
+        self.support.supporters = Supporters {
             by: BTreeMap::new(),
             has_changed: true,
         };
@@ -307,7 +318,7 @@ impl<L: RaftLog> Peer<L> {
     /// late: a peer skips rounds while apply is stuck, but releases followers that probe it.
     pub(super) fn end_lease_if_deposed(&mut self) {
         let leads_in = self.is_leader().then(|| self.term());
-        if self.led.is_some() && self.led != leads_in {
+        if self.role.led.is_some() && self.role.led != leads_in {
             self.lease.end();
         }
     }
@@ -316,37 +327,39 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn try_switch_to_support(&mut self) {
         if self.is_leader() && !self.lease.uses_support() && self.can_use_support() {
             self.lease.switch_to_support();
-            self.supporters.has_changed = true;
+            self.support.supporters.has_changed = true;
         }
     }
 
     /// Records the support that a follower reports as binding it in this term.
     pub(super) fn record_supporter(&mut self, from: &metapb::Peer, support: HeartbeatResponse) {
-        let liveness = self.liveness.as_ref();
+        let liveness = self.support.liveness.as_ref();
         let supporter = liveness.and_then(|it| it.supporter(from.get_store_id(), support));
         if let Some(supporter) = supporter {
-            self.supporters.by.insert(from.get_id(), supporter);
-            self.supporters.has_changed = true;
+            self.support.supporters.by.insert(from.get_id(), supporter);
+            self.support.supporters.has_changed = true;
         }
     }
 
     /// Marks the lease basis as stale after the peers or their support may have changed.
     pub(super) fn supporters_changed(&mut self) {
-        self.supporters.has_changed = true;
+        self.support.supporters.has_changed = true;
     }
 
     /// Rebuilds the lease basis from the current supporters.
     pub(super) fn update_lease_basis(&mut self) {
-        if !self.supporters.has_changed
+        if !self.support.supporters.has_changed
             || !self.lease.uses_support()
             || !self.has_own_entry_applied()
         {
             return;
         }
-        self.supporters.has_changed = false;
+        self.support.supporters.has_changed = false;
         let sets = members::voters(self.region()).into_iter().map(|set| {
             let own_vote = usize::from(set.contains(&self.me.get_id()));
-            let supporters = set.iter().filter_map(|id| self.supporters.by.get(id));
+            let supporters = set
+                .iter()
+                .filter_map(|id| self.support.supporters.by.get(id));
             (set.len() / 2 + 1 - own_vote, supporters.cloned().collect())
         });
         self.lease.set_basis(LeaseBasis(sets.collect()));
@@ -354,14 +367,14 @@ impl<L: RaftLog> Peer<L> {
 
     /// Returns whether a follower is bound by support, as far as this leader knows.
     pub(super) fn is_supported_by(&self, peer_id: u64) -> bool {
-        let supporter = self.supporters.by.get(&peer_id);
+        let supporter = self.support.supporters.by.get(&peer_id);
         supporter.is_some_and(|supporter| !supporter.is_over())
     }
 
     /// Steps down because no quorum is reachable, and abandons the proposals of this and earlier
     /// terms. Returns whether the peer was the leader.
     pub(crate) fn step_down(&mut self, now: Instant) -> bool {
-        if self.corrupt || self.is_restoring() {
+        if self.is_quarantined() || self.is_restoring() {
             return false;
         }
         let has_led = self.is_leader();
@@ -381,7 +394,7 @@ impl<L: RaftLog> Peer<L> {
     /// Notifies all followers that this peer has stepped down: some may be bound without having
     /// reported it yet.
     pub(super) fn release_followers(&mut self, led: u64, output: &mut Output) {
-        self.supporters.by.clear();
+        self.support.supporters.by.clear();
         if !self.lease.uses_support() {
             return;
         }
@@ -400,7 +413,7 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn tag(&self, message: &Message) -> Option<LivenessTag> {
         match message.get_msg_type() {
             _ if is_from_leader(message) && self.lease.uses_support() => {
-                let incarnation = self.liveness.as_ref()?.incarnation();
+                let incarnation = self.support.liveness.as_ref()?.incarnation();
                 let requests_binding = !self.is_supported_by(message.to);
                 Some(if requests_binding {
                     LivenessTag::RequestsBinding(incarnation)
@@ -409,10 +422,14 @@ impl<L: RaftLog> Peer<L> {
                 })
             }
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
-                if self.vote_guard.must_report_binding
-                    && message.to == self.vote_guard.leader_id =>
+                if self.support.guard.must_report_binding
+                    && message.to == self.support.guard.leader_id =>
             {
-                let binding = self.vote_guard.binding.filter(|it| it.term == message.term);
+                let binding = self
+                    .support
+                    .guard
+                    .binding
+                    .filter(|it| it.term == message.term);
                 binding.map(|binding| LivenessTag::Bound(binding.support))
             }
             _ => None,
@@ -425,13 +442,13 @@ impl<L: RaftLog> Peer<L> {
             LivenessTag::from_bytes(message.get_extra_ctx()),
             Some(LivenessTag::Bound(_))
         ) {
-            self.vote_guard.must_report_binding = false;
+            self.support.guard.must_report_binding = false;
         }
     }
 
     /// Returns whether this peer is a working leader in `term` or a later term.
     pub(crate) fn leads_since(&self, term: u64) -> bool {
-        self.is_leader() && !self.corrupt && self.term() >= term
+        self.is_leader() && self.term() >= term
     }
 
     /// Broadcasts a Raft heartbeat if this peer is the leader.
@@ -441,7 +458,7 @@ impl<L: RaftLog> Peer<L> {
 
     /// Attaches the store's liveness state.
     pub(crate) fn enable_liveness(&mut self, liveness: &Arc<Liveness>) {
-        self.liveness = Some(liveness.clone());
+        self.support.liveness = Some(liveness.clone());
     }
 }
 
@@ -453,13 +470,7 @@ pub(crate) fn tagged_message(
     to: &metapb::Peer,
     tag: LivenessTag,
 ) -> RaftMessage {
-    let mut message = RaftMessage::default();
-    message.set_region_id(region.get_id());
-    message.set_from_peer(from.clone());
-    message.set_to_peer(to.clone());
-    message.set_region_epoch(region.get_region_epoch().clone());
-    let kind = ExtraMessageType::MsgRegionWakeUp;
-    message.mut_extra_msg().set_field_type(kind);
+    let mut message = extra_message(region, from, to, ExtraMessageType::MsgRegionWakeUp);
     message.set_extra_ctx(tag.to_bytes());
     message
 }

@@ -10,6 +10,7 @@
 
 mod files;
 mod make;
+mod outgoing;
 mod restore;
 
 use std::path::Path;
@@ -22,6 +23,7 @@ use kvproto::raft_serverpb::RaftSnapshotData;
 
 pub use files::SnapshotFiles;
 pub use make::{MadeSnapshot, MakeSnapshot};
+pub(crate) use outgoing::{Outgoing, Stage};
 pub use restore::{Restore, Restored};
 pub(crate) use restore::{Unusable, resume};
 
@@ -77,4 +79,9 @@ pub(crate) fn clear(region: &Region, batch: &mut impl WriteBatch) {
     for cf in Cf::DATA {
         batch.delete_range(cf, &start, &end);
     }
+}
+
+/// Adds the deletion of the record of an unfinished restore to `batch`.
+pub(crate) fn forget_restore(region_id: u64, batch: &mut impl WriteBatch) {
+    batch.delete(Cf::Raft, &keys::snapshot_raft_state_key(region_id));
 }

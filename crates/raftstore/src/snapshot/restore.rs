@@ -81,24 +81,17 @@ impl Restore {
     pub fn run(&self, engine: &impl KvEngine, log: &impl RaftLog) -> Result<Restored> {
         let region_id = self.region_id();
         let ended = |outcome| Ok(Restored { region_id, outcome });
-        let paths = match self.persist_files(engine) {
-            Ok(paths) => paths,
-            Err(Error::Corrupt { what, .. }) => return ended(Err(Unusable::Rejected(what))),
-            Err(error) => return Err(error),
-        };
-
-        let mut changes = engine.write_batch();
-        if let Some(before) = &self.before {
-            super::clear(before, &mut changes);
-        }
         let mut state = self.state.clone();
         state.set_state(PeerState::Applying);
-        states::put_region_state(&mut changes, &state)?;
-        states::put_apply_state(&mut changes, region_id, &self.progress)?;
-        let copy = states::to_bytes(region_id, &self.raft_state)?;
-        changes.put(Cf::Raft, &keys::snapshot_raft_state_key(region_id), &copy);
-        engine.write(changes, &WriteOptions::SYNCED)?;
-
+        // A retry after step 2 must keep the files: they are all that a restart has of the region.
+        if states::region_state(engine, region_id)?.as_ref() != Some(&state) {
+            match self.persist_files(engine) {
+                Err(Error::Corrupt { what, .. }) => return ended(Err(Unusable::Rejected(what))),
+                persisted => persisted?,
+            }
+            self.begin(engine, &state)?;
+        }
+        let paths = kept_paths(&self.dir, &self.data);
         log.write(self.log.clone(), Durability::Synced)?;
         match ingest_files(engine, self.state.get_region(), &self.data, &paths) {
             Err(
@@ -110,8 +103,22 @@ impl Restore {
         ended(Ok(()))
     }
 
+    /// Step 2: records the restore and deletes the old data.
+    fn begin(&self, engine: &impl KvEngine, state: &RegionLocalState) -> Result<()> {
+        let region_id = self.region_id();
+        let mut changes = engine.write_batch();
+        if let Some(before) = &self.before {
+            super::clear(before, &mut changes);
+        }
+        states::put_region_state(&mut changes, state)?;
+        states::put_apply_state(&mut changes, region_id, &self.progress)?;
+        let copy = states::to_bytes(region_id, &self.raft_state)?;
+        changes.put(Cf::Raft, &keys::snapshot_raft_state_key(region_id), &copy);
+        Ok(engine.write(changes, &WriteOptions::SYNCED)?)
+    }
+
     /// Step 1: verifies and persists the files.
-    fn persist_files(&self, engine: &impl KvEngine) -> Result<Vec<Option<PathBuf>>> {
+    fn persist_files(&self, engine: &impl KvEngine) -> Result<()> {
         let failed = |error| io_error(&self.dir, error);
         files::remove(&self.dir).map_err(failed)?;
         fs::create_dir_all(&self.dir).map_err(failed)?;
@@ -138,7 +145,7 @@ impl Restore {
         for dir in self.dir.ancestors().take(2) {
             engine.sync_file(&File::open(dir).map_err(failed)?)?;
         }
-        Ok(kept)
+        Ok(())
     }
 }
 
@@ -154,6 +161,13 @@ fn io_error(path: &Path, error: std::io::Error) -> Error {
 
 fn name(dir: &Path, number: usize) -> PathBuf {
     dir.join(number.to_string())
+}
+
+/// Returns the paths at which step 1 keeps the files, with `None` for an empty file.
+fn kept_paths(dir: &Path, data: &RaftSnapshotData) -> Vec<Option<PathBuf>> {
+    let described = data.get_meta().get_cf_files().iter().enumerate();
+    let paths = described.map(|(n, file)| (file.get_size() > 0).then(|| name(dir, n)));
+    paths.collect()
 }
 
 fn keys_outside_region(region_id: u64) -> Error {
@@ -282,7 +296,7 @@ fn finish(engine: &impl KvEngine, state: RegionLocalState, dir: &Path) -> Result
     let region_id = state.get_region().get_id();
     let mut batch = engine.write_batch();
     states::put_region_state(&mut batch, &normal(state))?;
-    batch.delete(Cf::Raft, &keys::snapshot_raft_state_key(region_id));
+    super::forget_restore(region_id, &mut batch);
     engine.write(batch, &WriteOptions::SYNCED)?;
     // Leftovers are deleted at the next start.
     let _ = files::remove(dir);
@@ -322,9 +336,7 @@ pub(crate) fn resume(
         let bytes = fs::read(dir.join(DESCRIPTION))
             .map_err(|error| Error::corrupt(region_id, format!("snapshot metadata: {error}")))?;
         let data: RaftSnapshotData = states::parse(region_id, &bytes)?;
-        let described = data.get_meta().get_cf_files().iter().enumerate();
-        let paths = described.map(|(n, file)| (file.get_size() > 0).then(|| name(dir, n)));
-        let paths: Vec<_> = paths.collect();
+        let paths = kept_paths(dir, &data);
         verify(engine, &data, &paths)?;
         ingest_files(engine, state.get_region(), &data, &paths)?;
     }

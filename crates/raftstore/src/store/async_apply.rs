@@ -6,7 +6,8 @@ use runtime::Instant;
 
 use super::Store;
 use crate::output::Output;
-use crate::round::{self, Stalled};
+use crate::peer::ApplyTasks;
+use crate::round::Stalled;
 use crate::{Applied, ApplyTask, Result};
 
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
@@ -14,48 +15,41 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// `submit` is called during [`run`](Store::run), and the results must be passed to
     /// [`applied`](Store::applied). Without it, regions apply all entries inline.
     pub fn enable_async_apply(&mut self, submit: impl FnMut(ApplyTask) + Send + 'static) {
-        self.submit_apply = Some(Box::new(submit));
+        self.pipeline.submit_apply = Some(Box::new(submit));
     }
 
-    /// Takes the result of async apply. Must not be called while [`run`](Store::run) has left the
-    /// store stalled.
+    /// Returns the empty list of a round's apply tasks.
+    pub(super) fn apply_tasks(&self) -> ApplyTasks {
+        let is_enabled = self.pipeline.submit_apply.is_some();
+        ApplyTasks {
+            min_bytes: is_enabled.then_some(self.context.config.apply_apart_bytes),
+            takes_all: self.pipeline.offload.apply,
+            tasks: Vec::new(),
+        }
+    }
+
+    /// Takes the result of async apply. Must not be called while the store
+    /// [has a stalled round](Store::has_stalled_round).
     pub fn applied(&mut self, applied: Applied<E::WriteBatch>, now: Instant) -> Result<()> {
         let mut output = Output::default();
-        let mut regions = Vec::new();
+        let regions: Vec<u64> = applied.regions.iter().map(|it| it.region_id).collect();
+        self.pipeline.applying -= regions.len();
+        self.pipeline.apply_busy_since = (self.pipeline.applying > 0).then_some(now);
         for region in applied.regions {
-            let region_id = region.region_id;
-            let Some(peer) = self.peers.get_mut(&region_id) else {
-                continue;
-            };
-            match region.now {
-                Ok(now) => {
-                    peer.finish_async_apply(Some(now));
-                    regions.push(region_id);
-                }
-                Err(what) => {
-                    peer.finish_async_apply(None);
-                    round::quarantine(peer, what, &mut output);
-                }
+            let peer = self.peers.get_mut(&region.region_id);
+            let peer = peer.expect("a peer with an apply task is kept");
+            peer.finish_async_apply(region.now);
+            if applied.unwritten.is_some() {
+                peer.stalled();
+            } else if peer.end_round(now, &mut output) {
+                self.awake.insert(region.region_id);
             }
         }
         if let Some((batch, options)) = applied.unwritten {
             tracing::warn!("disk full, Raft writes stalled until space is freed");
-            for region_id in &regions {
-                if let Some(peer) = self.peers.get_mut(region_id) {
-                    peer.stalled();
-                }
-            }
-            let stalled = Stalled::at_data(regions, batch, options);
-            self.stalled.push(stalled);
-        } else {
-            for region_id in regions {
-                if let Some(peer) = self.peers.get_mut(&region_id)
-                    && peer.end_round(now, &mut output)
-                {
-                    self.awake.insert(region_id);
-                }
-            }
+            let stalled = Stalled::at_data(regions.clone(), batch, options);
+            self.pipeline.stalled.push(stalled);
         }
-        self.conclude(output, now)
+        self.conclude(regions.into_iter(), output)
     }
 }

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use fail::fail_point;
 use runtime::Instant;
 
 use super::failover::TURN;
@@ -99,6 +100,7 @@ impl Backoff {
         round_time: Duration,
         now: Instant,
     ) -> Option<Instant> {
+        fail_point!("raftstore_election_without_backoff", |_| None);
         if term > self.term {
             self.term = term;
             let for_disk = (round_time > SLOW_ROUND).then(|| round_time * ELECTION_ROUNDS);
@@ -109,6 +111,7 @@ impl Backoff {
     }
 
     fn interval(&self) -> Duration {
+        fail_point!("raftstore_election_without_backoff", |_| TURN);
         let doublings = self.campaigns.saturating_sub(FAST_CAMPAIGNS);
         TURN * (1 << doublings.min(DOUBLINGS_MAX))
     }

@@ -21,8 +21,8 @@ use runtime::Instant;
 use super::Store;
 use super::election_backoff::{Backoff, RoundTime};
 use super::step_down::Partition;
-use crate::peer::{LivenessTag, mix, tagged_message};
-use crate::{Result, members};
+use crate::peer::{LivenessTag, Peer, mix, tagged_message};
+use crate::{Config, Result, members};
 
 /// The delay between the campaigns of two peers, and the minimum between two campaigns of one peer.
 pub(super) const TURN: Duration = Duration::from_millis(150);
@@ -30,6 +30,13 @@ pub(super) const TURN: Duration = Duration::from_millis(150);
 /// When to recheck a region whose quorum has not withdrawn support from the leader yet. A support
 /// change triggers an earlier check.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The regions that campaign, or broadcast a Raft heartbeat, in one step. All regions of a large
+/// store at once would overflow the message queues.
+const STEP_REGIONS: usize = 512;
+
+/// The pause after a step that has reached that limit.
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A region that has no leader, as far as this store knows.
 #[derive(Debug)]
@@ -45,19 +52,25 @@ struct PendingElection {
 }
 
 /// The store's state for liveness-driven elections and step-down.
-#[derive(Default)]
 pub(super) struct Failover {
     pub(super) liveness: Option<Arc<Liveness>>,
     pub(super) partition: Partition,
+    /// This store does not vote before this time: it has forgotten which leaders it acknowledged
+    /// before its restart.
+    pub(super) votes_from: Instant,
+    /// The store had a Raft log when it was opened, so it may have acknowledged a leader before.
+    is_restarted: bool,
     pending_elections: BTreeMap<u64, PendingElection>,
+    /// The time of the next check of each pending election, with its region.
+    checks: BTreeSet<(Instant, u64)>,
+    /// The leaders that must broadcast a Raft heartbeat after a change in support.
+    to_announce: BTreeSet<u64>,
+    /// The earliest time of the next step.
+    next_step: Instant,
     round_time: RoundTime,
-    /// Until when a local peer may still have a time-based vote guard.
-    timed_guard_until: Option<Instant>,
-    /// Whether [`keys::SHORT_VOTE_GUARD_KEY`] is persisted.
-    has_short_guard_marker: bool,
-    /// Peers were added or removed since the heartbeat targets were chosen.
-    peers_changed: bool,
-    /// The stores that had peers of the local regions at that time, including this one.
+    /// The local regions, by the stores of their peers. No set is empty.
+    regions_by_store: BTreeMap<u64, BTreeSet<u64>>,
+    /// The stores that were chosen as heartbeat targets, including this one.
     known_stores: BTreeSet<u64>,
     /// A peer is on a store outside that set. This cannot wait for a tick: a leader whose store
     /// requests no support is considered failed.
@@ -65,11 +78,66 @@ pub(super) struct Failover {
 }
 
 impl Failover {
+    pub(super) fn new(config: &Config, is_restarted: bool, now: Instant) -> Self {
+        let ticks = u32::try_from(config.election_ticks).unwrap_or(u32::MAX);
+        Failover {
+            liveness: None,
+            partition: Partition::default(),
+            votes_from: now + config.tick_interval * if is_restarted { ticks } else { 0 },
+            is_restarted,
+            pending_elections: BTreeMap::new(),
+            checks: BTreeSet::new(),
+            to_announce: BTreeSet::new(),
+            next_step: now,
+            round_time: RoundTime::default(),
+            regions_by_store: BTreeMap::new(),
+            known_stores: BTreeSet::new(),
+            has_new_store: false,
+        }
+    }
+
     /// Records that a region was added to this store, or that its peers may have changed.
     pub(super) fn note_peers(&mut self, region: &Region) {
-        self.peers_changed = true;
-        let mut stores = region.get_peers().iter().map(|it| it.get_store_id());
-        self.has_new_store |= stores.any(|it| !self.known_stores.contains(&it));
+        self.forget_peers(region.get_id());
+        for store_id in region.get_peers().iter().map(|it| it.get_store_id()) {
+            let regions = self.regions_by_store.entry(store_id).or_default();
+            regions.insert(region.get_id());
+            self.has_new_store |= !self.known_stores.contains(&store_id);
+        }
+    }
+
+    pub(super) fn forget_peers(&mut self, region_id: u64) {
+        self.regions_by_store.retain(|_, regions| {
+            regions.remove(&region_id);
+            !regions.is_empty()
+        });
+    }
+
+    /// Returns the local regions that have a peer on one of `stores`.
+    pub(super) fn regions_on(&self, stores: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let regions = stores.iter().filter_map(|id| self.regions_by_store.get(id));
+        regions.flatten().copied().collect()
+    }
+
+    fn set_election(&mut self, region_id: u64, election: PendingElection) {
+        let next = election.next;
+        if let Some(before) = self.pending_elections.insert(region_id, election) {
+            self.checks.remove(&(before.next, region_id));
+        }
+        self.checks.insert((next, region_id));
+    }
+
+    /// Removes and returns the election whose check is most overdue.
+    fn take_due_election(&mut self, now: Instant) -> Option<(u64, PendingElection)> {
+        let (next, region_id) = *self.checks.first().filter(|(next, _)| *next <= now)?;
+        self.checks.remove(&(next, region_id));
+        self.pending_elections.remove_entry(&region_id)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let elections = self.pending_elections.iter();
+        let checks = elections.map(|(region_id, election)| (election.next, *region_id));
+        assert_eq!(checks.collect::<BTreeSet<_>>(), self.checks);
     }
 
     /// Returns whether the region had no leader at the last check.
@@ -83,25 +151,27 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// before any other work, with the time at which the store was opened.
     pub fn enable_liveness(&mut self, liveness: &Arc<Liveness>, opened: Instant) -> Result<()> {
         self.failover.liveness = Some(liveness.clone());
-        self.failover.peers_changed = true;
+        self.meta.liveness.get_or_init(|| liveness.clone());
         self.update_heartbeat_targets(opened);
-        self.failover.has_short_guard_marker =
-            self.engine.get(Cf::Raft, SHORT_VOTE_GUARD_KEY)?.is_some();
-        if self.is_restarted {
+        let mut marker = self.meta.guard_marker.lock();
+        marker.is_persisted = self.engine.get(Cf::Raft, SHORT_VOTE_GUARD_KEY)?.is_some();
+        let failover = &mut self.failover;
+        if failover.is_restarted {
             // Support from before the restart can outlast a short election timeout.
             let support_ends = opened + SUPPORT_DURATION_MAX;
-            self.votes_from = match self.failover.has_short_guard_marker {
+            failover.votes_from = match marker.is_persisted {
                 true => support_ends,
-                false => support_ends.max(self.votes_from),
+                false => support_ends.max(failover.votes_from),
             };
         }
-        self.failover.timed_guard_until = Some(self.votes_from);
+        marker.timed_guard_until = Some(failover.votes_from);
+        drop(marker);
         for peer in self.peers.values_mut() {
             peer.enable_liveness(liveness);
         }
         // Leaders on other stores see that this store is back and soon send Raft heartbeats. If a
         // region has no leader, no other store may notice: all stores may have started together.
-        let from = self.votes_from + TURN * 2;
+        let from = self.failover.votes_from + TURN * 2;
         let regions: Vec<_> = self.peers.keys().copied().collect();
         for region_id in regions {
             self.schedule_election(region_id, 0, None, from);
@@ -113,30 +183,29 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// short wait after a restart, so the marker for that wait must be deleted durably first.
     /// Returns `false` if the disk is full.
     pub(super) fn allow_timed_guard(&mut self, now: Instant) -> Result<bool> {
-        if self.failover.has_short_guard_marker {
+        let mut marker = self.meta.guard_marker.lock();
+        if marker.is_persisted {
             let mut batch = self.engine.write_batch();
             batch.delete(Cf::Raft, SHORT_VOTE_GUARD_KEY);
             match self.engine.write(batch, &WriteOptions::SYNCED) {
                 Err(engine_traits::Error::NoSpace(_)) => return Ok(false),
                 written => written?,
             }
-            self.failover.has_short_guard_marker = false;
+            marker.is_persisted = false;
         }
         let config = &self.context.config;
         let ticks = u32::try_from(config.election_ticks).unwrap_or(u32::MAX);
         // Ticks may be late.
         let until = now + config.tick_interval.saturating_mul(ticks).saturating_mul(2);
-        self.failover.timed_guard_until = self.failover.timed_guard_until.max(Some(until));
+        marker.timed_guard_until = marker.timed_guard_until.max(Some(until));
         Ok(true)
     }
 
     /// Persists the marker that no vote guard on this store outlasts liveness support.
     pub(super) fn mark_short_guards(&mut self, now: Instant) -> Result<()> {
-        let is_over = self
-            .failover
-            .timed_guard_until
-            .is_some_and(|until| until <= now);
-        if self.failover.liveness.is_none() || self.failover.has_short_guard_marker || !is_over {
+        let mut marker = self.meta.guard_marker.lock();
+        let is_over = marker.timed_guard_until.is_some_and(|until| until <= now);
+        if self.failover.liveness.is_none() || marker.is_persisted || !is_over {
             return Ok(());
         }
         let mut batch = self.engine.write_batch();
@@ -146,7 +215,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             Err(engine_traits::Error::NoSpace(_)) => return Ok(()),
             written => written?,
         }
-        self.failover.has_short_guard_marker = true;
+        marker.is_persisted = true;
         Ok(())
     }
 
@@ -155,13 +224,23 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Some(liveness) = &self.failover.liveness else {
             return;
         };
-        let changes = liveness.take_changes();
+        let changes = self.meta.take_support_changes(self.shard, liveness);
         fail_point!("raftstore_death_unnoticed", |_| ());
         self.failover
             .partition
             .handle_changes(&changes.changed, liveness, now);
         let mut left = Vec::new();
-        for (region_id, peer) in &mut self.peers {
+        let given_up = changes.given_up.iter().map(|(store_id, _)| *store_id);
+        let stores: BTreeSet<u64> = given_up.chain(changes.changed.iter().copied()).collect();
+        let mut concerned = self.failover.regions_on(&stores);
+        if !changes.given_up.is_empty() {
+            // A peer that is behind may follow a leader that its metadata does not list.
+            concerned.extend(&self.ticking);
+        }
+        for region_id in &concerned {
+            let Some(peer) = self.peers.get_mut(region_id) else {
+                continue;
+            };
             peer.abort_transfer_to_silent_store();
             let failed = changes
                 .given_up
@@ -174,9 +253,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             let is_concerned = |store_id| changes.changed.contains(&store_id);
             if peer.is_leader() && members.map(|it| it.get_store_id()).any(is_concerned) {
                 // Followers that were bound by the old support must report their new binding.
-                peer.broadcast_heartbeat();
-                self.awake.insert(*region_id);
-                self.ticking.insert(*region_id);
+                self.failover.to_announce.insert(*region_id);
             }
         }
         for (store_id, incarnation) in &changes.given_up {
@@ -186,6 +263,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             let regions = regions.count();
             tracing::info!(
                 store_id,
+                shard = self.shard,
                 regions,
                 "support withdrawn from silent store; its regions will elect new leaders"
             );
@@ -195,6 +273,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         }
         let own = self.context.store_id;
         let has_changed = !changes.changed.is_empty() || !changes.given_up.is_empty();
+        self.failover.checks.clear();
         for (region_id, election) in &mut self.failover.pending_elections {
             if !election.backoff.has_campaigned() {
                 election.next = election.turn;
@@ -203,6 +282,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 election.backoff.shorten();
                 election.next = election.next.min(now + jitter(own, *region_id, now, TURN));
             }
+            self.failover.checks.insert((election.next, *region_id));
         }
         self.run_pending_elections(now);
     }
@@ -231,7 +311,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             next: turn,
             backoff: Backoff::new(peer.term()),
         };
-        self.failover.pending_elections.insert(region_id, election);
+        self.failover.set_election(region_id, election);
     }
 
     /// Records how long a [`run`](Self::run) that ended at `now` took. On a store with a slow disk,
@@ -240,76 +320,106 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         self.failover.round_time.record(time, now);
     }
 
+    /// Returns the longest time that a round or a log write has taken in the last 10 s.
+    pub fn recent_round_time(&self, now: Instant) -> Duration {
+        self.failover.round_time.get(now)
+    }
+
     /// Returns when [`run_pending_elections`](Self::run_pending_elections) has work next.
     pub fn next_election_check(&self) -> Option<Instant> {
-        let next = self.failover.pending_elections.values().map(|it| it.next);
-        let next = next.chain(self.failover.partition.next_end());
+        let failover = &self.failover;
+        let step = match failover.to_announce.is_empty() {
+            true => failover
+                .checks
+                .first()
+                .map(|(next, _)| failover.next_step.max(*next)),
+            false => Some(failover.next_step),
+        };
+        let next = step.into_iter().chain(failover.partition.next_end());
         next.chain(self.held.next_end()).min()
     }
 
     /// Makes the peers campaign whose turn has come, makes partitioned leaders step down, and
     /// releases held requests.
     pub fn run_pending_elections(&mut self, now: Instant) {
-        let Some(liveness) = self.failover.liveness.clone() else {
-            return;
-        };
-        self.step_down_without_quorum(&liveness, now);
-        let own = self.context.store_id;
-        let mut pending_elections = std::mem::take(&mut self.failover.pending_elections);
-        pending_elections.retain(|region_id, election| {
-            if election.next > now {
-                return true;
+        if let Some(liveness) = self.failover.liveness.clone() {
+            self.step_down_without_quorum(&liveness, now);
+            if self.failover.next_step <= now {
+                self.run_failover_step(&liveness, now);
             }
-            let Some(peer) = self.peers.get_mut(region_id) else {
-                return false;
-            };
-            if peer.is_unready_leader() {
-                // The leader's first entry or its response may be lost, which would go unnoticed
-                // until the next Raft heartbeat.
-                peer.broadcast_heartbeat();
-                self.awake.insert(*region_id);
-                election.next = now + TURN + jitter(own, *region_id, now, TURN);
-                return true;
-            }
-            if peer.has_leader() {
-                return false;
-            }
-            let round_time = self.failover.round_time.get(now);
-            if let Some(end) = election.backoff.pause(peer.term(), round_time, now) {
-                election.next = end + jitter(own, *region_id, now, TURN);
-                return true;
-            }
-            let has_withdrawn = |id: &u64| {
-                let member = members::by_id(peer.region(), *id);
-                let store_id = member.map(|it| it.get_store_id());
-                election.former_leader.is_none_or(|incarnation| {
-                    store_id.is_some_and(|it| liveness.has_withdrawn_support(it, incarnation))
-                })
-            };
-            let sets = members::voters(peer.region());
-            let mut sets = sets.iter();
-            if !sets.all(|set| set.iter().filter(|id| has_withdrawn(id)).count() * 2 > set.len()) {
-                election.next = now + RECHECK_INTERVAL;
-                return true;
-            }
-            if peer.can_lead() {
-                peer.campaign();
-                self.awake.insert(*region_id);
-                self.ticking.insert(*region_id);
-            }
-            if self.failover.partition.leaves_no_quorum(peer.region()) {
-                // The campaign most likely reached no other store. A support change triggers
-                // another one at once.
-                election.backoff = Backoff::new(peer.term());
-                election.next = now + RECHECK_INTERVAL;
-                return true;
-            }
-            let interval = election.backoff.campaigned();
-            election.next = now + interval + jitter(own, *region_id, now, interval);
-            true
-        });
-        self.failover.pending_elections = pending_elections;
+        }
         self.release_held(now);
+    }
+
+    fn run_failover_step(&mut self, liveness: &Liveness, now: Instant) {
+        for _ in 0..STEP_REGIONS {
+            if let Some(region_id) = self.failover.to_announce.pop_first() {
+                self.wake(region_id)
+                    .into_iter()
+                    .for_each(Peer::broadcast_heartbeat);
+            } else if let Some((region_id, mut election)) = self.failover.take_due_election(now) {
+                if let Some(next) = self.check_election(region_id, &mut election, liveness, now) {
+                    assert!(next > now, "an election is checked again at once");
+                    self.failover
+                        .set_election(region_id, PendingElection { next, ..election });
+                }
+            } else {
+                return;
+            }
+        }
+        self.failover.next_step = now + STEP_INTERVAL;
+    }
+
+    /// Makes a peer campaign if it can win. Returns the time of the next check, or `None` if the
+    /// election is over.
+    fn check_election(
+        &mut self,
+        region_id: u64,
+        election: &mut PendingElection,
+        liveness: &Liveness,
+        now: Instant,
+    ) -> Option<Instant> {
+        let own = self.context.store_id;
+        let peer = self.peers.get_mut(&region_id)?;
+        if peer.is_unready_leader() {
+            // The leader's first entry or its response may be lost, which would go unnoticed until
+            // the next Raft heartbeat.
+            peer.broadcast_heartbeat();
+            self.awake.insert(region_id);
+            return Some(now + TURN + jitter(own, region_id, now, TURN));
+        }
+        if peer.has_leader() || peer.is_quarantined() {
+            return None;
+        }
+        let round_time = self.failover.round_time.get(now);
+        if let Some(end) = election.backoff.pause(peer.term(), round_time, now) {
+            return Some(end + jitter(own, region_id, now, TURN));
+        }
+        let has_withdrawn = |id: &u64| {
+            let member = members::by_id(peer.region(), *id);
+            let store_id = member.map(|it| it.get_store_id());
+            election.former_leader.is_none_or(|incarnation| {
+                store_id.is_some_and(|it| liveness.has_withdrawn_support(it, incarnation))
+            })
+        };
+        let sets = members::voters(peer.region());
+        let mut sets = sets.iter();
+        if !sets.all(|set| set.iter().filter(|id| has_withdrawn(id)).count() * 2 > set.len()) {
+            return Some(now + RECHECK_INTERVAL);
+        }
+        if peer.can_lead() {
+            peer.campaign();
+            self.awake.insert(region_id);
+            self.ticking.insert(region_id);
+        }
+        if self.failover.partition.leaves_no_quorum(peer.region()) {
+            // The campaign most likely reached no other store. A support change triggers another
+            // one at once.
+            election.backoff = Backoff::new(peer.term());
+            return Some(now + RECHECK_INTERVAL);
+        }
+        let interval = election.backoff.campaigned();
+        Some(now + interval + jitter(own, region_id, now, interval))
     }
 
     /// Handles the liveness tag of an extra message.
@@ -348,23 +458,23 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Requests support from the stores that share regions with this one.
     pub(super) fn update_heartbeat_targets(&mut self, now: Instant) {
         self.failover.has_new_store = false;
-        if !std::mem::take(&mut self.failover.peers_changed) {
+        let failover = &mut self.failover;
+        let stores = failover.regions_by_store.keys();
+        let Some(liveness) = failover.liveness.as_ref() else {
+            return;
+        };
+        if stores.clone().eq(&failover.known_stores) {
             return;
         }
-        if let Some(liveness) = &self.failover.liveness {
-            let members = self.peers.values().flat_map(|it| it.region().get_peers());
-            let stores: BTreeSet<_> = members.map(|it| it.get_store_id()).collect();
-            let is_other = |store_id: &&u64| **store_id != self.context.store_id;
-            liveness
-                .request_support_from(&stores.iter().filter(is_other).copied().collect::<Vec<_>>());
-            for new in stores
-                .difference(&self.failover.known_stores)
-                .filter(is_other)
-            {
-                self.failover.partition.await_first_response(*new, now);
+        let stores: BTreeSet<u64> = stores.copied().collect();
+        self.meta
+            .request_support(self.shard, stores.clone(), liveness);
+        for new in stores.difference(&failover.known_stores) {
+            if *new != self.context.store_id {
+                failover.partition.await_first_response(*new, now);
             }
-            self.failover.known_stores = stores;
         }
+        failover.known_stores = stores;
     }
 }
 

@@ -12,6 +12,7 @@ use runtime::Instant;
 
 use super::Store;
 use crate::command::{ReadCommand, WriteCommand};
+use crate::peer::Peer;
 
 /// Longer than most elections, and shorter than client timeouts.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(700);
@@ -54,11 +55,20 @@ impl Held {
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Returns whether a request for the region should wait for its leader.
     fn holds(&self, region_id: u64) -> bool {
-        self.failover.has_pending_election(region_id)
-            && self.held.count < HELD_MAX
-            && self.peer(region_id).is_some_and(|peer| {
-                !peer.has_leader() && !self.failover.partition.leaves_no_quorum(peer.region())
-            })
+        let has_election = |peer: &Peer<L>| {
+            self.failover.has_pending_election(region_id)
+                && !peer.has_leader()
+                && !peer.is_quarantined()
+                && !self.failover.partition.leaves_no_quorum(peer.region())
+        };
+        // The client can learn of a split before the new region's shard does.
+        let is_new = || self.meta.is_splitting(region_id);
+        self.held.count < HELD_MAX
+            && self
+                .peers
+                .get(&region_id)
+                .map(|it| &**it)
+                .map_or_else(is_new, has_election)
     }
 
     /// Holds a write if it has to wait, and returns it otherwise.
@@ -91,10 +101,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
     /// Passes on the requests whose region has a leader or whose timeout has expired.
     pub(super) fn release_held(&mut self, now: Instant) {
-        let peers = &self.peers;
+        let (peers, meta) = (&self.peers, &self.meta);
         let is_over = |region_id: &u64, waiting: &mut Waiting| {
             let peer = peers.get(region_id);
-            waiting.until <= now || peer.is_none_or(|peer| peer.has_leader())
+            let is_missing = || !meta.is_splitting(*region_id);
+            waiting.until <= now || peer.map_or_else(is_missing, |peer| peer.has_leader())
         };
         let released = self.held.by_region.extract_if(.., is_over);
         for (region_id, waiting) in released.collect::<Vec<_>>() {

@@ -5,7 +5,7 @@
 //! peer was removed and another one added. The tombstone of a removed peer records the id up to
 //! which all messages are stale.
 
-use engine_traits::{KvEngine, WriteOptions};
+use engine_traits::KvEngine;
 use fail::fail_point;
 use kvproto::eraftpb::MessageType;
 use kvproto::metapb::{Peer as PeerMeta, Region};
@@ -16,11 +16,15 @@ use runtime::Instant;
 use super::Store;
 use super::stale_peer::stale_peer_response;
 use crate::epoch::is_older;
+use crate::meta::KeyRange;
 use crate::peer::{LivenessTag, Peer, is_from_leader, is_initial, is_transfer_vote};
-use crate::{Result, SnapshotFiles, members, states};
+use crate::{Error, Result, SnapshotFiles, members, states};
 
 /// Maximum number of initial messages that are kept for regions which a pending split will create.
 const MAX_INITIAL_MESSAGES: usize = 10_000;
+
+/// No further entries are accepted while the log writes in flight have this many bytes.
+const UNPERSISTED_BYTES_MAX: u64 = 128 << 20;
 
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Handles a message from another store.
@@ -28,6 +32,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         if message.get_to_peer().get_store_id() != self.context.store_id {
             return Ok(());
         }
+        let from = message.get_from_peer().get_store_id();
+        self.meta.record_disk_usage(from, message.get_disk_usage());
         if message.has_extra_msg() {
             return self.receive_extra_message(&message, now);
         }
@@ -47,21 +53,21 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return Ok(());
         }
         let region_id = message.get_region_id();
-        if self.peer(region_id).is_some_and(Peer::is_restoring) {
-            // The sender will retry after the restore.
+        let is_overloaded = !message.get_message().entries.is_empty()
+            && self.pipeline.log_bytes as u64 >= self.meta.share_of(UNPERSISTED_BYTES_MAX);
+        if is_overloaded || self.peer(region_id).is_some_and(Peer::is_restoring) {
+            // The sender will retry.
             return Ok(());
         }
         let to = message.get_to_peer().get_id();
         match self.peers.get(&region_id).map(|peer| peer.me().get_id()) {
             Some(here) if to < here => return Ok(()),
             Some(here) if to > here => {
-                if self.peer(region_id).is_some_and(Peer::is_applying) {
-                    // An in-flight apply task must not write after the peer is destroyed. The
-                    // sender will retry.
-                    self.stale_peers.insert(region_id);
+                self.destroy_stale_peer(region_id)?;
+                if self.peers.contains_key(&region_id) {
+                    // The sender will retry.
                     return Ok(());
                 }
-                self.destroy_stale_peer(region_id)?;
             }
             Some(_) => {
                 self.deliver(message);
@@ -69,10 +75,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             }
             None => {}
         }
-        if !message.get_is_tombstone() && self.may_create(&message)? {
-            let me = message.get_to_peer().clone();
-            let epoch = message.get_region_epoch().clone();
-            let peer = Peer::uninitialized(self.context.clone(), region_id, me, epoch)?;
+        if !message.get_is_tombstone()
+            && let Some(peer) = self.peer_for(&message)?
+        {
             self.add(region_id, peer);
             self.deliver(message);
         }
@@ -92,16 +97,21 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Ok(data) = crate::snapshot::describe(region_id, snapshot) else {
             return Ok(false);
         };
-        if self.overlapped(region_id, data.get_region()).is_some() {
-            // A split or merge of the overlapping region is not applied here yet.
-            return Ok(false);
-        }
         let to = message.get_to_peer().get_id();
         let peer = self.peers.get_mut(&region_id);
         let Some(peer) = peer.filter(|peer| peer.me().get_id() == to && peer.takes_snapshot())
         else {
             return Ok(false);
         };
+        if !self
+            .meta
+            .try_claim(region_id, KeyRange::of(data.get_region()))
+        {
+            // A split or merge of an overlapping region is not applied here yet.
+            return Ok(false);
+        }
+        self.lifecycle.claimed_for_snapshot.insert(region_id);
+        self.awake.insert(region_id);
         if let Err(error) = peer.expect_snapshot(snapshot, files) {
             tracing::warn!(region_id, error = %error, "snapshot rejected");
             return Ok(false);
@@ -114,7 +124,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// expired.
     pub(super) fn may_vote(&self, now: Instant) -> bool {
         fail_point!("raftstore_votes_after_start", |_| true);
-        now >= self.votes_from
+        now >= self.failover.votes_from
     }
 
     fn deliver(&mut self, message: RaftMessage) {
@@ -127,7 +137,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let theirs = message.get_region_epoch();
         if message.get_is_tombstone() {
             if is_older(region.get_region_epoch(), theirs) {
-                self.stale_peers.insert(region_id);
+                self.lifecycle.stale_peers.insert(region_id);
             }
             return;
         }
@@ -142,77 +152,72 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         }
     }
 
-    /// Returns whether a message for an unknown region may create a peer.
-    fn may_create(&mut self, message: &RaftMessage) -> Result<bool> {
+    /// Returns the peer that a message for an unknown region creates, if any.
+    fn peer_for(&mut self, message: &RaftMessage) -> Result<Option<Peer<L>>> {
         let region_id = message.get_region_id();
-        if let Some(state) = states::region_state(&self.engine, region_id)? {
-            let region = state.get_region();
-            let last = members::on_store(region, self.context.store_id).map_or(0, PeerMeta::get_id);
-            if state.get_state() != PeerState::Tombstone || message.get_to_peer().get_id() <= last {
-                return Ok(false);
+        let range = KeyRange::new(message.get_start_key(), message.get_end_key());
+        let is_initial = is_initial(message.get_message());
+        if self.meta.is_reserved(region_id) {
+            if is_initial {
+                self.keep_initial_message(message);
             }
-            // The sender has not learned of the removal. A vote for it would come from a peer that
-            // does not exist.
-            if is_older(message.get_region_epoch(), region.get_region_epoch()) {
-                self.output
-                    .messages
-                    .extend(stale_peer_response(message, region));
-                return Ok(false);
+            return Ok(None);
+        }
+        let is_heartbeat = message.get_message().get_msg_type() == MessageType::MsgHeartbeat;
+        if !self.is_for_new_peer(message)? {
+            return Ok(None);
+        }
+        let (context, me) = (self.context.clone(), message.get_to_peer().clone());
+        let epoch = message.get_region_epoch().clone();
+        let what = if !is_initial {
+            // Only a follower that has acknowledged entries gets a commit index in a heartbeat.
+            match is_heartbeat {
+                true => "it has acknowledged entries, but the store has no state of it".to_owned(),
+                false => return Ok(None),
             }
-        }
-        if !is_initial(message.get_message()) {
-            return Ok(false);
-        }
-        let mut range = Region::default();
-        range.set_start_key(message.get_start_key().to_vec());
-        range.set_end_key(message.get_end_key().to_vec());
-        if self.overlapped(region_id, &range).is_some() {
+        } else if self.meta.conflicts(region_id, &range) {
             // Most likely the region was split from the overlapping one, and the split is not
             // applied here yet. Dropping the message would cost the new region an election timeout.
-            if self.initial_messages.len() < MAX_INITIAL_MESSAGES {
-                self.initial_messages.insert(region_id, message.clone());
+            self.keep_initial_message(message);
+            return Ok(None);
+        } else {
+            match Peer::uninitialized(context.clone(), region_id, me.clone(), epoch.clone()) {
+                Err(Error::Corrupt { what, .. }) => what,
+                created => return created.map(Some),
             }
-            return Ok(false);
-        }
-        Ok(true)
-    }
-
-    /// Returns another region on this store that overlaps `range`, or will after a pending
-    /// snapshot.
-    fn overlapped(&self, region_id: u64, range: &Region) -> Option<&Region> {
-        fail_point!("raftstore_overlap_unnoticed", |_| None);
-        let (start, end) = (range.get_start_key(), range.get_end_key());
-        let peers = self.peers.values();
-        let mut regions = peers.flat_map(|peer| [Some(peer.region()), peer.incoming_region()]);
-        let mut regions = regions.by_ref().flatten();
-        regions.find(|other| {
-            other.get_id() != region_id
-                && !other.get_peers().is_empty()
-                && (end.is_empty() || other.get_start_key() < end)
-                && (other.get_end_key().is_empty() || start < other.get_end_key())
-        })
-    }
-
-    /// Destroys a stale peer: one that was removed from its region without applying the conf
-    /// change.
-    pub(super) fn destroy_stale_peer(&mut self, region_id: u64) -> Result<()> {
-        let Some(peer) = self.peers.get(&region_id) else {
-            return Ok(());
         };
         let mut state = RegionLocalState::default();
-        state.set_state(PeerState::Tombstone);
-        state.set_region(peer.region().clone());
-        if !peer.is_initialized() {
-            // Otherwise the tombstone would not record the id up to which messages are stale.
-            state.mut_region().mut_peers().push(peer.me().clone());
-            // This peer list is not the region's, so it must not be sent to other stores as such.
-            state.mut_region().clear_region_epoch();
+        state.mut_region().set_id(region_id);
+        state.mut_region().set_region_epoch(epoch);
+        Peer::stand_in(context, state, me, what).map(Some)
+    }
+
+    /// Returns whether the store has no state that makes the receiver of `message` a former peer.
+    fn is_for_new_peer(&mut self, message: &RaftMessage) -> Result<bool> {
+        let (region_id, to) = (message.get_region_id(), message.get_to_peer().get_id());
+        let Some(state) = states::region_state(&self.engine, region_id)? else {
+            return Ok(region_id != 0 && to != 0);
+        };
+        let region = state.get_region();
+        let last = members::on_store(region, self.context.store_id).map_or(0, PeerMeta::get_id);
+        if state.get_state() != PeerState::Tombstone || to <= last {
+            return Ok(false);
         }
-        let mut batch = self.engine.write_batch();
-        states::put_region_state(&mut batch, &state)?;
-        states::delete_apply_state(&mut batch, region_id);
-        self.engine.write(batch, &WriteOptions::default())?;
-        self.destroy_peer(region_id)
+        // The sender has not learned of the removal. A vote for it would come from a peer that does
+        // not exist.
+        let is_stale = is_older(message.get_region_epoch(), region.get_region_epoch());
+        if is_stale {
+            let response = stale_peer_response(message, region);
+            self.output.messages.extend(response);
+        }
+        Ok(!is_stale)
+    }
+
+    fn keep_initial_message(&mut self, message: &RaftMessage) {
+        let kept = &mut self.lifecycle.initial_messages;
+        if kept.len() < MAX_INITIAL_MESSAGES {
+            kept.insert(message.get_region_id(), message.clone());
+        }
     }
 }
 

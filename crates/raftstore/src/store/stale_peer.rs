@@ -5,7 +5,7 @@
 //! current peers, which the stale peer can ask next.
 
 use kvproto::metapb::Region;
-use kvproto::raft_serverpb::{ExtraMessage, ExtraMessageType, PeerState, RaftMessage};
+use kvproto::raft_serverpb::{ExtraMessageType, PeerState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
@@ -14,7 +14,7 @@ use engine_traits::KvEngine;
 use super::Store;
 use super::incoming::tombstone_message;
 use crate::epoch::is_older;
-use crate::peer::Peer;
+use crate::peer::{Notice, Peer, extra_message};
 use crate::{Result, members, states};
 
 impl<L: RaftLog> Peer<L> {
@@ -24,18 +24,9 @@ impl<L: RaftLog> Peer<L> {
         if !self.misses_leader() {
             return Vec::new();
         }
-        let mut extra = ExtraMessage::default();
-        extra.set_field_type(ExtraMessageType::MsgCheckStalePeer);
         let others = self.known_peers().into_iter();
-        let check = |to| {
-            let mut message = RaftMessage::default();
-            message.set_region_id(self.region().get_id());
-            message.set_from_peer(self.me().clone());
-            message.set_to_peer(to);
-            message.set_region_epoch(self.region().get_region_epoch().clone());
-            message.set_extra_msg(extra.clone());
-            message
-        };
+        let kind = ExtraMessageType::MsgCheckStalePeer;
+        let check = |to| extra_message(self.region(), self.me(), &to, kind);
         others.map(check).collect()
     }
 }
@@ -48,7 +39,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         now: Instant,
     ) -> Result<()> {
         self.receive_tag(message, now);
-        let region_id = message.get_region_id();
+        let (region_id, from) = (message.get_region_id(), message.get_from_peer());
+        if let Some(notice) = Notice::from_bytes(message.get_extra_ctx())
+            && let Some(peer) = self.wake_receiver(message)
+        {
+            peer.receive_notice(from, notice, now);
+        }
         match message.get_extra_msg().get_field_type() {
             // A peer that tries to wake up its leader has none.
             ExtraMessageType::MsgCheckStalePeer | ExtraMessageType::MsgRegionWakeUp => {
@@ -64,10 +60,23 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                     peer.cache_peers(message.get_extra_msg().get_check_peers());
                 }
             }
+            ExtraMessageType::MsgSnapGenPrecheckRequest => self.receive_precheck(message),
+            ExtraMessageType::MsgSnapGenPrecheckResponse => {
+                let has_passed = message.get_extra_msg().get_snap_gen_precheck_passed();
+                if let Some(peer) = self.wake_receiver(message) {
+                    peer.precheck_responded(from.get_id(), has_passed);
+                }
+            }
             // The other types belong to features that this store lacks, and need no response.
             _ => {}
         }
         Ok(())
+    }
+
+    /// Returns the peer to which a message is addressed, and schedules it for the next round.
+    fn wake_receiver(&mut self, message: &RaftMessage) -> Option<&mut Peer<L>> {
+        let peer = self.wake(message.get_region_id());
+        peer.filter(|peer| peer.me().get_id() == message.get_to_peer().get_id())
     }
 
     /// Returns the region metadata of the local peer or of its tombstone.

@@ -90,9 +90,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             .unreachable
             .retain(|it| !partition.in_grace.contains_key(it));
         let mut led = Vec::new();
-        for (region_id, peer) in &mut self.peers {
-            if partition.leaves_no_quorum(peer.region()) && peer.step_down(now) {
-                led.push(*region_id);
+        let partition = &self.failover.partition;
+        for region_id in self.failover.regions_on(&partition.unreachable) {
+            if let Some(peer) = self.peers.get_mut(&region_id)
+                && partition.leaves_no_quorum(peer.region())
+                && peer.step_down(now)
+            {
+                led.push(region_id);
             }
         }
         if !led.is_empty() {

@@ -1,5 +1,6 @@
 //! Early send: the messages that followers receive before the leader has persisted its round.
 
+use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest};
 use kvproto::raft_serverpb::RaftMessage;
 use raftstore::Config;
 
@@ -50,8 +51,11 @@ fn split_commit_is_not_sent_before_the_leader_applies_it() {
     for response in [from_2, from_3] {
         cluster.store(1).receive(response, now).unwrap();
     }
+    // The round that applies the split also appends this command.
     *cluster.crash_at_early_send.lock() = Some((1, 0));
-    cluster.run(1);
+    let mut compaction = AdminRequest::default();
+    compaction.set_cmd_type(AdminCmdType::CompactLog);
+    cluster.administer(1, 1, compaction);
     assert!(!cluster.is_running(1), "nothing was sent early");
     let sent = cluster.wire.iter().map(|packet| packet.message());
     let committed = sent.map(|message| message.get_message().commit);

@@ -15,9 +15,10 @@ use engine_mem::MemEngine;
 use engine_traits::{Cf, EngineIterator, IterOptions, Iterable};
 use kvproto::eraftpb::ConfChangeType;
 use kvproto::metapb::{PeerRole, Region};
+use kvproto::pdpb::StoreStats;
 use kvproto::raft_cmdpb::ChangePeerRequest;
 use parking_lot::Mutex;
-use raftstore::{Config, members, states};
+use raftstore::{Config, ConsistencyReport, Offload, members, states};
 use runtime::Rng;
 use test_support::registers::Register;
 
@@ -43,6 +44,7 @@ struct Reading {
 
 struct History {
     cluster: Cluster,
+    is_pipelined: bool,
     rng: Rng,
     step: u64,
     registers: Vec<Register>,
@@ -58,19 +60,28 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> Self {
-        let config = Config {
+        let mut config = Config {
             log_min_removed: 5,
             log_max_entries: 30,
             apply_apart_bytes: 0,
             ..Config::default()
         };
-        // Half of the clusters use async apply, whose tasks run at random times.
-        let begin = match seed.is_multiple_of(2) {
-            true => Cluster::with_async_apply,
-            false => Cluster::new,
+        if seed.is_multiple_of(5) {
+            (config.inflight_max_bytes, config.snapshots_max) = (100, 1);
+        }
+        // Apply tasks and log writes that leave a store run at random times.
+        let begin = match seed % 4 {
+            0 => Cluster::with_async_apply,
+            1 => Cluster::new,
+            _ => Cluster::pipelined,
         };
+        let mut cluster = begin(STORES, 3, config, seed);
+        if !seed.is_multiple_of(3) {
+            cluster.finish_upgrade();
+        }
         History {
-            cluster: begin(STORES, 3, config, seed),
+            cluster,
+            is_pipelined: seed % 4 > 1,
             rng: Rng::from_seed(seed),
             step: 0,
             registers: KEYS.iter().map(|_| Register::default()).collect(),
@@ -120,8 +131,12 @@ impl History {
         if self.rng.chance(1, 4) {
             self.run_apply_tasks();
         }
+        if self.is_pipelined {
+            self.run_workers();
+        }
         match self.rng.below(1000) {
-            0..600 => self.deliver_packet(),
+            0..594 => self.deliver_packet(),
+            594..600 => self.check_consistency(),
             600..740 => self.tick(),
             740..840 => self.write(),
             840..920 => self.read(),
@@ -168,6 +183,40 @@ impl History {
         if !node.applied.is_empty() && self.rng.chance(1, 2) {
             self.cluster.report_applied(store_id);
         }
+    }
+
+    fn run_workers(&mut self) {
+        let store_id = self.any_store();
+        if !self.cluster.is_running(store_id) {
+            return;
+        }
+        let writes = self.cluster.workers(store_id).log_writes.len() as u64;
+        let writes = writes - self.rng.below(writes + 1) / 2;
+        self.cluster.write_log(store_id, writes as usize);
+        if self.rng.chance(1, 2) {
+            self.cluster.run_task(store_id);
+        }
+        if self.rng.chance(1, 20) {
+            let (log_writes, apply) = (self.rng.chance(3, 4), self.rng.chance(1, 2));
+            let offload = Offload { log_writes, apply };
+            self.cluster.store(store_id).set_offload(offload);
+        }
+        if self.rng.chance(3, 4) {
+            self.cluster.report_work(store_id);
+        }
+    }
+
+    fn check_consistency(&mut self) {
+        let Some((store_id, region)) = self.any_region() else {
+            return;
+        };
+        let reply = Box::new(|report: Result<ConsistencyReport, _>| {
+            assert!(!report.is_ok_and(|it| it.has_mismatch()), "hashes differ");
+        });
+        let now = self.cluster.now();
+        let store = self.cluster.store(store_id);
+        store.check_consistency(region.get_id(), b"", reply, now);
+        self.cluster.run(store_id);
     }
 
     fn tick(&mut self) {
@@ -293,9 +342,22 @@ impl History {
             self.cluster.store(store_id).propose_compactions(now);
             self.cluster.run(store_id);
         }
-        if self.cluster.is_running(store_id) {
+        if !self.cluster.is_running(store_id) {
+            return;
+        }
+        if self.is_pipelined {
+            let task = self.cluster.store(store_id).delete_compacted();
+            self.cluster.workers(store_id).tasks.extend(task);
+        } else {
             self.cluster.store(store_id).remove_compacted().unwrap();
         }
+        // The log engine asks for this when it exceeds its purge threshold.
+        if self.rng.chance(1, 8) {
+            let store = self.cluster.store(store_id);
+            let regions: Vec<_> = store.peers().map(|it| it.region().get_id()).collect();
+            store.force_compactions(&regions);
+        }
+        self.cluster.run(store_id);
     }
 
     fn crash_store(&mut self) {
@@ -367,6 +429,11 @@ impl History {
             let Some(store) = &node.store else {
                 continue;
             };
+            let mut stats = StoreStats::default();
+            store.meta().fill_store_stats(&mut stats);
+            if let [region_id, ..] = stats.get_damaged_regions_id() {
+                wrong = Some(format!("store {store_id} quarantines region {region_id}"));
+            }
             let mut ranges = Vec::new();
             for peer in store.peers().filter(|peer| peer.is_initialized()) {
                 let region = peer.region();
@@ -379,7 +446,9 @@ impl History {
                         wrong = Some(format!("{first} and {me} lead {region_id} in term {term}"));
                     }
                 }
-                let contents = contents(&node.engine, region);
+                // A split or conf change may be in the engine before the peer has its result.
+                let stored = states::region_state(&node.engine, region_id).unwrap();
+                let contents = contents(&node.engine, stored.unwrap().get_region());
                 // During async apply the engine may be ahead of the peer's applied index.
                 let state = states::apply_state(&node.engine, region_id).unwrap();
                 let index = state.unwrap().get_applied_index();

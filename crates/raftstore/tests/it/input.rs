@@ -102,14 +102,18 @@ fn invalid_appends_are_dropped() {
     }
 }
 
+/// From the leader, such a heartbeat proves that the follower has lost entries: see `healing`.
 #[test]
-fn heartbeat_with_a_commit_index_beyond_the_log_is_dropped() {
+fn heartbeat_of_a_non_member_with_a_commit_index_beyond_the_log_is_dropped() {
     let mut cluster = cluster();
     let mut message = next(&mut cluster, MessageType::MsgHeartbeat);
     message.mut_message().commit = 1_000;
+    message.mut_message().from = 99;
+    message.set_from_peer(crate::cluster::peer(99, 1));
     let now = cluster.now();
     cluster.store(2).receive(message, now).unwrap();
     cluster.run(2);
+    assert!(!cluster.store(2).peer(1).unwrap().is_quarantined());
     assert_makes_progress(&mut cluster);
 }
 

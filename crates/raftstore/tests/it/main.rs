@@ -2,16 +2,20 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod async_apply;
+mod bounds;
 mod cluster;
+mod consistency;
 mod early_send;
 mod elections;
 mod failover;
 mod faults;
 mod full_disk;
 mod growth;
+mod healing;
 mod input;
 mod leases;
 mod membership;
+mod pipeline;
 mod restarts;
 mod scripts;
 mod unsupported;

@@ -7,6 +7,7 @@ mod replies;
 pub(crate) mod requests;
 pub(crate) mod show;
 mod tikv_leader;
+pub(crate) mod workers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -14,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engine_mem::MemEngine;
-use engine_traits::{KvEngine, WriteOptions};
+use engine_traits::{Cf, KvEngine, Peekable, WriteOptions};
 use kvproto::metapb::{Peer, Region};
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
@@ -26,6 +27,7 @@ use runtime::{Instant, VirtualClock};
 use tempfile::TempDir;
 
 pub(crate) use replies::Outcome;
+use workers::Workers;
 
 /// The recorded events, one per line.
 pub(crate) type Transcript = Arc<Mutex<Vec<String>>>;
@@ -41,6 +43,7 @@ pub(crate) struct Node {
     pub(crate) submitted: Arc<Mutex<Vec<ApplyTask>>>,
     /// Apply results that have not been passed to the store yet.
     pub(crate) applied: Vec<Applied<<MemEngine as KvEngine>::WriteBatch>>,
+    pub(crate) workers: Workers,
 }
 
 /// The panic payload that kills a store in the middle of a round.
@@ -83,10 +86,13 @@ pub(crate) struct Cluster {
     pub(crate) transcript: Transcript,
     seed: u64,
     async_apply: bool,
+    has_workers: bool,
+    /// The version that stores get from PD when they start.
+    pub(crate) cluster_version: String,
     /// The snapshot files, with a subdirectory per store.
     dir: TempDir,
     /// The number of generated snapshots.
-    made: u64,
+    pub(crate) made: u64,
 }
 
 impl Cluster {
@@ -114,6 +120,8 @@ impl Cluster {
             transcript: Transcript::default(),
             seed,
             async_apply,
+            has_workers: false,
+            cluster_version: String::new(),
             dir: TempDir::new().unwrap(),
             made: 0,
         };
@@ -137,11 +145,35 @@ impl Cluster {
                 store: None,
                 submitted: Arc::default(),
                 applied: Vec::new(),
+                workers: Workers::default(),
             };
             cluster.nodes.insert(store_id, node);
             cluster.start(store_id);
         }
         cluster
+    }
+
+    /// Sets a cluster version under which all features are on.
+    pub(crate) fn finish_upgrade(&mut self) {
+        self.cluster_version = raftstore::store_version("8.5.5");
+        for store in self.nodes.values().filter_map(|it| it.store.as_ref()) {
+            store.meta().set_cluster_version(&self.cluster_version);
+        }
+    }
+
+    /// Elects the peer of region 1 on a store.
+    pub(crate) fn elect(&mut self, store_id: u64) {
+        self.store(store_id).wake(1).unwrap().campaign();
+        self.run(store_id);
+        self.live(3);
+        assert_eq!(self.leader(1), Some(store_id));
+    }
+
+    /// Returns the value of a key in a store's engine.
+    pub(crate) fn value(&self, store_id: u64, key: &str) -> Option<String> {
+        let key = keys::data_key(key.as_bytes());
+        let value = self.nodes[&store_id].engine.get(Cf::Default, &key);
+        value.unwrap().map(|it| String::from_utf8(it).unwrap())
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -176,6 +208,10 @@ impl Cluster {
             let submitted = node.submitted.clone();
             store.enable_async_apply(move |task| submitted.lock().push(task));
         }
+        if self.has_workers {
+            store.enable_workers();
+        }
+        store.meta().set_cluster_version(&self.cluster_version);
         node.store = Some(store);
         self.run(store_id);
     }
@@ -186,6 +222,7 @@ impl Cluster {
         node.store = None;
         node.submitted.lock().clear();
         node.applied.clear();
+        node.workers = Workers::default();
         (node.engine, node.log) = match crash_seed {
             Some(seed) => (node.engine.crash_torn(seed), node.log.crash_torn(seed)),
             None => (node.engine.crash(), node.log.crash()),
@@ -224,6 +261,8 @@ impl Cluster {
                     Err(panic) => resume_unwind(panic),
                 },
             };
+            self.store(store_id).check_invariants(now);
+            self.take_work(store_id);
             let goes_on = self.serve_snapshots(store_id, &output);
             self.take(store_id, output);
             if !goes_on {
@@ -352,7 +391,7 @@ impl Cluster {
     /// Delivers all packets in order until the cluster is idle.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
-            if self.apply_all() {
+            if self.apply_all() || self.finish_work() {
                 continue;
             }
             let Some(packet) = self.wire.pop_front() else {

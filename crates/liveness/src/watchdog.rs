@@ -1,0 +1,39 @@
+//! Detects work that makes no progress, so that a store with a hung disk gives up its leaders.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use runtime::Instant;
+
+/// A store that is busy with one piece of work for longer stops its heartbeats and loses its
+/// leaders. The limit allows for an occasional slow disk.
+pub const STUCK_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Watches the progress of one thread or queue. See
+/// [`Liveness::add_watchdog`](crate::Liveness::add_watchdog).
+#[derive(Debug)]
+pub struct Watchdog {
+    timeout: Duration,
+    /// In nanoseconds; 0 while there is no work.
+    busy_since: AtomicU64,
+}
+
+impl Watchdog {
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Watchdog {
+            timeout,
+            busy_since: AtomicU64::new(0),
+        }
+    }
+
+    /// Records the time of the last progress, or `None` if there is no work.
+    pub fn set_busy_since(&self, since: Option<Instant>) {
+        let since = since.map_or(0, |since| since.as_nanos());
+        self.busy_since.store(since, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_stuck(&self, now: Instant) -> bool {
+        let since = self.busy_since.load(Ordering::Relaxed);
+        since > 0 && u128::from(now.as_nanos().saturating_sub(since)) > self.timeout.as_nanos()
+    }
+}

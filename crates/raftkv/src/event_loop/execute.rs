@@ -1,0 +1,252 @@
+//! Executes the commands of an event loop on its regions.
+
+use engine_traits::{Cf, KvEngine};
+use kv::region_check::missing_region;
+use kv::{Modify, region_error};
+use kvproto::kvrpcpb::LeaderInfo;
+use raft_log_engine::RaftLog;
+use raftstore::{AdminCommand, Done, Peer, Rejection, Reply, RequestContext, WriteCommand};
+use runtime::Instant;
+
+use super::EventLoop;
+use crate::commands::{Command, CommandQueue, Query};
+use crate::flashback::{self, FlashbackCommand};
+use crate::write::requests;
+use crate::{disk_state, drain, metrics};
+
+impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
+    pub(super) fn execute(&mut self, command: Command, now: Instant) -> raftstore::Result<()> {
+        match command {
+            Command::Write(region_id, command) => {
+                metrics::WRITES.inc();
+                self.store.write(region_id, command, now);
+            }
+            Command::Administer(region_id, command) => {
+                metrics::ADMIN_COMMANDS.inc();
+                self.store.administer(region_id, *command, now);
+            }
+            Command::Read(region_id, command) => {
+                metrics::READS.inc();
+                self.store.read(region_id, command, now);
+            }
+            Command::Flashback(region_id, command) => self.flashback(region_id, command, now),
+            Command::RenewLease(region_id) => {
+                let ahead = now + self.shared.config.tick_interval * 2;
+                if let Some(peer) = self.store.wake(region_id) {
+                    peer.renew_lease(ahead);
+                }
+                if let Some(view) = self.shared.regions.get(region_id) {
+                    view.renewed();
+                }
+            }
+            Command::TransferLeader {
+                region_id,
+                peer_id,
+                responder,
+            } => {
+                metrics::TRANSFERS.inc();
+                drop(responder.send(self.transfer_leader(region_id, peer_id, now)));
+            }
+            Command::LocksWritten { region_id, peer_id } => {
+                // The transfer was possible a moment ago. If it no longer is, the leader stays.
+                let _ = self.start_transfer(region_id, peer_id);
+            }
+            Command::Receive(message)
+                if disk_state::forbids(self.shared.disk.status(), &message) => {}
+            Command::Receive(message)
+                if self.shared.regions.is_draining() && drain::is_leader_transfer(&message) => {}
+            Command::Receive(message) => self.store.receive(message, now)?,
+            Command::ReceiveSnapshot {
+                message,
+                files,
+                responder,
+            } => drop(responder.send(self.store.receive_snapshot(message, files, now)?)),
+            Command::SnapshotSent {
+                region_id,
+                peer_id,
+                arrived,
+            } => {
+                if let Some(peer) = self.store.wake(region_id) {
+                    peer.snapshot_sent(peer_id, arrived);
+                }
+            }
+            Command::Unreachable { region_id, peer_id } => {
+                if let Some(peer) = self.store.wake(region_id) {
+                    peer.unreachable(peer_id);
+                }
+            }
+            Command::Query(query) => self.handle_query(query),
+            Command::Liveness => self.store.handle_liveness_changes(now),
+            // Only wakes the event loop, which checks for results in every iteration.
+            Command::Finished => {}
+            Command::CheckConsistency {
+                region_id,
+                context,
+                reply,
+            } => {
+                self.store
+                    .check_consistency(region_id, &context, reply, now);
+            }
+            Command::ShrinkLogs(responder) => {
+                self.store.propose_all_compactions(now);
+                self.shrinking
+                    .get_or_insert((self.ticks, Vec::new()))
+                    .1
+                    .push(responder);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a command while the disk is full. Reads that need no other store are served;
+    /// requests that would write are rejected and must be retried.
+    pub(super) fn execute_while_disk_full(&mut self, command: Command, now: Instant) {
+        match command {
+            Command::Read(region_id, command) => self.store.read(region_id, command, now),
+            Command::Query(query) => self.handle_query(query),
+            Command::Liveness if matches!(self.deferred.last(), Some(Command::Liveness)) => {}
+            Command::Liveness | Command::SnapshotSent { .. } => self.deferred.push(command),
+            command => {
+                // The request has not been proposed. An undetermined result would keep its keys
+                // latched.
+                let error =
+                    region_error::disk_full(self.store.store_id(), "no space left on the disk");
+                command.reject(error.into());
+            }
+        }
+    }
+
+    /// Responds to a query. The caller may have dropped its receiver.
+    fn handle_query(&self, query: Query) {
+        match query {
+            Query::RegionHeartbeats { of, responder } => {
+                let peers = of.iter().filter_map(|id| self.store.peer(*id));
+                drop(responder.send(peers.filter_map(Peer::region_heartbeat).collect()));
+            }
+            Query::Status {
+                region_id,
+                responder,
+            } => {
+                drop(responder.send(self.store.peer(region_id).map(Peer::status)));
+            }
+            Query::CheckLeaders { leaders, responder } => {
+                let peer = |id| self.store.peer(id);
+                let agreed = leaders.iter().filter(|leader| {
+                    peer(leader.get_region_id()).is_some_and(|peer| peer.agrees_on(leader))
+                });
+                drop(responder.send(agreed.map(LeaderInfo::get_region_id).collect()));
+            }
+        }
+    }
+
+    fn flashback(&mut self, region_id: u64, command: FlashbackCommand, now: Instant) {
+        let checked = match self.store.peer(region_id) {
+            None => Err(missing_region(self.store.store_id(), &command.ctx).into()),
+            Some(peer) => peer.check(&command.ctx).and_then(|()| {
+                let finished = self.shared.regions.finished_flashback();
+                flashback::request(peer.region(), command.change, finished)
+            }),
+        };
+        match checked {
+            Err(error) => command.reject(error),
+            Ok(None) => drop(command.responder.send(Ok(()))),
+            Ok(Some(request)) => {
+                let FlashbackCommand {
+                    ctx,
+                    change,
+                    responder,
+                } = command;
+                let reply = Box::new(flashback::FlashbackReply {
+                    regions: self.shared.regions.clone(),
+                    change,
+                    responder,
+                });
+                let request_ctx = RequestContext {
+                    ctx,
+                    ..RequestContext::default()
+                };
+                let command = AdminCommand {
+                    envelope: request_ctx,
+                    request,
+                    reply,
+                };
+                self.store.administer(region_id, command, now);
+            }
+        }
+    }
+
+    /// Starts a leader transfer. In-memory pessimistic locks are proposed first, so that the next
+    /// leader finds them in the lock column family.
+    fn transfer_leader(
+        &mut self,
+        region_id: u64,
+        peer_id: u64,
+        now: Instant,
+    ) -> Result<(), Rejection> {
+        let view = self.shared.regions.get(region_id);
+        let locks = view.map(|view| view.locks.begin_transfer());
+        let locks = locks.unwrap_or_default();
+        let config = &self.shared.config;
+        let ticks = u32::try_from(config.election_ticks * 2).unwrap_or(u32::MAX);
+        self.transferring
+            .insert(region_id, now + config.tick_interval * ticks);
+        if locks.is_empty() {
+            return self.start_transfer(region_id, peer_id);
+        }
+        let Some(peer) = self.store.peer(region_id) else {
+            return Err(region_error::region_not_found(region_id).into());
+        };
+        let request_ctx = RequestContext {
+            ctx: peer.request_context(),
+            ..RequestContext::default()
+        };
+        let locks = locks.into_iter();
+        let locks = locks.map(|(key, lock)| Modify::Put(Cf::Lock, key, lock.to_bytes()));
+        let command = WriteCommand {
+            envelope: request_ctx,
+            requests: requests(locks.collect()),
+            one_pc: false,
+            reply: Box::new(LocksWrittenReply {
+                commands: self.shared.commands.clone(),
+                region_id,
+                peer_id,
+            }),
+        };
+        self.store.write(region_id, command, now);
+        Ok(())
+    }
+
+    fn start_transfer(&mut self, region_id: u64, peer_id: u64) -> Result<(), Rejection> {
+        let Some(peer) = self.store.wake(region_id) else {
+            return Err(region_error::region_not_found(region_id).into());
+        };
+        let started = peer.transfer_leader(peer_id);
+        if started.is_err() {
+            self.transferring.remove(&region_id);
+            if let Some(view) = self.shared.regions.get(region_id) {
+                view.locks.thaw();
+            }
+        }
+        started
+    }
+}
+
+/// Waits for the in-memory locks to be written. The leader transfer continues only if they are.
+struct LocksWrittenReply {
+    commands: CommandQueue,
+    region_id: u64,
+    peer_id: u64,
+}
+
+impl Reply for LocksWrittenReply {
+    fn finish(self: Box<Self>, outcome: Result<Done, Rejection>) {
+        let LocksWrittenReply {
+            commands,
+            region_id,
+            peer_id,
+        } = *self;
+        if outcome.is_ok() {
+            commands.submit(Command::LocksWritten { region_id, peer_id }, 0);
+        }
+    }
+}

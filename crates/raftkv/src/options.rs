@@ -1,0 +1,57 @@
+//! The optional settings of a [`RaftEngine`](crate::RaftEngine): its threads and its hooks.
+
+use std::sync::Arc;
+
+use engine_traits::KvEngine;
+use raftstore::{ApplyObserver, RegionHasher};
+
+/// The threads of a store besides its Raft threads, of which there is one per shard of the
+/// [`Inbox`](crate::Inbox).
+///
+/// The defaults suit a small machine: the Raft thread writes its log and applies small batches
+/// itself, for as long as the disk is fast.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pools {
+    /// The threads that write and sync the Raft log. With 0, the Raft threads do that. Default 0.
+    pub log_writers: usize,
+    /// The threads that apply all committed entries. With 0, the Raft threads apply small batches,
+    /// and 2 threads the large ones. Default 0.
+    pub appliers: usize,
+    /// The threads that generate snapshots, and as many that restore them. Default 1.
+    pub snapshot_workers: usize,
+}
+
+impl Default for Pools {
+    fn default() -> Self {
+        Pools {
+            log_writers: 0,
+            appliers: 0,
+            snapshot_workers: 1,
+        }
+    }
+}
+
+/// The options of [`RaftEngine::start_with`](crate::RaftEngine::start_with).
+#[non_exhaustive]
+pub struct Options<E: KvEngine> {
+    /// The sizes of the thread pools.
+    pub pools: Pools,
+    /// Hashes a replica for a consistency check. By default all of its data counts.
+    pub hasher: Option<RegionHasher<E::Snapshot>>,
+    /// Receives the commands that the regions apply.
+    pub observer: Option<Arc<dyn ApplyObserver>>,
+    /// Checks all invariants after every round, which is too slow for anything but tests.
+    pub checks_invariants: bool,
+}
+
+impl<E: KvEngine> Default for Options<E> {
+    fn default() -> Self {
+        Options {
+            pools: Pools::default(),
+            hasher: None,
+            observer: None,
+            checks_invariants: false,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The range index: the key range that each replica of a store has claimed.
+//!
+//! A replica claims the range of its data from before the data is written until after it is
+//! deleted. Claims never overlap, so a lookup inspects only the neighbours of a key.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use kvproto::metapb::Region;
+
+/// A key range. An empty end is unbounded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KeyRange {
+    pub(crate) start: Vec<u8>,
+    pub(crate) end: Vec<u8>,
+}
+
+impl KeyRange {
+    pub(crate) fn new(start: &[u8], end: &[u8]) -> Self {
+        KeyRange {
+            start: start.to_vec(),
+            end: end.to_vec(),
+        }
+    }
+
+    pub(crate) fn of(region: &Region) -> Self {
+        KeyRange::new(region.get_start_key(), region.get_end_key())
+    }
+
+    /// Returns the smallest range that contains both.
+    pub(crate) fn hull(self, other: KeyRange) -> Self {
+        let is_unbounded = self.end.is_empty() || other.end.is_empty();
+        KeyRange {
+            start: self.start.min(other.start),
+            end: match is_unbounded {
+                true => Vec::new(),
+                false => self.end.max(other.end),
+            },
+        }
+    }
+}
+
+fn ends_after(end: &[u8], key: &[u8]) -> bool {
+    end.is_empty() || key < end
+}
+
+#[derive(Default)]
+pub(super) struct RangeIndex {
+    /// The end keys, by start key and region id.
+    by_start: BTreeMap<(Vec<u8>, u64), Vec<u8>>,
+    /// The start keys, by region id.
+    starts: BTreeMap<u64, Vec<u8>>,
+}
+
+impl RangeIndex {
+    /// Replaces the claim of a region.
+    pub(super) fn set(&mut self, region_id: u64, range: Option<KeyRange>) {
+        if let Some(start) = self.starts.remove(&region_id) {
+            self.by_start.remove(&(start, region_id));
+        }
+        if let Some(KeyRange { start, end }) = range {
+            self.starts.insert(region_id, start.clone());
+            self.by_start.insert((start, region_id), end);
+        }
+    }
+
+    pub(super) fn get(&self, region_id: u64) -> Option<KeyRange> {
+        let start = self.starts.get(&region_id)?;
+        let end = self.by_start.get(&(start.clone(), region_id))?;
+        Some(KeyRange::new(start, end))
+    }
+
+    /// Returns a region other than `region_id` whose claim overlaps `range`.
+    pub(super) fn overlapping(&self, region_id: u64, range: &KeyRange) -> Option<u64> {
+        let end = match range.end.is_empty() {
+            true => Bound::Unbounded,
+            false => Bound::Excluded((range.end.clone(), 0)),
+        };
+        let mut before_end = self.by_start.range((Bound::Unbounded, end));
+        let ((_, other), end) = before_end.rfind(|((_, id), _)| *id != region_id)?;
+        ends_after(end, &range.start).then_some(*other)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(self.starts.len(), self.by_start.len());
+        let next = self.by_start.keys().skip(1);
+        for (((_, left), end), (start, right)) in self.by_start.iter().zip(next) {
+            assert!(
+                !ends_after(end, start),
+                "regions {left} and {right} overlap"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: &str, end: &str) -> KeyRange {
+        KeyRange::new(start.as_bytes(), end.as_bytes())
+    }
+
+    #[test]
+    fn lookup_agrees_with_a_linear_search() {
+        let claims = [(1, "", "b"), (2, "b", "d"), (3, "f", "h"), (4, "j", "")];
+        let mut index = RangeIndex::default();
+        index.set(2, Some(range("a", "z")));
+        index.set(5, Some(range("d", "f")));
+        index.set(5, None);
+        for (id, start, end) in claims {
+            index.set(id, Some(range(start, end)));
+        }
+        index.check_invariants();
+        let keys = ["", "a", "b", "c", "d", "e", "f", "h", "i", "j", "k"];
+        let ranges = keys.iter().flat_map(|start| keys.map(|end| (*start, end)));
+        for (start, end) in ranges.filter(|(start, end)| end.is_empty() || start < end) {
+            for own in 0..=4 {
+                let expected = claims.iter().any(|(id, from, to)| {
+                    *id != own && (end.is_empty() || *from < end) && (to.is_empty() || start < *to)
+                });
+                let found = index.overlapping(own, &range(start, end));
+                assert_eq!(found.is_some(), expected, "{own} in {start:?}..{end:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn hull_keeps_an_unbounded_end() {
+        assert_eq!(range("b", "c").hull(range("a", "b")), range("a", "c"));
+        assert_eq!(range("b", "").hull(range("c", "d")), range("b", ""));
+    }
+}

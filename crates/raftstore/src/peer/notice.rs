@@ -1,0 +1,90 @@
+//! Notices: messages between peers that concern neither Raft nor store liveness.
+//!
+//! Like a liveness tag, a notice is one type byte and big-endian numbers in the `extra_ctx` of a
+//! `MsgRegionWakeUp`. A store that does not know the type ignores it.
+
+use kvproto::metapb;
+use kvproto::raft_serverpb::ExtraMessageType;
+use raft_log_engine::RaftLog;
+use runtime::Instant;
+
+use super::{Peer, extra_message};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Notice {
+    /// The sender is quarantined and must be replaced.
+    Quarantined,
+    /// The leader asks for the hash at this index.
+    HashRequest(u64),
+    /// The sender's hash at this index, if it has one that can be compared.
+    Hash(u64, Option<u32>),
+}
+
+impl Notice {
+    fn to_bytes(self) -> Vec<u8> {
+        match self {
+            Notice::Quarantined => vec![16],
+            Notice::HashRequest(index) => [&[17][..], &index.to_be_bytes()].concat(),
+            Notice::Hash(index, hash) => {
+                let mut bytes = [&[18][..], &index.to_be_bytes()].concat();
+                bytes.extend(hash.into_iter().flat_map(u32::to_be_bytes));
+                bytes
+            }
+        }
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (kind, rest) = bytes.split_first()?;
+        let index = || rest.first_chunk().copied().map(u64::from_be_bytes);
+        let hash = || {
+            rest.get(8..)?
+                .first_chunk()
+                .copied()
+                .map(u32::from_be_bytes)
+        };
+        match kind {
+            16 => Some(Notice::Quarantined),
+            17 => Some(Notice::HashRequest(index()?)),
+            18 => Some(Notice::Hash(index()?, hash())),
+            _ => None,
+        }
+    }
+}
+
+impl<L: RaftLog> Peer<L> {
+    pub(super) fn send_notice(&mut self, to: &metapb::Peer, notice: Notice) {
+        let kind = ExtraMessageType::MsgRegionWakeUp;
+        let mut message = extra_message(self.region(), &self.me, to, kind);
+        message.set_extra_ctx(notice.to_bytes());
+        self.outbox.push(message);
+    }
+
+    pub(crate) fn receive_notice(&mut self, from: &metapb::Peer, notice: Notice, now: Instant) {
+        match notice {
+            Notice::Quarantined => self.mark_down(from.get_id()),
+            Notice::HashRequest(index) => self.send_hash(from, index),
+            Notice::Hash(index, hash) => self.record_hash(from.get_id(), index, hash, now),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::LivenessTag;
+
+    #[test]
+    fn notices_round_trip_and_are_no_liveness_tags() {
+        let notices = [
+            Notice::Quarantined,
+            Notice::HashRequest(u64::MAX),
+            Notice::Hash(7, None),
+            Notice::Hash(7, Some(0)),
+        ];
+        for notice in notices {
+            assert_eq!(Notice::from_bytes(&notice.to_bytes()), Some(notice));
+            assert_eq!(LivenessTag::from_bytes(&notice.to_bytes()), None);
+        }
+        assert_eq!(Notice::from_bytes(&[18, 0, 0]), None);
+    }
+}

@@ -1,0 +1,121 @@
+//! The follower's side of the snapshot precheck: admits a limited number of incoming snapshots.
+//!
+//! A request that finds no free slot waits for one. The leader repeats it in every tick until the
+//! transfer has ended, so a request or an admission that is not repeated has been abandoned.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use engine_traits::KvEngine;
+use kvproto::disk_usage::DiskUsage;
+use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
+use raft_log_engine::RaftLog;
+
+use super::Store;
+use crate::meta::KeyRange;
+use crate::peer::{approximate_size, extra_message};
+
+/// A request or an admission expires after this many ticks.
+const TICKS_MAX: u64 = 3;
+
+#[derive(Default)]
+pub(super) struct Admissions {
+    /// The requests that wait for a slot, each with the tick of its last repetition.
+    waiting: VecDeque<(RaftMessage, u64)>,
+    /// The admitted regions, each with the tick of the last request.
+    admitted: BTreeMap<u64, u64>,
+}
+
+impl Admissions {
+    pub(super) fn len(&self) -> usize {
+        self.admitted.len()
+    }
+
+    pub(super) fn end(&mut self, region_id: u64) {
+        self.admitted.remove(&region_id);
+    }
+}
+
+impl<E: KvEngine, L: RaftLog> Store<E, L> {
+    pub(super) fn receive_precheck(&mut self, request: &RaftMessage) {
+        let region_id = request.get_region_id();
+        let admitted = self.admissions.admitted.get_mut(&region_id);
+        let is_admitted = admitted.map(|tick| *tick = self.ticks).is_some();
+        if request.get_extra_msg().get_wait_data() {
+            return;
+        }
+        let can_take = self.can_take_snapshot(request);
+        if is_admitted || !can_take {
+            return self.respond_to_precheck(request, can_take);
+        }
+        let repeated = (request.clone(), self.ticks);
+        let waiting = &mut self.admissions.waiting;
+        match waiting
+            .iter_mut()
+            .find(|(it, _)| it.get_region_id() == region_id)
+        {
+            Some(earlier) => *earlier = repeated,
+            None => waiting.push_back(repeated),
+        }
+    }
+
+    pub(super) fn admit_incoming_snapshots(&mut self) {
+        while self.admissions.len() < self.snapshots_max()
+            && let Some((request, _)) = self.admissions.waiting.pop_front()
+        {
+            let can_take = self.can_take_snapshot(&request);
+            if can_take {
+                let admitted = &mut self.admissions.admitted;
+                admitted.insert(request.get_region_id(), self.ticks);
+            }
+            self.respond_to_precheck(&request, can_take);
+        }
+    }
+
+    pub(super) fn expire_admissions(&mut self) {
+        let is_recent = |tick: u64| self.ticks - tick <= TICKS_MAX;
+        let has_arrived = |id: &u64| {
+            self.peers
+                .get(id)
+                .is_some_and(|it| it.incoming_region().is_some())
+        };
+        let Admissions { waiting, admitted } = &mut self.admissions;
+        waiting.retain(|(_, tick)| is_recent(*tick));
+        admitted.retain(|id, tick| is_recent(*tick) || has_arrived(id));
+    }
+
+    fn can_take_snapshot(&self, request: &RaftMessage) -> bool {
+        let region_id = request.get_region_id();
+        let peer = self.peers.get(&region_id);
+        let Some(peer) = peer.filter(|it| it.me().get_id() == request.get_to_peer().get_id())
+        else {
+            return false;
+        };
+        // TiKV sends no range.
+        let range = KeyRange::new(request.get_start_key(), request.get_end_key());
+        let has_range = range != KeyRange::new(b"", b"");
+        // A full disk takes a snapshot only if that frees space.
+        let frees_space = || {
+            let local = peer
+                .is_initialized()
+                .then(|| approximate_size(&self.engine, peer.region()));
+            (1..=local.unwrap_or(0) / 2).contains(&request.get_extra_msg().get_index())
+        };
+        peer.takes_snapshot()
+            && !(has_range && self.meta.conflicts(region_id, &range))
+            && (self.meta.disk_usage() != DiskUsage::AlreadyFull || frees_space())
+    }
+
+    fn respond_to_precheck(&mut self, request: &RaftMessage, has_passed: bool) {
+        // Without a peer, the leader's request times out.
+        let Some(peer) = self.peers.get(&request.get_region_id()) else {
+            return;
+        };
+        let (from, to) = (request.get_to_peer(), request.get_from_peer());
+        let kind = ExtraMessageType::MsgSnapGenPrecheckResponse;
+        let mut response = extra_message(peer.region(), from, to, kind);
+        response
+            .mut_extra_msg()
+            .set_snap_gen_precheck_passed(has_passed);
+        self.output.messages.push(response);
+    }
+}

@@ -1,0 +1,151 @@
+//! The blocking work of a store, as tasks that any thread can run.
+//!
+//! A store with [workers](crate::Store::enable_workers) passes them to its caller. Otherwise it
+//! runs the same tasks itself.
+
+mod destroy;
+mod hash;
+mod log_write;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use engine_traits::KvEngine;
+use fail::fail_point;
+use kvproto::eraftpb::Entry;
+use kvproto::metapb::Region;
+use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog};
+
+use crate::Result;
+pub(crate) use destroy::{Destroy, destroy_all};
+pub(crate) use hash::ComputeHash;
+pub use hash::{RegionHasher, hash_all_data};
+pub use log_write::LogWrite;
+pub(crate) use log_write::write_log;
+
+/// The kinds of tasks. Each kind should have its own thread, so that it delays no other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TaskKind {
+    /// Reads entries for a follower that catches up.
+    Fetch,
+    /// Deletes compacted entries or destroyed replicas.
+    Delete,
+    /// Reads a whole region for a consistency check.
+    Hash,
+}
+
+/// Blocking work, whose result must be passed to [`Store::task_done`](crate::Store::task_done).
+pub struct Task<E: KvEngine>(pub(crate) Job<E>);
+
+pub(crate) enum Job<E: KvEngine> {
+    Fetch(Fetch),
+    /// The new first index of each region's log.
+    DeleteEntries(BTreeMap<u64, u64>),
+    Destroy(Vec<Destroy>),
+    Hash(ComputeHash<E>),
+}
+
+/// The entries that a leader needs for a follower.
+#[derive(Debug)]
+pub(crate) struct Fetch {
+    pub(crate) region_id: u64,
+    pub(crate) follower: u64,
+    /// The leader's term.
+    pub(crate) term: u64,
+    pub(crate) indexes: Range<u64>,
+    pub(crate) max_bytes: u64,
+}
+
+/// The result of a [`Task`].
+pub struct TaskResult(pub(crate) JobResult);
+
+/// A job that is not done has hit a full disk, and is repeated later.
+pub(crate) enum JobResult {
+    Fetched(Fetch, raft_log_engine::Result<Vec<Entry>>),
+    EntriesDeleted {
+        firsts: BTreeMap<u64, u64>,
+        is_done: bool,
+    },
+    Destroyed {
+        replicas: Vec<Destroy>,
+        is_done: bool,
+    },
+    Hashed {
+        region_id: u64,
+        index: u64,
+        hash: Option<u32>,
+    },
+}
+
+impl<E: KvEngine> Task<E> {
+    /// Returns the kind of the task.
+    pub fn kind(&self) -> TaskKind {
+        match self.0 {
+            Job::Fetch(_) => TaskKind::Fetch,
+            Job::DeleteEntries(_) | Job::Destroy(_) => TaskKind::Delete,
+            Job::Hash(_) => TaskKind::Hash,
+        }
+    }
+
+    /// Returns the regions whose data the task deletes.
+    pub fn deleted_regions(&self) -> Vec<&Region> {
+        match &self.0 {
+            Job::Destroy(replicas) => replicas.iter().filter_map(Destroy::data).collect(),
+            Job::Fetch(_) | Job::DeleteEntries(_) | Job::Hash(_) => Vec::new(),
+        }
+    }
+
+    /// Runs the task on the store's engine and log.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a write fails for another reason than a full disk. The process must then exit.
+    pub fn run(self, engine: &E, log: &impl RaftLog) -> Result<TaskResult> {
+        Ok(TaskResult(match self.0 {
+            Job::Fetch(fetch) => {
+                let entries = log.entries(fetch.region_id, fetch.indexes.clone(), fetch.max_bytes);
+                JobResult::Fetched(fetch, entries)
+            }
+            Job::DeleteEntries(firsts) => {
+                let is_done = unless_full(delete_entries(&firsts, engine, log))?;
+                JobResult::EntriesDeleted { firsts, is_done }
+            }
+            Job::Destroy(replicas) => {
+                let is_done = unless_full(destroy_all(&replicas, engine, log))?;
+                JobResult::Destroyed { replicas, is_done }
+            }
+            Job::Hash(compute) => compute.run(),
+        }))
+    }
+}
+
+/// Turns the error of a full disk into `false`.
+pub(crate) fn unless_full(written: Result<()>) -> Result<bool> {
+    match written {
+        Err(error) if error.is_disk_full() => Ok(false),
+        written => written.map(|()| true),
+    }
+}
+
+/// Syncs the engine first: until then, the entries are the only durable copy of their writes.
+fn delete_entries(
+    firsts: &BTreeMap<u64, u64>,
+    engine: &impl KvEngine,
+    log: &impl RaftLog,
+) -> Result<()> {
+    if syncs_before_deleting() {
+        engine.sync_wal()?;
+    }
+    let mut batch = LogBatch::default();
+    for (region_id, first) in firsts {
+        batch.push(*region_id, LogChange::Compact(*first));
+    }
+    Ok(log.write(batch, Durability::Buffered)?)
+}
+
+/// Returns true, except in the mutant with which the simulator proves its check.
+fn syncs_before_deleting() -> bool {
+    fail_point!("raftstore_log_removed_early", |_| false);
+    true
+}
