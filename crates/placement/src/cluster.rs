@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::operator::Reason;
+use crate::step::PeerRef;
 
 /// A store without a heartbeat for this long is disconnected and gets no new peers or leaders.
 const DISCONNECTED: Duration = Duration::from_secs(20);
@@ -153,6 +154,8 @@ pub struct Store {
     pub add_limit: f64,
     /// Peers that may be removed per minute. 0 means no limit.
     pub remove_limit: f64,
+    /// The regions whose replica on this store is corrupt.
+    pub damaged: BTreeSet<u64>,
 }
 
 impl Store {
@@ -173,6 +176,7 @@ impl Store {
             region_weight: 1.0,
             add_limit: 15.0,
             remove_limit: 15.0,
+            damaged: BTreeSet::new(),
         }
     }
 
@@ -296,6 +300,14 @@ impl ClusterView {
     pub(crate) fn is_alive(&self, region: &Region, peer: &Peer) -> bool {
         let store = self.stores.get(&peer.store_id);
         region.is_healthy(peer.id) && store.is_some_and(Store::is_connected)
+    }
+
+    /// Returns whether a peer is quarantined. Its store's report names only the region, so alone it
+    /// may be about the peer's predecessor.
+    pub(crate) fn is_corrupt(&self, region: &Region, peer: PeerRef) -> bool {
+        let store = self.stores.get(&peer.store_id);
+        region.down.contains(&peer.peer_id)
+            && store.is_some_and(|it| it.damaged.contains(&region.id))
     }
 
     /// Returns whether the region has a leader and every peer is a live voter on a store that

@@ -196,6 +196,11 @@ impl Operators {
                 over.push((*region_id, End::Timeout));
             } else if is_target_lost {
                 over.push((*region_id, End::Cancelled("the new store is gone")));
+            } else if let Some(Step::TransferLeader(next)) =
+                running.operator.steps.get(running.next)
+                && view.is_corrupt(region, *next)
+            {
+                over.push((*region_id, End::Cancelled("the next leader is corrupt")));
             } else if running.is_resend_due(now) && !running.transfers_to_disconnected_store(view) {
                 due.push(region);
             }

@@ -1,9 +1,9 @@
 //! The replica checker: finds the most urgent repair of one region.
 //!
 //! In order of priority: leave a leftover joint state, which blocks all other conf changes; replace
-//! replicas on down or offline stores; add missing replicas; remove extra ones; and finally improve
-//! their isolation. No replica is removed to free a store for another, because an extra replica may
-//! be the last good one.
+//! corrupt replicas and those on down or offline stores; add missing replicas; remove extra ones;
+//! and finally improve their isolation. Only a corrupt replica is removed to free its store for
+//! another, because any other may be the last good one.
 //!
 //! While there are fewer stores than `max_replicas`, a region has an odd number of replicas. A
 //! second replica alone would reduce availability: with 2 voters, the failure of either store stops
@@ -57,7 +57,9 @@ fn loss(planner: &Planner<'_>, region: &Region, peer: &Peer) -> Option<Reason> {
     let view = planner.view;
     if view.is_leaving(peer.store_id) {
         Some(Reason::ReplaceOffline)
-    } else if region.down.contains(&peer.id) && view.is_dead(peer.store_id) {
+    } else if region.down.contains(&peer.id) && view.is_dead(peer.store_id)
+        || view.is_corrupt(region, peer.into())
+    {
         Some(Reason::ReplaceDown)
     } else {
         None
@@ -71,7 +73,11 @@ fn replace_lost(planner: &Planner<'_>, region: &Region) -> Found {
         let others = region.voters().filter(|other| other.id != peer.id);
         let mut goal: Vec<u64> = others.map(|other| other.store_id).collect();
         if goal.len() < max_replicas {
-            goal.push(*more_stores(planner, region, &goal, 1).first()?);
+            let successor = more_stores(planner, region, &goal, 1);
+            if successor.is_empty() && !planner.view.is_corrupt(region, peer.into()) {
+                return None;
+            }
+            goal.extend(successor);
         }
         Some((reason, steps_to(planner, region, goal)?))
     })

@@ -92,6 +92,7 @@ fn store(info: &StoreInfo, unix_nanos: i64, listening: Duration) -> Store {
         reported_regions: stats.get_region_count().into(),
         snapshots: snapshots.into_iter().max().unwrap_or_default().into(),
         busy: stats.get_is_busy(),
+        damaged: stats.get_damaged_regions_id().iter().copied().collect(),
         // A leader without free space rejects writes that the other peers could accept.
         may_lead: stats.get_capacity() == 0 || stats.get_available() > 0,
         ..Store::new(meta.get_id())

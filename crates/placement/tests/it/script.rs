@@ -146,6 +146,7 @@ impl Script {
             match *name {
                 "silent" => store.silent = duration(value),
                 "leads" => store.may_lead = value.parse().unwrap(),
+                "damaged" => store.damaged = numbers(value).collect(),
                 "regions" => store.reported_regions = value.parse().unwrap(),
                 "capacity" => store.capacity = value.parse::<u64>().unwrap() << 30,
                 "available" => store.available = value.parse::<u64>().unwrap() << 30,
