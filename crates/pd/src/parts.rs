@@ -63,12 +63,16 @@ impl Parts {
         let (oracle, tso_task) =
             Oracle::start(store, fatal.clone(), runtime, stopped.clone()).await?;
         let scheduler = Scheduler::new(cluster_id, runtime);
-        drop(spawner.spawn(scheduling::run(
-            scheduler.clone(),
-            cluster.clone(),
-            runtime.clone(),
-            stopped.clone(),
-        )));
+        // A round over many regions must not delay the Raft heartbeats of this member.
+        drop(spawner.spawn_dedicated(
+            "pd-schedule",
+            scheduling::run(
+                scheduler.clone(),
+                cluster.clone(),
+                runtime.clone(),
+                stopped.clone(),
+            ),
+        ));
         Ok(Parts {
             cluster_id,
             member_id,

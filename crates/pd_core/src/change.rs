@@ -28,7 +28,9 @@ const BARRIER_OF: &[u8] = b"barrier_of/";
 const BARRIER_GLOBAL: &[u8] = b"barrier_global/";
 const EXTERNAL_TS: &[u8] = b"external_ts";
 const KEYSPACE: &[u8] = b"keyspace/";
-const REGION: &[u8] = b"region/";
+pub(crate) const REGION: &[u8] = b"region/";
+/// The first key after those of all regions.
+pub(crate) const AFTER_REGIONS: &[u8] = b"region0";
 const STORE: &[u8] = b"store/";
 
 /// One change to PD's metadata.

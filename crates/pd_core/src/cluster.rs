@@ -13,6 +13,9 @@
 //! The state may therefore be one group ahead of the disk. A reader whose result must survive a
 //! crash uses [`Cluster::read_durable`], which waits for the group that it observed.
 //!
+//! If there are many regions, the writer loads them in pages between its groups, so that a new PD
+//! leader serves timestamps at once. Readers of regions wait for [`Cluster::regions_loaded`].
+//!
 //! After a failed write the state of the disk is unknown: the fatal handler is called, and if it
 //! returns, the writer exits and accepts no further mutation.
 
@@ -39,6 +42,10 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 const JOB_BYTES: usize = 512;
 /// The maximum number of mutations in one group.
 const GROUP_JOBS_MAX: usize = 1024;
+/// The number of regions that are loaded before PD serves, which takes about 40 ms.
+const REGIONS_AT_START: usize = 16_384;
+/// The pause between two pages of regions, in which readers get the lock.
+const PAGE_PAUSE: Duration = Duration::from_millis(1);
 
 type Job = Box<dyn FnOnce(&mut Writer, &mut Group) + Send>;
 
@@ -52,6 +59,7 @@ pub struct Cluster {
     shared: Arc<RwLock<Shared>>,
     jobs: ByteQueue<Job>,
     durable: watch::Receiver<u64>,
+    has_all_regions: watch::Receiver<bool>,
     store: Arc<dyn MetaStore>,
 }
 
@@ -74,6 +82,7 @@ struct Writer {
     on_fatal: FatalHandler,
     /// The number of the last synced group.
     durable: watch::Sender<u64>,
+    has_all_regions: watch::Sender<bool>,
 }
 
 /// The accumulated result of a group of jobs.
@@ -82,6 +91,8 @@ struct Group {
     batch: MetaBatch,
     durability: Durability,
     done: Vec<Done>,
+    /// The error after which the writer exits, once the group is written.
+    failure: Option<Error>,
 }
 
 impl Cluster {
@@ -94,7 +105,8 @@ impl Cluster {
         runtime: &Runtime,
         stop: Shutdown,
     ) -> Result<(Cluster, JoinHandle<()>)> {
-        let mut state = PdState::load(&*store)?;
+        let mut state = PdState::load_up_to(&*store, REGIONS_AT_START)?;
+        let (has_all_regions, loaded) = watch::channel(state.has_all_regions());
         state.etcd_mut().set_limits(etcd_limits);
         state.etcd_mut().begin(runtime.clock.now());
         let shared = Arc::new(RwLock::new(Shared { state, applied: 0 }));
@@ -109,15 +121,24 @@ impl Cluster {
             timer: runtime.timer.clone(),
             on_fatal,
             durable,
+            has_all_regions,
         };
         let task = runtime.spawner.spawn_dedicated("pd-meta", async move {
             let queue = writer.jobs.clone();
             let mut gathered = Vec::new();
             loop {
-                let next = Box::pin(queue.pop_all(&mut gathered));
-                let Either::Left((Ok(()), _)) = select(next, stop.wait()).await else {
+                if *writer.has_all_regions.borrow() {
+                    let next = Box::pin(queue.pop_all(&mut gathered));
+                    let Either::Left((Ok(()), _)) = select(next, stop.wait()).await else {
+                        return;
+                    };
+                } else if stop.is_triggered() {
                     return;
-                };
+                } else {
+                    writer.timer.sleep(PAGE_PAUSE).await;
+                    let _ = queue.pop_all(&mut gathered).now_or_never();
+                    gathered.push(Box::new(Writer::load_regions));
+                }
                 let mut rest = gathered.drain(..).peekable();
                 while rest.peek().is_some() {
                     let jobs = rest.by_ref().take(GROUP_JOBS_MAX);
@@ -131,6 +152,7 @@ impl Cluster {
             shared,
             jobs,
             durable: seen,
+            has_all_regions: loaded,
             store: read,
         };
         Ok((cluster, task))
@@ -140,6 +162,22 @@ impl Cluster {
     /// crash, such as stores and regions.
     pub fn read<R>(&self, look: impl FnOnce(&PdState) -> R) -> R {
         look(&self.shared.read().state)
+    }
+
+    /// Waits until all regions are in memory. Fails if the writer has exited before.
+    pub async fn regions_loaded(&self) -> Result<()> {
+        if *self.has_all_regions.borrow() {
+            return Ok(());
+        }
+        let mut loaded = self.has_all_regions.clone();
+        let waited = loaded.wait_for(|has_all| *has_all).await;
+        waited.map(drop).map_err(|_| Error::Stopped)
+    }
+
+    /// Like [`Cluster::read_bootstrapped`], once all regions are in memory.
+    pub async fn read_regions<R>(&self, look: impl FnOnce(&PdState) -> Result<R>) -> Result<R> {
+        self.regions_loaded().await?;
+        self.read_bootstrapped(look)
     }
 
     /// Reads the state, or fails if the cluster is not bootstrapped.
@@ -222,6 +260,7 @@ impl Writer {
             batch: MetaBatch::default(),
             durability: Durability::Memory,
             done: Vec::new(),
+            failure: None,
         };
         for job in jobs {
             job(self, &mut group);
@@ -232,6 +271,7 @@ impl Writer {
             batch,
             durability,
             done,
+            failure,
         } = group;
         let mut written = self.write(number, &batch, durability).await;
         // Memory is already ahead of the disk and no caller has a result yet, so it is safe to
@@ -246,7 +286,26 @@ impl Writer {
         for done in done {
             done(written.clone());
         }
-        written
+        failure.map_or(written, Err)
+    }
+
+    /// The job that loads one page of regions.
+    fn load_regions(&mut self, group: &mut Group) {
+        let store = self.store.clone();
+        match self.plan(|state| state.plan_region_page(&*store), group) {
+            Ok(unloaded) => {
+                let mut shared = self.shared.write();
+                shared.state.set_unloaded(unloaded);
+                if shared.state.has_all_regions() {
+                    tracing::info!(regions = shared.state.regions().len(), "regions loaded");
+                    self.has_all_regions.send_replace(true);
+                }
+            }
+            Err(error) => {
+                (self.on_fatal)(&format!("failed to load regions: {error}"));
+                group.failure = Some(error);
+            }
+        }
     }
 
     fn plan<R>(

@@ -3,11 +3,11 @@
 //! Planning takes `&self`. Only [`PdState::apply`] modifies the state, and it cannot fail.
 
 mod gc;
+mod load;
 
 use kvproto::metapb::{Cluster, Peer, PeerRole, Region, Store, StoreState};
 use kvproto::pdpb::{RegionHeartbeatRequest, SplitID, StoreStats};
 use pd_etcd::EtcdState;
-use pd_meta::meta_store::MetaStore;
 use pd_meta::{Error, Result};
 
 pub use gc::Caller;
@@ -37,6 +37,8 @@ pub struct PdState {
     etcd: EtcdState,
     /// 0 when it was never set.
     external_ts: u64,
+    /// The key from which regions are not loaded yet.
+    unloaded: Option<Vec<u8>>,
 }
 
 impl Default for PdState {
@@ -50,26 +52,12 @@ impl Default for PdState {
             keyspaces: Keyspaces::default(),
             etcd: EtcdState::default(),
             external_ts: 0,
+            unloaded: None,
         }
     }
 }
 
 impl PdState {
-    /// Loads the state from `store`.
-    pub fn load(store: &dyn MetaStore) -> Result<PdState> {
-        let mut state = PdState::default();
-        for (key, value) in store.scan(b"")? {
-            match Change::decode(&key, &value)? {
-                // The previous run allocated only ids within the window, so the whole window is
-                // skipped.
-                Some(Change::IdWindow(end)) => state.ids = IdAllocator::new(end),
-                Some(change) => state.apply(change),
-                None => {}
-            }
-        }
-        Ok(state)
-    }
-
     /// Returns whether the cluster is bootstrapped.
     pub fn is_bootstrapped(&self) -> bool {
         self.cluster.is_some()
@@ -225,6 +213,7 @@ impl PdState {
     /// Plans marking a store as tombstone immediately. Fails if the store has a replica.
     pub fn plan_remove_store(&self, store_id: u64) -> Result<Vec<Change>> {
         self.check_bootstrapped()?;
+        self.check_regions_loaded()?;
         self.stores.check_alive(store_id)?;
         if let Some(info) = self.regions_on(store_id).next() {
             return Err(Error::Refused(format!(
@@ -463,6 +452,7 @@ pub fn plan_leave_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
             .filter(|peer| voting.contains(&peer.get_role()))
             .count()
     };
+    state.check_regions_loaded()?;
     let (others, needed) = (others.count(), state.regions_on(store_id));
     match needed.map(voters).max() {
         Some(needed) if others >= needed => state.stores.plan_leave(store_id),
@@ -483,6 +473,7 @@ pub fn plan_bury_store(state: &PdState, store_id: u64) -> Result<Vec<Change>> {
     let known = state
         .regions
         .scan_ranges([all].into_iter(), usize::MAX, Coverage::Whole);
+    state.check_regions_loaded()?;
     if !leaves || known.is_err() || state.regions_on(store_id).next().is_some() {
         return Ok(Vec::new());
     }

@@ -190,11 +190,12 @@ impl Stores {
             .filter_map(|other| version::parse(other.get_version()).ok())
             .chain([store_version.clone()])
             .min()?;
-        let raises = self
-            .cluster_version
-            .as_ref()
-            .is_none_or(|current| lowest > *current);
-        raises.then_some(Change::ClusterVersion(lowest))
+        let changes = self.cluster_version.as_ref().is_none_or(|current| {
+            // The build metadata names a protocol revision, which follows the oldest store down
+            // too.
+            lowest > *current || (lowest < *current && lowest.cmp_precedence(current).is_eq())
+        });
+        changes.then_some(Change::ClusterVersion(lowest))
     }
 
     /// Plans setting the cluster version, which may lower it. Every store must be compatible with

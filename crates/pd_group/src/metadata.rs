@@ -87,6 +87,10 @@ impl<E: KvEngine> MetaStore for Metadata<E> {
         self.applied.scan(prefix)
     }
 
+    fn scan_page(&self, from: &[u8], limit: usize) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        self.applied.scan_page(from, limit)
+    }
+
     fn write(&self, batch: MetaBatch) -> Result<()> {
         block_on(self.commit(batch))
     }

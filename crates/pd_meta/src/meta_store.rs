@@ -66,6 +66,13 @@ pub trait MetaStore: Send + Sync + 'static {
     /// Returns every key that starts with `prefix` and its value, in key order.
     fn scan(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
+    /// Returns the first `limit` keys that are not less than `from` and their values, in key order.
+    fn scan_page(&self, from: &[u8], limit: usize) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let entries = self.scan(b"")?.into_iter();
+        let entries = entries.skip_while(|(key, _)| key.as_slice() < from);
+        Ok(entries.take(limit).collect())
+    }
+
     /// Applies the batch. When it returns, the batch is on stable storage.
     fn write(&self, batch: MetaBatch) -> Result<()>;
 
@@ -127,19 +134,11 @@ impl<E: KvEngine> MetaStore for EngineMetaStore<E> {
     }
 
     fn scan(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let start = self.engine_key(prefix);
-        let end = [self.outer, PREFIX_END].concat();
-        let options = IterOptions::between(start.clone(), end);
-        let mut iterator = self.engine.iter(Cf::Default, options)?;
-        let mut entries = Vec::new();
-        let mut valid = iterator.seek(&start)?;
-        while valid && iterator.key().starts_with(&start) {
-            let key = iterator.key()[self.outer.len() + PREFIX.len()..].to_vec();
-            let value = open(VERSION, &key, iterator.value())?;
-            entries.push((key, value));
-            valid = iterator.next()?;
-        }
-        Ok(entries)
+        self.scan_within(prefix, prefix, usize::MAX)
+    }
+
+    fn scan_page(&self, from: &[u8], limit: usize) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        self.scan_within(b"", from, limit)
     }
 
     fn write(&self, batch: MetaBatch) -> Result<()> {
@@ -152,6 +151,27 @@ impl<E: KvEngine> MetaStore for EngineMetaStore<E> {
 }
 
 impl<E: KvEngine> EngineMetaStore<E> {
+    fn scan_within(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let (prefix, start) = (self.engine_key(prefix), self.engine_key(from));
+        let end = [self.outer, PREFIX_END].concat();
+        let options = IterOptions::between(start.clone(), end);
+        let mut iterator = self.engine.iter(Cf::Default, options)?;
+        let mut entries = Vec::new();
+        let mut valid = iterator.seek(&start)?;
+        while valid && entries.len() < limit && iterator.key().starts_with(&prefix) {
+            let key = iterator.key()[self.outer.len() + PREFIX.len()..].to_vec();
+            let value = open(VERSION, &key, iterator.value())?;
+            entries.push((key, value));
+            valid = iterator.next()?;
+        }
+        Ok(entries)
+    }
+
     fn write_with(&self, batch: &MetaBatch, options: &WriteOptions) -> Result<()> {
         let mut engine_batch = self.engine.write_batch();
         for (key, value) in batch.entries() {

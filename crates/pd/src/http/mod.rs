@@ -68,6 +68,7 @@ impl Http {
             state.check_bootstrapped()?;
             look(state)
         };
+        self.shared().cluster.regions_loaded().await?;
         Ok(self.shared().cluster.read_durable(look).await?)
     }
 }

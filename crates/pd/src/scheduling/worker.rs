@@ -25,6 +25,10 @@ const PAUSE_TO_WORK: u32 = 20;
 
 /// Runs until `stop`.
 pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime, stop: Shutdown) {
+    // The writer exits on `stop` too.
+    if cluster.regions_loaded().await.is_err() {
+        return;
+    }
     let mut readiness = Readiness::default();
     let mut pause = PAUSE;
     let mut calm: Option<(Situation, u32)> = None;

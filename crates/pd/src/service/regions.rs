@@ -23,17 +23,21 @@ use crate::{Error, Result};
 impl Service {
     pub(super) async fn region(&self, req: GetRegionRequest) -> Result<GetRegionResponse> {
         self.shared.check_header(req.get_header())?;
-        self.shared.cluster.read_bootstrapped(|state| {
-            Ok(region_response(state.regions().find(req.get_region_key())))
-        })
+        self.shared
+            .cluster
+            .read_regions(|state| Ok(region_response(state.regions().find(req.get_region_key()))))
+            .await
     }
 
     pub(super) async fn previous_region(&self, req: GetRegionRequest) -> Result<GetRegionResponse> {
         self.shared.check_header(req.get_header())?;
-        self.shared.cluster.read_bootstrapped(|state| {
-            let previous = state.regions().find_previous(req.get_region_key());
-            Ok(region_response(previous))
-        })
+        self.shared
+            .cluster
+            .read_regions(|state| {
+                let previous = state.regions().find_previous(req.get_region_key());
+                Ok(region_response(previous))
+            })
+            .await
     }
 
     pub(super) async fn region_by_id(
@@ -41,25 +45,29 @@ impl Service {
         req: GetRegionByIDRequest,
     ) -> Result<GetRegionResponse> {
         self.shared.check_header(req.get_header())?;
-        self.shared.cluster.read_bootstrapped(|state| {
-            Ok(region_response(state.regions().get(req.get_region_id())))
-        })
+        self.shared
+            .cluster
+            .read_regions(|state| Ok(region_response(state.regions().get(req.get_region_id()))))
+            .await
     }
 
     pub(super) async fn regions(&self, req: ScanRegionsRequest) -> Result<ScanRegionsResponse> {
         self.shared.check_header(req.get_header())?;
         let limit = limit_of(req.get_limit());
-        self.shared.cluster.read_bootstrapped(|state| {
-            let mut response = ScanRegionsResponse::default();
-            let found = state.regions().scan(req.get_start_key(), req.get_end_key());
-            for info in found.take(limit) {
-                let region = region_message(info);
-                response.mut_region_metas().push(info.region.clone());
-                response.mut_leaders().push(region.get_leader().clone());
-                response.mut_regions().push(region);
-            }
-            Ok(response)
-        })
+        self.shared
+            .cluster
+            .read_regions(|state| {
+                let mut response = ScanRegionsResponse::default();
+                let found = state.regions().scan(req.get_start_key(), req.get_end_key());
+                for info in found.take(limit) {
+                    let region = region_message(info);
+                    response.mut_region_metas().push(info.region.clone());
+                    response.mut_leaders().push(region.get_leader().clone());
+                    response.mut_regions().push(region);
+                }
+                Ok(response)
+            })
+            .await
     }
 
     pub(super) async fn region_ranges(
@@ -73,48 +81,57 @@ impl Service {
         } else {
             Coverage::Any
         };
-        self.shared.cluster.read_bootstrapped(|state| {
-            let ranges = req.get_ranges().iter();
-            let ranges = ranges.map(|range| (range.get_start_key(), range.get_end_key()));
-            let found = state.regions().scan_ranges(ranges, limit, coverage)?;
-            let mut response = BatchScanRegionsResponse::default();
-            response.set_regions(found.into_iter().map(region_message).collect());
-            Ok(response)
-        })
+        self.shared
+            .cluster
+            .read_regions(|state| {
+                let ranges = req.get_ranges().iter();
+                let ranges = ranges.map(|range| (range.get_start_key(), range.get_end_key()));
+                let found = state.regions().scan_ranges(ranges, limit, coverage)?;
+                let mut response = BatchScanRegionsResponse::default();
+                response.set_regions(found.into_iter().map(region_message).collect());
+                Ok(response)
+            })
+            .await
     }
 
     /// One request of the stream that asks for many regions at once.
-    pub(super) fn query_regions(&self, req: &QueryRegionRequest) -> Result<QueryRegionResponse> {
+    pub(super) async fn query_regions(
+        &self,
+        req: &QueryRegionRequest,
+    ) -> Result<QueryRegionResponse> {
         self.shared.check_header(req.get_header())?;
-        self.shared.cluster.read_bootstrapped(|state| {
-            let regions = state.regions();
-            let mut response = QueryRegionResponse::default();
-            let mut add = |info: Option<&RegionInfo>| {
-                let Some(info) = info else {
-                    return 0;
+        self.shared
+            .cluster
+            .read_regions(|state| {
+                let regions = state.regions();
+                let mut response = QueryRegionResponse::default();
+                let mut add = |info: Option<&RegionInfo>| {
+                    let Some(info) = info else {
+                        return 0;
+                    };
+                    let id = info.region.get_id();
+                    let found = response.mut_regions_by_id();
+                    found.entry(id).or_insert_with(|| query_message(info));
+                    id
                 };
-                let id = info.region.get_id();
-                let found = response.mut_regions_by_id();
-                found.entry(id).or_insert_with(|| query_message(info));
-                id
-            };
-            let by_key: Vec<u64> = req
-                .get_keys()
-                .iter()
-                .map(|key| add(regions.find(key)))
-                .collect();
-            let by_next_key: Vec<u64> = req
-                .get_prev_keys()
-                .iter()
-                .map(|key| add(regions.find_previous(key)))
-                .collect();
-            for id in req.get_ids() {
-                add(regions.get(*id));
-            }
-            response.set_key_id_map(by_key);
-            response.set_prev_key_id_map(by_next_key);
-            Ok(response)
-        })
+                let by_key: Vec<u64> = req
+                    .get_keys()
+                    .iter()
+                    .map(|key| add(regions.find(key)))
+                    .collect();
+                let by_next_key: Vec<u64> = req
+                    .get_prev_keys()
+                    .iter()
+                    .map(|key| add(regions.find_previous(key)))
+                    .collect();
+                for id in req.get_ids() {
+                    add(regions.get(*id));
+                }
+                response.set_key_id_map(by_key);
+                response.set_prev_key_id_map(by_next_key);
+                Ok(response)
+            })
+            .await
     }
 }
 
@@ -196,6 +213,7 @@ impl Service {
             [] => (vec![req.get_region_id()], req.has_region()),
             asked => (asked.to_vec(), false),
         };
+        self.shared.cluster.regions_loaded().await?;
         let (known, unknown) = self.shared.cluster.read_bootstrapped(|state| {
             let is_known = |region_id: &u64| state.regions().get(*region_id).is_some();
             let asked = asked.iter().copied();

@@ -59,7 +59,7 @@ impl Service {
 
     async fn split_at(&self, keys: impl Iterator<Item = Vec<u8>>) -> Result<Outcome> {
         let shared = &self.shared;
-        shared.cluster.read_bootstrapped(|_| Ok(()))?;
+        shared.cluster.read_regions(|_| Ok(())).await?;
         // The first region begins at the empty key.
         let keys: BTreeSet<Vec<u8>> = keys.filter(|key| !key.is_empty()).collect();
         let until = shared.runtime.clock.now() + WAIT_MAX;

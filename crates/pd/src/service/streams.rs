@@ -164,7 +164,7 @@ pub(super) async fn query_region(
             let Some(request) = request else {
                 return Ok(());
             };
-            let found = service.query_regions(&request?);
+            let found = service.query_regions(&request?).await;
             match service.complete(found) {
                 Ok(response) => sink.send((response, WriteFlags::default())).await?,
                 Err(status) => return Err(End::Rejected(status)),

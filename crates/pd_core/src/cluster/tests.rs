@@ -28,6 +28,10 @@ impl MetaStore for CountingStore {
         self.inner.scan(prefix)
     }
 
+    fn scan_page(&self, from: &[u8], limit: usize) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        self.inner.scan_page(from, limit)
+    }
+
     fn write(&self, batch: MetaBatch) -> Result<()> {
         if self.fails.load(Ordering::Relaxed) {
             return Err(Error::Refused("the disk is gone".to_owned()));
@@ -53,7 +57,11 @@ struct World {
 
 impl World {
     fn new() -> World {
-        let (stepper, engine) = (Stepper::new(3), MemEngine::new());
+        World::on(MemEngine::new())
+    }
+
+    fn on(engine: MemEngine) -> World {
+        let stepper = Stepper::new(3);
         let store = Arc::new(CountingStore {
             inner: EngineMetaStore::new(engine.clone()),
             synced: AtomicUsize::new(0),
@@ -180,4 +188,70 @@ fn waiting_changes_are_bounded_by_their_bytes_and_end_with_the_writer() {
     world.stop.trigger();
     world.stepper.run_until_stalled();
     assert_eq!(world.increments(1), [Err(Error::Stopped)]);
+}
+
+fn region(id: u64, keys: std::ops::Range<u64>, version: u64) -> Change {
+    let mut region = Region::default();
+    region.set_id(id);
+    region.set_start_key(keys.start.to_be_bytes().to_vec());
+    region.set_end_key(keys.end.to_be_bytes().to_vec());
+    region.mut_region_epoch().set_version(version);
+    Change::RegionPut(Box::new(RegionInfo::new(region)))
+}
+
+/// Returns an engine with the regions 1 to `count`, and a change whose key sorts after theirs.
+fn engine_with_regions(count: u64) -> MemEngine {
+    let (engine, mut batch) = (MemEngine::new(), MetaBatch::default());
+    let mut store = kvproto::metapb::Store::default();
+    store.set_id(7);
+    let regions = (1..=count).map(|id| region(id, id..id + 1, 2));
+    for change in regions.chain([Change::StorePut(Box::new(store))]) {
+        change.encode(&mut batch).unwrap();
+    }
+    EngineMetaStore::new(engine.clone()).write(batch).unwrap();
+    engine
+}
+
+#[test]
+fn pd_serves_before_all_regions_are_loaded() {
+    let count = 2 * REGIONS_AT_START as u64;
+    let world = World::on(engine_with_regions(count));
+    world.cluster.read(|state| {
+        assert_eq!(state.regions().len(), REGIONS_AT_START);
+        assert!(state.stores().get(7).is_some());
+        assert_eq!(crate::state::plan_bury_store(state, 7), Err(Error::Busy));
+    });
+    // Reports of a region that replaces an unloaded one, and of one that an unloaded one replaces.
+    let (newer, older) = (count + 1, count + 2);
+    let reports = vec![
+        region(newer, count..count + 1, 3),
+        region(older, count - 1..count, 1),
+    ];
+    let plan = |state: &PdState| Ok((reports, state.has_all_regions()));
+    let had_all = world.stepper.block_on(world.cluster.mutate(plan));
+    assert_eq!(had_all, Ok(false));
+    world
+        .stepper
+        .block_on(world.cluster.regions_loaded())
+        .unwrap();
+    world.increments(1);
+    let check = |state: &PdState| {
+        assert_eq!(state.regions().len() as u64, count);
+        let known = [count - 1, count, newer, older].map(|id| state.regions().get(id).is_some());
+        assert_eq!(known, [true, false, true, false]);
+    };
+    world.cluster.read(check);
+    check(&world.on_disk());
+}
+
+#[test]
+fn corrupt_region_that_is_loaded_late_is_fatal() {
+    let engine = engine_with_regions(REGIONS_AT_START as u64 + 1);
+    let mut batch = MetaBatch::default();
+    batch.put([crate::change::REGION, &[0xff; 8]].concat(), vec![0xff]);
+    EngineMetaStore::new(engine.clone()).write(batch).unwrap();
+    let world = World::on(engine);
+    let loaded = world.stepper.block_on(world.cluster.regions_loaded());
+    assert_eq!(loaded, Err(Error::Stopped));
+    assert!(world.fatal.load(Ordering::Relaxed));
 }

@@ -193,3 +193,17 @@ fn offline_store_can_be_set_up_again() {
     apply(&mut stores, changes);
     assert_eq!(plan_store_up(&stores, 1), Err(Error::StoreTombstone(1)));
 }
+
+#[test]
+fn protocol_revision_of_the_cluster_is_that_of_the_oldest_store() {
+    let mut stores = Stores::default();
+    for (id, version, cluster) in [
+        (1, "8.5.5", "8.5.5"),
+        (2, "8.5.5+raft.1", "8.5.5"),
+        (1, "8.5.5+raft.1", "8.5.5+raft.1"),
+        (2, "8.5.5", "8.5.5"),
+    ] {
+        put(&mut stores, store(id, &format!("a:{id}"), version)).unwrap();
+        assert_eq!(stores.cluster_version(), cluster);
+    }
+}
