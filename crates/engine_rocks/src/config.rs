@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Number of threads for flushes and compactions together. Raise it with the number of cores
-    /// and the write load. Default 3, at least 2.
+    /// Number of threads for flushes and compactions together, at least 2. 0 means 3, except that a
+    /// server derives it from the cores.
     pub max_background_jobs: i32,
     /// Maximum number of open SSTs; -1 means no limit. Keep it below the process's open file limit.
-    /// Default 640.
+    /// 0 means 640, except that a server derives it from that limit.
     pub max_open_files: i32,
     /// Total WAL size that forces a flush. A larger value means fewer flushes and a longer replay
     /// at startup. Default 64 MiB.
@@ -53,7 +53,7 @@ pub struct CfConfig {
     /// more write amplification. Default 4; 1 for `lockcf`, because the tombstones of released
     /// locks slow down every scan. At least 1.
     pub level0_file_num_compaction_trigger: i32,
-    /// Target size of an SST below level 0. Default 16 MiB.
+    /// Target size of an SST in the base level. It doubles with each further level. Default 16 MiB.
     pub target_file_size_base: ReadableSize,
     /// Target size of the base level, the first level below level 0. Default 128 MiB.
     pub max_bytes_for_level_base: ReadableSize,
@@ -103,6 +103,20 @@ impl Default for Config {
 }
 
 impl Config {
+    pub(crate) fn background_jobs(&self) -> i32 {
+        match self.max_background_jobs {
+            0 => Config::default().max_background_jobs,
+            set => set,
+        }
+    }
+
+    pub(crate) fn open_files(&self) -> i32 {
+        match self.max_open_files {
+            0 => Config::default().max_open_files,
+            set => set,
+        }
+    }
+
     /// The settings of one column family.
     pub(crate) fn cf(&self, cf: Cf) -> &CfConfig {
         match cf {
@@ -128,14 +142,14 @@ impl Config {
         let bytes = |size: ReadableSize| i64::try_from(size.0).unwrap_or(i64::MAX);
         within(
             "max-background-jobs".into(),
-            self.max_background_jobs.into(),
+            self.background_jobs().into(),
             2,
             256,
         );
         if self.max_open_files != -1 {
             within(
                 "max-open-files".into(),
-                self.max_open_files.into(),
+                self.open_files().into(),
                 64,
                 1 << 24,
             );
@@ -204,7 +218,7 @@ mod tests {
     fn defaults_are_valid_and_all_problems_are_reported() {
         assert_eq!(Config::default().validate(), Vec::<String>::new());
         let mut config = Config::default();
-        config.max_background_jobs = 0;
+        config.max_background_jobs = 1;
         config.max_open_files = -1;
         config.writecf.max_write_buffer_number = 1;
         config.lockcf.bloom_filter_bits_per_key = f64::NAN;

@@ -273,8 +273,8 @@ fn db_options(config: &Config) -> Result<Options> {
     options.set_db_write_buffer_size(buffers);
     options.set_manifest_preallocation_size(64 << 10);
     options.set_max_manifest_file_size(16 << 20);
-    options.set_max_background_jobs(config.max_background_jobs);
-    options.set_max_open_files(config.max_open_files);
+    options.set_max_background_jobs(config.background_jobs());
+    options.set_max_open_files(config.open_files());
     options.set_bytes_per_sync(BYTES_PER_SYNC);
     options.set_skip_stats_update_on_db_open(true);
     let log_size = usize::try_from(config.info_log_max_size.0).unwrap_or(usize::MAX);
@@ -351,6 +351,8 @@ fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Options> {
     options.set_write_buffer_size(size(config.write_buffer_size.0));
     options.set_max_write_buffer_number(config.max_write_buffer_number);
     options.set_target_file_size_base(config.target_file_size_base.0);
+    // Larger files in the lower levels keep the file count of a large store manageable.
+    options.set_target_file_size_multiplier(2);
     options.set_max_bytes_for_level_base(config.max_bytes_for_level_base.0);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_compression_per_level(&COMPRESSION);

@@ -1,4 +1,4 @@
-//! The part of `debugpb.Debug` that operators need here: manual compaction.
+//! The part of `debugpb.Debug` that operators need here: manual compaction and consistency checks.
 //!
 //! It is TiKV's service, so TiKV's own `tikv-ctl` can call it too; all other RPCs return
 //! UNIMPLEMENTED. Keys are engine keys, including the data prefix. One compaction runs at a time,
@@ -9,15 +9,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_traits::{Cf, KvEngine};
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode, UnarySink};
-use kvproto::debugpb::{CompactRequest, CompactResponse, DB, Debug, create_debug};
+use kvproto::debugpb::{
+    CompactRequest, CompactResponse, DB, Debug, RegionConsistencyCheckRequest,
+    RegionConsistencyCheckResponse, create_debug,
+};
 use runtime::Runtime;
 
 use crate::builder::ServiceFactory;
+use crate::consistency::Checker;
+use crate::node_engine::NodeEngine;
 
-/// Creates the debug service for `engine`.
-pub(crate) fn service<E: KvEngine>(engine: &E, runtime: &Runtime) -> ServiceFactory {
+/// Creates the debug service for the regions of `checker`.
+pub(crate) fn service<N: NodeEngine>(checker: Checker<N>, runtime: &Runtime) -> ServiceFactory {
     let service = DebugService {
-        engine: engine.clone(),
+        checker,
         runtime: runtime.clone(),
         is_compacting: Arc::default(),
     };
@@ -25,8 +30,8 @@ pub(crate) fn service<E: KvEngine>(engine: &E, runtime: &Runtime) -> ServiceFact
 }
 
 #[derive(Clone)]
-struct DebugService<E> {
-    engine: E,
+struct DebugService<N> {
+    checker: Checker<N>,
     runtime: Runtime,
     is_compacting: Arc<AtomicBool>,
 }
@@ -80,7 +85,7 @@ impl TryFrom<CompactRequest> for Compaction {
     }
 }
 
-impl<E: KvEngine> DebugService<E> {
+impl<N: NodeEngine> DebugService<N> {
     async fn run(self, request: CompactRequest) -> Result<CompactResponse, RpcStatus> {
         let compaction = Compaction::try_from(request)?;
         let rpc_error = |code, text: String| RpcStatus::with_message(code, text);
@@ -88,7 +93,7 @@ impl<E: KvEngine> DebugService<E> {
             let text = "another compaction is in progress".to_owned();
             return Err(rpc_error(RpcStatusCode::RESOURCE_EXHAUSTED, text));
         };
-        let engine = self.engine;
+        let engine = self.checker.regions.kv_engine().clone();
         let compacting = self.runtime.spawner.spawn_dedicated("compact", async move {
             let _permit = permit;
             compact(&engine, &compaction)
@@ -110,23 +115,43 @@ fn compact<E: KvEngine>(engine: &E, compaction: &Compaction) -> engine_traits::R
         .try_for_each(|cf| engine.compact_range(*cf, start.as_deref(), end.as_deref()))
 }
 
-impl<E: KvEngine> Debug for DebugService<E> {
+impl<N: NodeEngine> Debug for DebugService<N> {
     fn compact(
         &mut self,
         ctx: RpcContext<'_>,
         request: CompactRequest,
         sink: UnarySink<CompactResponse>,
     ) {
-        let running = self.clone().run(request);
-        ctx.spawn(async move {
-            let sent = match running.await {
-                Ok(response) => sink.success(response),
-                Err(status) => sink.fail(status),
-            };
-            // The caller may have disconnected.
-            let _ = sent.await;
+        respond(&ctx, sink, self.clone().run(request));
+    }
+
+    fn check_region_consistency(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: RegionConsistencyCheckRequest,
+        sink: UnarySink<RegionConsistencyCheckResponse>,
+    ) {
+        let checker = self.checker.clone();
+        respond(&ctx, sink, async move {
+            checker.check(request.get_region_id()).await?;
+            Ok(RegionConsistencyCheckResponse::default())
         });
     }
+}
+
+fn respond<R: Send + 'static>(
+    ctx: &RpcContext<'_>,
+    sink: UnarySink<R>,
+    result: impl Future<Output = Result<R, RpcStatus>> + Send + 'static,
+) {
+    ctx.spawn(async move {
+        let sent = match result.await {
+            Ok(response) => sink.success(response),
+            Err(status) => sink.fail(status),
+        };
+        // The caller may have disconnected.
+        let _ = sent.await;
+    });
 }
 
 #[cfg(test)]

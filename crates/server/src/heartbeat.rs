@@ -131,8 +131,15 @@ impl<N: NodeEngine> Heartbeats<N> {
             let is_leaving = self.leaving.is_triggered();
             stats.set_is_busy(is_leaving);
             last = now;
-            if let Err(error) = self.pd.store_heartbeat(stats).await {
-                tracing::warn!(%error, "failed to send store heartbeat");
+            match (
+                self.pd.store_heartbeat(stats).await,
+                self.regions.store_meta(),
+            ) {
+                (Ok(response), Some(meta)) => {
+                    meta.set_cluster_version(response.get_cluster_version())
+                }
+                (Ok(_), None) => {}
+                (Err(error), _) => tracing::warn!(%error, "failed to send store heartbeat"),
             }
             let begins_to_leave = match is_leaving {
                 true => pending().left_future(),
@@ -155,6 +162,9 @@ impl<N: NodeEngine> Heartbeats<N> {
         stats.set_start_time(u32::try_from(started).unwrap_or(u32::MAX));
         stats.mut_interval().set_start_timestamp(last);
         stats.mut_interval().set_end_timestamp(now);
+        if let Some(meta) = self.regions.store_meta() {
+            meta.fill_store_stats(&mut stats);
+        }
         let engine = self.regions.kv_engine();
         let used = engine.disk_usage().unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the disk usage of the engine");
@@ -270,7 +280,7 @@ pub(crate) fn store_description(
     store.set_address(addrs.advertised.clone());
     store.set_peer_address(addrs.advertised.clone());
     store.set_status_address(addrs.advertised_status.clone());
-    store.set_version(crate::COMPATIBLE_VERSION.to_owned());
+    store.set_version(raftstore::store_version(crate::COMPATIBLE_VERSION));
     store.set_start_timestamp(i64::try_from(started).unwrap_or(i64::MAX));
     if let Ok(program) = std::env::current_exe()
         && let Some(dir) = program.parent()

@@ -6,6 +6,7 @@ mod bootstrap;
 mod builder;
 mod clock_skew;
 pub mod config;
+mod consistency;
 mod data_dir;
 mod debug;
 mod deprecated;
@@ -44,6 +45,7 @@ pub use raft_engine::{replicated, replicated_on};
 pub use raft_transport::{RaftClient, RaftReports, SnapshotEnd};
 pub use server::{Server, ServerOptions};
 pub use status::HeapProfiler;
+pub use sys::raise_open_file_limit;
 
 /// The TiKV release whose behaviour clients can rely on; they select features by this version.
 pub const COMPATIBLE_VERSION: &str = "8.5.5";

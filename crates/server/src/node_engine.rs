@@ -21,6 +21,7 @@ use std::sync::{Arc, Weak};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::{Cf, CompactionFilterFactory, KvEngine};
 use futures::channel::mpsc::UnboundedSender;
+use futures::future::BoxFuture;
 use grpcio::Environment;
 use kv::in_memory_locks::LockTableLimits;
 use kv::{DiskStatus, Engine, LocalEngine, OnFatal};
@@ -29,6 +30,7 @@ use liveness::Liveness;
 use pd_client::PdClient;
 use raft_transport::{ConnectionSettings, Links, RaftClient, RaftReports, SnapshotLimits};
 use raftkv::{PeerStatus, SplitConfig};
+use raftstore::{ConsistencyReport, StoreMeta};
 use runtime::{Runtime, Shutdown};
 use security::Security;
 use service::{RaftInbox, ServiceIdentity, SnapshotInbox};
@@ -210,6 +212,27 @@ pub trait NodeEngine: Engine {
         &self,
         of: Option<Vec<u64>>,
     ) -> impl Future<Output = Vec<pdpb::RegionHeartbeatRequest>> + Send;
+
+    /// Returns the state that a replicated store exchanges with PD in store heartbeats.
+    fn store_meta(&self) -> Option<Arc<StoreMeta>> {
+        None
+    }
+
+    /// Returns the replicated regions that this store leads.
+    fn led_regions(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
+    /// Starts to compare the replicas of a region that this store leads. Returns `None` if regions
+    /// are not replicated.
+    fn check_consistency(
+        &self,
+        region_id: u64,
+        context: Vec<u8>,
+    ) -> Option<BoxFuture<'static, kv::Result<ConsistencyReport>>> {
+        let _ = (region_id, context);
+        None
+    }
 
     /// Records that `max_ts` was synced with PD after the leader was elected in `term`; see
     /// [`kv::Snapshot::max_ts_synced`].

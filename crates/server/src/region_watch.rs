@@ -134,6 +134,8 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
                 RegionEvent::Left { region_id } => {
                     unsynced.remove(&region_id);
                     self.rejected.forget(region_id);
+                    // A new PD leader would take the last heartbeat for a current one.
+                    self.pd.forget_region(region_id);
                     self.on_leader_lost(region_id);
                     self.detector.region_changed(region_id, Role::Follower);
                 }

@@ -4,6 +4,8 @@
 
 use std::path::Path;
 
+use rustix::process::{Resource, getrlimit, setrlimit};
+
 /// Used when the total memory cannot be determined.
 const FALLBACK_MEMORY: u64 = 4 << 30;
 
@@ -29,6 +31,20 @@ fn meminfo(text: &str) -> Option<u64> {
     let line = text.lines().find(|line| line.starts_with("MemTotal:"))?;
     let kib: u64 = line.split_ascii_whitespace().nth(1)?.parse().ok()?;
     kib.checked_mul(1024)
+}
+
+/// Returns the number of files that this process may have open.
+pub(crate) fn open_file_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Raises this process's open file limit as far as it may, so that RocksDB can keep more SSTs open.
+/// To be called before a node starts.
+pub fn raise_open_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    // If the system rejects that, the limits are derived from the old value.
+    let _ = setrlimit(Resource::Nofile, limit);
 }
 
 /// Returns the number of CPUs available to this process.

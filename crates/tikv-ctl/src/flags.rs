@@ -254,6 +254,16 @@ pub(crate) enum Command {
     /// duration depends on the amount of data.
     #[command(after_help = COMPACT_EXAMPLES)]
     Compact(CompactArgs),
+    /// Compare the replicas of regions, and replace those that have diverged
+    ///
+    /// Every replica reads all data of its region, one region at a time. A replica that differs
+    /// from a majority stops serving, and PD replaces it. Exits with an error unless all replicas
+    /// agree.
+    ConsistencyCheck {
+        /// Region ids [default: all regions]
+        #[arg(value_name = "REGION")]
+        regions: Vec<u64>,
+    },
     /// Destroy all data in a key range on every store, including all versions and locks
     ///
     /// The space is reclaimed immediately, and the data cannot be recovered. No client may read or

@@ -7,6 +7,7 @@
 mod boundaries;
 mod cluster;
 mod collector;
+mod consistency;
 mod data;
 mod decimal;
 mod decommission;
@@ -226,6 +227,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let cluster = Cluster::connect(&target).await?;
             maintenance::compact(&cluster, target.keyspace.as_deref(), (range, args.cf)).await
         }
+        Command::ConsistencyCheck { regions } => consistency::run(regions, style, &target).await,
         Command::UnsafeDestroyRange { start, end, yes } => {
             let range = (bytes(&start)?, bytes(&end)?);
             let cluster = Cluster::connect(&target).await?;

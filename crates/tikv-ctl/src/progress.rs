@@ -93,7 +93,11 @@ impl Progress {
     /// Sleeps until the next poll. Returns false if the user has interrupted the command.
     pub(crate) async fn pause(&self) -> bool {
         self.runtime.timer.sleep(PAUSE).await;
-        !self.stop.load(Ordering::Relaxed)
+        !self.is_interrupted()
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
     }
 
     /// Clears the progress line for the final message.

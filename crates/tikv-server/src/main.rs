@@ -162,6 +162,7 @@ fn serve(
 ) -> anyhow::Result<()> {
     let stop_within = config.server.graceful_shutdown_timeout.0 * 2 + Duration::from_secs(1);
     let data_dir = config.storage.data_dir.clone();
+    server::raise_open_file_limit();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         compatible_version = server::COMPATIBLE_VERSION,

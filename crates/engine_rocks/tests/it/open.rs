@@ -159,8 +159,8 @@ fn an_interrupted_creation_is_finished() {
 fn invalid_settings_are_rejected_with_all_problems() {
     let directories = Directories::new();
     let config = Config {
-        max_background_jobs: 0,
-        max_open_files: 0,
+        max_background_jobs: 1,
+        max_open_files: 1,
         ..Config::default()
     };
     let path = directories.fresh();

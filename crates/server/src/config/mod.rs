@@ -13,6 +13,7 @@ pub mod reference;
 mod regions;
 mod sections;
 mod share;
+mod sizing;
 mod tikv;
 
 use std::path::{Path, PathBuf};
@@ -29,6 +30,7 @@ pub use self::sections::{
     BlockCacheConfig, LogConfig, LogFileConfig, RaftstoreConfig, ReadPoolConfig, RedactInfoLog,
     RedactName, SecurityConfig, ServerConfig, StorageConfig, UnifiedReadPoolConfig,
 };
+pub use self::sizing::RaftEngineConfig;
 use crate::{Error, Result, sys};
 use online_config::{OnlineConfig, ReadableDuration, ReadableSize};
 
@@ -62,8 +64,10 @@ pub struct Config {
     pub gc: gc::Config,
     /// The read thread pool.
     pub readpool: ReadPoolConfig,
-    /// Raft timing, log GC and heartbeats to PD.
+    /// Raft timing, threads, log GC and heartbeats to PD.
     pub raftstore: RaftstoreConfig,
+    /// The size of the Raft log.
+    pub raft_engine: RaftEngineConfig,
     /// Region size limits.
     pub coprocessor: CoprocessorConfig,
     /// The placement driver (PD).
@@ -88,9 +92,14 @@ impl Default for Config {
             gc: gc::Config::default(),
             readpool: ReadPoolConfig::default(),
             raftstore: RaftstoreConfig::default(),
+            raft_engine: RaftEngineConfig::default(),
             coprocessor: CoprocessorConfig::default(),
             pd: PdConfig::default(),
-            rocksdb: engine_rocks::Config::default(),
+            rocksdb: engine_rocks::Config {
+                max_background_jobs: 0,
+                max_open_files: 0,
+                ..engine_rocks::Config::default()
+            },
             security: SecurityConfig::default(),
         }
     }
@@ -221,6 +230,7 @@ impl Config {
         }
         self.readpool.validate(&mut problems);
         self.raftstore.validate(&mut problems);
+        self.raft_engine.validate(&mut problems);
         self.coprocessor.validate(&mut problems);
         self.pd.validate(&mut problems);
         self.security.validate(&mut problems);
@@ -299,7 +309,11 @@ impl Config {
     /// Returns the RocksDB configuration of the key-value engine.
     pub fn kv_engine(&self) -> engine_rocks::Config {
         let plan = self.memory_plan();
+        let (max_background_jobs, max_open_files) =
+            self.rocksdb_limits(sys::cpu_count(), sys::open_file_limit());
         engine_rocks::Config {
+            max_background_jobs,
+            max_open_files,
             block_cache_size: ReadableSize(plan.block_cache),
             write_buffer_limit: ReadableSize(plan.write_buffers),
             ..self.rocksdb.clone()
@@ -358,6 +372,16 @@ impl Config {
         config.storage.storage.scheduler_worker_pool_size =
             self.storage.storage.scheduler_threads(sys::cpu_count());
         config.readpool.unified.max_thread_count = self.readpool.threads();
+        (
+            config.rocksdb.max_background_jobs,
+            config.rocksdb.max_open_files,
+        ) = self.rocksdb_limits(sys::cpu_count(), sys::open_file_limit());
+        let (shards, pools) = self.raft_threads(sys::cpu_count());
+        let raftstore = &mut config.raftstore;
+        raftstore.store_pool_size = shards;
+        raftstore.store_io_pool_size = i32::try_from(pools.log_writers).unwrap_or(i32::MAX);
+        raftstore.apply_pool_size = pools.appliers;
+        raftstore.snap_generator_pool_size = pools.snapshot_workers;
         let server = &mut config.server;
         server.grpc_memory_pool_quota = ReadableSize(plan.grpc);
         server.grpc_concurrency = self.server.grpc_threads();

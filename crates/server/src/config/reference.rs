@@ -19,6 +19,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("", include_str!("sections.rs")),
     ("", include_str!("placement.rs")),
     ("", include_str!("regions.rs")),
+    ("", include_str!("sizing.rs")),
     ("storage::", include_str!("../../../storage/src/config.rs")),
     (
         "lock_manager::",
@@ -49,6 +50,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("gc", &["gc::Config"]),
     ("readpool.unified", &["UnifiedReadPoolConfig"]),
     ("raftstore", &["RaftstoreConfig"]),
+    ("raft-engine", &["RaftEngineConfig"]),
     ("coprocessor", &["CoprocessorConfig"]),
     ("pd", &["PdConfig"]),
     ("pd.embedded", &["EmbeddedPdConfig"]),

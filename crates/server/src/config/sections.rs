@@ -571,6 +571,21 @@ pub struct RaftstoreConfig {
     /// A region is checked for a split after this many bytes were written to it since its last
     /// check.
     pub region_split_check_diff: ReadableSize,
+    /// Number of Raft threads, among which the regions are divided. 0 means a quarter of the cores,
+    /// from 1 to 8.
+    pub store_pool_size: usize,
+    /// Number of threads that write and sync the Raft log. With 0 the Raft threads do that while
+    /// the disk is fast. -1 means 0 with fewer than 4 cores, else 1 for every 4 Raft threads.
+    pub store_io_pool_size: i32,
+    /// Number of threads that apply committed entries. 0 means that the Raft threads apply small
+    /// batches with fewer than 4 cores, else a quarter of the cores, from 2 to 8.
+    pub apply_pool_size: usize,
+    /// Number of threads that generate snapshots, and of those that restore them. 0 means an eighth
+    /// of the cores, from 1 to 4.
+    pub snap_generator_pool_size: usize,
+    /// Interval in which each leader compares the replicas of its region once. A check reads all
+    /// data of the region on every replica. `0s` disables periodic checks.
+    pub consistency_check_interval: ReadableDuration,
 }
 
 impl Default for RaftstoreConfig {
@@ -590,6 +605,11 @@ impl Default for RaftstoreConfig {
             raft_log_gc_size_limit: ReadableSize::mb(192),
             split_region_check_tick_interval: ReadableDuration(Duration::from_secs(10)),
             region_split_check_diff: ReadableSize::mb(16),
+            store_pool_size: 0,
+            store_io_pool_size: -1,
+            apply_pool_size: 0,
+            snap_generator_pool_size: 0,
+            consistency_check_interval: ReadableDuration(Duration::ZERO),
         }
     }
 }
@@ -640,6 +660,18 @@ impl RaftstoreConfig {
             let key = format!("raftstore.{key}");
             within(problems, &key, &value, &1, &u64::MAX);
         }
+        for (key, value) in [
+            ("raftstore.store-pool-size", self.store_pool_size),
+            ("raftstore.apply-pool-size", self.apply_pool_size),
+            (
+                "raftstore.snap-generator-pool-size",
+                self.snap_generator_pool_size,
+            ),
+        ] {
+            within(problems, key, &value, &0, &64);
+        }
+        let key = "raftstore.store-io-pool-size";
+        within(problems, key, &self.store_io_pool_size, &-1, &64);
     }
 }
 

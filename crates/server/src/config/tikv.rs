@@ -52,6 +52,11 @@ const MIB: i64 = 1 << 20;
 const GIB: i64 = 1 << 30;
 
 const SUPPORTED_RANGES: &[SupportedRange] = &[
+    supported("raft-engine.target-file-size", 64 * KIB, GIB),
+    supported("raftstore.apply-pool-size", 1, 64),
+    supported("raftstore.snap-generator-pool-size", 1, 64),
+    supported("raftstore.store-io-pool-size", 1, 64),
+    supported("raftstore.store-pool-size", 1, 64),
     supported("readpool.unified.max-thread-count", 1, 1024),
     supported("rocksdb.*.bloom-filter-bits-per-key", 1, 64),
     supported("rocksdb.*.level0-file-num-compaction-trigger", 1, 20),

@@ -33,6 +33,7 @@ use super::{Addrs, NodeBuilder, duplicate_store};
 use crate::bootstrap::{Identity, bootstrap};
 use crate::builder::ServiceFactory;
 use crate::config::Config;
+use crate::consistency::Checker;
 use crate::data_dir::DataDir;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
@@ -516,10 +517,7 @@ impl Components {
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
         services.push(pessimistic::service(&detector));
-        services.push(debug::service(
-            storage_builder.regions.kv_engine(),
-            &self.runtime,
-        ));
+        services.push(self.debug_service(config, &storage_builder));
         self.collect_garbage::<N, F>(config, &storage_builder)?;
         let regions = storage_builder.regions.clone();
         let pd = storage_builder.pd.clone();
@@ -587,6 +585,25 @@ impl Components {
         server.start();
         self.server = Some(server);
         Ok(())
+    }
+
+    /// Starts the periodic consistency checks, and returns the service for those on request.
+    fn debug_service<N: NodeEngine>(
+        &mut self,
+        config: &Config,
+        storage_builder: &StorageBuilder<N>,
+    ) -> ServiceFactory {
+        let checker = Checker {
+            regions: storage_builder.regions.clone(),
+            pd: storage_builder.pd.clone(),
+        };
+        let interval = config.raftstore.consistency_check_interval.0;
+        if !interval.is_zero() {
+            let stop = self.heartbeat_shutdown();
+            let checks = checker.clone().run(interval, self.runtime.clone(), stop);
+            drop(self.runtime.spawner.spawn(checks));
+        }
+        debug::service(checker, &self.runtime)
     }
 
     /// Connects incoming Raft messages and snapshots to the engine's inboxes, if it has any.

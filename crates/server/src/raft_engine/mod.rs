@@ -3,41 +3,50 @@
 
 mod transport;
 
-use std::path::Path;
 use std::sync::Arc;
 
 use engine_traits::{Cf, CompactionFilterFactory, KvEngine};
+use futures::future::BoxFuture;
 use kv::DiskStatus;
 use kv::in_memory_locks::LockTableLimits;
 use kvproto::{metapb, pdpb};
 use liveness::Liveness;
 use raft_log_engine::{CachedLog, DiskLog, RaftLog};
-use raftkv::{Inbox, PeerStatus, RaftEngine, SplitConfig, Start};
+use raftkv::{Inbox, Options, PeerStatus, RaftEngine, SplitConfig, Start};
+use raftstore::{ConsistencyReport, StoreMeta};
 use service::{RaftInbox, SnapshotInbox};
 
 use self::transport::{NodeTransport, PdSplitIds};
-use crate::config::Config;
+use crate::config::{Config, RaftEngineConfig};
 use crate::node_engine::{EngineContext, NodeEngine};
-use crate::{Error, Result};
+use crate::{Error, Result, consistency, sys};
 
-/// Capacity of the cache of recent Raft entries, which replication and apply are likely to reread.
-const LOG_CACHE_BYTES: u64 = 32 << 20;
 /// Maximum bytes of queued incoming Raft messages.
 const INBOX_BYTES_MAX: usize = 256 << 20;
 
 /// Starts the store's regions with their Raft logs in the data directory.
 pub fn replicated<E: KvEngine>(context: EngineContext<E>) -> Result<RaftEngine<E>> {
     let dir = context.claim_raft_dir()?;
-    let log = open_log(&dir)?;
-    replicated_on(context, CachedLog::new(log, LOG_CACHE_BYTES))
-}
-
-fn open_log(dir: &Path) -> Result<DiskLog> {
+    let sizes = log_sizes(&context);
     let config = raft_log_engine::Config {
-        dir: dir.to_owned(),
+        dir,
+        purge_threshold: sizes.purge_threshold,
+        target_file_size: sizes.target_file_size,
         ..raft_log_engine::Config::default()
     };
-    DiskLog::open(&config).map_err(raft_log)
+    let log = DiskLog::open(&config).map_err(raft_log)?;
+    let cache_bytes = context.config.entry_cache_bytes(sys::cpu_count());
+    replicated_on(context, CachedLog::new(log, cache_bytes))
+}
+
+/// Returns the sizes of the Raft log for the store's capacity.
+fn log_sizes<E>(context: &EngineContext<E>) -> RaftEngineConfig {
+    let disk = sys::disk_space(&context.data_dir).map_or(0, |space| space.capacity);
+    let capacity = match context.config.raftstore.capacity.0 {
+        0 => disk,
+        set => set.min(disk),
+    };
+    context.config.raft_engine.on_disk(capacity)
 }
 
 fn raft_log(error: raft_log_engine::Error) -> Error {
@@ -50,14 +59,22 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
     log: L,
 ) -> Result<RaftEngine<E>> {
     let bounds = context.config.local_engine();
-    let inbox = Inbox::new(INBOX_BYTES_MAX);
+    let (shards, pools) = context.config.raft_threads(sys::cpu_count());
+    let inbox = Inbox::with_shards(INBOX_BYTES_MAX, shards);
+    let mut options = Options::default();
+    options.pools = pools;
+    options.hasher = Some(consistency::hasher(&context));
+    let config = raftstore::Config {
+        log_gc_bytes: log_sizes(&context).purge_threshold.0 / 8,
+        ..settings(&context.config)
+    };
     let snapshots = context.snapshot_transfer_dir();
     let client = context.raft_client(Arc::new(inbox.clone()));
     let start = Start {
         store_id: context.identity.store_id,
         engine: context.engine,
         log,
-        config: settings(&context.config),
+        config,
         max_pending_bytes: bounds.max_pending_bytes,
         inbox,
         transport: Arc::new(NodeTransport {
@@ -70,7 +87,7 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
         snapshots,
         on_fatal: context.on_fatal,
     };
-    RaftEngine::start(start, &context.runtime).map_err(|error| match error {
+    RaftEngine::start_with(start, options, &context.runtime).map_err(|error| match error {
         raftstore::Error::Engine(error) => error.into(),
         raftstore::Error::Log(error) => raft_log(error),
         raftstore::Error::Corrupt { .. } => Error::RaftLog(error.to_string()),
@@ -141,6 +158,22 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
         of: Option<Vec<u64>>,
     ) -> impl Future<Output = Vec<pdpb::RegionHeartbeatRequest>> + Send {
         self.region_heartbeats(of)
+    }
+
+    fn store_meta(&self) -> Option<Arc<StoreMeta>> {
+        Some(self.meta().clone())
+    }
+
+    fn led_regions(&self) -> Vec<u64> {
+        self.led_regions()
+    }
+
+    fn check_consistency(
+        &self,
+        region_id: u64,
+        context: Vec<u8>,
+    ) -> Option<BoxFuture<'static, kv::Result<ConsistencyReport>>> {
+        Some(Box::pin(self.check_consistency(region_id, context)))
     }
 
     fn max_ts_synced(&self, region_id: u64, term: u64) {

@@ -50,7 +50,7 @@ impl Transport for NodeTransport {
                 region_id: *region_id,
                 term: *term,
             },
-            Event::Role { region_id, .. } => RegionEvent::Left {
+            Event::Role { region_id, .. } | Event::Corrupt { region_id, .. } => RegionEvent::Left {
                 region_id: *region_id,
             },
             Event::RegionChanged(region) => RegionEvent::Changed {
@@ -63,7 +63,7 @@ impl Transport for NodeTransport {
             Event::Removed { region_id } => RegionEvent::Removed {
                 region_id: *region_id,
             },
-            Event::Split { .. } | Event::LogCompacted { .. } | Event::Corrupt { .. } => return,
+            Event::Split { .. } | Event::LogCompacted { .. } => return,
         };
         // The receiver is gone if the node is shutting down.
         let _ = self.events.unbounded_send(region_event);

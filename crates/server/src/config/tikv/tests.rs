@@ -56,8 +56,11 @@ fn tikv_key_is_not_reported_as_unknown() {
     let nothing = "TiKV settings without effect here: ";
     for (text, part) in [
         ("raftdb.max-open-files = 5", "raftdb"),
-        ("raft-engine.enable = true", "raft-engine"),
-        ("raftstore.apply-pool-size = 5", "raftstore.apply-pool-size"),
+        ("raft-engine.enable = true", "raft-engine.enable"),
+        (
+            "raftstore.messages-per-tick = 5",
+            "raftstore.messages-per-tick",
+        ),
         (
             "rocksdb.writecf.level0-stop-writes-trigger = 5",
             "rocksdb.writecf.level0-stop-writes-trigger",
