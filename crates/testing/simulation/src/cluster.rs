@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -18,9 +18,9 @@ use kvproto::metapb::{Peer, Region};
 use kvproto::pdpb::RegionHeartbeatRequest;
 use lock_manager::Detector;
 use parking_lot::Mutex;
-use raft_log_engine::MemoryLog;
-use raftkv::{Inbox, RaftEngine, SplitConfig, Start};
-use raftstore::{Config, states};
+use raft_log_engine::{CachedLog, Durability, LogBatch, LogChange, MemoryLog, RaftLog as _};
+use raftkv::{Inbox, Options, Pools, RaftEngine, SplitConfig, Start};
+use raftstore::{states, store_version};
 use runtime::{Rng, Runtime, ShutdownTrigger, Stepper};
 use storage::Storage;
 use tempfile::TempDir;
@@ -28,11 +28,12 @@ use txn_types::TimeStamp;
 
 use crate::network::{Ids, Network, Port};
 use crate::pd_cluster::PdCluster;
-use crate::{detectors, garbage, growth, heartbeats};
+use crate::sizes::Sizes;
+use crate::{detectors, garbage, growth, healing, heartbeats};
 
 pub(crate) const STORES: u64 = 5;
 /// Maximum drift of a store's clock, in parts per million. The drift between two stores stays below
-/// [`Config::max_clock_drift`].
+/// [`raftstore::Config::max_clock_drift`].
 const DRIFT_MAX: u64 = 24_000;
 const BYTES_MAX: usize = 64 << 20;
 
@@ -119,10 +120,13 @@ pub(crate) struct Cluster {
     pub(crate) pd: PdCluster,
     pub(crate) network: Network,
     pub(crate) start: growth::Start,
+    pub(crate) sizes: Sizes,
     stepper: Stepper,
     nodes: Mutex<BTreeMap<u64, Node>>,
     /// Stores up to this id run without store liveness, like TiKV's.
     without_liveness: u64,
+    /// The store on which a replica was damaged on purpose, or 0.
+    pub(crate) damaged_store: AtomicU64,
     /// Whether faults are being injected.
     pub(crate) injecting_faults: AtomicBool,
     /// Whether clients have suspended their writes.
@@ -167,6 +171,7 @@ impl Cluster {
         };
         let cluster = Arc::new(Cluster {
             start,
+            sizes: Sizes::choose(&runtime.rng),
             without_liveness,
             pd: PdCluster::new(stepper),
             network: Network::default(),
@@ -174,6 +179,7 @@ impl Cluster {
             runtime,
             stepper: stepper.clone(),
             nodes: Mutex::new(nodes),
+            damaged_store: AtomicU64::new(0),
             injecting_faults: AtomicBool::new(false),
             quiet: AtomicBool::new(false),
             reached: Mutex::default(),
@@ -254,21 +260,16 @@ impl Cluster {
             return;
         }
         let incarnation = Incarnation(Arc::new(AtomicBool::new(true)));
-        let inbox = Inbox::new(BYTES_MAX);
+        let (shards, pools) = self.sizes.threads(&self.rng);
+        let inbox = Inbox::with_shards(BYTES_MAX, shards);
         let faster = self.rng.below(2 * DRIFT_MAX + 1) as i32 - DRIFT_MAX as i32;
         let process = self.stepper.process(faster);
         let runtime = process.runtime();
         let start = Start {
             store_id,
             engine: node.disks.engine.clone(),
-            log: node.disks.log.clone(),
-            config: Config {
-                tick_interval: Duration::from_millis(100),
-                log_min_removed: 5,
-                log_max_entries: 50,
-                apply_apart_bytes: self.async_apply_threshold(),
-                ..Config::default()
-            },
+            log: CachedLog::new(node.disks.log.clone(), self.sizes.cache_bytes()),
+            config: self.sizes.config(&self.rng),
             max_pending_bytes: BYTES_MAX,
             inbox: inbox.clone(),
             transport: Arc::new(Port {
@@ -289,7 +290,7 @@ impl Cluster {
             snapshots: node.disks.snapshots.path().to_owned(),
             on_fatal: self.on_fatal(store_id, &incarnation),
         };
-        let engine = RaftEngine::start(start, &runtime).unwrap();
+        let engine = self.start_engine(start, pools, &runtime);
         let pool = |name: &str| yatp::Builder::new(name).build_stepped(&process);
         let detector = detectors::start(self, store_id, &incarnation, &runtime);
         let concurrency = ConcurrencyManager::new(TimeStamp::zero());
@@ -340,13 +341,20 @@ impl Cluster {
         });
     }
 
-    /// Returns the threshold for async apply. Half of the incarnations apply all writes
-    /// asynchronously.
-    fn async_apply_threshold(&self) -> usize {
-        match self.rng.chance(1, 2) {
-            true => 1,
-            false => Config::default().apply_apart_bytes,
+    fn start_engine(
+        &self,
+        start: Start<MemEngine, CachedLog<MemoryLog>>,
+        pools: Pools,
+        runtime: &Runtime,
+    ) -> RaftEngine<MemEngine> {
+        let mut options = Options::default();
+        (options.pools, options.hasher) = (pools, Some(healing::hasher()));
+        options.checks_invariants = true;
+        let engine = RaftEngine::start_with(start, options, runtime).unwrap();
+        if self.sizes.is_upgraded {
+            engine.meta().set_cluster_version(&store_version("8.5.5"));
         }
+        engine
     }
 
     /// Picks a random mode for pessimistic locks: in-memory, pipelined or synchronous.
@@ -400,6 +408,36 @@ impl Cluster {
         self.nodes.lock()[&store_id].writes_fail
     }
 
+    /// Fills both disks of a store for `length`, or until it crashes.
+    pub(crate) async fn fill_disks(&self, store_id: u64, length: Duration) {
+        let (engine, log) = {
+            let disks = &self.nodes.lock()[&store_id].disks;
+            (disks.engine.clone(), disks.log.clone())
+        };
+        if self.running(store_id).is_none() {
+            return;
+        }
+        self.log_event(format!(
+            "the disk of store {store_id} is full for {length:?}"
+        ));
+        self.count("disk full");
+        engine.fill_disk(true);
+        log.fill_disk(true);
+        self.runtime.timer.sleep(length).await;
+        engine.fill_disk(false);
+        log.fill_disk(false);
+    }
+
+    /// Restarts a store without the log of one region.
+    pub(crate) fn lose_log(self: &Arc<Self>, store_id: u64, region_id: u64) {
+        self.crash(store_id);
+        let mut batch = LogBatch::default();
+        batch.push(region_id, LogChange::Remove);
+        let log = self.nodes.lock()[&store_id].disks.log.clone();
+        log.write(batch, Durability::Synced).unwrap();
+        self.start(store_id);
+    }
+
     /// Pauses the process of a store. It resumes with its state intact, unaware of the pause.
     pub(crate) async fn pause(&self, store_id: u64, length: Duration) {
         let Some(store) = self.running(store_id) else {
@@ -413,16 +451,26 @@ impl Cluster {
     /// Blocks the named threads of a store, as a stalled disk would. Its other threads keep
     /// running.
     pub(crate) async fn hang(&self, store_id: u64, threads: &str, length: Duration) {
-        let Some(store) = self.running(store_id) else {
-            return;
-        };
-        self.log_event(format!(
-            "{threads} of store {store_id} hangs for {length:?}"
-        ));
-        self.count("thread hung");
-        store.process.hang(threads);
+        if self.running(store_id).is_some() {
+            self.log_event(format!(
+                "{threads} of store {store_id} hangs for {length:?}"
+            ));
+            self.count("thread hung");
+            self.hang_threads(store_id, threads, length).await;
+        }
+    }
+
+    /// Like [`hang`](Self::hang), without a line in the event log.
+    pub(crate) async fn hang_threads(&self, store_id: u64, threads: &str, length: Duration) {
+        let process = self.running(store_id).map(|store| store.process);
+        process.iter().for_each(|it| it.hang(threads));
         self.runtime.timer.sleep(length).await;
-        store.process.end_hang();
+        process.iter().for_each(Stepper::end_hang);
+    }
+
+    pub(crate) fn end_hangs(&self) {
+        let stores = (1..=STORES).filter_map(|store_id| self.running(store_id));
+        stores.for_each(|store| store.process.end_hang());
     }
 
     /// Returns whether any store is paused.

@@ -15,8 +15,14 @@ pub(crate) async fn check(cluster: &Arc<Cluster>) {
     if (1..=STORES).any(|store_id| cluster.lacks_liveness(store_id)) {
         return;
     }
-    let timer = &cluster.runtime.timer;
-    timer.sleep(IDLE).await;
+    cluster.runtime.timer.sleep(IDLE).await;
+    cluster.count("leader of hibernated regions crashed");
+    crash_busiest(cluster, SOON).await;
+}
+
+/// Crashes the store with the most leaders, checks that their regions have new ones after `soon`,
+/// and restarts the store.
+pub(crate) async fn crash_busiest(cluster: &Arc<Cluster>, soon: Duration) {
     let leads = |store_id: u64, region_id: u64| {
         let store = cluster.running(store_id);
         store.is_some_and(|it| it.storage.engine().leading(region_id).is_some())
@@ -32,13 +38,12 @@ pub(crate) async fn check(cluster: &Arc<Cluster>) {
     cluster.log_event(format!(
         "store {dying} crashes as the leader of {orphans:?}"
     ));
-    cluster.count("leader of hibernated regions crashed");
     cluster.crash(dying);
-    timer.sleep(SOON).await;
+    cluster.runtime.timer.sleep(soon).await;
     for region_id in orphans {
         assert!(
             (1..=STORES).any(|store_id| leads(store_id, region_id)),
-            "region {region_id} has no leader {SOON:?} after store {dying} crashed"
+            "region {region_id} has no leader {soon:?} after store {dying} crashed"
         );
     }
     cluster.start(dying);

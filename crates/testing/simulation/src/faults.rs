@@ -71,7 +71,13 @@ async fn inject_one(cluster: &Arc<Cluster>) {
                 .spawner
                 .spawn(replace_pd_member(cluster.clone())),
         ),
-        14..40 => {
+        14..16 => {
+            let length = Duration::from_millis(cluster.rng.below(3_000));
+            let filled = cluster.clone();
+            let fill = async move { filled.fill_disks(store_id, length).await };
+            drop(cluster.runtime.spawner.spawn(fill));
+        }
+        16..40 => {
             cluster.log_event(format!("store {store_id} starts"));
             cluster.start(store_id);
         }
@@ -101,7 +107,7 @@ async fn inject_one(cluster: &Arc<Cluster>) {
             cluster.count("PD fault injected");
         }
         64..68 => cluster.pd.heal(),
-        68..75 => {
+        68..74 => {
             let length = Duration::from_millis(cluster.rng.below(4_000));
             cluster.log_event(format!("store {store_id} is paused for {length:?}"));
             cluster.count("store paused");
@@ -109,11 +115,9 @@ async fn inject_one(cluster: &Arc<Cluster>) {
             let pause = async move { paused.pause(store_id, length).await };
             drop(cluster.runtime.spawner.spawn(pause));
         }
-        75..76 => {
-            let threads = match cluster.rng.chance(1, 2) {
-                true => APPLIERS,
-                false => "raftstore",
-            };
+        74..76 => {
+            let threads = [APPLIERS, "raftstore", "log-writer", "log-"];
+            let threads = threads[cluster.rng.below(4) as usize];
             let length = Duration::from_millis(cluster.rng.below(4_000));
             let hung = cluster.clone();
             let hang = async move { hung.hang(store_id, threads, length).await };

@@ -65,6 +65,7 @@ pub(crate) async fn run(
                 stats.set_store_id(store_id);
                 let regions = running.storage.engine().region_count();
                 stats.set_region_count(regions as u32);
+                running.storage.engine().meta().fill_store_stats(&mut stats);
                 if let Some(pd) = cluster.pd.running() {
                     // A failure is harmless: the next store heartbeat follows soon.
                     let sent = pd.store_heartbeat(stats);

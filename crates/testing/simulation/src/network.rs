@@ -105,6 +105,15 @@ impl Transport for Port {
             return;
         };
         let losses = cluster.network.losses.load(Ordering::Relaxed);
+        for to in 1..=STORES {
+            let sent = messages
+                .iter()
+                .filter(|it| it.get_to_peer().get_store_id() == to);
+            let entries = sent.flat_map(|it| it.get_message().get_entries());
+            let sizes = entries.map(|entry| entry.data.len() as u64);
+            let (bytes, largest) = sizes.fold((0, 0), |(sum, max), it| (sum + it, it.max(max)));
+            cluster.sizes.check_burst(bytes, largest);
+        }
         for message in messages {
             cluster.network.elections.lock().voted(&message);
             targeted_faults::after_message(&cluster, &message);
@@ -178,6 +187,15 @@ impl Transport for Port {
             let check = async move { leases::check(&checked, region_id, winner, term) };
             // Check soon, but outside the winner's event loop.
             drop(cluster.runtime.spawner.spawn(check));
+        }
+        if let Event::Corrupt { region_id, what } = event {
+            let line = format!(
+                "region {region_id} is corrupt on store {}: {what}",
+                self.store_id
+            );
+            let damaged = cluster.damaged_store.load(Ordering::Relaxed);
+            assert!(damaged == self.store_id, "{line}");
+            cluster.log_event(line);
         }
         if let Event::Removed { region_id } = event {
             cluster.log_event(format!(
@@ -289,7 +307,9 @@ async fn on_region_event(
             parts.iter().map(Region::get_id).collect()
         }
         Event::CaughtUp { region_id } => vec![*region_id],
-        Event::Corrupt { region_id, what } => panic!("region {region_id} is corrupt: {what}"),
+        Event::Corrupt { region_id, .. } => {
+            return detectors::on_region_changed(&store, *region_id);
+        }
         Event::Removed { region_id } => return detectors::on_region_changed(&store, *region_id),
         Event::LogCompacted { .. } => return,
     };

@@ -18,10 +18,12 @@ use crate::faults;
 use crate::flashback;
 use crate::garbage;
 use crate::growth::{self, Start};
+use crate::healing;
 use crate::lists::Lists;
 use crate::partitioned_leader;
 use crate::registers::Registers;
 use crate::replicas;
+use crate::slow_disks;
 use crate::stalled_split;
 
 /// Duration of the fault phase.
@@ -161,6 +163,32 @@ async fn run(cluster: Arc<Cluster>, clock: Clock) {
         .timeout(PHASE_TIMEOUT, deadlocks::check(&client))
         .await;
     checked.expect("deadlock check timed out after the detector moved");
+    settle(&client, &clock).await;
+    slow_disks::check(&cluster).await;
+    heal(&client, &clock).await;
+}
+
+/// Damages a replica in some runs, and ends with a consistency check of all regions.
+async fn heal(client: &Client, clock: &Clock) {
+    let cluster = &client.cluster;
+    let phase = async {
+        if cluster.rng.chance(1, 3) {
+            settle(client, clock).await;
+            healing::damage_replica(cluster).await;
+            settle(client, clock).await;
+        }
+        healing::check_consistency(cluster).await;
+    };
+    if cluster
+        .runtime
+        .timer
+        .timeout(2 * PHASE_TIMEOUT, phase)
+        .await
+        .is_err()
+    {
+        cluster.log_regions().await;
+        panic!("a damaged replica was not replaced, or the consistency check timed out");
+    }
 }
 
 /// Runs the workloads under fault injection, until the faults are healed and the clients finish.

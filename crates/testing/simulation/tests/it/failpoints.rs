@@ -10,7 +10,7 @@ use simulation::first_failure;
 const SEEDS: u64 = 400;
 
 /// Each mutant's fail point and description.
-pub(crate) const MUTANTS: [(&str, &str); 28] = [
+pub(crate) const MUTANTS: [(&str, &str); 30] = [
     (
         "liveness_counted_from_answer",
         "a store counts liveness support from the response instead of from the request",
@@ -56,6 +56,10 @@ pub(crate) const MUTANTS: [(&str, &str); 28] = [
         "a follower votes for another peer while its store still supports the leader's store",
     ),
     (
+        "raftstore_catch_up_unbounded",
+        "a leader sends the whole backlog to a follower that returns",
+    ),
+    (
         "raftstore_conf_change_unsynced",
         "the first voter of a region forgets its conf changes in a crash and leads alone",
     ),
@@ -66,6 +70,10 @@ pub(crate) const MUTANTS: [(&str, &str); 28] = [
     (
         "raftstore_death_unnoticed",
         "a hibernated region misses the crash of its leader",
+    ),
+    (
+        "raftstore_election_without_backoff",
+        "candidates on slow disks abort each other's elections",
     ),
     (
         "raftstore_lease_from_election",

@@ -16,7 +16,12 @@ const SEEDS: u64 = 500;
 const TWICE: u64 = 12;
 
 /// Events that the seeds must reach: a fault that is never injected tests nothing.
-const REACHED: [&str; 39] = [
+const REACHED: [&str; 44] = [
+    "consistency checked",
+    "disk full",
+    "leader crashed on slow disks",
+    "log lost",
+    "replica diverged",
     "clients started with one voter",
     "first voter crashed after growth",
     "async commit resolved by another client",

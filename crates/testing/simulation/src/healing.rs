@@ -1,0 +1,89 @@
+//! Damages one replica, which the cluster must replace, and runs the consistency check.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use api_version::ApiV1;
+use engine_mem::MemEngine;
+use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
+use gc::{Horizon, hash_live_data};
+use raftstore::{ConsistencyReport, RegionHasher};
+
+use crate::cluster::Cluster;
+use crate::pd_cluster::Route;
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Returns the hasher of the simulated stores. Their safe points are far below any horizon.
+pub(crate) fn hasher() -> RegionHasher<<MemEngine as KvEngine>::Snapshot> {
+    Arc::new(|view, region, context| {
+        let range = (region.get_start_key(), region.get_end_key());
+        let horizon = Horizon::from_bytes(context).unwrap();
+        hash_live_data::<ApiV1>(view, range, horizon).map(Some)
+    })
+}
+
+/// Corrupts the data of a random replica, or loses the log of its store. Returns once the replica
+/// has left its region.
+pub(crate) async fn damage_replica(cluster: &Arc<Cluster>) {
+    let mut routes = cluster.pd.routes();
+    let Route { region, .. } = routes.swap_remove(cluster.rng.below(routes.len() as u64) as usize);
+    let peers = region.get_peers();
+    let victim = &peers[cluster.rng.below(peers.len() as u64) as usize];
+    let (region_id, store_id) = (region.get_id(), victim.get_store_id());
+    cluster.damaged_store.store(store_id, Ordering::Relaxed);
+    let route = || cluster.pd.current_route(region.get_start_key());
+    let is_member = || route().is_none_or(|it| it.region.get_peers().contains(victim));
+    let diverges = cluster.sizes.is_upgraded && cluster.rng.chance(1, 2);
+    if diverges {
+        cluster.log_event(format!("region {region_id} diverges on store {store_id}"));
+        cluster.count("replica diverged");
+        let engine = cluster.disk(store_id);
+        let mut batch = engine.write_batch();
+        batch.put(Cf::Lock, &keys::data_key(region.get_start_key()), b"stray");
+        engine.write(batch, &WriteOptions::SYNCED).unwrap();
+    } else {
+        cluster.log_event(format!(
+            "store {store_id} loses the log of region {region_id}"
+        ));
+        cluster.count("log lost");
+        cluster.lose_log(store_id, region_id);
+    }
+    while is_member() {
+        if let Some(route) = route().filter(|_| diverges) {
+            compare(cluster, &route).await;
+        }
+        cluster.runtime.timer.sleep(PAUSE).await;
+    }
+}
+
+/// Checks that all replicas of every region report the same hash.
+pub(crate) async fn check_consistency(cluster: &Cluster) {
+    if !cluster.sizes.is_upgraded {
+        return;
+    }
+    for first in cluster.pd.routes() {
+        loop {
+            if let Some(route) = cluster.pd.current_route(first.region.get_start_key())
+                && let Some(report) = compare(cluster, &route).await
+            {
+                assert!(!report.has_mismatch(), "{route:?}: {report:?}");
+                if report.hashes.iter().all(|(_, hash)| hash.is_some()) {
+                    break cluster.count("consistency checked");
+                }
+            }
+            cluster.runtime.timer.sleep(PAUSE).await;
+        }
+    }
+}
+
+async fn compare(cluster: &Cluster, route: &Route) -> Option<ConsistencyReport> {
+    let context = Horizon(cluster.pd.timestamp().await).to_bytes();
+    let leader = cluster.running(route.leader.get_store_id())?;
+    let engine = leader.storage.engine();
+    engine
+        .check_consistency(route.region.get_id(), context)
+        .await
+        .ok()
+}

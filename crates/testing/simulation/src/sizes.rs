@@ -1,0 +1,81 @@
+//! The thread pools and limits of the simulated stores. The limits are small enough to be reached.
+
+use std::time::Duration;
+
+use raftkv::Pools;
+use raftstore::Config;
+use runtime::Rng;
+
+/// The bytes in flight to a store, in clusters with small limits.
+const SMALL_WINDOW: u64 = 1_024;
+
+/// The sizes that all stores of a cluster share.
+#[derive(Clone, Copy)]
+pub(crate) struct Sizes {
+    /// Every store writes its log on other threads. Otherwise each incarnation chooses.
+    pub(crate) has_log_writers: bool,
+    has_small_limits: bool,
+    /// All stores have the newest protocol revision.
+    pub(crate) is_upgraded: bool,
+}
+
+impl Sizes {
+    pub(crate) fn choose(rng: &Rng) -> Sizes {
+        Sizes {
+            has_log_writers: rng.chance(1, 3),
+            has_small_limits: rng.chance(1, 2),
+            is_upgraded: rng.chance(3, 4),
+        }
+    }
+
+    /// Picks the number of Raft threads and the other pools of one incarnation.
+    pub(crate) fn threads(self, rng: &Rng) -> (usize, Pools) {
+        let mut pools = Pools::default();
+        if !self.has_log_writers && rng.chance(2, 3) {
+            return (1, pools);
+        }
+        pools.log_writers = 1 + rng.below(2) as usize;
+        pools.appliers = rng.below(3) as usize;
+        pools.snapshot_workers = 1 + rng.below(2) as usize;
+        (1 + rng.below(3) as usize, pools)
+    }
+
+    /// Picks the settings of one incarnation. Half of them apply all writes asynchronously.
+    pub(crate) fn config(self, rng: &Rng) -> Config {
+        let mut config = Config {
+            tick_interval: Duration::from_millis(100),
+            log_min_removed: 5,
+            log_max_entries: 50,
+            ..Config::default()
+        };
+        if rng.chance(1, 2) {
+            config.apply_apart_bytes = 1;
+        }
+        if self.has_small_limits {
+            config.log_max_entries = 200;
+            config.message_max_bytes = 256;
+            config.inflight_max_bytes = SMALL_WINDOW;
+            config.apply_max_bytes = 2_048;
+            config.snapshots_max = 1;
+        }
+        config
+    }
+
+    /// Returns the capacity of the entry cache.
+    pub(crate) fn cache_bytes(self) -> u64 {
+        if self.has_small_limits {
+            4 << 10
+        } else {
+            1 << 20
+        }
+    }
+
+    /// Checks the entries that a store sends to another at once. `largest` is the largest of them,
+    /// which may exceed each window.
+    pub(crate) fn check_burst(self, bytes: u64, largest: u64) {
+        assert!(
+            !self.has_small_limits || bytes <= 2 * (SMALL_WINDOW + largest),
+            "a store sends {bytes} bytes of entries to another at once"
+        );
+    }
+}
