@@ -22,8 +22,13 @@ pub(crate) const SERVERS: usize = 3;
 /// Pessimistic locks are persisted, because `tikv-client` cannot roll back the in-memory locks of a
 /// dead transaction.
 const CONFIG: &str =
-    "[raftstore]\nraft-log-gc-count-limit = 200\n[pessimistic-txn]\nin-memory = false\n";
-const CONFIG_FILE: &str = "config.toml";
+    "[pessimistic-txn]\nin-memory = false\n[raftstore]\nraft-log-gc-count-limit = 200\n";
+/// The thread pools of each server: those that suit this machine, and those of larger ones.
+const POOLS: [&str; SERVERS] = [
+    "",
+    "store-pool-size = 3\nstore-io-pool-size = 2\napply-pool-size = 2\n",
+    "store-io-pool-size = 1\n",
+];
 /// Timeout for every region to reach three replicas after the start.
 const START_MAX: Duration = Duration::from_secs(120);
 /// Timeout for a PD member to name the PD leader.
@@ -72,6 +77,7 @@ pub(crate) struct Cluster {
     pub(crate) links: Links,
     pub(crate) servers: Vec<Server>,
     home: PathBuf,
+    extra_config: String,
 }
 
 /// The faults that a server is prepared for, beside those of its process.
@@ -103,11 +109,11 @@ impl Cluster {
     /// Returns a cluster without servers. They will have `extra_config` in their config file.
     pub(crate) fn empty(home: &Path, extra_config: &str) -> anyhow::Result<Cluster> {
         fs::create_dir_all(home)?;
-        fs::write(home.join(CONFIG_FILE), format!("{CONFIG}{extra_config}"))?;
         Ok(Cluster {
             links: Links::new(),
             servers: Vec::new(),
             home: home.to_owned(),
+            extra_config: extra_config.to_owned(),
         })
     }
 
@@ -138,10 +144,11 @@ impl Cluster {
     /// Starts one more server, which joins the first. Does not wait until it is ready.
     pub(crate) async fn add_server(&mut self, rig: Rig) -> anyhow::Result<()> {
         let number = self.servers.len();
-        let config = self.home.join(CONFIG_FILE);
         let home = self.home.join(number.to_string());
         let data = home.join("data");
         fs::create_dir_all(&data)?;
+        let (config, pools) = (home.join("config.toml"), POOLS[number % SERVERS]);
+        fs::write(&config, format!("{CONFIG}{pools}{}", self.extra_config))?;
         let mount = || Disk::mount(&home.join("disk"), &data).ok();
         let disk = (rig == Rig::NetworkAndDisk).then(mount).flatten();
         let page_cache = PageCache::new(&home, &data)?;
@@ -233,6 +240,28 @@ impl Cluster {
         Ok(Some(format!("{report}, PD members: {members}")))
     }
 
+    /// Fails if the replicas of a region differ, or a store has ever reported one as corrupt.
+    pub(crate) async fn check_consistency(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + START_MAX;
+        let mut ticks = interval(POLL_INTERVAL);
+        loop {
+            ticks.tick().await;
+            let output = self.ctl(&["consistency-check"])?;
+            for (number, server) in self.servers.iter().enumerate() {
+                let log = server.process.log();
+                let is_damage =
+                    |line: &&str| line.contains("is corrupt") || line.contains("diverged");
+                let damage = log.lines().find(is_damage);
+                ensure!(damage.is_none(), "server {number}: {damage:?}");
+            }
+            if output.status.success() {
+                return Ok(());
+            }
+            // A replica may still be catching up.
+            ensure!(Instant::now() < deadline, "{output:?}");
+        }
+    }
+
     /// Returns the server that hosts the PD leader, if it is known.
     pub(crate) async fn pd_leader(&self) -> Option<usize> {
         for server in &self.servers {
@@ -296,6 +325,37 @@ mod tests {
     use integration_tests::go;
 
     use super::*;
+
+    /// Without back-off, each campaign aborts the election of the one before.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn regions_elect_leaders_when_every_fsync_is_slow() {
+        let home = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::empty(home.path(), "").unwrap();
+        for _ in 0..SERVERS {
+            cluster.add_server(Rig::Plain).await.unwrap();
+        }
+        cluster.until_ready().await.unwrap();
+        let leaders = |cluster: &Cluster| -> Vec<u64> {
+            let regions = cluster.ctl_list(&["regions"]).unwrap_or_default();
+            regions
+                .iter()
+                .map(|it| it["leader-store"].as_u64().unwrap_or(0))
+                .collect()
+        };
+        let count = leaders(&cluster).len();
+        for server in &cluster.servers {
+            server.page_cache.set_slow(true).unwrap();
+        }
+        // The first server has store 1, and has led all regions.
+        assert!(leaders(&cluster).contains(&1));
+        cluster.servers[0].process().kill().unwrap();
+        let (killed, mut ticks) = (Instant::now(), interval(POLL_INTERVAL));
+        while leaders(&cluster).iter().filter(|store| **store > 1).count() < count {
+            assert!(killed.elapsed() < Duration::from_secs(30), "no leaders");
+            ticks.tick().await;
+        }
+        println!("PD knew all new leaders after {:?}", killed.elapsed());
+    }
 
     /// Partitions each server in turn, so that every leader is hit. The client can still reach it.
     #[tokio::test(flavor = "multi_thread")]

@@ -55,6 +55,8 @@ pub enum Fault {
     PowerLoss,
     /// A power loss of all servers at once.
     ClusterPowerLoss,
+    /// Every fsync takes 200 ms.
+    DiskSlow,
 }
 
 impl Fault {
@@ -73,6 +75,7 @@ impl Fault {
         Fault::Repeated,
         Fault::PowerLoss,
         Fault::ClusterPowerLoss,
+        Fault::DiskSlow,
     ];
 
     /// Returns a description that completes the sentence "a server ...".
@@ -88,6 +91,7 @@ impl Fault {
             Fault::Disconnected => "loses its connections",
             Fault::DiskHangs => "has a stalled disk",
             Fault::DiskFull => "has a full disk",
+            Fault::DiskSlow => "has a slow disk",
             Fault::Repeated => "has its traffic duplicated",
             Fault::PowerLoss => "loses power",
             Fault::ClusterPowerLoss => "loses power together with all others",
@@ -240,6 +244,7 @@ impl FaultInjector {
             Fault::Disconnected => {
                 both_directions.for_each(|(from, to)| links.break_connections(from, to))
             }
+            Fault::DiskSlow => cluster.servers[server].page_cache.set_slow(true)?,
             Fault::DiskHangs | Fault::DiskFull => {
                 let Some(disk) = &mut cluster.servers[server].disk else {
                     return Ok(None);
@@ -293,6 +298,7 @@ impl FaultInjector {
                 }
             }
             Fault::Disconnected => {}
+            Fault::DiskSlow => cluster.servers[server].page_cache.set_slow(false)?,
             Fault::DiskHangs | Fault::DiskFull => {
                 if let Some(disk) = &mut cluster.servers[server].disk {
                     disk.heal()?;

@@ -260,6 +260,8 @@ async fn run_in(home: &TempDir, plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Resu
         }
         run.round(number).await?;
     }
+    run.cluster.check_consistency().await?;
+    run.log("the consistency check found all replicas equal");
     for server in &run.cluster.servers {
         let panics = server.panics();
         ensure!(panics.is_empty(), "{panics:#?}");

@@ -197,7 +197,8 @@ impl<'a> Trial<'a> {
             bail!(violation);
         }
         self.report.operations_checked += work.counts().values().map(|it| it.done).sum::<u64>();
-        self.verify_every_replica().await
+        self.verify_every_replica().await?;
+        self.cluster.check_consistency().await
     }
 
     async fn grow_idle(&mut self) -> anyhow::Result<()> {

@@ -68,6 +68,19 @@ impl PageCache {
     pub(crate) fn track(&self, command: &mut Command) {
         command.env("LD_PRELOAD", &self.shim);
         command.env("POWER_LOSS_JOURNAL", &self.journal);
+        command.env("SLOW_DISK_FLAG", self.slow_flag());
+    }
+
+    fn slow_flag(&self) -> PathBuf {
+        self.journal.with_file_name("slow-disk")
+    }
+
+    /// Starts or ends a delay of 200 ms for every fsync.
+    pub(crate) fn set_slow(&self, is_slow: bool) -> std::io::Result<()> {
+        match is_slow {
+            true => File::create(self.slow_flag()).map(drop),
+            false => fs::remove_file(self.slow_flag()),
+        }
     }
 
     /// Drops or tears unsynced writes, and returns how many bytes were lost. The process must have

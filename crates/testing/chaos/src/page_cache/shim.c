@@ -2,6 +2,7 @@
  *
  * The shim changes no result of any call. `journal.rs` defines the record format and reads it.
  * The environment variable POWER_LOSS_JOURNAL names the journal, which must exist.
+ * While the file that SLOW_DISK_FLAG names exists, every sync takes 200 ms longer.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -25,10 +26,12 @@ struct record {
 _Static_assert(sizeof(struct record) == 64, "journal.rs reads records of 64 bytes");
 
 static int journal = -1;
+static const char *slow_flag;
 
 __attribute__((constructor)) static void open_journal(void) {
     const char *path = getenv("POWER_LOSS_JOURNAL");
     if (path && (journal = open(path, O_WRONLY | O_APPEND | O_CLOEXEC)) < 0) abort();
+    slow_flag = getenv("SLOW_DISK_FLAG");
 }
 
 /* A lost record would make a later verdict wrong, so a failure ends the process. */
@@ -85,6 +88,7 @@ static void before_write(int fd, off_t offset, size_t length) {
 static int recorded_sync(long call, int fd) {
     struct stat file, records;
     int tracked = fstat(journal, &records) == 0 && is_tracked(fd, &file);
+    if (slow_flag && access(slow_flag, F_OK) == 0) usleep(200000);
     int result = syscall(call, fd);
     if (tracked && result == 0) append(SYNCED, &file, file.st_size, records.st_size, NULL);
     return result;
