@@ -260,7 +260,9 @@ async fn failed_wal_creation_ends_the_process_once_space_is_free() {
         println!("skipped: this user may not mount a file system");
         return;
     };
-    let config = "[storage]\nreserve-space = \"0\"\n[rocksdb]\nmax-total-wal-size = \"4MiB\"";
+    // RocksDB needs a new file before the Raft log does.
+    let config = "[storage]\nreserve-space = \"0\"\n[rocksdb]\nmax-total-wal-size = \"4MiB\"\n\
+        [raft-engine]\ntarget-file-size = \"32MiB\"";
     let server = TikvServer::builder().one_region().config(config);
     let mut server = server.start_in(home).await.unwrap();
     let mut writer = Writer::new(&server, 256 << 10).await;

@@ -60,7 +60,11 @@ async fn a_new_pd_leader_gets_store_heartbeats_at_once() {
 
 #[tokio::test]
 async fn no_request_fails_and_no_transaction_ends_while_each_server_is_restarted() {
-    let mut cluster = Cluster::start().await.unwrap();
+    restart_each_under_load(&mut Cluster::start().await.unwrap()).await;
+}
+
+/// Restarts one server after the other, and fails if a request fails meanwhile.
+pub(crate) async fn restart_each_under_load(cluster: &mut Cluster) {
     let raw = RawClient::new_with_config(cluster.pd_endpoints(), clients::config());
     let client = TransactionClient::new_with_config(cluster.pd_endpoints(), clients::config());
     let (raw, client) = (raw.await.unwrap(), client.await.unwrap());

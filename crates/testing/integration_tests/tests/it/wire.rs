@@ -467,7 +467,7 @@ fn options() -> CallOption {
     CallOption::default().timeout(TIMEOUT).wait_for_ready(true)
 }
 
-fn channel(address: &str) -> Channel {
+pub(crate) fn channel(address: &str) -> Channel {
     let environment = Arc::new(EnvBuilder::new().cq_count(1).build());
     ChannelBuilder::new(environment)
         .use_local_subchannel_pool(true)

@@ -1,0 +1,121 @@
+//! A Raft log entry that is damaged on disk while its store runs.
+//!
+//! A leader that reads it for a follower quarantines its replica. A peer that reads it to apply it
+//! makes raft-rs panic, and that must abort the process, so that the failure is noticed.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use integration_tests::{PdServer, TikvServer, get};
+use kvproto::kvrpcpb::APIVersion;
+
+use crate::failures::eventually;
+use crate::replicas::{until, voters};
+use crate::router::Router;
+
+const SIGABRT: i32 = 6;
+/// Timeout for the panic, and for the exit that follows it.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Elections within 1 to 2 s.
+const CONFIG: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n\
+    pd-heartbeat-tick-interval = \"1s\"\npd-store-heartbeat-tick-interval = \"1s\"";
+/// Far below the size at which the Raft log compresses a batch, so the files hold it verbatim.
+const VALUE: &[u8] = b"an entry that is damaged on disk";
+
+/// Returns the file and offset of each copy of [`VALUE`] in the Raft log of a server.
+fn copies(server: &TikvServer) -> Vec<(PathBuf, u64)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(server.data_dir().join("raft")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension() == Some("raftlog".as_ref()) {
+            let bytes = fs::read(&path).unwrap();
+            let windows = (0..).zip(bytes.windows(VALUE.len()));
+            found.extend(
+                windows
+                    .filter(|it| it.1 == VALUE)
+                    .map(|it| (path.clone(), it.0)),
+            );
+        }
+    }
+    found
+}
+
+/// Flips one bit of each copy of [`VALUE`].
+fn corrupt_entry(server: &TikvServer) {
+    let copies = copies(server);
+    assert!(!copies.is_empty(), "the value is not in the Raft log");
+    for (path, offset) in copies {
+        let file = File::options().write(true).open(path).unwrap();
+        file.write_all_at(&[VALUE[0] ^ 1], offset).unwrap();
+    }
+}
+
+async fn one_region() -> (PdServer, Vec<TikvServer>) {
+    // A standalone PD stays available while the stores fail.
+    let one_region = vec!["--separate-keyspaces=false".to_owned()];
+    let pd = PdServer::start_with(one_region).await.unwrap();
+    let endpoint = pd.address().to_string();
+    let mut servers = Vec::new();
+    for _ in 0..3 {
+        let builder = TikvServer::builder().pd_endpoints(endpoint.clone());
+        servers.push(builder.config(CONFIG).start().await.unwrap());
+    }
+    let replicated = ("three replicas", 1);
+    until(&endpoint, replicated, |region, _| voters(region) == 3).await;
+    (pd, servers)
+}
+
+#[tokio::test]
+async fn panic_on_the_raft_thread_aborts_the_process() {
+    let (pd, mut servers) = one_region().await;
+    servers[2].kill().unwrap();
+    let before = servers[2].copy_home().unwrap();
+    servers[2].restart().await.unwrap();
+    let mut router = Router::new(&pd.address().to_string(), APIVersion::V1);
+    router.put(b"last", VALUE).await;
+    let is_everywhere = || servers.iter().all(|it| !copies(it).is_empty());
+    eventually("the entry on all stores", is_everywhere).await;
+    servers.iter_mut().for_each(|it| it.kill().unwrap());
+    // As after a power loss, the follower has the entry and does not know that it is committed.
+    let data = servers[2].data_dir().join("db");
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(before.path().join("data/db"), data).unwrap();
+    servers[2].restart().await.unwrap();
+    corrupt_entry(&servers[2]);
+    servers[0].restart().await.unwrap();
+
+    let status = servers[2].wait(TIMEOUT).await.unwrap();
+    assert_eq!(status.signal(), Some(SIGABRT), "{status}");
+    let is_panic = |line: &str| line.contains("thread panicked") && line.contains("=raftstore");
+    assert!(servers[2].log().lines().any(is_panic));
+}
+
+#[tokio::test]
+async fn leader_that_cannot_read_an_entry_for_a_follower_is_quarantined() {
+    let (pd, mut servers) = one_region().await;
+    let endpoint = pd.address().to_string();
+    let mut follower = servers.pop().unwrap();
+    follower.kill().unwrap();
+    let mut router = Router::new(&endpoint, APIVersion::V1);
+    router.put(b"missed", VALUE).await;
+    // After a restart the entry is only on disk, and in no cache or send queue.
+    for server in &mut servers {
+        server.kill().unwrap();
+        server.restart().await.unwrap();
+    }
+    // This write needs both stores, so both have recovered before their logs are corrupted.
+    router.put(b"later", b"value").await;
+    // Either store may be the leader that has to send the entry.
+    servers.iter().for_each(corrupt_entry);
+    follower.restart().await.unwrap();
+
+    let reports = |server: &TikvServer| server.log().contains("region is corrupt");
+    eventually("a quarantine", || servers.iter().any(reports)).await;
+    for server in &servers {
+        let ready = get(server.status_address(), "/ready").await.unwrap();
+        assert_eq!(ready.status, 200);
+    }
+}

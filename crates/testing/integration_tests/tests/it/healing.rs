@@ -1,0 +1,105 @@
+//! Replicas that were rolled back or have diverged: they are replaced without an operator.
+
+use std::fs;
+
+use integration_tests::TikvServer;
+use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
+use kvproto::tikvpb::TikvClient;
+use test_case::test_case;
+
+use crate::catch_up::{CONFIG, kill, three_stores};
+use crate::clients;
+use crate::failures::{commands, ctl, eventually, text};
+use crate::replicas::{FIRST_REGIONS, until, voters};
+use crate::wire::channel;
+
+/// Waits until every region has three voters, which report the same hash.
+pub(crate) async fn until_consistent(endpoint: &str) {
+    let pd = [endpoint.to_owned()];
+    for _ in 0..2 {
+        let three = ("three replicas", FIRST_REGIONS);
+        until(endpoint, three, |region, _| voters(region) == 3).await;
+        let agrees = || ctl(&pd, "consistency-check").status.success();
+        eventually("equal replicas", agrees).await;
+    }
+}
+
+async fn write(server: &TikvServer, value: &str) {
+    clients::write(&clients::transactional(server).await, &[("k", value)]).await;
+}
+
+/// Checks that the third store takes part in a quorum.
+async fn assert_survives_a_failure(servers: &mut [TikvServer], endpoint: &str, value: &str) {
+    kill(&mut servers[0], endpoint).await;
+    let client = clients::transactional(&servers[2]).await;
+    assert_eq!(clients::read(&client, "k").await.unwrap(), value);
+    write(&servers[2], "last").await;
+}
+
+#[test_case(&["raft"]; "its log")]
+#[test_case(&["raft", "db"]; "its log and data")]
+#[tokio::test]
+async fn store_that_was_restored_from_an_old_copy_gets_new_replicas(directories: &[&str]) {
+    let (pd, mut servers) = three_stores(CONFIG).await;
+    let endpoint = pd.address().to_string();
+    servers[2].stop().await.unwrap();
+    let copy = servers[2].copy_home().unwrap();
+    servers[2].restart().await.unwrap();
+    write(&servers[0], "new").await;
+    // The store has acknowledged the write once it has hashed it.
+    until_consistent(&endpoint).await;
+    servers[2].stop().await.unwrap();
+    for directory in directories {
+        let current = servers[2].data_dir().join(directory);
+        fs::remove_dir_all(&current).unwrap();
+        fs::rename(copy.path().join("data").join(directory), current).unwrap();
+    }
+    servers[2].restart().await.unwrap();
+    eventually("a report", || {
+        servers[2].log().contains("region is corrupt")
+    })
+    .await;
+    until_consistent(&endpoint).await;
+    assert_survives_a_failure(&mut servers, &endpoint, "new").await;
+}
+
+/// Deletes the key of `write` on one store only.
+async fn diverge(server: &TikvServer) {
+    let mut request = UnsafeDestroyRangeRequest::default();
+    request.set_start_key(b"k".to_vec());
+    request.set_end_key(b"l".to_vec());
+    let client = TikvClient::new(channel(&server.client_address().to_string()));
+    let response = client.unsafe_destroy_range_async(&request).unwrap().await;
+    assert_eq!(response.unwrap().get_error(), "");
+}
+
+#[test_case(false; "by tikv-ctl")]
+#[test_case(true; "periodically")]
+#[tokio::test]
+async fn diverged_replica_is_found_and_replaced(is_periodic: bool) {
+    let interval = format!("consistency-check-interval = '{}s'", u8::from(is_periodic));
+    let (pd, mut servers) = three_stores(&format!("{CONFIG}\n{interval}")).await;
+    let endpoint = pd.address().to_string();
+    write(&servers[0], "kept").await;
+    until_consistent(&endpoint).await;
+    diverge(&servers[2]).await;
+    if !is_periodic {
+        let command = commands("A replica is corrupt")[0];
+        let finds = || {
+            let output = ctl(std::slice::from_ref(&endpoint), command);
+            !output.status.success() && text(&output).contains("has diverged")
+        };
+        eventually("the command's report", finds).await;
+    }
+    eventually("a report", || {
+        servers[2].log().contains("but a majority has")
+    })
+    .await;
+    until_consistent(&endpoint).await;
+    assert!(
+        !servers[..2]
+            .iter()
+            .any(|it| it.log().contains("region is corrupt"))
+    );
+    assert_survives_a_failure(&mut servers, &endpoint, "kept").await;
+}
