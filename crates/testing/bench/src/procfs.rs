@@ -1,5 +1,6 @@
 //! Resource usage of processes and a description of the machine, from `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
@@ -12,6 +13,14 @@ pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let ticks = cpu_ticks(&stat).with_context(|| format!("failed to parse {path}"))?;
     let per_second = rustix::param::clock_ticks_per_second().max(1);
     Ok(Duration::from_secs_f64(ticks as f64 / per_second as f64))
+}
+
+/// Returns the CPU ticks of each thread of a process, by thread id and name.
+pub(crate) fn thread_ticks(pid: u32) -> anyhow::Result<BTreeMap<String, u64>> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+    let stats = threads.filter_map(|it| fs::read_to_string(it.path().join("stat")).ok());
+    let ticks = |stat: String| Some((stat[..=stat.rfind(')')?].to_owned(), cpu_ticks(&stat)?));
+    Ok(stats.filter_map(ticks).collect())
 }
 
 /// Fields 14 and 15. The name in field 2 may contain anything, so they are counted from its end.

@@ -130,7 +130,7 @@ fn kill_pd_leader(
     Ok(gap)
 }
 
-fn timestamp(client: &PdClient) -> anyhow::Result<(i64, i64)> {
+pub(super) fn timestamp(client: &PdClient) -> anyhow::Result<(i64, i64)> {
     let members = client.get_members(&GetMembersRequest::default())?;
     let mut request = TsoRequest::default();
     request

@@ -15,8 +15,11 @@ mod lock_memory;
 mod mode_loads;
 mod modes;
 mod overload;
+mod pd_scale;
+mod pipeline;
 mod reads;
 mod regions;
+mod release;
 mod replication;
 mod service;
 mod three_nodes;
@@ -123,6 +126,26 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "three-nodes",
         about: "three servers with three replicas, against etcd with three members",
         run: three_nodes::three_nodes,
+    },
+    Scenario {
+        name: "release",
+        about: "CPU and latency of three servers, against those of the last release",
+        run: release::release,
+    },
+    Scenario {
+        name: "threads",
+        about: "the busiest thread's share of a store's CPU under writes",
+        run: |lab| repeated(lab, pipeline::threads),
+    },
+    Scenario {
+        name: "catch-up",
+        about: "memory and write latency while a follower catches up on 2 GiB",
+        run: |lab| repeated(lab, pipeline::catch_up),
+    },
+    Scenario {
+        name: "pd-scale",
+        about: "memory and failover of PD with 1,000,000 regions",
+        run: |lab| repeated(lab, pd_scale::pd_scale),
     },
     Scenario {
         name: "failover",

@@ -1,5 +1,6 @@
 //! Three servers with three replicas of all data. The data is in one region, as etcd has one log.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,16 +19,35 @@ use crate::client::connect;
 /// How long PD may take to add a peer on every store.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const STORES: usize = 3;
+/// The clients know only the regions that they have made.
+pub(super) const NO_SPLITS: &str =
+    "[coprocessor]\nregion-split-size = '32GiB'\nregion-max-size = '48GiB'";
 
 impl Tikv {
     /// Starts three servers and writes all keys. The connections lead to the region leader.
     pub(crate) fn start_three(tokio: &Runtime, env: &Arc<Environment>) -> anyhow::Result<Tikv> {
-        let builder = TikvServer::builder().config(CONFIG).one_region();
+        Tikv::start_three_of(tokio, env, None)
+    }
+
+    /// Like [`Tikv::start_three`], with another `tikv-server` binary if there is one.
+    pub(crate) fn start_three_of(
+        tokio: &Runtime,
+        env: &Arc<Environment>,
+        program: Option<&Path>,
+    ) -> anyhow::Result<Tikv> {
+        let server = || match program {
+            Some(program) => TikvServer::builder().installed(program.to_owned()),
+            None => TikvServer::builder(),
+        };
+        let mut builder = server().config(NO_SPLITS).config(CONFIG).one_region();
+        if program.is_some() {
+            builder = builder.argument("--pd-peer-addr=127.0.0.1:0");
+        }
         let first = tokio.block_on(builder.start())?;
         let pd_endpoints = first.pd_endpoints().join(",");
         let mut others = Vec::new();
         for _ in 1..STORES {
-            let builder = TikvServer::builder().pd_endpoints(&pd_endpoints);
+            let builder = server().config(NO_SPLITS).pd_endpoints(&pd_endpoints);
             others.push(tokio.block_on(builder.start())?);
         }
         let client = pdpb::PdClient::new(connect(env, &pd_endpoints));
@@ -37,6 +57,12 @@ impl Tikv {
         let client = TikvClient::new(tikv.connections.channel(0));
         load(&client, &tikv.keyspace).context("failed to load the data")?;
         Ok(tikv)
+    }
+
+    /// Returns the CPU time of all servers together.
+    pub(crate) fn cluster_cpu_time(&self) -> anyhow::Result<Duration> {
+        let pids = self.others.iter().map(TikvServer::pid).chain([self.pid()]);
+        pids.map(crate::procfs::cpu_time).sum()
     }
 }
 

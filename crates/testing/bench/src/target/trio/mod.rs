@@ -1,5 +1,7 @@
 //! A cluster of three servers with many regions, each with a peer on every store.
 
+mod writes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +17,7 @@ use serde_json::json;
 use tokio::runtime::Runtime;
 
 use super::ready::until;
-use super::replicated::until_replicated;
+use super::replicated::{NO_SPLITS, until_replicated};
 use super::tikv::CONFIG;
 use crate::client::connect;
 use crate::procfs;
@@ -63,12 +65,23 @@ impl Trio {
         env: &Arc<Environment>,
         regions: usize,
     ) -> anyhow::Result<Trio> {
-        let builder = TikvServer::builder().config(CONFIG).one_region();
+        Trio::start_with(tokio, env, regions, "")
+    }
+
+    /// Like [`Trio::start`], with further configuration for every server.
+    pub(crate) fn start_with(
+        tokio: &Runtime,
+        env: &Arc<Environment>,
+        regions: usize,
+        config: &str,
+    ) -> anyhow::Result<Trio> {
+        let server = || TikvServer::builder().config(NO_SPLITS).config(config);
+        let builder = server().config(CONFIG).one_region();
         let mut servers = vec![tokio.block_on(builder.start())?];
         let endpoints = servers[0].pd_endpoints();
         let endpoint = endpoints.first().context("no PD endpoint")?.clone();
         for _ in 0..2 {
-            let builder = TikvServer::builder().pd_endpoints(&endpoint);
+            let builder = server().pd_endpoints(&endpoint);
             servers.push(tokio.block_on(builder.start())?);
         }
         let pd = pdpb::PdClient::new(connect(env, &endpoint));

@@ -1,0 +1,161 @@
+//! Three PD members with the metadata of a large cluster: their memory, and a failover.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use futures::SinkExt as _;
+use futures::executor::block_on;
+use grpcio::WriteFlags;
+use integration_tests::PdServer;
+use kvproto::metapb::{Peer, Region, Store};
+use kvproto::pdpb::{self, PdClient, RequestHeader};
+
+use super::cluster::timestamp;
+use super::line::{Line, Target};
+use crate::client::connect;
+use crate::lab::Lab;
+use crate::target::until;
+
+const SCENARIO: &str = "pd-scale";
+const REGIONS: u64 = 1_000_000;
+const STORES: u64 = 100;
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) fn pd_scale(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let regions = lab.settings.amount(REGIONS);
+    let (bytes, outage, loaded) = lab.progress.during(
+        "pd-scale: report regions to three PD members, then kill their leader",
+        || measure(lab, regions),
+        |(_, outage, _)| format!("timestamps after {outage:.1?}"),
+    )?;
+    let line = |what: &str| Line::new(SCENARIO, format!("{what}, with {regions} regions"));
+    let per_region = bytes as f64 / regions as f64 / 1024.0;
+    Ok(vec![
+        line("TSO outage after a kill of the PD leader")
+            .value(outage.as_secs_f64(), "s")
+            .target(Target::AtMost(2.0))
+            .remark(format!("region lookups after {loaded:.1?}")),
+        line("memory of the PD leader per region")
+            .value(per_region, "KiB")
+            .target(Target::AtMost(1.0)),
+    ])
+}
+
+/// Returns the leader's memory growth, and the times from its kill until a timestamp and until a
+/// region lookup.
+fn measure(lab: &Lab, regions: u64) -> anyhow::Result<(u64, Duration, Duration)> {
+    let mut members: Vec<PdServer> = Vec::new();
+    for name in ["a", "b", "c"] {
+        let mut arguments = vec![
+            format!("--name={name}"),
+            "--peer-urls=http://127.0.0.1:0".to_owned(),
+            "--gc-life-time=0s".to_owned(),
+        ];
+        arguments.extend(
+            members
+                .first()
+                .map(|it| format!("--join=http://{}", it.address())),
+        );
+        members.push(lab.tokio.block_on(PdServer::start_with(arguments))?);
+    }
+    let client =
+        |member: &PdServer| PdClient::new(connect(&lab.env, &member.address().to_string()));
+    let (first, last) = (client(&members[0]), client(&members[2]));
+    let next_timestamp = || {
+        until(
+            TIMEOUT,
+            || Ok(timestamp(&last).map_err(|it| it.to_string())),
+        )
+    };
+    next_timestamp()?;
+    let known = first.get_members(&pdpb::GetMembersRequest::default())?;
+    let mut header = RequestHeader::default();
+    header.set_cluster_id(known.get_header().get_cluster_id());
+    let before = members[0].resident_bytes()?;
+    register_stores(&first, &header)?;
+    report_regions(&first, &header, regions)?;
+    let bytes = members[0].resident_bytes()?.saturating_sub(before);
+    let known = first.get_members(&pdpb::GetMembersRequest::default())?;
+    ensure!(
+        known.get_leader().get_name() == "a",
+        "the PD leader has changed under load"
+    );
+    let killed = Instant::now();
+    members[0].kill()?;
+    next_timestamp()?;
+    let outage = killed.elapsed();
+    until_known(&last, &header, regions)?;
+    Ok((bytes, outage, killed.elapsed()))
+}
+
+fn store(id: u64) -> Store {
+    let mut store = Store::default();
+    store.set_id(id);
+    // GC is off, so PD never connects to a store.
+    store.set_address(format!("store-{id}.invalid:20160"));
+    store.set_version("8.5.5".to_owned());
+    store
+}
+
+/// Returns region `number`, from 1, with `replicas` peers.
+fn region(number: u64, replicas: u64) -> Region {
+    let key = |number: u64| format!("t-a-table-and-its-row-{number:012}").into_bytes();
+    let mut region = Region::default();
+    region.set_id(1_000 + number * 4);
+    region.set_start_key(key(number));
+    region.set_end_key(key(number + 1));
+    region.mut_region_epoch().set_version(replicas);
+    region.mut_region_epoch().set_conf_ver(replicas);
+    for replica in 1..=replicas {
+        let mut peer = Peer::default();
+        peer.set_id(region.get_id() + replica);
+        peer.set_store_id(1 + (number + replica - 2) % STORES);
+        region.mut_peers().push(peer);
+    }
+    region
+}
+
+fn register_stores(pd: &PdClient, header: &RequestHeader) -> anyhow::Result<()> {
+    let mut request = pdpb::BootstrapRequest::default();
+    request.set_header(header.clone());
+    request.set_store(store(1));
+    request.set_region(region(1, 1));
+    request.mut_region().clear_start_key();
+    request.mut_region().clear_end_key();
+    let response = pd.bootstrap(&request)?;
+    ensure!(!response.get_header().has_error(), "{response:?}");
+    for id in 2..=STORES {
+        let mut request = pdpb::PutStoreRequest::default();
+        request.set_header(header.clone());
+        request.set_store(store(id));
+        let response = pd.put_store(&request)?;
+        ensure!(!response.get_header().has_error(), "{response:?}");
+    }
+    Ok(())
+}
+
+fn report_regions(pd: &PdClient, header: &RequestHeader, regions: u64) -> anyhow::Result<()> {
+    let (mut sink, _responses) = pd.region_heartbeat()?;
+    for number in 1..=regions {
+        let mut heartbeat = pdpb::RegionHeartbeatRequest::default();
+        heartbeat.set_header(header.clone());
+        heartbeat.set_region(region(number, 3));
+        let leader = heartbeat.get_region().get_peers().first().cloned();
+        heartbeat.set_leader(leader.context("no peers")?);
+        let flags = WriteFlags::default().buffer_hint(number < regions);
+        block_on(sink.send((heartbeat, flags)))?;
+    }
+    until_known(pd, header, regions)
+}
+
+fn until_known(pd: &PdClient, header: &RequestHeader, number: u64) -> anyhow::Result<()> {
+    let mut request = pdpb::GetRegionByIDRequest::default();
+    request.set_header(header.clone());
+    request.set_region_id(region(number, 3).get_id());
+    until(TIMEOUT, || {
+        Ok(match pd.get_region_by_id(&request) {
+            Ok(found) if found.has_region() => Ok(()),
+            other => Err(format!("PD does not know the last region: {other:?}")),
+        })
+    })
+}

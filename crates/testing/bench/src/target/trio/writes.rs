@@ -1,0 +1,61 @@
+//! Steady writes to all regions of a [`Trio`], and the servers that take them.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
+use integration_tests::TikvServer;
+use tokio::runtime::Runtime;
+
+use super::{Trio, context, key, put};
+use crate::random::Random;
+
+impl Trio {
+    /// Returns the server that leads all regions.
+    pub(crate) fn leader(&self) -> &TikvServer {
+        &self.members[&self.leader].server
+    }
+
+    /// Returns the server that has neither leaders nor PD.
+    pub(crate) fn follower(&mut self) -> anyhow::Result<&mut TikvServer> {
+        let last = self
+            .members
+            .values_mut()
+            .next_back()
+            .context("no servers")?;
+        Ok(&mut last.server)
+    }
+
+    /// Keeps `in_flight` writes of `bytes` going for `length`, to 1,024 keys of each region.
+    /// Returns their latencies.
+    pub(crate) fn write_for(
+        &self,
+        tokio: &Runtime,
+        (in_flight, bytes): (usize, usize),
+        length: Duration,
+    ) -> anyhow::Result<Vec<Duration>> {
+        let (client, end) = (&self.members[&self.leader].client, Instant::now() + length);
+        let writers = (0..in_flight).map(|writer| async move {
+            let (mut random, mut latencies) = (Random::new(writer as u64 + 1), Vec::new());
+            let value = random.bytes(bytes);
+            while latencies.is_empty() || Instant::now() < end {
+                let number = random.below(self.regions.len() as u64) as usize;
+                let mut put = put(context(&self.regions[number], self.leader)?, number);
+                put.set_key([key(number), random.below(1024).to_be_bytes().to_vec()].concat());
+                put.set_value(value.clone());
+                let began = Instant::now();
+                loop {
+                    let response = client.raw_put_async(&put)?.await?;
+                    if !response.get_region_error().has_server_is_busy() {
+                        let is_done = !response.has_region_error() && response.error.is_empty();
+                        ensure!(is_done, "RawPut: {response:?}");
+                        break;
+                    }
+                }
+                latencies.push(began.elapsed());
+            }
+            anyhow::Ok(latencies)
+        });
+        Ok(tokio.block_on(try_join_all(writers))?.concat())
+    }
+}
