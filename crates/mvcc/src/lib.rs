@@ -18,7 +18,7 @@ pub use error::{Error, PessimisticLockLoss, Result, WriteConflictReason};
 pub use mvcc_info::{MvccInfo, Search, StartTsSearch, mvcc_info, mvcc_records};
 pub use point_getter::PointGetter;
 pub use reader::{ChangedKeys, OverlappedWrite, ScannedLocks, SnapshotReader, TxnCommitRecord};
-pub use scanner::{Direction, KvPair, Scanner, Step};
+pub use scanner::{Direction, KvPair, Row, Scanner, Step, Stop};
 pub use statistics::{CfStatistics, Statistics};
 pub use txn::{MvccTxn, PendingLock};
 pub use view::{ReadView, ValueEntry};

@@ -10,6 +10,7 @@
 //! client's limit.
 
 use std::future::Future;
+use std::ops::ControlFlow;
 use std::task::Poll;
 
 use api_version::{CommandKind, KvFormat};
@@ -19,7 +20,7 @@ use kvproto::kvrpcpb::{Context, LockInfo};
 use lock_manager::LockManager;
 use mvcc::{
     Direction, KvPair, PointGetter, ReadView, ReplicaRead, ScannedLocks, Scanner, SnapshotReader,
-    Statistics, Step, ValueEntry,
+    Statistics, Stop, ValueEntry,
 };
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp, TsSet};
@@ -285,28 +286,35 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let mut found = 0usize;
         let mut turn = SCAN_YIELD_KEYS;
         while pairs.len() < options.limit {
-            let pair = match scanner.step(&mut turn) {
-                Ok(Step::End) => break,
-                Ok(Step::Pause) => {
+            let mut add = |pair| {
+                let taken = budget.take(pair_bytes(&pair));
+                pairs.push(pair);
+                match taken.is_ok() && pairs.len() < options.limit {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(taken),
+                }
+            };
+            let stop = scanner.lend(&mut turn, |row| {
+                found += 1;
+                match (found - 1).is_multiple_of(step) {
+                    true => add(Ok(row.to_pair())),
+                    false => ControlFlow::Continue(()),
+                }
+            });
+            match stop {
+                Ok(Stop::End) => break,
+                Ok(Stop::Break(taken)) => taken?,
+                Ok(Stop::Pause) => {
                     yield_now().await;
                     turn = SCAN_YIELD_KEYS;
-                    continue;
-                }
-                Ok(Step::Pair(pair)) => {
-                    let is_kept = found.is_multiple_of(step);
-                    found += 1;
-                    if !is_kept {
-                        continue;
-                    }
-                    Ok(pair)
                 }
                 // A locked key is always returned and does not count for sampling: the client must
                 // resolve it to learn its value.
-                Err(error) if error.is_key_locked() => Err(Error::from(error)),
+                Err(error) if error.is_key_locked() => {
+                    add(Err(Error::from(error))).break_value().transpose()?;
+                }
                 Err(error) => return Err(error.into()),
-            };
-            budget.take(pair_bytes(&pair))?;
-            pairs.push(pair);
+            }
         }
         Ok(pairs)
     }

@@ -4,9 +4,9 @@ use std::cmp::Ordering;
 
 use engine_traits::{Cf, IterOptions};
 use kv::Snapshot;
-use txn_types::{Key, TimeStamp, Write};
+use txn_types::{Key, TimeStamp, Write, WriteType};
 
-use super::{Direction, KvPair};
+use super::{Direction, Row};
 use crate::cursor::Cursor;
 use crate::{Error, IsolationLevel, ReadView, Result, Statistics, ValueEntry};
 
@@ -24,6 +24,8 @@ pub(super) struct Cursors<S: Snapshot> {
     pub(super) user_key: Vec<u8>,
     /// The seek target; reused to save allocations.
     pub(super) seek_key: Vec<u8>,
+    /// The raw key of the row that is lent; reused to save allocations.
+    raw_key: Vec<u8>,
 }
 
 /// The effect of a lock on the read of its key.
@@ -69,6 +71,7 @@ impl<S: Snapshot> Cursors<S> {
             started: false,
             user_key: Vec::new(),
             seek_key: Vec::new(),
+            raw_key: Vec::new(),
         })
     }
 
@@ -160,11 +163,40 @@ impl<S: Snapshot> Cursors<S> {
         }
     }
 
-    /// Returns the result pair for the current key.
-    pub(super) fn pair(&mut self, entry: ValueEntry) -> Result<KvPair> {
+    /// Lends the current key with the record at the write cursor, which is its newest. Returns
+    /// `None` unless that is a visible put with a short value.
+    pub(super) fn lend_newest<T>(&mut self, visit: impl FnOnce(Row<'_>) -> T) -> Result<Option<T>> {
+        let (_, commit_ts) = self.write.version()?;
+        if commit_ts > self.view.ts {
+            return Ok(None);
+        }
+        let write = self.write.write()?;
+        let is_put = write.write_type == WriteType::Put && write.is_valid_at(self.view.ts);
+        let Some(value) = write.short_value.filter(|_| is_put) else {
+            return Ok(None);
+        };
+        let value = if self.view.key_only { &[] } else { value };
+        self.statistics.write.processed_keys += 1;
+        self.statistics.processed_size += (self.user_key.len() + value.len()) as u64;
+        Ok(Some(visit(Row {
+            key: decode(&self.user_key, &mut self.raw_key)?,
+            value,
+            commit_ts: Some(commit_ts),
+        })))
+    }
+
+    /// Lends the current key with `entry`.
+    pub(super) fn lend_entry<T>(
+        &mut self,
+        entry: &ValueEntry,
+        visit: impl FnOnce(Row<'_>) -> T,
+    ) -> Result<T> {
         self.statistics.processed_size += (self.user_key.len() + entry.value.len()) as u64;
-        let raw = Key::raw_from_encoded(&self.user_key).map_err(Error::InvalidKey)?;
-        Ok((raw, entry))
+        Ok(visit(Row {
+            key: decode(&self.user_key, &mut self.raw_key)?,
+            value: &entry.value,
+            commit_ts: entry.commit_ts,
+        }))
     }
 
     pub(super) fn take_statistics(&mut self) -> Statistics {
@@ -174,4 +206,12 @@ impl<S: Snapshot> Cursors<S> {
         self.statistics.write.add(&self.write.take_statistics());
         std::mem::take(&mut self.statistics)
     }
+}
+
+/// Decodes a user key into `buffer`.
+fn decode<'a>(encoded: &[u8], buffer: &'a mut Vec<u8>) -> Result<&'a [u8]> {
+    buffer.clear();
+    buffer.extend_from_slice(encoded);
+    codec::bytes::decode_bytes_in_place(buffer).map_err(|error| Error::InvalidKey(error.into()))?;
+    Ok(buffer)
 }

@@ -10,8 +10,10 @@ mod backward;
 mod cursors;
 mod forward;
 
+use std::ops::ControlFlow;
+
 use kv::Snapshot;
-use txn_types::Key;
+use txn_types::{Key, TimeStamp};
 
 use crate::{ReadView, Result, Statistics, ValueEntry};
 use cursors::{Cursors, LockRead, Present};
@@ -28,6 +30,37 @@ pub enum Direction {
 
 /// A raw user key and its value.
 pub type KvPair = (Vec<u8>, ValueEntry);
+
+/// A row that [`Scanner::lend`] has found. It borrows from the scanner and from the engine's cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Row<'a> {
+    /// The raw user key.
+    pub key: &'a [u8],
+    /// The value; empty when only keys were asked for.
+    pub value: &'a [u8],
+    /// The commit timestamp, as in [`ValueEntry`].
+    pub commit_ts: Option<TimeStamp>,
+}
+
+impl Row<'_> {
+    /// Copies the row.
+    pub fn to_pair(&self) -> KvPair {
+        let (value, commit_ts) = (self.value.to_vec(), self.commit_ts);
+        (self.key.to_vec(), ValueEntry { value, commit_ts })
+    }
+}
+
+/// The reason why [`Scanner::lend`] has returned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stop<B> {
+    /// The visitor has returned this value.
+    Break(B),
+    /// The scan has reached the end of its range.
+    End,
+    /// The budget of keys is used up.
+    Pause,
+}
 
 /// The result of [`Scanner::step`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,23 +110,57 @@ impl<S: Snapshot> Scanner<S> {
     /// Like [`next`](Self::next), but scans at most `keys` keys, and subtracts those that it has
     /// scanned: millions of keys without a value may lie between two that have one.
     pub fn step(&mut self, keys: &mut usize) -> Result<Step> {
+        Ok(
+            match self.lend(keys, |row| ControlFlow::Break(row.to_pair()))? {
+                Stop::Break(pair) => Step::Pair(pair),
+                Stop::End => Step::End,
+                Stop::Pause => Step::Pause,
+            },
+        )
+    }
+
+    /// Passes rows to `visit` until it breaks, with the budget and the errors of
+    /// [`step`](Self::step). A forward scan allocates nothing for an unlocked key whose newest
+    /// version is visible and has a short value.
+    pub fn lend<B>(
+        &mut self,
+        keys: &mut usize,
+        mut visit: impl FnMut(Row<'_>) -> ControlFlow<B>,
+    ) -> Result<Stop<B>> {
         self.cursors.start(self.direction)?;
         while *keys > 0 {
             let Some(present) = self.cursors.take_next_key(self.direction)? else {
-                return Ok(Step::End);
+                return Ok(Stop::End);
             };
             *keys -= 1;
-            let read = self.read_key(present);
-            // Move past the key first, whatever the result, so that an error is not repeated.
+            let flow = self.lend_key(present, &mut visit);
+            // Move past the key whatever the result, so that an error is not repeated.
             match self.direction {
                 Direction::Forward => forward::leave_key(&mut self.cursors, present)?,
                 Direction::Backward => backward::leave_key(&mut self.cursors, present)?,
             }
-            if let Some(entry) = read? {
-                return self.cursors.pair(entry).map(Step::Pair);
+            if let ControlFlow::Break(value) = flow? {
+                return Ok(Stop::Break(value));
             }
         }
-        Ok(Step::Pause)
+        Ok(Stop::Pause)
+    }
+
+    fn lend_key<B>(
+        &mut self,
+        present: Present,
+        visit: &mut impl FnMut(Row<'_>) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<B>> {
+        if self.direction == Direction::Forward
+            && !present.lock
+            && let Some(flow) = self.cursors.lend_newest(&mut *visit)?
+        {
+            return Ok(flow);
+        }
+        match self.read_key(present)? {
+            Some(entry) => self.cursors.lend_entry(&entry, visit),
+            None => Ok(ControlFlow::Continue(())),
+        }
     }
 
     fn read_key(&mut self, present: Present) -> Result<Option<ValueEntry>> {
