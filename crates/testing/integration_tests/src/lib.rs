@@ -21,7 +21,7 @@ pub use http::{Response, exchange, get, request};
 pub use pd_server::PdServer;
 pub use ports::{FixedPorts, free_address, ports_in_a_row};
 pub use process::Process;
-pub use resources::{allocated_bytes, peak_resident_bytes, resident_bytes};
+pub use resources::{allocated_bytes, anonymous_bytes, peak_resident_bytes, resident_bytes};
 pub use small_disk::SmallDisk;
 pub use tikv_server::{ServerBuilder, TikvServer};
 pub use tls::Trust;

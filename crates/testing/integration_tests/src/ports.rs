@@ -1,18 +1,23 @@
 //! Loopback addresses for servers.
 //!
 //! The ports are below the kernel's ephemeral range, so that no client socket can take the port of
-//! a server that is restarting. Concurrent test processes start at different offsets, and the
-//! harness retries with other ports if its first choice was taken meanwhile.
+//! a server that is restarting. Each test process claims whole blocks of ports, so that no other one
+//! takes the port of a server that is down. The harness retries with other ports if another program
+//! has taken its first choice meanwhile.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::process::poll_until;
 
-const FIRST: u32 = 21_000;
-const COUNT: u32 = 11_000;
+const FIRST: u16 = 21_000;
+const BLOCKS: u16 = 110;
+/// The ports of a block. Its owner listens on the first, which the kernel releases when it exits.
+const BLOCK_PORTS: u16 = 100;
+/// A process with this many blocks uses their ports again.
+const OWN_BLOCKS_MAX: usize = 40;
 /// The ports of [`FixedPorts`]: four for each of three servers, and a last one as the lock.
 const FIXED: RangeInclusive<u16> = FixedPorts::FIRST..=FixedPorts::FIRST + 12;
 /// How long a test waits for another one to release the fixed ports.
@@ -53,20 +58,47 @@ impl FixedPorts {
 ///
 /// Panics if no port of the range is free.
 pub fn free_address() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // A large odd step spreads neighbouring process ids over the range.
-    let start = std::process::id().wrapping_mul(1_009);
-    for _ in 0..COUNT {
-        let offset = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        let Ok(port) = u16::try_from(FIRST + offset) else {
-            continue;
-        };
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if !FIXED.contains(&port) && TcpListener::bind(address).is_ok() {
-            return address;
+    static OWN: Mutex<Blocks> = Mutex::new(Blocks {
+        claimed: Vec::new(),
+        next: 0,
+    });
+    let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let ports = (0..BLOCKS * BLOCK_PORTS).filter_map(|_| own.next_port());
+    let mut addresses = ports
+        .filter(|port| !FIXED.contains(port))
+        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let free = addresses.find(|address| TcpListener::bind(address).is_ok());
+    free.unwrap_or_else(|| panic!("no free port in {BLOCKS} blocks from {FIRST}"))
+}
+
+/// The blocks of ports that one process owns.
+#[derive(Default)]
+struct Blocks {
+    /// The first port of each, with the listener that claims it.
+    claimed: Vec<(u16, TcpListener)>,
+    /// The position of the next port within all of them.
+    next: usize,
+}
+
+impl Blocks {
+    fn next_port(&mut self) -> Option<u16> {
+        let size = usize::from(BLOCK_PORTS);
+        if self.next == self.claimed.len() * size {
+            // Starting elsewhere avoids the ports that the last process has just closed.
+            let start = (std::process::id() % u32::from(BLOCKS)) as u16;
+            let mut firsts = (0..BLOCKS).map(|it| FIRST + (start + it) % BLOCKS * BLOCK_PORTS);
+            let claim = |port| Some((port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?));
+            let may_claim = self.claimed.len() < OWN_BLOCKS_MAX;
+            match may_claim.then(|| firsts.find_map(claim)).flatten() {
+                Some(block) => self.claimed.push(block),
+                None => self.next = 0,
+            }
         }
+        let (first, _) = self.claimed.get(self.next / size)?;
+        let port = first + (self.next % size) as u16;
+        self.next += 1;
+        Some(port)
     }
-    panic!("no free port between {FIRST} and {}", FIRST + COUNT);
 }
 
 /// Reserves `count` consecutive ports and returns the first.
@@ -89,6 +121,13 @@ mod tests {
     fn an_address_is_given_once() {
         let addresses: HashSet<_> = (0..50).map(|_| free_address()).collect();
         assert_eq!(addresses.len(), 50);
+    }
+
+    #[test]
+    fn two_owners_get_different_ports_although_nothing_listens_on_them() {
+        let (mut one, mut other) = (Blocks::default(), Blocks::default());
+        let pairs = (0..250).map(|_| [one.next_port().unwrap(), other.next_port().unwrap()]);
+        assert_eq!(pairs.flatten().collect::<HashSet<_>>().len(), 500);
     }
 
     #[test]

@@ -16,6 +16,11 @@ pub fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "VmRSS")
 }
 
+/// Returns the resident memory of a process without its code and other mapped files.
+pub fn anonymous_bytes(pid: u32) -> anyhow::Result<u64> {
+    status_bytes(pid, "RssAnon")
+}
+
 /// Returns the peak resident memory of a process.
 pub fn peak_resident_bytes(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "VmHWM")

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use grpcio::{ChannelBuilder, EnvBuilder, RpcStatusCode};
-use integration_tests::{TikvServer, allocated_bytes};
+use integration_tests::{TikvServer, allocated_bytes, anonymous_bytes};
 use kvproto::kvrpcpb::{BatchGetRequest, RawBatchGetRequest, RawGetRequest};
 use kvproto::tikvpb::TikvClient;
 use protobuf::Message;
@@ -13,7 +13,9 @@ use protobuf::Message;
 use crate::clients;
 use crate::wire::{Outcome, Wire};
 
-const RESIDENT: u64 = 80 << 20;
+/// Without the code, which is 65 MiB in a debug build. The benchmark `idle-server` checks the total
+/// of a release build.
+const RESIDENT: u64 = 24 << 20;
 const DISK: u64 = 20 << 20;
 const READY: Duration = Duration::from_millis(700);
 /// Other tests share the CPUs. One start within the limit shows what the server needs; slower ones
@@ -29,7 +31,7 @@ async fn an_idle_server_is_small() {
         .put("k".to_owned(), "v".to_owned())
         .await
         .unwrap();
-    let resident = server.resident_bytes().unwrap();
+    let resident = anonymous_bytes(server.pid()).unwrap();
     let disk = allocated_bytes(&server.data_dir()).unwrap();
     assert!(resident < RESIDENT, "{} MiB are resident", resident >> 20);
     assert!(disk < DISK, "{} MiB are on disk", disk >> 20);
@@ -48,7 +50,7 @@ async fn an_idle_server_is_small() {
     server.restart().await.unwrap();
     let disk = allocated_bytes(&server.data_dir()).unwrap();
     assert!(disk < DISK, "{} MiB are on disk after restarts", disk >> 20);
-    assert!(server.resident_bytes().unwrap() < RESIDENT);
+    assert!(anonymous_bytes(server.pid()).unwrap() < RESIDENT);
     server.stop().await.unwrap();
 }
 
