@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use futures::SinkExt as _;
 use futures::executor::block_on;
+use futures::future::try_join_all;
 use grpcio::WriteFlags;
 use integration_tests::PdServer;
 use kvproto::metapb::{Peer, Region, Store};
@@ -134,18 +135,22 @@ fn register_stores(pd: &PdClient, header: &RequestHeader) -> anyhow::Result<()> 
     Ok(())
 }
 
+/// Reports the regions on one stream for each store, as their leaders would.
 fn report_regions(pd: &PdClient, header: &RequestHeader, regions: u64) -> anyhow::Result<()> {
-    let (mut sink, _responses) = pd.region_heartbeat()?;
-    for number in 1..=regions {
-        let mut heartbeat = pdpb::RegionHeartbeatRequest::default();
-        heartbeat.set_header(header.clone());
-        heartbeat.set_region(region(number, 3));
-        let leader = heartbeat.get_region().get_peers().first().cloned();
-        heartbeat.set_leader(leader.context("no peers")?);
-        let flags = WriteFlags::default().buffer_hint(number < regions);
-        block_on(sink.send((heartbeat, flags)))?;
-    }
-    until_known(pd, header, regions)
+    let streams = (1..=STORES).map(async |store_id| {
+        let (mut sink, responses) = pd.region_heartbeat()?;
+        for number in (store_id..=regions).step_by(STORES as usize) {
+            let mut heartbeat = pdpb::RegionHeartbeatRequest::default();
+            heartbeat.set_header(header.clone());
+            heartbeat.set_region(region(number, 3));
+            let leader = heartbeat.get_region().get_peers().first().cloned();
+            heartbeat.set_leader(leader.context("no peers")?);
+            sink.send((heartbeat, WriteFlags::default())).await?;
+        }
+        anyhow::Ok((sink, responses))
+    });
+    let _open = block_on(try_join_all(streams))?;
+    (regions + 1 - STORES..=regions).try_for_each(|number| until_known(pd, header, number))
 }
 
 fn until_known(pd: &PdClient, header: &RequestHeader, number: u64) -> anyhow::Result<()> {

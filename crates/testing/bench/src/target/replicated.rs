@@ -52,10 +52,12 @@ impl Tikv {
         }
         let client = pdpb::PdClient::new(connect(env, &pd_endpoints));
         until_replicated(&client, b"", STORES)?;
-        let mut tikv = Tikv::over(first, env, true)?;
-        tikv.others = others;
+        let tikv = Tikv::over(first, env, true)?;
         let client = TikvClient::new(tikv.connections.channel(0));
         load(&client, &tikv.keyspace).context("failed to load the data")?;
+        // Reads need a timestamp from after the load.
+        let mut tikv = Tikv::over(tikv.into_server(), env, true)?;
+        tikv.others = others;
         Ok(tikv)
     }
 
