@@ -227,7 +227,7 @@ mod tests {
         assert_eq!(problems.len(), 4, "{problems:#?}");
         assert_eq!(
             problems[0],
-            "max-background-jobs is 0, it must be from 2 to 256"
+            "max-background-jobs is 1, it must be from 2 to 256"
         );
         assert!(
             problems

@@ -103,7 +103,10 @@ fn serve(
         report.set_header(world.header());
         report.set_leader(leader.clone());
         sink.send((report, WriteFlags::default())).await.unwrap();
-        sink.close().await.unwrap();
+        // The server may end the call before the client sees that its close has completed.
+        let closed = sink.close().await;
+        let is_closed = matches!(closed, Ok(()) | Err(grpcio::Error::RpcFinished(None)));
+        assert!(is_closed, "{closed:?}");
         while orders.next().await.transpose().unwrap().is_some() {}
     });
 }

@@ -69,8 +69,8 @@ fn tikv_key_is_not_reported_as_unknown() {
         assert_eq!(warnings_of(text), [format!("{nothing}{part}")]);
     }
     assert_eq!(
-        warnings_of("raftstore.apply-pool-sice = 5"),
-        ["unknown configuration key raftstore.apply-pool-sice"]
+        warnings_of("raftstore.messages-per-tikc = 5"),
+        ["unknown configuration key raftstore.messages-per-tikc"]
     );
 }
 
