@@ -1,9 +1,9 @@
 //! Loopback addresses for servers.
 //!
 //! The ports are below the kernel's ephemeral range, so that no client socket can take the port of
-//! a server that is restarting. Each test process claims whole blocks of ports, so that no other one
-//! takes the port of a server that is down. The harness retries with other ports if another program
-//! has taken its first choice meanwhile.
+//! a server that is restarting. Each test process claims whole blocks of ports, so that no other
+//! one takes the port of a server that is down. The harness retries with other ports if another
+//! program has taken its first choice meanwhile.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
