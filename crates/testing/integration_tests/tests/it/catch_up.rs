@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer, allocated_bytes, get};
+use integration_tests::{PdServer, TikvServer, allocated_bytes, get, request};
 use tokio::time::Instant;
 
 use crate::clients;
@@ -86,6 +86,10 @@ pub(crate) async fn three_stores(config: &str) -> (PdServer, Vec<TikvServer>) {
     for _ in 0..3 {
         let server = TikvServer::builder().pd_endpoints(endpoint.clone());
         servers.push(server.config(config).start().await.unwrap());
+        // A leader on its way to a store that is then killed would mislead `tikv-client` for good.
+        let setting = br#"{"leader-schedule-limit": 0}"#;
+        let response = request(pd.address(), "POST", "/pd/api/v1/config", &[], setting).await;
+        assert_eq!(response.unwrap().status, 200);
     }
     let three = ("three replicas", FIRST_REGIONS);
     until(&endpoint, three, |region, _| voters(region) == 3).await;
