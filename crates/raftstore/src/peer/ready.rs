@@ -61,7 +61,7 @@ impl<L: RaftLog> Peer<L> {
         !self.outbox.is_empty() || self.can_apply() || (!self.is_paused() && has_input())
     }
 
-    /// Returns whether the peer takes no `Ready` for now. A restore replaces the log and the data,
+    /// Returns whether the peer must not take a `Ready`. A restore replaces the log and the data,
     /// so it waits for all writes to either.
     pub(super) fn is_paused(&self) -> bool {
         self.is_quarantined()
