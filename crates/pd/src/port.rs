@@ -115,6 +115,13 @@ impl Port {
         self.backend.send_replace(Some(next))
     }
 
+    /// Rejects new connections. Open connections are served until [`close`](Self::close).
+    pub fn stop_accepting(&self) {
+        if let Some(open) = &*self.open.lock() {
+            open.accepting.trigger();
+        }
+    }
+
     /// Closes the port. Idempotent.
     pub async fn close(&self) {
         let Some(open) = self.open.lock().take() else {

@@ -394,6 +394,10 @@ impl<E: KvEngine> Running<E> {
                 "this PD cannot be a member: {reason}"
             ))),
         };
+        // The transfer ends the TSO streams while other members still name this one as leader. A
+        // client that reconnected here would lose its new connection too, and `tikv-client` does
+        // not reconnect twice within a second.
+        self.port.iter().for_each(|port| port.stop_accepting());
         if member.active_pd().is_some() {
             // Best effort: if there is no other member or all are stopping, this one stays the
             // leader.
