@@ -17,8 +17,8 @@ use crate::store::Liveness;
 
 /// Carries liveness heartbeats to other stores.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a heartbeat and waits for the response, at most for the support duration that the
-    /// heartbeat requests.
+    /// Sends a heartbeat and waits for the response, at most for
+    /// [`SUPPORT_DURATION_MAX`](crate::SUPPORT_DURATION_MAX).
     fn ask(
         &self,
         store_id: u64,
@@ -50,10 +50,15 @@ pub async fn run(
         let now = clock.now();
         // Pending elections on other stores wait for a withdrawal, so it is sent at once.
         liveness.expire(now);
-        if liveness.take_urgent() || now >= next {
+        let is_urgent = liveness.take_urgent();
+        if is_urgent || now >= next {
             next = now + interval;
             if !liveness.is_stuck(now) {
-                for store_id in liveness.targets() {
+                let targets = match is_urgent {
+                    true => liveness.targets(),
+                    false => liveness.due_targets(),
+                };
+                for store_id in targets {
                     in_flight.push(ask(&liveness, &*transport, &runtime, store_id));
                 }
             }
@@ -74,7 +79,9 @@ async fn ask(liveness: &Liveness, transport: &dyn Transport, runtime: &Runtime, 
     let number = heartbeat.number;
     match transport.ask(store_id, heartbeat).await {
         Ok(response) => {
-            let since = counted_since(sent_at, runtime.clock.now());
+            let now = runtime.clock.now();
+            liveness.record_round_trip(store_id, number, (sent_at, now), response);
+            let since = counted_since(sent_at, now);
             liveness.handle_response(store_id, number, since, response);
         }
         Err(HeartbeatError::Foreign) => liveness.mark_lacks_liveness(store_id),

@@ -5,6 +5,7 @@ mod deprecated;
 mod granted;
 mod heartbeats;
 mod messages;
+mod pacing;
 mod received;
 mod settings;
 mod store;

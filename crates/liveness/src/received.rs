@@ -1,12 +1,18 @@
 //! The support that this store has received from other stores.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use runtime::Instant;
 
 use crate::messages::HeartbeatResponse;
+use crate::pacing::Pacing;
+use crate::settings::Settings;
+
+/// The number of recent heartbeats whose support durations are remembered.
+const REQUESTS_MAX: usize = 16;
 
 /// One generation of another store's support, across its renewals. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -50,6 +56,9 @@ struct RemoteStore {
     supporter: Option<Supporter>,
     /// It has reported that it does not implement store liveness.
     lacks_liveness: bool,
+    pacing: Pacing,
+    /// The support durations of the last heartbeats, newest first.
+    requested: VecDeque<Duration>,
 }
 
 /// The received support, by the id of the supporting store.
@@ -93,12 +102,43 @@ impl ReceivedSupport {
         self.by.keys().copied().collect()
     }
 
+    /// Counts a heartbeat interval, and returns the stores whose heartbeat is due.
+    pub(crate) fn due_targets(&mut self, settings: &Settings) -> Vec<u64> {
+        let all = self.by.iter_mut();
+        let due = all.filter_map(|(id, remote)| remote.pacing.tick(settings).then_some(*id));
+        due.collect()
+    }
+
+    pub(crate) fn pacing(&self, store_id: u64) -> Option<&Pacing> {
+        self.by.get(&store_id).map(|remote| &remote.pacing)
+    }
+
+    /// Returns the pacing of a store if heartbeat `number` is newer than all that it acknowledged.
+    pub(crate) fn pacing_if_newest(&mut self, store_id: u64, number: u64) -> Option<&mut Pacing> {
+        let remote = self.by.get_mut(&store_id)?;
+        (number > remote.acked).then_some(&mut remote.pacing)
+    }
+
+    /// Returns the support duration that heartbeat `number` has requested, if it is still known.
+    pub(crate) fn requested(&self, store_id: u64, number: u64) -> Option<Duration> {
+        let remote = self.by.get(&store_id)?;
+        let age = usize::try_from(remote.sent.checked_sub(number)?).ok()?;
+        remote.requested.get(age).copied()
+    }
+
     /// Returns the sequence numbers of the next heartbeat to a store and of the last one that it
-    /// responded to.
-    pub(crate) fn next_sequence(&mut self, store_id: u64) -> (u64, u64) {
+    /// responded to, and the support duration to request.
+    pub(crate) fn next_request(
+        &mut self,
+        store_id: u64,
+        settings: &Settings,
+    ) -> (u64, u64, Duration) {
         let remote = self.remote(store_id);
+        let duration = remote.pacing.duration(settings);
         remote.sent += 1;
-        (remote.sent, remote.acked)
+        remote.requested.truncate(REQUESTS_MAX - 1);
+        remote.requested.push_front(duration);
+        (remote.sent, remote.acked, duration)
     }
 
     /// Handles a store's response to heartbeat `number`. Returns whether it grants new support

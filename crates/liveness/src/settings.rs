@@ -11,8 +11,9 @@ pub const SUPPORT_DURATION_MAX: Duration = Duration::from_secs(1);
 pub struct Settings {
     /// Interval between two liveness heartbeats to the same store. Default 100 ms.
     pub beat_interval: Duration,
-    /// How long one heartbeat extends the receiver's support. A store that is silent for longer
-    /// loses its leaders. Default 450 ms.
+    /// How long one heartbeat extends the receiver's support on a fast link. A store that is silent
+    /// for longer loses its leaders. Measured delays extend it up to [`SUPPORT_DURATION_MAX`].
+    /// Default 450 ms.
     pub promise: Duration,
     /// The fraction by which one store's clock may run faster than another's. Default 0.05.
     pub max_clock_drift: f64,
@@ -33,7 +34,11 @@ impl Settings {
     /// which it sent the heartbeat.
     #[must_use]
     pub fn lease_duration(&self) -> Duration {
-        self.promise.div_f64(1.0 + self.max_clock_drift)
+        self.lease_duration_of(self.promise)
+    }
+
+    pub(crate) fn lease_duration_of(&self, requested: Duration) -> Duration {
+        requested.div_f64(1.0 + self.max_clock_drift)
     }
 
     /// Returns all problems with these settings.

@@ -18,6 +18,7 @@ use runtime::Instant;
 
 use crate::granted::GrantedSupport;
 use crate::messages::{Heartbeat, HeartbeatResponse};
+use crate::pacing::Pacing;
 use crate::received::{ReceivedSupport, Supporter};
 use crate::settings::Settings;
 use crate::watchdog::{STUCK_TIMEOUT, Watchdog};
@@ -125,6 +126,40 @@ impl Liveness {
         self.state.lock().received.targets()
     }
 
+    /// Counts a heartbeat interval, and returns the stores whose heartbeat is due.
+    pub(crate) fn due_targets(&self) -> Vec<u64> {
+        self.state.lock().received.due_targets(&self.settings)
+    }
+
+    /// Returns the round-trip time to a store, or 0 if it was not measured.
+    pub fn round_trip(&self, store_id: u64) -> Duration {
+        let state = self.state.lock();
+        let pacing = state.received.pacing(store_id);
+        pacing.map_or(Duration::ZERO, Pacing::round_trip)
+    }
+
+    /// Returns the support duration that this store currently requests from a store.
+    pub fn support_duration(&self, store_id: u64) -> Duration {
+        let state = self.state.lock();
+        let pacing = state.received.pacing(store_id);
+        pacing.map_or(self.settings.promise, |it| it.duration(&self.settings))
+    }
+
+    /// Records when heartbeat `number` was sent and when its response arrived, so that later
+    /// heartbeats adapt to the delay. Must precede [`handle_response`](Self::handle_response).
+    pub fn record_round_trip(
+        &self,
+        store_id: u64,
+        number: u64,
+        times: (Instant, Instant),
+        response: HeartbeatResponse,
+    ) {
+        let mut state = self.state.lock();
+        if let Some(pacing) = state.received.pacing_if_newest(store_id, number) {
+            pacing.record(times, response.generation != 0, &self.settings);
+        }
+    }
+
     /// Ends all support, granted or received, that has expired by `now`.
     pub fn expire(&self, now: Instant) {
         let has_changes = self.state.lock().expire(now);
@@ -145,13 +180,13 @@ impl Liveness {
     /// Builds the next heartbeat to store `to`. The caller must read the clock before this call.
     pub fn next_heartbeat(&self, to: u64) -> Heartbeat {
         let mut state = self.state.lock();
-        let (number, acked) = state.received.next_sequence(to);
+        let (number, acked, duration) = state.received.next_request(to, &self.settings);
         Heartbeat {
             store_id: self.store_id,
             life: self.incarnation,
             number,
             answered: acked,
-            promise: self.settings.promise,
+            promise: duration,
             supports: state.granted.supported(),
         }
     }
@@ -164,7 +199,8 @@ impl Liveness {
         let before = state.granted.supported_by(heartbeat.store_id);
         let generation = state.granted.handle_heartbeat(heartbeat, now);
         // The sender has withdrawn support, which may unblock pending elections here.
-        has_changes |= before.iter().any(|it| !heartbeat.supports.contains(it));
+        has_changes |= before != heartbeat.supports
+            && before.iter().any(|it| !heartbeat.supports.contains(it));
         drop(state);
         if has_changes {
             self.notify();
@@ -183,8 +219,13 @@ impl Liveness {
         sent_at: Instant,
         response: HeartbeatResponse,
     ) {
-        let until = sent_at + self.settings.lease_duration();
         let mut state = self.state.lock();
+        // No heartbeat requests less than the configured duration.
+        let requested = state.received.requested(store_id, number);
+        let until = sent_at
+            + self
+                .settings
+                .lease_duration_of(requested.unwrap_or(self.settings.promise));
         let is_new = state
             .received
             .handle_response(store_id, number, response, until);

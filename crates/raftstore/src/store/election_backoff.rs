@@ -6,7 +6,7 @@
 //!
 //! - The interval doubles with each failed campaign, whatever the cause.
 //! - When the term has advanced, a candidate is collecting votes. The peer then waits for as long
-//!   as an election takes with the fsync times of its own store.
+//!   as an election takes with the fsync times of its own store and the measured round trips.
 
 use std::time::Duration;
 
@@ -25,9 +25,6 @@ const DOUBLINGS_MAX: u32 = 4;
 /// The rounds that an election takes: its three fsyncs, each of which may first wait for a round of
 /// other regions.
 const ELECTION_ROUNDS: u32 = 6;
-
-/// Shorter rounds fit into the shortest interval.
-const SLOW_ROUND: Duration = Duration::from_millis(25);
 
 /// A store with longer rounds loses its liveness support anyway.
 const ROUND_TIME_MAX: Duration = Duration::from_millis(1_500);
@@ -97,15 +94,16 @@ impl Backoff {
     pub(super) fn pause(
         &mut self,
         term: u64,
-        round_time: Duration,
+        (round_time, network_time): (Duration, Duration),
         now: Instant,
     ) -> Option<Instant> {
         fail_point!("raftstore_election_without_backoff", |_| None);
         if term > self.term {
             self.term = term;
-            let for_disk = (round_time > SLOW_ROUND).then(|| round_time * ELECTION_ROUNDS);
+            let election = round_time * ELECTION_ROUNDS + network_time;
+            let for_delays = (election > TURN).then_some(election);
             let for_others = (self.campaigns > FAST_CAMPAIGNS).then(|| self.interval());
-            self.paused_until = for_disk.max(for_others).map(|pause| now + pause);
+            self.paused_until = for_delays.max(for_others).map(|pause| now + pause);
         }
         self.paused_until.filter(|end| now < *end)
     }
@@ -137,12 +135,22 @@ mod tests {
         let now = VirtualClock::new().now();
         let slow = Duration::from_millis(200);
         let mut backoff = Backoff::new(5);
-        assert_eq!(backoff.pause(5, slow, now), None);
-        assert_eq!(backoff.pause(6, Duration::from_millis(5), now), None);
+        assert_eq!(backoff.pause(5, (slow, Duration::ZERO), now), None);
+        assert_eq!(
+            backoff.pause(6, (Duration::from_millis(5), TURN / 2), now),
+            None
+        );
         let end = now + slow * ELECTION_ROUNDS;
-        assert_eq!(backoff.pause(7, slow, now), Some(end));
-        assert_eq!(backoff.pause(7, slow, now + slow), Some(end));
-        assert_eq!(backoff.pause(7, slow, end), None);
+        assert_eq!(backoff.pause(7, (slow, Duration::ZERO), now), Some(end));
+        assert_eq!(
+            backoff.pause(7, (slow, Duration::ZERO), now + slow),
+            Some(end)
+        );
+        assert_eq!(backoff.pause(7, (slow, Duration::ZERO), end), None);
+        assert_eq!(
+            backoff.pause(8, (Duration::ZERO, slow), end),
+            Some(end + slow)
+        );
     }
 
     #[test]

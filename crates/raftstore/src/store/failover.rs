@@ -296,15 +296,15 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         former_leader: Option<(u64, u64)>,
         from: Instant,
     ) {
-        if self.failover.liveness.is_none() {
+        let Some(liveness) = self.failover.liveness.clone() else {
             return;
-        }
+        };
         let own = self.context.store_id;
         let Some(peer) = self.wake(region_id) else {
             return;
         };
         let rank = rank(peer.region(), own, store_id);
-        let turn = from + TURN * rank;
+        let turn = from + (TURN + network_time(peer.region(), &liveness)) * rank;
         let election = PendingElection {
             former_leader,
             turn,
@@ -391,8 +391,14 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         if peer.has_leader() || peer.is_quarantined() {
             return None;
         }
-        let round_time = self.failover.round_time.get(now);
-        if let Some(end) = election.backoff.pause(peer.term(), round_time, now) {
+        let (round_time, network) = (
+            self.failover.round_time.get(now),
+            network_time(peer.region(), liveness),
+        );
+        if let Some(end) = election
+            .backoff
+            .pause(peer.term(), (round_time, network), now)
+        {
             return Some(end + jitter(own, region_id, now, TURN));
         }
         let has_withdrawn = |id: &u64| {
@@ -419,7 +425,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return Some(now + RECHECK_INTERVAL);
         }
         let interval = election.backoff.campaigned();
-        Some(now + interval + jitter(own, region_id, now, interval))
+        Some(now + network + interval + jitter(own, region_id, now, interval))
     }
 
     /// Handles the liveness tag of an extra message.
@@ -476,6 +482,17 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         }
         failover.known_stores = stores;
     }
+}
+
+/// Returns how long the messages of an election are in transit: a round trip each for the pre-vote,
+/// the vote and the first append, to the farthest live store of the region.
+fn network_time(region: &Region, liveness: &Liveness) -> Duration {
+    let stores = region.get_peers().iter().map(|it| it.get_store_id());
+    let live = stores.filter(|it| !liveness.is_silent(*it));
+    live.map(|it| liveness.round_trip(it))
+        .max()
+        .unwrap_or_default()
+        * 3
 }
 
 /// Returns a pseudo-random delay below `max`, so that colliding candidates do not collide again.
