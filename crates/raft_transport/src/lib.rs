@@ -11,7 +11,7 @@ mod store_liveness;
 
 pub use client::{
     Addresses, ConnectionSettings, Links, NoAddress, RaftClient, RaftReports, SnapshotEnd,
-    SnapshotLimits,
+    SnapshotLimits, Socket, Sockets,
 };
 pub use deprecated::*;
 pub use identity::{CLUSTER_HEADER, ServiceIdentity};

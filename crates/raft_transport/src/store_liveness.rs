@@ -19,11 +19,13 @@ use grpcio::{
     GrpcSlice, Marshaller, MessageReader, Method, MethodType, RequestStream, RpcContext, RpcStatus,
     RpcStatusCode, Service, ServiceBuilder, WriteFlags,
 };
-use liveness::{Heartbeat, HeartbeatError, HeartbeatResponse, Liveness, Transport};
+use liveness::{
+    Heartbeat, HeartbeatError, HeartbeatResponse, Liveness, SUPPORT_DURATION_MAX, Transport,
+};
 use parking_lot::Mutex;
 use runtime::Clock;
 
-use crate::client::{Links, call_option};
+use crate::client::{Links, Outage, RaftClient, call_option};
 use crate::identity::ServiceIdentity;
 use crate::receiver::RecipientCheck;
 
@@ -107,13 +109,15 @@ type HeartbeatStream = (ClientDuplexSender<Vec<u8>>, ClientDuplexReceiver<Vec<u8
 /// The result of [`RaftClient::liveness_transport`](crate::RaftClient::liveness_transport).
 pub(crate) struct LivenessClient {
     links: Arc<Links>,
+    raft: RaftClient,
     stores: Arc<Mutex<HashMap<u64, Connection>>>,
 }
 
 impl LivenessClient {
-    pub(crate) fn new(links: Arc<Links>) -> Self {
+    pub(crate) fn new(links: Arc<Links>, raft: RaftClient) -> Self {
         LivenessClient {
             links,
+            raft,
             stores: Arc::default(),
         }
     }
@@ -126,7 +130,12 @@ impl Transport for LivenessClient {
         heartbeat: Heartbeat,
     ) -> BoxFuture<'static, Result<HeartbeatResponse, HeartbeatError>> {
         let (links, stores) = (self.links.clone(), self.stores.clone());
+        let raft = self.raft.clone();
         async move {
+            let now = links.runtime.clock.now();
+            if raft.with_outage(store_id, |it| it.stops_heartbeats(now)) == Some(true) {
+                return Err(HeartbeatError::Lost);
+            }
             let known = stores
                 .lock()
                 .get_mut(&store_id)
@@ -134,9 +143,10 @@ impl Transport for LivenessClient {
             let (channel, idle) = match known {
                 Some(known) => known,
                 None => {
-                    let channel = connect(&links, store_id)
-                        .await
-                        .ok_or(HeartbeatError::Lost)?;
+                    let Some(channel) = connect(&links, store_id).await else {
+                        raft.with_outage(store_id, Outage::end);
+                        return Err(HeartbeatError::Lost);
+                    };
                     let connection = Connection {
                         channel: channel.clone(),
                         idle: None,
@@ -150,13 +160,16 @@ impl Transport for LivenessClient {
             let (response, idle) = match links
                 .runtime
                 .timer
-                .timeout(heartbeat.promise, calling)
+                .timeout(SUPPORT_DURATION_MAX, calling)
                 .await
             {
                 Ok(Ok((response, stream))) => (Ok(response), Some(stream)),
                 Ok(Err(why)) => (Err(why), None),
                 Err(_) => (Err(HeartbeatError::Lost), None),
             };
+            if response.is_err() {
+                raft.with_outage(store_id, Outage::end);
+            }
             let mut stores = stores.lock();
             if let Some(connection) = stores.get_mut(&store_id) {
                 connection.idle = idle;

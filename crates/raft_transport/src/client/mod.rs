@@ -20,7 +20,9 @@
 
 mod addresses;
 mod executor;
+mod outage;
 mod snapshot;
+mod sockets;
 mod stream;
 mod target;
 
@@ -38,8 +40,10 @@ use security::Security;
 
 pub use self::addresses::{Addresses, NoAddress};
 use self::executor::StreamExecutor;
+pub(crate) use self::outage::Outage;
 use self::snapshot::Once;
 pub use self::snapshot::SnapshotLimits;
+pub use self::sockets::{Socket, Sockets};
 use self::target::Target;
 pub(crate) use self::target::call_option;
 use crate::identity::ServiceIdentity;
@@ -110,6 +114,8 @@ pub struct RaftClient {
     links: Arc<Links>,
     stores: Arc<RwLock<HashMap<u64, Arc<Target>>>>,
     executor: Arc<StreamExecutor>,
+    /// `None` for gRPC.
+    sockets: Option<Arc<dyn Sockets>>,
 }
 
 impl RaftClient {
@@ -120,6 +126,16 @@ impl RaftClient {
             links: Arc::new(links),
             stores: Arc::default(),
             executor: Arc::default(),
+            sockets: None,
+        }
+    }
+
+    /// Creates a client whose Raft messages travel over `sockets` instead of gRPC.
+    #[must_use]
+    pub fn over(sockets: Arc<dyn Sockets>, links: Links) -> Self {
+        RaftClient {
+            sockets: Some(sockets),
+            ..RaftClient::new(links)
         }
     }
 
@@ -150,7 +166,17 @@ impl RaftClient {
     /// [`liveness_service`](crate::liveness_service).
     #[must_use]
     pub fn liveness_transport(&self) -> Arc<dyn Transport> {
-        Arc::new(LivenessClient::new(self.links.clone()))
+        Arc::new(LivenessClient::new(self.links.clone(), self.clone()))
+    }
+
+    /// Passes the failures of the streams to a store to `visit`, if there are such streams.
+    pub(crate) fn with_outage<T>(
+        &self,
+        store_id: u64,
+        visit: impl FnOnce(&mut Outage) -> T,
+    ) -> Option<T> {
+        let stores = self.stores.read();
+        Some(visit(&mut stores.get(&store_id)?.outage.lock()))
     }
 
     /// Returns the target peer's store, creating its streams on first use.
@@ -160,7 +186,14 @@ impl RaftClient {
             return known.clone();
         }
         let mut stores = self.stores.write();
-        let open = || Target::open(store_id, self.links.clone(), &self.executor);
+        let open = || {
+            Target::open(
+                store_id,
+                self.links.clone(),
+                self.sockets.clone(),
+                &self.executor,
+            )
+        };
         stores.entry(store_id).or_insert_with(open).clone()
     }
 }

@@ -14,8 +14,8 @@ use kvproto::tikvpb::{BatchRaftMessage, TikvClient};
 use protobuf::Message as _;
 use runtime::ByteQueue;
 
-use super::NoAddress;
 use super::target::Target;
+use super::{NoAddress, Sockets};
 
 /// Maximum number of messages in a batch.
 const BATCH_MAX: usize = 256;
@@ -75,7 +75,10 @@ impl Stream {
         while self.take().await.is_some() {
             let clock = self.target.runtime().clock.clone();
             let begun = clock.now();
-            let Err(error) = self.connect_and_send().await;
+            let Err(error) = match self.target.sockets.clone() {
+                None => self.connect_and_send().await,
+                Some(sockets) => self.send_over(&*sockets).await.map_err(StreamError::Broken),
+            };
             let reason = match error {
                 StreamError::Broken(reason) => reason,
                 StreamError::Removed => {
@@ -109,6 +112,7 @@ impl Stream {
     async fn connect_and_send(&mut self) -> Result<Infallible, StreamError> {
         // Dropping a channel cancels its calls, so it must live as long as the stream.
         let client = TikvClient::new(self.target.connect().await?);
+        self.target.outage.lock().end();
         let (sender, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
         let ended = match select(end, pin!(self.send(sender))).await {
             Either::Left((ended, _)) => ended,
@@ -118,6 +122,17 @@ impl Stream {
         ended?;
         let reason = "the other store has ended the stream".to_owned();
         Err(StreamError::Broken(reason))
+    }
+
+    async fn send_over(&mut self, sockets: &dyn Sockets) -> Result<Infallible, String> {
+        let mut socket = sockets.connect(self.target.store_id).await?;
+        self.target.outage.lock().end();
+        loop {
+            while let Some(batch) = next_batch(&mut self.waiting) {
+                socket.send(batch).await?;
+            }
+            self.take().await.ok_or("the queue is closed")?;
+        }
     }
 
     /// Sends pending and new messages until sending fails.

@@ -14,7 +14,7 @@ use runtime::{ByteQueue, Instant, PushError, Runtime};
 
 use super::executor::StreamExecutor;
 use super::stream::{Stream, StreamError};
-use super::{Links, SnapshotEnd, SnapshotLimits};
+use super::{Links, Outage, SnapshotEnd, SnapshotLimits, Sockets};
 use crate::identity::{CLUSTER_HEADER, STORE_HEADER, ServiceIdentity};
 use crate::metrics;
 use crate::receiver::queued_bytes;
@@ -33,8 +33,11 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of a destination store, shared by its streams.
 pub(super) struct Target {
-    store_id: u64,
+    pub(super) store_id: u64,
     links: Arc<Links>,
+    /// `None` for gRPC.
+    pub(super) sockets: Option<Arc<dyn Sockets>>,
+    pub(super) outage: Mutex<Outage>,
     /// One queue per stream.
     queues: Vec<ByteQueue<RaftMessage>>,
     reported: Mutex<Reported>,
@@ -51,13 +54,23 @@ struct Reported {
 
 impl Target {
     /// Starts the streams to a store. They connect when they have a message to send.
-    pub(super) fn open(store_id: u64, links: Arc<Links>, executor: &StreamExecutor) -> Arc<Target> {
-        let cpus = thread::available_parallelism().map_or(1, usize::from);
-        let streams = (cpus / CPUS_PER_STREAM).clamp(1, STREAMS_MAX);
-        let queue = |_| ByteQueue::new(QUEUED_MAX / streams);
+    pub(super) fn open(
+        store_id: u64,
+        links: Arc<Links>,
+        sockets: Option<Arc<dyn Sockets>>,
+        executor: &StreamExecutor,
+    ) -> Arc<Target> {
+        let of_machine = || {
+            let cpus = thread::available_parallelism().map_or(1, usize::from);
+            ((cpus / CPUS_PER_STREAM).clamp(1, STREAMS_MAX), QUEUED_MAX)
+        };
+        let (streams, bytes) = sockets.as_ref().map_or_else(of_machine, |it| it.limits());
+        let queue = |_| ByteQueue::new(bytes / streams);
         let target = Arc::new(Target {
             store_id,
             links,
+            sockets,
+            outage: Mutex::default(),
             queues: (0..streams).map(queue).collect(),
             reported: Mutex::default(),
         });
@@ -162,14 +175,15 @@ impl Target {
 
     /// Reports that a stream failed to connect or has ended.
     pub(super) fn unreachable(&self, reason: String) {
-        let store_id = self.store_id;
+        let (store_id, now) = (self.store_id, self.links.runtime.clock.now());
+        self.outage.lock().stream_failed(now);
         let is_due = {
             let mut reported = self.reported.lock();
             if reason != reported.reason {
                 tracing::warn!(store_id, reason, "store is unreachable");
                 reported.reason = reason;
             }
-            is_due(&mut reported.at, self.links.runtime.clock.now())
+            is_due(&mut reported.at, now)
         };
         if is_due {
             self.links.reports.store_unreachable(store_id);
