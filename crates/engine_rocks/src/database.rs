@@ -1,12 +1,11 @@
 //! The open database: options, column families, and the calls that all handles share.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_traits::{Cf, Error, Result};
-use rocksdb::properties::CURRENT_SUPER_VERSION_NUMBER;
+use rocksdb::properties::{CURRENT_SUPER_VERSION_NUMBER, TOTAL_SST_FILES_SIZE};
 use rocksdb::statistics::{StatsLevel, Ticker};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DBCompressionType,
@@ -17,6 +16,7 @@ use crate::batch::{CfIds, cf_id_of_probe};
 use crate::config::{CfConfig, Config};
 use crate::directory::{self, FENCE};
 use crate::disk_full;
+use crate::disk_usage::DiskUsage;
 use crate::error::{from_open, from_rocks};
 use crate::external;
 use crate::filter::{Slot, SlotFactory};
@@ -60,6 +60,7 @@ pub(crate) struct Database {
     config: Config,
     pub(crate) writes: AtomicU64,
     pub(crate) sst_indexes: SstIndexes,
+    disk_usage: DiskUsage,
 }
 
 /// The block cache of an engine. Clones share the cache.
@@ -123,6 +124,7 @@ impl Database {
             config: config.clone(),
             writes: AtomicU64::new(0),
             sst_indexes: SstIndexes::default(),
+            disk_usage: DiskUsage::default(),
         })
     }
 
@@ -227,16 +229,10 @@ impl Database {
 
     /// Bytes that the directory takes on the disk, blocks allocated in advance included.
     pub(crate) fn disk_usage(&self) -> Result<u64> {
-        const BLOCK: u64 = 512;
-        let io = |error: std::io::Error| Error::Io(format!("{}: {error}", self.path.display()));
-        let mut bytes = 0;
-        for entry in std::fs::read_dir(&self.path).map_err(io)? {
-            // A file may be deleted between the listing and the `stat`.
-            if let Ok(metadata) = entry.map_err(io)?.metadata() {
-                bytes += metadata.blocks() * BLOCK;
-            }
-        }
-        Ok(bytes)
+        let of_cf = |cf| self.property(cf, TOTAL_SST_FILES_SIZE);
+        let ssts = Cf::ALL.into_iter().map(of_cf).sum();
+        let usage = self.disk_usage.get(&self.path, ssts);
+        usage.map_err(|error| Error::Io(format!("{}: {error}", self.path.display())))
     }
 }
 

@@ -6,6 +6,7 @@ mod config;
 mod database;
 mod directory;
 mod disk_full;
+mod disk_usage;
 mod engine;
 mod error;
 mod estimate;
