@@ -27,57 +27,55 @@ const LEADERS_PER_SLACK: i64 = 16;
 /// The region tolerance, as a fraction of the region count of the largest store.
 const REGION_SLACK: f64 = 0.005;
 
-/// The regions that may be moved, by store.
-pub(crate) struct Movable<'a> {
-    /// The regions that have a peer on each store.
-    by_store: BTreeMap<u64, Vec<&'a Region>>,
+/// Which regions of a store a search looks at.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Among {
+    Leaders,
+    Peers,
 }
 
-impl<'a> Movable<'a> {
-    pub(crate) fn new(planner: &Planner<'a>, is_busy: impl Fn(u64) -> bool) -> Movable<'a> {
-        let mut by_store: BTreeMap<u64, Vec<&Region>> = BTreeMap::new();
-        let view = planner.view;
-        let regions = view.regions.values();
-        for region in regions.filter(|region| !is_busy(region.id) && view.is_sound(region)) {
-            for peer in &region.peers {
-                by_store.entry(peer.store_id).or_default().push(region);
-            }
+/// Samples of the regions that may be moved.
+pub(crate) struct Movable<'a, 'b> {
+    is_busy: &'b dyn Fn(u64) -> bool,
+    /// The samples that were taken so far, by store.
+    samples: BTreeMap<(u64, Among), Vec<&'a Region>>,
+    /// The regions that have got an operator in this plan.
+    taken: BTreeSet<u64>,
+}
+
+impl<'a, 'b> Movable<'a, 'b> {
+    pub(crate) fn new(is_busy: &'b dyn Fn(u64) -> bool) -> Self {
+        Movable {
+            is_busy,
+            samples: BTreeMap::new(),
+            taken: BTreeSet::new(),
         }
-        Movable { by_store }
     }
 
     /// Returns a matching region from a sample of the store's regions.
     fn some(
-        &self,
-        store_id: u64,
-        round: u64,
+        &mut self,
+        planner: &Planner<'a>,
+        (store_id, among): (u64, Among),
         matches: impl Fn(&Region) -> bool,
     ) -> Option<&'a Region> {
-        let regions = self.by_store.get(&store_id)?;
-        let start = usize::try_from(round)
-            .unwrap_or_default()
-            .wrapping_mul(TRIES)
-            % regions.len();
-        let (before, after) = regions.split_at(start);
-        let mut some = after.iter().chain(before).take(TRIES);
-        some.find(|region| matches(region)).copied()
-    }
-
-    /// Excludes a region from further searches, because it can have only one operator.
-    fn remove(&mut self, region: &Region) {
-        for peer in &region.peers {
-            if let Some(regions) = self.by_store.get_mut(&peer.store_id) {
-                regions.retain(|other| other.id != region.id);
-                if regions.is_empty() {
-                    self.by_store.remove(&peer.store_id);
-                }
-            }
-        }
+        let store = planner.index.by_store.get(&store_id)?;
+        let sample = self.samples.entry((store_id, among)).or_insert_with(|| {
+            let ids = match among {
+                Among::Leaders => &store.leaders,
+                Among::Peers => &store.peers,
+            };
+            let regions = planner.sample(ids, TRIES);
+            let is_free = |it: &&Region| !(self.is_busy)(it.id) && planner.view.is_sound(it);
+            regions.filter(is_free).collect()
+        });
+        let mut sample = sample.iter().copied();
+        sample.find(|region| matches(region) && !self.taken.contains(&region.id))
     }
 }
 
 /// Returns the next balance-leader operator.
-pub(crate) fn leader<'a>(planner: &Planner<'a>, movable: &mut Movable<'a>) -> Option<Operator> {
+pub(crate) fn leader<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -> Option<Operator> {
     let mut stores = serving(planner);
     stores.retain(|store| store.may_lead);
     let leaders: i64 = stores
@@ -94,26 +92,23 @@ pub(crate) fn leader<'a>(planner: &Planner<'a>, movable: &mut Movable<'a>) -> Op
         if score(from, -slack) < score(to, slack) {
             continue;
         }
-        let led_here = |region: &Region| {
-            let leader = region.leading();
-            leader.is_some_and(|leader| leader.store_id == from.id)
-                && region
-                    .on_store(to.id)
-                    .is_some_and(|peer| peer.role == Role::Voter)
+        let votes_there = |region: &Region| {
+            let peer = region.on_store(to.id);
+            peer.is_some_and(|peer| peer.role == Role::Voter)
         };
-        let Some(region) = movable.some(from.id, planner.view.round, led_here) else {
+        let Some(region) = movable.some(planner, (from.id, Among::Leaders), votes_there) else {
             continue;
         };
         let next = region.on_store(to.id)?;
         let steps = vec![Step::TransferLeader(next.into())];
-        movable.remove(region);
+        movable.taken.insert(region.id);
         return Some(Operator::new(region, Reason::BalanceLeader, steps));
     }
     None
 }
 
 /// Returns the next balance-region operator.
-pub(crate) fn region<'a>(planner: &Planner<'a>, movable: &mut Movable<'a>) -> Option<Operator> {
+pub(crate) fn region<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -> Option<Operator> {
     let view = planner.view;
     let stores = serving(planner);
     let tolerance = tolerance(planner, &stores);
@@ -142,15 +137,15 @@ pub(crate) fn region<'a>(planner: &Planner<'a>, movable: &mut Movable<'a>) -> Op
             let leader = region.leading();
             leader.is_some_and(|leader| leader.store_id != from.id) && can_move(region)
         };
-        let round = view.round;
+        let peers = (from.id, Among::Peers);
         // Prefer a follower: moving it needs no leader transfer.
-        let follower = movable.some(from.id, round, follows);
-        let Some(region) = follower.or_else(|| movable.some(from.id, round, can_move)) else {
+        let follower = movable.some(planner, peers, follows);
+        let Some(region) = follower.or_else(|| movable.some(planner, peers, can_move)) else {
             continue;
         };
         let (_, then) = exchange(region, from.id, to.id);
         let goal: BTreeSet<u64> = then.into_iter().collect();
-        movable.remove(region);
+        movable.taken.insert(region.id);
         let steps = build::steps(planner, region, &goal)?;
         return Some(Operator::new(region, Reason::BalanceRegion, steps));
     }

@@ -15,6 +15,8 @@ use crate::step::Step;
 
 /// Maximum number of concurrent evictions. Each is short, but clients notice it.
 const EVICTIONS_MAX: usize = 64;
+/// Number of a store's leaders that one search samples.
+const TRIES: usize = 1024;
 
 /// Returns the leader transfers that should start now.
 pub(crate) fn leaders(planner: &Planner<'_>, operators: &Operators) -> Vec<Operator> {
@@ -28,13 +30,12 @@ pub(crate) fn leaders(planner: &Planner<'_>, operators: &Operators) -> Vec<Opera
     let running = operators.iter();
     let running = running.filter(|(operator, _)| operator.reason == Reason::EvictLeader);
     let available = EVICTIONS_MAX.saturating_sub(running.count());
-    let is_led_there = |region: &&Region| {
-        let leader = region.leading();
-        leader.is_some_and(|leader| emptied.contains(&leader.store_id))
-    };
     // A region must leave its joint state first.
     let movable = |region: &&Region| operators.running(region.id).is_none() && !region.is_joint();
-    let regions = view.regions.values().filter(is_led_there);
+    let stores = emptied
+        .iter()
+        .filter_map(|id| planner.index.by_store.get(id));
+    let regions = stores.flat_map(|store| planner.sample(&store.leaders, TRIES));
     let transfer = |region: &Region| {
         let next = build::next_leader(planner, region, |peer| view.may_lead(peer.store_id))?;
         let steps = vec![Step::TransferLeader(next)];

@@ -6,6 +6,7 @@ mod build;
 mod cluster;
 mod deprecated;
 mod evict;
+mod index;
 mod limits;
 mod load;
 mod location;
@@ -19,6 +20,7 @@ mod step;
 
 pub use cluster::{ClusterView, Peer, Region, Role, Settings, Store, StoreState};
 pub use deprecated::*;
+pub use index::IndexedView;
 pub use limits::{Direction, StoreLimits};
 pub use operator::{Kind, Operator, Reason};
 pub use operators::{End, Ended, Operators, Rejection, StepCommand};

@@ -3,13 +3,15 @@
 //! Counting only the current peers would send every region to the same empty store, because a new
 //! peer appears minutes after it was scheduled.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use crate::cluster::{ClusterView, Region, Store};
+use crate::cluster::{Region, Store};
 use crate::operator::Operator;
 
 /// A weight of 0 means "as little as possible".
 const WEIGHT_MIN: f64 = 1e-6;
+/// A larger reported size counts as this, so that no sum overflows.
+const SIZE_MIB_MAX: u64 = 1 << 30;
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Load {
@@ -25,44 +27,40 @@ pub(crate) struct Load {
 pub(crate) struct Loads(BTreeMap<u64, Load>);
 
 impl Loads {
-    pub(crate) fn new<'a>(
-        view: &ClusterView,
-        running: impl Fn(u64) -> Option<&'a Operator>,
-    ) -> Loads {
-        let mut loads = Loads::default();
-        for region in view.regions.values() {
-            let pending = region.pending.iter().filter_map(|id| region.peer(*id));
-            for peer in pending {
-                loads.0.entry(peer.store_id).or_default().pending += 1;
-            }
-            let peers = region.peers.iter().map(|peer| peer.store_id).collect();
-            let leader = region.leading().map(|leader| leader.store_id);
-            loads.count(region, &(peers, leader), 1);
-            if let Some(operator) = running(region.id) {
-                loads.expect(region, operator);
-            }
+    /// Adds a region, or subtracts it if `sign` is -1.
+    pub(crate) fn add(&mut self, region: &Region, sign: i64) {
+        for peer in region.pending.iter().filter_map(|id| region.peer(*id)) {
+            let pending = &mut self.0.entry(peer.store_id).or_default().pending;
+            *pending = pending.saturating_add_signed(sign as isize);
         }
-        loads
+        let stores = region.peers.iter().map(|peer| peer.store_id);
+        let leader = region.leading().map(|leader| leader.store_id);
+        self.count(region, (stores, leader), sign);
     }
 
     /// Adds the expected effect of an operator on its region.
     pub(crate) fn expect(&mut self, region: &Region, operator: &Operator) {
-        let peers = region.peers.iter().map(|peer| peer.store_id).collect();
+        let stores = region.peers.iter().map(|peer| peer.store_id);
         let leader = region.leading().map(|leader| leader.store_id);
-        self.count(region, &(peers, leader), -1);
-        self.count(region, &operator.outcome(region), 1);
+        self.count(region, (stores, leader), -1);
+        self.count(region, operator.outcome(region), 1);
     }
 
-    fn count(&mut self, region: &Region, placement: &(BTreeSet<u64>, Option<u64>), sign: i64) {
-        let size = i64::try_from(region.weight_mib()).unwrap_or(i64::MAX >> 20);
+    fn count(
+        &mut self,
+        region: &Region,
+        placement: (impl IntoIterator<Item = u64>, Option<u64>),
+        sign: i64,
+    ) {
+        let size = region.weight_mib().min(SIZE_MIB_MAX) as i64;
         let (stores, leader) = placement;
         for store_id in stores {
-            let load = self.0.entry(*store_id).or_default();
+            let load = self.0.entry(store_id).or_default();
             load.peers += sign;
-            load.size_mib = load.size_mib.saturating_add(sign * size);
+            load.size_mib += sign * size;
         }
         if let Some(store_id) = leader {
-            self.0.entry(*store_id).or_default().leaders += sign;
+            self.0.entry(store_id).or_default().leaders += sign;
         }
     }
 

@@ -82,6 +82,25 @@ pub(crate) fn could_hold(view: &ClusterView, region: &Region, keep: &[u64], stor
         && is_isolated(view, store.id, keep)
 }
 
+/// Returns whether moving one replica would improve the isolation of a region.
+pub(crate) fn can_improve(view: &ClusterView, region: &Region) -> bool {
+    if view.settings.location_labels.is_empty() {
+        return false;
+    }
+    let stores: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
+    let now = isolation(view, &stores);
+    stores.iter().any(|from| {
+        let others = stores.iter().copied().filter(|store| store != from);
+        let keep: Vec<u64> = others.collect();
+        let is_apart = |other: &u64| first_difference(view, *from, *other) == Some(0);
+        let is_better = |to: &Store| {
+            could_hold(view, region, &keep, to)
+                && isolation(view, &[&keep[..], &[to.id]].concat()) > now
+        };
+        !keep.iter().all(is_apart) && view.stores.values().any(is_better)
+    })
+}
+
 /// Returns `false` if a replica here would be the only one, and thus the leader, on a store that
 /// must not have leaders.
 pub(crate) fn can_be_led(keep: &[u64], store: &Store) -> bool {

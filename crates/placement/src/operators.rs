@@ -9,7 +9,7 @@
 //! 4. If the leader sends no heartbeat after a step, the step is resent after an interval.
 //! 5. Every operator has a timeout. The next plan picks up any change that it left unfinished.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use fail::fail_point;
@@ -83,6 +83,8 @@ pub struct Operators {
     running: BTreeMap<u64, Running>,
     /// The most recent ended operator of each region.
     ended: BTreeMap<u64, Ended>,
+    /// When operators ended and their regions, oldest first.
+    ends: VecDeque<(Duration, u64)>,
     limits: StoreLimits,
 }
 
@@ -104,6 +106,16 @@ impl Operators {
     /// Returns the region's last ended operator. It is kept for 10 minutes.
     pub fn ended(&self, region_id: u64) -> Option<&Ended> {
         self.ended.get(&region_id)
+    }
+
+    /// Returns a copy without the ended operators, which is all that planning needs.
+    #[must_use]
+    pub fn without_ended(&self) -> Operators {
+        Operators {
+            running: self.running.clone(),
+            limits: self.limits.clone(),
+            ..Operators::default()
+        }
     }
 
     /// Returns the current store limits.
@@ -182,8 +194,12 @@ impl Operators {
     /// outcomes. Returns the steps to resend because no heartbeat has followed them.
     pub fn tick(&mut self, view: &ClusterView) -> Vec<StepCommand> {
         let now = view.now;
-        self.ended
-            .retain(|_, ended| now.saturating_sub(ended.at) < OUTCOME_RETENTION);
+        let is_old = |at: Duration| now.saturating_sub(at) >= OUTCOME_RETENTION;
+        while let Some((_, region_id)) = self.ends.pop_front_if(|(at, _)| is_old(*at)) {
+            if self.ended(region_id).is_some_and(|ended| is_old(ended.at)) {
+                self.ended.remove(&region_id);
+            }
+        }
         let (mut over, mut due) = (Vec::new(), Vec::new());
         for (region_id, running) in &self.running {
             let mut targets = running.operator.targets();
@@ -217,6 +233,7 @@ impl Operators {
         if let Some(running) = self.running.remove(&region_id) {
             let operator = running.operator;
             self.ended.insert(region_id, Ended { operator, end, at });
+            self.ends.push_back((at, region_id));
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::balance::{self, Movable};
 use crate::build;
 use crate::cluster::{ClusterView, Region, StoreState};
 use crate::evict;
+use crate::index::RegionIndex;
 use crate::limits::{Direction, StoreLimits};
 use crate::load::Loads;
 use crate::operator::{Kind, Operator, Reason};
@@ -24,6 +25,7 @@ const MOVES_MAX: usize = 32;
 /// so far.
 pub(crate) struct Planner<'a> {
     pub(crate) view: &'a ClusterView,
+    pub(crate) index: &'a RegionIndex,
     pub(crate) loads: Loads,
     pub(crate) limits: StoreLimits,
     /// The number of voters that a region can have on the stores that stay in service.
@@ -31,15 +33,45 @@ pub(crate) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(crate) fn new(view: &'a ClusterView, operators: &Operators) -> Planner<'a> {
+    pub(crate) fn new(
+        view: &'a ClusterView,
+        index: &'a RegionIndex,
+        operators: &Operators,
+    ) -> Planner<'a> {
         let stores = view.stores.values();
         let lasting = stores.filter(|store| !view.is_lost(store.id) && !store.is_reserved());
+        let mut loads = index.loads.clone();
+        for (operator, _) in operators.iter() {
+            if let Some(region) = view.regions.get(&operator.region_id) {
+                loads.expect(region, operator);
+            }
+        }
         Planner {
             possible: repair::possible_replicas(lasting.count(), view.settings.max_replicas),
             view,
-            loads: Loads::new(view, |region_id| operators.running(region_id)),
+            index,
+            loads,
             limits: operators.limits().clone(),
         }
+    }
+
+    /// Returns at most `count` of these regions. The sample starts at another one in each round.
+    pub(crate) fn sample(
+        &self,
+        ids: &'a [u64],
+        count: usize,
+    ) -> impl Iterator<Item = &'a Region> + use<'a> {
+        let (view, round) = (
+            self.view,
+            usize::try_from(self.view.round).unwrap_or_default(),
+        );
+        let start = round.wrapping_mul(count).checked_rem(ids.len());
+        let (before, after) = ids.split_at(start.unwrap_or_default());
+        after
+            .iter()
+            .chain(before)
+            .take(count)
+            .map(|id| &view.regions[id])
     }
 
     /// Includes an operator's effects in all further planning.
@@ -72,13 +104,27 @@ pub(crate) fn charge(limits: &mut StoreLimits, view: &ClusterView, operator: &Op
 
 /// Returns the operators that should start now. Their new peers have no ids yet.
 pub fn plan(view: &ClusterView, operators: &Operators) -> Vec<Operator> {
+    let index = RegionIndex::of(view);
+    plan_with(
+        Planner::new(view, &index, operators),
+        operators,
+        view.regions.values(),
+    )
+}
+
+/// Plans with repairs only for `suspects`, of which it takes no more than it needs.
+pub(crate) fn plan_with<'a>(
+    mut planner: Planner<'a>,
+    operators: &Operators,
+    suspects: impl Iterator<Item = &'a Region>,
+) -> Vec<Operator> {
+    let view = planner.view;
     let settings = &view.settings;
     let stores = view.stores.values();
     let present = stores.filter(|store| store.state != StoreState::Tombstone);
     if settings.halted || present.count() < 2 {
         return Vec::new();
     }
-    let mut planner = Planner::new(view, operators);
     let mut planned = evict::leaders(&planner, operators);
     planned.iter().for_each(|operator| planner.expect(operator));
     let evicted: BTreeSet<u64> = planned.iter().map(|operator| operator.region_id).collect();
@@ -87,10 +133,10 @@ pub fn plan(view: &ClusterView, operators: &Operators) -> Vec<Operator> {
     let repairs = available(Kind::Replica, settings.replica_limit);
     let idle =
         |region: &&Region| operators.running(region.id).is_none() && !evicted.contains(&region.id);
-    for region in view.regions.values().filter(idle) {
-        if planned.len() - evicted.len() >= repairs {
-            break;
-        }
+    let mut suspects = suspects.filter(idle);
+    while planned.len() - evicted.len() < repairs
+        && let Some(region) = suspects.next()
+    {
         if let Some(operator) = repair::repair(&planner, region) {
             planner.expect(&operator);
             planned.push(operator);
@@ -99,7 +145,7 @@ pub fn plan(view: &ClusterView, operators: &Operators) -> Vec<Operator> {
 
     let busy: BTreeSet<u64> = planned.iter().map(|operator| operator.region_id).collect();
     let is_busy = |region_id| operators.running(region_id).is_some() || busy.contains(&region_id);
-    let mut movable = Movable::new(&planner, is_busy);
+    let mut movable = Movable::new(&is_busy);
     let moves = [
         (Reason::BalanceRegion, settings.region_limit),
         (Reason::BalanceLeader, settings.leader_limit),
@@ -132,7 +178,16 @@ pub fn move_peers(
     region: &Region,
     stores: &BTreeSet<u64>,
 ) -> Option<Operator> {
-    let steps = build::steps(&Planner::new(view, operators), region, stores)?;
+    let index = RegionIndex::of(view);
+    move_peers_with(&Planner::new(view, &index, operators), region, stores)
+}
+
+pub(crate) fn move_peers_with(
+    planner: &Planner<'_>,
+    region: &Region,
+    stores: &BTreeSet<u64>,
+) -> Option<Operator> {
+    let steps = build::steps(planner, region, stores)?;
     (!steps.is_empty()).then(|| Operator::new(region, Reason::AskedPeers, steps))
 }
 

@@ -6,10 +6,10 @@
 //! cluster and on every store, by both the store's region count and PD's, or until a timeout has
 //! passed.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::cluster::{ClusterView, StoreState};
+use crate::index::RegionIndex;
 
 /// Scheduling starts after this time in any case: a region that has lost its quorum never sends a
 /// heartbeat.
@@ -43,26 +43,25 @@ pub enum Unready {
 /// Returns [`Unready`] during the first 5 minutes if fewer than 90% of the regions of the cluster,
 /// or of a connected store, have sent a heartbeat.
 pub fn ready(view: &ClusterView, since_start: Duration) -> Result<(), Unready> {
+    check(view, &RegionIndex::of(view), since_start)
+}
+
+pub(crate) fn check(
+    view: &ClusterView,
+    index: &RegionIndex,
+    since_start: Duration,
+) -> Result<(), Unready> {
     if since_start >= WAIT_MAX {
         return Ok(());
     }
-    let regions = view.regions.values();
-    let reported = regions.filter(|region| region.leader.is_some()).count() as u64;
-    let known = view.regions.len() as u64;
+    let (reported, known) = (index.reported, view.regions.len() as u64);
     if known == 0 || !is_most(reported, known) {
         return Err(Unready::Regions { reported, known });
     }
-    let mut by_store: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
-    for region in view.regions.values() {
-        for peer in &region.peers {
-            let (reported, known) = by_store.entry(peer.store_id).or_default();
-            *known += 1;
-            *reported += u64::from(region.leader.is_some());
-        }
-    }
     let up = view.stores.values();
     for store in up.filter(|store| store.state == StoreState::Up && store.is_connected()) {
-        let (reported, known) = by_store.get(&store.id).copied().unwrap_or_default();
+        let regions = index.by_store.get(&store.id);
+        let (reported, known) = regions.map_or((0, 0), |it| (it.reported, it.peers.len() as u64));
         let known = known.max(store.reported_regions);
         if !is_most(reported, known) {
             return Err(Unready::Store {

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use crate::build;
-use crate::cluster::{Peer, Region, Role};
+use crate::cluster::{ClusterView, Peer, Region, Role};
 use crate::location::{self, Choice};
 use crate::operator::{Operator, Reason};
 use crate::plan::Planner;
@@ -31,6 +31,16 @@ pub(crate) fn repair(planner: &Planner<'_>, region: &Region) -> Option<Operator>
     };
     let (reason, steps) = reasons_and_steps?;
     Some(Operator::new(region, reason, steps))
+}
+
+/// Returns whether a region needs no repair until it changes, or until the settings or the lasting
+/// properties of the stores do.
+pub(crate) fn is_settled(view: &ClusterView, region: &Region) -> bool {
+    let stays = |peer: &Peer| peer.role == Role::Voter && !view.is_lost(peer.store_id);
+    region.peers.len() == view.settings.max_replicas
+        && region.down.is_empty()
+        && region.peers.iter().all(stays)
+        && !location::can_improve(view, region)
 }
 
 type Found = Option<(Reason, Vec<Step>)>;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::build;
 use crate::cluster::{ClusterView, Region, Store};
+use crate::index::RegionIndex;
 use crate::location;
 use crate::operator::{Operator, Reason};
 use crate::operators::Operators;
@@ -69,7 +70,22 @@ pub fn scatter(
     regions: &[u64],
     spread: &mut Spread,
 ) -> Scattered {
-    let mut planner = Planner::new(view, operators);
+    let index = RegionIndex::of(view);
+    scatter_with(
+        Planner::new(view, &index, operators),
+        operators,
+        regions,
+        spread,
+    )
+}
+
+pub(crate) fn scatter_with(
+    mut planner: Planner<'_>,
+    operators: &Operators,
+    regions: &[u64],
+    spread: &mut Spread,
+) -> Scattered {
+    let view = planner.view;
     let mut scattered = Scattered::default();
     for region_id in regions {
         let region = view.regions.get(region_id);
