@@ -7,7 +7,7 @@
 //! overlaps: those are older versions of the same keys. The tree may have holes meanwhile; later
 //! heartbeats fill them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 
 use kvproto::metapb::{Peer, PeerRole, Region};
@@ -16,6 +16,9 @@ use pd_meta::{Error, Result};
 
 /// Bytes of a key in an error.
 const SHOWN_BYTES: usize = 64;
+/// The journal holds this many changes, or half as many as there are regions if that is more. A
+/// reader that misses more reads all regions, which then costs little per change.
+const JOURNAL_MIN: usize = 1024;
 
 /// A region and the contents of its last heartbeat.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -141,6 +144,10 @@ pub struct RegionTree {
     by_start: BTreeMap<Vec<u8>, u64>,
     /// Counts the changes that affect the placement of replicas and leaders.
     moves: u64,
+    /// The ids of the regions whose placement or size in MiB changed last, oldest first.
+    journal: VecDeque<u64>,
+    /// The number of changes that were dropped from the journal.
+    journal_start: u64,
 }
 
 impl RegionTree {
@@ -273,11 +280,34 @@ impl RegionTree {
         })
     }
 
+    /// Returns the position after the last change of a region's placement or size.
+    pub fn journal_end(&self) -> u64 {
+        self.journal_start + self.journal.len() as u64
+    }
+
+    /// Returns the ids of the regions that changed or were removed since an earlier
+    /// [`journal_end`](Self::journal_end), or `None` if too many did.
+    pub fn changed_since(&self, position: u64) -> Option<impl Iterator<Item = u64>> {
+        let skipped = usize::try_from(position.checked_sub(self.journal_start)?).ok()?;
+        (skipped <= self.journal.len()).then(|| self.journal.range(skipped..).copied())
+    }
+
+    fn record_change(&mut self, region_id: u64) {
+        if self.journal.len() >= JOURNAL_MIN.max(self.len() / 2) {
+            self.journal.pop_front();
+            self.journal_start += 1;
+        }
+        self.journal.push_back(region_id);
+    }
+
     /// Inserts an accepted region. The regions that it replaces must have been removed.
     pub(crate) fn put(&mut self, mut info: RegionInfo) {
         let region_id = info.region.get_id();
         let known = self.by_id.get(&region_id);
-        self.moves += u64::from(known.is_none_or(|known| !known.is_placed_like(&info)));
+        let has_moved = known.is_none_or(|known| !known.is_placed_like(&info));
+        let mib = |info: &RegionInfo| info.approximate_size.div_ceil(1 << 20);
+        let is_resized = known.is_some_and(|known| ![0, mib(known)].contains(&mib(&info)));
+        self.moves += u64::from(has_moved);
         if let Some(known) = known {
             // 0 means that the leader has not counted yet.
             if info.approximate_size == 0 {
@@ -289,11 +319,15 @@ impl RegionTree {
         self.by_start
             .insert(info.region.get_start_key().to_vec(), region_id);
         self.by_id.insert(region_id, Box::new(info));
+        if has_moved || is_resized {
+            self.record_change(region_id);
+        }
     }
 
     /// Removes a region.
     pub(crate) fn remove(&mut self, region_id: u64) {
         self.moves += 1;
+        self.record_change(region_id);
         if let Some(info) = self.by_id.remove(&region_id) {
             self.by_start.remove(info.region.get_start_key());
         }

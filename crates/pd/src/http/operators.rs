@@ -7,9 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use pd_core::regions::before_end;
 use pd_core::state::PdState;
-use placement::{
-    ClusterView, End, Operator, Operators, Reason, Region, Step, move_peers, transfer_leader,
-};
+use placement::{End, IndexedView, Operator, Operators, Reason, Region, Step, transfer_leader};
 use serde::Deserialize;
 
 use super::{Body, Http, HttpResult, Json, bad_request, http_error, number};
@@ -122,8 +120,8 @@ pub(super) async fn ask(
         }
         return Ok(Json("The operator is created."));
     }
-    let plan = |view: &ClusterView, operators: &Operators| {
-        let region = view.regions.get(&wanted.region_id);
+    let plan = |view: &IndexedView, operators: &Operators| {
+        let region = view.view().regions.get(&wanted.region_id);
         let region = region.ok_or_else(|| wanted.no_region())?;
         wanted.plan(view, operators, region, split_keys)
     };
@@ -154,11 +152,12 @@ impl Wanted {
 
     fn plan(
         &self,
-        view: &ClusterView,
+        indexed: &IndexedView,
         operators: &Operators,
         region: &Region,
         split_keys: Vec<Vec<u8>>,
     ) -> Result<Operator> {
+        let view = indexed.view();
         let rejected =
             |why: &str| Error::Refused(format!("{} region {}: {why}", self.name, region.id));
         let known = |store_id: u64| {
@@ -203,7 +202,7 @@ impl Wanted {
             }
             _ => return Err(Error::Refused(format!("unknown operator {:?}", self.name))),
         }
-        let operator = move_peers(view, operators, region, &stores);
+        let operator = indexed.move_peers(operators, region, &stores);
         operator.ok_or_else(|| rejected("nothing to do, or no live quorum would be left"))
     }
 }

@@ -1,4 +1,4 @@
-//! Builds the cluster view that `placement` plans on.
+//! Keeps the cluster view that `placement` plans on up to date, from the journal of the region tree.
 //!
 //! Regions are read page by page, so that heartbeats never wait long. A view may therefore be
 //! inconsistent. Each operator step carries its region epoch, so at worst a store rejects the step.
@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvproto::metapb::{self, NodeState, PeerRole, StoreState};
+use parking_lot::MutexGuard;
 use pd_core::Cluster;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
 use pd_core::stores::{StoreInfo, is_removed};
-use placement::{ClusterView, Peer, Region, Role, Store};
+use placement::{ClusterView, IndexedView, Peer, Region, Role, Store};
 
 use super::Scheduler;
 use crate::http::{evictions, placement_settings};
@@ -19,13 +20,47 @@ use crate::http::{evictions, placement_settings};
 /// Regions that are read under one lock.
 const PAGE: usize = 4096;
 
-impl Scheduler {
-    /// Builds a view of the current state.
-    pub(super) fn cluster_view(&self, cluster: &Cluster) -> ClusterView {
-        let unix_nanos = i64::try_from(self.shared.clock.unix_nanos()).unwrap_or(i64::MAX);
-        let mut view = cluster.read(|state| self.without_regions(state, unix_nanos));
-        let off = self.shared.pauses.reasons(self.shared.clock.now());
-        view.settings.off.extend(off);
+/// The cluster view, and the position in the journal up to which it has all changes.
+#[derive(Default)]
+pub(super) struct CurrentView {
+    pub(super) indexed: IndexedView,
+    position: u64,
+    /// The number of plans that were made.
+    pub(super) round: u64,
+}
+
+impl CurrentView {
+    /// Applies the region changes up to now.
+    pub(super) fn catch_up(&mut self, cluster: &Cluster) {
+        let end = cluster.read(|state| state.regions().journal_end());
+        while self.position < end {
+            let page = cluster.read(|state| {
+                let changed = state.regions().changed_since(self.position)?.take(PAGE);
+                let page = changed.map(|id| (id, state.regions().get(id).map(region)));
+                Some(page.collect::<Vec<_>>())
+            });
+            let Some(page) = page else {
+                self.reload(cluster);
+                continue;
+            };
+            self.position += page.len() as u64;
+            for (region_id, region) in page {
+                self.indexed.set_region(region_id, region);
+            }
+        }
+    }
+
+    fn reload(&mut self, cluster: &Cluster) {
+        let old = self.indexed.view();
+        let mut view = ClusterView {
+            stores: old.stores.clone(),
+            settings: old.settings.clone(),
+            regions: BTreeMap::new(),
+            ..*old
+        };
+        // Free the old regions first.
+        self.indexed = IndexedView::default();
+        self.position = cluster.read(|state| state.regions().journal_end());
         let mut start = Some(Vec::new());
         while let Some(from) = start {
             start = cluster.read(|state| {
@@ -40,7 +75,22 @@ impl Scheduler {
                 None
             });
         }
-        view
+        self.indexed = IndexedView::new(view);
+    }
+}
+
+impl Scheduler {
+    /// Updates and locks the cluster view.
+    pub(super) fn cluster_view(&self, cluster: &Cluster) -> MutexGuard<'_, CurrentView> {
+        let mut current = self.shared.view.lock();
+        let unix_nanos = i64::try_from(self.shared.clock.unix_nanos()).unwrap_or(i64::MAX);
+        let mut view = cluster.read(|state| self.without_regions(state, unix_nanos));
+        let off = self.shared.pauses.reasons(self.shared.clock.now());
+        view.settings.off.extend(off);
+        view.round = current.round;
+        current.indexed.update(view);
+        current.catch_up(cluster);
+        current
     }
 
     fn without_regions(&self, state: &PdState, unix_nanos: i64) -> ClusterView {
@@ -55,8 +105,6 @@ impl Scheduler {
             stores,
             settings: placement_settings::settings(state.etcd(), cluster_id),
             now,
-            // Rounds are at least 500 ms apart.
-            round: now.as_millis() as u64 / 500,
             ..ClusterView::default()
         }
     }

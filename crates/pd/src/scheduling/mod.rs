@@ -1,16 +1,17 @@
-//! Executes scheduling decisions. `placement` plans operators; this module builds the cluster view,
+//! Executes scheduling decisions. `placement` plans operators; this module keeps the cluster view,
 //! allocates ids for new peers, and sends operator steps to region leaders.
 //!
-//! 1. A round builds a cluster view, resends unacknowledged steps, and starts the operators that
+//! 1. A round updates the cluster view, resends unacknowledged steps, and starts the operators that
 //!    `placement` plans.
 //! 2. A step is sent immediately on the heartbeat stream of the leader's store. Without a stream it
 //!    is dropped, and resent later.
 //! 3. A region heartbeat advances the region's operator, and its response carries the next step.
+//!    An operator that succeeds starts the next round early.
 //!
 //! None of this is on disk. After a restart nothing is planned until the leaders have sent
 //! heartbeats; half-finished changes are then detected and completed.
 //!
-//! Lock order: the operators' lock is taken before the lock of the cluster state.
+//! Lock order: the cluster view, the operators, the cluster state.
 
 mod cluster_view;
 mod groups;
@@ -26,7 +27,7 @@ use std::time::Duration;
 use kvproto::pdpb::RegionHeartbeatResponse;
 use parking_lot::Mutex;
 use pd_core::Cluster;
-use placement::{ClusterView, Operator, Operators, Reason, Step, StepCommand};
+use placement::{End, IndexedView, Operator, Operators, Reason, Step, StepCommand};
 use runtime::{Clock, Instant, Runtime};
 use tokio::sync::Notify;
 
@@ -34,6 +35,7 @@ pub(crate) use pauses::Pauses;
 pub(crate) use streams::HeartbeatStream;
 pub(crate) use worker::run;
 
+use self::cluster_view::CurrentView;
 use self::groups::Groups;
 use self::streams::HeartbeatStreams;
 use crate::{Error, Result};
@@ -48,12 +50,15 @@ struct Shared {
     cluster_id: u64,
     clock: Clock,
     started: Instant,
+    view: Mutex<CurrentView>,
     operators: Mutex<Operators>,
     streams: HeartbeatStreams,
     pauses: Pauses,
     groups: Mutex<Groups>,
     /// Wakes the scheduling loop when an operator is requested.
     asked: Notify,
+    /// Wakes the scheduling loop when an operator has succeeded.
+    succeeded: Notify,
 }
 
 impl Scheduler {
@@ -64,11 +69,13 @@ impl Scheduler {
                 cluster_id,
                 started: clock.now(),
                 clock,
+                view: Mutex::default(),
                 operators: Mutex::default(),
                 streams: HeartbeatStreams::default(),
                 pauses: Pauses::default(),
                 groups: Mutex::default(),
                 asked: Notify::new(),
+                succeeded: Notify::new(),
             }),
         }
     }
@@ -105,6 +112,12 @@ impl Scheduler {
             cluster.read(|state| state.regions().get(region_id).map(cluster_view::region))?;
         let command = operators.on_region_heartbeat(&region, self.now());
         log_ended(&operators, &[region_id]);
+        let ended = operators
+            .ended(region_id)
+            .filter(|_| operators.running(region_id).is_none());
+        if ended.is_some_and(|ended| ended.end == End::Success) {
+            self.shared.succeeded.notify_one();
+        }
         let command = command?;
         Some(steps::message(self.shared.cluster_id, &command))
     }
@@ -119,12 +132,14 @@ impl Scheduler {
     pub(crate) async fn ask(
         &self,
         cluster: &Cluster,
-        plan: impl FnOnce(&ClusterView, &Operators) -> Result<Operator>,
+        plan: impl FnOnce(&IndexedView, &Operators) -> Result<Operator>,
     ) -> Result<()> {
-        let mut view = self.cluster_view(cluster);
-        let operator = plan(&view, &self.shared.operators.lock())?;
+        let operator = plan(
+            &self.cluster_view(cluster).indexed,
+            &self.shared.operators.lock(),
+        )?;
         let region_id = operator.region_id;
-        match self.start(cluster, &mut view, vec![operator]).await? {
+        match self.start(cluster, vec![operator]).await? {
             0 => Err(Error::Refused(format!(
                 "region {region_id} has another operator, or has just changed"
             ))),
@@ -143,14 +158,14 @@ impl Scheduler {
         if regions.is_empty() || worker::is_alone(cluster) {
             return Ok(Vec::new());
         }
-        let mut view = self.cluster_view(cluster);
-        let running = self.look(Clone::clone);
         let scattered = {
+            let view = &self.cluster_view(cluster).indexed;
+            let running = self.look(Operators::without_ended);
             let mut groups = self.shared.groups.lock();
-            let spread = groups.find(group, view.now);
-            placement::scatter(&view, &running, regions, spread)
+            let spread = groups.find(group, view.view().now);
+            view.scatter(&running, regions, spread)
         };
-        self.start(cluster, &mut view, scattered.operators).await?;
+        self.start(cluster, scattered.operators).await?;
         Ok(scattered.refused)
     }
 
@@ -181,40 +196,37 @@ impl Scheduler {
         if keys.is_empty() {
             return Ok(());
         }
-        let mut view = self.cluster_view(cluster);
-        let operators = keys.into_iter().filter_map(|(region_id, keys)| {
-            let region = view.regions.get(&region_id)?;
-            let steps = vec![Step::Split(keys)];
-            Some(Operator::new(region, reason, steps))
-        });
-        let operators = operators.collect();
-        self.start(cluster, &mut view, operators).await?;
+        let operators = {
+            let view = &self.cluster_view(cluster).indexed;
+            let operators = keys.into_iter().filter_map(|(region_id, keys)| {
+                let region = view.view().regions.get(&region_id)?;
+                Some(Operator::new(region, reason, vec![Step::Split(keys)]))
+            });
+            operators.collect()
+        };
+        self.start(cluster, operators).await?;
         Ok(())
     }
 
     /// Assigns ids to the operators' new peers, starts the operators, and sends their first steps.
     /// Returns how many started: some regions may have changed meanwhile.
-    async fn start(
-        &self,
-        cluster: &Cluster,
-        view: &mut ClusterView,
-        operators: Vec<Operator>,
-    ) -> Result<usize> {
+    async fn start(&self, cluster: &Cluster, operators: Vec<Operator>) -> Result<usize> {
         let count: usize = operators.iter().map(Operator::new_peers).sum();
         let mut next = 0..0;
         if let Some(count) = u32::try_from(count).ok().filter(|count| *count > 0) {
             let last = cluster.mutate(move |state| state.plan_ids(count)).await?;
             next = last + 1 - u64::from(count)..last + 1;
         }
-        let mut started = 0;
+        let (mut view, mut started) = (self.cluster_view(cluster), 0);
         for mut operator in operators {
             // The range has an id for each peer; every store would reject 0.
             operator.assign_ids(|| next.next().unwrap_or_default());
             let region_id = operator.region_id;
             let text = operator.to_string();
             let mut running = self.shared.operators.lock();
-            refresh(cluster, view, region_id);
-            let outcome = running.start(view, operator);
+            // The view must be at least as new as the heartbeat that ended the last operator.
+            view.catch_up(cluster);
+            let outcome = running.start(view.indexed.view(), operator);
             drop(running);
             if let Ok(command) = outcome {
                 tracing::info!(region_id, operator = %text, "operator started");
@@ -229,16 +241,6 @@ impl Scheduler {
     fn send(&self, command: &StepCommand) {
         let message = steps::message(self.shared.cluster_id, command);
         self.shared.streams.send(command.leader.store_id, message);
-    }
-}
-
-/// Updates one region in a cluster view that may be stale. A caller that holds the operators' lock
-/// then sees a state at least as new as the one that their last step was based on.
-fn refresh(cluster: &Cluster, view: &mut ClusterView, region_id: u64) {
-    let newest = cluster.read(|state| state.regions().get(region_id).map(cluster_view::region));
-    match newest {
-        Some(region) => drop(view.regions.insert(region_id, region)),
-        None => drop(view.regions.remove(&region_id)),
     }
 }
 

@@ -1,5 +1,6 @@
-//! The scheduling loop: each round resends due steps and plans new operators. No rounds run while
-//! there is one store and no operator is requested.
+//! The scheduling loop: each round resends due steps and plans new operators. An operator that
+//! succeeds is replaced at once, so the limits on concurrent operators do not limit their rate. No
+//! rounds run while there is one store and no operator is requested.
 
 use std::time::Duration;
 
@@ -9,19 +10,22 @@ use pd_core::Cluster;
 use pd_core::regions::placement_changes;
 use pd_core::state::{PdState, plan_bury_store};
 use pd_core::stores::is_removed;
-use placement::{ClusterView, Store, Unready, plan, ready};
+use placement::{IndexedView, Operators, Store, Unready};
 use runtime::{Runtime, Shutdown};
 
-use super::{Scheduler, log_ended, refresh};
+use super::cluster_view::CurrentView;
+use super::{Scheduler, log_ended};
 use crate::Result;
 
 /// Between two rounds.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Between two rounds while there is work to start.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// After a round with nothing to do, this many rounds are skipped unless the cluster changes. Sizes
 /// change slowly.
 const CALM_ROUNDS: u32 = 10;
-/// A round over many regions is slow, so the pause after a round is this multiple of its duration.
-const PAUSE_TO_WORK: u32 = 20;
+/// Up to `PAUSE`, the pause after a round is at least this multiple of its duration.
+const PAUSE_TO_WORK: u32 = 4;
 
 /// Runs until `stop`.
 pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime, stop: Shutdown) {
@@ -30,7 +34,7 @@ pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime
         return;
     }
     let mut readiness = Readiness::default();
-    let mut pause = PAUSE;
+    let (mut pause, mut is_sweeping) = (BUSY_PAUSE, false);
     let mut calm: Option<(Situation, u32)> = None;
     loop {
         // Subscribe before checking, or a store that registers in between would be missed.
@@ -43,7 +47,13 @@ pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime
                 Either::Right(_) => continue,
             }
         }
-        let sleep = Box::pin(runtime.timer.sleep(pause));
+        let sleep = Box::pin(async {
+            runtime.timer.sleep(pause).await;
+            if !is_sweeping {
+                let succeeded = Box::pin(scheduler.shared.succeeded.notified());
+                select(succeeded, runtime.timer.sleep(PAUSE.saturating_sub(pause))).await;
+            }
+        });
         if let Either::Left(_) = select(stop.wait(), sleep).await {
             return;
         }
@@ -66,7 +76,9 @@ pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime
             }
         };
         let took = scheduler.now().saturating_sub(began);
-        pause = PAUSE.max(took * PAUSE_TO_WORK);
+        pause = BUSY_PAUSE.max(took * PAUSE_TO_WORK).min(PAUSE);
+        is_sweeping = readiness.is_ready && scheduler.shared.view.lock().indexed.is_sweeping();
+        calm = calm.filter(|_| !is_sweeping);
     }
 }
 
@@ -102,11 +114,12 @@ struct Readiness {
 }
 
 impl Readiness {
-    fn look(&mut self, view: &ClusterView) -> bool {
+    fn look(&mut self, indexed: &IndexedView) -> bool {
         if self.is_ready {
             return true;
         }
-        match ready(view, view.now) {
+        let view = indexed.view();
+        match indexed.ready(view.now) {
             Ok(()) => {
                 tracing::info!(regions = view.regions.len(), "scheduling started");
                 self.is_ready = true;
@@ -128,14 +141,12 @@ impl Scheduler {
     }
 
     /// Times out slow operators and resends unacknowledged steps.
-    fn follow(&self, cluster: &Cluster, view: &mut ClusterView) {
+    fn follow(&self, cluster: &Cluster, view: &mut CurrentView) {
         let mut operators = self.shared.operators.lock();
         let running = operators.iter().map(|(operator, _)| operator.region_id);
         let running: Vec<u64> = running.collect();
-        for region_id in &running {
-            refresh(cluster, view, *region_id);
-        }
-        let repeated = operators.tick(view);
+        view.catch_up(cluster);
+        let repeated = operators.tick(view.indexed.view());
         log_ended(&operators, &running);
         drop(operators);
         repeated.iter().for_each(|command| self.send(command));
@@ -143,19 +154,27 @@ impl Scheduler {
 
     /// Whether there is nothing to do.
     async fn round(&self, cluster: &Cluster, readiness: &mut Readiness) -> Result<bool> {
-        let mut view = self.cluster_view(cluster);
-        self.follow(cluster, &mut view);
-        if !readiness.look(&view) {
-            return Ok(false);
+        let (running, planned, empty) = {
+            let mut view = self.cluster_view(cluster);
+            self.follow(cluster, &mut view);
+            if !readiness.look(&view.indexed) {
+                return Ok(false);
+            }
+            // Heartbeats do not wait while a plan is made.
+            let running = self.look(Operators::without_ended);
+            view.round += 1;
+            let planned = view.indexed.plan(&running);
+            (running, planned, empty_offline_stores(&view.indexed))
+        };
+        for store_id in empty {
+            // The plan checks again on the latest state.
+            let plan = move |state: &PdState| Ok((plan_bury_store(state, store_id)?, ()));
+            cluster.mutate(plan).await?;
         }
-        bury(cluster, &view).await?;
-        // Heartbeats do not wait while a plan is made.
-        let running = self.look(Clone::clone);
-        let planned = plan(&view, &running);
         if planned.is_empty() {
             return Ok(running.iter().next().is_none());
         }
-        self.start(cluster, &mut view, planned).await?;
+        self.start(cluster, planned).await?;
         Ok(false)
     }
 }
@@ -168,21 +187,13 @@ pub(super) fn is_alone(cluster: &Cluster) -> bool {
     })
 }
 
-/// Marks empty offline stores as tombstone. A connected store must itself report that it is empty.
-async fn bury(cluster: &Cluster, view: &ClusterView) -> Result<()> {
+/// Returns the stores to mark as tombstone. A connected store must itself report that it is empty.
+fn empty_offline_stores(indexed: &IndexedView) -> Vec<u64> {
     let empty = |store: &&Store| {
         store.state == placement::StoreState::Offline
             && (store.reported_regions == 0 || !store.is_connected())
+            && indexed.regions_on(store.id) == 0
     };
-    for store in view.stores.values().filter(empty) {
-        let mut regions = view.regions.values();
-        if regions.any(|region| region.on_store(store.id).is_some()) {
-            continue;
-        }
-        let store_id = store.id;
-        // The plan checks again on the latest state.
-        let plan = move |state: &PdState| Ok((plan_bury_store(state, store_id)?, ()));
-        cluster.mutate(plan).await?;
-    }
-    Ok(())
+    let stores = indexed.view().stores.values();
+    stores.filter(empty).map(|store| store.id).collect()
 }
