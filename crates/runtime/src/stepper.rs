@@ -8,6 +8,7 @@
 //! those threads. The stepper must never start a thread or read a real clock.
 
 use std::{
+    collections::BTreeMap,
     future::Future,
     pin::pin,
     sync::{
@@ -100,13 +101,36 @@ struct Core {
     last_id: AtomicU64,
     /// Sorted by id, because dependencies that wake many tasks at once do so in arbitrary order.
     ready: Mutex<Vec<Ready>>,
+    /// The nanoseconds that the current step has taken; see [`Stepper::spend`].
+    spent: AtomicU64,
+    delays: Mutex<Delays>,
     /// The tasks of each runtime, the oldest first.
     groups: Mutex<Vec<Weak<Group>>>,
     trace: Mutex<Trace>,
     panics: Mutex<Vec<String>>,
 }
 
+/// The effects of steps that take time.
+#[derive(Default)]
+struct Delays {
+    /// Until when each task with a dedicated thread is busy, by its id.
+    busy: BTreeMap<u64, Instant>,
+    /// The tasks that become runnable at each instant.
+    waiting: BTreeMap<Instant, Vec<Ready>>,
+}
+
 impl Core {
+    /// Returns when the work of the current step ends, if it takes time.
+    fn step_end(&self) -> Option<Instant> {
+        let spent = self.spent.load(Ordering::Relaxed);
+        (spent > 0).then(|| self.time.now() + Duration::from_nanos(spent))
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let delayed = self.delays.lock().waiting.keys().next().copied();
+        delayed.into_iter().chain(self.timers.next_deadline()).min()
+    }
+
     fn take_in(&self, new: impl IntoIterator<Item = Ready>) {
         let mut ready = self.ready.lock();
         for one in new {
@@ -163,6 +187,8 @@ impl Stepper {
                 streams: root.fork(),
                 last_id: AtomicU64::new(MAIN),
                 ready: Mutex::default(),
+                spent: AtomicU64::new(0),
+                delays: Mutex::default(),
                 groups: Mutex::default(),
                 trace: Mutex::new(Trace {
                     steps: 0,
@@ -247,6 +273,9 @@ impl Stepper {
             let held = std::mem::take(&mut *group.stepper.process.held.lock());
             drop(held);
         }
+        self.core.spent.store(0, Ordering::Relaxed);
+        let delays = std::mem::take(&mut *self.core.delays.lock());
+        drop(delays);
         while !self.take_ready().is_empty() {}
     }
 
@@ -293,7 +322,21 @@ impl Stepper {
     /// Queues `runnable` for one step. Pools use this to run their tasks on the stepper.
     pub fn push(&self, runnable: Arc<dyn Runnable>) {
         let process = self.process.clone();
-        self.core.take_in([Ready { process, runnable }]);
+        let mut delays = self.core.delays.lock();
+        let busy = delays.busy.get(&runnable.trace_id()).copied();
+        let ready = Ready { process, runnable };
+        match busy.max(self.core.step_end()) {
+            Some(from) => delays.waiting.entry(from).or_default().push(ready),
+            None => self.core.take_in([ready]),
+        }
+    }
+
+    /// Makes the current step take `time` longer, as computation or a blocking call would. The
+    /// tasks that it wakes from now on run after that time, and so does its own task if that has a
+    /// dedicated thread. The clock does not move within a step.
+    pub fn spend(&self, time: Duration) {
+        let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        self.core.spent.fetch_add(nanos, Ordering::Relaxed);
     }
 
     /// Records the panic of a detached task. [`Stepper::block_on`] propagates it.
@@ -325,12 +368,7 @@ impl Stepper {
     pub fn advance(&self, d: Duration) {
         let target = self.core.time.now() + d;
         self.run_until_stalled();
-        while self
-            .core
-            .timers
-            .next_deadline()
-            .is_some_and(|at| at <= target)
-        {
+        while self.core.next_deadline().is_some_and(|at| at <= target) {
             self.jump_to_next_deadline();
             self.run_until_stalled();
         }
@@ -358,7 +396,7 @@ impl Stepper {
                     }
                 }
                 Step::Task => self.pass_on_panics(),
-                Step::None if self.core.timers.next_deadline().is_some() => {
+                Step::None if self.core.next_deadline().is_some() => {
                     self.jump_to_next_deadline();
                 }
                 Step::None => panic!(
@@ -372,6 +410,7 @@ impl Stepper {
     /// Picks a runnable task, or the main future if `main_ready`, and runs it unless it is the main
     /// future.
     fn step_or_main(&self, main_ready: bool) -> Step {
+        self.core.spent.store(0, Ordering::Relaxed);
         let chosen = loop {
             let mut ready = self.core.ready.lock();
             let count = ready.len() + usize::from(main_ready);
@@ -406,7 +445,12 @@ impl Stepper {
         );
         match chosen {
             Some(runnable) => {
+                let has_thread = runnable.thread().is_some();
                 runnable.run_once();
+                if let Some(end) = self.core.step_end().filter(|_| has_thread) {
+                    self.core.delays.lock().busy.insert(id, end);
+                }
+                self.core.spent.store(0, Ordering::Relaxed);
                 Step::Task
             }
             None => Step::Main,
@@ -414,14 +458,17 @@ impl Stepper {
     }
 
     fn jump_to_next_deadline(&self) {
-        if let Some(at) = self.core.timers.next_deadline() {
+        if let Some(at) = self.core.next_deadline() {
             self.move_time(at);
+            let due = self.core.delays.lock().waiting.remove(&at);
+            self.core.take_in(due.into_iter().flatten());
             self.core.timers.fire();
         }
     }
 
     fn move_time(&self, to: Instant) {
         self.core.time.advance_to(to);
+        self.core.delays.lock().busy.retain(|_, end| *end > to);
         self.core.trace.lock().steps_now = 0;
     }
 

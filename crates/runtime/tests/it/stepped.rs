@@ -347,3 +347,29 @@ fn stepper_shutdown_drops_the_tasks_of_all_runtimes() {
     assert_eq!(Arc::strong_count(&held), 1);
     assert!(!stepper.step());
 }
+
+#[test]
+fn spent_time_delays_the_task_itself_and_the_tasks_that_it_wakes() {
+    let stepper = Stepper::new(0);
+    let Runtime { clock, spawner, .. } = stepper.runtime();
+    let start = clock.now();
+    let elapsed = move || clock.now() - start;
+    let (early, late) = (oneshot::channel::<()>(), oneshot::channel::<()>());
+    let woken = [early.1, late.1].map(|signal| {
+        let elapsed = elapsed.clone();
+        spawner.spawn(signal.map(move |_| elapsed()))
+    });
+    stepper.run_until_stalled();
+    let own = stepper.clone();
+    let worker = spawner.spawn_dedicated("worker", async move {
+        drop(early.0);
+        own.spend(SECOND);
+        drop(late.0);
+        own.spend(SECOND);
+        yield_once().await;
+        elapsed()
+    });
+    let times = woken.map(|task| stepper.block_on(task).unwrap());
+    assert_eq!(times, [Duration::ZERO, SECOND]);
+    assert_eq!(stepper.block_on(worker).unwrap(), 2 * SECOND);
+}
