@@ -32,11 +32,11 @@ pub use flow_control::FlowControl;
 pub use get_runs::{GetCommand, RawGetCommand, Readiness, RunConsumer};
 pub use limits::Limits;
 pub use memory::{Delivery, MemoryQuota};
-pub use mvcc::{KvPair, ValueEntry};
+pub use mvcc::{KvPair, Row, ValueEntry};
 pub use raw::{
     CasRequest, CasResult, CausalTs, Checksum, RawKvPair, RawScanRequest, TsoSource, expiry_filter,
 };
-pub use reads::ScanOptions;
+pub use reads::{ScanOptions, ScanRows};
 pub use storage::Storage;
 pub use txn::command::{TxnCommand, WriteCommand};
 pub use txn::commands::{

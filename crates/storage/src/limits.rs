@@ -168,11 +168,16 @@ pub(crate) fn lock_bytes(lock: &LockInfo) -> usize {
 pub(crate) fn pair_bytes(pair: &Result<KvPair>) -> usize {
     match pair {
         Ok((key, entry)) => key.len() + entry.value.len(),
-        Err(Error::Mvcc(mvcc::Error::KeyIsLocked(lock))) => lock_bytes(lock),
-        Err(Error::Mvcc(mvcc::Error::WriteConflict { key, primary, .. })) => {
-            key.len() + primary.len()
-        }
-        Err(_) => 0,
+        Err(error) => error_bytes(error),
+    }
+}
+
+/// Returns the bytes that the error of one key takes in a result.
+pub(crate) fn error_bytes(error: &Error) -> usize {
+    match error {
+        Error::Mvcc(mvcc::Error::KeyIsLocked(lock)) => lock_bytes(lock),
+        Error::Mvcc(mvcc::Error::WriteConflict { key, primary, .. }) => key.len() + primary.len(),
+        _ => 0,
     }
 }
 
@@ -181,6 +186,8 @@ pub(crate) fn pair_bytes(pair: &Result<KvPair>) -> usize {
 pub(crate) struct ReadBudget {
     limit: usize,
     used: usize,
+    /// The bytes that are charged to the quota, which may be ahead of `used`.
+    charged: usize,
     quota: MemoryQuota,
     memory: Option<MemoryLease>,
 }
@@ -190,6 +197,7 @@ impl ReadBudget {
         Self {
             limit: limits.max_read_size.load(Ordering::Relaxed),
             used: 0,
+            charged: 0,
             quota: quota.clone(),
             memory: None,
         }
@@ -202,13 +210,22 @@ impl ReadBudget {
         if self.used > self.limit {
             return Err(Error::ReadTooLarge { limit: self.limit });
         }
-        match &mut self.memory {
-            Some(memory) => memory.grow(bytes),
-            None => {
-                self.memory = Some(self.quota.take(bytes)?);
-                Ok(())
-            }
+        if self.used <= self.charged {
+            return Ok(());
         }
+        // All threads share the quota's counter, so a long result charges ahead if it can.
+        let needed = self.used - self.charged;
+        let ahead = (self.charged / 8).min(self.limit - self.used);
+        self.charge(needed + ahead).or_else(|_| self.charge(needed))
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<()> {
+        match &mut self.memory {
+            Some(memory) => memory.grow(bytes)?,
+            None => self.memory = Some(self.quota.take(bytes)?),
+        }
+        self.charged += bytes;
+        Ok(())
     }
 }
 

@@ -19,15 +19,15 @@ use kv::{Engine, Snapshot as _, SnapshotContext};
 use kvproto::kvrpcpb::{Context, LockInfo};
 use lock_manager::LockManager;
 use mvcc::{
-    Direction, KvPair, PointGetter, ReadView, ReplicaRead, ScannedLocks, Scanner, SnapshotReader,
-    Statistics, Stop, ValueEntry,
+    Direction, KvPair, PointGetter, ReadView, ReplicaRead, Row, ScannedLocks, Scanner,
+    SnapshotReader, Statistics, Stop, ValueEntry,
 };
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp, TsSet};
 
 use crate::api::check_txn_range;
 use crate::get_runs::GetCommand;
-use crate::limits::{check_key_range, lock_bytes, pair_bytes, request_bytes};
+use crate::limits::{check_key_range, error_bytes, lock_bytes, pair_bytes, request_bytes};
 use crate::txn::leader_view::to_leader;
 use crate::{Error, Result, Storage, statistics};
 
@@ -53,6 +53,25 @@ pub struct ScanOptions {
     pub reverse: bool,
     /// Returns only every n-th pair, and every locked key. Zero and one return all pairs.
     pub sample_step: usize,
+}
+
+/// Collects the result of [`Storage::scan_into`].
+pub trait ScanRows: Default + Send + 'static {
+    /// Adds the next row.
+    fn push_row(&mut self, row: Row<'_>);
+
+    /// Adds the `KeyIsLocked` error of the next key.
+    fn push_locked(&mut self, error: Error);
+}
+
+impl ScanRows for Vec<Result<KvPair>> {
+    fn push_row(&mut self, row: Row<'_>) {
+        self.push(Ok(row.to_pair()));
+    }
+
+    fn push_locked(&mut self, error: Error) {
+        self.push(Err(error));
+    }
 }
 
 /// Returns the read parameters of a request with `ctx` at `ts`.
@@ -237,6 +256,22 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         ts: TimeStamp,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<Vec<Result<KvPair>>>> + Send + 'static + use<E, L, F> {
+        self.scan_into(ctx, (start, end), options, ts, tracker)
+    }
+
+    /// Like [`Storage::scan`], but lends each row to a new `R` instead of copying it.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`Storage::scan`].
+    pub fn scan_into<R: ScanRows>(
+        &self,
+        ctx: Context,
+        (start, end): (Key, Option<Key>),
+        options: ScanOptions,
+        ts: TimeStamp,
+        tracker: TrackerHandle,
+    ) -> impl Future<Output = Result<R>> + Send + 'static + use<R, E, L, F> {
         const KIND: &str = CommandKind::Scan.name();
         let this = self.clone();
         let keys = options.limit.saturating_mul(options.sample_step.max(1));
@@ -249,7 +284,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             this.begin_reading_at(span, ts, KIND)?;
             this.check_memory_lock_range(&ctx, ts, range)?;
             if options.limit == 0 {
-                return Ok(Vec::new());
+                return Ok(R::default());
             }
             let view = ReadView {
                 key_only: options.key_only,
@@ -268,37 +303,38 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 Direction::Forward
             };
             let mut scanner = Scanner::new(snapshot, view, direction, (lower, upper))?;
-            let pairs = this.collect_pairs(&mut scanner, options).await;
+            let rows = this.collect_rows(&mut scanner, options).await;
             statistics::record(KIND, &scanner.take_statistics(), &tracker);
             this.end_reading_at(span, ts)?;
-            pairs
+            rows
         })
     }
 
-    async fn collect_pairs<S: kv::Snapshot>(
+    async fn collect_rows<S: kv::Snapshot, R: ScanRows>(
         &self,
         scanner: &mut Scanner<S>,
         options: ScanOptions,
-    ) -> Result<Vec<Result<KvPair>>> {
+    ) -> Result<R> {
         let step = options.sample_step.max(1);
         let mut budget = self.read_budget();
-        let mut pairs = Vec::new();
-        let mut found = 0usize;
+        let (mut rows, mut missing) = (R::default(), options.limit);
+        // The rows to skip before the next sample.
+        let mut skip = 0;
         let mut turn = SCAN_YIELD_KEYS;
-        while pairs.len() < options.limit {
-            let mut add = |pair| {
-                let taken = budget.take(pair_bytes(&pair));
-                pairs.push(pair);
-                match taken.is_ok() && pairs.len() < options.limit {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(taken),
-                }
-            };
+        while missing > 0 {
             let stop = scanner.lend(&mut turn, |row| {
-                found += 1;
-                match (found - 1).is_multiple_of(step) {
-                    true => add(Ok(row.to_pair())),
-                    false => ControlFlow::Continue(()),
+                if skip > 0 {
+                    skip -= 1;
+                    return ControlFlow::Continue(());
+                }
+                (skip, missing) = (step - 1, missing - 1);
+                if let Err(error) = budget.take(row.key.len() + row.value.len()) {
+                    return ControlFlow::Break(Err(error));
+                }
+                rows.push_row(row);
+                match missing {
+                    0 => ControlFlow::Break(Ok(())),
+                    _ => ControlFlow::Continue(()),
                 }
             });
             match stop {
@@ -311,12 +347,15 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 // A locked key is always returned and does not count for sampling: the client must
                 // resolve it to learn its value.
                 Err(error) if error.is_key_locked() => {
-                    add(Err(Error::from(error))).break_value().transpose()?;
+                    let error = Error::from(error);
+                    budget.take(error_bytes(&error))?;
+                    rows.push_locked(error);
+                    missing -= 1;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(pairs)
+        Ok(rows)
     }
 
     fn scan_bounds(
