@@ -19,6 +19,7 @@ mod raw;
 mod replicas;
 pub mod rpc_table;
 mod rpcs;
+mod scan_rows;
 mod service;
 mod slow_log;
 mod slow_score;

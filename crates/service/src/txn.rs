@@ -26,6 +26,7 @@ use txn_types::{Key, TimeStamp};
 
 use crate::errors;
 use crate::message::{Request, Response, respond};
+use crate::scan_rows::EncodedRows;
 
 /// Converts a `KvGet` request into a storage command.
 pub(crate) fn get_command(mut req: GetRequest, tracker: TrackerHandle) -> GetCommand {
@@ -138,10 +139,10 @@ pub(crate) fn future_scan<E: Engine, L: LockManager, F: KvFormat>(
     let version = TimeStamp::from(req.get_version());
     let start = Key::from_raw(req.get_start_key());
     let end = bound(req.get_end_key());
-    let read = storage.scan(req.take_context(), start, end, options, version, tracker);
+    let read = storage.scan_into(req.take_context(), (start, end), options, version, tracker);
     async move {
-        respond(region_id, read.await, |resp: &mut ScanResponse, found| {
-            resp.set_pairs(pairs(region_id, found));
+        respond(region_id, read.await, |resp, rows: EncodedRows| {
+            rows.fill(resp, region_id);
         })
     }
 }
