@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, EngineStats, Error, IterOptions, Iterable, KvEngine,
-    Peekable, ReadOptions, Result, Snapshot, Verdict, WriteBatch, WriteOptions,
+    Peekable, ReadOptions, Result, Snapshot, Verdict, WriteBatch, WriteOptions, WritePressure,
 };
 use parking_lot::RwLock;
 
@@ -47,6 +47,7 @@ pub(crate) struct Shared {
     writes: AtomicU64,
     failing: AtomicBool,
     full: AtomicBool,
+    pressure: RwLock<Option<WritePressure>>,
     /// One in this many cache-only reads misses; 0 means never.
     miss_every: AtomicU64,
     /// Number of cache-only reads.
@@ -86,6 +87,7 @@ impl MemEngine {
             writes: AtomicU64::new(0),
             failing: AtomicBool::new(false),
             full: AtomicBool::new(false),
+            pressure: RwLock::default(),
             miss_every: AtomicU64::new(0),
             memory_reads: AtomicU64::new(0),
             filters: Default::default(),
@@ -125,6 +127,11 @@ impl MemEngine {
     /// Sets whether every write and sync fails because the disk is full.
     pub fn fill_disk(&self, full: bool) {
         self.shared.full.store(full, Ordering::SeqCst);
+    }
+
+    /// Sets the compaction backlog that the engine reports. It does not delay writes.
+    pub fn set_write_pressure(&self, pressure: Option<WritePressure>) {
+        *self.shared.pressure.write() = pressure;
     }
 
     /// Makes one in `reads` cache-only point reads and seeks ([`ReadOptions::only_cached`]) fail as
@@ -403,6 +410,10 @@ impl KvEngine for MemEngine {
 
     fn approximate_keys(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
         Ok(self.shared.state.read().store.measure(cf, start, end).0)
+    }
+
+    fn write_pressure(&self) -> Option<WritePressure> {
+        self.shared.pressure.read().clone()
     }
 
     fn disk_usage(&self) -> Result<u64> {
