@@ -317,6 +317,7 @@ impl<L: RaftLog> Peer<L> {
     /// Ends the lease as soon as raft-rs has ended the leader's term. The next round would be too
     /// late: a peer skips rounds while apply is stuck, but releases followers that probe it.
     pub(super) fn end_lease_if_deposed(&mut self) {
+        fail_point!("raftstore_lease_ends_in_next_round", |_| ());
         let leads_in = self.is_leader().then(|| self.term());
         if self.role.led.is_some() && self.role.led != leads_in {
             self.lease.end();

@@ -39,6 +39,12 @@ fn applies(cluster: &mut Cluster, store_id: u64) {
     cluster.report_applied(store_id);
 }
 
+fn apply_all(cluster: &mut Cluster, store_id: u64) {
+    while !cluster.nodes[&store_id].submitted.lock().is_empty() {
+        applies(cluster, store_id);
+    }
+}
+
 #[test]
 fn region_keeps_committing_during_async_apply() {
     let mut cluster = led_by_store_1();
@@ -118,4 +124,34 @@ fn peer_is_not_destroyed_during_async_apply() {
     assert_eq!(found.lock().take(), Some(Ok(Some(b"1".to_vec()))));
     let applied = |cluster: &mut Cluster, id| cluster.store(id).peer(1).unwrap().applied();
     assert_eq!(applied(&mut cluster, 3), applied(&mut cluster, 1));
+}
+
+/// raft-rs reads all unapplied entries into memory at each campaign.
+#[test]
+fn peer_with_a_full_apply_queue_does_not_campaign() {
+    let config = Config {
+        apply_apart_bytes: 1,
+        apply_max_bytes: 1,
+        ..Config::default()
+    };
+    let mut cluster = Cluster::with_async_apply(3, 3, config, 1);
+    cluster.store(1).wake(1).unwrap().campaign();
+    cluster.run(1);
+    cluster.live(3);
+    // Store 2 never runs the task of the first write, and the second one fills its queue.
+    for key in ["a", "b"] {
+        cluster.put(1, 1, key, "1");
+        for _ in 0..4 {
+            tick(&mut cluster, 1);
+            apply_all(&mut cluster, 1);
+            apply_all(&mut cluster, 3);
+        }
+    }
+    let campaigns = |cluster: &mut Cluster| {
+        cluster.tick(&[2], 40);
+        cluster.store(2).peer(1).unwrap().leader().is_none()
+    };
+    assert!(!campaigns(&mut cluster));
+    apply_all(&mut cluster, 2);
+    assert!(campaigns(&mut cluster));
 }
