@@ -197,6 +197,11 @@ impl PdInstance {
         Ok(ids.take_ids().into())
     }
 
+    /// Records a finished split into `regions`.
+    pub async fn report_split(&self, regions: Vec<Region>) -> Result<()> {
+        self.service.take_split(regions).await
+    }
+
     /// Handles a store heartbeat.
     pub async fn store_heartbeat(&self, stats: StoreStats) -> Result<()> {
         let mut request = StoreHeartbeatRequest::default();

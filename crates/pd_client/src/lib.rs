@@ -17,4 +17,5 @@ mod tso_stream;
 pub use client::{BoxFuture, PdClient, ReconnectHandler, RegionHeartbeatHandler, RegionWithLeader};
 pub use config::Config;
 pub use error::{Error, Result};
+pub use outbox::HeartbeatOutbox;
 pub use rpc_client::RpcClient;

@@ -11,7 +11,7 @@ use protobuf::Message as _;
 /// The newest heartbeat of each region, and the queue of regions whose heartbeat is still to be
 /// sent.
 #[derive(Default)]
-pub(crate) struct HeartbeatOutbox {
+pub struct HeartbeatOutbox {
     /// Stored encoded, which takes a tenth of the memory.
     newest: HashMap<u64, Vec<u8>>,
     order: VecDeque<u64>,
@@ -20,7 +20,7 @@ pub(crate) struct HeartbeatOutbox {
 
 impl HeartbeatOutbox {
     /// Replaces the region's heartbeat.
-    pub(crate) fn put(&mut self, heartbeat: RegionHeartbeatRequest) {
+    pub fn put(&mut self, heartbeat: RegionHeartbeatRequest) {
         let region_id = heartbeat.get_region().get_id();
         let encoded = heartbeat.write_to_bytes().expect("no field is required");
         self.newest.insert(region_id, encoded);
@@ -28,26 +28,33 @@ impl HeartbeatOutbox {
     }
 
     /// Drops a region.
-    pub(crate) fn forget(&mut self, region_id: u64) {
+    pub fn forget(&mut self, region_id: u64) {
         self.newest.remove(&region_id);
-        if self.unsent.remove(&region_id) {
-            self.order.retain(|id| *id != region_id);
-        }
+    }
+
+    /// Returns the regions that have a heartbeat, in ascending order.
+    pub fn regions(&self) -> Vec<u64> {
+        let mut ids: Vec<u64> = self.newest.keys().copied().collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Returns the next heartbeat to send.
-    pub(crate) fn next(&mut self) -> Option<RegionHeartbeatRequest> {
-        let region_id = self.order.pop_front()?;
-        self.unsent.remove(&region_id);
-        let decoded = RegionHeartbeatRequest::parse_from_bytes(self.newest.get(&region_id)?);
-        Some(decoded.expect("it was encoded here"))
+    pub fn pop(&mut self) -> Option<RegionHeartbeatRequest> {
+        loop {
+            let region_id = self.order.pop_front()?;
+            self.unsent.remove(&region_id);
+            // The region may have been dropped since it was queued.
+            if let Some(encoded) = self.newest.get(&region_id) {
+                let decoded = RegionHeartbeatRequest::parse_from_bytes(encoded);
+                return Some(decoded.expect("it was encoded here"));
+            }
+        }
     }
 
     /// Queues all heartbeats again for a new stream, whose PD may have received none.
-    pub(crate) fn restart(&mut self) {
-        let mut ids: Vec<u64> = self.newest.keys().copied().collect();
-        ids.sort_unstable();
-        for id in ids {
+    pub fn restart(&mut self) {
+        for id in self.regions() {
             self.mark(id);
         }
     }
@@ -71,7 +78,7 @@ mod tests {
     }
 
     fn drain(outbox: &mut HeartbeatOutbox) -> Vec<(u64, u64)> {
-        std::iter::from_fn(|| outbox.next())
+        std::iter::from_fn(|| outbox.pop())
             .map(|heartbeat| (heartbeat.get_region().get_id(), heartbeat.get_term()))
             .collect()
     }

@@ -77,7 +77,7 @@ async fn run_heartbeats(inner: &Inner, connection: &Connection) -> grpcio::Resul
     inner.outbox.lock().restart();
     let send = async {
         loop {
-            let waiting = std::iter::from_fn(|| inner.outbox.lock().next());
+            let waiting = std::iter::from_fn(|| inner.outbox.lock().pop());
             let waiting = waiting.map(|heartbeat| Ok((heartbeat, WriteFlags::default())));
             sink.send_all(&mut stream::iter(waiting)).await?;
             inner.outbox_bell.wait().await;

@@ -1,5 +1,5 @@
-//! The gRPC threads: one environment for the whole node. Must never: stop before the calls that run
-//! on them.
+//! The gRPC threads: one environment for the whole node, and one for its peer port if it has one.
+//! Must never: stop before the calls that run on them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +24,14 @@ pub(crate) struct GrpcThreads {
 
 impl GrpcThreads {
     pub(crate) fn new(count: usize) -> GrpcThreads {
+        GrpcThreads::named("grpc", count)
+    }
+
+    pub(crate) fn named(name: &str, count: usize) -> GrpcThreads {
         // Each thread holds the closure, and with it the sender, until it exits.
         let (held, ended) = mpsc::channel::<()>(0);
         let env = EnvBuilder::new()
-            .name_prefix("grpc")
+            .name_prefix(name)
             .cq_count(count)
             .before_stop(move || {
                 let _ = &held;

@@ -33,6 +33,8 @@ const MAX_TS_SYNC_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a request beyond the `max_ts` limit waits for the TSO. On timeout the current limit
 /// applies.
 const MAX_TS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The region heartbeats that are built before they are queued. They age and take memory meanwhile.
+const REGIONS_PAGE: usize = 512;
 
 /// The heartbeat intervals in milliseconds; they can change online.
 #[derive(Debug)]
@@ -75,8 +77,8 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) store_id: u64,
     /// The source of store statistics and region state.
     pub(crate) regions: N,
-    /// The directory whose file system holds the data.
-    pub(crate) data_dir: PathBuf,
+    /// The directory whose file system holds the data, if there is one.
+    pub(crate) data_dir: Option<PathBuf>,
     /// Space that the store may use; 0 for the whole disk.
     pub(crate) capacity: u64,
     /// The heartbeat intervals, read after each heartbeat.
@@ -171,8 +173,9 @@ impl<N: NodeEngine> Heartbeats<N> {
             0
         });
         stats.set_used_size(used);
-        match sys::disk_space(&self.data_dir) {
-            Ok(space) => {
+        match self.data_dir.as_deref().map(sys::disk_space) {
+            None => {}
+            Some(Ok(space)) => {
                 let capacity = match self.capacity {
                     0 => space.capacity,
                     set => set.min(space.capacity),
@@ -180,7 +183,7 @@ impl<N: NodeEngine> Heartbeats<N> {
                 stats.set_capacity(capacity);
                 stats.set_available(capacity.saturating_sub(used).min(space.available));
             }
-            Err(error) => {
+            Some(Err(error)) => {
                 tracing::warn!(%error, "failed to read the free space of the data directory")
             }
         }
@@ -200,16 +203,29 @@ impl<N: NodeEngine> Heartbeats<N> {
         let mut last = self.runtime.clock.unix_millis() / 1000;
         loop {
             let now = self.runtime.clock.unix_millis() / 1000;
-            for mut report in self.regions.region_reports(None).await {
-                report.mut_interval().set_start_timestamp(last);
-                report.mut_interval().set_end_timestamp(now);
-                if let Err(error) = self.pd.region_heartbeat(report) {
-                    tracing::warn!(%error, "failed to send region heartbeat");
-                }
+            if self.regions.store_meta().is_none() {
+                self.send_region_heartbeats(None, (last, now)).await;
+            }
+            for page in self.regions.led_regions().chunks(REGIONS_PAGE) {
+                self.send_region_heartbeats(Some(page.to_vec()), (last, now))
+                    .await;
+                // The region event may have been handled before the heartbeat was queued.
+                let lost = page.iter().filter(|id| !self.regions.leads(**id));
+                lost.for_each(|region_id| self.pd.forget_region(*region_id));
             }
             last = now;
             if !self.pause(self.intervals.region()).await {
                 return;
+            }
+        }
+    }
+
+    async fn send_region_heartbeats(&self, of: Option<Vec<u64>>, (start, end): (u64, u64)) {
+        for mut report in self.regions.region_reports(of).await {
+            report.mut_interval().set_start_timestamp(start);
+            report.mut_interval().set_end_timestamp(end);
+            if let Err(error) = self.pd.region_heartbeat(report) {
+                tracing::warn!(%error, "failed to send region heartbeat");
             }
         }
     }

@@ -32,6 +32,7 @@ pub mod signal;
 mod status;
 mod storage_builder;
 mod sys;
+mod wiring;
 
 pub use bootstrap::Identity;
 pub use builder::{BuilderFactory, GrpcBuilderFactory, ServiceFactory};
@@ -41,11 +42,12 @@ pub use engines::{Engines, OpenPd, ResizeCache, RocksEngines};
 pub use error::{Error, Result};
 pub use node::{Addrs, Node, NodeBuilder};
 pub use node_engine::{EngineContext, NodeEngine, RegionEvent};
-pub use raft_engine::{replicated, replicated_on};
+pub use raft_engine::{PdSplitIds, replicated, replicated_on};
 pub use raft_transport::{RaftClient, RaftReports, SnapshotEnd};
 pub use server::{Server, ServerOptions};
 pub use status::HeapProfiler;
 pub use sys::raise_open_file_limit;
+pub use wiring::PdWiring;
 
 /// The TiKV release whose behaviour clients can rely on; they select features by this version.
 pub const COMPATIBLE_VERSION: &str = "8.5.5";

@@ -7,6 +7,7 @@ mod components;
 mod duplicate_store;
 mod embedded_pd;
 mod first_region;
+mod peer_port;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

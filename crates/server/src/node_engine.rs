@@ -223,6 +223,11 @@ pub trait NodeEngine: Engine {
         Vec::new()
     }
 
+    /// Returns whether this store leads a replicated region.
+    fn leads(&self, region_id: u64) -> bool {
+        self.led_regions().contains(&region_id)
+    }
+
     /// Starts to compare the replicas of a region that this store leads. Returns `None` if regions
     /// are not replicated.
     fn check_consistency(

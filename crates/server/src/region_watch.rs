@@ -37,15 +37,32 @@ const SPLIT_REPORT_MAX: Duration = Duration::from_secs(1);
 
 /// The task that handles region events and operator steps.
 pub(crate) struct RegionWatch<N: NodeEngine, F: KvFormat> {
-    pub(crate) storage: Storage<N, Detector, F>,
-    pub(crate) detector: Detector,
-    pub(crate) pd: Arc<dyn PdClient>,
-    pub(crate) runtime: Runtime,
-    pub(crate) shutdown: Shutdown,
-    pub(crate) rejected: Arc<RejectedSteps>,
+    storage: Storage<N, Detector, F>,
+    detector: Detector,
+    pd: Arc<dyn PdClient>,
+    runtime: Runtime,
+    shutdown: Shutdown,
+    rejected: Arc<RejectedSteps>,
 }
 
 impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
+    pub(crate) fn new(
+        storage: &Storage<N, Detector, F>,
+        detector: &Detector,
+        pd: Arc<dyn PdClient>,
+        runtime: &Runtime,
+        shutdown: Shutdown,
+    ) -> Self {
+        RegionWatch {
+            storage: storage.clone(),
+            detector: detector.clone(),
+            pd,
+            runtime: runtime.clone(),
+            shutdown,
+            rejected: Arc::default(),
+        }
+    }
+
     /// Handles events until the node stops.
     pub(crate) fn start(self, mut events: UnboundedReceiver<RegionEvent>) {
         let first = match events.next().now_or_never() {
@@ -134,8 +151,7 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
                 RegionEvent::Left { region_id } => {
                     unsynced.remove(&region_id);
                     self.rejected.forget(region_id);
-                    // A new PD leader would take the last heartbeat for a current one.
-                    self.pd.forget_region(region_id);
+                    self.forget_heartbeat(region_id);
                     self.on_leader_lost(region_id);
                     self.detector.region_changed(region_id, Role::Follower);
                 }
@@ -172,6 +188,12 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
                 tracing::warn!(%error, "failed to send region heartbeat");
             }
         }
+    }
+
+    /// A new PD leader would take the last heartbeat for a current one.
+    fn forget_heartbeat(&self, region_id: u64) {
+        fail::fail_point!("server_stale_heartbeat_kept", |_| ());
+        self.pd.forget_region(region_id);
     }
 
     fn on_leader_lost(&self, region_id: u64) {

@@ -194,7 +194,7 @@ impl Service {
         Ok(ReportSplitResponse::default())
     }
 
-    async fn take_split(&self, regions: Vec<metapb::Region>) -> Result<()> {
+    pub(crate) async fn take_split(&self, regions: Vec<metapb::Region>) -> Result<()> {
         let count = regions.len();
         let plan = move |state: &PdState| Ok((state.plan_split_done(&regions)?, ()));
         self.shared.cluster.mutate(plan).await?;

@@ -386,6 +386,7 @@ impl Config {
         server.grpc_memory_pool_quota = ReadableSize(plan.grpc);
         server.grpc_concurrency = self.server.grpc_threads();
         server.advertise_addr = self.server.advertised().to_owned();
+        server.advertise_peer_addr = self.server.advertised_peer().to_owned();
         server.advertise_status_addr = self.server.advertised_status().to_owned();
         config
     }

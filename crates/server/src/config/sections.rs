@@ -161,6 +161,12 @@ pub struct ServerConfig {
     /// gRPC address advertised to clients and other stores. If empty, `server.addr` is used. Set it
     /// when `server.addr` is a wildcard address or clients connect through NAT.
     pub advertise_addr: String,
+    /// Address of a second gRPC port for other stores, with its own threads, so that client load
+    /// cannot delay Raft messages and liveness heartbeats. If empty, other stores use
+    /// `server.addr`. Worthwhile from about 8 CPUs on.
+    pub peer_addr: String,
+    /// Address of that port advertised to other stores. If empty, `server.peer-addr` is used.
+    pub advertise_peer_addr: String,
     /// Address on which the HTTP status server listens. If empty, the status server is disabled.
     pub status_addr: String,
     /// Status server address advertised to PD. If empty, `server.status-addr` is used, or no
@@ -215,6 +221,8 @@ impl Default for ServerConfig {
         ServerConfig {
             addr: "127.0.0.1:20160".to_owned(),
             advertise_addr: String::new(),
+            peer_addr: String::new(),
+            advertise_peer_addr: String::new(),
             status_addr: "127.0.0.1:20180".to_owned(),
             advertise_status_addr: String::new(),
             grpc_concurrency: 0,
@@ -242,6 +250,39 @@ impl ServerConfig {
             &self.addr
         } else {
             &self.advertise_addr
+        }
+    }
+
+    /// Returns the advertised address of the port for other stores; empty if there is none.
+    pub fn advertised_peer(&self) -> &str {
+        match self.advertise_peer_addr.as_str() {
+            "" => &self.peer_addr,
+            set => set,
+        }
+    }
+
+    fn validate_peer_port(&self, problems: &mut Vec<Problem>) {
+        const KEY: &str = "server.advertise-peer-addr";
+        address(
+            problems,
+            "server.peer-addr",
+            &self.peer_addr,
+            Empty::Allowed,
+        );
+        check_advertised(problems, KEY, &self.advertise_peer_addr, &self.peer_addr);
+        if self.peer_addr.is_empty() && !self.advertise_peer_addr.is_empty() {
+            problems.push(Problem::new(
+                KEY,
+                &self.advertise_peer_addr,
+                "needs server.peer-addr",
+            ));
+        }
+        if self.peer_addr == self.addr && !self.addr.ends_with(":0") && !self.addr.is_empty() {
+            problems.push(Problem::new(
+                "server.peer-addr",
+                &self.peer_addr,
+                "must differ from server.addr",
+            ));
         }
     }
 
@@ -285,6 +326,7 @@ impl ServerConfig {
 
     pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
         address(problems, "server.addr", &self.addr, Empty::Rejected);
+        self.validate_peer_port(problems);
         address(
             problems,
             "server.status-addr",

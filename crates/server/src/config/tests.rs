@@ -181,6 +181,21 @@ fn wildcard_address_is_not_advertised() {
 }
 
 #[test]
+fn peer_port_needs_an_address_of_its_own_that_can_be_dialed() {
+    for (setting, key) in [
+        ("peer-addr = '127.0.0.1:20160'", "server.peer-addr"),
+        ("peer-addr = '0.0.0.0:20170'", "server.advertise-peer-addr"),
+        ("advertise-peer-addr = 'a:1'", "server.advertise-peer-addr"),
+    ] {
+        let problems = loaded(&format!("[server]\n{setting}")).config.validate();
+        assert!(
+            matches!(&problems[..], [it] if it.key == key),
+            "{problems:?}"
+        );
+    }
+}
+
+#[test]
 fn unsupported_encryption_and_engine_are_rejected() {
     for text in [
         "[security.encryption]\ndata-encryption-method = \"aes128-ctr\"\n",

@@ -29,6 +29,7 @@ use yatp::Pool;
 
 use super::embedded_pd::{EmbeddedPd, Standby};
 use super::first_region::wait_for_split;
+use super::peer_port::PeerPort;
 use super::{Addrs, NodeBuilder, duplicate_store};
 use crate::bootstrap::{Identity, bootstrap};
 use crate::builder::ServiceFactory;
@@ -70,6 +71,7 @@ pub(super) struct Components {
     heartbeats: Option<(ShutdownTrigger, Shutdown)>,
     gc: Option<GarbageCollection>,
     server: Option<Server>,
+    peer_port: Option<PeerPort>,
     /// Stops the outgoing Raft transport.
     transport: Option<ShutdownTrigger>,
     threads: GrpcThreads,
@@ -103,6 +105,7 @@ impl Components {
             heartbeats: None,
             gc: None,
             server: None,
+            peer_port: None,
             transport: None,
             threads,
             pools: Vec::new(),
@@ -141,6 +144,7 @@ impl Components {
         }
         self.register_log_changes(&config, log);
         let reserved = Reservation::new("server.addr", &config.server.addr)?;
+        self.peer_port = PeerPort::reserve(&config.server)?;
         let mut addrs = Addrs {
             advertised: net::advertised(config.server.advertised(), reserved.addr()),
             listen: Some(reserved.addr()),
@@ -156,6 +160,9 @@ impl Components {
         self.state.engine.store(true, Ordering::Relaxed);
         let format = config.storage.format();
         let mut store = store_description(&config, &addrs, started);
+        if let Some(port) = &self.peer_port {
+            store.set_peer_address(port.advertised.clone());
+        }
         let mut identity = bootstrap(&engine, pd.as_ref(), &mut store, format).await?;
         self.reject_duplicate_store(&identity, pd.as_ref()).await?;
         let concurrency = self.concurrency_manager(&config, pd.as_ref()).await?;
@@ -163,6 +170,10 @@ impl Components {
         let (trigger, transport) = shutdown_pair();
         self.transport = Some(trigger);
         let (events, event_rx) = unbounded();
+        let peer_threads = self
+            .peer_port
+            .as_ref()
+            .map_or(&self.threads, |it| &it.threads);
         let regions = open(EngineContext {
             engine,
             identity: identity.clone(),
@@ -174,7 +185,7 @@ impl Components {
             events,
             data_dir: self.data_dir.path().to_owned(),
             security: self.security.clone(),
-            env: Arc::downgrade(&self.threads.env()),
+            env: Arc::downgrade(&peer_threads.env()),
             transport,
             snapshots: self.snapshot_limits(&config),
         })?;
@@ -476,7 +487,7 @@ impl Components {
         let heartbeats = Heartbeats {
             store_id: identity.store_id,
             regions: regions.clone(),
-            data_dir: self.data_dir.path().to_owned(),
+            data_dir: Some(self.data_dir.path().to_owned()),
             capacity: raftstore.capacity.0,
             intervals: intervals.clone(),
             concurrency: concurrency.clone(),
@@ -516,21 +527,13 @@ impl Components {
         let reads = self.pool("unified-read", config.readpool.threads())?;
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
-        services.push(pessimistic::service(&detector));
         services.push(self.debug_service(config, &storage_builder));
         self.collect_garbage::<N, F>(config, &storage_builder)?;
         let regions = storage_builder.regions.clone();
         let pd = storage_builder.pd.clone();
         let storage = storage_builder.storage::<F>(reads, commands, &settings, &self.runtime)?;
-        let watch = RegionWatch {
-            storage: storage.clone(),
-            detector: detector.clone(),
-            pd,
-            runtime: self.runtime.clone(),
-            shutdown: self.heartbeat_shutdown(),
-            rejected: Arc::default(),
-        };
-        watch.start(event_rx);
+        let shutdown = self.heartbeat_shutdown();
+        RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
         let changed = storage.clone();
         self.state
             .config()
@@ -548,7 +551,7 @@ impl Components {
         }
         pessimistic::apply(&config.pessimistic_txn(), &storage, &detector);
         let changed = storage.clone();
-        let online = self.state.config();
+        let (online, served_detector) = (self.state.config(), detector.clone());
         online.register_prefix("pessimistic-txn.", move |config| {
             pessimistic::apply(&config.pessimistic_txn(), &changed, &detector);
         });
@@ -556,23 +559,7 @@ impl Components {
             cluster_id: identity.cluster_id,
             store_id: identity.store_id,
         };
-        let mut more = services;
-        if let Some(liveness) = regions.liveness() {
-            let clock = self.runtime.clock.clone();
-            let liveness_factory =
-                move || liveness_service(liveness.clone(), identity, clock.clone());
-            more.push(Box::new(liveness_factory));
-        }
-        let options = ServerOptions {
-            config: config.server.clone(),
-            memory_quota: config.memory_plan().grpc,
-            addr,
-            security: self.security.clone(),
-            more,
-            slow_log: self.slow_log.clone(),
-        };
-        let runtime = &self.runtime;
-        let service = Service::new(storage, identity, runtime.clock.clone());
+        let service = Service::new(storage, identity, self.runtime.clock.clone());
         let service = self.attach_inboxes(&regions, service)?;
         service.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
         let changed = service.clone();
@@ -580,10 +567,32 @@ impl Components {
         self.state.config().register(keys, move |config| {
             changed.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
         });
-        let (health, env) = (HealthService::new(), self.threads.env());
-        let mut server = Server::with_service(options, service, health, env, runtime)?;
-        server.start();
-        self.server = Some(server);
+        let listen = |addr, mut more: Vec<ServiceFactory>, threads: &GrpcThreads| -> Result<_> {
+            more.push(pessimistic::service(&served_detector));
+            if let Some(liveness) = regions.liveness() {
+                let clock = self.runtime.clock.clone();
+                more.push(Box::new(move || {
+                    liveness_service(liveness.clone(), identity, clock.clone())
+                }));
+            }
+            let options = ServerOptions {
+                config: config.server.clone(),
+                memory_quota: config.memory_plan().grpc,
+                addr,
+                security: self.security.clone(),
+                more,
+                slow_log: self.slow_log.clone(),
+            };
+            let (health, env) = (HealthService::new(), threads.env());
+            let mut server =
+                Server::with_service(options, service.clone(), health, env, &self.runtime)?;
+            server.start();
+            Ok(Some(server))
+        };
+        self.server = listen(addr, services, &self.threads)?;
+        if let Some(port) = &mut self.peer_port {
+            port.server = listen(port.reserved.addr(), Vec::new(), &port.threads)?;
+        }
         Ok(())
     }
 
@@ -686,6 +695,9 @@ impl Components {
         drop(self.transport.take());
         if let Some(server) = self.server.take() {
             server.shutdown().await;
+        }
+        if let Some(port) = self.peer_port.take() {
+            port.close(&self.runtime).await;
         }
         for pool in self.pools.drain(..) {
             pool.shutdown();

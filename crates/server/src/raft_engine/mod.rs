@@ -16,7 +16,8 @@ use raftkv::{Inbox, Options, PeerStatus, RaftEngine, SplitConfig, Start};
 use raftstore::{ConsistencyReport, StoreMeta};
 use service::{RaftInbox, SnapshotInbox};
 
-use self::transport::{NodeTransport, PdSplitIds};
+use self::transport::NodeTransport;
+pub use self::transport::PdSplitIds;
 use crate::config::{Config, RaftEngineConfig};
 use crate::node_engine::{EngineContext, NodeEngine};
 use crate::{Error, Result, consistency, sys};
@@ -166,6 +167,10 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
 
     fn led_regions(&self) -> Vec<u64> {
         self.led_regions()
+    }
+
+    fn leads(&self, region_id: u64) -> bool {
+        self.leading(region_id).is_some()
     }
 
     fn check_consistency(

@@ -41,7 +41,18 @@ impl Transport for NodeTransport {
     }
 
     fn observe(&self, event: &Event) {
-        let region_event = match event {
+        if let Some(event) = RegionEvent::of(event) {
+            // The receiver is gone if the node is shutting down.
+            let _ = self.events.unbounded_send(event);
+        }
+    }
+}
+
+impl RegionEvent {
+    /// Converts an event of a replicated region, unless it concerns no other component.
+    #[must_use]
+    pub fn of(event: &Event) -> Option<RegionEvent> {
+        Some(match event {
             Event::Role {
                 region_id,
                 term,
@@ -63,15 +74,13 @@ impl Transport for NodeTransport {
             Event::Removed { region_id } => RegionEvent::Removed {
                 region_id: *region_id,
             },
-            Event::Split { .. } | Event::LogCompacted { .. } => return,
-        };
-        // The receiver is gone if the node is shutting down.
-        let _ = self.events.unbounded_send(region_event);
+            Event::Split { .. } | Event::LogCompacted { .. } => return None,
+        })
     }
 }
 
 /// Allocates the ids for a split from PD.
-pub(super) struct PdSplitIds(pub(super) Arc<dyn PdClient>);
+pub struct PdSplitIds(pub Arc<dyn PdClient>);
 
 impl SplitIds for PdSplitIds {
     fn allocate(

@@ -1,0 +1,53 @@
+//! Connects the regions of a store to PD as a node does, for programs that assemble a store without
+//! sockets and disks. The simulator is one.
+
+use std::sync::Arc;
+
+use api_version::KvFormat;
+use futures::channel::mpsc::UnboundedReceiver;
+use lock_manager::Detector;
+use pd_client::PdClient;
+use runtime::{Runtime, Shutdown};
+use storage::Storage;
+
+use crate::config::Config;
+use crate::heartbeat::{Heartbeats, Intervals};
+use crate::node_engine::{NodeEngine, RegionEvent};
+use crate::region_watch::RegionWatch;
+
+/// The parts of a store that exchange state with PD.
+pub struct PdWiring<'a, N: NodeEngine, F: KvFormat> {
+    /// The store's id.
+    pub store_id: u64,
+    /// The transaction layer over the store's regions.
+    pub storage: &'a Storage<N, Detector, F>,
+    /// The deadlock detector of `storage`.
+    pub detector: &'a Detector,
+    /// The PD client.
+    pub pd: Arc<dyn PdClient>,
+    /// The events of the regions; see [`RegionEvent::of`].
+    pub events: UnboundedReceiver<RegionEvent>,
+}
+
+impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
+    /// Sends heartbeats, handles region events and executes operator steps until `shutdown`. The
+    /// store reports no disk capacity.
+    pub fn start(self, config: &Config, runtime: &Runtime, shutdown: Shutdown) {
+        let heartbeats = Heartbeats {
+            store_id: self.store_id,
+            regions: self.storage.engine().clone(),
+            data_dir: None,
+            capacity: 0,
+            intervals: Arc::new(Intervals::new(&config.raftstore)),
+            concurrency: self.storage.concurrency_manager().clone(),
+            max_ts_drift: config.storage.storage.max_ts.max_drift.0,
+            pd: self.pd.clone(),
+            runtime: runtime.clone(),
+            shutdown: shutdown.clone(),
+            leaving: shutdown.clone(),
+        };
+        heartbeats.start();
+        RegionWatch::new(self.storage, self.detector, self.pd, runtime, shutdown)
+            .start(self.events);
+    }
+}
