@@ -506,7 +506,7 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
             return rejected(queue_full().into());
         };
         if let Some(view) = &view {
-            view.size_diff.add(bytes);
+            view.record_write(&data.modifies, bytes);
         }
         let freed = self.inner.freed(&data.modifies);
         let locks = view.and_then(|view| view.locks.write_begins(&data.modifies));

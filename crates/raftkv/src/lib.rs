@@ -22,6 +22,7 @@ mod operator_step;
 mod options;
 mod regions;
 mod results;
+mod size_estimate;
 mod snapshots;
 mod split_check;
 mod start;

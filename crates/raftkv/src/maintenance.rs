@@ -17,7 +17,8 @@ use txn_types::Key;
 
 use crate::commands::{Command, CommandQueue, Query};
 use crate::engine::RaftEngine;
-use crate::regions::Regions;
+use crate::regions::{RegionView, Regions};
+use crate::size_estimate::SizeEstimate;
 use crate::split_check::SplitConfig;
 
 /// The region heartbeats that are built in one step. Other work of the Raft threads and of the
@@ -59,6 +60,7 @@ impl<E: KvEngine> RaftEngine<E> {
         of: Option<Vec<u64>>,
     ) -> impl Future<Output = Vec<RegionHeartbeatRequest>> + Send + 'static + use<E> {
         let (engine, commands) = (self.inner.engine.clone(), self.inner.commands.clone());
+        let views = self.inner.regions.clone();
         let regions = of.unwrap_or_else(|| self.led_regions());
         async move {
             let mut all = Vec::new();
@@ -68,7 +70,9 @@ impl<E: KvEngine> RaftEngine<E> {
                     let query = Query::RegionHeartbeats { of, responder };
                     commands.submit_to(shard, Command::Query(query), 0);
                     let mut heartbeats = response.await.unwrap_or_default();
-                    heartbeats.iter_mut().for_each(|it| measure(&engine, it));
+                    heartbeats
+                        .iter_mut()
+                        .for_each(|it| measure(&engine, &views, it));
                     all.append(&mut heartbeats);
                 }
             }
@@ -132,15 +136,14 @@ impl<E: KvEngine> RaftEngine<E> {
 }
 
 /// Fills in the region's approximate size and number of keys.
-fn measure(engine: &impl KvEngine, heartbeat: &mut RegionHeartbeatRequest) {
-    let lower = keys::data_key(heartbeat.get_region().get_start_key());
-    let upper = keys::data_end_key(heartbeat.get_region().get_end_key());
-    let (mut size, mut keys) = (0, 0);
-    for cf in Cf::DATA {
-        size += engine.approximate_size(cf, &lower, &upper).unwrap_or(0);
-        keys += engine.approximate_keys(cf, &lower, &upper).unwrap_or(0);
-    }
-    heartbeat.set_approximate_size(size);
+fn measure(engine: &impl KvEngine, regions: &Regions, heartbeat: &mut RegionHeartbeatRequest) {
+    let region = heartbeat.get_region();
+    let is_same = |view: &Arc<RegionView>| view.region.region_epoch == region.region_epoch;
+    let (bytes, keys) = match regions.get(region.get_id()).filter(is_same) {
+        Some(view) => view.size_estimate.get(engine, region),
+        None => SizeEstimate::default().get(engine, region),
+    };
+    heartbeat.set_approximate_size(bytes);
     heartbeat.set_approximate_keys(keys);
 }
 
@@ -179,11 +182,15 @@ fn delete(engine: &impl KvEngine, regions: &Regions, start: &Key, end: &Key) -> 
         batch.delete_range(cf, &lower, &upper);
     }
     let locks = [Modify::DeleteRange(Cf::Lock, start.clone(), end.clone())];
-    let views = regions.all().into_iter();
+    let views = regions.all();
     let locks: Vec<_> = views
+        .iter()
         .filter_map(|view| view.locks.write_begins(&locks))
         .collect();
     engine.write(batch, &WriteOptions::SYNCED)?;
     locks.into_iter().for_each(LocksInWrite::applied);
+    views
+        .iter()
+        .for_each(|view| view.size_estimate.invalidate());
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use kv::Modify;
 use kv::RegionBounds;
 use kv::in_memory_locks::{
     LockTableLimits, LockTableQuota, RegionLocks, RegionStamp, SnapshotLocks,
@@ -22,6 +23,7 @@ use raftstore::{Peer, SharedLease};
 use txn_types::{Key, TimeStamp};
 
 use crate::metrics::{LEADERS, REPLICAS};
+use crate::size_estimate::SizeEstimate;
 use crate::split_check::SizeDiff;
 
 /// The published state of one peer: its region, role, term, lease and in-memory locks.
@@ -36,6 +38,7 @@ pub(crate) struct RegionView {
     term: u64,
     /// Bytes written since the last split check.
     pub(crate) size_diff: SizeDiff,
+    pub(crate) size_estimate: SizeEstimate,
     outdated: AtomicBool,
     /// Whether a lease renewal has been requested.
     renewal_requested: AtomicBool,
@@ -44,6 +47,18 @@ pub(crate) struct RegionView {
 }
 
 impl RegionView {
+    /// Counts a proposed write of `bytes` for the split check and the size estimate.
+    pub(crate) fn record_write(&self, modifies: &[Modify], bytes: usize) {
+        self.size_diff.add(bytes);
+        match modifies
+            .iter()
+            .any(|it| matches!(it, Modify::DeleteRange(..)))
+        {
+            true => self.size_estimate.invalidate(),
+            false => self.size_estimate.record_write(bytes),
+        }
+    }
+
     /// Returns whether a lease read with this context may use this view.
     pub(crate) fn serves(&self, ctx: &kvrpcpb::Context) -> bool {
         !self.region.get_is_in_flashback() && self.matches_context(ctx)
@@ -195,6 +210,7 @@ impl Regions {
             leads,
             term,
             size_diff,
+            size_estimate: SizeEstimate::default(),
             outdated: AtomicBool::new(false),
             renewal_requested: AtomicBool::new(false),
             max_ts_synced,

@@ -8,3 +8,4 @@ mod panics;
 mod splits;
 mod status;
 mod stores;
+mod write_stalls;
