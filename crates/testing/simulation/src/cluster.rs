@@ -11,25 +11,28 @@ use api_version::ApiV1;
 use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use engine_traits::{KvEngine as _, WriteOptions};
-use futures::FutureExt as _;
-use futures::channel::mpsc::{UnboundedSender, unbounded};
+use futures::channel::mpsc::unbounded;
 use kv::OnFatal;
 use kvproto::metapb::{Peer, Region};
-use kvproto::pdpb::RegionHeartbeatRequest;
+use liveness::Liveness;
 use lock_manager::Detector;
+use online_config::ReadableDuration;
 use parking_lot::Mutex;
 use raft_log_engine::{CachedLog, Durability, LogBatch, LogChange, MemoryLog, RaftLog as _};
 use raftkv::{Inbox, Options, Pools, RaftEngine, SplitConfig, Start};
-use raftstore::{states, store_version};
-use runtime::{Rng, Runtime, ShutdownTrigger, Stepper};
+use raftstore::states;
+use runtime::{Rng, Runtime, ShutdownTrigger, Stepper, shutdown_pair};
+use server::{PdSplitIds, PdWiring};
 use storage::Storage;
 use tempfile::TempDir;
 use txn_types::TimeStamp;
 
-use crate::network::{Ids, Network, Port};
+use crate::costs::{Costs, TimedLog};
+use crate::network::{Network, Port, StoreTransport};
+use crate::pd_client::SimulatedPdClient;
 use crate::pd_cluster::PdCluster;
 use crate::sizes::Sizes;
-use crate::{detectors, garbage, growth, healing, heartbeats};
+use crate::{detectors, garbage, growth, healing, sockets};
 
 pub(crate) const STORES: u64 = 5;
 /// Maximum drift of a store's clock, in parts per million. The drift between two stores stays below
@@ -54,16 +57,14 @@ impl Incarnation {
     }
 }
 
-#[derive(Clone)]
 pub(crate) struct Running {
     pub(crate) storage: StoreStorage,
     pub(crate) detector: Detector,
     pub(crate) inbox: Inbox,
-    /// Queue of region heartbeats for PD.
-    pub(crate) reports: UnboundedSender<RegionHeartbeatRequest>,
+    pub(crate) pd: Arc<SimulatedPdClient>,
     pub(crate) incarnation: Incarnation,
-    /// Stops the GC worker.
-    gc_shutdown: Arc<ShutdownTrigger>,
+    /// Stop the GC worker, and the transport and the heartbeats.
+    shutdown: [ShutdownTrigger; 2],
     /// Tasks on this runtime stop while the process is paused.
     pub(crate) runtime: Runtime,
     process: Stepper,
@@ -109,7 +110,7 @@ impl Default for Disks {
 #[derive(Default)]
 struct Node {
     disks: Disks,
-    running: Option<Running>,
+    running: Option<Arc<Running>>,
     /// Whether writes to one of the disks fail.
     writes_fail: bool,
 }
@@ -243,8 +244,27 @@ impl Cluster {
         self.events.lock().clone()
     }
 
-    pub(crate) fn running(&self, store_id: u64) -> Option<Running> {
+    pub(crate) fn running(&self, store_id: u64) -> Option<Arc<Running>> {
         self.nodes.lock().get(&store_id)?.running.clone()
+    }
+
+    pub(crate) fn is_running(&self, store_id: u64) -> bool {
+        self.running(store_id).is_some()
+    }
+
+    pub(crate) fn liveness(&self, store_id: u64) -> Option<Arc<Liveness>> {
+        self.running(store_id)?.storage.engine().liveness().cloned()
+    }
+
+    /// Returns how much longer than on a fast network the support for a store may last, because
+    /// the store has adapted to earlier delays.
+    pub(crate) fn extra_support(&self, store_id: u64) -> Duration {
+        let liveness = self.liveness(store_id);
+        let durations = liveness
+            .iter()
+            .flat_map(|it| (1..=STORES).map(|other| it.support_duration(other)));
+        let longest = durations.max().unwrap_or_default();
+        longest.saturating_sub(liveness::Settings::default().promise)
     }
 
     /// Returns the KV engine of a store, whether the store is running or not.
@@ -265,20 +285,31 @@ impl Cluster {
         let faster = self.rng.below(2 * DRIFT_MAX + 1) as i32 - DRIFT_MAX as i32;
         let process = self.stepper.process(faster);
         let runtime = process.runtime();
+        let (costs, (stop, stopped)) = (Costs::choose(&process, &self.rng), shutdown_pair());
+        let pd = SimulatedPdClient::start(self, &incarnation, &runtime);
+        let (events, event_rx) = unbounded();
+        let port = Port {
+            cluster: Arc::downgrade(self),
+            store_id,
+            incarnation: incarnation.clone(),
+            runtime: runtime.clone(),
+        };
+        let streams = self.sizes.streams(&self.rng);
+        let log = TimedLog(node.disks.log.clone(), costs.clone());
         let start = Start {
             store_id,
             engine: node.disks.engine.clone(),
-            log: CachedLog::new(node.disks.log.clone(), self.sizes.cache_bytes()),
+            log: CachedLog::new(log, self.sizes.cache_bytes()),
             config: self.sizes.config(&self.rng),
             max_pending_bytes: BYTES_MAX,
             inbox: inbox.clone(),
-            transport: Arc::new(Port {
-                cluster: Arc::downgrade(self),
-                store_id,
-                incarnation: incarnation.clone(),
-                runtime: runtime.clone(),
+            transport: Arc::new(StoreTransport {
+                client: streams.map(|it| sockets::raft_client(&port, &inbox, it, stopped.clone())),
+                port,
+                costs,
+                events,
             }),
-            split_ids: Arc::new(Ids(Arc::downgrade(self))),
+            split_ids: Arc::new(PdSplitIds(pd.clone())),
             split: SplitConfig {
                 split_keys: 30,
                 max_keys: 45,
@@ -290,21 +321,10 @@ impl Cluster {
             snapshots: node.disks.snapshots.path().to_owned(),
             on_fatal: self.on_fatal(store_id, &incarnation),
         };
-        let engine = self.start_engine(start, pools, &runtime);
+        let engine = Cluster::start_engine(start, pools, &runtime);
         let pool = |name: &str| yatp::Builder::new(name).build_stepped(&process);
         let detector = detectors::start(self, store_id, &incarnation, &runtime);
         let concurrency = ConcurrencyManager::new(TimeStamp::zero());
-        let cluster = Arc::downgrade(self);
-        concurrency.set_limit_source(Arc::new(move || {
-            let cluster = cluster.upgrade();
-            async move {
-                let cluster = cluster?;
-                let pd = cluster.pd.running()?;
-                let ts = cluster.pd.call(pd.timestamp()).await;
-                ts.ok().map(TimeStamp::new)
-            }
-            .boxed()
-        }));
         let gc_shutdown = garbage::remove(
             Arc::downgrade(self),
             node.disks.engine.clone(),
@@ -321,40 +341,35 @@ impl Cluster {
             &storage::Config::default(),
         );
         storage.set_pessimistic_txn(&self.lock_config());
-        let (reports, reported) = unbounded();
-        let heartbeats = heartbeats::run(
-            Arc::downgrade(self),
+        let wiring = PdWiring {
             store_id,
-            incarnation.clone(),
-            reported,
-        );
-        drop(runtime.spawner.spawn(heartbeats));
-        node.running = Some(Running {
+            storage: &storage,
+            detector: &detector,
+            pd: pd.clone(),
+            events: event_rx,
+        };
+        wiring.start(&server_config(), &runtime, stopped);
+        node.running = Some(Arc::new(Running {
             storage,
             detector,
             inbox,
-            reports,
+            pd,
             incarnation,
-            gc_shutdown: Arc::new(gc_shutdown),
+            shutdown: [gc_shutdown, stop],
             runtime,
             process,
-        });
+        }));
     }
 
     fn start_engine(
-        &self,
-        start: Start<MemEngine, CachedLog<MemoryLog>>,
+        start: Start<MemEngine, CachedLog<TimedLog>>,
         pools: Pools,
         runtime: &Runtime,
     ) -> RaftEngine<MemEngine> {
         let mut options = Options::default();
         (options.pools, options.hasher) = (pools, Some(healing::hasher()));
         options.checks_invariants = true;
-        let engine = RaftEngine::start_with(start, options, runtime).unwrap();
-        if self.sizes.is_upgraded {
-            engine.meta().set_cluster_version(&store_version("8.5.5"));
-        }
-        engine
+        RaftEngine::start_with(start, options, runtime).unwrap()
     }
 
     /// Picks a random mode for pessimistic locks: in-memory, pipelined or synchronous.
@@ -462,7 +477,7 @@ impl Cluster {
 
     /// Like [`hang`](Self::hang), without a line in the event log.
     pub(crate) async fn hang_threads(&self, store_id: u64, threads: &str, length: Duration) {
-        let process = self.running(store_id).map(|store| store.process);
+        let process = self.running(store_id).map(|it| it.process.clone());
         process.iter().for_each(|it| it.hang(threads));
         self.runtime.timer.sleep(length).await;
         process.iter().for_each(Stepper::end_hang);
@@ -508,10 +523,19 @@ impl Cluster {
         // Let the remaining tasks of the old process finish.
         running.process.resume();
         running.process.end_hang();
-        running.gc_shutdown.trigger();
+        running.shutdown.iter().for_each(ShutdownTrigger::trigger);
         drop(running.storage.engine().close());
         self.count("store crashed");
     }
+}
+
+/// Returns the settings of a store's heartbeats to PD.
+fn server_config() -> server::config::Config {
+    let mut config = server::config::Config::default();
+    let interval = ReadableDuration(Duration::from_secs(1));
+    config.raftstore.pd_heartbeat_tick_interval = interval;
+    config.raftstore.pd_store_heartbeat_tick_interval = interval;
+    config
 }
 
 /// Copies all files into a new temporary directory.

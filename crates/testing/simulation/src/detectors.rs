@@ -11,7 +11,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use lock_manager::{DetectStream, Detector, DetectorLimits, DetectorPeers, Role, StreamEnd};
 use runtime::Runtime;
 
-use crate::cluster::{Cluster, Incarnation, Running};
+use crate::cluster::{Cluster, Incarnation};
 
 const LIMITS: DetectorLimits = DetectorLimits {
     wait_ttl: Duration::from_secs(1),
@@ -39,17 +39,6 @@ pub(crate) fn start(
     Detector::new(Role::Follower, LIMITS, Arc::new(peers), runtime)
 }
 
-/// Updates the detector's role after a region of this store has changed.
-pub(crate) fn on_region_changed(store: &Running, region_id: u64) {
-    let engine = store.storage.engine();
-    let led = engine.leading(region_id).and(engine.region(region_id));
-    let role = match led.is_some_and(|it| it.get_start_key().is_empty()) {
-        true => Role::Leader,
-        false => Role::Follower,
-    };
-    store.detector.region_changed(region_id, role);
-}
-
 /// Returns the store of the detector leader, according to the region heartbeats.
 pub(crate) fn leader(cluster: &Cluster) -> Option<u64> {
     Some(cluster.pd.current_route(b"")?.leader.get_store_id())
@@ -67,7 +56,10 @@ impl Peers {
     fn open(&self) -> Option<DetectStream> {
         let cluster = self.cluster.upgrade()?;
         let (from, to) = (self.store_id, leader(&cluster)?);
-        let incarnations = [self.incarnation.clone(), cluster.running(to)?.incarnation];
+        let incarnations = [
+            self.incarnation.clone(),
+            cluster.running(to)?.incarnation.clone(),
+        ];
         self.connected.store(to, Ordering::Relaxed);
         let (requests, sent) = mpsc::channel(LIMITS.max_queued);
         let cluster = self.cluster.clone();

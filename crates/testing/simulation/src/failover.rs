@@ -38,6 +38,7 @@ pub(crate) async fn crash_busiest(cluster: &Arc<Cluster>, soon: Duration) {
     cluster.log_event(format!(
         "store {dying} crashes as the leader of {orphans:?}"
     ));
+    let soon = soon + cluster.extra_support(dying);
     cluster.crash(dying);
     cluster.runtime.timer.sleep(soon).await;
     for region_id in orphans {

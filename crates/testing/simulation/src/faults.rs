@@ -86,7 +86,19 @@ async fn inject_one(cluster: &Arc<Cluster>) {
             cluster.count("store partitioned");
             partition(cluster, store_id);
         }
-        45..50 => {
+        45..46 => {
+            let other = 1 + cluster.rng.below(STORES);
+            cluster.log_event(format!(
+                "Raft messages from store {store_id} to {other} are lost"
+            ));
+            cluster.count("link partitioned for Raft only");
+            cluster
+                .network
+                .raft_partitioned
+                .lock()
+                .insert((store_id, other));
+        }
+        46..50 => {
             let other = 1 + cluster.rng.below(STORES);
             cluster.log_event(format!("link from store {store_id} to {other} is down"));
             cluster.count("link partitioned");
@@ -186,7 +198,7 @@ async fn replace_pd_member(cluster: Arc<Cluster>) {
 }
 
 /// Returns a random region, its leader's store and a request context for it.
-pub(crate) fn any_region(cluster: &Cluster) -> Option<(Route, Running, Context)> {
+pub(crate) fn any_region(cluster: &Cluster) -> Option<(Route, Arc<Running>, Context)> {
     let mut routes = cluster.pd.routes();
     if routes.is_empty() {
         return None;

@@ -9,6 +9,10 @@ use clap::Parser;
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};
 
+/// A fifth of the time is spent in the allocator.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Run deterministic simulations of a cluster with faults, one per seed.
 #[derive(Parser)]
 struct Arguments {

@@ -5,36 +5,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::channel::mpsc::UnboundedSender;
 use futures::future::BoxFuture;
 use futures::future::{FutureExt as _, ready};
-use kv::region_error;
 use kvproto::metapb::Region;
 use kvproto::raft_serverpb::RaftMessage;
-use liveness::{Heartbeat, HeartbeatError, HeartbeatResponse};
+use liveness::{Heartbeat, HeartbeatError, HeartbeatResponse, SUPPORT_DURATION_MAX};
 use parking_lot::Mutex;
-use raftkv::{SplitId, SplitIds, Transport};
+use raft_transport::RaftClient;
+use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
 use runtime::Runtime;
+use server::RegionEvent;
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, Incarnation, STORES};
-use crate::detectors;
+use crate::costs::Costs;
 use crate::elections::Elections;
 use crate::leases;
 use crate::targeted_faults;
-
-/// Maximum delay before a new leader syncs its `max_ts` with PD.
-const SYNC_MS_MAX: u64 = 300;
 
 /// The current network faults.
 #[derive(Default)]
 pub(crate) struct Network {
     /// Partitioned links, as `(from, to)` store ids.
     pub(crate) partitioned: Mutex<BTreeSet<(u64, u64)>>,
+    /// Links that carry liveness heartbeats but no Raft messages.
+    pub(crate) raft_partitioned: Mutex<BTreeSet<(u64, u64)>>,
     /// Messages dropped per 1000. As many are duplicated.
     pub(crate) losses: AtomicU64,
     /// Maximum message latency, in milliseconds.
     pub(crate) delay_ms: AtomicU64,
+    /// Latency that all messages have in addition, in milliseconds.
+    pub(crate) base_delay_ms: AtomicU64,
     elections: Mutex<Elections>,
 }
 
@@ -46,14 +49,22 @@ impl Network {
         self.partitioned.lock().extend(links);
     }
 
+    pub(crate) fn blocks_raft(&self, from: u64, to: u64) -> bool {
+        let links = [&self.partitioned, &self.raft_partitioned];
+        links.iter().any(|it| it.lock().contains(&(from, to)))
+    }
+
     pub(crate) fn heal(&self) {
+        self.raft_partitioned.lock().clear();
+        self.base_delay_ms.store(0, Ordering::Relaxed);
         self.partitioned.lock().clear();
         self.losses.store(0, Ordering::Relaxed);
         self.delay_ms.store(2, Ordering::Relaxed);
     }
 }
 
-/// The transport of one incarnation of a store.
+/// The connection of one incarnation of a store to the network.
+#[derive(Clone)]
 pub(crate) struct Port {
     pub(crate) cluster: Weak<Cluster>,
     pub(crate) store_id: u64,
@@ -72,14 +83,38 @@ impl Port {
             return None;
         }
         let longest = network.delay_ms.load(Ordering::Relaxed);
-        Some(Duration::from_micros(
-            cluster.rng.below(longest * 1_000 + 1),
-        ))
+        let base = Duration::from_millis(network.base_delay_ms.load(Ordering::Relaxed));
+        Some(base + Duration::from_micros(cluster.rng.below(longest * 1_000 + 1)))
+    }
+
+    /// Returns the cluster, unless this incarnation has crashed.
+    fn live_cluster(&self) -> Option<Arc<Cluster>> {
+        self.cluster
+            .upgrade()
+            .filter(|_| self.incarnation.is_alive())
+    }
+
+    /// Puts messages on the wire.
+    pub(crate) fn transmit(&self, messages: Vec<RaftMessage>) {
+        let Some(cluster) = self.live_cluster() else {
+            return;
+        };
+        let losses = cluster.network.losses.load(Ordering::Relaxed);
+        for message in messages {
+            cluster.network.elections.lock().voted(&message);
+            targeted_faults::after_message(&cluster, &message);
+            if cluster.rng.below(1_000) < losses {
+                cluster.count("message duplicated");
+                self.deliver(&cluster, message.clone());
+            }
+            self.deliver(&cluster, message);
+        }
     }
 
     fn deliver(&self, cluster: &Arc<Cluster>, message: RaftMessage) {
         let to = message.get_to_peer().get_store_id();
-        let Some(late) = self.latency(cluster, to) else {
+        let is_blocked = cluster.network.blocks_raft(self.store_id, to);
+        let Some(late) = self.latency(cluster, to).filter(|_| !is_blocked) else {
             return;
         };
         let cluster = cluster.clone();
@@ -94,17 +129,20 @@ impl Port {
     }
 }
 
-impl Transport for Port {
+/// What the regions of a store send through: to other stores, and to the rest of their own.
+pub(crate) struct StoreTransport {
+    pub(crate) port: Port,
+    /// The real transport above the port, if the cluster uses it.
+    pub(crate) client: Option<RaftClient>,
+    pub(crate) costs: Costs,
+    pub(crate) events: UnboundedSender<RegionEvent>,
+}
+
+impl Transport for StoreTransport {
     fn send(&self, messages: Vec<RaftMessage>) {
-        // Drop the messages of a crashed incarnation.
-        let Some(cluster) = self
-            .cluster
-            .upgrade()
-            .filter(|_| self.incarnation.is_alive())
-        else {
+        let Some(cluster) = self.port.live_cluster() else {
             return;
         };
-        let losses = cluster.network.losses.load(Ordering::Relaxed);
         for to in 1..=STORES {
             let sent = messages
                 .iter()
@@ -114,24 +152,20 @@ impl Transport for Port {
             let (bytes, largest) = sizes.fold((0, 0), |(sum, max), it| (sum + it, it.max(max)));
             cluster.sizes.check_burst(bytes, largest);
         }
-        for message in messages {
-            cluster.network.elections.lock().voted(&message);
-            targeted_faults::after_message(&cluster, &message);
-            if cluster.rng.below(1_000) < losses {
-                cluster.count("message duplicated");
-                self.deliver(&cluster, message.clone());
-            }
-            self.deliver(&cluster, message);
+        self.costs.send(messages.len());
+        match &self.client {
+            Some(client) => messages.into_iter().for_each(|it| client.send(it)),
+            None => self.port.transmit(messages),
         }
     }
 
     fn send_snapshot(&self, message: RaftMessage, files: SnapshotFiles) {
-        let Some(cluster) = self.cluster.upgrade() else {
+        let Some(cluster) = self.port.cluster.upgrade() else {
             return;
         };
         let (region_id, peer_id) = (message.get_region_id(), message.get_to_peer().get_id());
         let to = message.get_to_peer().get_store_id();
-        let (late, from) = (self.latency(&cluster, to), self.store_id);
+        let (late, from) = (self.port.latency(&cluster, to), self.port.store_id);
         cluster.count("snapshot sent");
         let files = copy_for_receiver(&files);
         let runtime = cluster.runtime.clone();
@@ -146,6 +180,8 @@ impl Transport for Port {
                 }
                 None => false,
             };
+            // A real sender learns only that the transfer has ended, not whether it was of use.
+            let arrived = arrived || (late.is_some() && cluster.rng.chance(1, 2));
             if let Some(sender) = cluster.running(from) {
                 sender.inbox.snapshot_sent(region_id, peer_id, arrived);
             }
@@ -153,63 +189,70 @@ impl Transport for Port {
     }
 
     fn liveness(&self) -> Option<(liveness::Settings, Arc<dyn liveness::Transport>)> {
-        if self.cluster.upgrade()?.lacks_liveness(self.store_id) {
+        if self
+            .port
+            .cluster
+            .upgrade()?
+            .lacks_liveness(self.port.store_id)
+        {
             return None;
         }
-        let transport = LivenessTransport(Port {
-            cluster: self.cluster.clone(),
-            store_id: self.store_id,
-            incarnation: self.incarnation.clone(),
-            runtime: self.runtime.clone(),
-        });
+        let transport = LivenessTransport(self.port.clone());
         Some((liveness::Settings::default(), Arc::new(transport)))
     }
 
     fn observe(&self, event: &Event) {
-        let Some(cluster) = self
-            .cluster
-            .upgrade()
-            .filter(|_| self.incarnation.is_alive())
-        else {
+        let Some(cluster) = self.port.live_cluster() else {
             return;
         };
-        if let Event::Role {
+        check_event(&cluster, self.port.store_id, event);
+        if let Some(event) = RegionEvent::of(event) {
+            // The receiver is gone if the run has ended.
+            let _ = self.events.unbounded_send(event);
+        }
+    }
+}
+
+/// Logs a region event of a store, and checks that it was possible.
+fn check_event(cluster: &Arc<Cluster>, store_id: u64, event: &Event) {
+    match *event {
+        Event::Role {
             region_id,
             term,
             leads: true,
-        } = event
-        {
-            let (winner, elections) = (self.store_id, &cluster.network.elections);
-            cluster.log_event(format!("store {winner} leads region {region_id}"));
-            elections.lock().won(*region_id, *term, self.store_id);
-            let (region_id, term) = (*region_id, *term);
+        } => {
+            cluster.count("leader elected");
+            cluster.log_event(format!("store {store_id} leads region {region_id}"));
+            cluster
+                .network
+                .elections
+                .lock()
+                .won(region_id, term, store_id);
             let checked = cluster.clone();
-            let check = async move { leases::check(&checked, region_id, winner, term) };
+            let check = async move { leases::check(&checked, region_id, store_id, term) };
             // Check soon, but outside the winner's event loop.
             drop(cluster.runtime.spawner.spawn(check));
         }
-        if let Event::Corrupt { region_id, what } = event {
-            let line = format!(
-                "region {region_id} is corrupt on store {}: {what}",
-                self.store_id
-            );
+        Event::Corrupt {
+            region_id,
+            ref what,
+        } => {
+            let line = format!("region {region_id} is corrupt on store {store_id}: {what}");
             let damaged = cluster.damaged_store.load(Ordering::Relaxed);
-            assert!(damaged == self.store_id, "{line}");
+            assert!(damaged == store_id, "{line}");
             cluster.log_event(line);
         }
-        if let Event::Removed { region_id } = event {
+        Event::Removed { region_id } => {
             cluster.log_event(format!(
-                "store {} removed its replica of region {region_id}",
-                self.store_id
+                "store {store_id} removed its replica of region {region_id}"
             ));
         }
-        let handled = on_region_event(
-            cluster,
-            self.store_id,
-            self.incarnation.clone(),
-            event.clone(),
-        );
-        drop(self.runtime.spawner.spawn(handled));
+        Event::Split { ref parts, .. } => {
+            cluster.count("region split");
+            let ids: Vec<_> = parts.iter().map(Region::get_id).collect();
+            cluster.log_event(format!("store {store_id} split a region into {ids:?}"));
+        }
+        _ => {}
     }
 }
 
@@ -241,11 +284,11 @@ impl liveness::Transport for LivenessTransport {
         let there = self.0.latency(&cluster, store_id);
         let (from, timer) = (self.0.store_id, self.0.runtime.timer.clone());
         // Some messages are delayed for so long that the heartbeat times out.
-        let [lag, lag_back] = [0, 1].map(|_| match cluster.rng.chance(1, 100) {
+        let is_long = cluster.network.base_delay_ms.load(Ordering::Relaxed) > 0;
+        let [lag, lag_back] = [0, 1].map(|_| match cluster.rng.chance(1, 100) && !is_long {
             true => Duration::from_millis(cluster.rng.below(1_000)),
             false => Duration::ZERO,
         });
-        let timeout = heartbeat.promise;
         let round_trip = async move {
             cluster.runtime.timer.sleep(there? + lag).await;
             let store = cluster.running(store_id)?;
@@ -267,96 +310,10 @@ impl liveness::Transport for LivenessTransport {
             Some(response)
         };
         async move {
-            let response = timer.timeout(timeout, Box::pin(round_trip)).await;
+            let response = timer
+                .timeout(SUPPORT_DURATION_MAX, Box::pin(round_trip))
+                .await;
             response.ok().flatten().unwrap_or(Err(HeartbeatError::Lost))
-        }
-        .boxed()
-    }
-}
-
-/// Handles a region event as the real server does.
-async fn on_region_event(
-    cluster: Arc<Cluster>,
-    store_id: u64,
-    incarnation: Incarnation,
-    event: Event,
-) {
-    let Some(store) = cluster
-        .running(store_id)
-        .filter(|it| it.incarnation.is(&incarnation))
-    else {
-        return;
-    };
-    let engine = store.storage.engine();
-    let changed = match &event {
-        Event::Role {
-            region_id, leads, ..
-        } => {
-            cluster.count("leader elected");
-            if !leads && let Some(region) = engine.region(*region_id) {
-                let reason = region_error::not_leader(*region_id, None);
-                store.storage.leader_left(&region, &reason);
-            }
-            vec![*region_id]
-        }
-        Event::RegionChanged(region) => vec![region.get_id()],
-        Event::Split { parts, .. } => {
-            cluster.count("region split");
-            let ids: Vec<_> = parts.iter().map(Region::get_id).collect();
-            cluster.log_event(format!("store {store_id} split a region into {ids:?}"));
-            parts.iter().map(Region::get_id).collect()
-        }
-        Event::CaughtUp { region_id } => vec![*region_id],
-        Event::Corrupt { region_id, .. } => {
-            return detectors::on_region_changed(&store, *region_id);
-        }
-        Event::Removed { region_id } => return detectors::on_region_changed(&store, *region_id),
-        Event::LogCompacted { .. } => return,
-    };
-    changed
-        .iter()
-        .for_each(|id| detectors::on_region_changed(&store, *id));
-    for report in engine.region_heartbeats(Some(changed)).await {
-        // The receiver is gone if the store has crashed meanwhile.
-        let _ = store.reports.unbounded_send(report);
-    }
-    if let Event::Role {
-        region_id,
-        term,
-        leads: true,
-    } = event
-    {
-        // Until it has this timestamp, the new leader does not know the `max_ts` of its
-        // predecessor.
-        let late = Duration::from_millis(cluster.rng.below(SYNC_MS_MAX));
-        cluster.runtime.timer.sleep(late).await;
-        let ts = cluster.pd.timestamp().await;
-        store.storage.leader_elected(ts).await.unwrap();
-        store.storage.engine().max_ts_synced(region_id, term);
-    }
-}
-
-/// Allocates split ids from PD.
-pub(crate) struct Ids(pub(crate) Weak<Cluster>);
-
-impl SplitIds for Ids {
-    fn allocate(
-        &self,
-        region: &Region,
-        new_regions: usize,
-    ) -> BoxFuture<'static, kv::Result<Vec<SplitId>>> {
-        let Some(cluster) = self.0.upgrade() else {
-            return ready(Err(kv::Error::Closed)).boxed();
-        };
-        let region = region.clone();
-        async move {
-            let ids = cluster.pd.split_ids(region, new_regions).await;
-            let ids = ids.map_err(|error| region_error::server_is_busy(&error.to_string()))?;
-            let ids = ids.into_iter().map(|mut id| SplitId {
-                region_id: id.get_new_region_id(),
-                peer_ids: id.take_new_peer_ids(),
-            });
-            Ok(ids.collect())
         }
         .boxed()
     }

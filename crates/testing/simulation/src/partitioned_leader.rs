@@ -23,6 +23,7 @@ pub(crate) async fn check(client: &Client) {
     let store_id = route.leader.get_store_id();
     cluster.log_event(format!("store {store_id} is partitioned during a write"));
     cluster.count("leader partitioned during a write");
+    let soon = SOON + cluster.extra_support(store_id);
     cluster.network.isolate(store_id);
     let twice = async {
         // The second write arrives after the store has detected the partition.
@@ -37,10 +38,10 @@ pub(crate) async fn check(client: &Client) {
         }
         true
     };
-    let responded = cluster.runtime.timer.timeout(SOON, twice).await;
+    let responded = cluster.runtime.timer.timeout(soon, twice).await;
     assert!(
         responded.unwrap_or(false),
-        "store {store_id} still blocks a client {SOON:?} after it was partitioned"
+        "store {store_id} still blocks a client {soon:?} after it was partitioned"
     );
     cluster.network.heal();
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvproto::metapb::{Peer, Region, Store};
-use kvproto::pdpb::{RegionHeartbeatRequest, SplitID};
+use kvproto::pdpb::RegionHeartbeatRequest;
 use parking_lot::Mutex;
 use pd::PdConfig;
 use runtime::{Rng, Runtime, Stepper};
@@ -316,17 +316,6 @@ impl PdCluster {
     pub(crate) async fn id(&self) -> Option<u64> {
         let pd = self.running()?;
         self.call(pd.ids(1)).await.ok()
-    }
-
-    /// Allocates the region and peer ids for a split. Fails if PD is unavailable.
-    pub(crate) async fn split_ids(
-        &self,
-        region: Region,
-        new_regions: usize,
-    ) -> pd::Result<Vec<SplitID>> {
-        let pd = self.running().ok_or(pd::Error::Stopped)?;
-        let ids = pd.split_ids(region, new_regions as u32);
-        self.call(ids).await
     }
 
     /// Updates the routes from a region heartbeat. Stale heartbeats are ignored.

@@ -20,7 +20,9 @@ use crate::garbage;
 use crate::growth::{self, Start};
 use crate::healing;
 use crate::lists::Lists;
+use crate::long_links;
 use crate::partitioned_leader;
+use crate::pd_client;
 use crate::registers::Registers;
 use crate::replicas;
 use crate::slow_disks;
@@ -164,7 +166,9 @@ async fn run(cluster: Arc<Cluster>, clock: Clock) {
         .await;
     checked.expect("deadlock check timed out after the detector moved");
     settle(&client, &clock).await;
+    pd_client::check_outboxes(&cluster).await;
     slow_disks::check(&cluster).await;
+    long_links::check(&cluster).await;
     heal(&client, &clock).await;
 }
 

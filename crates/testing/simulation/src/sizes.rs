@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use raftkv::Pools;
-use raftstore::Config;
+use raftstore::{Config, store_version};
 use runtime::Rng;
+use server::COMPATIBLE_VERSION;
 
 /// The bytes in flight to a store, in clusters with small limits.
 const SMALL_WINDOW: u64 = 1_024;
@@ -17,6 +18,8 @@ pub(crate) struct Sizes {
     has_small_limits: bool,
     /// All stores have the newest protocol revision.
     pub(crate) is_upgraded: bool,
+    /// Raft messages pass through the real transport. Otherwise no loss is ever reported.
+    has_transport: bool,
 }
 
 impl Sizes {
@@ -25,6 +28,7 @@ impl Sizes {
             has_log_writers: rng.chance(1, 3),
             has_small_limits: rng.chance(1, 2),
             is_upgraded: rng.chance(3, 4),
+            has_transport: rng.chance(1, 2),
         }
     }
 
@@ -59,6 +63,24 @@ impl Sizes {
             config.snapshots_max = 1;
         }
         config
+    }
+
+    pub(crate) fn cluster_version(self) -> String {
+        match self.is_upgraded {
+            true => store_version(COMPATIBLE_VERSION),
+            false => COMPATIBLE_VERSION.to_owned(),
+        }
+    }
+
+    /// Picks the number of streams to a store and the bytes of their queues, if there are streams.
+    pub(crate) fn streams(self, rng: &Rng) -> Option<(usize, usize)> {
+        let bytes = if self.has_small_limits {
+            64 << 10
+        } else {
+            64 << 20
+        };
+        self.has_transport
+            .then(|| (1 + rng.below(2) as usize, bytes))
     }
 
     /// Returns the capacity of the entry cache.

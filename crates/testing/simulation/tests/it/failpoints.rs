@@ -10,7 +10,7 @@ use simulation::first_failure;
 const SEEDS: u64 = 400;
 
 /// Each mutant's fail point and description.
-pub(crate) const MUTANTS: [(&str, &str); 30] = [
+pub(crate) const MUTANTS: [(&str, &str); 32] = [
     (
         "liveness_counted_from_answer",
         "a store counts liveness support from the response instead of from the request",
@@ -76,6 +76,10 @@ pub(crate) const MUTANTS: [(&str, &str); 30] = [
         "candidates on slow disks abort each other's elections",
     ),
     (
+        "raftstore_lease_ends_in_next_round",
+        "a leader that steps down while apply is stuck keeps its lease",
+    ),
+    (
         "raftstore_lease_from_election",
         "a new leader serves reads before it knows the commit index",
     ),
@@ -122,6 +126,10 @@ pub(crate) const MUTANTS: [(&str, &str); 30] = [
     (
         "raftstore_votes_after_start",
         "a restarted store votes against a leader whose lease it confirmed before the crash",
+    ),
+    (
+        "server_stale_heartbeat_kept",
+        "a store sends a new PD leader the heartbeats of regions that it no longer leads",
     ),
     (
         "storage_lost_lock_unnoticed",

@@ -16,7 +16,10 @@ const SEEDS: u64 = 500;
 const TWICE: u64 = 12;
 
 /// Events that the seeds must reach: a fault that is never injected tests nothing.
-const REACHED: [&str; 44] = [
+const REACHED: [&str; 47] = [
+    "Raft stream failed",
+    "leader crashed on long links",
+    "link partitioned for Raft only",
     "consistency checked",
     "disk full",
     "leader crashed on slow disks",
