@@ -280,3 +280,28 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn journal_names_moved_resized_and_removed_regions_until_it_overflows() {
+    let mut tree = three();
+    let changes = |tree: &mut RegionTree, info| {
+        let position = tree.journal_end();
+        report(tree, info).unwrap();
+        tree.changed_since(position).unwrap().collect::<Vec<_>>()
+    };
+    let sized = |mib: u64| RegionInfo {
+        approximate_size: mib << 20,
+        ..info(2, ("b", "m"), (5, 5), 5)
+    };
+    assert_eq!(changes(&mut tree, sized(0)), [0; 0]);
+    assert_eq!(changes(&mut tree, sized(9)), [2]);
+    assert_eq!(changes(&mut tree, sized(9)), [0; 0]);
+    assert_eq!(changes(&mut tree, info(4, ("m", ""), (5, 6), 5)), [3, 4]);
+
+    let position = tree.journal_end();
+    for mib in 10..10 + JOURNAL_MIN as u64 {
+        report(&mut tree, sized(mib)).unwrap();
+    }
+    assert_eq!(tree.changed_since(position).unwrap().count(), JOURNAL_MIN);
+    assert!(tree.changed_since(position - 1).is_none());
+}
