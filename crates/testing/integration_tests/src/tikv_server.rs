@@ -3,9 +3,10 @@
 //! A server is ready when its status server says so; nothing here sleeps for a fixed time. A
 //! restart keeps the directory and the addresses, as an operator's would.
 
+use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -28,6 +29,7 @@ pub struct ServerBuilder {
     pd_endpoints: Option<String>,
     config: String,
     arguments: Vec<String>,
+    environment: Vec<(&'static str, OsString)>,
     trust: Option<Trust>,
     program: Option<(PathBuf, Option<String>)>,
     one_region: bool,
@@ -86,6 +88,23 @@ impl ServerBuilder {
     #[must_use]
     pub fn argument(mut self, argument: impl Into<String>) -> Self {
         self.arguments.push(argument.into());
+        self
+    }
+
+    /// Lets the embedded PD member of an [`installed`](Self::installed) server choose a free peer
+    /// port, as that of any other server does.
+    #[must_use]
+    pub fn any_pd_peer_port(self) -> Self {
+        match self.program {
+            Some(_) => self.argument("--pd-peer-addr=127.0.0.1:0"),
+            None => self,
+        }
+    }
+
+    /// Adds environment variables.
+    #[must_use]
+    pub fn environment(mut self, variables: Vec<(&'static str, OsString)>) -> Self {
+        self.environment.extend(variables);
         self
     }
 
@@ -366,9 +385,10 @@ async fn launch(
             let written = std::fs::write(config_file(home), configuration(builder));
             written.context("write the configuration")?;
         }
-        let arguments = arguments(builder, home, &addresses);
-        let mut process =
-            Process::spawn("tikv-server", &binary, &arguments, &home.join("server.log"))?;
+        let mut command = Command::new(&binary);
+        command.args(arguments(builder, home, &addresses));
+        command.envs(builder.environment.iter().cloned());
+        let mut process = Process::spawn_command("tikv-server", command, &home.join("server.log"))?;
         match until_ready(
             &mut process,
             addresses.status,

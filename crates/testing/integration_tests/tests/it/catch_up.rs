@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer, allocated_bytes, get, request};
-use tokio::time::Instant;
+use integration_tests::{PdServer, SmallDisk, TikvServer, allocated_bytes, get, request};
+use tempfile::TempDir;
+use tokio::time::{Instant, interval};
 
 use crate::clients;
 use crate::failures::eventually;
@@ -80,12 +81,20 @@ async fn check(server: &TikvServer, round: usize) {
 }
 
 pub(crate) async fn three_stores(config: &str) -> (PdServer, Vec<TikvServer>) {
+    three_stores_with_last_in(TempDir::with_prefix("tikv-test-").unwrap(), config).await
+}
+
+async fn three_stores_with_last_in(home: TempDir, config: &str) -> (PdServer, Vec<TikvServer>) {
     let pd = PdServer::start().await.unwrap();
     let endpoint = pd.address().to_string();
     let mut servers = Vec::new();
-    for _ in 0..3 {
-        let server = TikvServer::builder().pd_endpoints(endpoint.clone());
-        servers.push(server.config(config).start().await.unwrap());
+    for home in [None, None, Some(home)] {
+        let server = TikvServer::builder().pd_endpoints(&endpoint).config(config);
+        let started = match home {
+            Some(home) => server.start_in(home).await,
+            None => server.start().await,
+        };
+        servers.push(started.unwrap());
         // A leader on its way to a store that is then killed would mislead `tikv-client` for good.
         let setting = br#"{"leader-schedule-limit": 0}"#;
         let response = request(pd.address(), "POST", "/pd/api/v1/config", &[], setting).await;
@@ -173,4 +182,89 @@ async fn returning_store_gets_its_backlog_without_overflowing_the_queues() {
         assert_eq!(snapshots(server).await, before);
     }
     until_consistent(&endpoint).await;
+}
+
+/// Writes `count` values of 256 KiB that do not compress, to keys that start with `big-`.
+async fn fill(server: &TikvServer, count: usize, mut after_each: impl FnMut()) {
+    let client = clients::raw(server).await;
+    for n in 0..count {
+        let mut value = vec![0; 256 << 10];
+        rand::fill(&mut value[..]);
+        let deadline = Instant::now() + TIMEOUT;
+        while let Err(error) = client.put(format!("big-{n:04}"), value.clone()).await {
+            assert!(Instant::now() < deadline, "write {n}: {error}");
+        }
+        after_each();
+    }
+}
+
+#[tokio::test]
+async fn follower_with_a_small_disk_keeps_its_reserve_and_recovers() {
+    const DISK_MIB: u64 = 240;
+    let Some((disk, home)) = SmallDisk::mount(DISK_MIB).unwrap() else {
+        println!("skipped: this user may not mount a file system");
+        return;
+    };
+    let (pd, mut servers) = three_stores_with_last_in(home, CONFIG).await;
+    let endpoint = pd.address().to_string();
+    let (small, mut most) = (servers[2].data_dir(), 0);
+    let measure = || most = most.max(allocated_bytes(&small).unwrap());
+    fill(&servers[0], 1_000, measure).await;
+    let range = (DISK_MIB << 19)..(DISK_MIB - 1) << 20;
+    assert!(range.contains(&most), "the follower used {most} bytes");
+
+    let all = "big-".to_owned().."big.".to_owned();
+    let client = clients::raw(&servers[0]).await;
+    client.delete_range(all).await.unwrap();
+    until_consistent(&endpoint).await;
+    // Now every quorum needs the store with the small disk.
+    kill(&mut servers[1], &endpoint).await;
+    write(&servers[0], 0).await;
+    check(&servers[0], 0).await;
+    drop(servers);
+    drop(disk);
+}
+
+#[tokio::test]
+async fn few_snapshots_exist_at_once_and_none_outlasts_its_receiver() {
+    const REGIONS: usize = 30;
+    let config = format!(
+        "{CONFIG}\nregion-split-check-diff = '64KiB'\nsplit-region-check-tick-interval = '100ms'\n\
+        [coprocessor]\nregion-max-size = '768KiB'\nregion-split-size = '512KiB'\n\
+        [server]\nsnap-io-max-bytes-per-sec = '1MiB'"
+    );
+    let pd = PdServer::start().await.unwrap();
+    let endpoint = pd.address().to_string();
+    let server = || {
+        TikvServer::builder()
+            .pd_endpoints(&endpoint)
+            .config(&config)
+    };
+    let leader = server().start().await.unwrap();
+    fill(&leader, 3 * REGIONS, || ()).await;
+    until(&endpoint, ("splits", REGIONS), |_, _| true).await;
+    let made = leader.data_dir().join("moving/made");
+    let snapshots = || std::fs::read_dir(&made).map_or(0, Iterator::count);
+
+    // Every region needs a snapshot for the new stores.
+    let mut others = [
+        server().start().await.unwrap(),
+        server().start().await.unwrap(),
+    ];
+    let (mut ticks, mut most) = (interval(Duration::from_millis(20)), 0);
+    let deadline = Instant::now() + TIMEOUT;
+    while most < 2 {
+        assert!(Instant::now() < deadline, "no snapshots");
+        ticks.tick().await;
+        most = most.max(snapshots());
+    }
+    for _ in 0..200 {
+        ticks.tick().await;
+        most = most.max(snapshots());
+    }
+    assert!(most <= 8, "{most} snapshots at once");
+    for other in &mut others {
+        other.kill().unwrap();
+    }
+    eventually("no snapshot files", || snapshots() == 0).await;
 }

@@ -1,9 +1,11 @@
 //! Replicas that were rolled back or have diverged: they are replaced without an operator.
 
+use std::cell::Cell;
 use std::fs;
 
 use integration_tests::TikvServer;
 use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
+use kvproto::metapb::{Peer, Region};
 use kvproto::tikvpb::TikvClient;
 use test_case::test_case;
 
@@ -45,9 +47,17 @@ async fn store_that_was_restored_from_an_old_copy_gets_new_replicas(directories:
     servers[2].stop().await.unwrap();
     let copy = servers[2].copy_home().unwrap();
     servers[2].restart().await.unwrap();
+    // The write needs the acknowledgement of the store that is restored afterwards.
+    kill(&mut servers[1], &endpoint).await;
     write(&servers[0], "new").await;
-    // The store has acknowledged the write once it has hashed it.
-    until_consistent(&endpoint).await;
+    servers[1].restart().await.unwrap();
+    let last_peer_id = Cell::new(0);
+    let newest_peer = |region: &Region| region.get_peers().iter().map(Peer::get_id).max();
+    until(&endpoint, ("peer ids", FIRST_REGIONS), |region, _| {
+        last_peer_id.set(newest_peer(region).unwrap().max(last_peer_id.get()));
+        true
+    })
+    .await;
     servers[2].stop().await.unwrap();
     for directory in directories {
         let current = servers[2].data_dir().join(directory);
@@ -57,6 +67,11 @@ async fn store_that_was_restored_from_an_old_copy_gets_new_replicas(directories:
     servers[2].restart().await.unwrap();
     eventually("a report", || {
         servers[2].log().contains("region is corrupt")
+    })
+    .await;
+    // The key is in the first region.
+    until(&endpoint, ("a new peer", FIRST_REGIONS), |region, _| {
+        !region.get_start_key().is_empty() || newest_peer(region) > Some(last_peer_id.get())
     })
     .await;
     until_consistent(&endpoint).await;

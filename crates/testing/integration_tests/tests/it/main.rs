@@ -38,6 +38,7 @@ mod packages;
 mod pd_bad_input;
 mod pd_members;
 mod pd_port;
+mod peer_port;
 mod pessimistic;
 mod playground;
 mod raw_api;
