@@ -29,6 +29,7 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("raftkv", "pd_group"),
     // The load generator starts servers as the tests do.
     ("integration_tests", "bench"),
+    ("chaos", "bench"),
     ("test_support", "simulation"),
     ("integration_tests", "chaos"),
     ("test_support", "chaos"),

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+
+/// RocksDB counts as idle after this time without CPU use.
+const COMPACTION_PAUSE: Duration = Duration::from_millis(500);
+const COMPACTIONS_MAX: Duration = Duration::from_secs(600);
 
 /// Returns the user and system CPU time of a process and all its threads, with 10 ms resolution.
 pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let stat = fs::read_to_string(&path).with_context(|| format!("failed to read {path}"))?;
     let ticks = cpu_ticks(&stat).with_context(|| format!("failed to parse {path}"))?;
-    let per_second = rustix::param::clock_ticks_per_second().max(1);
-    Ok(Duration::from_secs_f64(ticks as f64 / per_second as f64))
+    Ok(duration_of(ticks))
 }
 
 /// Returns the CPU ticks of each thread of a process, by thread id and name.
@@ -21,6 +24,38 @@ pub(crate) fn thread_ticks(pid: u32) -> anyhow::Result<BTreeMap<String, u64>> {
     let stats = threads.filter_map(|it| fs::read_to_string(it.path().join("stat")).ok());
     let ticks = |stat: String| Some((stat[..=stat.rfind(')')?].to_owned(), cpu_ticks(&stat)?));
     Ok(stats.filter_map(ticks).collect())
+}
+
+/// Returns the CPU time of the threads of a process whose names satisfy `is_counted`.
+pub(crate) fn cpu_time_of(pid: u32, is_counted: impl Fn(&str) -> bool) -> anyhow::Result<Duration> {
+    let threads = thread_ticks(pid)?.into_iter();
+    let counted = threads.filter(|(thread, _)| is_counted(thread_name(thread)));
+    Ok(duration_of(counted.map(|(_, ticks)| ticks).sum()))
+}
+
+/// Returns the name in a key of [`thread_ticks`].
+pub(crate) fn thread_name(thread: &str) -> &str {
+    thread.split(['(', ')']).nth(1).unwrap_or_default()
+}
+
+fn duration_of(ticks: u64) -> Duration {
+    let per_second = rustix::param::clock_ticks_per_second().max(1);
+    Duration::from_secs_f64(ticks as f64 / per_second as f64)
+}
+
+/// Waits until the RocksDB threads of these processes have been idle for a moment.
+pub(crate) fn until_compactions_end(pids: &[u32]) -> anyhow::Result<()> {
+    let of = |pid: &u32| cpu_time_of(*pid, |name| name.starts_with("rocksdb"));
+    let used = || pids.iter().map(of).sum::<anyhow::Result<Duration>>();
+    let (began, mut before) = (Instant::now(), used()?);
+    loop {
+        std::thread::sleep(COMPACTION_PAUSE);
+        let now = used()?;
+        if std::mem::replace(&mut before, now) == now {
+            return Ok(());
+        }
+        ensure!(began.elapsed() < COMPACTIONS_MAX, "compactions do not end");
+    }
 }
 
 /// Fields 14 and 15. The name in field 2 may contain anything, so they are counted from its end.

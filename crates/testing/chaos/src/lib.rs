@@ -29,6 +29,7 @@ mod logical_clock;
 mod page_cache;
 mod power_losses;
 mod registers;
+mod slow_disk;
 mod twin;
 mod work;
 
@@ -37,6 +38,7 @@ pub use deprecated::*;
 pub use faults::Fault;
 use faults::FaultInjector;
 pub use power_losses::{PowerLossPlan, PowerLossReport, run_power_losses};
+pub use slow_disk::SlowDisk;
 use work::{Count, Kind, Workload};
 
 /// Interval at which the cluster is polled.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use chaos::SlowDisk;
 use integration_tests::TikvServer;
 
 use super::line::{Line, Target};
@@ -11,9 +12,9 @@ use crate::lab::Lab;
 use crate::target::{Fault, Trio};
 
 /// Regions that are led by the server that is killed.
-const LED: u64 = 1_000;
+pub(super) const LED: u64 = 1_000;
 /// The number of those regions that receive writes.
-const ASKED: usize = 200;
+pub(super) const ASKED: usize = 200;
 /// Regions that are written to while servers are restarted.
 const RESTARTED: u64 = 64;
 /// The number of idle regions.
@@ -84,15 +85,47 @@ pub(super) fn rolling_restart(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     Ok(vec![given_up, slow])
 }
 
+pub(super) fn slow_disks(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let (tokio, env, settings) = (&lab.tokio, &lab.env, lab.settings);
+    let regions = settings.amount(LED) as usize;
+    let took = lab.progress.during(
+        "slow-disks: start three servers, slow their fsyncs down, kill the leader",
+        || {
+            let disk = SlowDisk::new()?;
+            let server = || TikvServer::builder().environment(disk.environment());
+            let mut trio = Trio::start_of(tokio, env, regions, &server)?;
+            trio.write_for(tokio, (8, 100), settings.settle)?;
+            disk.slow_down()?;
+            trio.write_for(tokio, (8, 100), settings.settle)?;
+            trio.time_to_elect_all()
+        },
+        |took| format!("all regions served after {took:.1?}"),
+    )?;
+    let what = format!("time until {regions} regions serve after a kill, with 200 ms per fsync");
+    let line = Line::new("slow-disks", what).value(took.as_secs_f64(), "s");
+    Ok(vec![line.target(Target::AtMost(5.0))])
+}
+
 pub(super) fn idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    const SCENARIO: &str = "idle-regions";
+    idle(lab, "idle-regions", IDLE, 0.5)
+}
+
+pub(super) fn many_idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let mut lines = idle(lab, "many-idle-regions", 10 * IDLE, 3.0)?;
+    // The latencies of first requests are judged in `idle-regions`, which is repeated.
+    lines.truncate(2);
+    Ok(lines)
+}
+
+/// Measures idle regions. `cpu_goal` is a percentage of one core.
+fn idle(lab: &mut Lab, scenario: &str, regions: u64, cpu_goal: f64) -> anyhow::Result<Vec<Line>> {
     let (tokio, env) = (&lab.tokio, &lab.env);
-    let regions = lab.settings.amount(IDLE) as usize;
+    let regions = lab.settings.amount(regions) as usize;
     let few = 1 + lab.settings.amount(64) as usize;
     // By default the window exceeds the region heartbeat interval of 1 minute.
     let (settle, window) = (lab.settings.settle * 5, lab.settings.timing.window * 8);
     let (bytes, cpu, firsts, seconds) = lab.progress.during(
-        "idle-regions: start three servers, split regions, let them idle",
+        &format!("{scenario}: start three servers, split regions, let them idle"),
         || {
             let rest = |trio: &Trio| {
                 // The idle period is part of the measurement.
@@ -119,7 +152,7 @@ pub(super) fn idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         |(bytes, cpu, ..)| format!("{bytes:.0} bytes each, {:.2} % of a core", cpu * 100.0),
     )?;
     let line = |what: String, value, unit, goal| {
-        let line = Line::new(SCENARIO, what).value(value, unit);
+        let line = Line::new(scenario, what).value(value, unit);
         line.target(Target::AtMost(goal))
     };
     let ratio = |what: &str, first: Vec<Duration>, second: Vec<Duration>| {
@@ -136,7 +169,7 @@ pub(super) fn idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
             ),
             cpu * 100.0,
             "%",
-            0.5,
+            cpu_goal,
         ),
         line(
             "memory per idle region".to_owned(),

@@ -8,6 +8,7 @@ mod cluster;
 mod experiment;
 mod failover;
 mod garbage;
+mod large_store;
 mod latency;
 mod line;
 mod loads;
@@ -133,9 +134,19 @@ pub const SCENARIOS: &[Scenario] = &[
         run: release::release,
     },
     Scenario {
+        name: "release-failover",
+        about: "idle memory and failover time, against those of the last release",
+        run: |lab| repeated(lab, release::release_failover),
+    },
+    Scenario {
         name: "threads",
         about: "the busiest thread's share of a store's CPU under writes",
         run: |lab| repeated(lab, pipeline::threads),
+    },
+    Scenario {
+        name: "large-store",
+        about: "write pauses and periodic work with 5,000 regions and 10,000 SSTs",
+        run: large_store::large_store,
     },
     Scenario {
         name: "catch-up",
@@ -151,6 +162,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "failover",
         about: "region unavailability when the leader store is killed or paused",
         run: |lab| repeated(lab, failover::failover),
+    },
+    Scenario {
+        name: "slow-disks",
+        about: "time until all regions have leaders after a kill, with 200 ms per fsync",
+        run: |lab| repeated(lab, failover::slow_disks),
     },
     Scenario {
         name: "pd-failover",
@@ -176,6 +192,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "idle-regions",
         about: "CPU and memory usage of idle regions",
         run: |lab| repeated(lab, failover::idle_regions),
+    },
+    Scenario {
+        name: "many-idle-regions",
+        about: "CPU and memory usage of 100,000 idle regions",
+        run: failover::many_idle_regions,
     },
     Scenario {
         name: "splits",

@@ -164,3 +164,19 @@ fn until_known(pd: &PdClient, header: &RequestHeader, number: u64) -> anyhow::Re
         })
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Programs, Progress, Settings};
+
+    /// A leader that loads all regions first serves timestamps and lookups from the same moment.
+    /// With many regions it is deposed during that load, and so is each of its successors.
+    #[test]
+    fn new_pd_leader_serves_timestamps_before_it_has_loaded_the_regions() {
+        let lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+        let (_, outage, loaded) = measure(&lab, 64_000).unwrap();
+        let times = format!("timestamps after {outage:?}, lookups after {loaded:?}");
+        assert!(loaded - outage > Duration::from_millis(100), "{times}");
+    }
+}

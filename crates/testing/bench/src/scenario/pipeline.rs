@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use integration_tests::allocated_bytes;
+use integration_tests::{allocated_bytes, resident_bytes};
 use tokio::runtime::Runtime;
 
 use super::failover::quantile;
@@ -48,7 +48,7 @@ pub(super) fn threads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         |(_, thread)| format!("the busiest thread is {thread}"),
     )?;
     let what = "busiest thread's share of the leader store's CPU, with pools for 16 cores";
-    let name = thread.split(['(', ')']).nth(1).unwrap_or_default();
+    let name = procfs::thread_name(&thread);
     let line = Line::new("threads", what).value(share * 100.0, "%");
     Ok(vec![line.target(Target::AtMost(15.0)).remark(name)])
 }
@@ -89,7 +89,7 @@ pub(super) fn catch_up(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     };
     Ok(vec![
         line(
-            "memory growth of the leader",
+            "largest memory growth of the other stores",
             grown as f64 / 1_048_576.0,
             "MiB",
             256.0,
@@ -102,25 +102,29 @@ fn p99(latencies: Vec<Duration>) -> anyhow::Result<Duration> {
     quantile(latencies, 0.99).context("no writes")
 }
 
-/// Starts the follower and writes until its log has `backlog`. Returns the leader's largest memory
-/// growth, and the write latencies.
+/// Starts the follower and writes until its log has `backlog`. Returns the largest memory growth of
+/// the other stores, and the write latencies.
 fn while_follower_returns(
     tokio: &Runtime,
     trio: &mut Trio,
     backlog: u64,
 ) -> anyhow::Result<(u64, Vec<Duration>)> {
-    let before = trio.leader().resident_bytes()?;
+    let others = trio.pids();
+    let memory = || others[..2].iter().map(|pid| resident_bytes(*pid));
+    let before = memory().collect::<anyhow::Result<Vec<_>>>()?;
     let log = trio.follower()?.data_dir().join("raft");
     let wanted = allocated_bytes(&log)? + backlog / 20 * 19;
     tokio.block_on(trio.follower()?.restart())?;
-    let (began, mut most, mut latencies) = (Instant::now(), before, Vec::new());
+    let (began, mut most, mut latencies) = (Instant::now(), 0, Vec::new());
     while latencies.is_empty() || allocated_bytes(&log)? < wanted {
         ensure!(
             began.elapsed().as_secs() < 600,
             "the follower does not catch up"
         );
         latencies.extend(trio.write_for(tokio, FOREGROUND, STEP)?);
-        most = most.max(trio.leader().resident_bytes()?);
+        for (now, before) in memory().zip(&before) {
+            most = most.max(now?.saturating_sub(*before));
+        }
     }
-    Ok((most - before, latencies))
+    Ok((most, latencies))
 }

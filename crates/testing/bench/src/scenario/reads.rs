@@ -97,7 +97,7 @@ pub(super) fn kv_scan(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let (tikv, rocks) = (lab.tikv()?, lab.rocks()?);
     let scan = loads::kv_scan(&tikv, SCANS);
     let iterator = loads::rocks_scan(&rocks, 1);
-    let goal = Target::AtLeast(0.5);
+    let goal = Target::AtLeast(0.6);
     let mut per_core = Vec::new();
     let rows = lab.repeat(Some(goal), |lab, round| {
         let (ours, bare) = lab.pair(SCENARIO, &scan, &iterator, round)?;

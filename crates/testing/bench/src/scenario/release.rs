@@ -2,16 +2,29 @@
 
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::time::Duration;
 
+use anyhow::Context as _;
+use integration_tests::{ServerBuilder, TikvServer};
+
+use super::failover::{ASKED, LED, quantile};
 use super::line::{Line, Target};
 use super::loads;
 use crate::lab::{Lab, Load};
 use crate::load::{self, Batched};
 use crate::procfs;
 use crate::sample::Sample;
-use crate::target::Tikv;
+use crate::target::{Tikv, Trio};
+use crate::window::Timing;
 
 const SCENARIO: &str = "release";
+const NOT_SET: &str = "TIKV_RELEASED_SERVER is not set";
+/// A run of large puts takes this many windows, so that it has several flushes and compactions.
+const PUT_WINDOWS: u32 = 6;
+
+fn released_server() -> Option<PathBuf> {
+    std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from)
+}
 
 type Workload = fn(&Rc<Tikv>) -> Load<'static>;
 type Metric = fn(&Sample) -> f64;
@@ -49,11 +62,9 @@ pub(super) fn release(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         Line::new(SCENARIO, format!("3 nodes: {what} ÷ the last release"))
             .target(Target::AtMost(goal))
     };
-    let Some(released) = std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from) else {
+    let Some(released) = released_server() else {
         let lines = ROWS.map(|(what, .., goal)| line(what, goal));
-        return Ok(lines
-            .map(|it| it.remark("TIKV_RELEASED_SERVER is not set"))
-            .into());
+        return Ok(lines.map(|it| it.remark(NOT_SET)).into());
     };
     let start = |program| Tikv::start_three_of(&lab.tokio, &lab.env, program).map(Rc::new);
     let (ours, theirs) = lab.progress.during(
@@ -69,20 +80,62 @@ pub(super) fn release(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     ROWS.into_iter().map(compare).collect()
 }
 
-/// Returns a load of batched puts whose server CPU time includes that of the followers.
+/// Compares the idle memory and the failover time of three servers with many regions.
+pub(super) fn release_failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let lines = ["idle memory", "median failover time"].map(|what| {
+        let what = format!("3 nodes with {LED} regions: {what} ÷ the last release");
+        Line::new("release-failover", what).target(Target::AtMost(1.0))
+    });
+    let Some(released) = released_server() else {
+        return Ok(lines.map(|it| it.remark(NOT_SET)).into());
+    };
+    let ours = idle_then_failover(lab, &TikvServer::builder)?;
+    let theirs = idle_then_failover(lab, &|| TikvServer::builder().installed(released.clone()))?;
+    let rows = lines.into_iter().zip(ours).zip(theirs).zip(["MiB", "ms"]);
+    let lines = rows.map(|(((line, ours), theirs), unit)| {
+        let line = line.value(ours / theirs, "");
+        line.remark(format!("{ours:.0} against {theirs:.0} {unit}"))
+    });
+    Ok(lines.collect())
+}
+
+/// Returns the memory of three idle servers in MiB, and their median failover time in ms.
+fn idle_then_failover(lab: &Lab, server: &dyn Fn() -> ServerBuilder) -> anyhow::Result<[f64; 2]> {
+    let (tokio, settings) = (&lab.tokio, lab.settings);
+    lab.progress.during(
+        "release-failover: start three servers, let them idle, kill the leader",
+        || {
+            let mut trio = Trio::start_of(tokio, &lab.env, settings.amount(LED) as usize, server)?;
+            // The idle period is part of the measurement.
+            std::thread::sleep(settings.settle);
+            let bytes: u64 = trio.resident_bytes()?.iter().sum();
+            let (before, after) = (Duration::from_secs(1), Duration::from_secs(2));
+            let gaps = trio.lose_leader(tokio, TikvServer::kill, ASKED, before, after)?;
+            let gap = quantile(gaps, 0.5).context("no regions")?;
+            Ok([bytes as f64 / 1_048_576.0, gap.as_secs_f64() * 1e3])
+        },
+        |[mib, ms]| format!("{mib:.0} MiB, {ms:.0} ms"),
+    )
+}
+
+/// Returns a load of batched puts. Its server CPU time is that of all servers, up to the end of the
+/// compactions that the puts cause.
 fn large_puts(tikv: &Rc<Tikv>) -> Load<'static> {
     let (tikv, keyspace) = (tikv.clone(), tikv.keyspace.with_values_of(1024));
     Load::new(
         "RawPut of 1 KiB in BatchCommands, 256 in flight",
         move |timing| {
-            let times = || anyhow::Ok((procfs::cpu_time(tikv.pid())?, tikv.cluster_cpu_time()?));
-            let before = times()?;
-            let (server, kind) = (Some(tikv.pid()), Batched::RawPut);
-            let mut sample =
-                load::batched(&tikv.connections, 256, timing, server, &keyspace, kind)?;
-            let after = times()?;
-            let all_by_leader = (after.1 - before.1).div_duration_f64(after.0 - before.0);
-            sample.server_cpu_us = sample.server_cpu_us.map(|it| it * all_by_leader);
+            let timing = Timing {
+                warmup: Duration::ZERO,
+                window: timing.window * PUT_WINDOWS,
+            };
+            let (pids, kind) = (tikv.cluster_pids(), Batched::RawPut);
+            let times = pids.iter().map(|pid| procfs::cpu_time(*pid));
+            let before = times.clone().sum::<anyhow::Result<Duration>>()?;
+            let mut sample = load::batched(&tikv.connections, 256, timing, None, &keyspace, kind)?;
+            procfs::until_compactions_end(&pids)?;
+            let used = times.sum::<anyhow::Result<Duration>>()? - before;
+            sample.server_cpu_us = Some(used.as_secs_f64() * 1e6);
             Ok(sample)
         },
     )

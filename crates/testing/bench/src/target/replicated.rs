@@ -39,11 +39,8 @@ impl Tikv {
             Some(program) => TikvServer::builder().installed(program.to_owned()),
             None => TikvServer::builder(),
         };
-        let mut builder = server().config(NO_SPLITS).config(CONFIG).one_region();
-        if program.is_some() {
-            builder = builder.argument("--pd-peer-addr=127.0.0.1:0");
-        }
-        let first = tokio.block_on(builder.start())?;
+        let builder = server().config(NO_SPLITS).config(CONFIG).one_region();
+        let first = tokio.block_on(builder.any_pd_peer_port().start())?;
         let pd_endpoints = first.pd_endpoints().join(",");
         let mut others = Vec::new();
         for _ in 1..STORES {
@@ -61,10 +58,10 @@ impl Tikv {
         Ok(tikv)
     }
 
-    /// Returns the CPU time of all servers together.
-    pub(crate) fn cluster_cpu_time(&self) -> anyhow::Result<Duration> {
-        let pids = self.others.iter().map(TikvServer::pid).chain([self.pid()]);
-        pids.map(crate::procfs::cpu_time).sum()
+    /// Returns the process id of each server.
+    pub(crate) fn cluster_pids(&self) -> Vec<u32> {
+        let others = self.others.iter().map(TikvServer::pid);
+        others.chain([self.pid()]).collect()
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod journal;
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -66,9 +67,16 @@ impl PageCache {
 
     /// Makes `command` run with the shim.
     pub(crate) fn track(&self, command: &mut Command) {
-        command.env("LD_PRELOAD", &self.shim);
-        command.env("POWER_LOSS_JOURNAL", &self.journal);
-        command.env("SLOW_DISK_FLAG", self.slow_flag());
+        command.envs(self.environment());
+    }
+
+    /// Returns the environment variables that load the shim.
+    pub(crate) fn environment(&self) -> Vec<(&'static str, OsString)> {
+        vec![
+            ("LD_PRELOAD", self.shim.clone().into()),
+            ("POWER_LOSS_JOURNAL", self.journal.clone().into()),
+            ("SLOW_DISK_FLAG", self.slow_flag().into()),
+        ]
     }
 
     fn slow_flag(&self) -> PathBuf {

@@ -16,6 +16,11 @@ impl Trio {
         &self.members[&self.leader].server
     }
 
+    /// Returns the process id of each server. The follower's is the last.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.members.values().map(|it| it.server.pid()).collect()
+    }
+
     /// Returns the server that has neither leaders nor PD.
     pub(crate) fn follower(&mut self) -> anyhow::Result<&mut TikvServer> {
         let last = self
@@ -31,14 +36,30 @@ impl Trio {
     pub(crate) fn write_for(
         &self,
         tokio: &Runtime,
-        (in_flight, bytes): (usize, usize),
+        writes: (usize, usize),
         length: Duration,
     ) -> anyhow::Result<Vec<Duration>> {
-        let (client, end) = (&self.members[&self.leader].client, Instant::now() + length);
+        self.write_paced(tokio, writes, None, length)
+    }
+
+    /// Like [`Trio::write_for`], but each writer starts at most one write per `pace`.
+    pub(crate) fn write_paced(
+        &self,
+        tokio: &Runtime,
+        (in_flight, bytes): (usize, usize),
+        pace: Option<Duration>,
+        length: Duration,
+    ) -> anyhow::Result<Vec<Duration>> {
+        let end = Instant::now() + length;
         let writers = (0..in_flight).map(|writer| async move {
             let (mut random, mut latencies) = (Random::new(writer as u64 + 1), Vec::new());
             let value = random.bytes(bytes);
+            let client = &self.writers[writer % self.writers.len()];
+            let mut turns = pace.map(tokio::time::interval);
             while latencies.is_empty() || Instant::now() < end {
+                if let Some(turns) = &mut turns {
+                    turns.tick().await;
+                }
                 let number = random.below(self.regions.len() as u64) as usize;
                 let mut put = put(context(&self.regions[number], self.leader)?, number);
                 put.set_key([key(number), random.below(1024).to_be_bytes().to_vec()].concat());
