@@ -140,6 +140,19 @@ pub fn undetermined_locally() -> errorpb::Error {
     undetermined_result(UNDETERMINED_LOCALLY)
 }
 
+const DISK_FULL: &str = "no space left on the disk";
+
+/// Returns `UndeterminedResult` for a write that is applied once the disk has space. Until then,
+/// the engine rejects writes that are based on a snapshot without it.
+pub fn undetermined_while_disk_full() -> errorpb::Error {
+    undetermined_result(DISK_FULL)
+}
+
+/// Returns whether `error` came from [`undetermined_while_disk_full`].
+pub fn is_undetermined_while_disk_full(error: &errorpb::Error) -> bool {
+    error.get_undetermined_result().get_message() == DISK_FULL
+}
+
 /// Returns whether `error` came from [`undetermined_locally`].
 pub fn is_undetermined_locally(error: &errorpb::Error) -> bool {
     error.get_undetermined_result().get_message() == UNDETERMINED_LOCALLY

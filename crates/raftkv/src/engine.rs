@@ -511,7 +511,8 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         let freed = self.inner.freed(&data.modifies);
         let locks = view.and_then(|view| view.locks.write_begins(&data.modifies));
         let (reply, events) = WriteReply::new(subscribed, locks);
-        let reply = reply.holding(permit, freed);
+        let mut reply = reply.holding(permit, freed);
+        reply.needs_outcome = data.term.is_some();
         let command = WriteCommand {
             envelope: RequestContext {
                 ctx,

@@ -67,6 +67,8 @@ pub(crate) struct WriteReply {
     subscribed: Subscribed,
     locks: Option<LocksInWrite>,
     freed: Option<FreedRanges>,
+    /// See [`Reply::needs_outcome`].
+    pub(crate) needs_outcome: bool,
     _permit: Option<WritePermit>,
 }
 
@@ -83,6 +85,7 @@ impl WriteReply {
             subscribed,
             locks,
             freed: None,
+            needs_outcome: false,
             _permit: None,
         };
         (reply, receiver)
@@ -130,6 +133,10 @@ impl Reply for WriteReply {
             locks.into_iter().for_each(LocksInWrite::failed);
         }
         self.send(WriteEvent::Finished(outcome.map(drop).map_err(Error::from)));
+    }
+
+    fn needs_outcome(&self) -> bool {
+        self.needs_outcome
     }
 
     /// The latches of the write's keys can be released: the next write is evaluated against the

@@ -48,6 +48,12 @@ pub trait Reply: Send {
     /// Called when this peer will never learn the outcome. Any later read on this store reflects
     /// it: the region's data was replaced by newer data, or is not served until newer data arrives.
     fn overtaken(self: Box<Self>) {}
+
+    /// Returns whether the write is based on a snapshot. Its caller then keeps readers out until it
+    /// knows the outcome, so it waits while the disk is full instead of failing as undetermined.
+    fn needs_outcome(&self) -> bool {
+        false
+    }
 }
 
 /// Writes to a region's data, applied atomically.

@@ -62,6 +62,15 @@ impl Fixture {
         snapshot.unwrap().get(Cf::Default, &key(name)).unwrap()
     }
 
+    /// Returns a write of the key `k` that is based on a new snapshot.
+    fn based_on_snapshot(&self) -> WriteData {
+        let view = SnapshotContext::new(self.region.context());
+        let snapshot = self.stepper.block_on(self.engine.async_snapshot(view));
+        let mut data = WriteData::new(vec![Modify::Put(Cf::Default, key("k"), b"v".to_vec())]);
+        data.term = snapshot.unwrap().term();
+        data
+    }
+
     fn check(&self, fill: impl Fn(&Disks, bool)) {
         self.put("before").unwrap();
         fill(&self.disks, true);
@@ -78,8 +87,17 @@ impl Fixture {
         self.stepper.advance(Duration::from_secs(60));
         assert_eq!(self.get("before").unwrap(), b"before");
         assert_eq!(self.get("first"), None);
+        let without_first = self.based_on_snapshot();
         fill(&self.disks, false);
-        self.stepper.advance(Duration::from_secs(1));
+        let write = |data| {
+            let written = kv::write(&self.engine, self.region.context(), data);
+            self.stepper.block_on(written)
+        };
+        for _ in 0..30 {
+            write(without_first.clone()).unwrap_err();
+            self.stepper.advance(Duration::from_millis(100));
+        }
+        write(self.based_on_snapshot()).unwrap();
         self.put("after").unwrap();
         assert_eq!(self.get("after").unwrap(), b"after");
         // The write was committed, or at least appended to the log.
@@ -97,6 +115,22 @@ fn check(fill: impl Fn(&Disks, bool)) {
 #[test]
 fn full_data_disk_stalls_writes_until_space_is_freed() {
     check(|disks, full| disks.engine.fill_disk(full));
+}
+
+/// After an undetermined result, the transaction layer would reject its keys until a restart.
+#[test]
+fn write_that_is_based_on_a_snapshot_waits_for_its_outcome() {
+    let fixture = Fixture::new(usize::MAX);
+    let (stepper, ctx) = (&fixture.stepper, fixture.region.context());
+    let data = fixture.based_on_snapshot();
+    fixture.disks.log.fill_disk(true);
+    let engine = fixture.engine.clone();
+    let written = async move { kv::write(&engine, ctx, data).await };
+    let written = stepper.runtime().spawner.spawn(written);
+    stepper.advance(Duration::from_secs(5));
+    fixture.disks.log.fill_disk(false);
+    stepper.block_on(written).unwrap().unwrap();
+    assert_eq!(fixture.get("k").unwrap(), b"v");
 }
 
 /// Yields to other tasks without advancing the clock.

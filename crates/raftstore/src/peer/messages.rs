@@ -98,6 +98,7 @@ impl<L: RaftLog> Peer<L> {
         {
             self.record_supporter(&from, support);
         }
+        self.yield_to_other_pre_candidate(&message);
         let leader = is_from_leader(&message).then_some((message.from, message.term));
         // An error means that the message is useless: it is stale or from an unknown peer.
         let _ = self.raft.step(message);

@@ -35,6 +35,8 @@ pub(super) struct Proposals {
     pub(super) changing: Option<Position>,
     /// Writes that wait for that proposal.
     pub(super) held: Vec<WriteCommand>,
+    /// The last proposal with a write that failed although it may still be applied.
+    last_undetermined: Option<Position>,
 }
 
 impl Proposals {
@@ -91,11 +93,21 @@ impl Proposals {
         }
     }
 
-    /// Fails the callbacks of all proposals, although their outcome is still open.
-    pub(super) fn fail_all(&mut self, error: &Rejection) {
-        for reply in self.pending.iter_mut().flat_map(|it| it.replies.drain(..)) {
-            reply.finish(Err(error.clone()));
+    /// Fails the callbacks that can do without the outcome of their writes, which is still open.
+    pub(super) fn fail_blind_writes(&mut self, error: &Rejection) {
+        for proposal in &mut self.pending {
+            for reply in proposal.replies.extract_if(.., |it| !it.needs_outcome()) {
+                self.last_undetermined = Some(proposal.at);
+                reply.finish(Err(error.clone()));
+            }
         }
+    }
+
+    /// Returns the index of the last write of `term` that failed as undetermined. A snapshot of
+    /// that term may lack a write that precedes every new proposal.
+    pub(super) fn undetermined_in(&self, term: u64) -> Option<u64> {
+        let last = self.last_undetermined.filter(|at| at.term == term);
+        last.map(|at| at.index)
     }
 
     /// Abandons all proposals of a removed or partitioned peer. They may still be applied on other

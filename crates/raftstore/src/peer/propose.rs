@@ -283,10 +283,8 @@ impl<L: RaftLog> Peer<L> {
         check_deadline(context, now)?;
         let state = self.state();
         state.check_context(&context.ctx).map_err(rejections::of)?;
-        if context
-            .decided_in
-            .is_some_and(|term| term.get() != self.term())
-        {
+        let is_stale = |term| term != self.term() || self.proposals.undetermined_in(term).is_some();
+        if context.decided_in.is_some_and(|term| is_stale(term.get())) {
             return Err(region_error::stale_command().into());
         }
         Ok(())

@@ -209,13 +209,13 @@ impl<L: RaftLog> Peer<L> {
     /// Handles a disk that fills up during a round. Pending proposals may still be applied once
     /// space is freed.
     ///
-    /// An undetermined result keeps the keys latched until a restart. So if other peers can serve
-    /// the clients meanwhile, the response waits until the outcome is known.
+    /// If other peers can serve the clients meanwhile, the responses wait until the outcome is
+    /// known.
     pub(crate) fn stalled(&mut self) {
         if !self.raft.raft.prs().is_singleton() {
             return;
         }
-        let error = kv::region_error::undetermined_result("no space left on the disk").into();
-        self.proposals.fail_all(&error);
+        let error = kv::region_error::undetermined_while_disk_full().into();
+        self.proposals.fail_blind_writes(&error);
     }
 }

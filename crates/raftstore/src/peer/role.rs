@@ -1,6 +1,8 @@
 //! The peer's Raft role over time: ticks, campaigns, and what a change of leadership resets.
 
 use kv::region_error;
+use kvproto::eraftpb::{Message, MessageType};
+use raft::StateRole;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
@@ -31,6 +33,20 @@ impl<L: RaftLog> Peer<L> {
         // raft-rs does not let a learner or a leader campaign; neither case needs handling.
         let _ = self.raft.campaign();
         self.set_election_timeout();
+    }
+
+    /// Gives up this peer's pre-vote if `message` is the pre-vote request of a better candidate for
+    /// the same term. Otherwise each would grant the other's request, and they would split the vote.
+    pub(super) fn yield_to_other_pre_candidate(&mut self, message: &Message) {
+        let raft = &mut self.raft.raft;
+        let is_rival = message.get_msg_type() == MessageType::MsgRequestPreVote
+            && raft.state == StateRole::PreCandidate
+            && message.term == raft.term + 1;
+        let log = &raft.raft_log;
+        let own = || (log.last_term(), log.last_index(), raft.id);
+        if is_rival && (message.log_term, message.index, message.from) > own() {
+            raft.become_follower(raft.term, raft::INVALID_ID);
+        }
     }
 
     /// Returns whether raft-rs can start an election now. It reads all unapplied entries at once,
@@ -81,7 +97,7 @@ impl<L: RaftLog> Peer<L> {
             self.tick_flow();
             self.tick_outgoing_snapshot();
             self.tick_consistency_check(now);
-            self.renew_term_after_failed_transfer();
+            self.renew_term_if_needed();
         }
         self.set_election_timeout();
     }

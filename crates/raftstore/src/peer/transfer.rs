@@ -38,11 +38,13 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// Campaigns for a new term if a transfer has ended this term's lease and then failed.
-    /// Otherwise every read would need read index for as long as the term lasts.
-    pub(super) fn renew_term_after_failed_transfer(&mut self) {
+    /// Otherwise every read would need read index for as long as the term lasts. Likewise after an
+    /// undetermined write is applied, because writes that are based on this term are rejected.
+    pub(super) fn renew_term_if_needed(&mut self) {
         let raft = &self.raft.raft;
         let has_failed = self.lease.has_ended() && raft.lead_transferee.is_none();
-        if !has_failed
+        let undetermined = self.proposals.undetermined_in(raft.term);
+        if !(has_failed || undetermined.is_some_and(|index| index <= self.applied().0))
             || !self.can_campaign()
             || !self.has_own_entry_applied()
             || raft.has_pending_conf()

@@ -399,7 +399,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             .backoff
             .pause(peer.term(), (round_time, network), now)
         {
-            return Some(end + jitter(own, region_id, now, TURN));
+            return Some(end + jitter(own, region_id, now, TURN + network / 3));
         }
         let has_withdrawn = |id: &u64| {
             let member = members::by_id(peer.region(), *id);

@@ -102,3 +102,18 @@ fn write_is_rejected_if_the_leader_changes_within_its_round() {
     assert_eq!(cluster.store(1).peer(1).unwrap().applied().0, last + 1);
     assert!(matches!(*outcome.lock(), Outcome::Rejected(_)));
 }
+
+/// Each would otherwise grant the other's pre-vote, and then vote for itself.
+#[test]
+fn two_simultaneous_pre_candidates_do_not_split_the_vote() {
+    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    cluster.crash(1, None);
+    let term = cluster.store(2).peer(1).unwrap().term();
+    for store_id in [2, 3] {
+        cluster.store(store_id).wake(1).unwrap().campaign();
+        cluster.run(store_id);
+    }
+    cluster.settle();
+    assert_eq!(cluster.leader(1), Some(3));
+    assert_eq!(cluster.store(3).peer(1).unwrap().term(), term + 1);
+}

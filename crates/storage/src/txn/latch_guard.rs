@@ -89,8 +89,11 @@ impl LatchGuard {
 
     /// Records the result of the write, whose outcome may be unknown.
     pub(super) fn write_ended(&mut self, result: &kv::Result<()>) {
-        let outcome = result.as_ref().err().map(kv::Error::write_outcome);
-        self.in_doubt = outcome == Some(WriteOutcome::Unknown);
+        self.in_doubt = result.as_ref().is_err_and(|error| {
+            let region_error = error.region_error();
+            error.write_outcome() == WriteOutcome::Unknown
+                && !region_error.is_some_and(region_error::is_undetermined_while_disk_full)
+        });
         if self.in_doubt {
             tracing::warn!("write outcome unknown, its keys stay latched until a restart");
         }

@@ -139,6 +139,7 @@ async fn writes_resume_after_another_process_fills_and_frees_the_disk() {
         }
         disk.fill().unwrap();
         let error = writer.until_rejected().await;
+        let first_failed = writer.acknowledged.last().unwrap() + 1;
         assert_eq!(error.get_disk_full().get_store_id().len(), 1, "{error:?}");
         assert!(error.get_message().contains("full"), "{error:?}");
         writer.check_acknowledged().await;
@@ -146,6 +147,10 @@ async fn writes_resume_after_another_process_fills_and_frees_the_disk() {
         writer.until_accepted().await;
         assert_eq!(writer.write().await, None, "round {round}");
         writer.check_acknowledged().await;
+        // No key stays blocked, not even that of a write with an undetermined result.
+        let next = std::mem::replace(&mut writer.next, first_failed);
+        writer.until_accepted().await;
+        writer.next = next;
     }
     server.kill().unwrap();
     server.restart().await.unwrap();
