@@ -42,10 +42,10 @@ pub(crate) async fn crash_busiest(cluster: &Arc<Cluster>, soon: Duration) {
     cluster.crash(dying);
     cluster.runtime.timer.sleep(soon).await;
     for region_id in orphans {
-        assert!(
-            (1..=STORES).any(|store_id| leads(store_id, region_id)),
-            "region {region_id} has no leader {soon:?} after store {dying} crashed"
-        );
+        if !(1..=STORES).any(|store_id| leads(store_id, region_id)) {
+            cluster.log_regions().await;
+            panic!("region {region_id} has no leader {soon:?} after store {dying} crashed");
+        }
     }
     cluster.start(dying);
 }

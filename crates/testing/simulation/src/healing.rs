@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api_version::ApiV1;
 use engine_mem::MemEngine;
-use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
+use engine_traits::{Cf, KvEngine, Peekable as _, WriteBatch as _, WriteOptions};
 use gc::{Horizon, hash_live_data};
 use raftstore::{ConsistencyReport, RegionHasher};
 
@@ -14,6 +14,8 @@ use crate::cluster::Cluster;
 use crate::pd_cluster::Route;
 
 const PAUSE: Duration = Duration::from_millis(200);
+/// The running operators of a healthy cluster end within this time.
+const OPERATORS_END: Duration = Duration::from_secs(4);
 
 /// Returns the hasher of the simulated stores. Their safe points are far below any horizon.
 pub(crate) fn hasher() -> RegionHasher<<MemEngine as KvEngine>::Snapshot> {
@@ -27,6 +29,12 @@ pub(crate) fn hasher() -> RegionHasher<<MemEngine as KvEngine>::Snapshot> {
 /// Corrupts the data of a random replica, or loses the log of its store. Returns once the replica
 /// has left its region.
 pub(crate) async fn damage_replica(cluster: &Arc<Cluster>) {
+    let diverges = cluster.sizes.is_upgraded && cluster.rng.chance(1, 2);
+    if diverges {
+        // A snapshot would copy the divergence to other replicas.
+        cluster.pd.halt_scheduling(true).await;
+        cluster.runtime.timer.sleep(OPERATORS_END).await;
+    }
     let mut routes = cluster.pd.routes();
     let Route { region, .. } = routes.swap_remove(cluster.rng.below(routes.len() as u64) as usize);
     let peers = region.get_peers();
@@ -35,7 +43,6 @@ pub(crate) async fn damage_replica(cluster: &Arc<Cluster>) {
     cluster.damaged_store.store(store_id, Ordering::Relaxed);
     let route = || cluster.pd.current_route(region.get_start_key());
     let is_member = || route().is_none_or(|it| it.region.get_peers().contains(victim));
-    let diverges = cluster.sizes.is_upgraded && cluster.rng.chance(1, 2);
     if diverges {
         cluster.log_event(format!("region {region_id} diverges on store {store_id}"));
         cluster.count("replica diverged");
@@ -50,11 +57,24 @@ pub(crate) async fn damage_replica(cluster: &Arc<Cluster>) {
         cluster.count("log lost");
         cluster.lose_log(store_id, region_id);
     }
-    while is_member() {
-        if let Some(route) = route().filter(|_| diverges) {
-            compare(cluster, &route).await;
-        }
+    // After a split, the stray key is in a replica of another region.
+    let stray_key = keys::data_key(region.get_start_key());
+    let has_stray_key = || {
+        cluster
+            .disk(store_id)
+            .get(Cf::Lock, &stray_key)
+            .unwrap()
+            .is_some()
+    };
+    while is_member() || (diverges && has_stray_key()) {
+        let report = match route().filter(|_| diverges) {
+            Some(route) => compare(cluster, &route).await,
+            None => None,
+        };
         cluster.runtime.timer.sleep(PAUSE).await;
+        if report.is_some_and(|it| it.has_mismatch()) {
+            cluster.pd.halt_scheduling(false).await;
+        }
     }
 }
 

@@ -256,6 +256,18 @@ impl PdCluster {
         pd.configure(settings).await.unwrap();
     }
 
+    /// Stops or resumes the planning of operators, retrying until PD is available.
+    pub(crate) async fn halt_scheduling(&self, is_halted: bool) {
+        let settings = json!({ "halt-scheduling": is_halted });
+        let settings = settings.as_object().cloned().unwrap();
+        loop {
+            let (_, pd) = self.members.leader().await;
+            if self.call(pd.configure(settings.clone())).await.is_ok() {
+                return;
+            }
+        }
+    }
+
     /// Returns a new timestamp, retrying until PD is available, and checks that it exceeds all
     /// earlier ones.
     pub(crate) async fn timestamp(&self) -> TimeStamp {
