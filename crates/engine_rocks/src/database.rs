@@ -24,6 +24,7 @@ use crate::live_log::{self, LiveLog};
 use crate::prefix;
 use crate::pressure::{self, StallLimits};
 use crate::sst_index::SstIndexes;
+use crate::sst_totals::SstTotals;
 use crate::wal_recovery;
 
 /// Column families are opened once and never created or dropped afterwards.
@@ -60,6 +61,7 @@ pub(crate) struct Database {
     config: Config,
     pub(crate) writes: AtomicU64,
     pub(crate) sst_indexes: SstIndexes,
+    pub(crate) sst_totals: SstTotals,
     disk_usage: DiskUsage,
 }
 
@@ -124,6 +126,7 @@ impl Database {
             config: config.clone(),
             writes: AtomicU64::new(0),
             sst_indexes: SstIndexes::default(),
+            sst_totals: SstTotals::default(),
             disk_usage: DiskUsage::default(),
         })
     }

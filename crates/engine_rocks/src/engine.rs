@@ -272,9 +272,7 @@ impl KvEngine for RocksEngine {
     fn memory_usage(&self) -> u64 {
         let of_cf = |cf| {
             self.database.property(cf, properties::SIZE_ALL_MEM_TABLES)
-                + self
-                    .database
-                    .property(cf, properties::ESTIMATE_TABLE_READERS_MEM)
+                + self.database.table_reader_bytes(cf)
         };
         self.database.cache_usage() + Cf::ALL.into_iter().map(of_cf).sum::<u64>()
     }
@@ -284,9 +282,9 @@ impl KvEngine for RocksEngine {
         let cf_stats = |cf| CfStats {
             cf,
             estimated_keys: database.property(cf, properties::ESTIMATE_NUM_KEYS),
-            live_file_bytes: database.property(cf, properties::LIVE_SST_FILES_SIZE),
+            live_file_bytes: database.live_file_bytes(cf),
             mem_table_bytes: database.property(cf, properties::SIZE_ALL_MEM_TABLES),
-            table_reader_bytes: database.property(cf, properties::ESTIMATE_TABLE_READERS_MEM),
+            table_reader_bytes: database.table_reader_bytes(cf),
             pending_compaction_bytes: database
                 .property(cf, properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             level0_files: database.property(cf, &properties::num_files_at_level(0)),

@@ -24,7 +24,7 @@ pub(crate) fn range_bytes(
         return Ok(0);
     }
     let in_files = file_bytes(database, cf, start, end)?;
-    let total = database.property(cf, properties::LIVE_SST_FILES_SIZE);
+    let total = database.live_file_bytes(cf);
     let buffered = database.property(cf, properties::CUR_SIZE_ALL_MEM_TABLES);
     Ok(in_files + share(buffered, in_files, total))
 }

@@ -18,6 +18,7 @@ mod owned;
 mod prefix;
 mod pressure;
 mod sst_index;
+mod sst_totals;
 mod wal_recovery;
 
 pub use batch::RocksWriteBatch;
