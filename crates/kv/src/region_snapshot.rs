@@ -50,6 +50,12 @@ impl RegionBounds {
         }
     }
 
+    /// Returns the region.
+    #[must_use]
+    pub fn region(&self) -> &metapb::Region {
+        &self.region
+    }
+
     fn contains(&self, data_key: &[u8]) -> bool {
         *self.lower <= *data_key && *data_key < *self.upper
     }

@@ -284,7 +284,7 @@ impl<E: KvEngine> RaftEngine<E> {
         if !view.serves(ctx) {
             return None;
         }
-        if let Err(error) = check(&view.region) {
+        if let Err(error) = check(view.region()) {
             return Some(Err(error));
         }
         let snapshot = inner.engine.snapshot();
@@ -361,7 +361,7 @@ impl<E: KvEngine> Inner<E> {
             return false;
         }
         if view.lease.needs_renewal_by(now + self.renew_ahead) && view.request_renewal() {
-            let region_id = view.region.get_id();
+            let region_id = view.region().get_id();
             self.commands.submit(Command::RenewLease(region_id), 0);
         }
         true
@@ -491,7 +491,7 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         if let Some(view) = matching {
             if let Err(error) = self
                 .inner
-                .check_write_size(&view.region, &ctx, &data, bytes)
+                .check_write_size(view.region(), &ctx, &data, bytes)
             {
                 return rejected(error);
             }

@@ -25,12 +25,25 @@ use crate::split_check::SplitConfig;
 /// caller's thread runs between two steps.
 const HEARTBEAT_PAGE: usize = 128;
 
+/// The idle regions that a store reports per heartbeat interval, as far as [`IDLE_ROUNDS_MAX`]
+/// allows.
+const IDLE_HEARTBEATS: usize = 10_000;
+/// An idle region is reported at least once in this many intervals, as a hibernated one is in TiKV.
+const IDLE_ROUNDS_MAX: usize = 5;
+
+/// Returns whether an idle region of a store with `leaders` leaders is reported in `round`.
+fn is_turn(region_id: u64, leaders: usize, round: u64) -> bool {
+    let rounds = (leaders / IDLE_HEARTBEATS).clamp(1, IDLE_ROUNDS_MAX) as u64;
+    // Ids are allocated in strides, so consecutive blocks of them share a turn.
+    (region_id / 64 + round).is_multiple_of(rounds)
+}
+
 impl<E: KvEngine> RaftEngine<E> {
     /// Returns this store's metadata of a region, or `None` if it has no peer of the region.
     #[must_use]
     pub fn region(&self, region_id: u64) -> Option<Region> {
         let view = self.inner.regions.get(region_id);
-        view.map(|view| view.region.clone())
+        view.map(|view| view.region().clone())
     }
 
     /// Returns the number of regions on this store.
@@ -43,6 +56,17 @@ impl<E: KvEngine> RaftEngine<E> {
     #[must_use]
     pub fn led_regions(&self) -> Vec<u64> {
         self.inner.regions.led()
+    }
+
+    /// Returns the led regions that send their periodic heartbeat in heartbeat interval `round`. On
+    /// a store with very many leaders, a region without writes skips up to 4 intervals of 5.
+    #[must_use]
+    pub fn regions_to_report(&self, round: u64) -> Vec<u64> {
+        let led = self.inner.regions.matching(|view| view.leads);
+        let due = led.iter().filter(|view| {
+            is_turn(view.region().get_id(), led.len(), round) || view.size_estimate.has_writes()
+        });
+        due.map(|view| view.region().get_id()).collect()
     }
 
     /// Returns the store's cluster version and statistics, which it exchanges with PD in store
@@ -138,7 +162,7 @@ impl<E: KvEngine> RaftEngine<E> {
 /// Fills in the region's approximate size and number of keys.
 fn measure(engine: &impl KvEngine, regions: &Regions, heartbeat: &mut RegionHeartbeatRequest) {
     let region = heartbeat.get_region();
-    let is_same = |view: &Arc<RegionView>| view.region.region_epoch == region.region_epoch;
+    let is_same = |view: &Arc<RegionView>| view.region().region_epoch == region.region_epoch;
     let (bytes, keys) = match regions.get(region.get_id()).filter(is_same) {
         Some(view) => view.size_estimate.get(engine, region),
         None => SizeEstimate::default().get(engine, region),
@@ -193,4 +217,22 @@ fn delete(engine: &impl KvEngine, regions: &Regions, start: &Key, end: &Key) -> 
         .iter()
         .for_each(|view| view.size_estimate.invalidate());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_regions_take_turns_only_on_a_store_with_many_leaders() {
+        for (leaders, turns) in [(19_999, 20), (20_000, 10), (1_000_000, 4)] {
+            let regions = || (0..3_200).map(|number| number * 4);
+            for region_id in regions() {
+                let due = (0..20).filter(|round| is_turn(region_id, leaders, *round));
+                assert_eq!(due.count(), turns);
+            }
+            let at_once = regions().filter(|id| is_turn(*id, leaders, 7)).count();
+            assert_eq!(at_once, 3_200 * turns / 20);
+        }
+    }
 }

@@ -28,7 +28,6 @@ use crate::split_check::SizeDiff;
 
 /// The published state of one peer: its region, role, term, lease and in-memory locks.
 pub(crate) struct RegionView {
-    pub(crate) region: Region,
     pub(crate) bounds: Arc<RegionBounds>,
     pub(crate) locks: RegionLocks,
     pub(crate) lease: SharedLease,
@@ -47,6 +46,10 @@ pub(crate) struct RegionView {
 }
 
 impl RegionView {
+    pub(crate) fn region(&self) -> &Region {
+        self.bounds.region()
+    }
+
     /// Counts a proposed write of `bytes` for the split check and the size estimate.
     pub(crate) fn record_write(&self, modifies: &[Modify], bytes: usize) {
         self.size_diff.add(bytes);
@@ -61,14 +64,14 @@ impl RegionView {
 
     /// Returns whether a lease read with this context may use this view.
     pub(crate) fn serves(&self, ctx: &kvrpcpb::Context) -> bool {
-        !self.region.get_is_in_flashback() && self.matches_context(ctx)
+        !self.region().get_is_in_flashback() && self.matches_context(ctx)
     }
 
     /// Returns whether this peer is the leader and `ctx` matches its store, id, term and region
     /// epoch.
     pub(crate) fn matches_context(&self, ctx: &kvrpcpb::Context) -> bool {
         let state = PeerState {
-            region: &self.region,
+            region: self.region(),
             store_id: self.store_id,
             peer_id: self.me.get_id(),
             leader: self.leads.then_some(&self.me),
@@ -80,8 +83,8 @@ impl RegionView {
     /// Returns a request context that matches this view.
     pub(crate) fn context(&self) -> kvrpcpb::Context {
         let mut ctx = kvrpcpb::Context::default();
-        ctx.set_region_id(self.region.get_id());
-        ctx.set_region_epoch(self.region.get_region_epoch().clone());
+        ctx.set_region_id(self.region().get_id());
+        ctx.set_region_epoch(self.region().get_region_epoch().clone());
         ctx.set_peer(self.me.clone());
         ctx
     }
@@ -91,7 +94,7 @@ impl RegionView {
     }
 
     pub(crate) fn stamp(&self) -> RegionStamp {
-        stamp(&self.region, self.term)
+        stamp(self.region(), self.term)
     }
 
     pub(crate) fn term(&self) -> Option<NonZeroU64> {
@@ -202,7 +205,6 @@ impl Regions {
         }
         let view = RegionView {
             bounds: Arc::new(RegionBounds::new(region.clone())),
-            region: region.clone(),
             locks,
             lease: peer.lease(),
             store_id: self.store_id,
@@ -316,14 +318,22 @@ impl Regions {
     pub(crate) fn led_with_others(&self) -> BTreeSet<u64> {
         let views = self.views.read();
         let led = views.iter().filter(|(_, view)| view.leads);
-        let led = led.filter(|(_, view)| view.region.get_peers().len() > 1);
+        let led = led.filter(|(_, view)| view.region().get_peers().len() > 1);
         led.map(|(region_id, _)| *region_id).collect()
     }
 
     /// Returns the views of all regions, ordered by region id.
     pub(crate) fn all(&self) -> Vec<Arc<RegionView>> {
-        let mut views: Vec<_> = self.views.read().values().cloned().collect();
-        views.sort_unstable_by_key(|view: &Arc<RegionView>| view.region.get_id());
-        views
+        self.matching(|_| true)
+    }
+
+    /// Returns the views that satisfy `is_wanted`, ordered by region id.
+    pub(crate) fn matching(&self, is_wanted: impl Fn(&RegionView) -> bool) -> Vec<Arc<RegionView>> {
+        let views = self.views.read();
+        let wanted = views.iter().filter(|(_, view)| is_wanted(view));
+        let mut wanted: Vec<_> = wanted.map(|(id, view)| (*id, view.clone())).collect();
+        drop(views);
+        wanted.sort_unstable_by_key(|(region_id, _)| *region_id);
+        wanted.into_iter().map(|(_, view)| view).collect()
     }
 }

@@ -40,6 +40,11 @@ impl SizeEstimate {
         self.written.store(u64::MAX / 2, Ordering::Relaxed);
     }
 
+    /// Returns whether the region was written to since the estimate.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.written.load(Ordering::Relaxed) > 0
+    }
+
     /// Returns the approximate bytes and keys of the region.
     pub(crate) fn get(&self, engine: &impl KvEngine, region: &Region) -> (u64, u64) {
         let mut cached = self.cached.lock();

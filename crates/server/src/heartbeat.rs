@@ -201,12 +201,12 @@ impl<N: NodeEngine> Heartbeats<N> {
 
     async fn regions(self: Arc<Self>) {
         let mut last = self.runtime.clock.unix_millis() / 1000;
-        loop {
+        for round in 0.. {
             let now = self.runtime.clock.unix_millis() / 1000;
             if self.regions.store_meta().is_none() {
                 self.send_region_heartbeats(None, (last, now)).await;
             }
-            for page in self.regions.led_regions().chunks(REGIONS_PAGE) {
+            for page in self.regions.regions_to_report(round).chunks(REGIONS_PAGE) {
                 self.send_region_heartbeats(Some(page.to_vec()), (last, now))
                     .await;
                 // The region event may have been handled before the heartbeat was queued.

@@ -223,6 +223,11 @@ pub trait NodeEngine: Engine {
         Vec::new()
     }
 
+    /// Returns those of them that send their periodic heartbeat in heartbeat interval `round`.
+    fn regions_to_report(&self, _round: u64) -> Vec<u64> {
+        self.led_regions()
+    }
+
     /// Returns whether this store leads a replicated region.
     fn leads(&self, region_id: u64) -> bool {
         self.led_regions().contains(&region_id)

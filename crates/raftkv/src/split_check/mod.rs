@@ -170,15 +170,13 @@ impl<E: KvEngine> SplitCheck<E> {
 
     async fn check_all(&self, engine: &RaftEngine<E>) {
         let config = *self.config.lock();
-        for view in engine.inner.regions.all() {
+        let has_grown = |it: &RegionView| it.leads && it.size_diff.bytes() >= config.diff_bytes;
+        for view in engine.inner.regions.matching(has_grown) {
             let size_diff = view.size_diff.bytes();
             if self.stop.is_triggered() {
                 return;
             }
-            if !view.leads || size_diff < config.diff_bytes {
-                continue;
-            }
-            let region_id = view.region.get_id();
+            let region_id = view.region().get_id();
             match self.check_region(engine, &view, &config).await {
                 Ok(()) => view.size_diff.checked(size_diff),
                 // The region has changed meanwhile, or PD is unavailable. The next check retries.
@@ -198,11 +196,11 @@ impl<E: KvEngine> SplitCheck<E> {
         let limits = Limits::from(config);
         let kv = engine.kv_engine();
         let are_small = limits.max.keys < FEW_KEYS || limits.max.bytes < FEW_BYTES;
-        if !are_small && !estimate(kv, &view.region).reaches(limits.max) {
+        if !are_small && !estimate(kv, view.region()).reaches(limits.max) {
             return Ok(());
         }
         let stop = || self.stop.is_triggered();
-        let keys = split_keys::by_limits(kv, &view.region, &limits, &stop)?;
+        let keys = split_keys::by_limits(kv, view.region(), &limits, &stop)?;
         if keys.is_empty() || stop() {
             return Ok(());
         }
@@ -214,7 +212,7 @@ impl<E: KvEngine> SplitCheck<E> {
         let view = regions.get(region_id).filter(|view| view.leads);
         let view = view.ok_or_else(|| region_error::region_not_found(region_id))?;
         let stop = || self.stop.is_triggered();
-        match split_keys::middle(engine.kv_engine(), &view.region, &stop)? {
+        match split_keys::middle(engine.kv_engine(), view.region(), &stop)? {
             Some(key) if !stop() => split(engine, &view, vec![key]).await,
             // A region with fewer than two keys cannot be split.
             _ => Ok(()),
@@ -227,7 +225,7 @@ async fn split<E: KvEngine>(
     view: &RegionView,
     keys: Vec<Vec<u8>>,
 ) -> kv::Result<()> {
-    let region_id = view.region.get_id();
+    let region_id = view.region().get_id();
     tracing::info!(region_id, parts = keys.len() + 1, "splitting region");
     let keys = keys.into_iter().map(Key::from_encoded).collect();
     engine.split_region(view.context(), keys).await.map(drop)

@@ -36,7 +36,8 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// Gives up this peer's pre-vote if `message` is the pre-vote request of a better candidate for
-    /// the same term. Otherwise each would grant the other's request, and they would split the vote.
+    /// the same term. Otherwise each would grant the other's request, and they would split the
+    /// vote.
     pub(super) fn yield_to_other_pre_candidate(&mut self, message: &Message) {
         let raft = &mut self.raft.raft;
         let is_rival = message.get_msg_type() == MessageType::MsgRequestPreVote

@@ -48,6 +48,10 @@ use snapshots::SnapshotSlots;
 /// A hibernated region is woken up once in this many ticks. Otherwise a fault that affects only
 /// that region would go unnoticed.
 const HIBERNATE_CHECK_TICKS: u64 = 300;
+/// With more regions than this, a shard checks its hibernated peers less often, but at least once
+/// in [`HIBERNATE_CYCLES_MAX`] times the usual interval.
+const HIBERNATE_CHECKS_MAX: usize = 12_000;
+const HIBERNATE_CYCLES_MAX: usize = 4;
 
 /// All peers of one store, or of one of its shards. It routes their input, runs their Ready rounds,
 /// and creates and destroys them.
@@ -175,13 +179,16 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         self.retry_removals();
         self.expire_admissions();
         let phase = self.ticks % HIBERNATE_CHECK_TICKS;
+        let cycles = (self.peers.len() / HIBERNATE_CHECKS_MAX).clamp(1, HIBERNATE_CYCLES_MAX);
+        let cycle = |ticks_or_id| ticks_or_id / HIBERNATE_CHECK_TICKS % cycles as u64;
+        let is_in_cycle = |region_id| cycle(region_id) == cycle(self.ticks);
         let due = self.hibernate_checks.range((phase, 0)..=(phase, u64::MAX));
         let hibernated = due
             .map(|(_, id)| *id)
-            .filter(|id| !self.ticking.contains(id));
+            .filter(|id| is_in_cycle(*id) && !self.ticking.contains(id));
         for region_id in hibernated.collect::<Vec<_>>() {
             if let Some(peer) = self.wake(region_id) {
-                peer.check_hibernated(HIBERNATE_CHECK_TICKS as usize);
+                peer.check_hibernated(HIBERNATE_CHECK_TICKS as usize * cycles);
             }
         }
         // A candidate votes for itself.

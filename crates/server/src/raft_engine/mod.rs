@@ -165,6 +165,10 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
         Some(self.meta().clone())
     }
 
+    fn regions_to_report(&self, round: u64) -> Vec<u64> {
+        self.regions_to_report(round)
+    }
+
     fn led_regions(&self) -> Vec<u64> {
         self.led_regions()
     }
