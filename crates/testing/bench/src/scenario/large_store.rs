@@ -13,14 +13,15 @@ use crate::target::Trio;
 const SCENARIO: &str = "large-store";
 const REGIONS: u64 = 5_000;
 const FILES: u64 = 10_000;
-/// The writers and the size of their values. With [`PACE`] they write 1,000 values a second.
+/// The writers and the size of their values. With [`PACE`] they write up to 1,000 a second.
 const WRITES: (usize, usize) = (8, 1024);
 const PACE: Duration = Duration::from_millis(8);
 /// The prefixes of the threads that serve requests, and of RocksDB's. All others work periodically.
-const REQUEST_THREADS: [&str; 7] = [
+const REQUEST_THREADS: [&str; 8] = [
     "grpc-",
     "sched-worker",
     "raftstore",
+    "raft-send",
     "log-writer",
     "apply-",
     "rocksdb",

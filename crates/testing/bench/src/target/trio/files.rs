@@ -2,8 +2,11 @@
 
 use std::fs;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
+use futures::executor::block_on;
+use futures::{TryStreamExt as _, stream};
 
+use super::writes::put_until_admitted;
 use super::{Trio, context, key, put};
 use crate::procfs;
 use crate::random::Random;
@@ -12,6 +15,7 @@ use crate::random::Random;
 const FILE_BYTES: usize = 64 << 10;
 /// The size of a value. Four of them exceed [`FILE_BYTES`], which ends an SST.
 const VALUE_BYTES: usize = 17 << 10;
+const IN_FLIGHT: usize = 32;
 
 impl Trio {
     /// Small SSTs, all in one level, so that a store has many of them without much data.
@@ -29,24 +33,23 @@ impl Trio {
         counts.into_iter().min().context("no servers")
     }
 
+    async fn put_into(&self, region: usize, suffix: Vec<u8>, value: Vec<u8>) -> anyhow::Result<()> {
+        let mut put = put(context(&self.regions[region], self.leader)?, region);
+        put.set_key([key(region), suffix].concat());
+        put.set_value(value);
+        put_until_admitted(&self.writers[0], &put).await
+    }
+
     /// Writes to one region after the other until each has data and every store has `files` SSTs.
     pub(crate) fn fill(&self, files: usize) -> anyhow::Result<()> {
         let (mut random, mut written) = (Random::new(1), 0);
         let mut values = self.regions.len().max(files * FILE_BYTES / VALUE_BYTES);
         loop {
-            for number in (written..written + values).map(|it| it % self.regions.len()) {
-                let mut put = put(context(&self.regions[number], self.leader)?, number);
-                put.set_key([key(number), random.bytes(8)].concat());
-                put.set_value(random.bytes(VALUE_BYTES));
-                let response = loop {
-                    let response = self.writers[0].raw_put(&put)?;
-                    if !response.get_region_error().has_server_is_busy() {
-                        break response;
-                    }
-                };
-                let is_done = !response.has_region_error() && response.error.is_empty();
-                ensure!(is_done, "RawPut: {response:?}");
-            }
+            let puts = (written..written + values).map(|number| {
+                let (suffix, value) = (random.bytes(8), random.bytes(VALUE_BYTES));
+                Ok(self.put_into(number % self.regions.len(), suffix, value))
+            });
+            block_on(stream::iter(puts).try_for_each_concurrent(IN_FLIGHT, |put| put))?;
             written += values;
             procfs::until_compactions_end(&self.pids())?;
             if self.files()? >= files {

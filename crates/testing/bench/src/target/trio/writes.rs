@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use integration_tests::TikvServer;
+use kvproto::kvrpcpb::RawPutRequest;
+use kvproto::tikvpb::TikvClient;
 use tokio::runtime::Runtime;
 
 use super::{Trio, context, key, put};
@@ -65,18 +67,26 @@ impl Trio {
                 put.set_key([key(number), random.below(1024).to_be_bytes().to_vec()].concat());
                 put.set_value(value.clone());
                 let began = Instant::now();
-                loop {
-                    let response = client.raw_put_async(&put)?.await?;
-                    if !response.get_region_error().has_server_is_busy() {
-                        let is_done = !response.has_region_error() && response.error.is_empty();
-                        ensure!(is_done, "RawPut: {response:?}");
-                        break;
-                    }
-                }
+                put_until_admitted(client, &put).await?;
                 latencies.push(began.elapsed());
             }
             anyhow::Ok(latencies)
         });
         Ok(tokio.block_on(try_join_all(writers))?.concat())
+    }
+}
+
+/// Sends a put again for as long as the server is busy.
+pub(super) async fn put_until_admitted(
+    client: &TikvClient,
+    put: &RawPutRequest,
+) -> anyhow::Result<()> {
+    loop {
+        let response = client.raw_put_async(put)?.await?;
+        if !response.get_region_error().has_server_is_busy() {
+            let is_done = !response.has_region_error() && response.error.is_empty();
+            ensure!(is_done, "RawPut: {response:?}");
+            return Ok(());
+        }
     }
 }
