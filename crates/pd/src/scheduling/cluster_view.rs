@@ -1,4 +1,5 @@
-//! Keeps the cluster view that `placement` plans on up to date, from the journal of the region tree.
+//! Keeps the cluster view that `placement` plans on up to date, from the journal of the region
+//! tree.
 //!
 //! Regions are read page by page, so that heartbeats never wait long. A view may therefore be
 //! inconsistent. Each operator step carries its region epoch, so at worst a store rejects the step.
