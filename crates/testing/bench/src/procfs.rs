@@ -49,6 +49,7 @@ pub(crate) fn until_compactions_end(pids: &[u32]) -> anyhow::Result<()> {
     let used = || pids.iter().map(of).sum::<anyhow::Result<Duration>>();
     let (began, mut before) = (Instant::now(), used()?);
     loop {
+        // Another process sends no notification, so poll its CPU time.
         std::thread::sleep(COMPACTION_PAUSE);
         let now = used()?;
         if std::mem::replace(&mut before, now) == now {

@@ -28,6 +28,10 @@ const REQUEST_THREADS: [&str; 8] = [
     "event_engine",
 ];
 
+fn is_periodic(thread: &str) -> bool {
+    !REQUEST_THREADS.iter().any(|it| thread.starts_with(it))
+}
+
 /// Returns the largest share of a core that the counted threads of a store use during `run`.
 fn cpu_share<T>(
     trio: &Trio,
@@ -62,7 +66,6 @@ pub(super) fn large_store(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let (periodic, latencies) = lab.progress.during(
         &format!("large-store: write steadily for {length:?}"),
         || {
-            let is_periodic = |name: &str| !REQUEST_THREADS.iter().any(|it| name.starts_with(it));
             let write = |length| trio.write_paced(tokio, WRITES, Some(PACE), length);
             let (share, latencies) = cpu_share(&trio, is_periodic, length, write)?;
             Ok((share, latencies?))
@@ -90,7 +93,26 @@ pub(super) fn large_store(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::target::until;
     use crate::{Programs, Progress, Settings};
+
+    /// Waits until PD has received `rounds` further heartbeats per region.
+    fn until_heartbeat_rounds(lab: &Lab, trio: &Trio, rounds: u64) {
+        let received = || -> u64 {
+            let metrics = integration_tests::get(trio.pd_server().status_address(), "/metrics");
+            let metrics = lab.tokio.block_on(metrics).unwrap().body;
+            let series = metrics
+                .lines()
+                .filter(|it| it.starts_with("pd_region_heartbeats_total"));
+            series
+                .map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+                .sum()
+        };
+        let wanted = received() + rounds * trio.regions() as u64;
+        let missing = || "PD gets no region heartbeats".to_owned();
+        let has_all = || Ok((received() >= wanted).then_some(()).ok_or_else(missing));
+        until(Duration::from_secs(60), has_all).unwrap();
+    }
 
     /// A size estimate that lists all SSTs for each region costs regions times files.
     #[test]
@@ -104,10 +126,12 @@ mod tests {
         let idle_share = |files| {
             trio.fill(files).unwrap();
             // The two heartbeats after a write estimate the size anew.
-            std::thread::sleep(Duration::from_secs(2));
-            let is_periodic = |name: &str| !REQUEST_THREADS.iter().any(|it| name.starts_with(it));
-            let (length, idle) = (Duration::from_secs(4), std::thread::sleep);
-            cpu_share(&trio, is_periodic, length, idle).unwrap().0
+            until_heartbeat_rounds(&lab, &trio, 2);
+            // The status server responds to the polls of this test.
+            let is_counted = |name: &str| is_periodic(name) && name != "status-server";
+            let length = Duration::from_secs(4);
+            let idle = |length: Duration| until_heartbeat_rounds(&lab, &trio, length.as_secs());
+            cpu_share(&trio, is_counted, length, idle).unwrap().0
         };
         let (few, many) = (idle_share(0), idle_share(600));
         assert!(many < 2.0 * few + 0.02, "{few} of a core, then {many}");
