@@ -48,9 +48,9 @@ use snapshots::SnapshotSlots;
 /// A hibernated region is woken up once in this many ticks. Otherwise a fault that affects only
 /// that region would go unnoticed.
 const HIBERNATE_CHECK_TICKS: u64 = 300;
-/// With more regions than this, a shard checks its hibernated peers less often, but at least once
-/// in [`HIBERNATE_CYCLES_MAX`] times the usual interval.
+/// A shard with n times this many regions checks each hibernated peer in every nth interval.
 const HIBERNATE_CHECKS_MAX: usize = 12_000;
+/// The upper limit of that n.
 const HIBERNATE_CYCLES_MAX: usize = 4;
 
 /// All peers of one store, or of one of its shards. It routes their input, runs their Ready rounds,

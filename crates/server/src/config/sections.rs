@@ -163,9 +163,9 @@ pub struct ServerConfig {
     pub advertise_addr: String,
     /// Address of a second gRPC port for other stores, with its own threads, so that client load
     /// cannot delay Raft messages and liveness heartbeats. If empty, other stores use
-    /// `server.addr`. Worthwhile from about 8 CPUs on.
+    /// `server.addr`.
     pub peer_addr: String,
-    /// Address of that port advertised to other stores. If empty, `server.peer-addr` is used.
+    /// Peer address advertised to other stores. If empty, `server.peer-addr` is used.
     pub advertise_peer_addr: String,
     /// Address on which the HTTP status server listens. If empty, the status server is disabled.
     pub status_addr: String,

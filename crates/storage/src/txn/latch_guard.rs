@@ -87,7 +87,8 @@ impl LatchGuard {
         self.in_doubt = true;
     }
 
-    /// Records the result of the write, whose outcome may be unknown.
+    /// Records the result of the write, whose outcome may be unknown. A write that waits for disk
+    /// space needs no latches: the engine rejects writes that are based on a snapshot without it.
     pub(super) fn write_ended(&mut self, result: &kv::Result<()>) {
         self.in_doubt = result.as_ref().is_err_and(|error| {
             let region_error = error.region_error();
