@@ -7,8 +7,11 @@
 //! overlaps: those are older versions of the same keys. The tree may have holes meanwhile; later
 //! heartbeats fill them.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use kvproto::metapb::{Peer, PeerRole, Region};
 use kvproto::pdpb::{PeerStats, RegionHeartbeatRequest};
@@ -136,12 +139,41 @@ pub enum Coverage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stale(pub String);
 
+/// A region that is ordered by its start key, so that the index needs no copy of that key.
+#[derive(Debug)]
+struct ByStart(Arc<RegionInfo>);
+
+impl Borrow<[u8]> for ByStart {
+    fn borrow(&self) -> &[u8] {
+        self.0.region.get_start_key()
+    }
+}
+
+impl Ord for ByStart {
+    fn cmp(&self, other: &Self) -> Ordering {
+        <[u8]>::cmp(self.borrow(), other.borrow())
+    }
+}
+
+impl PartialOrd for ByStart {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByStart {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for ByStart {}
+
 /// All known regions, indexed by id and by start key.
 #[derive(Debug, Default)]
 pub struct RegionTree {
-    /// Boxed, because up to half of a map's slots are empty.
-    by_id: HashMap<u64, Box<RegionInfo>>,
-    by_start: BTreeMap<Vec<u8>, u64>,
+    by_id: HashMap<u64, Arc<RegionInfo>>,
+    by_start: BTreeSet<ByStart>,
     /// Counts the changes that affect the placement of replicas and leaders.
     moves: u64,
     /// The ids of the regions whose placement or size in MiB changed last, oldest first.
@@ -163,21 +195,19 @@ impl RegionTree {
 
     /// Returns the region with this id.
     pub fn get(&self, region_id: u64) -> Option<&RegionInfo> {
-        self.by_id.get(&region_id).map(Box::as_ref)
+        self.by_id.get(&region_id).map(Arc::as_ref)
     }
 
     /// Returns the region that contains `key`.
     pub fn find(&self, key: &[u8]) -> Option<&RegionInfo> {
-        let (_, id) = self.up_to(Bound::Included(key)).next_back()?;
-        let info = self.get(*id)?;
+        let info = self.last_up_to(Bound::Included(key))?;
         before_end(key, info.region.get_end_key()).then_some(info)
     }
 
     /// Returns the left neighbor of the region that contains `key`.
     pub fn find_previous(&self, key: &[u8]) -> Option<&RegionInfo> {
         let start = self.find(key)?.region.get_start_key();
-        let (_, id) = self.up_to(Bound::Excluded(start)).next_back()?;
-        let info = self.get(*id)?;
+        let info = self.last_up_to(Bound::Excluded(start))?;
         (info.region.get_end_key() == start).then_some(info)
     }
 
@@ -193,7 +223,7 @@ impl RegionTree {
         let rest = self
             .by_start
             .range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded))
-            .filter_map(|(_, id)| self.get(*id));
+            .map(|entry| entry.0.as_ref());
         first
             .into_iter()
             .chain(rest)
@@ -316,9 +346,12 @@ impl RegionTree {
             }
             self.by_start.remove(known.region.get_start_key());
         }
-        self.by_start
-            .insert(info.region.get_start_key().to_vec(), region_id);
-        self.by_id.insert(region_id, Box::new(info));
+        // The decoder leaves spare capacity in this list.
+        let peers = info.region.get_peers().to_vec();
+        info.region.set_peers(peers.into());
+        let info = Arc::new(info);
+        self.by_start.replace(ByStart(Arc::clone(&info)));
+        self.by_id.insert(region_id, info);
         if has_moved || is_resized {
             self.record_change(region_id);
         }
@@ -343,14 +376,14 @@ impl RegionTree {
             ));
         }
         let mut previous: Option<&Region> = None;
-        for (start, id) in &self.by_start {
-            let info = self.get(*id).ok_or_else(|| format!("no region {id}"))?;
-            if info.region.get_start_key() != start.as_slice() {
-                return Err(format!("region {id} is filed under another start"));
+        for ByStart(info) in &self.by_start {
+            let (id, start) = (info.region.get_id(), info.region.get_start_key());
+            if !self.by_id.get(&id).is_some_and(|it| Arc::ptr_eq(it, info)) {
+                return Err(format!("the indexes disagree about region {id}"));
             }
             if let Some(previous) = previous {
                 let end = previous.get_end_key();
-                if end.is_empty() || end > start.as_slice() {
+                if end.is_empty() || end > start {
                     return Err(format!("region {} overlaps region {id}", previous.get_id()));
                 }
             }
@@ -359,11 +392,10 @@ impl RegionTree {
         Ok(())
     }
 
-    fn up_to<'a>(
-        &'a self,
-        last: Bound<&'a [u8]>,
-    ) -> impl DoubleEndedIterator<Item = (&'a Vec<u8>, &'a u64)> {
-        self.by_start.range::<[u8], _>((Bound::Unbounded, last))
+    /// Returns the region with the largest start key within `end`.
+    fn last_up_to(&self, end: Bound<&[u8]>) -> Option<&RegionInfo> {
+        let mut entries = self.by_start.range::<[u8], _>((Bound::Unbounded, end));
+        entries.next_back().map(|entry| entry.0.as_ref())
     }
 }
 
