@@ -15,6 +15,10 @@ use crate::index::RegionIndex;
 /// heartbeat.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
+/// A store may have this many replicas that PD does not know. They can be stale, and then no
+/// heartbeat ever lists them. On a small store, one of them would hold back all repairs.
+const UNKNOWN_REPLICAS_MAX: u64 = 5;
+
 /// The reason why scheduling cannot start yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unready {
@@ -62,7 +66,7 @@ pub(crate) fn check(
     for store in up.filter(|store| store.state == StoreState::Up && store.is_connected()) {
         let regions = index.by_store.get(&store.id);
         let (reported, known) = regions.map_or((0, 0), |it| (it.reported, it.peers.len() as u64));
-        let known = known.max(store.reported_regions);
+        let known = known.max(store.reported_regions.saturating_sub(UNKNOWN_REPLICAS_MAX));
         if !is_most(reported, known) {
             return Err(Unready::Store {
                 store_id: store.id,

@@ -331,7 +331,10 @@ fn scheduling_waits_for_region_heartbeats() {
         region.leader = Some(region.peers[0].id);
     }
     assert_eq!(ready(view, soon), Ok(()));
-    // A store that reports more regions than PD knows.
+    // Stale replicas, which no heartbeat lists, must not hold back repairs.
+    view.stores.get_mut(&2).unwrap().reported_regions = 24;
+    assert_eq!(ready(view, soon), Ok(()));
+    // A store that reports many more regions than PD knows.
     view.stores.get_mut(&2).unwrap().reported_regions = 30;
     assert!(ready(view, soon).is_err());
 }
