@@ -11,8 +11,8 @@ use kvproto::raft_serverpb::{PeerState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
+use super::Store;
 use super::failover::TURN;
-use super::{HIBERNATE_CHECK_TICKS, Store};
 use crate::meta::KeyRange;
 use crate::output::Event;
 use crate::peer::Peer;
@@ -174,8 +174,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         }
         self.failover.note_peers(peer.region());
         self.ticking.insert(region_id);
-        self.hibernate_checks
-            .insert((region_id % HIBERNATE_CHECK_TICKS, region_id));
+        self.hibernate_checks.insert(region_id);
         let replaced = self.peers.insert(region_id, Box::new(peer));
         assert!(
             replaced.is_none_or(|it| it.pending_log_changes() == 0 && !it.is_applying()),
@@ -225,8 +224,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         peer.fail_pending_requests();
         self.awake.remove(&region_id);
         self.ticking.remove(&region_id);
-        self.hibernate_checks
-            .remove(&(region_id % HIBERNATE_CHECK_TICKS, region_id));
+        self.hibernate_checks.remove(region_id);
         self.lifecycle.stale_peers.remove(&region_id);
         self.lifecycle.claimed_for_snapshot.remove(&region_id);
         self.failover.forget_peers(region_id);

@@ -10,6 +10,7 @@ mod consistency;
 mod election_backoff;
 mod failover;
 mod held_requests;
+mod hibernate_checks;
 mod incoming;
 mod invariants;
 mod lifecycle;
@@ -37,6 +38,7 @@ use crate::{RegionHasher, StoreMeta};
 use catch_up::CatchUpQueues;
 use failover::{Failover, TURN};
 use held_requests::Held;
+use hibernate_checks::HibernateChecks;
 use lifecycle::Lifecycle;
 pub use lifecycle::NewPeer;
 use log_gc::LogGc;
@@ -44,14 +46,6 @@ use pipeline::Pipeline;
 pub use pipeline::{Offload, Work};
 use precheck::Admissions;
 use snapshots::SnapshotSlots;
-
-/// A hibernated region is woken up once in this many ticks. Otherwise a fault that affects only
-/// that region would go unnoticed.
-const HIBERNATE_CHECK_TICKS: u64 = 300;
-/// A shard with n times this many regions checks each hibernated peer in every nth interval.
-const HIBERNATE_CHECKS_MAX: usize = 12_000;
-/// The upper limit of that n.
-const HIBERNATE_CYCLES_MAX: usize = 4;
 
 /// All peers of one store, or of one of its shards. It routes their input, runs their Ready rounds,
 /// and creates and destroys them.
@@ -66,8 +60,7 @@ pub struct Store<E: KvEngine, L: RaftLog> {
     awake: BTreeSet<u64>,
     /// Regions that are not hibernated.
     ticking: BTreeSet<u64>,
-    /// All regions, each after the remainder of the ticks at which it is checked.
-    hibernate_checks: BTreeSet<(u64, u64)>,
+    hibernate_checks: HibernateChecks,
     ticks: u64,
     lifecycle: Lifecycle,
     failover: Failover,
@@ -178,17 +171,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         self.update_heartbeat_targets(now);
         self.retry_removals();
         self.expire_admissions();
-        let phase = self.ticks % HIBERNATE_CHECK_TICKS;
-        let cycles = (self.peers.len() / HIBERNATE_CHECKS_MAX).clamp(1, HIBERNATE_CYCLES_MAX);
-        let cycle = |ticks_or_id| ticks_or_id / HIBERNATE_CHECK_TICKS % cycles as u64;
-        let is_in_cycle = |region_id| cycle(region_id) == cycle(self.ticks);
-        let due = self.hibernate_checks.range((phase, 0)..=(phase, u64::MAX));
-        let hibernated = due
-            .map(|(_, id)| *id)
-            .filter(|id| is_in_cycle(*id) && !self.ticking.contains(id));
+        let period = self.hibernate_checks.period();
+        let due = self.hibernate_checks.due(self.ticks);
+        let hibernated = due.filter(|id| !self.ticking.contains(id));
         for region_id in hibernated.collect::<Vec<_>>() {
             if let Some(peer) = self.wake(region_id) {
-                peer.check_hibernated(HIBERNATE_CHECK_TICKS as usize * cycles);
+                peer.check_hibernated(period as usize);
             }
         }
         // A candidate votes for itself.

@@ -8,7 +8,7 @@ use kvproto::raft_serverpb::{PeerState, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::{Failover, Store};
+use super::{Failover, HibernateChecks, Store};
 use crate::meta::KeyRange;
 use crate::output::Event;
 use crate::peer::{Peer, StoreContext};
@@ -46,7 +46,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             peers: BTreeMap::new(),
             awake: BTreeSet::new(),
             ticking: BTreeSet::new(),
-            hibernate_checks: BTreeSet::new(),
+            hibernate_checks: HibernateChecks::default(),
             ticks: 0,
             lifecycle: Default::default(),
             held: Default::default(),
