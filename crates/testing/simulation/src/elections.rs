@@ -44,4 +44,10 @@ impl Elections {
             "two stores lead region {region_id} in term {term}"
         );
     }
+
+    /// Returns the last term in which a region has had a leader.
+    pub(crate) fn last_won(&self, region_id: u64) -> Option<u64> {
+        let mut terms = self.leaders.range((region_id, 0)..=(region_id, u64::MAX));
+        terms.next_back().map(|((_, term), _)| *term)
+    }
 }

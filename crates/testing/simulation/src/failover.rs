@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, STORES};
 const IDLE: Duration = Duration::from_secs(5);
 /// Deadline for a new leader, which allows for the first candidate to lose its election.
 const SOON: Duration = Duration::from_millis(1_500);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Lets all regions hibernate, then crashes the store with the most leaders.
 pub(crate) async fn check(cluster: &Arc<Cluster>) {
@@ -39,12 +40,21 @@ pub(crate) async fn crash_busiest(cluster: &Arc<Cluster>, soon: Duration) {
         "store {dying} crashes as the leader of {orphans:?}"
     ));
     let soon = soon + cluster.extra_support(dying);
+    let last_term = |region_id: &u64| cluster.network.elections.lock().last_won(*region_id);
+    let terms: Vec<_> = orphans.iter().map(last_term).collect();
+    let (clock, timer) = (&cluster.runtime.clock, &cluster.runtime.timer);
     cluster.crash(dying);
-    cluster.runtime.timer.sleep(soon).await;
-    for region_id in orphans {
-        if !(1..=STORES).any(|store_id| leads(store_id, region_id)) {
-            cluster.log_regions().await;
-            panic!("region {region_id} has no leader {soon:?} after store {dying} crashed");
+    timer.sleep(soon).await;
+    for (region_id, term) in orphans.into_iter().zip(terms) {
+        // PD may be transferring the new leader, which takes another election.
+        let was_elected = last_term(&region_id) > term;
+        let end = clock.now() + if was_elected { soon } else { Duration::ZERO };
+        while !(1..=STORES).any(|store_id| leads(store_id, region_id)) {
+            if clock.now() >= end {
+                cluster.log_regions().await;
+                panic!("region {region_id} has no leader {soon:?} after store {dying} crashed");
+            }
+            timer.sleep(POLL_INTERVAL).await;
         }
     }
     cluster.start(dying);

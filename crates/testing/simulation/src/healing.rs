@@ -8,7 +8,7 @@ use api_version::ApiV1;
 use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine, Peekable as _, WriteBatch as _, WriteOptions};
 use gc::{Horizon, hash_live_data};
-use raftstore::{ConsistencyReport, RegionHasher};
+use raftstore::{ConsistencyReport, RegionHasher, states};
 
 use crate::cluster::Cluster;
 use crate::pd_cluster::Route;
@@ -51,6 +51,7 @@ pub(crate) async fn damage_replica(cluster: &Arc<Cluster>) {
         batch.put(Cf::Lock, &keys::data_key(region.get_start_key()), b"stray");
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
     } else {
+        persist_an_applied_entry(cluster, store_id, region_id).await;
         cluster.log_event(format!(
             "store {store_id} loses the log of region {region_id}"
         ));
@@ -76,6 +77,16 @@ pub(crate) async fn damage_replica(cluster: &Arc<Cluster>) {
             cluster.pd.halt_scheduling(false).await;
         }
     }
+}
+
+/// A replica that has applied nothing since its split has no evidence that it ever had a log.
+async fn persist_an_applied_entry(cluster: &Cluster, store_id: u64, region_id: u64) {
+    let engine = cluster.disk(store_id);
+    let state = || states::apply_state(&engine, region_id).unwrap();
+    while state().is_some_and(|it| it.get_applied_index() == states::INIT_LOG_INDEX) {
+        cluster.runtime.timer.sleep(PAUSE).await;
+    }
+    engine.sync_wal().unwrap();
 }
 
 /// Checks that all replicas of every region report the same hash.

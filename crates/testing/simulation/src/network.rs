@@ -38,7 +38,7 @@ pub(crate) struct Network {
     pub(crate) delay_ms: AtomicU64,
     /// Latency that all messages have in addition, in milliseconds.
     pub(crate) base_delay_ms: AtomicU64,
-    elections: Mutex<Elections>,
+    pub(crate) elections: Mutex<Elections>,
 }
 
 impl Network {
