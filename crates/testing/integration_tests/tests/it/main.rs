@@ -49,6 +49,7 @@ mod security;
 mod slow_log;
 mod status;
 mod three_servers;
+mod torn_wal;
 mod transactions;
 mod unimplemented;
 mod upgrade;
