@@ -123,6 +123,9 @@ async fn run(cluster: Arc<Cluster>, clock: Clock) {
             let grown = timer
                 .timeout(PHASE_TIMEOUT, growth::crash_first_voter(&cluster))
                 .await;
+            if grown.is_err() {
+                cluster.log_regions().await;
+            }
             grown.expect("the first region did not grow, or elected no other leader");
         }
         Start::GrowingUnderFaults => cluster.count("clients started with one voter"),
