@@ -13,8 +13,6 @@ use crate::router::Router;
 
 const PAGE_BYTES: usize = 4096;
 const WRITES: usize = 120;
-/// Raft log GC would sync the WAL.
-const CONFIG: &str = "[raftstore]\nraft-log-gc-tick-interval = \"1h\"";
 
 fn key(number: usize) -> Vec<u8> {
     format!("written-{number:03}").into_bytes()
@@ -40,9 +38,9 @@ async fn no_acknowledged_write_is_lost_with(byte: u8) {
     let pd = PdServer::start_with(one_region).await.unwrap();
     let endpoint = pd.address().to_string();
     let builder = TikvServer::builder().pd_endpoints(endpoint.clone());
-    let mut server = builder.config(CONFIG).start().await.unwrap();
+    let mut server = builder.start().await.unwrap();
     let mut router = Router::new(&endpoint, APIVersion::V1);
-    // A new store syncs its WAL once, at its first tick. That must not be during the writes.
+    // The first tick and Raft log GC sync the WAL. Repeat the writes if either came between them.
     let synced = server.data_dir().join("db/LIVE-LOG");
     loop {
         let before = fs::read(&synced).ok();
