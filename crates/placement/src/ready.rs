@@ -45,7 +45,8 @@ pub enum Unready {
 /// # Errors
 ///
 /// Returns [`Unready`] during the first 5 minutes if fewer than 90% of the regions of the cluster,
-/// or of a connected store, have sent a heartbeat.
+/// or of a connected store, have sent a heartbeat. Up to 5 replicas of a store that PD does not
+/// know are not counted.
 pub fn ready(view: &ClusterView, since_start: Duration) -> Result<(), Unready> {
     check(view, &RegionIndex::of(view), since_start)
 }
