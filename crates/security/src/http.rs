@@ -11,7 +11,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use runtime::{Runtime, Timer};
 use rustls::ServerConfig;
-use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
@@ -147,23 +146,16 @@ impl HttpAcceptor {
     }
 
     fn build(&self, material: &Material) -> Result<ServerConfig, rustls::Error> {
-        let roots = Arc::clone(&material.roots);
-        let mut authority = WebPkiClientVerifier::builder_with_provider(roots, provider());
-        if self.certificate == ClientCertificate::Optional {
-            authority = authority.allow_unauthenticated();
-        }
-        let authority = authority
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
         let allow = match self.certificate {
             ClientCertificate::Optional => AllowList::default(),
             ClientCertificate::Required => self.shared.allow.clone(),
         };
-        let verifier = Arc::new(Clients::new(authority, allow));
+        let verifier = Clients::new(&material.roots, self.certificate, allow)
+            .map_err(|error| rustls::Error::General(error.to_string()))?;
         let identity = SingleCertAndKey::from(Arc::clone(&material.identity));
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(identity));
         config.alpn_protocols = match self.versions {
             HttpVersions::One => vec![b"http/1.1".to_vec()],

@@ -1,6 +1,7 @@
 //! Crate root: the modules and the public API.
 #![doc = include_str!("../README.md")]
 
+mod client_provider;
 mod clients;
 mod config;
 mod error;
@@ -10,7 +11,9 @@ mod handle;
 mod http;
 mod material;
 mod names;
+mod version_1;
 
+pub use client_provider::client_crypto_provider;
 pub use config::{Config, ConfigProblem};
 pub use error::{Error, Result};
 pub use handle::Security;

@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use crate::files::{CA, CERT, Files, KEY};
-use crate::{Config, Error, Result};
+use crate::{Config, Error, Result, version_1};
 
 /// One generation of the files.
 pub(crate) struct Material {
@@ -44,7 +44,7 @@ impl Material {
             .load_private_key(private)
             .map_err(|error| key.wrong(error))?;
         let identity = CertifiedKey::new(chain, signer);
-        match identity.keys_match() {
+        match keys_match(&identity) {
             Ok(()) => {}
             Err(rustls::Error::InconsistentKeys(_)) => {
                 let reason = format!("not the key of the certificate in {}", config.cert_path);
@@ -68,6 +68,16 @@ impl Material {
             || "unknown".to_owned(),
             |(_, certificate)| certificate.validity().not_after.to_string(),
         )
+    }
+}
+
+/// Checks that the private key belongs to the certificate, which may be of X.509 version 1.
+fn keys_match(identity: &CertifiedKey) -> std::result::Result<(), rustls::Error> {
+    match version_1::to_version_3(identity.end_entity_cert()?) {
+        Some(converted) => {
+            CertifiedKey::new(vec![converted], Arc::clone(&identity.key)).keys_match()
+        }
+        None => identity.keys_match(),
     }
 }
 

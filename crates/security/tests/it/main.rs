@@ -11,3 +11,4 @@ mod files;
 mod grpc;
 mod http;
 mod rotation;
+mod version_1;

@@ -326,6 +326,37 @@ async fn unauthenticated_clients_are_rejected_at_every_port() {
     server.stop().await.unwrap();
 }
 
+/// Creates `certs/old.pem` with an RSA key. Without `-extfile`, OpenSSL before 3.2 issues an X.509
+/// version 1 certificate; later versions issue version 3, which must work too.
+const VERSION_1_CLIENT: &str = "openssl genrsa -out certs/old-key.pem 2048
+    openssl req -new -key certs/old-key.pem -subj /CN=client -out certs/old.csr
+    openssl x509 -req -in certs/old.csr -CA certs/ca.pem -CAkey certs/ca-key.pem \
+        -CAcreateserial -days 365 -out certs/old.pem";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn version_1_client_certificate_is_accepted_at_every_port() {
+    let site = Site::new();
+    site.run(VERSION_1_CLIENT);
+    site.run("mv certs/old.pem certs/client.pem; mv certs/old-key.pem certs/client-key.pem");
+    let mut server = site.start().await;
+    for version in ["--tls-max 1.2", "--tlsv1.3"] {
+        for (words, expected) in [
+            ("20180/config", "\"redact-info-log\""),
+            ("/pd/api/v1/version", "version"),
+        ] {
+            let script = with_addresses(&block(words), &server);
+            let script = script.replace("curl ", &format!("curl {version} "));
+            let output = tokio::task::block_in_place(|| site.run(&script));
+            assert!(output.contains(expected), "{script}\n{output}");
+        }
+    }
+    // `tikv-client` connects to PD and then to the store.
+    let raw = RawClient::new_with_config(server.pd_endpoints(), site.client()).await;
+    let raw = raw.unwrap();
+    raw.put("k".to_owned(), "v".to_owned()).await.unwrap();
+    server.stop().await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn rotation_under_load_fails_no_request() {
     const ROUNDS: usize = 8;
