@@ -16,6 +16,8 @@ pub(crate) const DOCUMENTS: &[(&[&str], &str)] = &[
     (&["config_reference"], "docs/config.md"),
     (&["config_sample"], "crates/tikv-server/package/tikv.toml"),
     (&["metrics_reference"], "docs/metrics.md"),
+    (&["alert_rules"], "docs/monitoring/alerts.yml"),
+    (&["grafana_dashboard"], "docs/monitoring/grafana.json"),
     (&["ctl_reference"], "docs/tikv-ctl.md"),
 ];
 

@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: formatting, clippy, rustdoc, dependencies.
+//! `cargo xtask lint`: formatting, the dashboard's script, clippy, rustdoc, dependencies.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,6 +13,20 @@ const CARGO_DENY: &str = "0.20.2";
 /// The binaries without a library of the same name, whose pages theirs would overwrite.
 const DOCUMENTED_BINARIES: [&str; 4] = ["tikv-server", "pd-server", "tikv-ctl", "xtask"];
 
+/// The only JavaScript of the repository. Its types are JSDoc comments.
+const DASHBOARD_SCRIPT: &str = "crates/pd/dashboard/app.js";
+
+/// The checks of the script: a program, its npm package, and its flags.
+const SCRIPT_CHECKS: [(&str, &str, &str); 2] = [
+    (
+        "tsc",
+        "typescript",
+        "--allowJs --checkJs --strict --noEmit --noUncheckedIndexedAccess --noImplicitReturns \
+         --noUnusedLocals --noUnusedParameters --target es2022 --moduleDetection force",
+    ),
+    ("oxlint", "oxlint", "--deny-warnings --deny suspicious"),
+];
+
 /// What to do on a machine without cargo-deny.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deny {
@@ -22,9 +36,10 @@ pub(crate) enum Deny {
     Install,
 }
 
-/// Checks formatting, clippy over every target, rustdoc, and then the dependencies.
+/// Checks formatting, the script, clippy over every target, rustdoc, and then the dependencies.
 pub(crate) fn lint(machine: &Machine, deny: Deny) -> anyhow::Result<()> {
     run(machine.cargo().args(["fmt", "--all", "--check"]))?;
+    check_script(machine.repo().root())?;
     run(compile::workspace(machine, "clippy").args(["--all-targets", "--", "--deny", "warnings"]))?;
     // With the examples, the dependencies are those that clippy has just checked.
     run(compile::workspace(machine, "doc")
@@ -44,6 +59,24 @@ pub(crate) fn lint(machine: &Machine, deny: Deny) -> anyhow::Result<()> {
             Ok(())
         }
     }
+}
+
+/// Type-checks and lints the dashboard's script. A check whose program is missing is skipped.
+fn check_script(root: &Path) -> anyhow::Result<()> {
+    for (program, package, flags) in SCRIPT_CHECKS {
+        if ask(Command::new(program).arg("--version")).is_none() {
+            println!(
+                "lint: SKIPPED {program} on {DASHBOARD_SCRIPT}, because it is not installed; \
+                 run `npm install --global {package}`"
+            );
+            continue;
+        }
+        run(Command::new(program)
+            .current_dir(root)
+            .args(flags.split_whitespace())
+            .arg(DASHBOARD_SCRIPT))?;
+    }
+    Ok(())
 }
 
 /// Checks sources, licences and bans, and advisories if their database can be fetched.

@@ -26,6 +26,8 @@ struct Grant {
     number: u64,
     /// When that heartbeat arrived.
     received_at: Option<Instant>,
+    /// The sequence number from which the heartbeats went backwards, and when.
+    went_back: Option<(u64, Instant)>,
     /// The stores that the sender supports, according to its last heartbeat.
     supports: Vec<(u64, u64)>,
 }
@@ -59,7 +61,7 @@ impl GrantedSupport {
                 return 0;
             }
             grant.incarnation = heartbeat.life;
-            grant.number = 0;
+            (grant.number, grant.went_back) = (0, None);
         }
         if heartbeat.number <= grant.number {
             // The heartbeat was reordered. But if no newer one arrives, the recorded sequence
@@ -70,10 +72,21 @@ impl GrantedSupport {
             {
                 return 0;
             }
+            grant.went_back = grant.went_back.or(Some((grant.number, now)));
+        }
+        // A starved process delivers old heartbeats late, but the newer ones follow at once.
+        let is_due = |(before, at): &mut (u64, Instant)| {
+            heartbeat.number > *before || now >= *at + REORDER_WINDOW
+        };
+        if let Some((before, _)) = grant
+            .went_back
+            .take_if(is_due)
+            .filter(|it| heartbeat.number <= it.0)
+        {
             tracing::warn!(
                 store_id = heartbeat.store_id,
                 number = heartbeat.number,
-                before = grant.number,
+                before,
                 "liveness heartbeat sequence went backwards; if this repeats, check for a cloned machine with the same store id"
             );
         }

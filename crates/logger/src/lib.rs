@@ -1,6 +1,7 @@
 //! Crate root: the module list. It holds no state.
 #![doc = include_str!("../README.md")]
 
+mod causes;
 mod config;
 mod fields;
 mod format;
@@ -11,6 +12,7 @@ mod setup;
 mod sink;
 mod timestamp;
 
+pub use causes::with_causes;
 pub use config::{Config, Format, InvalidLevel, Level};
 pub use layer::error_count;
 pub use redact::{

@@ -6,8 +6,9 @@ mod membership;
 mod settings;
 
 use std::os::unix::fs::DirBuilderExt as _;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
@@ -36,11 +37,22 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 pub static malloc_conf: &[u8; 70] =
     b"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0,narenas:4\0";
 
+/// How long the start may continue after a stop signal.
+const START_GRACE: Duration = Duration::from_secs(3);
+
 fn main() {
+    // SAFETY: no thread that reads the environment has been started yet.
+    #[allow(unsafe_code, reason = "sets an environment variable")]
+    unsafe {
+        security::use_system_resolver();
+    }
     let status = match run(Flags::parse()) {
         Ok(()) => 0,
         Err(error) => {
-            print_line(&mut std::io::stderr(), &format!("pd-server: {error:#}"));
+            print_line(
+                &mut std::io::stderr(),
+                &format!("pd-server: {}", logger::with_causes(&*error)),
+            );
             1
         }
     };
@@ -82,9 +94,17 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     pd_config.validate()?;
     let its_log = Arc::clone(&log);
     pd_config.on_log_level = Some(Arc::new(move |level| its_log.set_level(level)));
-    // Registered before anything is opened, so that an early signal stops the server right after
-    // startup.
-    let mut signals = Signals::new([SIGINT, SIGTERM]).context("cannot handle signals")?;
+    // Registered before anything is opened, so that no signal is missed.
+    let signals = Signals::new([SIGINT, SIGTERM]).context("cannot handle signals")?;
+    let (report, events) = mpsc::channel();
+    let failed = report.clone();
+    let abort = Arc::clone(&pd_config.on_fatal);
+    pd_config.on_fatal = Arc::new(
+        move |reason| match reason.contains(pd_group::NOT_A_MEMBER) {
+            true => drop(failed.send(Err(reason.to_owned()))),
+            false => abort(reason),
+        },
+    );
 
     let path = settings.data_dir.join("meta");
     // The metadata contains user keys, so only this user may read it.
@@ -104,12 +124,16 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         members_max: settings.members.max,
         replaces_lost: false,
     };
-    let server = pd_group::Server::start(options, &runtime)?;
+    let mut startup = pd_group::Startup::default();
+    startup.initial_cluster = settings.members.initial;
+    startup.force_new_cluster = settings.members.force_new_cluster;
+    startup.settings = settings.first;
+    let has_started = Arc::new(AtomicBool::new(false));
+    watch_signals(signals, Arc::clone(&has_started), report, &runtime);
+    let server = pd_group::Server::start_with(options, startup, &runtime)?;
+    has_started.store(true, Ordering::Relaxed);
 
-    let signal = match signals.forever().next() {
-        Some(SIGINT) => "SIGINT",
-        _ => "SIGTERM",
-    };
+    let signal = events.recv()?.map_err(anyhow::Error::msg)?;
     tracing::info!(signal, "stopping");
     // From here on a second signal exits the process, even if the shutdown hangs.
     for signal in [SIGINT, SIGTERM] {
@@ -125,6 +149,36 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         .flush(&[Cf::Default])
         .context("cannot flush the metadata")?;
     Ok(())
+}
+
+/// Reports the first stop signal. The start can wait for other members without a limit: if it is
+/// not over within [`START_GRACE`] of the signal, the process exits, which is as safe as a crash.
+fn watch_signals(
+    mut signals: Signals,
+    has_started: Arc<AtomicBool>,
+    report: mpsc::Sender<Result<&'static str, String>>,
+    runtime: &Runtime,
+) {
+    let timer = runtime.timer.clone();
+    drop(runtime.spawner.spawn_dedicated("signals", async move {
+        let name = if signals.forever().next() == Some(SIGINT) {
+            "SIGINT"
+        } else {
+            "SIGTERM"
+        };
+        // The receiver is gone if the start has failed.
+        let _ = report.send(Ok(name));
+        if !has_started.load(Ordering::Relaxed) {
+            timer.sleep(START_GRACE).await;
+        }
+        if !has_started.load(Ordering::Relaxed) {
+            print_line(
+                &mut std::io::stderr(),
+                &format!("pd-server: stopped by {name} before it was ready"),
+            );
+            signal_hook::low_level::exit(0);
+        }
+    }));
 }
 
 /// Returns a RocksDB configuration with small memtables and caches, since the metadata is small.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::Args;
 use pd_group::MEMBERS_MAX;
 use serde::Deserialize;
@@ -21,8 +21,8 @@ pub(crate) struct MemberFlags {
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     advertise_peer_urls: Vec<String>,
 
-    /// Accepted for compatibility if it names only this member, as NAME=URL; other members use
-    /// --join
+    /// The members of a new cluster as NAME=PEER_URL, comma-separated; the same on every member and
+    /// at every start. If the cluster exists, an empty member joins it
     #[arg(long, value_name = "MEMBERS")]
     initial_cluster: Option<String>,
 
@@ -30,12 +30,12 @@ pub(crate) struct MemberFlags {
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     join: Vec<String>,
 
-    /// Maximum number of PD members while this member is the leader, at most 5 [default: 3]
+    /// Maximum number of PD members while this member is the leader, 1 to 5 [default: no limit]
     #[arg(long, value_name = "N", value_parser = count)]
     max_members: Option<usize>,
 
-    /// Accepted for compatibility and has no effect: a member cannot continue alone after its
-    /// cluster has lost its quorum
+    /// Continue as the only member, after the quorum is lost for good; it acts at one start, and is
+    /// rejected while a quorum runs
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "BOOL")]
     force_new_cluster: Option<bool>,
@@ -92,6 +92,9 @@ pub(crate) struct Members {
     pub(crate) advertised: Vec<String>,
     /// The client URLs of the cluster to join.
     pub(crate) join: Vec<String>,
+    /// The peer URLs of the members that form a new cluster.
+    pub(crate) initial: Vec<String>,
+    pub(crate) force_new_cluster: bool,
     /// The maximum number of members.
     pub(crate) max: usize,
 }
@@ -101,56 +104,50 @@ pub(crate) struct Members {
 pub(crate) fn members(
     flags: MemberFlags,
     file: MemberKeys,
+    name: &str,
     scheme: &str,
 ) -> anyhow::Result<(Members, Vec<String>)> {
-    let initial = flags.initial_cluster.or(file.initial_cluster);
-    let names = initial.as_deref().map(names).unwrap_or_default();
-    if names.len() > 1 {
+    let initial = first_given(Vec::new(), flags.initial_cluster.or(file.initial_cluster));
+    let mut listed = Vec::new();
+    for entry in &initial {
+        let named = entry.split_once('=').filter(|(_, url)| url.contains("://"));
+        listed.push(named.with_context(|| format!("initial-cluster: {entry:?} is not NAME=URL"))?);
+    }
+    let names = BTreeSet::from_iter(listed.iter().map(|(name, _)| *name));
+    let mut join = first_given(flags.join, file.join);
+    if names.len() > 1 && !names.contains(name) && join.is_empty() {
         let all = Vec::from_iter(names).join(", ");
         bail!(
-            "initial-cluster names several members ({all}): start the first without it, and each of the others with \
-             `join` and the client URL of a running member"
+            "initial-cluster ({all}) does not list this member, {name}: set --name, or add the member with --join"
         );
     }
-    let given = [
-        ("initial-cluster", initial.is_some()),
-        (
-            "initial-cluster-state",
-            file.initial_cluster_state.is_some(),
+    match file.initial_cluster_state.as_deref() {
+        // A cluster of one has no other member to wait for.
+        None | Some("new") if names.len() == 1 => listed.clear(),
+        None | Some("new") => {}
+        Some("existing") => join.extend(
+            listed
+                .drain(..)
+                .filter(|it| it.0 != name)
+                .map(|it| it.1.to_owned()),
         ),
-        (
-            "initial-cluster-token",
-            file.initial_cluster_token.is_some(),
-        ),
-        (
-            "force-new-cluster",
-            flags.force_new_cluster.or(file.force_new_cluster) == Some(true),
-        ),
-    ];
-    let given = given.into_iter().filter(|(_, is_given)| *is_given);
-    let given: Vec<&str> = given.map(|(key, _)| key).collect();
-    let text = "the first member starts alone, and others join it";
-    let remark = (!given.is_empty()).then(|| format!("no effect of {}: {text}", given.join(", ")));
+        Some(other) => {
+            bail!("initial-cluster-state is {other:?}; it must be \"new\" or \"existing\"")
+        }
+    }
+    let remark = file
+        .initial_cluster_token
+        .map(|_| "no effect of initial-cluster-token: a new cluster gets a random id".to_owned());
     let mut members = Members {
         listen: first_given(flags.peer_urls, file.peer_urls),
         advertised: first_given(flags.advertise_peer_urls, file.advertise_peer_urls),
-        join: first_given(flags.join, file.join),
-        max: flags
-            .max_members
-            .or(file.max_members)
-            .unwrap_or(pd_group::MEMBERS),
+        join,
+        initial: listed.into_iter().map(|(_, url)| url.to_owned()).collect(),
+        force_new_cluster: flags.force_new_cluster.or(file.force_new_cluster) == Some(true),
+        max: flags.max_members.or(file.max_members).unwrap_or(usize::MAX),
     };
     if members.listen.is_empty() {
         members.listen.push(format!("{scheme}://127.0.0.1:2380"));
     }
     Ok((members, remark.into_iter().collect()))
-}
-
-/// Returns the member names in `NAME=URL,NAME=URL`, which repeats a name for each of its URLs.
-fn names(initial_cluster: &str) -> BTreeSet<&str> {
-    let members = initial_cluster.split(',').map(str::trim);
-    members
-        .filter(|member| !member.is_empty())
-        .map(|member| member.split_once('=').map_or(member, |(name, _)| name))
-        .collect()
 }

@@ -25,6 +25,9 @@ const KEYS: &[&str] = &[
     "log.level",
     "log.format",
     "log.file.filename",
+    "log.file.max-size",
+    "log.file.max-days",
+    "log.file.max-backups",
     "security.cacert-path",
     "security.cert-path",
     "security.key-path",
@@ -34,8 +37,8 @@ const KEYS: &[&str] = &[
     "replication-mode.replication-mode",
 ];
 
-/// Standalone placement driver (PD) for a TiKV-compatible cluster. It starts a new PD cluster, or
-/// joins an existing one with --join.
+/// Standalone placement driver (PD) for a TiKV-compatible cluster. It starts a new PD cluster, alone
+/// or with --initial-cluster, or joins an existing one with --join.
 #[derive(Debug, Parser)]
 #[command(name = "pd-server", version, disable_help_subcommand = true)]
 pub(crate) struct Flags {
@@ -133,6 +136,8 @@ struct File {
     separate_keyspaces: Option<bool>,
     log: LogSection,
     security: SecuritySection,
+    replication: toml::Table,
+    schedule: toml::Table,
     /// Extracted separately: see [`parse`].
     #[serde(skip)]
     members: MemberKeys,
@@ -160,9 +165,13 @@ struct LogSection {
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "kebab-case")]
 struct LogFileSection {
     filename: Option<PathBuf>,
+    /// In MiB; 0 is the default size.
+    max_size: u32,
+    max_days: u64,
+    max_backups: usize,
 }
 
 /// The effective settings.
@@ -173,6 +182,9 @@ pub(crate) struct Settings {
     pub(crate) client_urls: Vec<String>,
     pub(crate) advertise_client_urls: Vec<String>,
     pub(crate) members: Members,
+    /// The first settings of a new cluster.
+    pub(crate) first: pd::FileSettings,
+    log_rotation: logger::Rotation,
     gc_life_time: ReadableDuration,
     gc_run_interval: ReadableDuration,
     gc_reclaim: bool,
@@ -208,13 +220,34 @@ impl Settings {
         } else {
             "http"
         };
-        let (members, remarks) = membership::members(flags.members, file.members, scheme)?;
+        let (members, remarks) = membership::members(flags.members, file.members, &name, scheme)?;
         warnings.extend(remarks);
         let mut client_urls = first_given(flags.client_urls, file.client_urls);
         if client_urls.is_empty() {
             client_urls.push(format!("{scheme}://127.0.0.1:2379"));
         }
+        let mut first = pd::FileSettings::default();
+        for (section, table) in [
+            ("replication", &file.replication),
+            ("schedule", &file.schedule),
+        ] {
+            let (ignored, invalid) = first.extend(section, table);
+            warnings.extend(ignored);
+            if let Some([key, value, reason]) = invalid.first() {
+                bail!("configuration file: {key} = {value}: {reason}");
+            }
+        }
+        let log_file = &file.log.file;
         let settings = Settings {
+            first,
+            log_rotation: logger::Rotation {
+                max_bytes: match log_file.max_size {
+                    0 => logger::Rotation::default().max_bytes,
+                    mib => u64::from(mib) << 20,
+                },
+                max_days: log_file.max_days,
+                max_backups: log_file.max_backups,
+            },
             data_dir: flags.data_dir.or(file.data_dir).unwrap_or_else(default_dir),
             name,
             client_urls,
@@ -271,6 +304,7 @@ impl Settings {
             format: self.log_format,
             file: self.log_file.clone(),
             redact: self.redact,
+            rotation: self.log_rotation,
             ..logger::Config::default()
         }
     }
@@ -413,12 +447,12 @@ mod tests {
 
     #[test]
     fn unknown_keys_warn_and_invalid_values_fail() {
-        let (_, warnings) = parse("client-url = 'x'\n[schedule]\nmax = 1\n").unwrap();
+        let (_, warnings) = parse("client-url = 'x'\n[dashboard]\nmax = 1\n").unwrap();
         assert_eq!(
             warnings,
             [
                 "unknown key \"client-url\", did you mean \"client-urls\"?",
-                "unknown key \"schedule\""
+                "unknown key \"dashboard\""
             ]
         );
         for wrong in [
@@ -454,9 +488,7 @@ mod tests {
         let (compose, remarks) = settings(&compose).unwrap();
         assert_eq!(compose.members.listen, ["http://0.0.0.0:2380"]);
         assert_eq!(compose.members.advertised, ["http://pd1:2380"]);
-        assert_eq!(remarks.len(), 1);
-        let given = "no effect of initial-cluster:";
-        assert!(remarks[0].starts_with(given), "{remarks:?}");
+        assert_eq!((remarks.len(), compose.members.initial.len()), (0, 0));
         compose.pd_config(Security::disabled()).validate().unwrap();
         let tiup = [
             "--name=pd-10.0.0.1-2379",
@@ -477,14 +509,22 @@ mod tests {
             let (set, remarks) = settings(&[given]).unwrap();
             assert_eq!((set.log_level, remarks.len()), (level, 0), "{given}");
         }
-        for one in [
-            ["--force-new-cluster", "--config-check"],
-            ["--force-new-cluster=true", "--config-check=true"],
-            ["--metrics-addr=127.0.0.1:9091", "--join="],
-            ["--initial-cluster=a=http://a:1,a=http://b:1", "--join="],
-        ] {
-            assert_eq!(settings(&one).unwrap().1.len(), 1, "{one:?}");
+        for flag in ["--force-new-cluster", "--force-new-cluster=true"] {
+            assert!(
+                settings(&[flag, "--config-check=true"])
+                    .unwrap()
+                    .0
+                    .members
+                    .force_new_cluster
+            );
         }
+        assert_eq!(
+            settings(&["--metrics-addr=127.0.0.1:9091", "--join="])
+                .unwrap()
+                .1
+                .len(),
+            1
+        );
         assert!(
             Flags::try_parse_from(["pd-server", "--config-check"])
                 .unwrap()
@@ -499,23 +539,37 @@ mod tests {
         assert_eq!(settings.members.listen, ["http://127.0.0.1:2380"]);
         assert_eq!(remarks.len(), 0);
         let (file, _) = parse("join = 'http://a:1, http://b:1'").unwrap();
-        let file = membership::members(MemberFlags::default(), file.members, "https");
+        let file = membership::members(MemberFlags::default(), file.members, "pd", "https");
         let (file, _) = file.unwrap();
         assert_eq!(file.join, settings.members.join);
         assert_eq!(file.listen, ["https://127.0.0.1:2380"]);
     }
 
     #[test]
-    fn initial_cluster_with_several_members_is_rejected() {
-        let (file, _) = parse("initial-cluster = 'a=http://a:1, b=http://b:1'").unwrap();
-        let file = membership::members(MemberFlags::default(), file.members, "http").unwrap_err();
-        let flag = settings(&["--initial-cluster=a=x:1,b=y:1"]).unwrap_err();
-        for error in [file, flag] {
-            let text = error.to_string();
-            assert!(
-                text.contains("names several members (a, b)") && text.contains("`join`"),
-                "{text}"
-            );
-        }
+    fn initial_cluster_must_list_this_member() {
+        let members = |text: &str, name| {
+            let text = format!("initial-cluster = 'a=http://a:1, b=http://b:1'\n{text}");
+            membership::members(
+                MemberFlags::default(),
+                parse(&text).unwrap().0.members,
+                name,
+                "http",
+            )
+        };
+        assert_eq!(
+            members("", "a").unwrap().0.initial,
+            ["http://a:1", "http://b:1"]
+        );
+        let (existing, _) = members("initial-cluster-state = 'existing'", "a").unwrap();
+        assert_eq!(
+            (existing.initial.len(), existing.join),
+            (0, vec!["http://b:1".to_owned()])
+        );
+        let text = members("", "c").unwrap_err().to_string();
+        assert!(
+            text.contains("(a, b) does not list this member, c"),
+            "{text}"
+        );
+        assert!(settings(&["--initial-cluster=pd=x:1,b=y:1"]).is_err());
     }
 }

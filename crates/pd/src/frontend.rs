@@ -1,9 +1,10 @@
-//! Builds the backend of PD's port: all gRPC services and the HTTP routes. It also starts GC, which
-//! needs clients of the stores.
+//! Builds the backend of PD's port: all gRPC services and the HTTP routes. It also starts GC and the
+//! health checks, which need clients of the stores.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::GrpcControl;
 use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
 use kvproto::{etcdserverpb, healthpb, keyspacepb, meta_storagepb, pdpb, resource_manager};
 use pd_core::resource_groups;
@@ -13,7 +14,7 @@ use pd_gc::{GcWorker, LockResolver};
 use crate::instance::PdInstance;
 use crate::members::Group;
 use crate::port::Backend;
-use crate::{Error, PdConfig, Result, http};
+use crate::{Error, PdConfig, Result, health, http};
 
 /// The maximum size of a received message, far above any heartbeat or client request. Decoding
 /// holds up to 3 copies of it in memory.
@@ -63,6 +64,14 @@ impl Frontend {
         drop(shared.runtime.spawner.spawn(collecting));
         // The member must be set before the first call is accepted.
         service.set_member(member, group);
+        let control = GrpcControl::new(shared.cluster_id, config.security.clone(), &env);
+        instance.set_store_control(Arc::new(control));
+        drop(
+            shared
+                .runtime
+                .spawner
+                .spawn(health::watch(Arc::clone(shared))),
+        );
         let mut builder = grpc_server(&config, MESSAGE_BYTES_MAX, env)
             .register_service(pdpb::create_pd(service.clone()))
             .register_service(keyspacepb::create_keyspace(service.clone()))

@@ -3,9 +3,11 @@
 //! It serves store requests with the same code as the server. It does not run GC, which needs
 //! clients of the stores. [`Server`](crate::Server) adds the port and GC.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cluster_control::StoreControl;
 use engine_traits::KvEngine;
 use futures::future::join_all;
 use kvproto::metapb::{Region, Store};
@@ -22,13 +24,14 @@ use pd_meta::meta_store::MetaStore;
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use serde_json::{Map, Value};
 
-use crate::http::placement_settings;
+use crate::health::{self, Report};
+use crate::http::{FileSettings, member_priorities, placement_settings};
 use crate::online::OnlineSettings;
 use crate::parts::Parts;
 use crate::port::ends_within;
 use crate::scheduling::HeartbeatStream;
 use crate::service::{Service, Shared};
-use crate::{PdConfig, Result};
+use crate::{Assessment, PdConfig, Result, Stage, recovery};
 
 /// The timeout for the tasks to exit.
 const TASKS_MAX: Duration = Duration::from_secs(2);
@@ -82,6 +85,7 @@ impl PdInstance {
             scheduler,
             tasks,
         } = parts;
+        crate::metrics::count_as_leader(runtime, stopped.clone());
         let online = OnlineSettings::new(config, cluster.clone());
         let service = Service::new(Shared {
             cluster_id,
@@ -91,6 +95,9 @@ impl PdInstance {
             gc_reports: GcReports::default(),
             gc_schedule: online.schedule(),
             scheduler,
+            control: OnceLock::new(),
+            monitor: Default::default(),
+            recovery: Default::default(),
             separate_keyspaces: config.separate_keyspaces,
             runtime: runtime.clone(),
             stop: stopped,
@@ -176,6 +183,78 @@ impl PdInstance {
             Ok((changes.into_iter().map(Change::Etcd).collect(), ()))
         };
         shared.cluster.mutate(plan).await
+    }
+
+    /// Stores the settings of a configuration file, if the cluster is new. Otherwise returns those
+    /// that differ from the cluster's, which stay in effect.
+    pub async fn configure_new_cluster(&self, settings: FileSettings) -> Result<Vec<String>> {
+        let shared = &self.service.shared;
+        let cluster_id = shared.cluster_id;
+        let plan = move |state: &PdState| settings.plan(state, cluster_id);
+        shared.cluster.mutate(plan).await
+    }
+
+    /// Returns `location-labels`: the label keys that describe a store's location.
+    pub fn location_labels(&self) -> Vec<String> {
+        let shared = &self.service.shared;
+        let settings =
+            |state: &PdState| placement_settings::settings(state.etcd(), shared.cluster_id);
+        shared.cluster.read(settings).location_labels
+    }
+
+    /// Returns the leader priorities that operators have set, by member id.
+    pub fn leader_priorities(&self) -> BTreeMap<u64, i32> {
+        let shared = &self.service.shared;
+        let stored = |state: &PdState| member_priorities(state.etcd(), shared.cluster_id);
+        shared.cluster.read(stored)
+    }
+
+    /// Returns all stores, including tombstones.
+    pub fn stores(&self) -> Vec<Store> {
+        let all = |state: &PdState| state.stores().iter().map(|it| it.store.clone()).collect();
+        self.service.shared.cluster.read(all)
+    }
+
+    /// Starts to decommission a store, as `DELETE /pd/api/v1/store/{id}` does.
+    pub async fn decommission(&self, store_id: u64) -> Result<()> {
+        self.service.decommission(store_id).await
+    }
+
+    /// Declares that the data of a store is lost, as `force=true` in that request does.
+    pub async fn declare_destroyed(&self, store_id: u64) -> Result<()> {
+        self.service.declare_destroyed(store_id).await
+    }
+
+    /// Sets the client with which health checks and recoveries reach the stores. Only the first
+    /// call has an effect.
+    pub fn set_store_control(&self, control: Arc<dyn StoreControl>) {
+        self.service.shared.control.get_or_init(|| control);
+    }
+
+    /// Probes all stores and members, and returns the health of the cluster.
+    pub async fn health(&self) -> Result<Report> {
+        Ok(health::check(&self.service.shared).await?.report)
+    }
+
+    /// Returns what [`remove_failed_stores`](Self::remove_failed_stores) would do, and changes
+    /// nothing. Without `failed`, every store that does not respond counts as failed.
+    pub async fn assess_recovery(&self, failed: Option<BTreeSet<u64>>) -> Result<Assessment> {
+        recovery::assess(&self.service.shared, failed).await
+    }
+
+    /// Starts an unsafe recovery from the permanent loss of the `failed` stores. Acknowledged
+    /// writes may be lost.
+    pub async fn remove_failed_stores(
+        &self,
+        failed: BTreeSet<u64>,
+        timeout: Duration,
+    ) -> Result<()> {
+        recovery::start(&self.service.shared, Some(failed), timeout).await
+    }
+
+    /// Returns the stages of the last recovery so far.
+    pub fn recovery_stages(&self) -> Vec<Stage> {
+        self.service.shared.recovery.stages()
     }
 
     /// Returns `max-store-down-time`: how long a store may be down before its replicas are

@@ -8,6 +8,7 @@ mod config;
 mod connection_slots;
 mod deprecated;
 mod frontend;
+pub mod health;
 mod http;
 mod instance;
 mod listener;
@@ -17,6 +18,7 @@ pub mod metrics;
 mod online;
 mod parts;
 mod port;
+mod recovery;
 pub mod rpc_table;
 mod scheduling;
 mod server;
@@ -25,12 +27,13 @@ mod service;
 pub use config::{GC_TIME_MAX, GC_TIME_MIN, LogLevelHandler, PdConfig};
 pub use deprecated::*;
 pub use frontend::{Frontend, MESSAGE_BYTES_MAX, grpc_server, member_info};
-pub use http::{HttpRoute, ROUTES as HTTP_ROUTES, local_routes};
+pub use http::{FileSettings, HttpRoute, ROUTES as HTTP_ROUTES, local_routes};
 pub use instance::{PdInstance, RegionHeartbeats};
-pub use members::Group;
+pub use members::{Group, MemberHealth};
 pub use online::OnlineSettings;
 pub use pd_meta::{Error, FatalHandler, Result};
 pub use port::{Backend, Port};
+pub use recovery::{Assessment, Stage};
 pub use server::Server;
 pub use service::Service;
 
@@ -78,6 +81,11 @@ pub mod meta_store {
     };
 }
 
+/// The metadata of a PD that continues a cluster after its members are lost.
+pub mod restore {
+    pub use pd_core::recovery::{is_bootstrapped, plan, stored_floors};
+}
+
 /// The region tree: regions as their leaders last reported them.
 pub mod regions {
     pub use pd_core::regions::{
@@ -99,7 +107,7 @@ pub mod state {
 
 /// The stores of the cluster, and the cluster version.
 pub mod stores {
-    pub use pd_core::stores::{Condition, StoreInfo, Stores, is_removed};
+    pub use pd_core::stores::{Condition, StoreInfo, Stores, is_gone, is_removed};
 }
 
 /// The timestamp oracle (TSO) as a state machine.

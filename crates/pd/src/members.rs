@@ -1,7 +1,10 @@
 //! The PD leader's view of the other members. Membership itself is managed by the implementation of
 //! [`Group`].
 
-use futures::future::BoxFuture;
+use std::collections::BTreeSet;
+
+use cluster_control::extension::{Extension as _, MemberHost};
+use futures::future::{BoxFuture, FutureExt as _, ready};
 use kvproto::pdpb::Member;
 
 use crate::service::Shared;
@@ -18,6 +21,62 @@ pub trait Group: Send + Sync {
 
     /// Transfers leadership to `member_id`, or to any other member if it is `None`.
     fn hand_over(&self, member_id: Option<u64>) -> BoxFuture<'static, Result<()>>;
+
+    /// Asks every member for its state. By default all are healthy voters.
+    fn probe(&self) -> BoxFuture<'static, Vec<MemberHealth>> {
+        let members = self.members().unwrap_or_default().into_iter();
+        ready(members.map(MemberHealth::new).collect()).boxed()
+    }
+
+    /// Returns the id of an older cluster whose members have just looked for one of theirs at the
+    /// address of this member.
+    fn displaced_cluster(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// The state of a PD member, as the leader has just found it.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct MemberHealth {
+    /// The member's record.
+    pub member: Member,
+    /// Whether the member is a voter.
+    pub is_voter: bool,
+    /// Whether the member responds.
+    pub is_reachable: bool,
+    /// Whether the member has all committed metadata.
+    pub is_caught_up: bool,
+    /// By how much the member's clock is ahead of the cluster's.
+    pub clock_ahead_ms: i64,
+    /// The id of another cluster, if a member of that one responds at this member's address.
+    pub other_cluster: Option<u64>,
+}
+
+impl MemberHealth {
+    /// Returns the state of a healthy voter.
+    pub fn new(member: Member) -> MemberHealth {
+        MemberHealth {
+            member,
+            is_voter: true,
+            is_reachable: true,
+            is_caught_up: true,
+            clock_ahead_ms: 0,
+            other_cluster: None,
+        }
+    }
+
+    /// Returns the id of the store whose server embeds the member.
+    pub fn store_id(&self) -> Option<u64> {
+        MemberHost::of(&self.member).map(|host| host.store_id)
+    }
+}
+
+/// Returns the stores whose servers embed a member of `group`.
+pub(crate) fn host_stores(group: &dyn Group) -> Result<BTreeSet<u64>> {
+    let members = group.members()?;
+    let hosts = members.iter().filter_map(MemberHost::of);
+    Ok(hosts.map(|host| host.store_id).collect())
 }
 
 const ALONE: &str = "PD has only one member";
@@ -43,6 +102,19 @@ impl Shared {
             members.push(member.clone());
         }
         Ok(members)
+    }
+
+    pub(crate) fn group(&self) -> Option<&dyn Group> {
+        self.member.get()?.1.as_deref()
+    }
+
+    /// Asks every member for its state. There is none until PD has a port.
+    pub(crate) async fn probe_members(&self) -> Vec<MemberHealth> {
+        match self.member.get() {
+            Some((_, Some(group))) => group.probe().await,
+            Some((member, None)) => vec![MemberHealth::new(member.clone())],
+            None => Vec::new(),
+        }
     }
 
     /// Returns the id of the only member that matches.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
-use pd_core::{Cluster, Oracle, cluster_status, etcd_maintenance};
+use pd_core::{Cluster, Oracle, etcd_maintenance};
 use pd_meta::meta_store::{EngineMetaStore, MetaBatch, MetaStore, number_value, parse_number};
 use runtime::{JoinHandle, Runtime, Shutdown};
 
@@ -58,8 +58,6 @@ impl Parts {
         let spawner = &runtime.spawner;
         let maintenance = etcd_maintenance::run(cluster.clone(), runtime.clone(), stopped.clone());
         drop(spawner.spawn(maintenance));
-        let status = cluster_status::run(cluster.clone(), runtime.clone(), stopped.clone());
-        drop(spawner.spawn(status));
         let (oracle, tso_task) =
             Oracle::start(store, fatal.clone(), runtime, stopped.clone()).await?;
         let scheduler = Scheduler::new(cluster_id, runtime);

@@ -39,6 +39,13 @@ impl Backend {
         }
     }
 
+    /// Adds routes that take precedence over the others.
+    #[must_use]
+    pub fn with_routes(self, routes: Router) -> Self {
+        let router = routes.fallback_service(self.router);
+        Backend { router, ..self }
+    }
+
     pub(crate) fn grpc(&self) -> &SharedGrpc {
         &self.grpc
     }

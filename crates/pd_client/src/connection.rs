@@ -13,7 +13,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use grpcio::{CallOption, Channel, ChannelBuilder, Environment, RpcStatus, RpcStatusCode};
 use kvproto::{keyspacepb, pdpb};
 use parking_lot::Mutex;
-use runtime::{Shutdown, ShutdownTrigger, shutdown_pair};
+use runtime::{Shutdown, ShutdownTrigger, Timer, shutdown_pair};
 use security::Security;
 
 use crate::config::dial_address;
@@ -21,6 +21,9 @@ use crate::{Error, Result};
 
 /// The size limit of messages in both directions, the same as PD's.
 const MESSAGE_BYTES_MAX: i32 = 128 << 20;
+
+/// A search tries the next address if the previous ones have not responded within this time.
+const STAGGER: Duration = Duration::from_millis(200);
 
 /// A channel to the PD leader, with the member list that it returned.
 pub(crate) struct Connection {
@@ -118,11 +121,12 @@ pub(crate) struct Connector {
     pub(crate) endpoints: Vec<String>,
     /// The timeout for one endpoint.
     pub(crate) timeout: Duration,
+    pub(crate) timer: Timer,
 }
 
 impl Connector {
-    /// Tries the endpoints and the known members once each. All of them must belong to
-    /// `cluster_id`, once that is known.
+    /// Tries the endpoints and the known members once each. An address that hangs or belongs to
+    /// another cluster than `cluster_id` does not hold up the others.
     pub(crate) async fn find_leader(
         &self,
         known: &pdpb::GetMembersResponse,
@@ -130,17 +134,28 @@ impl Connector {
         generation: u64,
     ) -> Result<Connection> {
         let candidates = self.candidates(known);
-        let mut last_problem = "no endpoint was tried".to_owned();
-        for candidate in &candidates {
-            match self.ask(candidate, cluster_id, generation).await? {
-                Ok(connection) => return Ok(connection),
-                Err(problem) => last_problem = problem,
+        let (mut last_problem, mut mismatch) = ("no endpoint was tried".to_owned(), None);
+        let (mut untried, mut asked) = (candidates.iter(), FuturesUnordered::new());
+        loop {
+            asked.extend(
+                untried
+                    .next()
+                    .map(|it| self.ask(it, cluster_id, generation)),
+            );
+            let Ok(response) = self.timer.timeout(STAGGER, asked.next()).await else {
+                continue;
+            };
+            match response {
+                Some(Ok(Ok(connection))) => return Ok(connection),
+                Some(Ok(Err(problem))) => last_problem = problem,
+                Some(Err(error)) => mismatch = Some(error),
+                None => break,
             }
         }
-        Err(Error::Unreachable {
-            endpoints: candidates,
+        Err(mismatch.unwrap_or(Error::Unreachable {
+            endpoints: candidates.clone(),
             detail: last_problem,
-        })
+        }))
     }
 
     /// Asks all other members concurrently whether one has replaced `former` as the leader. It does
@@ -183,8 +198,8 @@ impl Connector {
             .collect()
     }
 
-    /// Queries one address and connects to the leader that it names. The inner error concerns only
-    /// this address; the outer one ends the search.
+    /// Queries one address and connects to the leader that it names. The outer error means that
+    /// the address belongs to another cluster.
     async fn ask(
         &self,
         address: &str,

@@ -100,7 +100,26 @@ pub enum Error {
     Closed,
 }
 
+/// Returns whether a status message says that the server is not the leader.
+pub(crate) fn says_not_leader(message: &str) -> bool {
+    let phrases = ["not leader", "no leader", "is not served", "not primary"];
+    phrases.iter().any(|words| message.contains(words))
+}
+
 impl Error {
+    /// Returns whether the call failed for lack of a PD leader, so that it may succeed later.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Error::Unreachable { .. } | Error::Timeout { .. } => true,
+            Error::Rpc { detail, .. } => {
+                says_not_leader(detail)
+                    || detail.contains("UNAVAILABLE")
+                    || detail.contains("CANCELLED")
+            }
+            _ => false,
+        }
+    }
+
     /// The error that a response header carries.
     pub(crate) fn from_header(method: &'static str, error: &kvproto::pdpb::Error) -> Error {
         let message = error.get_message().to_owned();

@@ -21,6 +21,7 @@ use security::Security;
 
 use crate::bell::Bell;
 use crate::connection::{Connection, Connector};
+use crate::error::says_not_leader;
 use crate::outbox::HeartbeatOutbox;
 use crate::tso_batcher::TsoBatcher;
 use crate::{Config, Error, ReconnectHandler, RegionHeartbeatHandler, Result};
@@ -76,6 +77,21 @@ impl RpcClient {
         env: Arc<Environment>,
         runtime: &Runtime,
     ) -> Result<RpcClient> {
+        RpcClient::connect_to(None, config, security, env, runtime).await
+    }
+
+    /// Like [`connect`](Self::connect), but skips endpoints of another cluster than `cluster_id`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::ClusterIdMismatch`] if only such endpoints respond.
+    pub async fn connect_to(
+        cluster_id: Option<u64>,
+        config: Config,
+        security: Security,
+        env: Arc<Environment>,
+        runtime: &Runtime,
+    ) -> Result<RpcClient> {
         config.validate()?;
         if !security.is_enabled() {
             config.validate_plain()?;
@@ -85,12 +101,13 @@ impl RpcClient {
             security,
             endpoints: config.endpoints.clone(),
             timeout: config.request_timeout,
+            timer: runtime.timer.clone(),
         };
         let deadline = runtime.clock.now() + config.connect_timeout;
         let no_members = pdpb::GetMembersResponse::default();
         let mut wait = config.retry_interval;
         let connection = loop {
-            match connector.find_leader(&no_members, None, 0).await {
+            match connector.find_leader(&no_members, cluster_id, 0).await {
                 Ok(connection) => break connection,
                 Err(error @ Error::Unreachable { .. }) => {
                     if runtime.clock.now() + wait > deadline {
@@ -281,9 +298,7 @@ fn is_worth_retrying(error: &grpcio::Error) -> bool {
             | RpcStatusCode::DEADLINE_EXCEEDED
             | RpcStatusCode::CANCELLED
             | RpcStatusCode::RESOURCE_EXHAUSTED => true,
-            _ => ["not leader", "no leader", "is not served", "not primary"]
-                .iter()
-                .any(|words| status.message().contains(words)),
+            _ => says_not_leader(status.message()),
         },
         grpcio::Error::CallFailure(_)
         | grpcio::Error::RpcFinished(_)

@@ -17,9 +17,9 @@ use semver::Version;
 use crate::gc::{Barrier, NULL_KEYSPACE, Place, Points};
 use crate::regions::RegionInfo;
 
-const CLUSTER: &[u8] = b"cluster";
+pub(crate) const CLUSTER: &[u8] = b"cluster";
 const CLUSTER_VERSION: &[u8] = b"cluster_version";
-const ID_WINDOW: &[u8] = b"id_window";
+pub(crate) const ID_WINDOW: &[u8] = b"id_window";
 const GC_POINTS: &[u8] = b"gc_points";
 const GC_POINTS_OF: &[u8] = b"gc_points/";
 const GC_CLAIMED: &[u8] = b"gc_claimed";

@@ -1,6 +1,5 @@
-//! Detects that the system clock is behind the TSO. Timestamps then stall until the clock catches
-//! up, and so does everything that depends on them: locks of dead clients do not expire, and old
-//! versions are not collected.
+//! Detects that the system clock is behind the TSO. Timestamps then advance at half speed until the
+//! clock catches up, so locks of dead clients take longer to expire.
 
 use std::time::Duration;
 

@@ -4,8 +4,6 @@
 pub mod change;
 mod clock_lag;
 mod cluster;
-#[doc(hidden)]
-pub mod cluster_status;
 mod deprecated;
 #[doc(hidden)]
 pub mod etcd_maintenance;
@@ -15,6 +13,7 @@ pub mod keyspaces;
 #[doc(hidden)]
 pub mod metrics;
 mod oracle;
+pub mod recovery;
 pub mod regions;
 pub mod resource_groups;
 pub mod state;

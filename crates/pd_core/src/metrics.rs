@@ -1,12 +1,9 @@
-//! Prometheus metrics of the TSO, metadata writes and cluster status.
+//! Prometheus metrics of the TSO and of metadata writes.
 
 use std::sync::LazyLock;
 
 use prometheus::core::Collector;
-use prometheus::{
-    GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts,
-    exponential_buckets,
-};
+use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, Opts, exponential_buckets};
 
 /// Timestamps allocated.
 pub(crate) static TSO_TIMESTAMPS: LazyLock<IntCounter> = LazyLock::new(|| {
@@ -48,25 +45,6 @@ pub(crate) static METADATA_GROUP_JOBS: LazyLock<Histogram> = LazyLock::new(|| {
     )
 });
 
-/// Cluster-wide store counts and sizes, by type.
-pub(crate) static CLUSTER_STATUS: LazyLock<GaugeVec> = LazyLock::new(|| {
-    registered(GaugeVec::new(
-        Opts::new(
-            "pd_cluster_status",
-            "Number of stores by state, and their storage size and capacity",
-        ),
-        &["type"],
-    ))
-});
-
-/// Alerts use only the PD leader's metrics.
-pub(crate) static IS_LEADER: LazyLock<IntGauge> = LazyLock::new(|| {
-    registered(IntGauge::new(
-        "etcd_server_is_leader",
-        "Whether this member is the PD leader",
-    ))
-});
-
 /// Returns every metric of this crate.
 pub fn all() -> Vec<&'static dyn Collector> {
     vec![
@@ -74,8 +52,6 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*TSO_EVENTS,
         &*METADATA_WRITE_SECONDS,
         &*METADATA_GROUP_JOBS,
-        &*CLUSTER_STATUS,
-        &*IS_LEADER,
     ]
 }
 

@@ -21,7 +21,7 @@ use crate::gc::Moment;
 use crate::metrics::{TSO_EVENTS, TSO_TIMESTAMPS};
 use crate::tso::{self, Allocation, BoundWrite, TICK_MS, Timestamp, Tso};
 
-const BOUND_KEY: &[u8] = b"tso_bound";
+pub(crate) const BOUND_KEY: &[u8] = b"tso_bound";
 /// The number of attempts of a request, one tick apart.
 const TRIES: u32 = 10;
 /// A tick that is this late is logged.
@@ -56,6 +56,8 @@ pub struct Oracle {
     saving: TaskMutex<()>,
     store: Arc<dyn MetaStore>,
     runtime: Runtime,
+    /// The bound that the previous run had persisted, or 0.
+    previous_bound: u64,
 }
 
 impl Oracle {
@@ -79,6 +81,7 @@ impl Oracle {
             saving: TaskMutex::new(()),
             store,
             runtime: runtime.clone(),
+            previous_bound: saved,
         });
         let first = oracle.tso.lock().start(runtime.clock.unix_millis());
         let first = first.ok_or_else(|| corrupt(BOUND_KEY, format!("{saved} ms is too late")))?;
@@ -108,10 +111,14 @@ impl Oracle {
                 let late_ms = (now - last).as_millis();
                 tracing::warn!(late_ms, "TSO tick is late");
             }
-            last = now;
-            self.watch_clock(&mut lag, now);
+            let elapsed = now - std::mem::replace(&mut last, now);
+            let least_ms = self.watch_clock(&mut lag, now).map_or(0, |physical| {
+                // At half speed the clock catches up, and locks still expire.
+                physical + u64::try_from(elapsed.as_millis() / 2).unwrap_or(0)
+            });
             let _saving = self.saving.lock().await;
-            let write = self.tso.lock().tick(self.runtime.clock.unix_millis());
+            let now_ms = self.runtime.clock.unix_millis().max(least_ms);
+            let write = self.tso.lock().tick(now_ms);
             let Some(write) = write else { continue };
             match self.persist(write).await {
                 // The bound on disk is at least the one in force: requests wait for the next tick.
@@ -129,8 +136,9 @@ impl Oracle {
         }
     }
 
-    /// Counts the ticks at which the clock is behind the TSO, and logs that periodically.
-    fn watch_clock(&self, lag: &mut ClockLag, now: Instant) {
+    /// Counts the ticks at which the clock is behind the TSO, and logs that periodically. Returns
+    /// the TSO's physical time if the clock is far behind it.
+    fn watch_clock(&self, lag: &mut ClockLag, now: Instant) -> Option<u64> {
         let physical = self.tso.lock().current().physical;
         let ahead_ms = physical.saturating_sub(self.runtime.clock.unix_millis());
         let lag = lag.observe(ahead_ms, now);
@@ -140,11 +148,12 @@ impl Oracle {
         match lag {
             Lag::Warn => tracing::warn!(
                 behind_seconds = ahead_ms / 1_000,
-                "system clock is behind the TSO, timestamps stall until it catches up: synchronize the clocks of all PD members"
+                "system clock is behind the TSO, timestamps advance at half speed until it catches up: synchronize the clocks of all PD members"
             ),
             Lag::Over => tracing::info!("system clock has caught up with the TSO"),
             Lag::None | Lag::Known => {}
         }
+        matches!(lag, Lag::Known | Lag::Warn).then_some(physical)
     }
 
     async fn persist(&self, write: BoundWrite) -> Result<()> {
@@ -251,6 +260,12 @@ impl Oracle {
             Ok(())
         });
         task.await.unwrap_or(Err(Error::Stopped))
+    }
+
+    /// Returns the physical time that no timestamp of an earlier run has reached, or 0 in a new
+    /// cluster.
+    pub fn previous_bound(&self) -> u64 {
+        self.previous_bound
     }
 
     /// Returns the current time by the TSO and by the system clock.

@@ -21,7 +21,7 @@ use crate::stores::{Stores, find_store, is_removed};
 use crate::version;
 
 /// Replicas that a region gets by default.
-const MAX_PEER_COUNT: u32 = 3;
+pub(crate) const MAX_PEER_COUNT: u32 = 3;
 /// The maximum number of region and peer ids for one split: the response lists them all.
 const SPLIT_IDS_MAX: u32 = 1 << 16;
 

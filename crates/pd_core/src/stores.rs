@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_control::extension::{Extension as _, StoreProfile};
 use kvproto::metapb::{NodeState, Store, StoreLabel, StoreState};
 use kvproto::pdpb::StoreStats;
 use pd_meta::{Error, Result};
@@ -19,7 +20,7 @@ const SERVING_AFTER_SECONDS: i64 = 48 * 3600;
 const HEARTBEAT_PERSIST_NANOS: i64 = 5 * 60 * 1_000_000_000;
 
 /// Without a heartbeat for so long, a store counts as disconnected.
-pub(crate) const DISCONNECTED_SECONDS: i64 = 20;
+const DISCONNECTED_SECONDS: i64 = 20;
 /// Without a heartbeat for this long, a store counts as down.
 const DOWN_SECONDS: i64 = 30 * 60;
 
@@ -153,13 +154,17 @@ impl Stores {
             )));
         }
         let store = match self.stores.get(&store_id) {
-            Some(known) if is_removed(&known.store) => {
+            Some(known) if is_gone(&known.store) => {
                 return Err(Error::StoreTombstone(store_id));
             }
             Some(known) => merged(&known.store, request),
             None => request,
         };
-        self.check_addresses(&store)?;
+        // Stores may exchange their addresses. A store with a profile has made sure that no other
+        // store responds at its new one.
+        if !self.stores.contains_key(&store_id) || StoreProfile::of(&store).is_none() {
+            self.check_addresses(&store)?;
+        }
         let mut changes = vec![Change::StorePut(Box::new(store))];
         changes.extend(self.plan_cluster_version(store_id, &store_version));
         Ok(changes)
@@ -167,15 +172,14 @@ impl Stores {
 
     fn check_addresses(&self, store: &Store) -> Result<()> {
         let others = self.stores.values().map(|info| &info.store);
-        for other in others.filter(|other| other.get_id() != store.get_id() && !is_removed(other)) {
+        for other in others.filter(|other| other.get_id() != store.get_id() && !is_gone(other)) {
             let same_peer_address = !store.get_peer_address().is_empty()
                 && other.get_peer_address() == store.get_peer_address();
             if other.get_address() == store.get_address() || same_peer_address {
                 return Err(Error::Refused(format!(
-                    "duplicated store address: {} of store {} is already registered by store {}; use another address, or take that store out first",
+                    "duplicated store address: {} is registered by store {id}; use another address, or if the data of that store is lost, run: tikv-ctl decommission --destroyed {id}",
                     store.get_address(),
-                    store.get_id(),
-                    other.get_id()
+                    id = other.get_id()
                 )));
             }
         }
@@ -221,8 +225,56 @@ impl Stores {
         Ok(vec![Change::StorePut(Box::new(store))])
     }
 
+    /// Plans replacing all labels of a store.
+    pub fn plan_replace_labels(
+        &self,
+        store_id: u64,
+        labels: Vec<StoreLabel>,
+    ) -> Result<Vec<Change>> {
+        let mut store = self.check_alive(store_id)?.store.clone();
+        store.set_labels(labels.into());
+        Ok(vec![Change::StorePut(Box::new(store))])
+    }
+
+    /// Plans setting a store offline whose data is lost. Its addresses are free at once, and it can
+    /// never register again.
+    pub fn plan_destroy(&self, store_id: u64) -> Result<Vec<Change>> {
+        let mut store = self.check_alive(store_id)?.store.clone();
+        store.set_state(StoreState::Offline);
+        store.set_node_state(NodeState::Removing);
+        store.set_physically_destroyed(true);
+        Ok(vec![Change::StorePut(Box::new(store))])
+    }
+
+    /// Plans marking a failed store as tombstone whatever it holds, even if it is unknown.
+    pub fn plan_fail(&self, store_id: u64) -> Change {
+        let mut store = self
+            .get(store_id)
+            .map(|it| it.store.clone())
+            .unwrap_or_default();
+        store.set_id(store_id);
+        store.set_state(StoreState::Tombstone);
+        store.set_node_state(NodeState::Removed);
+        store.set_physically_destroyed(true);
+        Change::StorePut(Box::new(store))
+    }
+
+    /// Plans purging all tombstones. Only their ids are kept, so that they cannot register again.
+    pub fn plan_purge_tombstones(&self) -> Vec<Change> {
+        let stores = self.iter().map(|info| &info.store);
+        let purge = |known: &Store| {
+            let mut store = Store::default();
+            store.set_id(known.get_id());
+            store.set_state(StoreState::Tombstone);
+            store.set_node_state(NodeState::Removed);
+            Change::StorePut(Box::new(store))
+        };
+        let listed = stores.filter(|it| is_removed(it) && !is_purged(it));
+        listed.map(purge).collect()
+    }
+
     /// Plans setting a store offline, so that its replicas move away.
-    pub(crate) fn plan_leave(&self, store_id: u64) -> Result<Vec<Change>> {
+    pub fn plan_leave(&self, store_id: u64) -> Result<Vec<Change>> {
         let mut store = self.check_alive(store_id)?.store.clone();
         store.set_state(StoreState::Offline);
         store.set_node_state(NodeState::Removing);
@@ -245,6 +297,9 @@ impl Stores {
         unix_nanos: i64,
     ) -> Result<Vec<Change>> {
         let info = self.check_alive(stats.get_store_id())?;
+        if is_gone(&info.store) {
+            return Err(Error::StoreTombstone(stats.get_store_id()));
+        }
         let mut store = info.store.clone();
         store.set_last_heartbeat(unix_nanos);
         let mut persist = unix_nanos - info.persisted_heartbeat >= HEARTBEAT_PERSIST_NANOS;
@@ -303,6 +358,16 @@ pub fn is_removed(store: &Store) -> bool {
     store.get_state() == StoreState::Tombstone || store.get_node_state() == NodeState::Removed
 }
 
+/// Returns whether a store can never run again: it is removed, or its data is declared lost.
+pub fn is_gone(store: &Store) -> bool {
+    is_removed(store) || store.get_physically_destroyed()
+}
+
+/// Returns whether only the id of a removed store is left. Lists of stores leave it out.
+pub fn is_purged(store: &Store) -> bool {
+    is_removed(store) && store.get_address().is_empty()
+}
+
 /// Merges a registration into the known store. The request replaces everything except the states
 /// and the heartbeat time, which PD owns, and the labels, which are merged.
 fn merged(known: &Store, request: Store) -> Store {
@@ -333,7 +398,8 @@ fn merged_labels(mut labels: Vec<StoreLabel>, more: Vec<StoreLabel>) -> Vec<Stor
 #[doc(hidden)]
 pub fn find_store(stores: &Stores, store_id: u64) -> Result<&StoreInfo> {
     let missing = || Error::EntryNotFound(format!("store {store_id} not found"));
-    stores.get(store_id).ok_or_else(missing)
+    let found = stores.get(store_id).filter(|it| !is_purged(&it.store));
+    found.ok_or_else(missing)
 }
 
 /// Plans cancelling the removal of a store.
@@ -342,6 +408,11 @@ pub fn plan_store_up(stores: &Stores, store_id: u64) -> Result<Vec<Change>> {
     let mut store = stores.check_alive(store_id)?.store.clone();
     if store.get_state() == StoreState::Up {
         return Ok(Vec::new());
+    }
+    if store.get_physically_destroyed() {
+        return Err(Error::Refused(format!(
+            "store {store_id} was declared destroyed; start its server with an empty data directory"
+        )));
     }
     store.set_state(StoreState::Up);
     store.set_node_state(NodeState::Serving);

@@ -5,7 +5,7 @@
 //!
 //! 1. The target of a run is now minus the life time. Now is the system clock, or the TSO if that
 //!    is behind: the TSO may just have jumped hours ahead, and data written before the jump must
-//!    live as long as other data. Barriers, running transactions and the stores' min resolved ts
+//!    live as long as other data. The same holds if the clock jumps (`clock_jumps`). Barriers, running transactions and the stores' min resolved ts
 //!    hold the safe points back, and nothing decreases them.
 //! 2. A run is due when its target is one interval ahead of the safe point, so restarts neither
 //!    delay runs nor add any. A cluster that never had a safe point gets its first one interval
@@ -43,6 +43,7 @@ use pd_core::{Cluster, Oracle};
 use pd_meta::Result;
 use runtime::{Instant, Runtime, Shutdown};
 
+use crate::clock_jumps::ClockJumps;
 use crate::gc_claim::Standstill;
 use crate::gc_report::{GcOutcome, GcReport, GcReports};
 use crate::lock_resolver::LockResolver;
@@ -101,6 +102,12 @@ impl GcWorker {
             not_before: started,
         };
         let mut standstill = Standstill::new(self.points(), started);
+        // A downtime cannot be told from a jump of the clock.
+        let trusted_ms = match self.oracle.previous_bound() {
+            0 => self.runtime.clock.unix_millis(),
+            bound => bound,
+        };
+        let mut jumps = ClockJumps::new(started, trusted_ms);
         loop {
             let schedule = *self.schedule.lock();
             let pause = schedule.check_interval();
@@ -117,6 +124,7 @@ impl GcWorker {
             }
             let now = self.oracle.moment();
             let now_ms = self.runtime.clock.unix_millis().min(now.ts >> 18);
+            let now_ms = jumps.correct(age.now, now_ms, schedule.life_time);
             let due = schedule.due(points, now_ms, age);
             let rest =
                 backlog.unfinished && points.gc < points.txn && !schedule.life_time.is_zero();

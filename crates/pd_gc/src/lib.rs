@@ -1,6 +1,7 @@
 //! Crate root: the modules and their exports. It holds no logic of its own.
 #![doc = include_str!("../README.md")]
 
+mod clock_jumps;
 mod gc_claim;
 mod gc_report;
 mod gc_worker;

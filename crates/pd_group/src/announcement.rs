@@ -98,7 +98,7 @@ impl<E: KvEngine> Announcement<E> {
             .collect();
         let outcome = attempts.next().await.unwrap_or(Ok(()));
         if let Err(Err(reason)) = sender.send(outcome) {
-            tracing::error!(reason, "PD group rejected this member");
+            tracing::warn!(reason, "PD group rejected this member");
         }
         let rest = Box::pin(async { while attempts.next().await.is_some() {} });
         // A member that is down now learns the address from the metadata.
@@ -128,6 +128,7 @@ impl<E: KvEngine> Announcement<E> {
         let others = members.filter(|it| it.get_member_id() != self.me.get_member_id());
         let mut urls: Vec<String> = others
             .filter_map(|it| it.get_client_urls().first().cloned())
+            .chain(self.roster.hints())
             .chain(self.join.iter().cloned())
             .collect();
         urls.sort_unstable();
@@ -149,7 +150,9 @@ impl<E: KvEngine> Announcement<E> {
     /// gets a peer URL only after the first join request.
     async fn poll_members<T>(&self, url: &str) -> T {
         loop {
-            if let Ok(mut known) = self.channels.members(url).await {
+            if let Ok(mut known) = self.channels.members(url).await
+                && known.get_header().get_cluster_id() == self.roster.identity.cluster_id
+            {
                 self.roster.set_seeds(known.take_members().into());
             }
             self.runtime.timer.sleep(RETRY_INTERVAL).await;

@@ -42,6 +42,16 @@ impl Channels {
         }
     }
 
+    /// Returns a cache that cannot connect.
+    #[cfg(test)]
+    pub(crate) fn detached() -> Self {
+        Channels {
+            env: Weak::new(),
+            security: Security::disabled(),
+            open: Mutex::default(),
+        }
+    }
+
     /// Returns the channel to a URL. It connects on first use.
     pub(crate) fn to(&self, url: &str) -> grpcio::Result<Channel> {
         let mut open = self.open.lock();
@@ -50,6 +60,7 @@ impl Channels {
         }
         let env = self.env.upgrade().ok_or(grpcio::Error::ShutdownFailed)?;
         let builder = ChannelBuilder::new(env)
+            .use_local_subchannel_pool(true)
             .initial_reconnect_backoff(RECONNECT_MIN)
             .max_reconnect_backoff(RECONNECT_MAX)
             .keepalive_time(Duration::from_secs(10))
@@ -73,9 +84,15 @@ impl Channels {
         url: &str,
     ) -> grpcio::Result<GetMembersResponse> {
         let response = self.get_members(url, CallOption::default()).await;
-        // A channel that failed to connect rejects calls during its backoff, so drop it.
-        self.open.lock().remove(url);
+        if response.is_err() {
+            self.forget(url);
+        }
         response
+    }
+
+    /// Drops a channel that has failed to connect: it would reject calls during its backoff.
+    pub(crate) fn forget(&self, url: &str) {
+        self.open.lock().remove(url);
     }
 
     async fn get_members(

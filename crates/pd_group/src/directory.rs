@@ -9,6 +9,9 @@
 //! Both copies can exist during the conversion. `pd/cluster_id` decides which one is valid, and it
 //! changes in the same write that creates the region. The other copy is removed.
 
+use std::io::ErrorKind;
+use std::path::Path;
+
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
@@ -18,7 +21,7 @@ use pd::{Error, Result};
 use crate::member::put_initial_region;
 use crate::records::{self, OUTER};
 
-const CLUSTER_ID: &[u8] = b"cluster_id";
+pub(crate) const CLUSTER_ID: &[u8] = b"cluster_id";
 /// The format version of [`CLUSTER_ID`] in a member's engine.
 const VERSION: u8 = 2;
 /// Bytes copied per write batch.
@@ -83,7 +86,7 @@ pub(crate) fn convert(engine: &impl KvEngine, me: &kvproto::pdpb::Member) -> Res
         &[OUTER, PREFIX].concat(),
         &[OUTER, PREFIX_END].concat(),
     )?;
-    copy(engine)?;
+    copy(engine, b"", OUTER)?;
     let mut batch = engine.write_batch();
     put_initial_region(&mut batch, &[identity.member_id]).map_err(crate::from_raft_error)?;
     records::put_first(&mut batch, me)?;
@@ -95,6 +98,27 @@ pub(crate) fn convert(engine: &impl KvEngine, me: &kvproto::pdpb::Member) -> Res
         "converted standalone PD to the first member of a group"
     );
     Ok(identity)
+}
+
+/// Empties the engine of a server that is not a member, or not any more.
+pub(crate) fn wipe(engine: &impl KvEngine) -> Result<()> {
+    let mut batch = engine.write_batch();
+    for cf in [Cf::Default, Cf::Raft] {
+        batch.delete_range(cf, &[0], &[u8::MAX]);
+    }
+    Ok(engine.write(batch, &WriteOptions::SYNCED)?)
+}
+
+/// Removes the Raft log and the snapshots that an earlier membership has left in `folder`.
+pub(crate) fn remove_folder(folder: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(folder, &error)),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn file_error(path: &Path, error: &std::io::Error) -> Error {
+    Error::Refused(format!("{}: {error}", path.display()))
 }
 
 /// Removes the standalone copy of the metadata that [`convert`] left behind.
@@ -118,16 +142,22 @@ fn clear(engine: &impl KvEngine, start: &[u8], end: &[u8]) -> Result<()> {
     Ok(engine.write(batch, &WriteOptions::default())?)
 }
 
-/// Copies every key to its place behind [`OUTER`]. The final, synced write of [`convert`] makes the
-/// copy durable.
-fn copy(engine: &impl KvEngine) -> Result<()> {
-    let options = IterOptions::between(PREFIX.to_vec(), PREFIX_END.to_vec());
+/// Copies every key from behind the prefix `from` to behind `to`, except for the identity of a
+/// member. A later synced write makes the copy durable.
+pub(crate) fn copy(engine: &impl KvEngine, from: &[u8], to: &[u8]) -> Result<()> {
+    let start = [from, PREFIX].concat();
+    let options = IterOptions::between(start.clone(), [from, PREFIX_END].concat());
     let mut iterator = engine.iter(Cf::Default, options)?;
     let (mut batch, mut bytes) = (engine.write_batch(), 0);
-    let mut valid = iterator.seek(PREFIX)?;
+    let mut valid = iterator.seek(&start)?;
     while valid {
-        let (key, value) = ([OUTER, iterator.key()].concat(), iterator.value());
-        batch.put(Cf::Default, &key, value);
+        let (key, value) = (
+            [to, &iterator.key()[from.len()..]].concat(),
+            iterator.value(),
+        );
+        if key != self::key() {
+            batch.put(Cf::Default, &key, value);
+        }
         bytes += key.len() + value.len();
         valid = iterator.next()?;
         if bytes >= BATCH_BYTES || !valid {
@@ -212,7 +242,7 @@ mod tests {
         let stepper = Stepper::new(2);
         let engine = standalone(&stepper);
         let before = all(&engine, b"");
-        copy(&engine).unwrap();
+        copy(&engine, b"", OUTER).unwrap();
         // Only the first half of the conversion reaches the disk.
         engine.sync_wal().unwrap();
         let engine = engine.crash();

@@ -1,4 +1,4 @@
-//! The API of a PD follower. It forwards calls to the PD leader, so that clients can use any
+//! The API of a PD follower, or of a server that is not a member. It forwards calls to the PD leader, so that clients can use any
 //! member. It serves `GetMembers` itself, even while there is no leader.
 //!
 //! An election takes about 1 s. Calls wait for it to finish, so that clients do not notice it. A
@@ -27,6 +27,7 @@ use runtime::Timer;
 use tokio::net::TcpStream;
 
 use crate::channels::{AnyMethod, Channels, address, any_method, bytes_of, request_of};
+use crate::local_api;
 use crate::registration::{self, REGISTER, finish, one_request};
 use crate::roster::Roster;
 
@@ -72,6 +73,7 @@ impl<E: KvEngine> Follower<E> {
         }
         let grpc =
             pd::grpc_server(config, pd::MESSAGE_BYTES_MAX, env).register_service(service.build());
+        let grpc = grpc.register_service(local_api::hello_service(&this.roster));
         let grpc = grpc.build().map_err(|error| pd::Error::Listen {
             address: config.client_urls.join(", "),
             detail: error.to_string(),
@@ -103,7 +105,10 @@ impl<E: KvEngine> Follower<E> {
         sink: &mut DuplexSink<Vec<u8>>,
     ) -> std::result::Result<(), RpcStatus> {
         // Wait for a leader: most clients cannot use a response without one.
-        let _ = self.leader_url().await;
+        let leader = self.leader_url().await;
+        if self.roster.member_urls().is_empty() {
+            leader?;
+        }
         let response = self.roster.members_response().await;
         let response = response.map_err(|error| unavailable(error.to_string()))?;
         respond_unary(requests, sink, bytes_of(&response)?).await

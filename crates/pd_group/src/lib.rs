@@ -3,27 +3,34 @@
 
 mod announcement;
 mod channels;
+mod contacts;
 mod deprecated;
 mod directory;
-mod down_members;
 mod follower;
+mod force;
+mod founding;
+mod hello;
 mod leader;
+mod local_api;
 mod member;
 mod members;
 mod metadata;
+mod reconcile;
 mod records;
 mod registration;
 mod removed;
 mod roster;
+mod running;
 mod server;
 mod settings;
 mod startup_checks;
 mod transport;
+mod watchdog;
 
 pub use deprecated::*;
 pub use member::{ELECTION_TIMEOUT, Member, Start, bootstrap};
 pub use removed::others_if_removed;
-pub use server::{MEMBERS, MEMBERS_MAX, Options, Server, members_at};
+pub use server::{Host, MEMBERS, MEMBERS_MAX, NOT_A_MEMBER, Options, Server, Startup, members_at};
 pub use settings::OnlineSettings;
 
 /// Converts a raftstore error to a PD error.

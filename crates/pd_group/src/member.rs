@@ -21,6 +21,7 @@ use runtime::{Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use tokio::sync::watch;
 
 use crate::metadata::{Metadata, REGION};
+use crate::watchdog::until_stuck;
 
 /// The election timeout for members on one site. A new leader is elected about 1 s after the old
 /// one fails.
@@ -210,12 +211,13 @@ struct LeaderTask<E: KvEngine> {
 
 impl<E: KvEngine> LeaderTask<E> {
     async fn run(mut self, stop: Shutdown) {
+        let mut failed_in = None;
         loop {
             let term = *self.roles.borrow_and_update();
             let mut roles = self.roles.clone();
             let serving = Box::pin(async {
                 match term {
-                    Some(term) => self.serve(term).await,
+                    Some(term) => self.serve(term, &mut failed_in).await,
                     None => std::future::pending().await,
                 }
             });
@@ -235,8 +237,9 @@ impl<E: KvEngine> LeaderTask<E> {
         }
     }
 
-    /// Runs PD in `term` until a write fails.
-    async fn serve(&self, term: NonZeroU64) {
+    /// Runs PD in `term` until a write fails or the leadership is in doubt. `failed_in` is the last
+    /// term in which PD has failed to start.
+    async fn serve(&self, term: NonZeroU64, failed_in: &mut Option<NonZeroU64>) {
         let (failed, until_failed) = shutdown_pair();
         let failed = Arc::new(failed);
         let config = PdConfig {
@@ -247,16 +250,26 @@ impl<E: KvEngine> LeaderTask<E> {
             ..self.config.clone()
         };
         let started = async {
-            let metadata = Metadata::open(self.engine.clone(), term, self.id).await?;
-            PdInstance::start_shared(&config, Arc::new(metadata), &self.runtime).await
+            let metadata = Arc::new(Metadata::open(self.engine.clone(), term, self.id).await?);
+            let instance = PdInstance::start_shared(&config, metadata.clone(), &self.runtime);
+            pd::Result::Ok((instance.await?, metadata))
         };
         match started.await {
-            Ok(instance) => {
+            Ok((instance, metadata)) => {
                 tracing::info!(member_id = self.id, term, "became PD leader");
                 self.instance.send_replace(Some(Arc::new(instance)));
-                until_failed.wait().await;
+                let stuck = until_stuck(&self.engine, &*metadata, &self.runtime.timer);
+                if let Either::Right(_) = select(until_failed.wait(), Box::pin(stuck)).await {
+                    tracing::warn!(
+                        term,
+                        "PD leader cannot confirm its leadership, and stops serving"
+                    );
+                }
             }
-            Err(error) => tracing::warn!(%error, "failed to start as PD leader"),
+            Err(error) if failed_in.replace(term) != Some(term) => {
+                tracing::warn!(%error, "failed to start as PD leader");
+            }
+            Err(_) => {}
         }
         self.runtime.timer.sleep(PAUSE).await;
     }

@@ -38,24 +38,41 @@ impl<E: KvEngine> Member<E> {
     /// Fails with [`Error::Stopped`] if this member is not the leader, and with [`Error::Refused`]
     /// if a conf change fails.
     pub async fn add(&self, member_id: u64) -> Result<()> {
-        loop {
-            let region = self.engine.region(REGION).unwrap_or_default();
-            let known = region
-                .get_peers()
-                .iter()
-                .find(|it| it.get_id() == member_id);
-            match known.map(|it| it.get_role()) {
-                None => {
-                    self.change(ConfChangeType::AddLearnerNode, member_id)
-                        .await?;
-                }
-                Some(PeerRole::Learner) if self.has_caught_up(member_id).await? => {
-                    self.change(ConfChangeType::AddNode, member_id).await?;
-                }
-                Some(PeerRole::Learner) => self.runtime.timer.sleep(POLL_INTERVAL).await,
-                Some(_) => return Ok(()),
-            }
+        self.add_learner(member_id).await?;
+        self.promote(member_id).await
+    }
+
+    /// Adds a running member as a learner, unless it is one or a voter, and waits until a learner
+    /// has caught up.
+    pub(crate) async fn add_learner(&self, member_id: u64) -> Result<()> {
+        if !self.members().contains(&member_id) {
+            self.change(ConfChangeType::AddLearnerNode, member_id)
+                .await?;
         }
+        while !self.voters().contains(&member_id) && !self.has_caught_up(member_id).await? {
+            self.runtime.timer.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn promote(&self, member_id: u64) -> Result<()> {
+        match self.voters().contains(&member_id) {
+            true => Ok(()),
+            false => self.change(ConfChangeType::AddNode, member_id).await,
+        }
+    }
+
+    pub(crate) async fn demote(&self, member_id: u64) -> Result<()> {
+        self.change(ConfChangeType::AddLearnerNode, member_id).await
+    }
+
+    pub(crate) fn voters(&self) -> Vec<u64> {
+        let region = self.engine.region(REGION).unwrap_or_default();
+        let voters = region
+            .get_peers()
+            .iter()
+            .filter(|it| it.get_role() != PeerRole::Learner);
+        voters.map(|it| it.get_id()).collect()
     }
 
     /// Removes a member permanently, whether it is running or not. The leader cannot remove itself:

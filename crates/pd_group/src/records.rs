@@ -12,7 +12,7 @@ use protobuf::Message as _;
 
 /// The prefix of all metadata keys in a member's engine, where they are region data.
 pub(crate) const OUTER: &[u8] = keys::DATA_PREFIX_KEY;
-const MEMBER: &[u8] = b"member/";
+pub(crate) const MEMBER: &[u8] = b"member/";
 const LEFT: &[u8] = b"left/";
 
 /// Returns all member records, ordered by id.
@@ -31,7 +31,9 @@ pub(crate) fn of(engine: &impl KvEngine, member_id: u64) -> Result<Option<Member
 
 /// Returns whether a member has been removed permanently.
 pub(crate) fn has_left(engine: &impl KvEngine, member_id: u64) -> Result<bool> {
-    Ok(store(engine).get(&key(LEFT, member_id))?.is_some())
+    // A standalone PD has such records after a forced new cluster.
+    let (standalone, key) = (EngineMetaStore::new(engine.clone()), key(LEFT, member_id));
+    Ok(store(engine).get(&key)?.is_some() || standalone.get(&key)?.is_some())
 }
 
 /// Adds a member's record to `batch`.
@@ -60,7 +62,7 @@ pub(crate) fn put_first(batch: &mut impl WriteBatch, member: &Member) -> Result<
     Ok(())
 }
 
-fn store<E: KvEngine>(engine: &E) -> EngineMetaStore<E> {
+pub(crate) fn store<E: KvEngine>(engine: &E) -> EngineMetaStore<E> {
     EngineMetaStore::with_prefix(engine.clone(), OUTER)
 }
 
@@ -73,7 +75,7 @@ fn bytes(member: &Member) -> Result<Vec<u8>> {
     written.map_err(|error| Error::InvalidValue(format!("member record: {error}")))
 }
 
-fn parse(key: &[u8], value: &[u8]) -> Result<Member> {
+pub(crate) fn parse(key: &[u8], value: &[u8]) -> Result<Member> {
     bounded::parse(value).map_err(|error| Error::Damaged {
         key: key.escape_ascii().to_string(),
         detail: error.to_string(),

@@ -1,31 +1,43 @@
 //! This member's view of the group: the members, their addresses, and the leader.
 //!
-//! The metadata has a record of each member. A joining member has no metadata yet and uses the
-//! member list that it received from the others.
+//! The metadata has a record of each member. A server without metadata uses the member list that it
+//! received from the others.
 //!
-//! When a member restarts at a new address, its record must be updated, which needs a leader. An
-//! election may be impossible until the others reach the member at the new address. The member
-//! therefore announces the address to all others, and they try both addresses in turn.
+//! Updating a record needs a leader, and an election may be impossible until the members reach each
+//! other at their new addresses. So what a member says about itself overrides its record, and each
+//! member keeps greeting all addresses that it, or any other member, knows (`hello`).
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cluster_control::extension::{Extension as _, MemberHost};
 use engine_traits::KvEngine;
-use futures::future::{BoxFuture, FutureExt as _, ready};
+use futures::future::{BoxFuture, FutureExt as _, join_all, ready};
 use kvproto::pdpb::{GetMembersResponse, Member};
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use pd::Result;
+use pd::metrics::ROUND_TRIP_SECONDS;
 use raft_transport::{Addresses, InboxFull, NoAddress, RaftInbox, RaftReports, SnapshotEnd};
-use raftkv::{Inbox, RaftEngine};
+use raftkv::{Inbox, PeerStatus, RaftEngine};
 use runtime::{Clock, Instant};
 
 use crate::channels::address;
+use crate::contacts::Contacts;
 use crate::directory::Identity;
+use crate::hello::Hello;
 use crate::metadata::REGION;
 use crate::records;
+use crate::running::Local;
+
+/// The Raft peer responds within this time unless its disk hangs.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Decides whether the server of a store may add a member.
+pub(crate) type Admission = Arc<dyn Fn(u64) -> bool + Send + Sync>;
+/// The responses to one round of `Hello`, by URL.
+pub(crate) type Responses = BTreeMap<String, cluster_control::Result<Hello>>;
 
 /// If a quorum is connected, a message from another member arrives within this time, even after the
 /// leader has failed.
@@ -38,30 +50,226 @@ pub(crate) struct Roster<E: KvEngine> {
     /// The source of the leader's id. Set when this member's Raft peer starts.
     region: OnceLock<RaftEngine<E>>,
     seeds: Mutex<Vec<Member>>,
-    /// The records that members announced, and whether to try the announced address next.
-    announced: Mutex<BTreeMap<u64, (Member, bool)>>,
+    announced: Mutex<BTreeMap<u64, Announced>>,
+    contacts: Arc<Mutex<Contacts>>,
+    /// The leader according to the other servers, while this one is not a member.
+    told_leader: Mutex<Option<u64>>,
     /// The unreachable members, and since when they have been unreachable.
     unreachable_since: Mutex<BTreeMap<u64, Instant>>,
     /// The time of the last message from any other member.
     last_contact: Mutex<Option<Instant>>,
     clock: Clock,
-    /// Whether this member is serving as the PD leader.
-    serves: AtomicBool,
+    /// While this member serves as the PD leader: its term, and its rule for new members.
+    serving: Mutex<Option<(u64, Admission)>>,
+    /// This server as it advertises itself.
+    me: Mutex<Member>,
+    pub(crate) local: Arc<Local>,
+}
+
+/// What a member has said about itself. It holds until the member's record changes.
+struct Announced {
+    record: Member,
+    current: Member,
 }
 
 impl<E: KvEngine> Roster<E> {
-    pub(crate) fn new(identity: Identity, engine: E, clock: Clock) -> Arc<Self> {
+    /// An id of `identity` is 0 if the server has none yet.
+    pub(crate) fn new(identity: Identity, engine: E, local: &Arc<Local>) -> Arc<Self> {
         Arc::new(Roster {
             identity,
             engine,
             region: OnceLock::new(),
             seeds: Mutex::default(),
             announced: Mutex::default(),
+            contacts: Arc::default(),
+            told_leader: Mutex::default(),
             unreachable_since: Mutex::default(),
             last_contact: Mutex::default(),
-            clock,
-            serves: AtomicBool::new(false),
+            clock: local.runtime.clock.clone(),
+            serving: Mutex::default(),
+            me: Mutex::default(),
+            local: Arc::clone(local),
         })
+    }
+
+    pub(crate) fn engine(&self) -> &E {
+        &self.engine
+    }
+
+    pub(crate) fn set_me(&self, me: Member) {
+        *self.me.lock() = me;
+    }
+
+    /// Returns this server as it advertises itself.
+    pub(crate) fn me(&self) -> Member {
+        let mut me = self.me.lock().clone();
+        if let Some(store_id) = self.local.store_id() {
+            MemberHost { store_id }.attach(&mut me);
+        }
+        me
+    }
+
+    /// Returns the cluster's clock: see `contacts`.
+    pub(crate) fn cluster_clock(&self) -> Clock {
+        let (contacts, own) = (Arc::clone(&self.contacts), self.clock.clone());
+        self.clock.with_wall_time(move || {
+            let unix_ms = contacts.lock().cluster_ms(own.unix_millis(), own.now());
+            unix_ms.saturating_mul(1_000_000)
+        })
+    }
+
+    pub(crate) fn displaced_cluster(&self) -> Option<u64> {
+        self.contacts.lock().displaced(self.clock.now())
+    }
+
+    pub(crate) fn hello(&self) -> Hello {
+        let mut me = self.me();
+        Hello {
+            nonce: self.local.nonce,
+            cluster_id: self.identity.cluster_id,
+            member_id: self.identity.member_id,
+            name: me.take_name(),
+            client_urls: me.take_client_urls().into(),
+            peer_urls: me.take_peer_urls().into(),
+            store_id: self.local.store_id(),
+            unix_ms: self.clock.unix_millis(),
+            leads_in: self.serving.lock().as_ref().map(|(term, _)| *term),
+            is_low_on_space: self.local.is_low_on_space(),
+            member_urls: self.member_urls(),
+            vote: self.local.vote.lock().clone(),
+            ..Hello::default()
+        }
+    }
+
+    pub(crate) fn member_urls(&self) -> Vec<String> {
+        let members = self.members().unwrap_or_default().into_iter();
+        members
+            .flat_map(|mut it| it.take_client_urls().into_iter())
+            .collect()
+    }
+
+    /// Responds to the `Hello` of another server.
+    pub(crate) fn respond(&self, theirs: &Hello) -> Hello {
+        let (mut ours, ours_id) = (self.hello(), self.identity.cluster_id);
+        if theirs.cluster_id == ours_id {
+            self.record(theirs);
+            ours.is_removed = records::has_left(&self.engine, theirs.member_id) == Ok(true);
+            let admits = self.serving.lock().as_ref().map(|(_, it)| Arc::clone(it));
+            ours.invites = admits
+                .zip(theirs.store_id)
+                .is_some_and(|(admits, id)| admits(id));
+        } else if theirs.expects_member
+            // The upper half of a cluster id is the second of its creation.
+            && (1..=ours_id >> 32).contains(&(theirs.cluster_id >> 32))
+            && self.contacts.lock().record_displaced(theirs.cluster_id, self.clock.now())
+        {
+            tracing::error!(
+                cluster_id = ours_id,
+                older_cluster_id = theirs.cluster_id,
+                members = ?theirs.member_urls,
+                "an older cluster has a PD member at this address; if this server has lost its data, stop it, empty its data directory, and start it with --join and the address of another member"
+            );
+        }
+        ours
+    }
+
+    /// Records the `Hello` of a server of this cluster.
+    fn record(&self, hello: &Hello) {
+        let (id, me) = (hello.member_id, self.identity.member_id);
+        let Some(record) = self.record_of(id).filter(|_| id != me && me != 0) else {
+            return;
+        };
+        self.contacts.lock().record(hello, self.clock.now());
+        let current = hello.update(record.clone());
+        self.announced
+            .lock()
+            .insert(id, Announced { record, current });
+        self.record_contact();
+    }
+
+    fn record_of(&self, member_id: u64) -> Option<Member> {
+        let mut records = self.records().ok()?.into_iter();
+        records.find(|it| it.get_member_id() == member_id)
+    }
+
+    /// Greets the other members. Unless all of them are known to respond, it also tries `seeds` and
+    /// the addresses that other members know.
+    pub(crate) async fn greet(&self, seeds: &[String]) -> Responses {
+        let (now, mine) = (self.clock.now(), self.me().take_client_urls());
+        let members = self.members().unwrap_or_default().into_iter();
+        let others: Vec<_> = members
+            .filter(|it| it.get_member_id() != self.identity.member_id)
+            .collect();
+        let recorded: BTreeSet<_> = others
+            .iter()
+            .filter_map(|it| it.get_client_urls().first().cloned())
+            .collect();
+        let mut urls = recorded.clone();
+        {
+            let mut contacts = self.contacts.lock();
+            contacts.retain(|id| others.iter().any(|it| it.get_member_id() == id));
+            if others
+                .iter()
+                .any(|it| contacts.fresh(it.get_member_id(), now).is_none())
+            {
+                urls.extend(contacts.hints(now).into_iter().chain(seeds.iter().cloned()));
+            }
+        }
+        let hello = self.hello();
+        let calls = urls
+            .into_iter()
+            .filter(|url| !mine.contains(url))
+            .map(|url| {
+                let expects_member = recorded.contains(&url);
+                let hello = Hello {
+                    expects_member,
+                    ..hello.clone()
+                };
+                async move {
+                    let response = hello.send(&self.local.channels, &url).await;
+                    if let Ok(theirs) = &response
+                        && theirs.cluster_id == self.identity.cluster_id
+                        && expects_member
+                    {
+                        let to = ROUND_TRIP_SECONDS
+                            .with_label_values(&[&format!("{:x}", theirs.member_id)]);
+                        to.observe((self.clock.now() - now).as_secs_f64());
+                    }
+                    response
+                        .iter()
+                        .filter(|it| it.cluster_id == self.identity.cluster_id)
+                        .for_each(|it| self.record(it));
+                    (url, response)
+                }
+            });
+        join_all(calls.collect::<Vec<_>>())
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    /// Returns the client URLs at which other members know a member.
+    pub(crate) fn hints(&self) -> Vec<String> {
+        self.contacts.lock().hints(self.clock.now())
+    }
+
+    pub(crate) fn is_low_on_space(&self, member_id: u64) -> bool {
+        match member_id == self.identity.member_id {
+            true => self.local.is_low_on_space(),
+            false => self
+                .contacts
+                .lock()
+                .fresh(member_id, self.clock.now())
+                .is_some_and(|it| it.is_low_on_space),
+        }
+    }
+
+    /// Records the members and the leader that another server has named.
+    pub(crate) fn set_told(&self, response: Option<&GetMembersResponse>) {
+        *self.told_leader.lock() = response.map(|it| it.get_leader().get_member_id());
+        if let Some(response) = response {
+            self.set_seeds(response.get_members().to_vec());
+        }
     }
 
     /// Attaches this member's running Raft engine.
@@ -77,11 +285,17 @@ impl<E: KvEngine> Roster<E> {
     /// Records the address that a member announces.
     pub(crate) fn record_address(&self, registration: &GetMembersResponse) {
         let is_ours = registration.get_header().get_cluster_id() == self.identity.cluster_id;
-        if let Some(member) = registration.get_members().first().filter(|_| is_ours) {
-            let announced = (member.clone(), true);
+        if let Some(current) = registration
+            .get_members()
+            .first()
+            .filter(|_| is_ours)
+            .cloned()
+            && let Some(record) = self.record_of(current.get_member_id())
+        {
+            let id = record.get_member_id();
             self.announced
                 .lock()
-                .insert(member.get_member_id(), announced);
+                .insert(id, Announced { record, current });
             self.record_contact();
         }
     }
@@ -98,16 +312,8 @@ impl<E: KvEngine> Roster<E> {
             && self.members().is_ok_and(|members| members.len() > 1)
     }
 
-    /// Returns the record that a member announced, on every second call.
-    fn next_announced(&self, member_id: u64) -> Option<Member> {
-        let mut announced = self.announced.lock();
-        let (member, is_next) = announced.get_mut(&member_id)?;
-        *is_next = !*is_next;
-        (!*is_next).then(|| member.clone())
-    }
-
-    /// Returns all members, ordered by id.
-    pub(crate) fn members(&self) -> Result<Vec<Member>> {
+    /// Returns the records of all members, ordered by id.
+    pub(crate) fn records(&self) -> Result<Vec<Member>> {
         let known = records::all(&self.engine)?;
         Ok(match known.is_empty() {
             true => self.seeds.lock().clone(),
@@ -115,17 +321,53 @@ impl<E: KvEngine> Roster<E> {
         })
     }
 
-    /// Returns the Raft leader, if this member knows it.
-    pub(crate) async fn leader(&self) -> Option<Member> {
-        let status = self.region.get()?.region_status(REGION).await?;
-        let members = self.members().ok()?.into_iter();
-        let mut leader = members.filter(|it| it.get_member_id() == status.leader_id);
-        leader.next()
+    /// Returns all members with their current addresses, ordered by id.
+    pub(crate) fn members(&self) -> Result<Vec<Member>> {
+        let (records, announced) = (self.records()?.into_iter(), self.announced.lock());
+        let current = |record: Member| match announced.get(&record.get_member_id()) {
+            _ if record.get_member_id() == self.identity.member_id => self.me(),
+            Some(announced) if announced.record == record => announced.current.clone(),
+            _ => record,
+        };
+        Ok(records.map(current).collect())
     }
 
-    /// Sets whether this member is serving as the PD leader.
-    pub(crate) fn set_serves(&self, serves: bool) {
-        self.serves.store(serves, Ordering::SeqCst);
+    /// Returns the status of the Raft peer, unless there is none or it hangs.
+    pub(crate) async fn status(&self) -> Option<PeerStatus> {
+        let status = self.region.get()?.region_status(REGION);
+        self.local
+            .runtime
+            .timer
+            .timeout(STATUS_TIMEOUT, status)
+            .await
+            .ok()?
+    }
+
+    /// Returns the Raft leader, if this server knows it. A peer with a full or hanging disk misses
+    /// elections, so a member that leads in a later term takes precedence.
+    pub(crate) async fn leader(&self) -> Option<Member> {
+        let own = self
+            .status()
+            .await
+            .map(|it| (it.hard_state.term, it.leader_id));
+        let claimed = self.contacts.lock().leader(self.clock.now());
+        let newest = claimed
+            .filter(|(term, _)| own.is_none_or(|(own, _)| own < *term))
+            .or(own);
+        let id = newest.map(|(_, id)| id).or(*self.told_leader.lock())?;
+        self.members()
+            .ok()?
+            .into_iter()
+            .find(|it| it.get_member_id() == id)
+    }
+
+    /// Sets the term and the admission rule, while this member serves as the PD leader.
+    pub(crate) fn set_serving(&self, serving: Option<(u64, Admission)>) {
+        *self.serving.lock() = serving;
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.serving.lock().is_some()
     }
 
     /// Returns the leader, unless it is this member and not serving yet: a call forwarded to it
@@ -133,7 +375,7 @@ impl<E: KvEngine> Roster<E> {
     pub(crate) async fn serving_leader(&self) -> Option<Member> {
         let leader = self.leader().await?;
         let is_me = leader.get_member_id() == self.identity.member_id;
-        (!is_me || self.serves.load(Ordering::SeqCst)).then_some(leader)
+        (!is_me || self.is_serving()).then_some(leader)
     }
 
     /// Builds the `GetMembers` response.
@@ -168,10 +410,17 @@ impl<E: KvEngine> Roster<E> {
 
     /// Returns a message for operators that explains why there is no leader.
     pub(crate) fn why_no_leader(&self) -> String {
-        let region = self.region.get().and_then(|region| region.region(REGION));
-        if region.is_none() {
-            return "no leader is known here: this PD member was removed, or has not joined yet"
-                .to_owned();
+        if self
+            .region
+            .get()
+            .and_then(|region| region.region(REGION))
+            .is_none()
+        {
+            let urls = [self.member_urls(), self.local.seeds()].concat();
+            let urls = Vec::from_iter(BTreeSet::from_iter(urls)).join(", ");
+            return format!(
+                "no leader: this server is not a PD member, and waits for one at {urls}"
+            );
         }
         let unreachable_since = self.unreachable_since.lock().clone();
         let members = self.members().unwrap_or_default();
@@ -199,13 +448,10 @@ impl<E: KvEngine> Addresses for Roster<E> {
             if records::has_left(&self.engine, member_id)? {
                 return Ok(Err(NoAddress::Removed));
             }
-            let mut recorded = self.members()?.into_iter();
-            let recorded = recorded.find(|it| it.get_member_id() == member_id);
-            // Ignore announcements from members without a record.
-            let announced = recorded
-                .as_ref()
-                .and_then(|_| self.next_announced(member_id));
-            let member = announced.or(recorded);
+            let member = self
+                .members()?
+                .into_iter()
+                .find(|it| it.get_member_id() == member_id);
             let url = member
                 .as_ref()
                 .and_then(|member| member.get_peer_urls().first());
@@ -265,7 +511,11 @@ mod tests {
             cluster_id: 1,
             member_id: 1,
         };
-        let roster = Roster::new(identity, MemEngine::new(), stepper.clock());
+        let roster = Roster::new(
+            identity,
+            MemEngine::new(),
+            &Local::detached(&stepper.runtime()),
+        );
         roster.set_seeds(vec![Member::default(); 3]);
         stepper.advance(PARTITION_TIMEOUT * 2);
         assert!(!roster.is_partitioned(), "the others may be starting too");

@@ -1,57 +1,30 @@
-//! A PD server with its ports, standalone or as a member of a group.
-//!
-//! It starts standalone, like `pd::Server`: nothing is replicated and it waits for no other member.
-//! On the first join request its metadata is converted to that of a member (`directory.rs`), and it
-//! stays a member from then on. Clients always connect to the same port; the handlers behind the
-//! port change with the role (`pd::Port`).
+//! A PD server with its ports: the options and the handle. `running` has its life cycle.
 
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
+use cluster_control::Floors;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::executor::block_on;
-use futures::future::{Either, FutureExt as _, join, select};
-use grpcio::{EnvBuilder, Environment, RpcStatus, RpcStatusCode};
+use grpcio::{EnvBuilder, Environment};
 use kvproto::{metapb, pdpb};
-use pd::{Backend, Error, Frontend, PdConfig, PdInstance, Port, Result, member_info};
-use raft_log_engine::DiskLog;
-use raft_transport::{
-    ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
-};
-use raftkv::Inbox;
-use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
+use pd::{Error, FileSettings, PdConfig, Result};
+use runtime::{JoinHandle, Runtime, ShutdownTrigger, shutdown_pair};
 use security::Security;
-use tokio::sync::Notify;
 
-use crate::announcement::{Announcement, find_cluster};
+use crate::announcement::find_cluster;
 use crate::channels::Channels;
-use crate::directory::{self, Identity};
-use crate::follower::Follower;
-use crate::leader::Leader;
-use crate::member::{self, ELECTION_TIMEOUT, Member, Start};
-use crate::registration;
-use crate::removed::REMOVED;
-use crate::roster::{ReachabilityTracker, Roster};
+use crate::running::{Local, Running, Started};
 use crate::settings::OnlineSettings;
-use crate::transport::NetworkTransport;
-use crate::{from_raft_error, records, startup_checks};
 
 /// The group size that suits most clusters. It tolerates the loss of one member.
 pub const MEMBERS: usize = 3;
 /// The maximum group size. More members would make each write wait for more disks.
 pub const MEMBERS_MAX: usize = 5;
-/// Limit on the bytes of queued messages from other members.
-const INBOX_BYTES_MAX: usize = 64 << 20;
-/// Size limit of a message between members. A write of any size is sent as one message.
-const MESSAGE_BYTES_MAX: usize = 256 << 20;
-/// Pause between attempts to serve as the leader.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a stopping leader waits for its leader transfer.
-const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of concurrent metadata snapshots.
-const SNAPSHOTS_MAX: usize = 4;
+
+/// Part of the reason that `on_fatal` gets when the group has removed or rejected a running member.
+pub const NOT_A_MEMBER: &str = "this PD cannot be a member";
 
 /// The options of a PD [`Server`].
 pub struct Options<E> {
@@ -60,25 +33,59 @@ pub struct Options<E> {
     pub config: PdConfig,
     /// The URLs to listen on for other members. The port is opened once there are other members.
     pub listen_peer_urls: Vec<String>,
-    /// URLs of members to join. Ignored if the engine already has metadata.
+    /// URLs of members to join, which need not run yet. If they include this server's own, they are
+    /// an initial cluster: see [`Startup::initial_cluster`].
     pub join: Vec<String>,
     /// The engine that holds the metadata.
     pub engine: E,
     /// Directory for the Raft log and the snapshots, which only a member of a group needs.
     pub folder: PathBuf,
     /// Maximum group size, enforced while this member is the leader. [`MEMBERS`] suits most
-    /// clusters; 5 members tolerate the loss of 2.
+    /// clusters; 5 members tolerate the loss of 2. With a [`Host`] it limits only embedded members.
     pub members_max: usize,
     /// Whether this member, while it is the leader, removes members that have been down for
     /// `max-store-down-time`. Otherwise members are only removed manually.
     pub replaces_lost: bool,
 }
 
+/// The server of a store that embeds a PD [`Server`].
+///
+/// An embedded server that is not a member forwards calls to the PD leader. It becomes a member
+/// whenever the leader wants one more, and stops being one when the leader removes it.
+pub trait Host: Send + Sync {
+    /// Returns the cluster id and the store id, once the store has them. With them, the server
+    /// never founds or joins another cluster.
+    fn identity(&self) -> Option<(u64, u64)>;
+
+    /// Returns the highest id and timestamp that the store knows to be allocated.
+    fn floors(&self) -> Floors;
+
+    /// Returns the URLs at which the cluster had a PD server when the store last saw it.
+    fn pd_urls(&self) -> Vec<String>;
+}
+
+/// The further options of [`Server::open_with`].
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Startup {
+    /// The URLs of the servers that form a new cluster, including this one. A majority of them
+    /// founds it, unless one of them belongs to a cluster already.
+    pub initial_cluster: Vec<String>,
+    /// Whether to continue the cluster as its only member, after the quorum is lost for good.
+    pub force_new_cluster: bool,
+    /// The first settings of a new cluster.
+    pub settings: FileSettings,
+    /// The server that embeds this one.
+    pub host: Option<Arc<dyn Host>>,
+    /// Whether an embedded server leaves its client port closed until it becomes a member.
+    pub defers_port: bool,
+}
+
 /// A PD server. It runs standalone until another server joins, and as a member of a Raft group from
 /// then on. Dropping it stops it.
 pub struct Server {
-    port: Arc<Port>,
-    cluster_id: u64,
+    started: Started,
+    local: Arc<Local>,
     settings: OnlineSettings,
     runtime: Runtime,
     stop: ShutdownTrigger,
@@ -92,47 +99,78 @@ impl Server {
     ///
     /// Fails in the same cases as [`open`](Self::open).
     pub fn start<E: KvEngine>(options: Options<E>, runtime: &Runtime) -> Result<Server> {
+        Server::start_with(options, Startup::default(), runtime)
+    }
+
+    /// Like [`start`](Self::start), with further options.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`open_with`](Self::open_with).
+    pub fn start_with<E: KvEngine>(
+        options: Options<E>,
+        startup: Startup,
+        runtime: &Runtime,
+    ) -> Result<Server> {
         options.config.validate()?;
         let threads = EnvBuilder::new()
             .cq_count(options.config.grpc_threads)
             .name_prefix("pd-grpc")
             .build();
-        block_on(Server::open(options, runtime, Arc::new(threads)))
+        block_on(Server::open_with(
+            options,
+            startup,
+            runtime,
+            Arc::new(threads),
+        ))
     }
 
     /// Starts the server in the role that the metadata records. On completion the client port is
-    /// serving, and a joining member has become a voter.
+    /// serving, and a joining member has all metadata. It waits for other members without a limit.
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, a port or the storage cannot be opened, no member
-    /// responds at the `join` URLs, the group rejects this member, or the metadata is a copy of a
-    /// running member's.
+    /// Fails if the configuration is invalid, a port or the storage cannot be opened, the group
+    /// rejects this member, or the metadata is a copy of a running member's.
     pub async fn open<E: KvEngine>(
         options: Options<E>,
         runtime: &Runtime,
         env: Arc<Environment>,
     ) -> Result<Server> {
+        Server::open_with(options, Startup::default(), runtime, env).await
+    }
+
+    /// Like [`open`](Self::open), with further options. An embedded server joins no group before
+    /// [`join_if_wanted`](Self::join_if_wanted).
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`open`](Self::open), if the other servers belong to another
+    /// cluster than the host, and if a new cluster is to be forced while the old one has a quorum.
+    pub async fn open_with<E: KvEngine>(
+        options: Options<E>,
+        startup: Startup,
+        runtime: &Runtime,
+        env: Arc<Environment>,
+    ) -> Result<Server> {
         options.config.validate()?;
         let (stop, stopped) = shutdown_pair();
-        let (started, start_result) = oneshot::channel();
-        let settings = OnlineSettings::default();
-        let running = Running {
-            settings: settings.clone(),
-            channels: Arc::new(Channels::new(&env, options.config.security.clone())),
-            port: None,
-            options,
-            env,
-            runtime: runtime.clone(),
-            stop: stopped,
-            started: Some(started),
-        };
+        let (report, started) = oneshot::channel();
+        let running = Running::new(options, startup, env, runtime, (stopped, report));
+        let (local, settings) = (Arc::clone(&running.local), running.settings.clone());
         // A dedicated thread, because opening the storage blocks on disk IO.
         let running = runtime.spawner.spawn_dedicated("pd-member", running.run());
-        let (cluster_id, port) = start_result.await.unwrap_or(Err(Error::Stopped))?;
+        let started = match started.await.unwrap_or(Err(Error::Stopped)) {
+            Ok(started) => started,
+            Err(error) => {
+                // The engine must be closed before the caller goes on.
+                let _ = running.await;
+                return Err(error);
+            }
+        };
         Ok(Server {
-            port,
-            cluster_id,
+            started,
+            local,
             settings,
             runtime: runtime.clone(),
             stop,
@@ -140,16 +178,28 @@ impl Server {
         })
     }
 
-    /// Returns the advertised client URLs.
-    #[must_use]
-    pub fn client_urls(&self) -> &[String] {
-        self.port.client_urls()
+    /// Lets an embedded server become a member from now on, because PD has accepted its store.
+    /// Completes when it is a member, or has found that the leader wants none now.
+    pub async fn join_if_wanted(&self) {
+        self.local.admit().await;
     }
 
-    /// Returns the cluster id, which is never 0.
+    /// Returns the advertised client URLs. There are none while the client port is closed.
+    #[must_use]
+    pub fn client_urls(&self) -> &[String] {
+        &self.started.client_urls
+    }
+
+    /// Returns the client URLs of the members that the server knew at its start.
+    #[must_use]
+    pub fn member_urls(&self) -> &[String] {
+        &self.started.member_urls
+    }
+
+    /// Returns the cluster id at the start, which is never 0.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
-        self.cluster_id
+        self.started.cluster_id
     }
 
     /// Returns a handle for changing settings online.
@@ -204,436 +254,4 @@ pub async fn members_at(
     let channels = Channels::new(env, security);
     let (_, members) = find_cluster(urls, &channels, &runtime.timer).await?;
     Ok(members)
-}
-
-/// The result of the start: the cluster id and the client port.
-type StartResult = Result<(u64, Arc<Port>)>;
-
-struct Running<E> {
-    options: Options<E>,
-    env: Arc<Environment>,
-    runtime: Runtime,
-    /// The client port. A standalone PD opens it only when it is ready to serve.
-    port: Option<Arc<Port>>,
-    channels: Arc<Channels>,
-    stop: Shutdown,
-    /// Receives the result of the start.
-    started: Option<oneshot::Sender<StartResult>>,
-    settings: OnlineSettings,
-}
-
-impl<E: KvEngine> Running<E> {
-    async fn run(mut self) {
-        let ended = self.run_roles().await;
-        self.close_for_clients().await;
-        let Err(error) = ended else {
-            tracing::info!("PD server stopped");
-            return;
-        };
-        match self.started.take() {
-            Some(started) => drop(started.send(Err(error))),
-            None => (self.options.config.on_fatal)(&error.to_string()),
-        }
-    }
-
-    async fn run_roles(&mut self) -> Result<()> {
-        let engine = self.options.engine.clone();
-        if let Some(identity) = directory::identity(&engine)? {
-            startup_checks::reject_copy(&engine, identity, &self.channels).await?;
-            directory::remove_standalone_copy(&engine)?;
-            let peers = self.open_for_members()?;
-            let roster = Roster::new(identity, engine, self.runtime.clock.clone());
-            return self.run_as_member(&roster, peers).await;
-        }
-        if !self.options.join.is_empty() && directory::is_new(&engine)? {
-            return self.join().await;
-        }
-        let Some((instance, peers)) = self.run_standalone().await? else {
-            return Ok(());
-        };
-        let identity = Identity {
-            cluster_id: instance.cluster_id(),
-            member_id: instance.member_id(),
-        };
-        let me = self.member_info(identity.member_id, &peers)?;
-        let roster = Roster::new(identity, engine.clone(), self.runtime.clock.clone());
-        roster.set_seeds(vec![me.clone()]);
-        // Calls wait until this server serves as a member.
-        self.install(self.follow(&roster)?);
-        instance.stopped().await;
-        drop(instance);
-        directory::convert(&engine, &me)?;
-        directory::remove_standalone_copy(&engine)?;
-        self.run_as_member(&roster, peers).await
-    }
-
-    /// Serves standalone until another server asks to join, then returns PD and the new peer port.
-    /// Returns `None` on shutdown.
-    async fn run_standalone(&mut self) -> Result<Option<(Arc<PdInstance>, Port)>> {
-        let engine = self.options.engine.clone();
-        let instance = PdInstance::start(&self.options.config, engine, &self.runtime)?;
-        let instance = Arc::new(instance);
-        self.open_for_clients()?;
-        let config = &self.options.config;
-        self.settings.set_instance(&instance);
-        let join_requests = Arc::new(JoinRequests {
-            cluster_id: instance.cluster_id(),
-            ..JoinRequests::default()
-        });
-        let frontend = Frontend {
-            config: config.clone(),
-            env: Arc::clone(&self.env),
-            group: None,
-            more: vec![Arc::clone(&join_requests).service()],
-        };
-        let member_id = instance.member_id();
-        let member = member_info(config, member_id, self.client_urls());
-        self.install(frontend.open(&instance, member).await?);
-        self.report_started(instance.cluster_id(), member_id);
-        loop {
-            let wanted = Box::pin(join_requests.wanted.notified());
-            if let Either::Left(_) = select(self.stop.wait(), wanted).await {
-                instance.stopped().await;
-                return Ok(None);
-            }
-            // If the peer port cannot be opened, the server stays standalone.
-            match self.open_for_members() {
-                Ok(peers) => return Ok(Some((instance, peers))),
-                Err(error) => {
-                    tracing::error!(%error, "failed to open the PD peer port, other members cannot join");
-                    *join_requests.error.lock() = Some(error.to_string());
-                }
-            }
-        }
-    }
-
-    /// Joins the group at the `join` URLs.
-    async fn join(&mut self) -> Result<()> {
-        let peers = self.open_for_members()?;
-        let (cluster_id, seeds) =
-            find_cluster(&self.options.join, &self.channels, &self.runtime.timer).await?;
-        let member_id = self.runtime.rng.u64() | 1;
-        let identity = Identity {
-            cluster_id,
-            member_id,
-        };
-        directory::claim(&self.options.engine, identity)?;
-        tracing::info!(cluster_id, member_id, "joining PD group");
-        let roster = Roster::new(
-            identity,
-            self.options.engine.clone(),
-            self.runtime.clock.clone(),
-        );
-        roster.set_seeds(seeds);
-        self.run_as_member(&roster, peers).await
-    }
-
-    fn open_for_members(&self) -> Result<Port> {
-        let config = PdConfig {
-            client_urls: self.options.listen_peer_urls.clone(),
-            advertise_client_urls: self.options.config.peer_urls.clone(),
-            ..self.options.config.clone()
-        };
-        Port::open(&config, &self.runtime)
-    }
-
-    fn member_info(&self, member_id: u64, peers: &Port) -> Result<pdpb::Member> {
-        let config = &self.options.config;
-        let mut me = member_info(config, member_id, self.client_urls());
-        me.set_peer_urls(peers.client_urls().to_vec().into());
-        // A member keeps the name with which it joined.
-        if let Some(mut known) = records::of(&self.options.engine, member_id)? {
-            me.set_name(known.take_name());
-        }
-        Ok(me)
-    }
-
-    /// Runs as a member, leader or follower, until shutdown.
-    async fn run_as_member(&mut self, roster: &Arc<Roster<E>>, peers: Port) -> Result<()> {
-        // An interrupted join is resumed.
-        let is_joining = !member::is_bootstrapped(&self.options.engine).map_err(from_raft_error)?;
-        if member::was_removed(&self.options.engine).map_err(from_raft_error)? {
-            // The metadata was deleted on removal, so the member may know no other member to
-            // contact.
-            peers.close().await;
-            return Err(Error::Refused(format!(
-                "this PD cannot be a member: {REMOVED}"
-            )));
-        }
-        self.open_for_clients()?;
-        let me = self.member_info(roster.identity.member_id, &peers)?;
-        if !is_joining {
-            // Calls wait until the leader is known. A joining member serves only once it is a
-            // voter.
-            self.install(self.follow(roster)?);
-        }
-        // The Raft transport must keep running until the leader transfer at shutdown is over.
-        let (stop_transport, transport_shutdown) = shutdown_pair();
-        let member = Arc::new(self.start_member(roster, &peers, transport_shutdown)?);
-        roster.attach(member.engine.clone());
-        let leader = Leader {
-            member: Arc::clone(&member),
-            roster: Arc::clone(roster),
-            channels: Arc::clone(&self.channels),
-            changing: Arc::default(),
-            members_max: self.options.members_max,
-        };
-        let announcement = Announcement {
-            roster: Arc::clone(roster),
-            channels: Arc::clone(&self.channels),
-            me: me.clone(),
-            join: self.options.join.clone(),
-            runtime: self.runtime.clone(),
-        };
-        let registered = announcement
-            .until_registered(is_joining, self.stop.clone())
-            .await;
-        let ended = match registered {
-            Ok(()) => self.serve(&me, &leader, !is_joining).await,
-            Err(reason) => Err(Error::Refused(format!(
-                "this PD cannot be a member: {reason}"
-            ))),
-        };
-        // The transfer ends the TSO streams while other members still name this one as leader. A
-        // client that reconnected here would lose its new connection too, and `tikv-client` does
-        // not reconnect twice within a second.
-        self.port.iter().for_each(|port| port.stop_accepting());
-        if member.active_pd().is_some() {
-            // Best effort: if there is no other member or all are stopping, this one stays the
-            // leader.
-            let transfer = pd::Group::hand_over(&leader, None);
-            let _ = self
-                .runtime
-                .timer
-                .timeout(SHUTDOWN_TRANSFER_TIMEOUT, transfer)
-                .await;
-        }
-        stop_transport.trigger();
-        // Close both ports at once: while a former leader serves, it returns itself to clients that
-        // look for the new leader.
-        join(self.close_for_clients(), peers.close()).await;
-        member.stop().await;
-        ended
-    }
-
-    fn start_member(
-        &self,
-        roster: &Arc<Roster<E>>,
-        peers: &Port,
-        shutdown: Shutdown,
-    ) -> Result<Member<E>> {
-        let dir = &self.options.folder;
-        let (log, snapshots) = (dir.join("log"), dir.join("snapshots"));
-        let own = dir.join("own-snapshots");
-        let failed =
-            |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft group: {error}"));
-        for dir in [&log, &snapshots, &own] {
-            std::fs::create_dir_all(dir)
-                .map_err(|error| failed(&format!("{}: {error}", dir.display())))?;
-        }
-        let log = raft_log_engine::Config {
-            dir: log,
-            ..raft_log_engine::Config::default()
-        };
-        let log = DiskLog::open(&log).map_err(|error| failed(&error))?;
-        let inbox = Inbox::new(INBOX_BYTES_MAX);
-        let tracker = Arc::new(ReachabilityTracker {
-            inbox: inbox.clone(),
-            roster: Arc::clone(roster),
-        });
-        let identity = ServiceIdentity {
-            cluster_id: roster.identity.cluster_id,
-            store_id: roster.identity.member_id,
-        };
-        let config = &self.options.config;
-        let client = RaftClient::new(Links {
-            identity,
-            addresses: Arc::clone(roster) as _,
-            security: config.security.clone(),
-            env: Arc::downgrade(&self.env),
-            settings: ConnectionSettings {
-                message_bytes_max: MESSAGE_BYTES_MAX,
-                keepalive_time: Duration::from_secs(10),
-                keepalive_timeout: Duration::from_secs(3),
-            },
-            runtime: self.runtime.clone(),
-            shutdown,
-            reports: Arc::clone(&tracker) as _,
-            snapshots: Arc::new(SnapshotLimits::new(SNAPSHOTS_MAX, 0, self.runtime.clone())),
-        });
-        let service = RaftService::new(identity)
-            .with_raft_inbox(tracker)
-            .with_snapshot_inbox(Arc::new(inbox.clone()), snapshots, &self.runtime)
-            .map_err(|error| failed(&error))?;
-        let grpc = pd::grpc_server(config, MESSAGE_BYTES_MAX, Arc::clone(&self.env))
-            .register_service(kvproto::tikvpb::create_tikv(service))
-            .build()
-            .map_err(|error| failed(&error))?;
-        peers.put(Backend::new(grpc, pd::local_routes()));
-        let start = Start {
-            id: identity.store_id,
-            engine: self.options.engine.clone(),
-            log,
-            inbox,
-            transport: Arc::new(NetworkTransport(client)),
-            snapshots: own,
-            election_timeout: ELECTION_TIMEOUT,
-            config: config.clone(),
-        };
-        Member::start(start, &self.runtime).map_err(|error| failed(&error))
-    }
-
-    /// Serves clients in this member's current role until shutdown. `follows` says whether the
-    /// follower's handlers are already installed.
-    async fn serve(
-        &mut self,
-        me: &pdpb::Member,
-        leader: &Leader<E>,
-        mut follows: bool,
-    ) -> Result<()> {
-        let mut instances = leader.member.watch_active_pd();
-        loop {
-            let instance = instances.borrow_and_update().clone();
-            let handlers = match &instance {
-                Some(instance) => self.lead(instance, me, leader).await.map(Some),
-                None => {
-                    leader.roster.set_serves(false);
-                    // Replacing the follower's handlers would close its connections.
-                    (!follows).then(|| self.follow(&leader.roster)).transpose()
-                }
-            };
-            match handlers {
-                Ok(handlers) => {
-                    if let Some(handlers) = handlers {
-                        self.install(handlers);
-                    }
-                    follows = instance.is_none();
-                    leader.roster.set_serves(!follows);
-                    let identity = leader.roster.identity;
-                    self.report_started(identity.cluster_id, identity.member_id);
-                }
-                // This fails if the member has just lost the leadership.
-                Err(error) if instance.is_some() && !self.stop.is_triggered() => {
-                    tracing::warn!(%error, "failed to serve as PD leader");
-                    self.runtime.timer.sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-                Err(error) => return Err(error),
-            }
-            let replaces_lost = self.options.replaces_lost;
-            let maintenance = async {
-                match instance.as_ref().filter(|_| replaces_lost) {
-                    Some(instance) => leader.remove_down_members(instance).await,
-                    None => std::future::pending().await,
-                }
-            };
-            let changed = select(Box::pin(instances.changed()), Box::pin(maintenance));
-            match select(self.stop.wait(), changed).await {
-                Either::Left(_) | Either::Right((Either::Left((Err(_), _)), _)) => return Ok(()),
-                Either::Right((Either::Left((Ok(()), _)), _)) => {}
-                Either::Right((Either::Right((never, _)), _)) => match never {},
-            }
-        }
-    }
-
-    async fn lead(
-        &self,
-        instance: &Arc<PdInstance>,
-        me: &pdpb::Member,
-        leader: &Leader<E>,
-    ) -> Result<Backend> {
-        leader.finish_removals().await?;
-        self.settings.set_instance(instance);
-        let joining = leader.clone();
-        let join_requests =
-            registration::service(move |request| joining.clone().register(request).boxed());
-        let frontend = Frontend {
-            config: self.options.config.clone(),
-            env: Arc::clone(&self.env),
-            group: Some(Arc::new(leader.clone())),
-            more: vec![join_requests],
-        };
-        frontend.open(instance, me.clone()).await
-    }
-
-    fn follow(&self, roster: &Arc<Roster<E>>) -> Result<Backend> {
-        let follower = Follower {
-            roster: Arc::clone(roster),
-            channels: Arc::clone(&self.channels),
-            timer: self.runtime.timer.clone(),
-        };
-        follower.open(&self.options.config, Arc::clone(&self.env))
-    }
-
-    /// Installs new handlers on the client port. Calls to the previous ones get time to finish.
-    fn install(&self, handlers: Backend) {
-        if let Some(last) = self.port.as_ref().and_then(|port| port.put(handlers)) {
-            let timer = self.runtime.timer.clone();
-            let ending = async move { last.end(&timer).await };
-            drop(self.runtime.spawner.spawn(ending));
-        }
-    }
-
-    /// Opens the client port, unless it is open already.
-    fn open_for_clients(&mut self) -> Result<()> {
-        if self.port.is_none() {
-            let port = Port::open(&self.options.config, &self.runtime)?;
-            self.port = Some(Arc::new(port));
-        }
-        Ok(())
-    }
-
-    async fn close_for_clients(&self) {
-        if let Some(port) = &self.port {
-            port.close().await;
-        }
-    }
-
-    fn client_urls(&self) -> &[String] {
-        self.port.as_ref().map_or(&[], |port| port.client_urls())
-    }
-
-    fn report_started(&mut self, cluster_id: u64, member_id: u64) {
-        if let (Some(port), Some(started)) = (self.port.clone(), self.started.take()) {
-            let urls = port.client_urls();
-            tracing::info!(cluster_id, member_id, ?urls, "PD server started");
-            let _ = started.send(Ok((cluster_id, port)));
-            if !self.options.join.is_empty() {
-                let (join, timer) = (self.options.join.clone(), self.runtime.timer.clone());
-                let check = startup_checks::warn_if_other_cluster(
-                    cluster_id,
-                    join,
-                    self.channels.clone(),
-                    timer,
-                );
-                let check = select(Box::pin(check), self.stop.wait()).map(drop);
-                drop(self.runtime.spawner.spawn(check));
-            }
-        }
-    }
-}
-
-/// Join requests received by a standalone PD.
-#[derive(Default)]
-struct JoinRequests {
-    cluster_id: u64,
-    wanted: Notify,
-    /// The reason why joining is impossible.
-    error: parking_lot::Mutex<Option<String>>,
-}
-
-impl JoinRequests {
-    fn service(self: Arc<Self>) -> grpcio::Service {
-        registration::service(move |request| {
-            // Check the cluster first: the conversion to a member cannot be undone.
-            if let Err(status) = registration::check_cluster(&request, self.cluster_id) {
-                return std::future::ready(Err(status)).boxed();
-            }
-            self.wanted.notify_one();
-            let ready = "PD is preparing to accept members: retry the request".to_owned();
-            let text = self.error.lock().clone().unwrap_or(ready);
-            let status = RpcStatus::with_message(RpcStatusCode::UNAVAILABLE, text);
-            std::future::ready(Err(status)).boxed()
-        })
-    }
 }

@@ -10,6 +10,7 @@ use runtime::Timer;
 use crate::announcement::find_cluster;
 use crate::channels::Channels;
 use crate::directory::Identity;
+use crate::hello::Hello;
 use crate::records;
 
 /// Fails if this member is already running at the URLs in its record, because two instances would
@@ -28,16 +29,7 @@ pub(crate) async fn reject_copy(
         return Ok(());
     };
     for url in me.get_client_urls() {
-        let Ok(response) = channels.members_if_reachable(url).await else {
-            continue;
-        };
-        let mut there = response
-            .get_members()
-            .iter()
-            .filter(|it| it.get_client_urls().contains(url));
-        if response.get_header().get_cluster_id() == identity.cluster_id
-            && there.any(|it| it.get_member_id() == identity.member_id)
-        {
+        if responder(url, channels).await == Some(identity) {
             return Err(Error::Refused(format!(
                 "the data directory is a copy of that of member {:?}, which runs at {url}; to add a server, start it with an \
                  empty data directory",
@@ -46,6 +38,28 @@ pub(crate) async fn reject_copy(
         }
     }
     Ok(())
+}
+
+/// Returns the member that responds at `url`.
+async fn responder(url: &String, channels: &Channels) -> Option<Identity> {
+    let (cluster_id, member_id) = match Hello::default().send(channels, url).await {
+        Ok(hello) => (hello.cluster_id, hello.member_id),
+        // An earlier version tells only which member is listed there.
+        Err(cluster_control::Error::Unimplemented) => {
+            let response = channels.members_if_reachable(url).await.ok()?;
+            let mut members = response.get_members().iter();
+            let listed = members.find(|it| it.get_client_urls().contains(url))?;
+            (
+                response.get_header().get_cluster_id(),
+                listed.get_member_id(),
+            )
+        }
+        Err(_) => return None,
+    };
+    Some(Identity {
+        cluster_id,
+        member_id,
+    })
 }
 
 /// Logs a warning if the `join` URLs belong to another cluster than the existing metadata. The

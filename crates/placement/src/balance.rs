@@ -89,7 +89,7 @@ pub(crate) fn leader<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -
     let slack = 1 + (average / LEADERS_PER_SLACK).min(LEADER_SLACK_MAX);
     let score = |store: &Store, more| planner.loads.leader_score(store, more);
     for (from, to) in pairs(&stores, &score) {
-        if score(from, -slack) < score(to, slack) {
+        if to.warming_up || score(from, -slack) < score(to, slack) {
             continue;
         }
         let votes_there = |region: &Region| {

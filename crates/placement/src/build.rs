@@ -89,7 +89,7 @@ pub(crate) fn steps(
 }
 
 /// Returns the live, matching voter other than the leader whose store has the lowest leader score.
-/// A voter on a store that must not have leaders is chosen only if there is no other.
+/// A voter on a store that must not have leaders, or is warming up, is chosen only if there is no other.
 pub(crate) fn next_leader(
     planner: &Planner<'_>,
     region: &Region,
@@ -106,7 +106,10 @@ pub(crate) fn next_leader(
         let store = view.stores.get(&peer.store_id);
         store.map_or(f64::MAX, |store| planner.loads.leader_score(store, 0))
     };
-    let avoided = |peer: &Peer| !view.may_lead(peer.store_id);
+    let avoided = |peer: &Peer| {
+        let store = view.stores.get(&peer.store_id);
+        store.map(|store| (!store.may_lead, store.warming_up))
+    };
     let least = candidates.min_by(|one, other| {
         let by_eligibility = avoided(one).cmp(&avoided(other));
         by_eligibility.then(score(one).total_cmp(&score(other)))

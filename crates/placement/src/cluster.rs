@@ -156,6 +156,11 @@ pub struct Store {
     pub remove_limit: f64,
     /// The regions whose replica on this store is corrupt.
     pub damaged: BTreeSet<u64>,
+    /// Whether the other stores have lost contact with this one, which they notice within a second.
+    pub unreachable: bool,
+    /// Whether the store has returned so recently that clients may not have reconnected. Balancing
+    /// gives it no leaders meanwhile.
+    pub warming_up: bool,
 }
 
 impl Store {
@@ -177,12 +182,15 @@ impl Store {
             add_limit: 15.0,
             remove_limit: 15.0,
             damaged: BTreeSet::new(),
+            unreachable: false,
+            warming_up: false,
         }
     }
 
-    /// Returns whether the store has sent a heartbeat in the last 20 s.
+    /// Returns whether the store has sent a heartbeat in the last 20 s, and the other stores reach
+    /// it.
     pub fn is_connected(&self) -> bool {
-        self.silent < DISCONNECTED
+        self.silent < DISCONNECTED && !self.unreachable
     }
 
     /// Returns whether the store's labels reserve it for something other than ordinary data. Only

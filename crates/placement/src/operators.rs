@@ -16,7 +16,7 @@ use fail::fail_point;
 
 use crate::cluster::{ClusterView, Peer, Region};
 use crate::limits::StoreLimits;
-use crate::operator::{Kind, Operator};
+use crate::operator::{Kind, Operator, Reason};
 use crate::plan::charge;
 use crate::step::{Progress, Step};
 
@@ -108,6 +108,11 @@ impl Operators {
         self.ended.get(&region_id)
     }
 
+    /// Returns the last ended operator of each region that has one.
+    pub fn all_ended(&self) -> impl Iterator<Item = &Ended> {
+        self.ended.values()
+    }
+
     /// Returns a copy without the ended operators, which is all that planning needs.
     #[must_use]
     pub fn without_ended(&self) -> Operators {
@@ -190,7 +195,7 @@ impl Operators {
         is_running
     }
 
-    /// Ends operators that timed out or lost their region or a target store, and forgets old
+    /// Ends operators that timed out, lost their region or a target store, or hold up a repair, and forgets old
     /// outcomes. Returns the steps to resend because no heartbeat has followed them.
     pub fn tick(&mut self, view: &ClusterView) -> Vec<StepCommand> {
         let now = view.now;
@@ -202,21 +207,14 @@ impl Operators {
         }
         let (mut over, mut due) = (Vec::new(), Vec::new());
         for (region_id, running) in &self.running {
-            let mut targets = running.operator.targets();
-            let is_target_lost = targets.any(|store_id| view.is_lost(store_id));
             let Some(region) = view.regions.get(region_id) else {
                 over.push((*region_id, End::Cancelled("the region is gone")));
                 continue;
             };
             if now.saturating_sub(running.started) >= running.operator.time_limit() {
                 over.push((*region_id, End::Timeout));
-            } else if is_target_lost {
-                over.push((*region_id, End::Cancelled("the new store is gone")));
-            } else if let Some(Step::TransferLeader(next)) =
-                running.operator.steps.get(running.next)
-                && view.is_corrupt(region, *next)
-            {
-                over.push((*region_id, End::Cancelled("the next leader is corrupt")));
+            } else if let Some(why) = running.obstacle(view, region) {
+                over.push((*region_id, End::Cancelled(why)));
             } else if running.is_resend_due(now) && !running.transfers_to_disconnected_store(view) {
                 due.push(region);
             }
@@ -261,6 +259,36 @@ impl Running {
                 return Err(End::Cancelled("an unexpected conf change occurred"));
             }
             return Ok((progress == Progress::Todo).then(|| step.clone()));
+        }
+    }
+
+    /// Returns why the operator must not go on, if the stores have changed since it was planned.
+    fn obstacle(&self, view: &ClusterView, region: &Region) -> Option<&'static str> {
+        let operator = &self.operator;
+        let is_away = |id| view.stores.get(&id).is_none_or(|it| !it.is_connected());
+        if operator.targets().any(|id| view.is_lost(id)) {
+            return Some("the new store is gone");
+        }
+        let is_optional = matches!(
+            operator.reason,
+            Reason::BalanceLeader | Reason::BalanceRegion
+        );
+        let stays = |peer: &&Peer| operator.sources().all(|id| id != peer.store_id);
+        let mut staying = region.peers.iter().filter(stays);
+        if is_optional && !region.is_joint() && staying.any(|it| view.is_lost(it.store_id)) {
+            return Some("the region needs a repair");
+        }
+        match operator.steps.get(self.next)? {
+            Step::AddLearner(new) if is_away(new.store_id) => Some("the new store is unreachable"),
+            Step::TransferLeader(next) if view.is_corrupt(region, *next) => {
+                Some("the next leader is corrupt")
+            }
+            // The region cannot leave its joint state in any other way.
+            Step::TransferLeader(_) if operator.reason == Reason::LeaveJointState => None,
+            Step::TransferLeader(next) if is_away(next.store_id) => {
+                Some("the next leader is unreachable")
+            }
+            _ => None,
         }
     }
 

@@ -151,7 +151,10 @@ pub(crate) fn plan_with<'a>(
         (Reason::BalanceLeader, settings.leader_limit),
     ];
     for (reason, limit) in moves {
-        if settings.off.contains(&reason) {
+        // With fewer stores than replicas, every store is to have every region.
+        let is_pointless =
+            reason == Reason::BalanceRegion && planner.possible < settings.max_replicas;
+        if settings.off.contains(&reason) || is_pointless {
             continue;
         }
         for _ in 0..available(reason.kind(), limit).min(MOVES_MAX) {

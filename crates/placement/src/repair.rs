@@ -7,7 +7,7 @@
 //!
 //! While there are fewer stores than `max_replicas`, a region has an odd number of replicas. A
 //! second replica alone would reduce availability: with 2 voters, the failure of either store stops
-//! the region.
+//! the region. A store that is left over gets a learner, so that it holds a copy.
 
 use std::collections::BTreeSet;
 
@@ -25,6 +25,7 @@ pub(crate) fn repair(planner: &Planner<'_>, region: &Region) -> Option<Operator>
     } else {
         replace_lost(planner, region)
             .or_else(|| make_up(planner, region))
+            .or_else(|| add_spare_learner(planner, region))
             .or_else(|| remove_extra(planner, region))
             .or_else(|| remove_orphan(planner, region))
             .or_else(|| relocate(planner, region))
@@ -109,6 +110,25 @@ fn make_up(planner: &Planner<'_>, region: &Region) -> Found {
     Some((Reason::MakeUp, steps_to(planner, region, goal)?))
 }
 
+/// Adds a learner on the store that is left over while the region has fewer voters than it should.
+fn add_spare_learner(planner: &Planner<'_>, region: &Region) -> Found {
+    let voters = voting_stores(region);
+    let is_due = voters.len() == region.peers.len()
+        && voters.len() == planner.possible
+        && voters.len() < planner.view.settings.max_replicas;
+    if !is_due || !is_on(planner, Reason::MakeUp) {
+        return None;
+    }
+    let Choice::Store(store_id) = location::choose(planner, region, &voters) else {
+        return None;
+    };
+    let learner = PeerRef {
+        store_id,
+        peer_id: 0,
+    };
+    Some((Reason::MakeUp, vec![Step::AddLearner(learner)]))
+}
+
 fn remove_extra(planner: &Planner<'_>, region: &Region) -> Found {
     let view = planner.view;
     let voters = voting_stores(region);
@@ -136,7 +156,7 @@ fn remove_extra(planner: &Planner<'_>, region: &Region) -> Found {
 }
 
 /// Removes a learner left behind by a failed operator. The learner stays while a voter is
-/// unhealthy, because it may have to replace that voter, and on stores reserved for learners.
+/// unhealthy or missing, because it may have to become one, and on stores reserved for learners.
 fn remove_orphan(planner: &Planner<'_>, region: &Region) -> Found {
     let view = planner.view;
     let is_sound = region
@@ -146,7 +166,7 @@ fn remove_orphan(planner: &Planner<'_>, region: &Region) -> Found {
         let store = view.stores.get(&peer.store_id);
         peer.role == Role::Learner && !store.is_some_and(|store| store.is_reserved())
     });
-    let is_needed = voting_stores(region).len() < wanted(planner, region);
+    let is_needed = voting_stores(region).len() < view.settings.max_replicas;
     let orphan = learners
         .find(|learner| loss(planner, region, learner).is_some() || (is_sound && !is_needed))?;
     let steps = vec![Step::RemovePeer(orphan.into())];
@@ -208,16 +228,6 @@ fn more_stores(planner: &Planner<'_>, region: &Region, keep: &[u64], count: usiz
 fn is_useful(planner: &Planner<'_>, learner: &Peer) -> bool {
     let store = planner.view.stores.get(&learner.store_id);
     store.is_some_and(|store| !store.is_reserved()) && !planner.view.is_lost(learner.store_id)
-}
-
-/// Returns the number of voters that this region should have on the available stores.
-fn wanted(planner: &Planner<'_>, region: &Region) -> usize {
-    let view = planner.view;
-    let present = region.peers.iter().filter(|peer| is_useful(planner, peer));
-    let voters = voting_stores(region);
-    let free = view.stores.values();
-    let free = free.filter(|store| location::could_hold(view, region, &voters, store));
-    possible_replicas(present.count() + free.count(), view.settings.max_replicas)
 }
 
 /// Returns the number of voters that a region can have on `stores` stores: `max_replicas` if there

@@ -12,6 +12,7 @@ mod memory;
 pub mod metrics;
 mod raft_log;
 mod span;
+mod timed;
 
 pub use batch::{LogBatch, LogChange};
 pub use cached::CachedLog;
@@ -19,3 +20,4 @@ pub use disk::{Config, DiskLog};
 pub use error::{Error, Result};
 pub use memory::MemoryLog;
 pub use raft_log::{Durability, RaftLog};
+pub use timed::TimedLog;

@@ -14,7 +14,8 @@ use kvproto::kvrpcpb::LeaderInfo;
 use kvproto::pdpb::RegionHeartbeatRequest;
 use kvproto::raft_serverpb::RaftMessage;
 use raftstore::{
-    AdminCommand, ConsistencyReply, PeerStatus, ReadCommand, Rejection, SnapshotFiles, WriteCommand,
+    AdminCommand, ConsistencyReply, LeaderProgress, PeerStatus, ReadCommand, RecoveryStep,
+    Rejection, ReplicaReport, SnapshotFiles, WriteCommand,
 };
 use runtime::{ByteQueue, PushError, QueueClosed};
 
@@ -69,6 +70,11 @@ pub(crate) enum Command {
     },
     /// Compacts all Raft logs as far as possible and frees their space, then drops the sender.
     ShrinkLogs(oneshot::Sender<()>),
+    /// Executes the steps of an unsafe recovery, then reports the shard's replicas.
+    Recover {
+        steps: Vec<RecoveryStep>,
+        responder: oneshot::Sender<(Vec<ReplicaReport>, bool)>,
+    },
 }
 
 /// A query of the regions' state.
@@ -77,6 +83,11 @@ pub(crate) enum Query {
     RegionHeartbeats {
         of: Vec<u64>,
         responder: oneshot::Sender<Vec<RegionHeartbeatRequest>>,
+    },
+    /// Returns the progress of the replicas, for those of the given regions that this store leads.
+    Progress {
+        of: Vec<u64>,
+        responder: oneshot::Sender<Vec<LeaderProgress>>,
     },
     /// Returns the Raft status of a region, for diagnostics.
     Status {
@@ -121,9 +132,11 @@ impl Command {
             Command::Receive(message) | Command::ReceiveSnapshot { message, .. } => {
                 Some(message.get_region_id())
             }
-            Command::Query(_) | Command::Liveness | Command::Finished | Command::ShrinkLogs(_) => {
-                None
-            }
+            Command::Query(_)
+            | Command::Liveness
+            | Command::Finished
+            | Command::ShrinkLogs(_)
+            | Command::Recover { .. } => None,
         }
     }
 
@@ -140,6 +153,7 @@ impl Command {
             // A waiting caller sees that its channel is closed.
             Command::Query(_)
             | Command::ShrinkLogs(_)
+            | Command::Recover { .. }
             | Command::Liveness
             | Command::Finished
             | Command::RenewLease(_)

@@ -311,6 +311,7 @@ impl<E: KvEngine> RaftEngine<E> {
         let region_id = ctx.ctx.get_region_id();
         // A weak reference: a queued command must not keep the engine from being closed.
         let inner = Arc::downgrade(&self.inner);
+        let submitted = self.inner.clock.now();
         let command = ReadCommand {
             start_ts: ctx.start_ts.into_inner(),
             envelope: RequestContext {
@@ -321,6 +322,8 @@ impl<E: KvEngine> RaftEngine<E> {
             reply: Box::new(move |view| {
                 let taken = view.map_err(Error::from).and_then(|view| {
                     let inner = inner.upgrade().ok_or(Error::Closed)?;
+                    let waited = inner.clock.now() - submitted;
+                    crate::metrics::SNAPSHOT_SECONDS.observe(waited.as_secs_f64());
                     then(&inner, view)
                 });
                 drop(responder.send(taken));
@@ -511,7 +514,7 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         let freed = self.inner.freed(&data.modifies);
         let locks = view.and_then(|view| view.locks.write_begins(&data.modifies));
         let (reply, events) = WriteReply::new(subscribed, locks);
-        let mut reply = reply.holding(permit, freed);
+        let mut reply = reply.holding(permit, freed, clock);
         reply.needs_outcome = data.term.is_some();
         let command = WriteCommand {
             envelope: RequestContext {

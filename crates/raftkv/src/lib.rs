@@ -20,6 +20,7 @@ pub mod metrics;
 mod network;
 mod operator_step;
 mod options;
+mod recovery;
 mod regions;
 mod results;
 mod size_estimate;

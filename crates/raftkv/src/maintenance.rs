@@ -167,6 +167,7 @@ fn measure(engine: &impl KvEngine, regions: &Regions, heartbeat: &mut RegionHear
         Some(view) => view.size_estimate.get(engine, region),
         None => SizeEstimate::default().get(engine, region),
     };
+    crate::metrics::REGION_SIZE.observe(bytes as f64);
     heartbeat.set_approximate_size(bytes);
     heartbeat.set_approximate_keys(keys);
 }

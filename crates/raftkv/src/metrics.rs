@@ -9,8 +9,8 @@ use kvproto::eraftpb::MessageType;
 use kvproto::raft_serverpb::RaftMessage;
 use prometheus::core::Collector;
 use prometheus::{
-    Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, exponential_buckets,
-    register_histogram, register_int_counter_vec, register_int_gauge_vec,
+    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, exponential_buckets,
+    register_histogram, register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
 };
 
 static PROPOSALS: LazyLock<IntCounterVec> = LazyLock::new(|| {
@@ -69,6 +69,44 @@ static ROUNDS: LazyLock<Histogram> = LazyLock::new(|| {
     .expect("a series is registered once")
 });
 
+static REQUESTS: LazyLock<HistogramVec> = LazyLock::new(|| {
+    register_histogram_vec!(
+        "tikv_storage_engine_async_request_duration_seconds",
+        "Duration of a replicated write, and of a read that could not use the lease",
+        &["type"],
+        exponential_buckets(0.000_02, 2.0, 22).expect("the numbers are above zero")
+    )
+    .expect("a series is registered once")
+});
+
+/// Seconds from the submission of a write to its result.
+pub(crate) static WRITE_SECONDS: LazyLock<Histogram> =
+    LazyLock::new(|| REQUESTS.with_label_values(&["write"]));
+
+/// Seconds from the submission of a read to its snapshot.
+pub(crate) static SNAPSHOT_SECONDS: LazyLock<Histogram> =
+    LazyLock::new(|| REQUESTS.with_label_values(&["snapshot"]));
+
+/// Seconds from the commit of a write to its result.
+pub(crate) static APPLY_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
+    register_histogram!(
+        "tikv_raftstore_apply_log_duration_seconds",
+        "Time from the commit of a write until its leader has applied it",
+        exponential_buckets(0.000_02, 2.0, 22).expect("the numbers are above zero")
+    )
+    .expect("a series is registered once")
+});
+
+/// The sizes in region heartbeats.
+pub(crate) static REGION_SIZE: LazyLock<Histogram> = LazyLock::new(|| {
+    register_histogram!(
+        "tikv_raftstore_region_size",
+        "Approximate size of a region in bytes, at each of its heartbeats",
+        exponential_buckets(1_048_576.0, 2.0, 16).expect("the numbers are above zero")
+    )
+    .expect("a series is registered once")
+});
+
 /// Counts a message sent to another store.
 pub(crate) fn sent(message: &RaftMessage) {
     let kind = match message.get_message().get_msg_type() {
@@ -97,5 +135,13 @@ pub(crate) fn round(took: Duration) {
 
 /// Returns all metrics of this crate.
 pub fn all() -> Vec<&'static dyn Collector> {
-    vec![&*PROPOSALS, &*REGIONS, &*MESSAGES, &*ROUNDS]
+    vec![
+        &*PROPOSALS,
+        &*REGIONS,
+        &*MESSAGES,
+        &*ROUNDS,
+        &*REQUESTS,
+        &*APPLY_SECONDS,
+        &*REGION_SIZE,
+    ]
 }

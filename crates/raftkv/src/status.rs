@@ -6,7 +6,7 @@ use futures::channel::oneshot;
 use futures::future::join_all;
 use futures::{Future, FutureExt as _};
 use kvproto::kvrpcpb::LeaderInfo;
-use raftstore::PeerStatus;
+use raftstore::{LeaderProgress, PeerStatus};
 
 use crate::commands::{Command, Query};
 use crate::engine::RaftEngine;
@@ -25,6 +25,21 @@ impl<E: KvEngine> RaftEngine<E> {
         });
         self.inner.commands.submit(command, 0);
         response.map(|result| result.ok().flatten())
+    }
+
+    /// Returns the progress of the replicas, for those of the regions `of` that this store leads.
+    pub fn leader_progress(
+        &self,
+        of: Vec<u64>,
+    ) -> impl Future<Output = Vec<LeaderProgress>> + Send + 'static + use<E> {
+        let commands = &self.inner.commands;
+        let responses = commands.by_shard(of, |id| *id).into_iter();
+        let responses = responses.map(|(shard, of)| {
+            let (responder, response) = oneshot::channel();
+            commands.submit_to(shard, Command::Query(Query::Progress { of, responder }), 0);
+            response.map(Result::unwrap_or_default)
+        });
+        join_all(responses).map(|shards| shards.into_iter().flatten().collect())
     }
 
     /// Returns the ids of the regions whose leader, term and epoch on this store match `leaders`.

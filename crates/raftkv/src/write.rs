@@ -9,6 +9,9 @@ use kv::space::{Deleted, DestroyQueue};
 use kv::{Error, Modify, Subscribed, WriteEvent, region_error};
 use kvproto::raft_cmdpb::{CmdType, Request};
 use raftstore::{Done, Rejection, Reply};
+use runtime::{Clock, Instant};
+
+use crate::metrics;
 
 use engine_traits::Cf;
 
@@ -70,6 +73,24 @@ pub(crate) struct WriteReply {
     /// See [`Reply::needs_outcome`].
     pub(crate) needs_outcome: bool,
     _permit: Option<WritePermit>,
+    timing: Option<Timing>,
+}
+
+/// The times of a submitted write, for the metrics.
+struct Timing {
+    clock: Clock,
+    submitted: Instant,
+    committed: Option<Instant>,
+}
+
+impl Timing {
+    fn observe(self) {
+        let now = self.clock.now();
+        metrics::WRITE_SECONDS.observe((now - self.submitted).as_secs_f64());
+        if let Some(committed) = self.committed {
+            metrics::APPLY_SECONDS.observe((now - committed).as_secs_f64());
+        }
+    }
 }
 
 impl WriteReply {
@@ -87,15 +108,26 @@ impl WriteReply {
             freed: None,
             needs_outcome: false,
             _permit: None,
+            timing: None,
         };
         (reply, receiver)
     }
 
     /// Attaches the write's permit and deleted ranges, which are released when it finishes.
-    pub(crate) fn holding(self, permit: WritePermit, freed: Option<FreedRanges>) -> Self {
+    pub(crate) fn holding(
+        self,
+        permit: WritePermit,
+        freed: Option<FreedRanges>,
+        clock: &Clock,
+    ) -> Self {
         WriteReply {
             freed,
             _permit: Some(permit),
+            timing: Some(Timing {
+                clock: clock.clone(),
+                submitted: clock.now(),
+                committed: None,
+            }),
             ..self
         }
     }
@@ -114,12 +146,16 @@ impl Reply for WriteReply {
     }
 
     fn committed(&mut self) {
+        if let Some(timing) = &mut self.timing {
+            timing.committed = Some(timing.clock.now());
+        }
         if std::mem::take(&mut self.subscribed.committed) {
             self.send(WriteEvent::Committed);
         }
     }
 
     fn finish(mut self: Box<Self>, outcome: Result<Done, Rejection>) {
+        self.timing.take().into_iter().for_each(Timing::observe);
         let locks = self.locks.take();
         if outcome.is_ok() {
             // Success implies both stages, so send those not reported yet.

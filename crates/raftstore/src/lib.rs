@@ -36,7 +36,10 @@ pub use lease::SharedLease;
 pub use meta::{StoreMeta, shard_of};
 pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
-pub use peer::{ConsistencyReply, ConsistencyReport, MemberStatus, Peer, PeerStatus, StoreContext};
+pub use peer::{
+    ConsistencyReply, ConsistencyReport, LeaderProgress, MemberStatus, Peer, PeerStatus,
+    ReplicaProgress, ReplicaReport, StoreContext,
+};
 pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
-pub use store::{NewPeer, Offload, Store, Work};
+pub use store::{NewPeer, Offload, RecoveryStep, Store, Work};
 pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};

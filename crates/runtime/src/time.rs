@@ -82,6 +82,18 @@ pub struct Clock(Source);
 enum Source {
     System,
     Virtual(VirtualClock),
+    Corrected(Arc<Corrected>),
+}
+
+struct Corrected {
+    base: Clock,
+    unix_nanos: Box<dyn Fn() -> u64 + Send + Sync>,
+}
+
+impl std::fmt::Debug for Corrected {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Corrected").field(&self.base).finish()
+    }
 }
 
 impl Clock {
@@ -91,11 +103,21 @@ impl Clock {
         Self(Source::System)
     }
 
+    /// Returns a clock with the monotonic time of this one and the wall time of `unix_nanos`.
+    #[must_use]
+    pub fn with_wall_time(&self, unix_nanos: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        Self(Source::Corrected(Arc::new(Corrected {
+            base: self.clone(),
+            unix_nanos: Box::new(unix_nanos),
+        })))
+    }
+
     /// Returns the current monotonic time.
     #[must_use]
     pub fn now(&self) -> Instant {
         match &self.0 {
             Source::System => system_now(),
+            Source::Corrected(clock) => clock.base.now(),
             Source::Virtual(clock) => clock.now(),
         }
     }
@@ -105,6 +127,7 @@ impl Clock {
     pub fn unix_nanos(&self) -> u64 {
         match &self.0 {
             Source::System => system_unix_nanos(),
+            Source::Corrected(clock) => (clock.unix_nanos)(),
             Source::Virtual(clock) => clock.unix_nanos(),
         }
     }
@@ -113,6 +136,7 @@ impl Clock {
     pub(crate) fn timer_axis(&self, at: Instant) -> Instant {
         match &self.0 {
             Source::System => at,
+            Source::Corrected(clock) => clock.base.timer_axis(at),
             Source::Virtual(clock) => clock.shared_at(at),
         }
     }

@@ -11,6 +11,7 @@ mod handle;
 mod http;
 mod material;
 mod names;
+mod resolver;
 mod version_1;
 
 pub use client_provider::client_crypto_provider;
@@ -19,3 +20,4 @@ pub use error::{Error, Result};
 pub use handle::Security;
 pub use http::{Accepted, ClientCertificate, HttpAcceptor, HttpVersions, Peer};
 pub use names::{AllowList, PeerNames};
+pub use resolver::use_system_resolver;

@@ -191,7 +191,7 @@ const SYNCED: WriteOptions = WriteOptions {
     disable_wal: false,
 };
 
-fn read_ident<E: KvEngine>(engine: &E) -> Result<Option<raft_serverpb::StoreIdent>> {
+pub(crate) fn read_ident<E: KvEngine>(engine: &E) -> Result<Option<raft_serverpb::StoreIdent>> {
     read(engine, Cf::Default, keys::STORE_IDENT_KEY)
 }
 
@@ -258,19 +258,35 @@ fn find_incompatible_cf<E: KvEngine>(
     Ok(None)
 }
 
+fn region_states() -> IterOptions {
+    IterOptions::between(
+        keys::REGION_META_MIN_KEY.to_vec(),
+        keys::REGION_META_MAX_KEY.to_vec(),
+    )
+}
+
+/// Returns the highest region, peer or store id in the stored region states.
+pub(crate) fn highest_id<E: KvEngine>(engine: &E) -> Result<u64> {
+    let (mut iter, mut highest) = (engine.iter(Cf::Raft, region_states())?, 0);
+    let mut more = iter.seek_to_first()?;
+    while more {
+        // A corrupt state is reported when its region is opened.
+        let state =
+            raft_serverpb::RegionLocalState::parse_from_bytes(iter.value()).unwrap_or_default();
+        let peers = state.get_region().get_peers().iter();
+        let ids = peers.flat_map(|it| [it.get_id(), it.get_store_id()]);
+        highest = ids.fold(highest.max(state.get_region().get_id()), u64::max);
+        more = iter.next()?;
+    }
+    Ok(highest)
+}
+
 /// Returns this store's region with the smallest start key, and its peer in that region.
 fn own_region<E: KvEngine>(
     engine: &E,
     store_id: u64,
 ) -> Result<Option<(metapb::Region, metapb::Peer)>> {
-    let mut iter = engine.iter(
-        Cf::Raft,
-        IterOptions {
-            lower: Some(keys::REGION_META_MIN_KEY.to_vec()),
-            upper: Some(keys::REGION_META_MAX_KEY.to_vec()),
-            ..IterOptions::default()
-        },
-    )?;
+    let mut iter = engine.iter(Cf::Raft, region_states())?;
     let mut first: Option<(metapb::Region, metapb::Peer)> = None;
     let mut more = iter.seek_to_first()?;
     while more {

@@ -23,8 +23,7 @@ pub trait Engines {
     /// Opens the engine of the embedded PD.
     fn open_pd(&self, path: &Path, config: &Config) -> Result<Self::Pd>;
 
-    /// Returns a function that opens the engine of a PD member started while the server runs, or
-    /// `None` if that is not supported.
+    /// Unused: a node opens the engine of its embedded PD at startup, with [`Engines::open_pd`].
     fn opens_pd_later(&self) -> Option<OpenPd<Self::Pd>> {
         None
     }
@@ -51,10 +50,6 @@ impl Engines for FencedRocks {
 
     fn open_pd(&self, path: &Path, config: &Config) -> Result<RocksEngine> {
         RocksEngines.open_pd(path, config)
-    }
-
-    fn opens_pd_later(&self) -> Option<OpenPd<RocksEngine>> {
-        RocksEngines.opens_pd_later()
     }
 
     fn resize_cache(&self, engine: &RocksEngine) -> Option<ResizeCache> {

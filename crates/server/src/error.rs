@@ -73,6 +73,9 @@ pub enum Error {
     /// The embedded PD failed to start.
     #[error("embedded PD: {0}")]
     EmbeddedPd(String),
+    /// The store cannot be part of the cluster, for this reason.
+    #[error("{0}")]
+    Rejected(String),
     /// The data belongs to another cluster.
     #[error(
         "the data directory belongs to cluster {stored}, but PD belongs to cluster {pd}; \

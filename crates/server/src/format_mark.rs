@@ -125,10 +125,15 @@ fn holds_files(subdir: &Path) -> io::Result<bool> {
 /// Writes the marker atomically.
 fn write(directory: &Path, mark: &Mark) -> io::Result<()> {
     let text = toml::to_string(mark).map_err(io::Error::other)?;
+    replace_file(directory, NAME, &text)
+}
+
+/// Replaces the file `name` in `directory` atomically and durably.
+pub(crate) fn replace_file(directory: &Path, name: &str, text: &str) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     io::Write::write_all(&mut file, text.as_bytes())?;
     file.as_file().sync_all()?;
-    file.persist(directory.join(NAME))?;
+    file.persist(directory.join(name))?;
     File::open(directory)?.sync_all()
 }
 

@@ -6,12 +6,14 @@
 //! request is rejected for exceeding the limit, the TSO is queried once more. A failed heartbeat is
 //! logged and the next one is sent on schedule; nothing here stops the node.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_control::extension::{Extension as _, UnreachableStores};
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
@@ -35,6 +37,12 @@ const MAX_TS_SYNC_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_TS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The region heartbeats that are built before they are queued. They age and take memory meanwhile.
 const REGIONS_PAGE: usize = 512;
+
+/// A store that gives no support at two checks in a row is reported to PD at once.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The mean duration of a synced Raft log write at which the slow score reaches its maximum, 100.
+const SLOW_WRITE: Duration = Duration::from_millis(500);
 
 /// The heartbeat intervals in milliseconds; they can change online.
 #[derive(Debug)]
@@ -96,6 +104,10 @@ pub(crate) struct Heartbeats<N> {
     /// Triggered when the store begins to shut down. It then reports itself as busy at once, so
     /// that PD moves nothing to it.
     pub(crate) leaving: Shutdown,
+    /// What the store has registered. It registers again with a PD that has lost its data.
+    pub(crate) registered: Option<metapb::Store>,
+    /// Makes all leaders send a region heartbeat at once.
+    pub(crate) resend_regions: Notify,
 }
 
 impl<N: NodeEngine> Heartbeats<N> {
@@ -127,32 +139,68 @@ impl<N: NodeEngine> Heartbeats<N> {
         let notify = reconnected.clone();
         self.pd
             .handle_reconnect(Arc::new(move || notify.notify_one()));
+        let (mut unreachable, mut writes) = (BTreeSet::new(), (0.0, 0));
         loop {
             let now = self.runtime.clock.unix_millis() / 1000;
             let mut stats = self.store_stats(started, last, now);
             let is_leaving = self.leaving.is_triggered();
             stats.set_is_busy(is_leaving);
-            last = now;
-            match (
-                self.pd.store_heartbeat(stats).await,
-                self.regions.store_meta(),
-            ) {
-                (Ok(response), Some(meta)) => {
-                    meta.set_cluster_version(response.get_cluster_version())
-                }
-                (Ok(_), None) => {}
-                (Err(error), _) => tracing::warn!(%error, "failed to send store heartbeat"),
+            UnreachableStores {
+                ids: unreachable.clone(),
             }
+            .attach(&mut stats);
+            if self.data_dir.is_some() {
+                stats.set_slow_score(slow_score(&mut writes));
+            }
+            last = now;
+            self.send_store_heartbeat(stats).await;
             let begins_to_leave = match is_leaving {
                 true => pending().left_future(),
                 false => self.leaving.wait().right_future(),
             };
             let reconnection = pin!(reconnected.notified());
-            let wakeup = select(begins_to_leave, reconnection);
+            let changed = pin!(self.until_liveness_changes(&mut unreachable));
+            let wakeup = select(select(begins_to_leave, reconnection), changed);
             let pause = pin!(self.pause(self.intervals.store()));
             if let Either::Left((false, _)) = select(pause, wakeup).await {
                 return;
             }
+        }
+    }
+
+    async fn send_store_heartbeat(&self, stats: pdpb::StoreStats) {
+        let mut result = self.pd.store_heartbeat(stats.clone()).await;
+        if let (Err(pd_client::Error::Refused { message, .. }), Some(store)) =
+            (&result, &self.registered)
+            && message.contains("not found")
+            && self.pd.put_store(store.clone()).await.is_ok()
+        {
+            tracing::warn!("PD did not know this store, registered again");
+            self.resend_regions.notify_one();
+            result = self.pd.store_heartbeat(stats).await;
+        }
+        match (result, self.regions.store_meta()) {
+            (Ok(response), Some(meta)) => meta.set_cluster_version(response.get_cluster_version()),
+            (Ok(_), None) => {}
+            (Err(error), _) => tracing::warn!(%error, "failed to send store heartbeat"),
+        }
+    }
+
+    /// Completes when the stores that give no support differ from `reported`, and updates it.
+    async fn until_liveness_changes(&self, reported: &mut BTreeSet<u64>) {
+        let Some(liveness) = self.regions.liveness() else {
+            return pending().await;
+        };
+        let mut earlier = liveness.missing_supporters();
+        loop {
+            self.runtime.timer.sleep(LIVENESS_CHECK_INTERVAL).await;
+            let missing = liveness.missing_supporters();
+            let confirmed = &missing & &earlier;
+            if confirmed != *reported {
+                *reported = confirmed;
+                return;
+            }
+            earlier = missing;
         }
     }
 
@@ -167,46 +215,37 @@ impl<N: NodeEngine> Heartbeats<N> {
         if let Some(meta) = self.regions.store_meta() {
             meta.fill_store_stats(&mut stats);
         }
-        let engine = self.regions.kv_engine();
-        let used = engine.disk_usage().unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to read the disk usage of the engine");
-            0
-        });
-        stats.set_used_size(used);
-        match self.data_dir.as_deref().map(sys::disk_space) {
-            None => {}
-            Some(Ok(space)) => {
-                let capacity = match self.capacity {
-                    0 => space.capacity,
-                    set => set.min(space.capacity),
-                };
-                stats.set_capacity(capacity);
-                stats.set_available(capacity.saturating_sub(used).min(space.available));
-            }
-            Some(Err(error)) => {
-                tracing::warn!(%error, "failed to read the free space of the data directory")
-            }
-        }
-        metrics::store_size("capacity", stats.get_capacity());
-        metrics::store_size("available", stats.get_available());
-        metrics::store_size("used", used);
-        metrics::write_stall(engine.stats().stall_micros);
-        // The remaining space is the reserve and not available for data. PD then moves leaders to
-        // other stores.
-        if self.regions.disk_status() != DiskStatus::Normal {
-            stats.set_available(0);
+        fill_space(
+            &self.regions,
+            self.data_dir.as_deref(),
+            self.capacity,
+            &mut stats,
+        );
+        metrics::write_stall(self.regions.kv_engine().stats().stall_micros);
+        for (kind, count) in [
+            ("region", regions),
+            ("leader", self.regions.led_regions().len()),
+        ] {
+            metrics::HEARTBEAT_TICK
+                .with_label_values(&[kind])
+                .set(i64::try_from(count).unwrap_or(i64::MAX));
         }
         stats
     }
 
     async fn regions(self: Arc<Self>) {
         let mut last = self.runtime.clock.unix_millis() / 1000;
+        let mut sends_all = false;
         for round in 0.. {
             let now = self.runtime.clock.unix_millis() / 1000;
             if self.regions.store_meta().is_none() {
                 self.send_region_heartbeats(None, (last, now)).await;
             }
-            for page in self.regions.regions_to_report(round).chunks(REGIONS_PAGE) {
+            let due = match sends_all {
+                true => self.regions.led_regions(),
+                false => self.regions.regions_to_report(round),
+            };
+            for page in due.chunks(REGIONS_PAGE) {
                 self.send_region_heartbeats(Some(page.to_vec()), (last, now))
                     .await;
                 // The region event may have been handled before the heartbeat was queued.
@@ -214,9 +253,12 @@ impl<N: NodeEngine> Heartbeats<N> {
                 lost.for_each(|region_id| self.pd.forget_region(*region_id));
             }
             last = now;
-            if !self.pause(self.intervals.region()).await {
-                return;
-            }
+            let pause = pin!(self.pause(self.intervals.region()));
+            sends_all = match select(pause, pin!(self.resend_regions.notified())).await {
+                Either::Left((false, _)) => return,
+                Either::Left((true, _)) => false,
+                Either::Right(_) => true,
+            };
         }
     }
 
@@ -273,6 +315,55 @@ impl<N: NodeEngine> Heartbeats<N> {
             }
         }
     }
+}
+
+/// Sets the capacity and the used and available space. A `capacity` of 0 is the whole disk.
+pub(crate) fn fill_space(
+    regions: &impl NodeEngine,
+    data_dir: Option<&Path>,
+    capacity: u64,
+    stats: &mut pdpb::StoreStats,
+) {
+    let engine = regions.kv_engine();
+    let used = engine.disk_usage().unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to read the disk usage of the engine");
+        0
+    });
+    stats.set_used_size(used);
+    match data_dir.map(sys::disk_space) {
+        None => {}
+        Some(Ok(space)) => {
+            let capacity = match capacity {
+                0 => space.capacity,
+                set => set.min(space.capacity),
+            };
+            stats.set_capacity(capacity);
+            stats.set_available(capacity.saturating_sub(used).min(space.available));
+        }
+        Some(Err(error)) => {
+            tracing::warn!(%error, "failed to read the free space of the data directory")
+        }
+    }
+    metrics::store_size("capacity", stats.get_capacity());
+    metrics::store_size("available", stats.get_available());
+    metrics::store_size("used", used);
+    // The remaining space is the reserve and not available for data. PD then moves leaders to
+    // other stores.
+    if regions.disk_status() != DiskStatus::Normal {
+        stats.set_available(0);
+    }
+}
+
+/// Returns a score from 1 to 100 for the Raft log writes since `last`, their sum and count.
+fn slow_score(last: &mut (f64, u64)) -> u64 {
+    let now = (
+        metrics::APPEND_SECONDS.get_sample_sum(),
+        metrics::APPEND_SECONDS.get_sample_count(),
+    );
+    let (sum, count) = std::mem::replace(last, now);
+    let mean = Duration::try_from_secs_f64((now.0 - sum) / (now.1 - count).max(1) as f64);
+    let score = mean.unwrap_or_default().as_millis() * 100 / SLOW_WRITE.as_millis();
+    u64::try_from(score).unwrap_or(u64::MAX).clamp(1, 100)
 }
 
 /// Returns the timestamp that is `ahead` later than `ts`.

@@ -1,12 +1,18 @@
 //! Node metrics, under TiKV's series names. Nodes in the same process share them.
 
+pub mod alerts;
+pub mod grafana;
 pub mod reference;
 
 use std::sync::LazyLock;
 
+use cluster_control::Traffic;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
-use prometheus::{IntCounterVec, IntGaugeVec, register_int_counter_vec, register_int_gauge_vec};
+use prometheus::{
+    Histogram, IntCounterVec, IntGaugeVec, exponential_buckets, register_histogram,
+    register_int_counter_vec, register_int_gauge_vec,
+};
 
 /// Space of the store: `capacity`, `available` and `used`.
 pub(crate) static STORE_SIZE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
@@ -37,9 +43,77 @@ static WRITE_STALL: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
 });
 
+pub(crate) static LOG_LAG: LazyLock<Histogram> = LazyLock::new(|| {
+    let help = "Committed entries that the slowest replica of a region lacks, at each health probe";
+    histogram("tikv_raftstore_log_lag", help, 1.0)
+});
+
+pub(crate) static APPEND_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
+    let help = "Duration of synced writes to the Raft log";
+    histogram("tikv_raftstore_append_log_duration_seconds", help, 0.0001)
+});
+
+pub(crate) static HEARTBEAT_TICK: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    register_int_gauge_vec!(
+        "tikv_pd_heartbeat_tick_total",
+        "Replicas (`region`) and leaders (`leader`) on the store at its last heartbeat",
+        &["type"]
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+fn histogram(name: &str, help: &str, first_bucket: f64) -> Histogram {
+    let buckets = exponential_buckets(first_bucket, 2.0, 20).unwrap_or_default();
+    register_histogram!(name, help, buckets)
+        .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+}
+
+/// Returns the counts of the clients' reads and writes, from the gRPC request durations.
+pub(crate) fn traffic() -> Traffic {
+    const READS: [&str; 3] = ["_get", "_scan", "_checksum"];
+    let mut traffic = Traffic::default();
+    let is_duration = |it: &&dyn Collector| {
+        it.desc()
+            .iter()
+            .any(|it| it.fq_name == "tikv_grpc_msg_duration_seconds")
+    };
+    let families = service::metrics::all()
+        .into_iter()
+        .filter(is_duration)
+        .flat_map(Collector::collect);
+    for series in families.flat_map(|mut it| it.take_metric()) {
+        let rpc = series.get_label().first().map_or("", |it| it.get_value());
+        if !rpc.starts_with("kv_") && !rpc.starts_with("raw_") {
+            continue;
+        }
+        let histogram = series.get_histogram();
+        match READS.iter().any(|it| rpc.contains(it)) {
+            true => traffic.reads += histogram.get_sample_count(),
+            false => traffic.writes += histogram.get_sample_count(),
+        }
+        traffic
+            .latency
+            .resize(histogram.get_bucket().len(), (0.0, 0));
+        for (sum, bucket) in traffic.latency.iter_mut().zip(histogram.get_bucket()) {
+            *sum = (
+                bucket.get_upper_bound(),
+                sum.1 + bucket.get_cumulative_count(),
+            );
+        }
+    }
+    traffic
+}
+
 /// Returns every metric that a node can expose, including those of its dependencies.
 pub fn all() -> Vec<&'static dyn Collector> {
-    let own: Vec<&'static dyn Collector> = vec![&*STORE_SIZE, &*CRITICAL_ERRORS, &*WRITE_STALL];
+    let own: Vec<&'static dyn Collector> = vec![
+        &*STORE_SIZE,
+        &*CRITICAL_ERRORS,
+        &*WRITE_STALL,
+        &*LOG_LAG,
+        &*APPEND_SECONDS,
+        &*HEARTBEAT_TICK,
+    ];
     [
         own,
         kv::metrics::all(),

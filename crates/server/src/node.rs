@@ -3,10 +3,12 @@
 //! Only metrics are global, so two nodes can run in one process. `node/components.rs` defines the
 //! components of a node and their startup and shutdown order.
 
+mod admission;
 mod components;
 mod duplicate_store;
 mod embedded_pd;
 mod first_region;
+mod pd_link;
 mod peer_port;
 
 use std::net::SocketAddr;
@@ -20,6 +22,7 @@ use security::Security;
 use self::components::Components;
 use crate::bootstrap::Identity;
 use crate::builder::ServiceFactory;
+use crate::cluster_file::ClusterFile;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::engines::{Engines, FencedRocks};
@@ -207,8 +210,9 @@ impl NodeBuilder {
     /// - [`Error::DataDir`] if the data directory cannot be created, is locked by another server,
     ///   has an unsupported format, or is a copy of a running store's directory.
     /// - [`Error::Bind`] or [`Error::Grpc`] if a listen address is unavailable.
-    /// - [`Error::EmbeddedPd`] if the embedded PD fails to start, or [`Error::Pd`] if PD is
-    ///   unreachable or rejects the store.
+    /// - [`Error::EmbeddedPd`] if the embedded PD fails to start, [`Error::Pd`] if PD rejects the
+    ///   store, or [`Error::Rejected`] if it conflicts with another store. Startup waits for an
+    ///   unreachable PD without a limit.
     /// - [`Error::ClusterIdMismatch`], [`Error::FormatMismatch`], [`Error::NotEmpty`] or
     ///   [`Error::LocalState`] if the stored data does not match the cluster or the configuration,
     ///   or is corrupt.
@@ -233,7 +237,7 @@ impl NodeBuilder {
         let threads = self.config.server.background_thread_count;
         let runtime = Runtime::system("node", threads).map_err(Error::Thread)?;
         let config = ConfigController::new(self.config.clone(), self.config_file.clone());
-        let state = NodeState::new(config);
+        let state = NodeState::new(config, ClusterFile::new(data_dir.path()));
         let threads = GrpcThreads::new(self.config.server.grpc_threads());
         let mut components = Components::new(runtime, security, data_dir, state, threads);
         match futures::executor::block_on(components.start(self, engines, open)) {

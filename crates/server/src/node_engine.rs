@@ -30,7 +30,7 @@ use liveness::Liveness;
 use pd_client::PdClient;
 use raft_transport::{ConnectionSettings, Links, RaftClient, RaftReports, SnapshotLimits};
 use raftkv::{PeerStatus, SplitConfig};
-use raftstore::{ConsistencyReport, StoreMeta};
+use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
 use runtime::{Runtime, Shutdown};
 use security::Security;
 use service::{RaftInbox, ServiceIdentity, SnapshotInbox};
@@ -231,6 +231,19 @@ pub trait NodeEngine: Engine {
     /// Returns whether this store leads a replicated region.
     fn leads(&self, region_id: u64) -> bool {
         self.led_regions().contains(&region_id)
+    }
+
+    /// Returns the progress of the replicas, for those of the regions `of` that this store leads.
+    fn leader_progress(&self, _of: Vec<u64>) -> BoxFuture<'static, Vec<LeaderProgress>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Executes the steps of an unsafe recovery: see [`raftkv::RaftEngine::recover`].
+    fn recover(
+        &self,
+        _steps: Vec<RecoveryStep>,
+    ) -> BoxFuture<'static, Option<(Vec<ReplicaReport>, bool)>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Starts to compare the replicas of a region that this store leads. Returns `None` if regions

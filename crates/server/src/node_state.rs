@@ -1,16 +1,20 @@
 //! The node state that the status server reports: configuration, identity and readiness. Startup
 //! and shutdown write it; it makes no decisions.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use kvproto::metapb;
 use parking_lot::Mutex;
+use pd_group::Host as _;
 use raftkv::PeerStatus;
 use serde_json::{Value, json};
 
 use crate::bootstrap::Identity;
+use crate::cluster_file::ClusterFile;
 use crate::online::ConfigController;
+use crate::readiness::{Readiness, Standing};
 
 /// A region's metadata, and a future for the Raft status of its local peer.
 pub(crate) type FoundRegion = (metapb::Region, BoxFuture<'static, Option<PeerStatus>>);
@@ -24,6 +28,9 @@ pub(crate) struct NodeState {
     identity: Mutex<Option<Identity>>,
     /// Set while the engine can be queried.
     regions: Mutex<Option<FindRegion>>,
+    /// Set while the node serves.
+    pub(crate) standing: Mutex<Option<Arc<Readiness>>>,
+    pub(crate) cluster_file: Arc<ClusterFile>,
     /// The engine is open.
     pub(crate) engine: AtomicBool,
     /// PD is connected.
@@ -34,11 +41,13 @@ pub(crate) struct NodeState {
 
 impl NodeState {
     /// Creates the state of a node that has not started yet.
-    pub(crate) fn new(config: ConfigController) -> Self {
+    pub(crate) fn new(config: ConfigController, cluster_file: ClusterFile) -> Self {
         NodeState {
             config,
             identity: Mutex::default(),
             regions: Mutex::default(),
+            standing: Mutex::default(),
+            cluster_file: Arc::new(cluster_file),
             engine: AtomicBool::default(),
             pd: AtomicBool::default(),
             serving: AtomicBool::default(),
@@ -78,13 +87,31 @@ impl NodeState {
         })
     }
 
-    /// Returns each readiness condition, for `/ready`.
-    pub(crate) fn readiness(&self) -> Vec<(&'static str, bool)> {
-        vec![
+    /// Returns the body of `/recovery`, which is available while the server waits for PD.
+    pub(crate) fn recovery(&self) -> Value {
+        let (cluster_id, store_id) = self.cluster_file.identity().unwrap_or_default();
+        json!({"cluster-id": cluster_id, "store-id": store_id, "floors": self.cluster_file.floors()})
+    }
+
+    /// Returns each readiness condition, for `/ready`. With `is_local`, no other server is asked.
+    pub(crate) async fn readiness(&self, is_local: bool) -> Vec<(&'static str, bool)> {
+        let mut conditions = vec![
             ("placement_driver", self.pd.load(Ordering::Relaxed)),
             ("engine", self.engine.load(Ordering::Relaxed)),
             ("serving", self.serving.load(Ordering::Relaxed)),
-        ]
+        ];
+        if !is_local {
+            let readiness = self.standing.lock().clone();
+            let standing = match readiness {
+                Some(readiness) => readiness.check().await,
+                None => Standing::default(),
+            };
+            conditions.extend([
+                ("registered", standing.is_registered),
+                ("caught_up", standing.is_caught_up),
+            ]);
+        }
+        conditions
     }
 
     /// Returns the region with this id, for `/region/{id}`.

@@ -9,8 +9,10 @@ use lock_manager::Detector;
 use pd_client::PdClient;
 use runtime::{Runtime, Shutdown};
 use storage::Storage;
+use tokio::sync::Notify;
 
 use crate::config::Config;
+use crate::control::{Control, ControlHandler};
 use crate::heartbeat::{Heartbeats, Intervals};
 use crate::node_engine::{NodeEngine, RegionEvent};
 use crate::region_watch::RegionWatch;
@@ -30,6 +32,11 @@ pub struct PdWiring<'a, N: NodeEngine, F: KvFormat> {
 }
 
 impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
+    /// Returns the handler of the store's control requests. `leaving` marks the store as stopping.
+    pub fn control(&self, runtime: &Runtime, leaving: Shutdown) -> ControlHandler {
+        Control::of(self.storage, runtime, leaving).into_handler()
+    }
+
     /// Sends heartbeats, handles region events and executes operator steps until `shutdown`. The
     /// store reports no disk capacity.
     pub fn start(self, config: &Config, runtime: &Runtime, shutdown: Shutdown) {
@@ -45,6 +52,8 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             runtime: runtime.clone(),
             shutdown: shutdown.clone(),
             leaving: shutdown.clone(),
+            registered: None,
+            resend_regions: Notify::new(),
         };
         heartbeats.start();
         RegionWatch::new(self.storage, self.detector, self.pd, runtime, shutdown)

@@ -20,7 +20,7 @@ use crate::key;
 use crate::output::Output;
 use crate::pd_http::why_no_leader;
 use crate::raw_scan::{Order, Pairs, RawScan};
-use crate::timestamp;
+use crate::{survey, timestamp};
 
 /// Number of connection attempts when `--pd` lists several members.
 const ATTEMPTS: u32 = 15;
@@ -76,7 +76,8 @@ impl Data {
 
     async fn raw(&mut self) -> anyhow::Result<RawClient> {
         if self.raw.is_none() {
-            let connect = || RawClient::new_with_config(self.target.pd.clone(), self.config());
+            let connect =
+                || RawClient::new_with_config(survey::responsive(&self.target), self.config());
             let client = self.connect_with_retry(connect).await;
             self.raw = Some(client.with_context(|| self.unreachable())?);
         }
@@ -85,8 +86,9 @@ impl Data {
 
     async fn txn(&mut self) -> anyhow::Result<&TransactionClient> {
         if self.txn.is_none() {
-            let connect =
-                || TransactionClient::new_with_config(self.target.pd.clone(), self.config());
+            let connect = || {
+                TransactionClient::new_with_config(survey::responsive(&self.target), self.config())
+            };
             let client = self.connect_with_retry(connect).await;
             self.txn = Some(client.with_context(|| self.unreachable())?);
         }
@@ -326,5 +328,31 @@ fn committed_at(at: Option<&Timestamp>) -> Output {
             "nothing to commit".to_owned(),
             serde_json::json!({ "commit_ts": null }),
         ),
+    }
+}
+
+/// Formats an error with its causes. `tikv-client` shows a region error as a protobuf structure.
+pub(crate) fn describe(error: &anyhow::Error) -> String {
+    fn region_problem(error: &tikv_client::Error) -> Option<String> {
+        use tikv_client::Error::{ExtractedErrors, LeaderNotFound, MultipleKeyErrors, RegionError};
+        match error {
+            RegionError(error) => Some(match &error.not_leader {
+                Some(it) => format!("region {} has no leader", it.region_id),
+                None => format!("the region rejects requests: {}", error.message),
+            }),
+            LeaderNotFound { region } => Some(format!("region {} has no leader", region.id)),
+            ExtractedErrors(errors) | MultipleKeyErrors(errors) => {
+                errors.iter().find_map(region_problem)
+            }
+            _ => None,
+        }
+    }
+    match error
+        .chain()
+        .filter_map(|it| it.downcast_ref())
+        .find_map(region_problem)
+    {
+        Some(problem) => format!("{problem}; see tikv-ctl status"),
+        None => logger::with_causes(&**error),
     }
 }

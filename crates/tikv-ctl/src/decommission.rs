@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use crate::flags::{DecommissionArgs, Style, Target};
 use crate::output::Output;
 use crate::pd_api::{PdApi, StoreInfo, Stores};
-use crate::print;
 use crate::progress::{INTERRUPTED, Progress, time_left, time_left_words};
+use crate::{print, verdict};
 
 /// After this many seconds without progress, the output suggests `tikv-ctl status`.
 const STALL_TIMEOUT: u64 = 60;
@@ -40,6 +40,19 @@ pub(crate) async fn run(
         pd_api.set_up(id)?;
         print_result(&format!(
             "decommission cancelled: {name} receives regions again"
+        ));
+        return Ok(ExitCode::SUCCESS);
+    }
+    if args.destroyed {
+        let health = verdict::fetch(target);
+        if !health.unreachable_stores.contains(&id) {
+            bail!(
+                "{name} is not known to be down: stop it first, or decommission it without --destroyed"
+            );
+        }
+        pd_api.set_destroyed(id)?;
+        print_result(&format!(
+            "{name} is declared destroyed: a server with an empty data directory may use its address\nshow progress: {call} status"
         ));
         return Ok(ExitCode::SUCCESS);
     }
@@ -114,7 +127,9 @@ fn line(store: &StoreInfo, total: u64, rest: &str) -> String {
         ..
     } = store;
     if *regions == 0 {
-        return format!("store {id}: empty, waiting for PD to mark it as a tombstone");
+        return format!(
+            "store {id}: empty, waiting for PD to move its member, if it has one, and to mark it as a tombstone"
+        );
     }
     let total = total.max(*regions);
     format!("store {id}: {regions} of {total} regions left, {leaders} leaders{rest}")
@@ -191,8 +206,12 @@ fn check_enough_stores(
             some.join(" and ")
         ),
     };
+    let lost = match leaving.is_unreachable() {
+        true => ", or pass --destroyed if its data is lost",
+        false => "",
+    };
     bail!(
-        "cannot decommission {}: each region needs {replicas} replicas, and {left} would remain; {remedy}",
+        "cannot decommission {}: each region needs {replicas} replicas, and {left} would remain; {remedy}{lost}",
         leaving.name()
     )
 }

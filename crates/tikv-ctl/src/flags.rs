@@ -177,6 +177,12 @@ pub(crate) enum Command {
     /// Ctrl-C stops only the progress display.
     #[command(after_help = DECOMMISSION_EXAMPLES)]
     Decommission(DecommissionArgs),
+    /// Recover from the permanent loss of a quorum: of PD, of regions, or of both
+    ///
+    /// Start all surviving servers first. The command shows what may be lost, and asks before each
+    /// step. If the lost servers can be restarted, do that instead: it loses nothing.
+    #[command(after_help = RECOVER_EXAMPLES)]
+    Recover(RecoverArgs),
     /// Evict all leaders from a store for a limited time, for example before a restart
     ///
     /// The store keeps its replicas, and they stay up to date. A region without another replica
@@ -328,7 +334,13 @@ const REGIONS_EXAMPLES: &str = "Examples:
 const DECOMMISSION_EXAMPLES: &str = "Examples:
   tikv-ctl decommission 4                    remove store 4 and wait until it is empty
   tikv-ctl decommission 10.0.0.4:20160       select the store by its address
+  tikv-ctl decommission --destroyed 4        store 4 has lost its data: free its address
   tikv-ctl decommission --cancel 4           keep store 4";
+
+const RECOVER_EXAMPLES: &str = "Examples:
+  tikv-ctl recover --dry-run                       show the first step and what it may lose
+  tikv-ctl --pd 10.0.0.1:2379 recover              continue with the servers that run
+  tikv-ctl recover --stores 10.0.0.1:20180,...     restore a PD that has lost all its data";
 
 const DRAIN_EXAMPLES: &str = "Examples:
   tikv-ctl drain 4               drain store 4 for 10 minutes
@@ -376,6 +388,27 @@ pub(crate) struct DecommissionArgs {
     /// Start the decommission and exit without waiting
     #[arg(long)]
     pub(crate) no_wait: bool,
+    /// The store's data is lost for good: free its address at once, remove its PD member, and
+    /// replace its replicas as soon as a server has room; this cannot be cancelled
+    #[arg(long, visible_alias = "force", conflicts_with = "cancel")]
+    pub(crate) destroyed: bool,
+}
+
+/// The arguments of `recover`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct RecoverArgs {
+    /// Status addresses of all surviving stores; needed only if PD has lost all its data
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    pub(crate) stores: Vec<String>,
+    /// Ids of the stores that are lost [default: all that do not respond]
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    pub(crate) failed: Vec<u64>,
+    /// Show the next step and what it may lose, and change nothing
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
 }
 
 /// The arguments of `drain`.

@@ -29,11 +29,13 @@ mod placement;
 mod playground;
 mod progress;
 mod raw_scan;
+mod recover;
 mod region_change;
 mod region_table;
 mod regions;
 mod shell;
 mod status;
+mod survey;
 mod tidb_key;
 mod timestamp;
 mod verdict;
@@ -64,11 +66,16 @@ use crate::status::Status;
 use crate::versions::VersionsReport;
 
 fn main() -> ExitCode {
+    // SAFETY: no thread that reads the environment has been started yet.
+    #[allow(unsafe_code, reason = "sets an environment variable")]
+    unsafe {
+        security::use_system_resolver();
+    }
     match run(Flags::parse()) {
         Ok(code) => code,
         Err(error) => {
             // A failure to write to stderr cannot be reported.
-            let _ = writeln!(std::io::stderr(), "tikv-ctl: {error:#}");
+            let _ = writeln!(std::io::stderr(), "tikv-ctl: {}", data::describe(&error));
             ExitCode::FAILURE
         }
     }
@@ -118,6 +125,9 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
         if let Command::Decommission(args) = command {
             return decommission::run(&args, style, &target).await;
+        }
+        if let Command::Recover(args) = command {
+            return recover::run(&args, style, &target).await;
         }
         if let Command::Drain(args) = command {
             return drain::run(&args, style, &target).await;
@@ -177,10 +187,11 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
                     stores.iter().map(|store| store.get_id()).collect()
                 }
             };
-            let mut reports = Vec::new();
+            let (mut reports, unreachable) =
+                (Vec::new(), verdict::fetch(&target).unreachable_stores);
             for id in ids {
                 let (store, stats) = cluster.store(id).await?;
-                reports.push(StoreReport::new(&store, &stats));
+                reports.push(StoreReport::new(&store, &stats).unless_unreachable(&unreachable));
             }
             Ok(Output::of(&StoresReport(reports))?)
         }
@@ -241,6 +252,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         | Command::Regions(_)
         | Command::Playground(_)
         | Command::Decommission(_)
+        | Command::Recover(_)
         | Command::Drain(_)
         | Command::Status
         | Command::Completions { .. }

@@ -118,20 +118,29 @@ fn confirm(
     input: &mut impl BufRead,
     output: &mut impl Write,
 ) -> anyhow::Result<()> {
-    write!(
+    writeln!(
         output,
         "Everything from {} up to {} will be destroyed on every store, with all versions and locks, and cannot be \
-         recovered.\nType yes to continue: ",
+         recovered.",
         escape(start),
         escape(end)
     )?;
-    output.flush()?;
-    let mut reply = String::new();
-    input.read_line(&mut reply)?;
-    if reply.trim() != "yes" {
+    if !is_confirmed(input, output)? {
         bail!("nothing was destroyed; pass --yes to skip the confirmation");
     }
     Ok(())
+}
+
+/// Prompts for confirmation, and returns whether the user has typed `yes`.
+pub(crate) fn is_confirmed(
+    input: &mut impl BufRead,
+    output: &mut impl Write,
+) -> std::io::Result<bool> {
+    write!(output, "Type yes to continue: ")?;
+    output.flush()?;
+    let mut reply = String::new();
+    input.read_line(&mut reply)?;
+    Ok(reply.trim() == "yes")
 }
 
 #[cfg(test)]

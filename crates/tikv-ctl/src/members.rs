@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::flags::{MembersOp, Target};
 use crate::output::Output;
 use crate::pd_http::{PdEndpoints, addr_of};
-use crate::status::{Request, Status};
+use crate::status::Request;
+use crate::survey;
 
 /// Timeout of a ping. A running member responds immediately.
 const PING_MAX: Duration = Duration::from_secs(2);
@@ -18,7 +19,21 @@ const PING_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Deserialize)]
+struct MemberHealth {
+    member_id: u64,
+    is_voter: Option<bool>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Header {
+    cluster_id: u64,
+}
+
+#[derive(Deserialize)]
 struct MemberList {
+    #[serde(default)]
+    header: Header,
     members: Vec<MemberInfo>,
     leader: MemberInfo,
 }
@@ -40,6 +55,9 @@ struct Member {
     leads: bool,
     #[serde(rename = "answers")]
     reachable: bool,
+    is_learner: bool,
+    /// The cluster that responds at the member's address in its place.
+    other_cluster: Option<u64>,
     urls: Vec<String>,
 }
 
@@ -113,17 +131,33 @@ pub(crate) fn fetch(pd: &PdEndpoints, target: &Target) -> anyhow::Result<Members
     let list: MemberList = pd.read("/pd/api/v1/members")?;
     let mut quick = target.clone();
     quick.timeout.0 = quick.timeout.0.min(PING_MAX);
-    let responds = |url: &String| {
-        let server = Status::new(&quick, addr_of(url));
-        let response = server.and_then(|server| server.send(&Request::Get, "/ping"));
-        matches!(response, Ok(Ok(_)))
-    };
-    let member = |found: MemberInfo| Member {
-        leads: found.member_id == list.leader.member_id,
-        reachable: found.client_urls.iter().any(responds),
-        name: found.name,
-        id: found.member_id,
-        urls: found.client_urls,
+    let urls: Vec<_> = list
+        .members
+        .iter()
+        .flat_map(|it| it.client_urls.clone())
+        .collect();
+    let servers = survey::pd_servers(&quick, &urls, PING_MAX)?;
+    let health: Vec<MemberHealth> = pd.read("/pd/api/v1/health").unwrap_or_default();
+    let member = |found: MemberInfo| {
+        let server = found
+            .client_urls
+            .iter()
+            .find_map(|url| servers.get(addr_of(url)));
+        let other_cluster = server
+            .map(|it| it.cluster_id)
+            .filter(|id| ![0, list.header.cluster_id].contains(id));
+        Member {
+            leads: found.member_id == list.leader.member_id,
+            reachable: other_cluster.is_none()
+                && server.is_some_and(|it| it.member_id.is_none_or(|id| id == found.member_id)),
+            is_learner: health
+                .iter()
+                .any(|it| it.member_id == found.member_id && it.is_voter == Some(false)),
+            other_cluster,
+            name: found.name,
+            id: found.member_id,
+            urls: found.client_urls,
+        }
     };
     let mut members: Vec<Member> = list.members.into_iter().map(member).collect();
     members.sort_by(|one, other| one.name.cmp(&other.name));
@@ -160,8 +194,9 @@ impl Members {
         if others.is_empty() {
             bail!("{name} is the only PD member: add another one first");
         }
-        let unreachable: Vec<_> = others.iter().filter(|member| !member.reachable).collect();
-        if unreachable.len() * 2 >= others.len() {
+        let voters = others.iter().filter(|member| !member.is_learner);
+        let unreachable: Vec<_> = voters.clone().filter(|member| !member.reachable).collect();
+        if !unreachable.is_empty() && unreachable.len() * 2 >= voters.count() {
             let names: Vec<_> = unreachable.iter().map(|member| &member.name[..]).collect();
             let names = names.join(", ");
             bail!(
@@ -200,11 +235,19 @@ impl fmt::Display for Members {
             }
             let state = match (member.leads, member.reachable) {
                 (true, true) => "leader",
+                (false, true) if member.is_learner => "learner",
                 (false, true) => "follower",
                 (_, false) => "unreachable",
             };
             let urls = member.urls.join(",");
-            write!(f, "{:width$}  {state:11}  {urls}", member.name)?;
+            write!(
+                f,
+                "{:width$}  {state:11}  {urls}  id {}",
+                member.name, member.id
+            )?;
+            if let Some(cluster_id) = member.other_cluster {
+                write!(f, "  (cluster {cluster_id} responds at this address)")?;
+            }
         }
         Ok(())
     }
@@ -223,6 +266,8 @@ pub(crate) mod tests {
             id: at as u64,
             leads: at == 0,
             reachable: letter.is_ascii_uppercase(),
+            is_learner: false,
+            other_cluster: None,
             urls: vec![format!("http://{letter}:1")],
         };
         Members(letters.chars().enumerate().map(member).collect())
@@ -244,7 +289,7 @@ pub(crate) mod tests {
 
     #[test]
     fn members_are_listed_one_per_line() {
-        let expected = "a  leader       http://A:1\nb  unreachable  http://b:1";
+        let expected = "a  leader       http://A:1  id 0\nb  unreachable  http://b:1  id 1";
         assert_eq!(members("Ab").to_string(), expected);
         assert_eq!(path_segment("pd 1/ä"), "pd%201%2F%C3%A4");
     }

@@ -99,7 +99,7 @@ impl RegionInfo {
 /// The scheduler that evicts leaders from stores.
 const EVICTION: &str = "evict-leader-scheduler";
 /// The HTTP status code.
-const NOT_FOUND: u16 = 404;
+pub(crate) const NOT_FOUND: u16 = 404;
 
 /// A store, with the fields that matter for region placement.
 #[derive(Clone, Debug, Deserialize)]
@@ -268,6 +268,14 @@ impl PdApi {
     /// Takes a store offline. PD moves its replicas away and then marks it as a tombstone.
     pub(crate) fn set_offline(&self, id: u64) -> anyhow::Result<()> {
         self.execute(&Request::Delete, &format!("/pd/api/v1/store/{id}"))
+    }
+
+    /// Declares that a store has lost its data for good.
+    pub(crate) fn set_destroyed(&self, id: u64) -> anyhow::Result<()> {
+        self.execute(
+            &Request::Delete,
+            &format!("/pd/api/v1/store/{id}?force=true"),
+        )
     }
 
     /// Brings an offline store back up.

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use crate::flags::Target;
 use crate::status::{Rejection, Request, Status};
+use crate::survey;
 
 /// The status code of a member that knows no PD leader.
 const NO_LEADER: u16 = 503;
@@ -30,13 +31,22 @@ pub(crate) struct PdEndpoints {
 
 impl PdEndpoints {
     pub(crate) fn new(target: &Target) -> anyhow::Result<PdEndpoints> {
+        let responsive = survey::responsive(target);
+        PdEndpoints::starting_at(target, |url| responsive.contains(url))
+    }
+
+    /// Tries the first endpoint that `is_preferred` before the others.
+    pub(crate) fn starting_at(
+        target: &Target,
+        is_preferred: impl Fn(&String) -> bool,
+    ) -> anyhow::Result<PdEndpoints> {
         let servers = target
             .pd
             .iter()
             .map(|url| Status::new(target, addr_of(url)));
         Ok(PdEndpoints {
             servers: servers.collect::<anyhow::Result<_>>()?,
-            last: Cell::new(0),
+            last: Cell::new(target.pd.iter().position(is_preferred).unwrap_or(0)),
             names: target.pd.join(","),
         })
     }

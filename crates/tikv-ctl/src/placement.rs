@@ -4,7 +4,6 @@ use std::fmt;
 
 use kvproto::metapb;
 use kvproto::pdpb::StoreStats;
-use online_config::ReadableSize;
 use pd_client::RegionWithLeader;
 use serde::Serialize;
 
@@ -43,12 +42,31 @@ impl StoreReport {
             regions: stats.get_region_count(),
         }
     }
+
+    /// Shows a store that is `Up` but does not respond under PD's name for that.
+    pub(crate) fn unless_unreachable(mut self, unreachable: &[u64]) -> StoreReport {
+        if self.state == "Up" && unreachable.contains(&self.id) {
+            "Disconnected".clone_into(&mut self.state);
+        }
+        self
+    }
 }
 
 /// The stores of a cluster.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub(crate) struct StoresReport(pub(crate) Vec<StoreReport>);
+
+/// Formats a size with at most one decimal.
+fn rounded(bytes: u64) -> String {
+    let power = bytes.max(1).ilog(1024).min(4);
+    let size = format!("{:.1}", bytes as f64 / 1024_u64.pow(power) as f64);
+    format!(
+        "{}{}",
+        size.trim_end_matches(".0"),
+        ["B", "KiB", "MiB", "GiB", "TiB"][power as usize]
+    )
+}
 
 impl fmt::Display for StoresReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -65,9 +83,9 @@ impl fmt::Display for StoresReport {
                 store.version,
                 store.status_address,
                 store.regions,
-                ReadableSize(store.used),
-                ReadableSize(store.capacity),
-                ReadableSize(store.available),
+                rounded(store.used),
+                rounded(store.capacity),
+                rounded(store.available),
             )?;
             if !store.labels.is_empty() {
                 write!(f, "  {}", store.labels.join(","))?;

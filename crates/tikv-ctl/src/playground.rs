@@ -328,9 +328,14 @@ impl Playground {
                 return Ok(false);
             }
             let waiting = self.servers.iter().find(|it| !it.is_ready(&self.target));
+            let stores = self
+                .servers
+                .iter()
+                .filter(|it| !it.plan.is_standalone_pd)
+                .count();
             let missing = match waiting {
                 Some(server) => format!("{} is not ready", server.plan.name),
-                None if verdict::fetch(&self.target).is_replicated() => return Ok(true),
+                None if verdict::fetch(&self.target).is_replicated(stores) => return Ok(true),
                 None => "some regions lack replicas".to_owned(),
             };
             if now - began >= READY_MAX {
@@ -342,6 +347,10 @@ impl Playground {
             }
             self.runtime.timer.sleep(PAUSE).await;
         }
+    }
+
+    fn dashboard(&self) -> String {
+        format!("http://{}/dashboard/", self.target.pd[0])
     }
 
     fn document(&self, dir: &Path) -> Value {
@@ -360,6 +369,7 @@ impl Playground {
         json!({
             "pd": self.target.pd[0],
             "pds": self.target.pd,
+            "dashboard": self.dashboard(),
             "data_dir": dir,
             "servers": servers.collect::<Vec<_>>(),
         })
@@ -377,9 +387,9 @@ impl Playground {
         let servers = servers.map(|server| {
             let (name, status) = (&server.plan.name, &server.plan.ready.0);
             let pid = server.child.id();
-            format!("  {name}   pid {pid}, status page: http://{status}\n")
+            format!("  {name}   pid {pid}, status page: http://{status}/status\n")
         });
-        let servers: String = servers.collect();
+        let (servers, dashboard): (String, _) = (servers.collect(), self.dashboard());
         let data = match args.data_dir {
             Some(_) => format!("Data and logs stay in {}.", dir.display()),
             None => format!(
@@ -389,6 +399,7 @@ impl Playground {
         };
         format!(
             "The cluster is ready. Clients connect to {pd}\n\n{servers}\n\
+             Dashboard:        {dashboard}\n\
              Write and read:   {call} txn put hello world; {call} txn get hello\n\
              Look around:      {call} status; {call} regions\n\
              Kill a server to watch a failover: it is restarted after 5 s.\n\n\

@@ -132,7 +132,7 @@ impl RawScan {
                 region_errors += 1;
                 if region_errors == ATTEMPTS {
                     bail!(
-                        "region {} keeps returning region errors",
+                        "region {} is unavailable: it has no leader, or keeps changing; see tikv-ctl status",
                         region.region.get_id()
                     );
                 }

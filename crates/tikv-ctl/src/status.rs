@@ -3,7 +3,6 @@
 
 use std::fmt;
 use std::fs;
-use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use serde_json::{Map, Value};
@@ -42,6 +41,7 @@ impl fmt::Display for Rejection {
 }
 
 /// An HTTP client for one server.
+#[derive(Clone)]
 pub(crate) struct Status {
     agent: Agent,
     /// Scheme, host and port.
@@ -238,7 +238,7 @@ fn tls(target: &Target) -> anyhow::Result<Option<TlsConfig>> {
         .with_context(|| format!("{} has no private key", key.display()))?;
     let config = TlsConfig::builder()
         .provider(TlsProvider::Rustls)
-        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .unversioned_rustls_crypto_provider(security::client_crypto_provider())
         .root_certs(RootCerts::new_with_certs(&certificates(ca)?))
         .client_cert(Some(ClientCert::new_with_certs(
             &certificates(cert)?,

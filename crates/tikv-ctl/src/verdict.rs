@@ -1,25 +1,31 @@
 //! `tikv-ctl status`: whether the cluster is available, whether it tolerates another server
 //! failure, its problems and the next steps.
 //!
-//! A pure function evaluates the data from PD. The verdict depends on the quorums of the regions
-//! and of PD: a server that is down does not affect regions without a replica on it.
+//! PD probes the cluster and gives the verdict. For a PD that cannot, such as an earlier version, a
+//! pure function evaluates the last heartbeats instead.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::flags::Target;
 use crate::members::Members;
-use crate::pd_api::{PdApi, RegionInfo, StoreInfo};
+use crate::pd_api::{NOT_FOUND, PdApi, RegionInfo, StoreInfo};
+use crate::pd_http::{PdEndpoints, addr_of};
 use crate::region_table::{ClusterState, Health};
-use crate::regions;
+use crate::status::Request;
+use crate::{regions, survey};
 
 /// Free disk space below this percentage is reported as a problem.
 const SPACE_LEFT_MIN: u64 = 20;
 
+/// The first request may be redirected to a leader that has just begun to hang.
+const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(4);
+
 /// The health of the cluster, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Verdict {
     /// There are no problems. Scripts match the JSON value, which is not the variant's name.
@@ -55,7 +61,7 @@ impl Verdict {
 }
 
 /// The output of `tikv-ctl status`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Report {
     pub(crate) verdict: Verdict,
@@ -65,15 +71,46 @@ pub(crate) struct Report {
     problems: Vec<String>,
     /// The recommended next steps.
     next: Vec<String>,
-    /// Number of unhealthy regions.
+    /// Limits and activities that do not affect the verdict.
+    notes: Vec<String>,
+    /// The number of affected stores, members or regions, by the name of the condition.
+    conditions: BTreeMap<String, u64>,
+    pub(crate) unreachable_stores: Vec<u64>,
+    /// Number of unhealthy regions, if the verdict is from heartbeats.
     #[serde(skip)]
     unhealthy: usize,
 }
 
 impl Report {
-    /// Returns whether there are regions and all of them are healthy.
-    pub(crate) fn is_replicated(&self) -> bool {
-        self.regions > 0 && self.unhealthy == 0
+    /// Returns whether there are regions, and all have a leader and the replicas that `servers`
+    /// servers can hold.
+    pub(crate) fn is_replicated(&self, servers: usize) -> bool {
+        let is_complete =
+            servers < 3 || self.verdict < Verdict::AtRisk && !self.has("replica_missing");
+        self.is_available() && self.unhealthy == 0 && is_complete
+    }
+
+    /// Returns whether there are regions, and all have a leader.
+    pub(crate) fn is_available(&self) -> bool {
+        self.regions > 0 && !self.has("region_unavailable")
+    }
+
+    fn has(&self, condition: &str) -> bool {
+        self.conditions.contains_key(condition)
+    }
+
+    fn down(problems: Vec<String>, next: Vec<String>) -> Report {
+        Report {
+            verdict: Verdict::Down,
+            servers: 0,
+            regions: 0,
+            problems,
+            next,
+            notes: Vec::new(),
+            conditions: BTreeMap::new(),
+            unreachable_stores: Vec::new(),
+            unhealthy: 0,
+        }
     }
 }
 
@@ -106,19 +143,66 @@ impl Count {
 
 /// Checks the health of the cluster.
 pub(crate) fn fetch(target: &Target) -> Report {
-    match PdApi::connect(target).and_then(|pd_api| fetch_and_evaluate(&pd_api, target)) {
-        Ok(report) => report,
-        Err(error) => Report {
-            verdict: Verdict::Down,
-            servers: 0,
-            regions: 0,
-            problems: vec![
-                format!("{error:#}"),
-                "clients cannot get timestamps without PD".to_owned(),
-            ],
-            next: vec!["start the unreachable PD member, or pass another one with --pd".to_owned()],
-            unhealthy: 0,
-        },
+    ask(target).unwrap_or_else(|error| {
+        let problems = vec![
+            logger::with_causes(&*error),
+            "clients cannot get timestamps without PD".to_owned(),
+        ];
+        let next = vec![
+            "start the unreachable PD member, or pass another one with --pd".to_owned(),
+            format!(
+                "if most PD members are lost for good: {} recover",
+                target.call()
+            ),
+        ];
+        Report::down(problems, next)
+    })
+}
+
+fn ask(target: &Target) -> anyhow::Result<Report> {
+    const PATH: &str = "/pd/api/v1/cluster/health";
+    let servers = survey::pd_servers(target, &target.pd, survey::GRACE)?;
+    let known = servers.iter().filter(|(_, it)| it.cluster_id != 0);
+    let clusters: BTreeMap<_, _> = known.map(|(addr, it)| (it.cluster_id, addr)).collect();
+    if clusters.len() > 1 {
+        let each: Vec<_> = clusters
+            .iter()
+            .map(|(id, addr)| format!("cluster {id} at {addr}"))
+            .collect();
+        let problem = format!(
+            "the PD addresses belong to different clusters: {}",
+            each.join(", ")
+        );
+        let next = "check --pd; if a server has founded a cluster on an empty disk, stop it, empty its data directory, and start it with --join and the address of another server";
+        return Ok(Report::down(vec![problem], vec![next.to_owned()]));
+    }
+    let has_leader = servers.values().any(|it| it.has_leader);
+    let is_preferred = |url: &String| {
+        servers
+            .get(addr_of(url))
+            .is_some_and(|it| it.has_leader == has_leader)
+    };
+    let mut quick = target.clone();
+    quick.timeout.0 = quick.timeout.0.min(FIRST_ATTEMPT_MAX);
+    quick.pd.retain(is_preferred);
+    let response = match PdEndpoints::starting_at(&quick, is_preferred)?.send(&Request::Get, PATH) {
+        Ok(response) => response,
+        Err(error) if !has_leader && !servers.is_empty() => return Err(error),
+        Err(_) => PdEndpoints::starting_at(target, is_preferred)?.send(&Request::Get, PATH)?,
+    };
+    match response {
+        Ok(text) => {
+            let mut report: Report = serde_json::from_str(&text)?;
+            report
+                .next
+                .iter_mut()
+                .for_each(|step| *step = step.replace("tikv-ctl", &target.call()));
+            Ok(report)
+        }
+        Err(rejection) if rejection.code == NOT_FOUND => {
+            fetch_and_evaluate(&PdApi::connect(target)?, target)
+        }
+        Err(rejection) => anyhow::bail!("PD cannot check the cluster: {rejection}"),
     }
 }
 
@@ -129,7 +213,11 @@ fn fetch_and_evaluate(pd_api: &PdApi, target: &Target) -> anyhow::Result<Report>
         regions::each(pd_api, |region| count.add(region, &cluster))?;
     }
     let pd_members = pd_api.members(target)?;
-    Ok(evaluate(&cluster, &count, &pd_members, &target.call()))
+    let mut report = evaluate(&cluster, &count, &pd_members, &target.call());
+    let note =
+        "this PD cannot probe the servers: the verdict is from heartbeats that may be 20 s old";
+    report.notes.push(note.to_owned());
+    Ok(report)
 }
 
 fn evaluate(cluster: &ClusterState, count: &Count, pd_members: &Members, call: &str) -> Report {
@@ -214,6 +302,9 @@ fn evaluate(cluster: &ClusterState, count: &Count, pd_members: &Members, call: &
         regions: count.regions,
         problems,
         next,
+        notes: Vec::new(),
+        conditions: BTreeMap::new(),
+        unreachable_stores: unreachable.iter().map(|(id, _)| **id).collect(),
         unhealthy: count.unhealthy.values().sum(),
     }
 }
@@ -235,6 +326,9 @@ impl fmt::Display for Report {
         }
         for problem in &self.problems {
             write!(f, "\n  {problem}")?;
+        }
+        for note in &self.notes {
+            write!(f, "\nnote: {note}")?;
         }
         for step in &self.next {
             write!(f, "\nnext: {step}")?;

@@ -81,6 +81,25 @@ pub(crate) struct Flags {
     )]
     join: Vec<String>,
 
+    /// Comma-separated PD addresses, or NAME=URL, of the servers that form the cluster; the same on
+    /// every server and at every start
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_delimiter = ',',
+        conflicts_with = "pd_endpoints"
+    )]
+    initial_cluster: Vec<String>,
+
+    /// Name of the embedded PD member [default: from --initial-cluster or its address]
+    #[arg(long, value_name = "NAME", conflicts_with = "pd_endpoints")]
+    name: Option<String>,
+
+    /// Continue with this server as the only PD member, after the quorum of PD is lost for good;
+    /// `tikv-ctl recover` does this on a running server
+    #[arg(long, conflicts_with = "pd_endpoints")]
+    force_new_cluster: bool,
+
     /// Address on which the embedded PD listens for clients [default: 127.0.0.1:2379]
     #[arg(long, value_name = "IP:PORT")]
     pd_addr: Option<String>,
@@ -165,12 +184,19 @@ impl Flags {
             &mut embedded.advertise_peer_addr,
             self.advertise_pd_peer_addr,
         );
+        set(&mut embedded.name, self.name);
+        embedded.force_new_cluster |= self.force_new_cluster;
+        if !self.initial_cluster.is_empty() {
+            config.pd.endpoints.clear();
+            config.pd.initial_cluster = self.initial_cluster;
+        }
         if !self.join.is_empty() {
             config.pd.endpoints.clear();
             config.pd.join = self.join;
         }
         if !self.pd_endpoints.is_empty() {
             config.pd.join.clear();
+            config.pd.initial_cluster.clear();
             config.pd.endpoints = self.pd_endpoints;
         }
         config.server.labels.extend(self.labels);

@@ -42,8 +42,16 @@ const SUCCESS: i32 = 0;
 const FAILURE: i32 = 1;
 
 fn main() {
+    // SAFETY: no thread that reads the environment has been started yet.
+    #[allow(unsafe_code, reason = "sets an environment variable")]
+    unsafe {
+        security::use_system_resolver();
+    }
     let status = run(Flags::parse()).unwrap_or_else(|error| {
-        print_line(&mut std::io::stderr(), &format!("tikv-server: {error:#}"));
+        print_line(
+            &mut std::io::stderr(),
+            &format!("tikv-server: {}", logger::with_causes(&*error)),
+        );
         FAILURE
     });
     signal::exit(status)
@@ -112,9 +120,10 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     }
     let log_is_elsewhere = !config.log.file.filename.is_empty();
     if let Err(error) = serve(config, config_file, log) {
-        tracing::error!(error = format!("{error:#}"), "failed to run the server");
+        let error = logger::with_causes(&*error);
+        tracing::error!(error, "failed to run the server");
         if log_is_elsewhere {
-            print_line(&mut std::io::stderr(), &format!("tikv-server: {error:#}"));
+            print_line(&mut std::io::stderr(), &format!("tikv-server: {error}"));
         }
         return Ok(FAILURE);
     }

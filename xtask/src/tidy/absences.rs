@@ -20,6 +20,7 @@ const RESERVED: &[Reserved] = &[
         library: "grpcio",
         users: &[
             "bench",
+            "cluster_control",
             "kvproto",
             "security",
             "pd_client",

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Body, Http, HttpResult, Json, bad_request, documents, http_error};
-use crate::Error;
 use crate::markers::Marker;
+use crate::{Error, health};
 
 #[derive(Deserialize)]
 pub(super) struct ResetTs {
@@ -33,7 +33,10 @@ pub(super) async fn reset_ts(
         _ => return Err(bad_request("invalid force-use-larger value")),
     };
     match http.shared().oracle.reset(target, reset).await {
-        Ok(()) => Ok(Json("Reset ts successfully.")),
+        Ok(()) => {
+            health::spread_floors(http.shared()).await;
+            Ok(Json("Reset ts successfully."))
+        }
         Err(Error::Refused(reason)) => Err(http_error(StatusCode::FORBIDDEN, reason)),
         Err(error) => Err(error.into()),
     }
@@ -53,6 +56,7 @@ pub(super) async fn raise_ids(
     let base = base.ok_or_else(|| bad_request("invalid id value"))?;
     let plan = move |state: &PdState| Ok((state.plan_raise_ids(base)?, ()));
     http.shared().cluster.mutate(plan).await?;
+    health::spread_floors(http.shared()).await;
     Ok(Json(""))
 }
 

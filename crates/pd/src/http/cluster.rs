@@ -6,11 +6,12 @@ use axum::extract::{Path, Query, State};
 use kvproto::pdpb;
 use pd_core::keyspaces::DEFAULT_ID;
 use pd_core::stores::{StoreInfo, Stores};
+use pd_etcd::EtcdState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Http, HttpResult, Json, number};
-use super::{config, format};
+use super::{Body, Http, HttpResult, Json, config, documents, format, number};
+use crate::health::{self, Report};
 
 pub(super) async fn version(State(http): State<Http>) -> Json<Value> {
     Json(json!({ "version": version_text(&http) }))
@@ -55,24 +56,78 @@ fn member_json(member: &pdpb::Member) -> Value {
     })
 }
 
-pub(super) async fn health(State(http): State<Http>) -> HttpResult<Json<Value>> {
-    let members = http.shared().members()?.into_iter().map(|member| {
+pub(super) async fn health(State(http): State<Http>) -> Json<Value> {
+    let members = http.shared().probe_members().await.into_iter().map(|it| {
         json!({
-            "name": member.get_name(),
-            "member_id": member.get_member_id(),
-            "client_urls": member.get_client_urls().to_vec(),
-            "health": !http.shared().stop.is_triggered(),
+            "name": it.member.get_name(),
+            "member_id": it.member.get_member_id(),
+            "client_urls": it.member.get_client_urls().to_vec(),
+            "health": it.is_reachable && !http.shared().stop.is_triggered(),
+            "is_voter": it.is_voter,
+            "store_id": it.store_id(),
         })
     });
-    Ok(Json(members.collect()))
+    Json(members.collect())
+}
+
+/// Probes the cluster, and returns the verdict of `tikv-ctl status`.
+pub(super) async fn verdict(State(http): State<Http>) -> HttpResult<Json<Report>> {
+    Ok(Json(health::check(http.shared()).await?.report))
+}
+
+/// Responds once the regions are loaded.
+pub(super) async fn ready(State(http): State<Http>) -> HttpResult<Json<Value>> {
+    http.shared().cluster.regions_loaded().await?;
+    Ok(Json(json!({ "region_loaded": true })))
+}
+
+fn priorities_key(cluster_id: u64) -> Vec<u8> {
+    format!("/pd/{cluster_id}/leader_priorities").into_bytes()
+}
+
+/// Returns the leader priorities by member id.
+pub(crate) fn member_priorities(etcd: &EtcdState, cluster_id: u64) -> BTreeMap<u64, i32> {
+    documents::read(etcd, &priorities_key(cluster_id)).unwrap_or_default()
+}
+
+#[derive(Deserialize)]
+pub(super) struct Priority {
+    #[serde(rename = "leader-priority")]
+    priority: i32,
+}
+
+pub(super) async fn set_priority(
+    State(http): State<Http>,
+    Path(name): Path<String>,
+    Body(Priority { priority }): Body<Priority>,
+) -> HttpResult<Json<&'static str>> {
+    let member_id = http.shared().member_by(|it| it.get_name() == name)?;
+    let cluster_id = http.shared().cluster_id;
+    documents::change(&http, move |etcd| {
+        let mut all = member_priorities(etcd, cluster_id);
+        all.insert(member_id, priority);
+        let put = documents::put(priorities_key(cluster_id), &json!(all));
+        etcd.plan_put(&put).map(|(changes, _)| changes)
+    })
+    .await?;
+    Ok(Json("success"))
 }
 
 pub(super) async fn members(State(http): State<Http>) -> HttpResult<Json<Value>> {
     let leader = member_json(http.shared().member()?);
-    let members = http.shared().members()?;
+    let cluster_id = http.shared().cluster_id;
+    let cluster = &http.shared().cluster;
+    let priorities = cluster.read(|state| member_priorities(state.etcd(), cluster_id));
+    let members = http.shared().members()?.into_iter().map(|member| {
+        let mut json = member_json(&member);
+        if let Some(priority) = priorities.get(&member.get_member_id()) {
+            json["leader_priority"] = json!(priority);
+        }
+        json
+    });
     Ok(Json(json!({
         "header": { "cluster_id": http.shared().cluster_id },
-        "members": members.iter().map(member_json).collect::<Vec<_>>(),
+        "members": members.collect::<Vec<_>>(),
         "leader": leader,
         "etcd_leader": leader,
     })))

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::documents::{self, change, transaction};
 use super::known_settings::MIN_RESOLVED_INTERVAL;
+use super::placement_settings::has_effect;
 use super::settings::{self, Overrides};
 use super::{Body, Http, HttpResult, Json, bad_request, number};
 
@@ -178,22 +179,24 @@ pub(super) async fn set(
     State(http): State<Http>,
     Query(ttl): Query<Ttl>,
     Body(mut wanted): Body<Map<String, Value>>,
-) -> HttpResult<Json<&'static str>> {
+) -> HttpResult<Json<String>> {
     let Some(seconds) = ttl.seconds else {
         let other = OtherSettings::take(&mut wanted)?;
         let wanted = settings::check(wanted, None).map_err(bad_request)?;
         other.apply(&http).await?;
+        let response = updated("The config is updated.", &wanted);
         if !wanted.is_empty() {
             store(&http, wanted).await?;
         }
-        return Ok(Json("The config is updated."));
+        return Ok(response);
     };
     let wanted = settings::check(wanted, None).map_err(bad_request)?;
     let seconds: i64 = number("ttlSecond", &seconds)?;
     settings::check_ttl(&wanted).map_err(bad_request)?;
     if seconds > 0 {
+        let response = updated("The ttl config is updated.", &wanted);
         store_for(&http, wanted, seconds).await?;
-        return Ok(Json("The ttl config is updated."));
+        return Ok(response);
     }
     let cluster_id = http.shared().cluster_id;
     change(&http, move |etcd| {
@@ -202,25 +205,37 @@ pub(super) async fn set(
         transaction(etcd, ops.collect())
     })
     .await?;
-    Ok(Json("The ttl config is deleted."))
+    Ok(Json("The ttl config is deleted.".to_owned()))
 }
 
 pub(super) async fn set_schedule(
     State(http): State<Http>,
     Body(wanted): Body<Map<String, Value>>,
-) -> HttpResult<Json<&'static str>> {
+) -> HttpResult<Json<String>> {
     let wanted = settings::check(wanted, Some("schedule")).map_err(bad_request)?;
+    let response = updated("The scheduling configs are updated.", &wanted);
     store(&http, wanted).await?;
-    Ok(Json("The scheduling configs are updated."))
+    Ok(response)
 }
 
 pub(super) async fn set_replication(
     State(http): State<Http>,
     Body(wanted): Body<Map<String, Value>>,
-) -> HttpResult<Json<&'static str>> {
+) -> HttpResult<Json<String>> {
     let wanted = settings::check(wanted, Some("replication")).map_err(bad_request)?;
+    let response = updated("The replication config is updated.", &wanted);
     store(&http, wanted).await?;
-    Ok(Json("The replication config is updated."))
+    Ok(response)
+}
+
+/// Returns `text`, followed by the settings that are stored without an effect.
+fn updated(text: &str, wanted: &Overrides) -> Json<String> {
+    let unused = wanted.keys().filter(|name| !has_effect(name));
+    let unused: Vec<&str> = unused.map(String::as_str).collect();
+    Json(match unused.is_empty() {
+        true => text.to_owned(),
+        false => format!("{text} Stored, but without effect: {}.", unused.join(", ")),
+    })
 }
 
 /// Stores settings permanently, in the config document.

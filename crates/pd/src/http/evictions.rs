@@ -20,7 +20,7 @@ use super::store_settings::Ttl;
 use super::{Body, Http, HttpResult, Json, bad_request, documents, number};
 
 /// The scheduler's name. With a dash and a store id appended, it names the eviction of that store.
-const NAME: &str = "evict-leader-scheduler";
+pub(super) const NAME: &str = "evict-leader-scheduler";
 
 /// The evictions by store. Upstream PD stores the same document, without `until`.
 #[derive(Default, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub(crate) fn mark<'a>(
     }
 }
 
-fn unix_seconds(http: &Http) -> u64 {
+pub(super) fn unix_seconds(http: &Http) -> u64 {
     http.shared().runtime.clock.unix_millis() / 1000
 }
 
@@ -106,10 +106,8 @@ async fn change<R: Send + 'static>(
     Ok(http.shared().cluster.mutate(plan).await?)
 }
 
-/// Lists the active schedulers: this one, or none.
-pub(super) async fn all(State(http): State<Http>) -> HttpResult<Json<Vec<&'static str>>> {
-    let works = !look(&http).await?.store_id_ranges.is_empty();
-    Ok(Json(works.then_some(NAME).into_iter().collect()))
+pub(super) async fn has_any(http: &Http) -> HttpResult<bool> {
+    Ok(!look(http).await?.store_id_ranges.is_empty())
 }
 
 /// Which stores, and until when.
@@ -121,7 +119,7 @@ pub(super) async fn list(State(http): State<Http>) -> HttpResult<Json<Value>> {
     Ok(Json(json!(evictions)))
 }
 
-async fn begin(http: &Http, body: &Map<String, Value>, ttl: &Ttl) -> HttpResult<()> {
+pub(super) async fn begin(http: &Http, body: &Map<String, Value>, ttl: &Ttl) -> HttpResult<()> {
     let store_id = body.get("store_id").and_then(Value::as_u64);
     let store_id = store_id.ok_or_else(|| bad_request("missing store id"))?;
     let seconds = match ttl.seconds.as_str() {
@@ -138,21 +136,7 @@ async fn begin(http: &Http, body: &Map<String, Value>, ttl: &Ttl) -> HttpResult<
     .await
 }
 
-/// Begins, also for one more store. There is no other scheduler to add.
-pub(super) async fn add(
-    State(http): State<Http>,
-    Query(ttl): Query<Ttl>,
-    Body(body): Body<Map<String, Value>>,
-) -> HttpResult<Json<&'static str>> {
-    match body.get("name").and_then(Value::as_str) {
-        Some(NAME) => begin(&http, &body, &ttl).await?,
-        Some(_) => return Err(no_scheduler().await),
-        None => return Err(bad_request("missing scheduler name")),
-    }
-    Ok(Json("The scheduler is created."))
-}
-
-/// The same for a scheduler that is known to be this one.
+/// Begins the eviction of one more store.
 pub(super) async fn configure(
     State(http): State<Http>,
     Query(ttl): Query<Ttl>,
@@ -181,17 +165,14 @@ pub(super) async fn release(
 }
 
 /// Ends it for the store that the name ends with, or for all.
-pub(super) async fn remove(
-    State(http): State<Http>,
-    Path(name): Path<String>,
-) -> HttpResult<Json<&'static str>> {
+pub(super) async fn remove(http: &Http, name: &str) -> HttpResult<()> {
     let store_id = name
         .strip_prefix(NAME)
         .and_then(|rest| rest.strip_prefix('-'));
     match store_id.map(str::parse) {
-        Some(Ok(store_id)) => end(&http, store_id).await?,
+        Some(Ok(store_id)) => end(http, store_id).await?,
         None if name == NAME => {
-            let ended = change(&http, |_, evictions| {
+            let ended = change(http, |_, evictions| {
                 let known = std::mem::take(evictions);
                 Ok(!known.store_id_ranges.is_empty())
             });
@@ -201,7 +182,7 @@ pub(super) async fn remove(
         }
         _ => return Err(no_scheduler().await),
     }
-    Ok(Json("The scheduler is removed."))
+    Ok(())
 }
 
 #[cfg(test)]

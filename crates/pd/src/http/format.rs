@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Upper-case hexadecimal.
-pub(super) fn hex_key(key: &[u8]) -> String {
+pub(crate) fn hex_key(key: &[u8]) -> String {
     hex::encode_upper(key)
 }
 
@@ -51,7 +51,7 @@ pub(super) fn duration(duration: Duration) -> String {
     clippy::disallowed_types,
     reason = "a number of seconds in the form that humantime takes, not the machine's clock"
 )]
-pub(super) fn time(unix_seconds: i64) -> String {
+pub(crate) fn time(unix_seconds: i64) -> String {
     // The year 9999 ends what the form can say.
     let seconds = u64::try_from(unix_seconds)
         .unwrap_or(0)

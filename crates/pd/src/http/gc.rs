@@ -42,6 +42,27 @@ pub(super) async fn all(State(http): State<Http>) -> HttpResult<Json<Value>> {
     Ok(Json(response))
 }
 
+/// Returns the GC safe point in milliseconds, the collector and the last run, for the dashboard.
+pub(super) fn progress(http: &Http) -> Value {
+    let shared = http.shared();
+    let points = shared
+        .cluster
+        .read(|state| state.gc().points(NULL_KEYSPACE));
+    let mut last_run = shared.gc_reports.last();
+    if let Some(start_ts) = last_run
+        .as_mut()
+        .and_then(|it| it.pointer_mut("/held_by/start_ts"))
+    {
+        *start_ts = start_ts.to_string().into();
+    }
+    json!({
+        "safe-point-ms": points.gc >> 18,
+        "life-time-seconds": shared.gc_schedule.lock().life_time.as_secs(),
+        "collector": collector(http),
+        "last-run": last_run,
+    })
+}
+
 fn collector(http: &Http) -> Value {
     let shared = http.shared();
     let claimed = shared.cluster.read(|state| state.gc().is_claimed());

@@ -74,7 +74,7 @@ pub(super) fn replication() -> Vec<Known> {
 pub(super) fn pd_server() -> Vec<Known> {
     vec![
         ("metric-storage", json!(""), false),
-        // There is no dashboard.
+        // Tools would expect TiDB Dashboard at an address.
         ("dashboard-address", json!("none"), false),
         ("key-type", json!("table"), false),
         ("runtime-services", json!(""), false),

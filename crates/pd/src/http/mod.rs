@@ -1,26 +1,31 @@
 //! The HTTP API for monitors, operators and clients. It only translates: reads come from
 //! [`state`](crate::state), and writes go through the same plans as gRPC.
 //!
-//! An error is a JSON string with upstream PD's status code. The routes for hot spots, and for all
-//! schedulers except the one in `evictions`, report that there are none. The duration and size of a
+//! An error is a JSON string with upstream PD's status code. The routes for hot spots report
+//! that there are none. The duration and size of a
 //! request are bounded; the port authenticates connections.
 
 mod admin;
 mod cluster;
 mod config;
+mod dashboard;
 mod documents;
-pub(crate) mod evictions;
-mod format;
+mod evictions;
+mod file_settings;
+pub(crate) mod format;
 mod gc;
 mod keyspaces;
 mod known_settings;
 mod operators;
 pub(crate) mod placement_settings;
+mod recovery;
+mod region_actions;
 mod region_labels;
 mod region_lists;
 mod regions;
 mod routes;
 mod schedule;
+pub(crate) mod schedulers;
 mod service_middleware;
 mod settings;
 mod store_settings;
@@ -38,6 +43,8 @@ use axum::routing::get;
 use pd_core::state::PdState;
 use serde::Serialize;
 
+pub(crate) use cluster::member_priorities;
+pub use file_settings::FileSettings;
 pub use routes::{HttpRoute, ROUTES};
 
 use crate::service::{Service, Shared};
@@ -195,6 +202,8 @@ fn number<N: std::str::FromStr<Err: std::fmt::Display>>(name: &str, text: &str) 
 
 /// Returns the routes that every member serves itself, whether or not it is the leader.
 pub fn local_routes() -> Router {
+    // A metric is registered on its first use, and an alert needs it before.
+    drop(crate::metrics::all());
     let mut router = Router::new().route("/metrics", get(metrics));
     for path in ["/ping", "/pd/ping", "/pd/api/v1/ping"] {
         router = router.route(path, get(cluster::ping));

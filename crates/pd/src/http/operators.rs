@@ -10,7 +10,7 @@ use pd_core::state::PdState;
 use placement::{End, IndexedView, Operator, Operators, Reason, Region, Step, transfer_leader};
 use serde::Deserialize;
 
-use super::{Body, Http, HttpResult, Json, bad_request, http_error, number};
+use super::{Body, Http, HttpResult, Json, bad_request, format, http_error, number};
 use crate::{Error, Result};
 
 /// Formats an operator and its progress.
@@ -56,15 +56,49 @@ pub(super) async fn one(
             ));
         }
         let ended = operators.ended(region_id)?;
-        let status = match ended.end {
-            End::Success => "SUCCESS".to_owned(),
-            End::Timeout => "TIMEOUT".to_owned(),
-            End::Cancelled(why) => format!("CANCEL ({why})"),
-        };
+        let status = status_of(ended.end);
         Some(format!("status: {status}, operator: {}", ended.operator))
     };
     let found = http.shared().scheduler.look(find);
     found.map(Json).ok_or_else(not_found)
+}
+
+fn status_of(end: End) -> String {
+    match end {
+        End::Success => "SUCCESS".to_owned(),
+        End::Timeout => "TIMEOUT".to_owned(),
+        End::Cancelled(why) => format!("CANCEL ({why})"),
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Since {
+    /// Seconds since the Unix epoch.
+    #[serde(default)]
+    from: i64,
+}
+
+/// Lists the operators that have ended in the last 10 minutes, the last one of each region.
+pub(super) async fn records(
+    State(http): State<Http>,
+    Query(since): Query<Since>,
+) -> Json<Vec<String>> {
+    let (scheduler, unix_seconds) = (
+        &http.shared().scheduler,
+        http.service.unix_nanos() / 1_000_000_000,
+    );
+    let now = scheduler.now();
+    Json(scheduler.look(|operators| {
+        let mut ended: Vec<_> = operators.all_ended().collect();
+        ended.sort_by_key(|it| it.at);
+        let records = ended.into_iter().filter_map(|it| {
+            let at = unix_seconds - now.saturating_sub(it.at).as_secs().cast_signed();
+            let (time, status) = (format::time(at), status_of(it.end));
+            (at >= since.from)
+                .then(|| format!("{} (finishAt:{time}, status: {status})", it.operator))
+        });
+        records.collect()
+    }))
 }
 
 pub(super) async fn cancel(
@@ -174,7 +208,7 @@ impl Wanted {
                 if let Some(store) = target.filter(|store| !store.may_lead) {
                     let why = match store.capacity > 0 && store.available == 0 {
                         true => "its disk is full",
-                        false => "evict-leader-scheduler",
+                        false => "evict-leader-scheduler, another scheduler or a label property",
                     };
                     let id = store.id;
                     return Err(rejected(&format!("store {id} cannot hold leaders ({why})")));

@@ -1,6 +1,7 @@
 //! Converts the settings of `/config` and of individual stores for `placement`. Unset values take
 //! the defaults of `placement`.
 
+use pd_core::change::Change;
 use pd_etcd::{EtcdChange, EtcdState};
 use placement::{Reason, Settings, Store};
 use serde_json::{Map, Value};
@@ -20,6 +21,65 @@ const SWITCHES: [(&str, Reason); 5] = [
     ("schedule.enable-remove-extra-replica", Reason::RemoveExtra),
     ("schedule.enable-location-replacement", Reason::Relocate),
 ];
+
+/// The other settings that have an effect.
+const USED: [&str; 17] = [
+    "pd-server.min-resolved-ts-persistence-interval",
+    "replication.enable-placement-rules",
+    "replication.isolation-level",
+    "replication.location-labels",
+    "replication.max-replicas",
+    "replication.strictly-match-label",
+    "schedule.enable-joint-consensus",
+    "schedule.enable-tikv-split-region",
+    "schedule.halt-scheduling",
+    "schedule.leader-schedule-limit",
+    "schedule.low-space-ratio",
+    "schedule.max-pending-peer-count",
+    "schedule.max-snapshot-count",
+    "schedule.max-store-down-time",
+    "schedule.region-schedule-limit",
+    "schedule.replica-schedule-limit",
+    "schedule.tolerant-size-ratio",
+];
+
+/// Returns whether the setting `section.name` has an effect.
+pub(super) fn has_effect(name: &str) -> bool {
+    USED.contains(&name) || SWITCHES.iter().any(|(switch, _)| *switch == name)
+}
+
+/// With `strictly-match-label`, fails if `changes` leave a store with other labels than
+/// `location-labels`.
+pub(crate) fn check_labels(
+    etcd: &EtcdState,
+    cluster_id: u64,
+    changes: &[Change],
+) -> crate::Result<()> {
+    let set = settings::in_force(etcd, cluster_id);
+    if set.get("replication.strictly-match-label") != Some(&Value::Bool(true)) {
+        return Ok(());
+    }
+    let wanted = settings(etcd, cluster_id).location_labels;
+    for change in changes {
+        let Change::StorePut(store) = change else {
+            continue;
+        };
+        let keys = store
+            .get_labels()
+            .iter()
+            .filter(|it| !it.get_value().is_empty());
+        let keys: Vec<&str> = keys
+            .map(|it| it.get_key())
+            .filter(|it| *it != "engine")
+            .collect();
+        if keys.len() != wanted.len() || !wanted.iter().all(|it| keys.contains(&it.as_str())) {
+            return Err(Error::Refused(format!(
+                "label configuration is incorrect: strictly-match-label requires exactly the labels {wanted:?}, and the store would have {keys:?}; set them with --labels"
+            )));
+        }
+    }
+    Ok(())
+}
 
 /// Returns the effective settings.
 pub(crate) fn settings(etcd: &EtcdState, cluster_id: u64) -> Settings {

@@ -3,8 +3,9 @@
 use axum::routing::{MethodRouter, delete, get, patch, post, put};
 
 use super::{
-    Http, admin, cluster, config, evictions, gc, keyspaces, metrics, operators, region_labels,
-    region_lists, regions, schedule, service_middleware, store_settings, stores,
+    Http, admin, cluster, config, dashboard, evictions, gc, keyspaces, metrics, operators,
+    recovery, region_actions, region_labels, region_lists, regions, schedule, schedulers,
+    service_middleware, store_settings, stores,
 };
 use crate::markers::Marker;
 
@@ -36,6 +37,21 @@ const fn route(
 /// Every HTTP route that PD serves.
 pub const ROUTES: &[HttpRoute] = &[
     route("/metrics", "GET", "Prometheus metrics", || get(metrics)),
+    route(
+        "/dashboard",
+        "GET",
+        "redirects to the web dashboard",
+        || get(dashboard::redirect),
+    ),
+    route("/dashboard/", "GET", "the web dashboard", || {
+        get(dashboard::page)
+    }),
+    route(
+        "/dashboard/{asset}",
+        "GET",
+        "the dashboard's script, style sheet and data",
+        || get(dashboard::asset),
+    ),
     route("/health", "GET", "health, in etcd's format", || {
         get(cluster::etcd_health)
     }),
@@ -71,9 +87,9 @@ pub const ROUTES: &[HttpRoute] = &[
     }),
     route(
         "/pd/api/v1/members/name/{name}",
-        "DELETE",
-        "removes a member by name",
-        || delete(cluster::remove_by_name),
+        "POST, DELETE",
+        "sets a member's `leader-priority`; removes a member by name",
+        || post(cluster::set_priority).delete(cluster::remove_by_name),
     ),
     route(
         "/pd/api/v1/members/id/{member_id}",
@@ -109,6 +125,12 @@ pub const ROUTES: &[HttpRoute] = &[
         || get(cluster::cluster_status),
     ),
     route(
+        "/pd/api/v1/cluster/health",
+        "GET",
+        "probes all stores and members; the verdict of `tikv-ctl status`",
+        || get(cluster::verdict),
+    ),
+    route(
         "/pd/api/v1/replication_mode/status",
         "GET",
         "the replication mode: majority",
@@ -139,6 +161,18 @@ pub const ROUTES: &[HttpRoute] = &[
         || get(stores::by_state),
     ),
     route(
+        "/pd/api/v1/stores/remove-tombstone",
+        "DELETE",
+        "purges the tombstone stores",
+        || delete(stores::purge_tombstones),
+    ),
+    route(
+        "/pd/api/v1/stores/progress",
+        "GET",
+        "progress of a decommission, by `id` or `action=removing`",
+        || get(stores::progress),
+    ),
+    route(
         "/pd/api/v1/stores/limit",
         "GET, POST",
         "store limits: peers added and removed per minute",
@@ -147,14 +181,14 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/store/{id}",
         "GET, DELETE",
-        "one store; removes one, after its regions have moved away",
+        "one store; removes one, after its regions have moved away; `force=true` declares its data lost",
         || get(stores::one).delete(stores::remove),
     ),
     route(
         "/pd/api/v1/store/{id}/label",
-        "POST",
-        "adds labels to a store",
-        || post(stores::set_labels),
+        "POST, DELETE",
+        "adds labels to a store, or with `force=true` replaces them; deletes one",
+        || post(stores::set_labels).delete(stores::delete_label),
     ),
     route(
         "/pd/api/v1/store/{id}/weight",
@@ -220,6 +254,30 @@ pub const ROUTES: &[HttpRoute] = &[
         || get(region_lists::siblings),
     ),
     route(
+        "/pd/api/v1/regions/range-holes",
+        "GET",
+        "key ranges without a region",
+        || get(region_actions::range_holes),
+    ),
+    route(
+        "/pd/api/v1/regions/replicated",
+        "GET",
+        "whether the regions from `startKey` to `endKey` are fully replicated",
+        || get(region_actions::replicated),
+    ),
+    route(
+        "/pd/api/v1/regions/split",
+        "POST",
+        "splits regions at `split_keys`",
+        || post(region_actions::split),
+    ),
+    route(
+        "/pd/api/v1/regions/scatter",
+        "POST",
+        "scatters the regions of a key range, or `regions_id`",
+        || post(region_actions::scatter),
+    ),
+    route(
         "/pd/api/v1/regions/{order}",
         "GET",
         "regions with the most of `size`, `keys`, `writeflow` and so on, at most `limit`",
@@ -266,6 +324,12 @@ pub const ROUTES: &[HttpRoute] = &[
         "GET",
         "the replication mode: majority",
         || get(config::replication_mode),
+    ),
+    route(
+        "/pd/api/v1/config/label-property",
+        "GET, POST",
+        "`reject-leader`: the labels of stores that get no leaders",
+        || get(schedulers::label_properties).post(schedulers::set_label_property),
     ),
     route(
         "/pd/api/v1/config/region-label/rules",
@@ -367,8 +431,8 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/schedulers",
         "GET, POST",
-        "`evict-leader-scheduler` if it is active; evicts all leaders from a store, for `ttlSecond` or until it is removed",
-        || get(evictions::all).post(evictions::add),
+        "the schedulers, by `status`; adds one. `evict-leader-scheduler` takes `ttlSecond`",
+        || get(schedulers::list).post(schedulers::add),
     ),
     route(
         "/pd/api/v1/scheduler-config/evict-leader-scheduler/list",
@@ -389,6 +453,24 @@ pub const ROUTES: &[HttpRoute] = &[
         || delete(evictions::release),
     ),
     route(
+        "/pd/api/v1/scheduler-config/grant-leader-scheduler/list",
+        "GET",
+        "the stores that get all leaders",
+        || get(schedulers::granted),
+    ),
+    route(
+        "/pd/api/v1/scheduler-config/grant-leader-scheduler/config",
+        "POST",
+        "adds a store to them",
+        || post(schedulers::grant),
+    ),
+    route(
+        "/pd/api/v1/scheduler-config/grant-leader-scheduler/delete/{store_id}",
+        "DELETE",
+        "removes a store from them",
+        || delete(schedulers::revoke),
+    ),
+    route(
         "/pd/api/v1/scheduler-config/{*rest}",
         "GET, POST",
         "not found (404)",
@@ -397,14 +479,20 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/schedulers/{name}",
         "POST, DELETE",
-        "POST: not found (404); DELETE removes `evict-leader-scheduler`, or with `-` and a store id appended, that store's eviction",
-        || post(schedule::no_scheduler).delete(evictions::remove),
+        "pauses a scheduler, or `all`, for `delay` seconds; removes one, or with `-` and a store id appended, one of its stores",
+        || post(schedulers::pause).delete(schedulers::remove),
     ),
     route(
         "/pd/api/v1/operators",
         "GET, POST",
         "running operators; creates one, such as `transfer-leader`",
         || get(operators::all).post(operators::ask),
+    ),
+    route(
+        "/pd/api/v1/operators/records",
+        "GET",
+        "operators that have ended in the last 10 minutes",
+        || get(operators::records),
     ),
     route(
         "/pd/api/v1/operators/{region_id}",
@@ -455,6 +543,30 @@ pub const ROUTES: &[HttpRoute] = &[
         || admin::marker(Marker::PitrRestoreMode),
     ),
     route(
+        "/pd/api/v1/admin/cache/region/{id}",
+        "DELETE",
+        "forgets a region until its next heartbeat",
+        || delete(region_actions::forget),
+    ),
+    route(
+        "/pd/api/v1/admin/unsafe/remove-failed-stores",
+        "POST",
+        "starts an unsafe recovery from the loss of `stores`; `dry-run` only assesses it",
+        || post(recovery::remove_failed_stores),
+    ),
+    route(
+        "/pd/api/v1/admin/unsafe/remove-failed-stores/show",
+        "GET",
+        "the progress of the unsafe recovery",
+        || get(recovery::show),
+    ),
+    route(
+        "/pd/api/v1/admin/unsafe/remove-failed-stores/abort",
+        "POST",
+        "aborts the unsafe recovery",
+        || post(recovery::abort),
+    ),
+    route(
         "/pd/api/v1/admin/reset-ts",
         "POST",
         "advances the TSO",
@@ -465,6 +577,12 @@ pub const ROUTES: &[HttpRoute] = &[
         "POST",
         "advances the id allocator",
         || post(admin::raise_ids),
+    ),
+    route(
+        "/pd/api/v2/ready",
+        "GET",
+        "200 once the PD leader has loaded the regions",
+        || get(cluster::ready),
     ),
     route(
         "/pd/api/v2/keyspaces",

@@ -1,7 +1,6 @@
-//! Routes for schedulers, checkers, hot spots and placement rules. Balancing is not a scheduler
-//! that can be added or removed (the only one is in `evictions`), there are no placement rules, and
-//! traffic is not tracked: these routes say so with upstream PD's messages. Checkers can be paused,
-//! which importers do.
+//! Routes for checkers, hot spots and placement rules. There are no placement rules, and traffic is
+//! not tracked: these routes say so with upstream PD's messages. Checkers can be paused, which
+//! importers do.
 
 use std::time::Duration;
 

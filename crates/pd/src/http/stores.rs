@@ -4,17 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::extract::{Path, Query, RawQuery, State};
+use axum::http::StatusCode;
 use kvproto::metapb::{NodeState, Store, StoreLabel, StoreState};
 use pd_core::change::Change;
 use pd_core::regions::RegionTree;
-use pd_core::state::{PdState, plan_leave_store};
-use pd_core::stores::{Condition, StoreInfo, find_store, is_removed, plan_store_up};
+use pd_core::state::PdState;
+use pd_core::stores::{
+    Condition, StoreInfo, Stores, find_store, is_purged, is_removed, plan_store_up,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::format;
 use super::store_settings::{StoreSettings, Weight};
-use super::{Body, Http, HttpResult, Json, bad_request, number};
+use super::{Body, Http, HttpResult, Json, bad_request, http_error, number, placement_settings};
+use crate::Error;
 
 /// Bytes of a label's key, and of its value.
 const LABEL_BYTES_MAX: usize = 256;
@@ -183,7 +187,8 @@ async fn list(http: &Http, wanted: impl Fn(&StoreInfo) -> bool) -> HttpResult<Js
     let (cluster_id, now) = (http.shared().cluster_id, http.service.unix_nanos());
     let look = |state: &PdState| {
         let settings = StoreSettings::stored(state.etcd(), cluster_id);
-        let wanted = state.stores().iter().filter(|info| wanted(info));
+        let listed = state.stores().iter().filter(|info| !is_purged(&info.store));
+        let wanted = listed.filter(|info| wanted(info));
         let stores = wanted.map(|info| {
             let id = info.store.get_id();
             let load = load_of(state.regions(), id);
@@ -245,6 +250,7 @@ pub(super) async fn labels(State(http): State<Http>) -> HttpResult<Json<Value>> 
 pub(super) async fn set_labels(
     State(http): State<Http>,
     Path(id): Path<String>,
+    RawQuery(query): RawQuery,
     Body(wanted): Body<BTreeMap<String, String>>,
 ) -> HttpResult<Json<&'static str>> {
     let id: u64 = number("store", &id)?;
@@ -260,20 +266,114 @@ pub(super) async fn set_labels(
         label.set_value(value);
         labels.push(label);
     }
+    let replaces = is_forced(query.as_deref());
+    relabel(&http, move |stores| match replaces {
+        true => stores.plan_replace_labels(id, labels),
+        false => stores.plan_label(id, labels),
+    })
+    .await
+}
+
+/// `force`, `force=true` and the like.
+fn is_forced(query: Option<&str>) -> bool {
+    let mut arguments = query.unwrap_or_default().split('&');
+    arguments.any(|it| matches!(it, "force" | "force=" | "force=true" | "force=1"))
+}
+
+pub(super) async fn delete_label(
+    State(http): State<Http>,
+    Path(id): Path<String>,
+    Body(key): Body<String>,
+) -> HttpResult<Json<&'static str>> {
+    let id: u64 = number("store", &id)?;
+    relabel(&http, move |stores| {
+        let labels = stores.check_alive(id)?.store.get_labels();
+        let kept: Vec<_> = labels
+            .iter()
+            .filter(|it| it.get_key() != key)
+            .cloned()
+            .collect();
+        if kept.len() == labels.len() {
+            return Err(Error::Refused(format!("store {id} has no label {key:?}")));
+        }
+        stores.plan_replace_labels(id, kept)
+    })
+    .await
+}
+
+async fn relabel(
+    http: &Http,
+    plan: impl FnOnce(&Stores) -> crate::Result<Vec<Change>> + Send + 'static,
+) -> HttpResult<Json<&'static str>> {
+    let cluster_id = http.shared().cluster_id;
     let plan = move |state: &PdState| {
         state.check_bootstrapped()?;
-        Ok((state.stores().plan_label(id, labels)?, ()))
+        let changes = plan(state.stores())?;
+        placement_settings::check_labels(state.etcd(), cluster_id, &changes)?;
+        Ok((changes, ()))
     };
     http.shared().cluster.mutate(plan).await?;
     Ok(Json("The store's label is updated."))
 }
 
+pub(super) async fn purge_tombstones(State(http): State<Http>) -> HttpResult<Json<&'static str>> {
+    let plan = |state: &PdState| Ok((state.stores().plan_purge_tombstones(), ()));
+    http.shared().cluster.mutate(plan).await?;
+    Ok(Json("Remove tombstone successfully."))
+}
+
+#[derive(Deserialize)]
+pub(super) struct Which {
+    id: Option<u64>,
+    action: Option<String>,
+}
+
+/// Estimates how far the decommission of a store is: it started with as many replicas as the
+/// fullest store has.
+pub(super) async fn progress(
+    State(http): State<Http>,
+    Query(which): Query<Which>,
+) -> HttpResult<Json<Value>> {
+    let look = |state: &PdState| {
+        let stores = || {
+            state
+                .stores()
+                .iter()
+                .map(|it| &it.store)
+                .filter(|it| !is_removed(it))
+        };
+        let peers = |store: &Store| load_of(state.regions(), store.get_id()).peers;
+        let most = stores().map(peers).max().unwrap_or(0).max(1);
+        let leaving = stores().filter(|it| it.get_state() == StoreState::Offline);
+        let asked = leaving.filter(|it| which.id.is_none_or(|id| id == it.get_id()));
+        Ok((asked.map(peers).collect::<Vec<_>>(), most))
+    };
+    let (left, most) = http.read(look).await?;
+    if which.id.is_none() && which.action.is_none() {
+        return Err(bad_request("need query parameters"));
+    }
+    if left.is_empty() || which.action.is_some_and(|it| it != "removing") {
+        return Err(http_error(
+            StatusCode::NOT_FOUND,
+            "no progress found: no such store is being removed",
+        ));
+    }
+    let done = 1.0 - left.iter().sum::<u64>() as f64 / (most as f64 * left.len() as f64);
+    Ok(Json(
+        json!({ "action": "removing", "store_id": which.id, "progress": done }),
+    ))
+}
+
 pub(super) async fn remove(
     State(http): State<Http>,
     Path(id): Path<String>,
+    RawQuery(query): RawQuery,
 ) -> HttpResult<Json<&'static str>> {
     let id: u64 = number("store", &id)?;
-    change(&http, id, plan_leave_store).await?;
+    match is_forced(query.as_deref()) {
+        true => http.service.declare_destroyed(id).await?,
+        false => http.service.decommission(id).await?,
+    }
     let is_gone = |state: &PdState| Ok(is_removed(&find_store(state.stores(), id)?.store));
     Ok(Json(if http.read(is_gone).await? {
         "The store is set as Tombstone."
@@ -297,7 +397,7 @@ pub(super) async fn set_state(
     let id: u64 = number("store", &id)?;
     match state.to_ascii_lowercase().as_str() {
         "up" => change(&http, id, |state, id| plan_store_up(state.stores(), id)).await?,
-        "offline" => change(&http, id, plan_leave_store).await?,
+        "offline" => http.service.decommission(id).await?,
         _ => return Err(bad_request(format!("invalid state {state}"))),
     }
     Ok(Json("The store's state is updated."))

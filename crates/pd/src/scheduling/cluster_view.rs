@@ -16,7 +16,7 @@ use pd_core::stores::{StoreInfo, is_removed};
 use placement::{ClusterView, IndexedView, Peer, Region, Role, Store};
 
 use super::Scheduler;
-use crate::http::{evictions, placement_settings};
+use crate::http::{placement_settings, schedulers};
 
 /// Regions that are read under one lock.
 const PAGE: usize = 4096;
@@ -88,6 +88,13 @@ impl Scheduler {
         let mut view = cluster.read(|state| self.without_regions(state, unix_nanos));
         let off = self.shared.pauses.reasons(self.shared.clock.now());
         view.settings.off.extend(off);
+        view.settings.halted |= self.is_suspended();
+        let reachability = self.shared.reachability.lock();
+        for store in view.stores.values_mut() {
+            store.unreachable |= reachability.is_unreachable(store.id);
+            store.warming_up = reachability.is_warming_up(store.id, view.now);
+        }
+        drop(reachability);
         view.round = current.round;
         current.indexed.update(view);
         current.catch_up(cluster);
@@ -101,13 +108,14 @@ impl Scheduler {
         let mut stores: BTreeMap<u64, Store> = stores.collect();
         placement_settings::adjust(stores.values_mut(), state.etcd(), cluster_id);
         let unix_seconds = u64::try_from(unix_nanos).unwrap_or_default() / 1_000_000_000;
-        evictions::mark(stores.values_mut(), state.etcd(), cluster_id, unix_seconds);
-        ClusterView {
+        let mut view = ClusterView {
             stores,
             settings: placement_settings::settings(state.etcd(), cluster_id),
             now,
             ..ClusterView::default()
-        }
+        };
+        schedulers::apply(&mut view, state, cluster_id, unix_seconds);
+        view
     }
 }
 
@@ -144,6 +152,7 @@ fn store(info: &StoreInfo, unix_nanos: i64, listening: Duration) -> Store {
         damaged: stats.get_damaged_regions_id().iter().copied().collect(),
         // A leader without free space rejects writes that the other peers could accept.
         may_lead: stats.get_capacity() == 0 || stats.get_available() > 0,
+        unreachable: meta.get_physically_destroyed(),
         ..Store::new(meta.get_id())
     }
 }

@@ -16,12 +16,14 @@
 mod cluster_view;
 mod groups;
 mod pauses;
+mod reachability;
 mod steps;
 mod streams;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use kvproto::pdpb::RegionHeartbeatResponse;
@@ -32,13 +34,15 @@ use runtime::{Clock, Instant, Runtime};
 use tokio::sync::Notify;
 
 pub(crate) use pauses::Pauses;
+pub(crate) use reachability::Contact;
 pub(crate) use streams::HeartbeatStream;
 pub(crate) use worker::run;
 
 use self::cluster_view::CurrentView;
 use self::groups::Groups;
+use self::reachability::Reachability;
 use self::streams::HeartbeatStreams;
-use crate::{Error, Result};
+use crate::{Error, Group, Result};
 
 /// The running operators and the heartbeat streams of the stores. Clones share them.
 #[derive(Clone)]
@@ -55,9 +59,14 @@ struct Shared {
     streams: HeartbeatStreams,
     pauses: Pauses,
     groups: Mutex<Groups>,
+    reachability: Mutex<Reachability>,
+    /// The PD members, which a store must not embed when it becomes a tombstone.
+    members: OnceLock<Weak<dyn Group>>,
+    /// Whether an unsafe recovery is running, during which no region may change.
+    is_suspended: AtomicBool,
     /// Wakes the scheduling loop when an operator is requested.
     asked: Notify,
-    /// Wakes the scheduling loop when an operator has succeeded.
+    /// Wakes the scheduling loop when an operator has succeeded or a store has become unreachable.
     succeeded: Notify,
 }
 
@@ -74,10 +83,42 @@ impl Scheduler {
                 streams: HeartbeatStreams::default(),
                 pauses: Pauses::default(),
                 groups: Mutex::default(),
+                reachability: Mutex::default(),
+                members: OnceLock::new(),
+                is_suspended: AtomicBool::new(false),
                 asked: Notify::new(),
                 succeeded: Notify::new(),
             }),
         }
+    }
+
+    pub(crate) fn set_group(&self, group: &Arc<dyn Group>) {
+        self.shared.members.get_or_init(|| Arc::downgrade(group));
+    }
+
+    pub(crate) fn on_store_heartbeat(&self, store_id: u64, contact: Contact) {
+        let mut reachability = self.shared.reachability.lock();
+        if reachability.record(store_id, contact, self.now()) {
+            self.shared.succeeded.notify_one();
+        }
+    }
+
+    /// Cancels all operators, and starts no others until [`resume`](Self::resume).
+    pub(crate) fn suspend(&self) {
+        self.shared.is_suspended.store(true, Ordering::SeqCst);
+        let mut operators = self.shared.operators.lock();
+        let running: Vec<u64> = operators.iter().map(|(it, _)| it.region_id).collect();
+        for region_id in running {
+            operators.cancel(region_id, "an unsafe recovery has started", self.now());
+        }
+    }
+
+    pub(crate) fn resume(&self) {
+        self.shared.is_suspended.store(false, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.shared.is_suspended.load(Ordering::SeqCst)
     }
 
     /// Returns the paused checkers.
@@ -224,6 +265,9 @@ impl Scheduler {
             let region_id = operator.region_id;
             let text = operator.to_string();
             let mut running = self.shared.operators.lock();
+            if self.is_suspended() {
+                break;
+            }
             // The view must be at least as new as the heartbeat that ended the last operator.
             view.catch_up(cluster);
             let outcome = running.start(view.indexed.view(), operator);

@@ -2,6 +2,7 @@
 //! succeeds is replaced at once, so the limits on concurrent operators do not limit their rate. No
 //! rounds run while there is one store and no operator is requested.
 
+use std::sync::Weak;
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -16,6 +17,7 @@ use runtime::{Runtime, Shutdown};
 use super::cluster_view::CurrentView;
 use super::{Scheduler, log_ended};
 use crate::Result;
+use crate::members::host_stores;
 
 /// Between two rounds.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -166,13 +168,17 @@ impl Scheduler {
             let planned = view.indexed.plan(&running);
             (running, planned, empty_offline_stores(&view.indexed))
         };
-        for store_id in empty {
+        let group = self.shared.members.get().and_then(Weak::upgrade);
+        let hosts = group.map(|it| host_stores(&*it)).transpose()?;
+        let is_host = |id: &u64| hosts.as_ref().is_some_and(|it| it.contains(id));
+        let is_waiting = empty.iter().any(is_host);
+        for store_id in empty.into_iter().filter(|id| !is_host(id)) {
             // The plan checks again on the latest state.
             let plan = move |state: &PdState| Ok((plan_bury_store(state, store_id)?, ()));
             cluster.mutate(plan).await?;
         }
         if planned.is_empty() {
-            return Ok(running.iter().next().is_none());
+            return Ok(running.iter().next().is_none() && !is_waiting);
         }
         self.start(cluster, planned).await?;
         Ok(false)

@@ -4,6 +4,7 @@
 //! then bootstrap (header error), then its own preconditions (header error). A response always has
 //! a header, whose `error` is set only on failure.
 
+mod decommission;
 mod etcd;
 mod events;
 mod gc;
@@ -20,12 +21,15 @@ mod streams;
 
 use std::sync::{Arc, OnceLock};
 
+use cluster_control::StoreControl;
 use kvproto::pdpb;
 use pd_core::{Cluster, Oracle};
 use pd_gc::{GcReports, SharedSchedule};
 use runtime::{Runtime, Shutdown};
 
+use crate::health::Monitor;
 use crate::members::Group;
+use crate::recovery::Recovery;
 use crate::scheduling::Scheduler;
 use crate::{Error, Result};
 
@@ -47,6 +51,10 @@ pub(crate) struct Shared {
     pub(crate) gc_reports: GcReports,
     pub(crate) gc_schedule: SharedSchedule,
     pub(crate) scheduler: Scheduler,
+    /// The client for probes and recovery steps. Set before the first call is accepted.
+    pub(crate) control: OnceLock<Arc<dyn StoreControl>>,
+    pub(crate) monitor: Monitor,
+    pub(crate) recovery: Recovery,
     pub(crate) separate_keyspaces: bool,
     pub(crate) runtime: Runtime,
     /// Set off when the server stops: streams end then.
@@ -61,6 +69,9 @@ impl Service {
     }
 
     pub(crate) fn set_member(&self, member: pdpb::Member, group: Option<Arc<dyn Group>>) {
+        if let Some(group) = &group {
+            self.shared.scheduler.set_group(group);
+        }
         self.shared.member.get_or_init(|| (member, group));
     }
 

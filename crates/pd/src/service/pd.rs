@@ -38,11 +38,13 @@ use kvproto::pdpb::{
 };
 use kvproto::replication_modepb::ReplicationStatus;
 use pd_core::state::PdState;
-use pd_core::stores::is_removed;
+use pd_core::stores::{is_purged, is_removed};
 use protobuf::Message as _;
 
 use super::{Service, global_config, streams};
+use crate::http::placement_settings;
 use crate::markers::Marker;
+use crate::scheduling::Contact;
 use crate::{Error, Result};
 
 /// `unary!(fn name(Request) -> Response, method)`: the call is served by `Service::method`, which
@@ -312,7 +314,12 @@ impl Service {
         self.shared.check_header(req.get_header())?;
         let store = req.take_store();
         let store_id = store.get_id();
-        let plan = move |state: &PdState| Ok((state.plan_put_store(store)?, ()));
+        let cluster_id = self.shared.cluster_id;
+        let plan = move |state: &PdState| {
+            let changes = state.plan_put_store(store)?;
+            placement_settings::check_labels(state.etcd(), cluster_id, &changes)?;
+            Ok((changes, ()))
+        };
         self.shared.cluster.mutate(plan).await?;
         tracing::info!(store_id, "store registered");
         let mut response = PutStoreResponse::default();
@@ -324,6 +331,7 @@ impl Service {
         self.shared.check_header(req.get_header())?;
         self.shared.cluster.read_bootstrapped(|state| {
             let stores = state.stores().iter().map(|info| &info.store);
+            let stores = stores.filter(|store| !is_purged(store));
             let asked =
                 stores.filter(|store| !(req.get_exclude_tombstone_stores() && is_removed(store)));
             let mut response = GetAllStoresResponse::default();
@@ -345,8 +353,10 @@ impl Service {
         let store_id = stats.get_store_id();
         let unix_nanos = self.unix_nanos();
         let bytes = usize::try_from(stats.compute_size()).unwrap_or(usize::MAX);
+        let contact = Contact::of(&stats);
         let plan = move |state: &PdState| Ok((state.plan_store_heartbeat(stats, unix_nanos)?, ()));
         self.shared.cluster.mutate_sized(bytes, plan).await?;
+        self.shared.scheduler.on_store_heartbeat(store_id, contact);
         let (version, node_state) = self.shared.cluster.read(|state| {
             let store = state.stores().get(store_id);
             let node_state = store.map(|info| info.store.get_node_state());

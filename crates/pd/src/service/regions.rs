@@ -162,9 +162,10 @@ impl Service {
 
     async fn plan_split(&self, region: Option<metapb::Region>, count: u32) -> Result<Vec<SplitID>> {
         let cluster_id = self.shared.cluster_id;
+        let is_suspended = self.shared.scheduler.is_suspended();
         let plan = move |state: &PdState| {
             state.check_bootstrapped()?;
-            if !placement_settings::may_split(state.etcd(), cluster_id) {
+            if is_suspended || !placement_settings::may_split(state.etcd(), cluster_id) {
                 return Err(Error::Refused("region split is disabled".to_owned()));
             }
             let missing = || Error::RegionNotFound("missing region for split".to_owned());

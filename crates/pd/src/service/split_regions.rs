@@ -22,10 +22,10 @@ const PAUSE: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// How a call ended.
-struct Outcome {
-    percentage: u64,
+pub(crate) struct Outcome {
+    pub(crate) percentage: u64,
     /// Those that begin at one of the keys.
-    regions: Vec<u64>,
+    pub(crate) regions: Vec<u64>,
 }
 
 impl Service {
@@ -57,7 +57,7 @@ impl Service {
         Ok(response)
     }
 
-    async fn split_at(&self, keys: impl Iterator<Item = Vec<u8>>) -> Result<Outcome> {
+    pub(crate) async fn split_at(&self, keys: impl Iterator<Item = Vec<u8>>) -> Result<Outcome> {
         let shared = &self.shared;
         shared.cluster.read_regions(|_| Ok(())).await?;
         // The first region begins at the empty key.

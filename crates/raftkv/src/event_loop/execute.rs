@@ -87,6 +87,10 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 self.store
                     .check_consistency(region_id, &context, reply, now);
             }
+            Command::Recover { steps, responder } => {
+                self.store.recover(steps, now)?;
+                drop(responder.send(self.store.replica_reports()));
+            }
             Command::ShrinkLogs(responder) => {
                 self.store.propose_all_compactions(now);
                 self.shrinking
@@ -122,6 +126,10 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
             Query::RegionHeartbeats { of, responder } => {
                 let peers = of.iter().filter_map(|id| self.store.peer(*id));
                 drop(responder.send(peers.filter_map(Peer::region_heartbeat).collect()));
+            }
+            Query::Progress { of, responder } => {
+                let peers = of.iter().filter_map(|id| self.store.peer(*id));
+                drop(responder.send(peers.filter_map(Peer::progress).collect()));
             }
             Query::Status {
                 region_id,

@@ -226,6 +226,52 @@ impl StoreMeta {
         }
     }
 
+    /// Reserves the ids of the regions that a recovery creates, like those of a split. Without a
+    /// `source` it also claims their ranges. Returns `false` on a conflict.
+    pub(crate) fn begin_rebuild(&self, source: Option<u64>, new: Vec<(u64, KeyRange)>) -> bool {
+        let mut regions = self.regions.lock();
+        let ids: BTreeSet<u64> = new.iter().map(|(id, _)| *id).collect();
+        let conflicts = |(id, range): &(u64, KeyRange)| {
+            regions.is_reserved(*id) || regions.overlaps(source.unwrap_or(*id), range)
+        };
+        if ids.len() < new.len() || new.iter().any(conflicts) {
+            return false;
+        }
+        for (id, range) in new {
+            regions.splitting.insert(id, source.unwrap_or_default());
+            if source.is_none() {
+                regions.ranges.set(id, Some(range));
+            }
+        }
+        true
+    }
+
+    /// Moves the claim of `source` to the regions that have taken over its data.
+    pub(crate) fn finish_rebuild(&self, source: Option<u64>, created: &[Region]) {
+        let mut regions = self.regions.lock();
+        if let Some(source) = source {
+            regions.ranges.set(source, None);
+        }
+        for region in created {
+            let range = KeyRange::of(region);
+            regions.ranges.set(region.get_id(), Some(range));
+        }
+    }
+
+    pub(crate) fn cancel_rebuild(&self, new: &[Region]) {
+        let mut regions = self.regions.lock();
+        for id in new.iter().map(Region::get_id) {
+            regions.splitting.remove(&id);
+            regions.ranges.set(id, None);
+        }
+    }
+
+    /// Returns whether any peer is being created or destroyed.
+    pub(crate) fn has_reservations(&self) -> bool {
+        let regions = self.regions.lock();
+        !regions.splitting.is_empty() || !regions.removing.is_empty()
+    }
+
     /// Returns whether a peer of the region is being created by a split, or being destroyed.
     pub(crate) fn is_reserved(&self, region_id: u64) -> bool {
         self.regions.lock().is_reserved(region_id)

@@ -44,7 +44,7 @@ impl<L: RaftLog> Peer<L> {
                 .peer_cache
                 .insert(from.get_id(), from.clone());
         }
-        if self.is_quarantined() || self.is_restoring() {
+        if self.is_quarantined() || self.is_restoring() || self.role.is_fenced {
             return;
         }
         let tag = LivenessTag::from_bytes(message.get_extra_ctx());

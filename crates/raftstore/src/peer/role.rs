@@ -21,6 +21,8 @@ pub(super) struct RoleState {
     pub(super) leaderless: usize,
     /// Ticks since the pending leader transfer began.
     pub(super) transfer_ticks: usize,
+    /// An unsafe recovery has stopped the peer: see `recovery`.
+    pub(super) is_fenced: bool,
 }
 
 impl<L: RaftLog> Peer<L> {
@@ -59,6 +61,7 @@ impl<L: RaftLog> Peer<L> {
             voters.flatten().all(|id| id == self.me.get_id())
         };
         !self.is_quarantined()
+            && !self.role.is_fenced
             && !self.is_apply_blocked()
             && (log.persisted == log.last_index() || !wins_alone())
     }
@@ -73,7 +76,7 @@ impl<L: RaftLog> Peer<L> {
         if self.is_quarantined() {
             return self.tick_quarantine();
         }
-        if self.is_restoring() {
+        if self.is_restoring() || self.role.is_fenced {
             return;
         }
         self.role.leaderless += 1;

@@ -55,7 +55,52 @@ pub struct MemberStatus {
     pub active: bool,
 }
 
+/// How far the replicas of a region are, as its leader tracks them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaderProgress {
+    /// The region's id.
+    pub region_id: u64,
+    /// The commit index.
+    pub committed: u64,
+    /// All replicas, including the leader.
+    pub replicas: Vec<ReplicaProgress>,
+}
+
+/// How far one replica is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaProgress {
+    /// The replica's store.
+    pub store_id: u64,
+    /// The replica's role.
+    pub role: metapb::PeerRole,
+    /// The match index.
+    pub matched: u64,
+    /// Whether the replica or its store has stopped responding.
+    pub is_down: bool,
+}
+
 impl<L: RaftLog> Peer<L> {
+    /// Returns the progress of the replicas, or `None` unless this peer is a leader that serves.
+    pub fn progress(&self) -> Option<LeaderProgress> {
+        let raft = &self.raft.raft;
+        let replica = |peer: &metapb::Peer| {
+            let id = peer.get_id();
+            ReplicaProgress {
+                store_id: peer.get_store_id(),
+                role: peer.get_role(),
+                matched: raft.prs().get(id).map_or(0, |it| it.matched),
+                is_down: id != raft.id && (self.is_silent(id) || self.is_on_silent_store(id)),
+            }
+        };
+        self.has_own_entry_applied().then(|| LeaderProgress {
+            region_id: self.region().get_id(),
+            committed: raft.raft_log.committed,
+            replicas: self.region().get_peers().iter().map(replica).collect(),
+        })
+    }
+
     /// Returns the peer's Raft status.
     pub fn status(&self) -> PeerStatus {
         let raft = &self.raft.raft;

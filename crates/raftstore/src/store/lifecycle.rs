@@ -80,8 +80,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let parent = parts.iter().find(|part| part.get_id() == parent);
         self.meta
             .split(parent.expect("a split keeps its region"), created);
+        self.queue_new_peers(created, lead);
+    }
+
+    /// Passes regions whose states are in the engine to their shards, which create the peers.
+    pub(super) fn queue_new_peers(&mut self, created: &[Region], campaigns: bool) {
         for region in created {
-            let (region, campaigns) = (region.clone(), lead);
+            let region = region.clone();
             let new_peers = match self.meta.shard_of(region.get_id()) == self.shard {
                 true => &mut self.lifecycle.new_peers,
                 false => &mut self.pipeline.work.new_peers,
@@ -214,9 +219,24 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
     /// Removes a peer. Its id and its range stay reserved until a task has deleted its data.
     pub(super) fn destroy_peer(&mut self, region_id: u64) -> Result<()> {
-        let Some(mut peer) = self.peers.remove(&region_id) else {
-            return Ok(());
-        };
+        if let Some(peer) = self.take_peer(region_id) {
+            let replica = self.replica_of(&peer)?;
+            self.queue_destroy(&peer, replica);
+        }
+        Ok(())
+    }
+
+    /// Removes a peer and its log, but not its data, which other regions have taken over.
+    pub(super) fn forget_peer(&mut self, region_id: u64) {
+        if let Some(peer) = self.take_peer(region_id) {
+            let (mut region, keeps_log) = (peer.region().clone(), false);
+            region.clear_region_epoch();
+            self.queue_destroy(&peer, Destroy { region, keeps_log });
+        }
+    }
+
+    fn take_peer(&mut self, region_id: u64) -> Option<Box<Peer<L>>> {
+        let mut peer = self.peers.remove(&region_id)?;
         self.meta.begin_removal(region_id);
         self.meta.cancel_splits(region_id);
         // A peer that learns of its removal from others may have been leader and may still have
@@ -229,12 +249,15 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         self.lifecycle.claimed_for_snapshot.remove(&region_id);
         self.failover.forget_peers(region_id);
         self.log_gc.forget(region_id);
-        let replica = self.replica_of(&peer)?;
+        Some(peer)
+    }
+
+    fn queue_destroy(&mut self, peer: &Peer<L>, replica: Destroy) {
+        let region_id = replica.region.get_id();
         match peer.pending_log_changes() {
             0 => self.lifecycle.to_destroy.push(replica),
             left => drop(self.lifecycle.writing.insert(region_id, (replica, left))),
         }
-        Ok(())
     }
 
     fn replica_of(&self, peer: &Peer<L>) -> Result<Destroy> {

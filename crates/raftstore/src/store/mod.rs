@@ -18,6 +18,7 @@ mod log_gc;
 mod open;
 mod pipeline;
 mod precheck;
+mod recovery;
 mod rounds;
 mod snapshots;
 mod stale_peer;
@@ -45,6 +46,7 @@ use log_gc::LogGc;
 use pipeline::Pipeline;
 pub use pipeline::{Offload, Work};
 use precheck::Admissions;
+pub use recovery::RecoveryStep;
 use snapshots::SnapshotSlots;
 
 /// All peers of one store, or of one of its shards. It routes their input, runs their Ready rounds,

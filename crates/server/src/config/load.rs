@@ -29,7 +29,7 @@ const REJECTED: &[(&str, Option<&str>, &str)] = &[
 ];
 
 /// Tables with user-defined keys.
-const FREE_TABLES: &[&str] = &["server.labels"];
+const FREE_TABLES: &[&str] = &["server.labels", "replication", "schedule"];
 
 /// A configuration loaded from a file, with the warnings about that file.
 #[derive(Debug)]

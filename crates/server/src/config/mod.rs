@@ -72,6 +72,13 @@ pub struct Config {
     pub coprocessor: CoprocessorConfig,
     /// The placement driver (PD).
     pub pd: PdConfig,
+    /// The first replication settings of a new cluster, for the embedded PD: `max-replicas`,
+    /// `location-labels`, `isolation-level` and `strictly-match-label`. Write them as the section
+    /// `[replication]`, as in PD's file. In an existing cluster, `pd-ctl config set` changes them.
+    pub replication: toml::Table,
+    /// The first scheduling settings of a new cluster, such as `max-store-down-time`. Like
+    /// `replication`, it is a section of PD's file.
+    pub schedule: toml::Table,
     /// RocksDB.
     #[serde(serialize_with = "without_cache")]
     pub rocksdb: engine_rocks::Config,
@@ -95,6 +102,8 @@ impl Default for Config {
             raft_engine: RaftEngineConfig::default(),
             coprocessor: CoprocessorConfig::default(),
             pd: PdConfig::default(),
+            replication: toml::Table::new(),
+            schedule: toml::Table::new(),
             rocksdb: engine_rocks::Config {
                 max_background_jobs: 0,
                 max_open_files: 0,
@@ -199,6 +208,9 @@ impl Config {
     pub fn from_toml(text: &str) -> Result<Loaded<Config>> {
         let mut loaded: Loaded<Config> = load::load(text).map_err(Error::Config)?;
         tikv::reconcile(&mut loaded.config, &mut loaded.warnings);
+        loaded
+            .config
+            .pd_settings(&mut loaded.warnings, &mut Vec::new());
         Ok(loaded)
     }
 
@@ -233,6 +245,7 @@ impl Config {
         self.raft_engine.validate(&mut problems);
         self.coprocessor.validate(&mut problems);
         self.pd.validate(&mut problems);
+        self.pd_settings(&mut Vec::new(), &mut problems);
         self.security.validate(&mut problems);
         memory::validate(self, &mut problems);
         let (server, storage) = (&self.server, &self.storage.storage);

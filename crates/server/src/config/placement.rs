@@ -5,8 +5,8 @@
 use online_config::{ReadableDuration, ReadableSize};
 use serde::{Deserialize, Serialize};
 
-use super::Problem;
 use super::sections::{Empty, address, check_advertised, duration_within};
+use super::{Config, Problem};
 
 /// `[pd]`
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -19,6 +19,10 @@ pub struct PdConfig {
     /// `pd.embedded.max-members` PD members, this server also runs one, so that any server may
     /// fail. Use `pd.endpoints` instead for a server that must never run a PD member.
     pub join: Vec<String>,
+    /// The servers that form a new cluster, each as `host:port` of its PD (for clients or for
+    /// members) or, as in PD, `NAME=URL`. Give every server the same list, at every start. A
+    /// majority of them founds the cluster; if it exists, an empty server joins it.
+    pub initial_cluster: Vec<String>,
     /// The embedded PD, which this server runs when `endpoints` is empty.
     pub embedded: EmbeddedPdConfig,
 }
@@ -27,6 +31,12 @@ pub struct PdConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct EmbeddedPdConfig {
+    /// Name of the embedded PD member. If empty, it is taken from `pd.initial-cluster` or made from
+    /// the member's address.
+    pub name: String,
+    /// Continues the cluster with this server as its only PD member, after the quorum is lost for
+    /// good: see [recovery](recovery.md). It acts at one start, and is rejected while a quorum runs.
+    pub force_new_cluster: bool,
     /// Address on which the embedded PD listens for clients.
     pub addr: String,
     /// Address that the embedded PD advertises to clients. If empty, `pd.embedded.addr` is used.
@@ -64,6 +74,8 @@ pub struct EmbeddedPdConfig {
 impl Default for EmbeddedPdConfig {
     fn default() -> Self {
         EmbeddedPdConfig {
+            name: String::new(),
+            force_new_cluster: false,
             addr: "127.0.0.1:2379".to_owned(),
             advertise_addr: String::new(),
             peer_addr: "127.0.0.1:2380".to_owned(),
@@ -157,7 +169,46 @@ impl EmbeddedEtcdConfig {
     }
 }
 
+impl Config {
+    /// Returns the valid keys of `[replication]` and `[schedule]`, and reports the others.
+    pub(crate) fn pd_settings(
+        &self,
+        warnings: &mut Vec<String>,
+        problems: &mut Vec<Problem>,
+    ) -> pd::FileSettings {
+        let mut settings = pd::FileSettings::default();
+        for (section, table) in [
+            ("replication", &self.replication),
+            ("schedule", &self.schedule),
+        ] {
+            let (ignored, invalid) = settings.extend(section, table);
+            warnings.extend(ignored);
+            problems.extend(invalid.into_iter().map(|[key, value, allowed]| Problem {
+                key,
+                value,
+                allowed,
+            }));
+        }
+        settings
+    }
+}
+
 impl PdConfig {
+    /// Returns the name, if it has one, and the `host:port` of each entry of `initial-cluster`.
+    pub(crate) fn initial_members(&self) -> impl Iterator<Item = (Option<&str>, &str)> {
+        self.initial_cluster.iter().map(|entry| {
+            let (name, url) = entry
+                .split_once('=')
+                .map_or((None, &**entry), |(name, url)| (Some(name), url));
+            (
+                name,
+                url.split_once("://")
+                    .map_or(url, |(_, plain)| plain)
+                    .trim_end_matches('/'),
+            )
+        })
+    }
+
     pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
         for endpoint in &self.endpoints {
             let plain = endpoint.strip_prefix("http://").unwrap_or(endpoint);
@@ -168,7 +219,18 @@ impl PdConfig {
                 let text = "either `pd.endpoints` or `pd.join` can be set";
                 problems.push(Problem::new("pd.join", joined, text.to_owned()));
             }
+            if let Some(listed) = self.initial_cluster.first() {
+                let text = "either `pd.endpoints` or `pd.initial-cluster` can be set";
+                problems.push(Problem::new("pd.initial-cluster", listed, text));
+            }
+            if self.embedded.force_new_cluster {
+                let text = "needs an embedded PD; with `pd.endpoints`, pass it to pd-server";
+                problems.push(Problem::new("pd.embedded.force-new-cluster", "true", text));
+            }
             return;
+        }
+        for (_, listed) in self.initial_members() {
+            address(problems, "pd.initial-cluster", listed, Empty::Rejected);
         }
         for joined in &self.join {
             let plain = joined.strip_prefix("http://").unwrap_or(joined);

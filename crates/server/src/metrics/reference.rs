@@ -18,8 +18,25 @@ enum Upstream {
 
 /// Name, unit and upstream component of each metric, sorted by name.
 const NOTES: &[(&str, &str, Upstream)] = &[
+    (
+        "etcd_disk_wal_fsync_duration_seconds",
+        "seconds",
+        Upstream::Pd,
+    ),
+    (
+        "etcd_network_peer_round_trip_time_seconds",
+        "seconds",
+        Upstream::Pd,
+    ),
+    ("etcd_server_has_leader", "0 or 1", Upstream::Pd),
     ("etcd_server_is_leader", "0 or 1", Upstream::Pd),
+    (
+        "pd_cluster_problems",
+        "stores, members, regions",
+        Upstream::None,
+    ),
     ("pd_cluster_status", "stores, regions, bytes", Upstream::Pd),
+    ("pd_cluster_verdict", "0 or 1", Upstream::None),
     ("pd_gc_resolved_locks_total", "locks", Upstream::None),
     ("pd_gc_runs_total", "runs", Upstream::None),
     ("pd_metadata_group_changes", "changes", Upstream::None),
@@ -29,6 +46,7 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::None,
     ),
     ("pd_region_heartbeats_total", "heartbeats", Upstream::None),
+    ("pd_regions_status", "regions", Upstream::Pd),
     ("pd_tso_events", "events", Upstream::Pd),
     ("pd_tso_timestamps_total", "timestamps", Upstream::None),
     ("tikv_critical_error_total", "errors", Upstream::Tikv),
@@ -80,8 +98,20 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         "requests, keys",
         Upstream::Tikv,
     ),
+    ("tikv_pd_heartbeat_tick_total", "regions", Upstream::Tikv),
     ("tikv_raft_entries_caches", "bytes", Upstream::Tikv),
+    (
+        "tikv_raftstore_append_log_duration_seconds",
+        "seconds",
+        Upstream::Tikv,
+    ),
+    (
+        "tikv_raftstore_apply_log_duration_seconds",
+        "seconds",
+        Upstream::Tikv,
+    ),
     ("tikv_raftstore_entry_fetches", "reads", Upstream::Tikv),
+    ("tikv_raftstore_log_lag", "entries", Upstream::Tikv),
     ("tikv_raftstore_proposal_total", "requests", Upstream::Tikv),
     (
         "tikv_raftstore_raft_sent_message_total",
@@ -89,6 +119,7 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::Tikv,
     ),
     ("tikv_raftstore_region_count", "regions", Upstream::Tikv),
+    ("tikv_raftstore_region_size", "bytes", Upstream::Tikv),
     (
         "tikv_raftstore_round_duration_seconds",
         "seconds",
@@ -161,6 +192,11 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::None,
     ),
     ("tikv_storage_command_total", "commands", Upstream::Tikv),
+    (
+        "tikv_storage_engine_async_request_duration_seconds",
+        "seconds",
+        Upstream::Tikv,
+    ),
     ("tikv_store_size_bytes", "bytes", Upstream::Tikv),
 ];
 
@@ -169,22 +205,35 @@ const OF_THE_PROCESS: &str = "\n## Process metrics\n\n\
     `process_open_fds`, `process_resident_memory_bytes`, `process_start_time_seconds`, `process_threads` and \
     `process_virtual_memory_bytes`.\n";
 
-const ALERTS: &str = "\n## TiKV alert rules\n\n\
-    An alert on a missing metric never fires, which looks like a healthy cluster. Of the alert rules that TiKV \
-    publishes, these work with this server:\n\n\
-    | rule | metric |\n|---|---|\n\
+const ALERTS: &str = "\n## Alert rules of TiKV and PD\n\n\
+    [monitoring.md](monitoring.md) has alert rules written for this server. Of the rules that TiKV and PD \
+    publish, these find their metrics here:\n\n\
+    | rules | metric |\n|---|---|\n\
+    | `PD_cluster_down_tikv_nums`, `PD_cluster_lost_connect_tikv_nums`, `PD_cluster_unhealthy_tikv_nums`, `PD_cluster_low_space`, `PD_cluster_slow_tikv_nums`, `TiKV_space_used_more_than_80%` | `pd_cluster_status` |\n\
+    | `PD_down_peer_region_nums`, `PD_pending_peer_region_count` | `pd_regions_status` |\n\
+    | `PD_etcd_write_disk_latency` | `etcd_disk_wal_fsync_duration_seconds` |\n\
+    | `PD_etcd_network_peer_latency` | `etcd_network_peer_round_trip_time_seconds` |\n\
+    | `PD_leader_change`, `PD_system_time_slow` | `pd_tso_events` |\n\
+    | `PD_node_restart`, `TiKV_node_restart` | `process_start_time_seconds` |\n\
+    | `TiKV_approximate_region_size` | `tikv_raftstore_region_size` |\n\
+    | `TiKV_async_request_snapshot_duration_seconds`, `TiKV_async_request_write_duration_seconds` | `tikv_storage_engine_async_request_duration_seconds` |\n\
     | `TiKV_critical_error` | `tikv_critical_error_total` |\n\
+    | `TiKV_leader_drops` | `tikv_pd_heartbeat_tick_total` |\n\
     | `TiKV_memory_used_too_fast` | `process_resident_memory_bytes` |\n\
-    | `TiKV_node_restart` | `process_start_time_seconds` |\n\
+    | `TiKV_raft_append_log_duration_secs` | `tikv_raftstore_append_log_duration_seconds` |\n\
+    | `TiKV_raft_apply_log_duration_secs` | `tikv_raftstore_apply_log_duration_seconds` |\n\
+    | `TiKV_raft_log_lag` | `tikv_raftstore_log_lag` |\n\
     | `TiKV_scheduler_command_duration_seconds` | `tikv_scheduler_command_duration_seconds` |\n\
     | `TiKV_scheduler_context_total` | `tikv_scheduler_contex_total` |\n\
     | `TiKV_scheduler_latch_wait_duration_seconds` | `tikv_scheduler_latch_wait_duration_seconds` |\n\
     | `TiKV_server_report_failure_msg_total` | `tikv_server_report_failure_msg_total` |\n\
-    | `TiKV_write_stall` | `tikv_engine_write_stall` |\n\n\
-    The other rules use metrics that this server does not export, including those for Raft log lag, append, apply and \
-    ready durations, leader drops, region size, thread CPU, GC tasks and the coprocessor. The first table lists the Raft \
-    metrics that it does export, such as `tikv_raftstore_region_count` and `tikv_raftstore_round_duration_seconds`. \
-    Watch `tikv_store_size_bytes` for a disk that fills up, and `tikv_gc_collected_safe_point` for stalled GC.\n";
+    | `TiKV_write_stall` | `tikv_engine_write_stall` |\n\
+    \n\
+    The other rules never fire, which looks like a healthy cluster. They need metrics that this server does \
+    not export: those for thread CPU, channels and worker queues, Raft ready and tick durations, snapshot \
+    traffic, GC tasks, the coprocessor, PD's checkers and quotas, and the clients. \
+    `PD_miss_peer_region_count` selects the type `miss_peer_region_count`; change it to \
+    `miss-peer-region-count`.\n";
 
 /// Returns the text of `docs/metrics.md`.
 pub fn text() -> String {
@@ -193,8 +242,9 @@ pub fn text() -> String {
          Generated from the registered metrics by `cargo xtask codegen`; do not edit.\n\n\
          `GET /metrics` on the [status server](status-server.md) returns these metrics in the Prometheus text \
          format. A metric appears after its first event, and only with the label values \
-         that have occurred. A histogram `x` is exposed as `x_bucket`, `x_sum` and `x_count`. The placement \
-         driver (PD) metrics are those of the embedded PD. *Also of* says whether TiKV or PD has a metric with the \
+         that have occurred. A histogram `x` is exposed as `x_bucket`, `x_sum` and `x_count`. The `pd_` and \
+         `etcd_` metrics are those of the embedded placement driver (PD); a `pd-server` exposes them on its client \
+         port. Only the PD leader has `pd_cluster_*` and `pd_regions_status`. *Also of* says whether TiKV or PD has a metric with the \
          same name and meaning, so that its dashboards and alerts apply; the other metrics exist only here.\n\n\
          | name | type | labels | unit | meaning | also of |\n\
          |---|---|---|---|---|---|\n",

@@ -15,26 +15,35 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion, KvFormat};
+use cluster_control::extension::Extension as _;
+use cluster_control::{Floors, GrpcControl};
 use concurrency_manager::ConcurrencyManager;
+use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use futures::future::select;
 use kv::OnFatal;
+use kvproto::metapb::Store;
 use lock_manager::Detector;
 use pd_client::{PdClient, RpcClient};
+use pd_group::Host as _;
 use raft_transport::{SnapshotLimits, liveness_service};
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use security::{ClientCertificate, HttpVersions, Security};
 use service::{HealthService, Service, ServiceIdentity, SlowLog};
 use yatp::Pool;
 
-use super::embedded_pd::{EmbeddedPd, Standby};
+use super::admission::{self, Admission};
+use super::embedded_pd::EmbeddedPd;
 use super::first_region::wait_for_split;
+use super::pd_link::{PdLink, patiently};
 use super::peer_port::PeerPort;
-use super::{Addrs, NodeBuilder, duplicate_store};
-use crate::bootstrap::{Identity, bootstrap};
+use super::{Addrs, NodeBuilder};
+use crate::bootstrap::{Identity, bootstrap, highest_id, read_ident};
 use crate::builder::ServiceFactory;
 use crate::config::Config;
 use crate::consistency::Checker;
+use crate::control::Control;
 use crate::data_dir::DataDir;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
@@ -44,6 +53,7 @@ use crate::heartbeat::{Heartbeats, Intervals, first_max_ts_limit, store_descript
 use crate::net::{self, Reservation};
 use crate::node_engine::{EngineContext, NodeEngine, RegionEvent};
 use crate::node_state::NodeState;
+use crate::readiness::Readiness;
 use crate::region_watch::RegionWatch;
 use crate::server::{Server, ServerOptions};
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
@@ -52,6 +62,9 @@ use crate::{Error, Result, debug, pessimistic, sys};
 
 /// How long startup waits for the regions that need no other store.
 const OPEN_MAX: Duration = Duration::from_secs(10);
+
+/// How long startup waits for the embedded PD to join the group. It goes on trying afterwards.
+const JOIN_MAX: Duration = Duration::from_secs(10);
 
 /// How long shutdown waits for the engine to complete admitted writes. Without a quorum they may
 /// never complete.
@@ -65,8 +78,8 @@ pub(super) struct Components {
     slow_log: SlowLog,
     status: Option<StatusServer>,
     pd_server: Option<pd_group::Server>,
-    /// The task that waits to join the PD group; it returns the member that it started.
-    pd_standby: Option<(ShutdownTrigger, JoinHandle<Option<pd_group::Server>>)>,
+    /// The task that keeps the cluster file up to date.
+    cluster_file: Option<JoinHandle<()>>,
     pd_client: Option<RpcClient>,
     heartbeats: Option<(ShutdownTrigger, Shutdown)>,
     gc: Option<GarbageCollection>,
@@ -100,7 +113,7 @@ impl Components {
             slow_log: SlowLog::default(),
             status: None,
             pd_server: None,
-            pd_standby: None,
+            cluster_file: None,
             pd_client: None,
             heartbeats: None,
             gc: None,
@@ -151,22 +164,27 @@ impl Components {
             ..Addrs::default()
         };
         self.start_status(&config, heap, &mut addrs)?;
-        let (known, standby_pd) = self.start_pd(&config, &engines, on_fatal.clone()).await?;
-        addrs.pd = known;
-        let pd: Arc<dyn PdClient> = Arc::new(self.connect_pd(&addrs.pd).await?);
-
         let engine = engines.open_kv(&self.data_dir.kv(), &config)?;
         self.resize_cache_on_change(&engines, &engine);
+        self.load_identity(&engine)?;
         self.state.engine.store(true, Ordering::Relaxed);
+        addrs.pd = self.start_pd(&config, &engines, on_fatal.clone()).await?;
+        let client = self.connect_pd(&addrs.pd).await?;
+        let pd: Arc<dyn PdClient> = Arc::new(client.clone());
+
         let format = config.storage.format();
         let mut store = store_description(&config, &addrs, started);
-        if let Some(port) = &self.peer_port {
-            store.set_peer_address(port.advertised.clone());
-        }
-        let mut identity = bootstrap(&engine, pd.as_ref(), &mut store, format).await?;
-        self.reject_duplicate_store(&identity, pd.as_ref()).await?;
-        let concurrency = self.concurrency_manager(&config, pd.as_ref()).await?;
-        load_safe_point(pd.as_ref(), &concurrency, format).await?;
+        let mut identity = self
+            .admit(&config, &engine, pd.as_ref(), &mut store)
+            .await?;
+        let concurrency = patiently(&self.runtime, || {
+            self.concurrency_manager(&config, pd.as_ref())
+        })
+        .await?;
+        patiently(&self.runtime, || {
+            load_safe_point(pd.as_ref(), &concurrency, format)
+        })
+        .await?;
         let (trigger, transport) = shutdown_pair();
         self.transport = Some(trigger);
         let (events, event_rx) = unbounded();
@@ -190,8 +208,11 @@ impl Components {
             snapshots: self.snapshot_limits(&config),
         })?;
         self.register_engine(&regions);
-        pd.put_store(store).await?;
-        self.start_heartbeats(&config, &identity, &concurrency, pd.clone(), &regions);
+        patiently(&self.runtime, || async {
+            Ok(pd.put_store(store.clone()).await?)
+        })
+        .await?;
+        self.start_heartbeats(&config, store, &concurrency, pd.clone(), &regions);
 
         let is_replicated = regions.raft_inbox().is_some();
         let storage_builder = StorageBuilder {
@@ -225,13 +246,7 @@ impl Components {
             let timer = &self.runtime.timer;
             wait_for_split(&mut identity, pd_server, pd.as_ref(), timer).await?;
         }
-        if let Some(standby_pd) = standby_pd {
-            let (stop, stopped) = shutdown_pair();
-            // A dedicated thread, because opening the engine blocks on disk I/O.
-            let spawner = &self.runtime.spawner;
-            let standby = spawner.spawn_dedicated("pd-place", standby_pd.join_when_needed(stopped));
-            self.pd_standby = Some((stop, standby));
-        }
+        self.enter_service(identity.store_id, client).await;
         self.state.serving.store(true, Ordering::Relaxed);
         Ok((addrs, identity))
     }
@@ -328,110 +343,138 @@ impl Components {
         Ok(())
     }
 
-    /// Starts the embedded PD if one is needed. Returns all known PD endpoints and, if the PD group
-    /// is already complete, a standby that can join it later.
+    /// Reads what the data directory knows of its cluster, if it belongs to one.
+    fn load_identity(&self, engine: &impl KvEngine) -> Result<()> {
+        let (Some(ident), file) = (read_ident(engine)?, &self.state.cluster_file) else {
+            return Ok(());
+        };
+        file.set_identity(ident.get_cluster_id(), ident.get_store_id());
+        file.load();
+        if file.floors().id == 0 {
+            file.raise(Floors {
+                id: highest_id(engine)?.max(ident.get_store_id()),
+                tso_ms: 0,
+            });
+        }
+        Ok(())
+    }
+
+    /// Starts the embedded PD, unless PD is external. Returns the PD endpoints.
     async fn start_pd<E: Engines>(
         &mut self,
         config: &Config,
         engines: &E,
         on_fatal: OnFatal,
-    ) -> Result<(Vec<String>, Option<Standby<E::Pd>>)> {
+    ) -> Result<Vec<String>> {
         if !config.pd.endpoints.is_empty() {
-            return Ok((config.pd.endpoints.clone(), None));
+            if !config.replication.is_empty() || !config.schedule.is_empty() {
+                tracing::warn!(
+                    "[replication] and [schedule] have no effect with pd.endpoints: put them into the file of pd-server"
+                );
+            }
+            return Ok(config.pd.endpoints.clone());
         }
         let pd = EmbeddedPd {
-            config: config.clone(),
-            security: self.security.clone(),
-            runtime: self.runtime.clone(),
-            env: Arc::downgrade(&self.threads.env()),
-            state: self.state.clone(),
+            config,
+            security: &self.security,
+            runtime: &self.runtime,
+            env: self.threads.env(),
+            state: &self.state,
             on_fatal,
-            dir: self.data_dir.pd(),
             member_dir: self.data_dir.pd_member(),
         };
-        let standby_pd = |pd: EmbeddedPd, others: &[String]| {
-            engines.opens_pd_later().map(|open| Standby {
-                pd,
-                open,
-                others: others.to_vec(),
-            })
-        };
-        if let Some(others) = self.enough_pds(config).await? {
-            let standby_pd = standby_pd(pd, &others);
-            return Ok((others, standby_pd));
-        }
-        let engine = engines.open_pd(&pd.dir, config)?;
-        let metadata = engine.clone();
-        let join = &config.pd.join;
-        let error = match pd.open(engine, join).await? {
-            Ok(server) => {
-                let mut urls = server.client_urls().to_vec();
-                urls.extend(join.iter().cloned());
-                self.pd_server = Some(server);
-                return Ok((urls, None));
-            }
-            Err(error) => error,
-        };
-        // If this PD member was removed, the store keeps its data and uses the other members.
-        let others = pd_group::others_if_removed(&error, &metadata);
-        let mut others = others.ok_or_else(|| Error::EmbeddedPd(error.to_string()))?;
-        others.extend(join.iter().cloned());
-        if others.is_empty() {
-            let text = "this member was removed from the cluster and knows no other member; restart with \
-                        --pd-endpoints to use the remaining members and keep the store's data";
-            return Err(Error::EmbeddedPd(text.to_owned()));
-        }
-        tracing::info!(
-            ?others,
-            reason = %error,
-            "continuing without an embedded PD"
-        );
-        let standby_pd = standby_pd(pd, &others);
-        Ok((others, standby_pd))
-    }
-
-    /// Returns the PD endpoints of the cluster being joined, if its PD group is already complete.
-    async fn enough_pds(&self, config: &Config) -> Result<Option<Vec<String>>> {
-        let join = &config.pd.join;
-        if join.is_empty() || self.data_dir.pd().exists() {
-            return Ok(None);
-        }
-        let (security, env) = (self.security.clone(), self.threads.env());
-        let members = pd_group::members_at(join, security, &env, &self.runtime).await;
-        let members = members.map_err(|error| Error::EmbeddedPd(error.to_string()))?;
-        let urls = members.iter().flat_map(|it| it.get_client_urls()).cloned();
-        Ok((members.len() >= config.pd.embedded.max_members).then(|| urls.collect()))
+        let server = pd
+            .open(engines.open_pd(&self.data_dir.pd(), config)?)
+            .await?;
+        let endpoints = pd.endpoints(&server);
+        self.pd_server = Some(server);
+        Ok(endpoints)
     }
 
     async fn connect_pd(&mut self, endpoints: &[String]) -> Result<RpcClient> {
-        let env = self.threads.env();
-        let config = pd_client::Config::new(endpoints.to_vec());
-        let security = self.security.clone();
-        let client = RpcClient::connect(config, security, env, &self.runtime).await?;
+        let file = &self.state.cluster_file;
+        let link = PdLink {
+            cluster_id: file.identity().map(|(cluster_id, _)| cluster_id),
+            configured: endpoints,
+            remembered: file.pd_urls(),
+            security: &self.security,
+            env: self.threads.env(),
+            runtime: &self.runtime,
+        };
+        let client = link.connect().await?;
         self.pd_client = Some(client.clone());
         self.state.pd.store(true, Ordering::Relaxed);
         Ok(client)
     }
 
-    /// Fails if this store is already running at the address that PD has for it.
-    async fn reject_duplicate_store(&self, identity: &Identity, pd: &dyn PdClient) -> Result<()> {
-        let stores = pd.get_all_stores(true).await?;
-        // A copy of the only store together with its PD is a separate cluster.
-        let is_all = self.pd_server.is_some() && stores.len() == 1;
-        let known = stores.iter().find(|it| it.get_id() == identity.store_id);
-        if let Some(address) = known.filter(|_| !is_all).map(|it| it.get_address())
-            && duplicate_store::is_running_at(address, identity, &self.security, self.threads.env())
-                .await
-        {
-            return Err(Error::DataDir {
-                path: self.data_dir.path().to_owned(),
-                reason: format!(
-                    "it is a copy of the directory of store {}, which runs at {address}; to add a server, start it with an empty data directory",
-                    identity.store_id
-                ),
-            });
+    /// Completes `store`, checks it against the other stores, and gives it its identity.
+    async fn admit(
+        &self,
+        config: &Config,
+        engine: &impl KvEngine,
+        pd: &dyn PdClient,
+        store: &mut Store,
+    ) -> Result<Identity> {
+        if let Some(port) = &self.peer_port {
+            store.set_peer_address(port.advertised.clone());
         }
-        Ok(())
+        admission::profile(config, self.pd_server.as_ref()).attach(store);
+        store.set_id(
+            self.state
+                .cluster_file
+                .identity()
+                .map_or(0, |(_, store_id)| store_id),
+        );
+        let admission = Admission {
+            pd,
+            security: &self.security,
+            env: self.threads.env(),
+            data_dir: self.data_dir.path(),
+            embeds_pd: self.pd_server.is_some(),
+        };
+        let attempt = || async {
+            let mut store = store.clone();
+            admission.check(&store).await?;
+            let is_new = store.get_id() == 0;
+            let identity = bootstrap(engine, pd, &mut store, config.storage.format()).await?;
+            if is_new && identity.region.get_id() == 0 {
+                // Another store may have bootstrapped the cluster since the first check.
+                admission.check(&store).await?;
+            }
+            Ok(identity)
+        };
+        let identity = patiently(&self.runtime, attempt).await?;
+        store.set_id(identity.store_id);
+        self.state
+            .cluster_file
+            .set_identity(identity.cluster_id, identity.store_id);
+        Ok(identity)
+    }
+
+    /// The last steps of the startup, when nothing can reject the server any more.
+    async fn enter_service(&mut self, store_id: u64, pd: RpcClient) {
+        let file = Arc::clone(&self.state.cluster_file);
+        file.save(&pd);
+        let (stop, timer) = (self.heartbeat_shutdown(), self.runtime.timer.clone());
+        let updates = select(Box::pin(file.keep_current(pd.clone(), timer)), stop.wait()).map(drop);
+        self.cluster_file = Some(
+            self.runtime
+                .spawner
+                .spawn_dedicated("cluster-file", updates),
+        );
+        if let Some(server) = &self.pd_server
+            && self
+                .runtime
+                .timer
+                .timeout(JOIN_MAX, server.join_if_wanted())
+                .await
+                .is_err()
+        {
+            tracing::warn!(limit = ?JOIN_MAX, "the embedded PD has not joined the group yet");
+        }
+        let control = GrpcControl::new(pd.cluster_id(), self.security.clone(), &self.threads.env());
+        let readiness = Readiness::new(store_id, Arc::new(pd), control, self.runtime.clone());
+        *self.state.standing.lock() = Some(Arc::new(readiness));
     }
 
     fn detector(&self, config: &Config, pd: Arc<dyn PdClient>) -> Detector {
@@ -460,7 +503,7 @@ impl Components {
     fn start_heartbeats<N: NodeEngine>(
         &mut self,
         config: &Config,
-        identity: &Identity,
+        store: Store,
         concurrency: &ConcurrencyManager,
         pd: Arc<dyn PdClient>,
         regions: &N,
@@ -485,7 +528,9 @@ impl Components {
         let controller = self.state.config();
         controller.register(keys, move |config| changed.set(&config.raftstore));
         let heartbeats = Heartbeats {
-            store_id: identity.store_id,
+            store_id: store.get_id(),
+            registered: Some(store),
+            resend_regions: tokio::sync::Notify::new(),
             regions: regions.clone(),
             data_dir: Some(self.data_dir.path().to_owned()),
             capacity: raftstore.capacity.0,
@@ -559,6 +604,10 @@ impl Components {
             cluster_id: identity.cluster_id,
             store_id: identity.store_id,
         };
+        let mut control = Control::of(&storage, &self.runtime, self.leaving.1.clone());
+        control.disk = Some((self.data_dir.path().to_owned(), config.raftstore.capacity.0));
+        control.cluster_file = Some(Arc::clone(&self.state.cluster_file));
+        let control = control.into_handler();
         let service = Service::new(storage, identity, self.runtime.clock.clone());
         let service = self.attach_inboxes(&regions, service)?;
         service.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
@@ -569,6 +618,13 @@ impl Components {
         });
         let listen = |addr, mut more: Vec<ServiceFactory>, threads: &GrpcThreads| -> Result<_> {
             more.push(pessimistic::service(&served_detector));
+            let control = Arc::clone(&control);
+            more.push(Box::new(move || {
+                let control = Arc::clone(&control);
+                cluster_control::service((identity.cluster_id, identity.store_id), move |it| {
+                    control(it)
+                })
+            }));
             if let Some(liveness) = regions.liveness() {
                 let clock = self.runtime.clock.clone();
                 more.push(Box::new(move || {
@@ -675,6 +731,7 @@ impl Components {
     /// Runs the shutdown sequence, skipping components that were never started.
     pub(super) async fn stop(mut self) {
         self.state.serving.store(false, Ordering::Relaxed);
+        self.state.standing.lock().take();
         // The change handlers hold references to the components that are about to stop.
         self.state.config().close();
         self.transfer_leaders().await;
@@ -705,9 +762,9 @@ impl Components {
         if let Some(pd_client) = self.pd_client.take() {
             pd_client.close();
         }
-        if let Some((stop, standby)) = self.pd_standby.take() {
-            drop(stop);
-            self.pd_server = standby.await.ok().flatten();
+        if let Some(updates) = self.cluster_file.take() {
+            // It must not write after the data directory is unlocked.
+            let _ = updates.await;
         }
         if let Some(pd_server) = self.pd_server.take() {
             pd_server.shutdown();

@@ -7,27 +7,26 @@ use std::time::Duration;
 
 use grpcio::{CallOption, ChannelBuilder, Environment};
 use kvproto::kvrpcpb::GetHealthFeedbackRequest;
+use kvproto::metapb::Store;
 use kvproto::tikvpb::TikvClient;
 use security::Security;
-
-use crate::bootstrap::Identity;
 
 /// The delay added to startup if the store's previous address drops packets.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns whether a store with this identity responds at `address`. Must be called before this
+/// Returns whether this very store responds at its address. Must be called before this
 /// node starts listening.
 pub(super) async fn is_running_at(
-    address: &str,
-    identity: &Identity,
+    store: &Store,
+    cluster_id: u64,
     security: &Security,
     env: Arc<Environment>,
 ) -> bool {
     let builder = ChannelBuilder::new(env).use_local_subchannel_pool(true);
-    let client = TikvClient::new(security.channel(builder, address));
+    let client = TikvClient::new(security.channel(builder, store.get_address()));
     let mut request = GetHealthFeedbackRequest::default();
     // Stores of other clusters reject the request.
-    request.mut_context().set_cluster_id(identity.cluster_id);
+    request.mut_context().set_cluster_id(cluster_id);
     let option = CallOption::default().timeout(PROBE_TIMEOUT);
     let Ok(response) = client.get_health_feedback_async_opt(&request, option) else {
         return false;
@@ -35,5 +34,5 @@ pub(super) async fn is_running_at(
     let store_id = response
         .await
         .map(|it| it.get_health_feedback().get_store_id());
-    store_id.is_ok_and(|it| it == identity.store_id)
+    store_id.is_ok_and(|it| it == store.get_id())
 }

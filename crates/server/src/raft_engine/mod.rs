@@ -11,16 +11,16 @@ use kv::DiskStatus;
 use kv::in_memory_locks::LockTableLimits;
 use kvproto::{metapb, pdpb};
 use liveness::Liveness;
-use raft_log_engine::{CachedLog, DiskLog, RaftLog};
+use raft_log_engine::{CachedLog, DiskLog, RaftLog, TimedLog};
 use raftkv::{Inbox, Options, PeerStatus, RaftEngine, SplitConfig, Start};
-use raftstore::{ConsistencyReport, StoreMeta};
+use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
 use service::{RaftInbox, SnapshotInbox};
 
 use self::transport::NodeTransport;
 pub use self::transport::PdSplitIds;
 use crate::config::{Config, RaftEngineConfig};
 use crate::node_engine::{EngineContext, NodeEngine};
-use crate::{Error, Result, consistency, sys};
+use crate::{Error, Result, consistency, metrics, sys};
 
 /// Maximum bytes of queued incoming Raft messages.
 const INBOX_BYTES_MAX: usize = 256 << 20;
@@ -36,6 +36,11 @@ pub fn replicated<E: KvEngine>(context: EngineContext<E>) -> Result<RaftEngine<E
         ..raft_log_engine::Config::default()
     };
     let log = DiskLog::open(&config).map_err(raft_log)?;
+    let log = TimedLog::new(
+        log,
+        context.runtime.clock.clone(),
+        metrics::APPEND_SECONDS.clone(),
+    );
     let cache_bytes = context.config.entry_cache_bytes(sys::cpu_count());
     replicated_on(context, CachedLog::new(log, cache_bytes))
 }
@@ -175,6 +180,17 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
 
     fn leads(&self, region_id: u64) -> bool {
         self.leading(region_id).is_some()
+    }
+
+    fn leader_progress(&self, of: Vec<u64>) -> BoxFuture<'static, Vec<LeaderProgress>> {
+        Box::pin(self.leader_progress(of))
+    }
+
+    fn recover(
+        &self,
+        steps: Vec<RecoveryStep>,
+    ) -> BoxFuture<'static, Option<(Vec<ReplicaReport>, bool)>> {
+        Box::pin(self.recover(steps))
     }
 
     fn check_consistency(

@@ -140,6 +140,7 @@ fn router(shared: Shared) -> Router {
         .route("/config", get(config::get).post(config::post))
         .route("/config/reload", put(config::reload))
         .route("/engine_type", get(pages::engine_type))
+        .route("/recovery", get(pages::recovery))
         .route("/resource_groups", get(pages::resource_groups))
         .route("/log-level", put(config::log_level).post(config::log_level))
         .route("/region/{id}", get(region::region))

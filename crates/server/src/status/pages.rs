@@ -18,10 +18,17 @@ pub(super) async fn status(State(shared): Node) -> Response {
     json(StatusCode::OK, &shared.node.status())
 }
 
+/// `/recovery`
+pub(super) async fn recovery(State(shared): Node) -> Response {
+    json(StatusCode::OK, &shared.node.recovery())
+}
+
 #[derive(Deserialize)]
 struct ReadyParameters {
     /// If present, with any value, the response lists each condition.
     verbose: Option<String>,
+    /// If present, with any value, only the conditions that the server knows itself count.
+    local: Option<String>,
 }
 
 /// `/ready`
@@ -30,7 +37,7 @@ pub(super) async fn ready(State(shared): Node, uri: Uri) -> Response {
         Ok(parameters) => parameters,
         Err(error_response) => return error_response,
     };
-    let conditions = shared.node.readiness();
+    let conditions = shared.node.readiness(parameters.local.is_some()).await;
     let code = if conditions.iter().all(|(_, ready)| *ready) {
         StatusCode::OK
     } else {

@@ -392,7 +392,7 @@ async fn launch(
         match until_ready(
             &mut process,
             addresses.status,
-            "/ready",
+            "/ready?local",
             builder.trust.as_ref(),
         )
         .await?

@@ -1,0 +1,14 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+pub mod extension;
+mod probe;
+mod recovery;
+pub mod rpc;
+pub mod settings;
+mod store;
+
+pub use probe::{Floors, LockWait, Probe, ProbeRequest, RegionGroup, Traffic, id_digest};
+pub use recovery::{Replica, Replicas, Step, WireRegion};
+pub use rpc::{Error, Result};
+pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};

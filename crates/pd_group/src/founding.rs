@@ -1,0 +1,94 @@
+//! Decides which of the empty servers of an initial list founds the cluster. No IO.
+//!
+//! Servers are named by their client URLs, and read each other's votes with `Hello`:
+//!
+//! 1. A server that reaches a majority of the list, all of it empty, votes for the lowest name.
+//!    The vote is on disk before any other server sees it.
+//! 2. A vote moves only to a lower name: a candidate withdraws for a lower one, and a voter
+//!    follows only after its candidate has withdrawn.
+//! 3. A candidate with the votes of a majority founds the cluster, and never withdraws. So its
+//!    voters stay with it even while it is down, and no second majority can form.
+//!
+//! A wiped member of an existing cluster is no majority. It waits for the others, and joins them.
+
+/// What an empty server does next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Decision<'a> {
+    Wait,
+    Vote(&'a str),
+    Found,
+}
+
+/// `empty` has the name and the vote of every empty server that responds, `me` included. `listed`
+/// is the number of servers in the list.
+pub(crate) fn decide<'a>(
+    me: &str,
+    empty: &[(&'a str, Option<&'a str>)],
+    listed: usize,
+) -> Decision<'a> {
+    let vote_of = |name: &str| {
+        empty
+            .iter()
+            .find(|(it, _)| *it == name)
+            .and_then(|(_, vote)| *vote)
+    };
+    let is_majority = |count: usize| count * 2 > listed;
+    let candidates = empty.iter().filter(|(name, vote)| *vote == Some(name));
+    let next = match vote_of(me) {
+        None => empty
+            .iter()
+            .map(|(name, _)| *name)
+            .min()
+            .filter(|_| is_majority(empty.len())),
+        Some(vote) if vote != me => vote_of(vote).filter(|theirs| *theirs < vote),
+        Some(_) if is_majority(empty.iter().filter(|(_, it)| *it == Some(me)).count()) => {
+            return Decision::Found;
+        }
+        Some(_) => candidates
+            .map(|(name, _)| *name)
+            .min()
+            .filter(|name| *name < me),
+    };
+    next.map_or(Decision::Wait, Decision::Vote)
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::Rng;
+
+    use super::*;
+
+    #[test]
+    fn exactly_one_server_founds_whatever_each_can_reach() {
+        const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+        for seed in 0..2_000 {
+            let rng = Rng::from_seed(seed);
+            let listed = 1 + rng.below(5) as usize;
+            let (mut votes, mut founders) = (vec![None; listed], Vec::new());
+            for step in 0..200 {
+                let me = rng.below(listed as u64) as usize;
+                // A founder is not empty, and here it is unreachable too. The links heal later.
+                let is_seen = |it: &usize| {
+                    !founders.contains(it) && (*it == me || step > 60 || rng.chance(1, 2))
+                };
+                let seen: Vec<_> = (0..listed)
+                    .filter(is_seen)
+                    .map(|it| (NAMES[it], votes[it]))
+                    .collect();
+                match decide(NAMES[me], &seen, listed) {
+                    _ if founders.contains(&me) => {}
+                    Decision::Wait => {}
+                    Decision::Vote(name) => votes[me] = Some(name),
+                    Decision::Found => founders.push(me),
+                }
+            }
+            assert_eq!(founders.len(), 1, "seed {seed}: {votes:?}");
+        }
+    }
+
+    #[test]
+    fn a_wiped_member_alone_founds_nothing() {
+        assert_eq!(decide("a", &[("a", None)], 3), Decision::Wait);
+        assert_eq!(decide("a", &[("a", Some("a"))], 2), Decision::Wait);
+    }
+}

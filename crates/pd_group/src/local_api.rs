@@ -1,0 +1,157 @@
+//! What every PD server serves itself, in any role and without a leader: `Hello`, its own state,
+//! and the request that forces a new cluster.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{get, post};
+use cluster_control::Floors;
+use engine_traits::KvEngine;
+use futures::channel::oneshot;
+use futures::future::{FutureExt as _, ready};
+use kvproto::metapb::Store;
+use pd::meta_store::{EngineMetaStore, MetaStore as _};
+use pd::{Error, Result};
+use protobuf::Message as _;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::hello::{self, Hello};
+use crate::roster::Roster;
+use crate::running::Force;
+use crate::{force, records};
+
+pub(crate) fn hello_service<E: KvEngine>(roster: &Arc<Roster<E>>) -> grpcio::Service {
+    // gRPC may keep a handler after its server has ended, and the roster keeps the engine open.
+    let roster = Arc::downgrade(roster);
+    cluster_control::rpc::service(hello::PATH, move |theirs: Hello| {
+        let ours = roster.upgrade().map(|it| it.respond(&theirs));
+        ready(ours.ok_or_else(|| "the server is changing its role".to_owned())).boxed()
+    })
+}
+
+pub(crate) fn routes<E: KvEngine>(roster: &Arc<Roster<E>>) -> Router {
+    let show =
+        |State(roster): State<Arc<Roster<E>>>| async move { respond(describe(&roster).await) };
+    let force = |State(roster): State<Arc<Roster<E>>>, body: Bytes| async move {
+        respond(force_new_cluster(&roster, &body).await)
+    };
+    Router::new()
+        .route("/pd/api/v1/member/self", get(show))
+        .route("/pd/api/v1/admin/unsafe/force-new-cluster", post(force))
+        .with_state(Arc::clone(roster))
+}
+
+fn respond(result: Result<Value>) -> Response {
+    match result {
+        Ok(value) => axum::Json(value).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, axum::Json(error.to_string())).into_response(),
+    }
+}
+
+/// Returns the server's copy of the metadata, which is empty if it has none.
+fn metadata<E: KvEngine>(engine: &E) -> Result<EngineMetaStore<E>> {
+    Ok(match force::has_replica(engine)? {
+        true => records::store(engine),
+        false => EngineMetaStore::new(engine.clone()),
+    })
+}
+
+async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
+    let metadata = metadata(roster.engine())?;
+    let stores = metadata.scan(b"store/")?.into_iter();
+    let stores = stores.filter_map(|(_, value)| Store::parse_from_bytes(&value).ok());
+    let stores =
+        stores.filter(|it| !pd::stores::is_gone(it) && !it.get_status_address().is_empty());
+    let status = roster.status().await;
+    Ok(json!({
+        "cluster-id": roster.identity.cluster_id,
+        "member-id": roster.identity.member_id,
+        "name": roster.me().get_name(),
+        "has-leader": roster.is_serving() || roster.serving_leader().await.is_some(),
+        "has-metadata": pd::restore::is_bootstrapped(&metadata)?,
+        "log": status.map_or((0, 0), |it| (it.hard_state.commit, it.log.1)),
+        "floors": pd::restore::stored_floors(&metadata)?.max(roster.local.floors()),
+        "member-urls": roster.member_urls(),
+        "status-addresses": stores.map(|mut it| it.take_status_address()).collect::<Vec<_>>(),
+    }))
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+struct Wanted {
+    cluster_id: u64,
+    floors: Floors,
+}
+
+/// Fails if the cluster of this server has a PD leader, or can elect one.
+pub(crate) async fn check_quorum_is_lost<E: KvEngine>(roster: &Roster<E>) -> Result<()> {
+    let responses = roster.greet(&roster.local.seeds()).await;
+    let (members, cluster_id) = (roster.members()?, roster.identity.cluster_id);
+    let hellos: Vec<_> = responses
+        .values()
+        .flatten()
+        .filter(|it| it.cluster_id == cluster_id)
+        .collect();
+    let voters = force::voters(roster.engine())?;
+    let runs = |id: &&u64| {
+        let url = members
+            .iter()
+            .find(|it| it.get_member_id() == **id)
+            .and_then(|it| it.get_client_urls().first());
+        let is_earlier_version = url.and_then(|it| responses.get(it))
+            == Some(&Err(cluster_control::Error::Unimplemented));
+        **id == roster.identity.member_id
+            || is_earlier_version
+            || hellos.iter().any(|it| it.member_id == **id)
+    };
+    let has_quorum = voters.len() > 1 && voters.iter().filter(runs).count() * 2 > voters.len();
+    match has_quorum || hellos.iter().any(|it| it.leads_in.is_some()) {
+        true => Err(Error::Refused(
+            "cannot force a new cluster: a quorum of the PD members is running; to drop a lost one, run: tikv-ctl members remove NAME".to_owned(),
+        )),
+        false => Ok(()),
+    }
+}
+
+async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Result<Value> {
+    let Wanted { cluster_id, floors } = serde_json::from_slice(body)
+        .map_err(|error| Error::InvalidArgument(format!("invalid JSON: {error}")))?;
+    let metadata = metadata(roster.engine())?;
+    let (ours, has_metadata) = (
+        roster.identity.cluster_id,
+        pd::restore::is_bootstrapped(&metadata)?,
+    );
+    // A new standalone PD has drawn an id that no store knows yet.
+    let is_new =
+        !has_metadata && (ours == 0 || roster.is_serving()) && roster.local.store_id().is_none();
+    if cluster_id == 0 || (cluster_id != ours && !is_new) {
+        return Err(Error::Refused(format!(
+            "this server belongs to cluster {ours}, not to cluster {cluster_id}"
+        )));
+    }
+    if has_metadata && roster.is_serving() {
+        return Err(Error::Refused(
+            "cannot force a new cluster: this server is the PD leader".to_owned(),
+        ));
+    }
+    if is_new && roster.members()?.len() > 1 {
+        let text = "cannot restore a cluster into a PD group: start one pd-server alone, and let the others join afterwards";
+        return Err(Error::Refused(text.to_owned()));
+    }
+    check_quorum_is_lost(roster).await?;
+    // Rejects floors that are out of range, while nothing has changed yet.
+    pd::restore::plan(&metadata, cluster_id, floors, 0)?;
+    let (done, result) = oneshot::channel();
+    roster.local.request_force(Force {
+        cluster_id,
+        floors,
+        done,
+    });
+    result.await.map_err(|_| Error::Stopped)?;
+    Ok(json!("This server is now the only PD member."))
+}

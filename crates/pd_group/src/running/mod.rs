@@ -1,0 +1,454 @@
+//! The life cycle of a PD server. Its metadata decides its role, and its client port stays open
+//! while the handlers behind it change (`pd::Port`):
+//!
+//! - Without metadata it looks for its cluster, or founds one (`waiting`).
+//! - A founder runs standalone, with nothing replicated, until another server joins (`standalone`).
+//! - From then on it is a member of a Raft group (`membership`).
+//! - A removed member exits, or if it is embedded, starts over without metadata.
+//! - A forced new cluster makes a server of any role standalone.
+
+mod membership;
+mod standalone;
+mod waiting;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cluster_control::Floors;
+use engine_traits::KvEngine;
+use futures::channel::oneshot;
+use futures::future::{Either, FutureExt as _, select};
+use grpcio::Environment;
+use kvproto::pdpb;
+use parking_lot::Mutex;
+use pd::{Backend, Error, PdConfig, PdInstance, Port, Result, member_info};
+use runtime::{Runtime, Shutdown};
+use tokio::sync::{Notify, watch};
+
+use crate::channels::{Channels, address};
+use crate::directory::{self, Identity, file_error};
+use crate::follower::Follower;
+use crate::removed::REMOVED;
+use crate::roster::Roster;
+use crate::server::{Host, NOT_A_MEMBER, Options, Startup};
+use crate::settings::OnlineSettings;
+use crate::{force, local_api, records, startup_checks};
+
+/// A disk is almost full with less than this free, and less than a fifth of its capacity.
+const FREE_BYTES_MIN: u64 = 160 << 20;
+
+/// An operator's request to force a new cluster.
+pub(crate) struct Force {
+    pub(crate) cluster_id: u64,
+    pub(crate) floors: Floors,
+    pub(crate) done: oneshot::Sender<()>,
+}
+
+/// The state of a PD server that outlives its roles.
+pub(crate) struct Local {
+    pub(crate) nonce: u64,
+    pub(crate) runtime: Runtime,
+    pub(crate) channels: Arc<Channels>,
+    /// See `founding`.
+    pub(crate) vote: Mutex<Option<String>>,
+    host: Option<Arc<dyn Host>>,
+    /// The URLs of `join` and `initial-cluster`.
+    configured: Vec<String>,
+    is_low_on_space: AtomicBool,
+    force: Mutex<Option<Force>>,
+    forced: Notify,
+    /// Whether the host lets this server become a member.
+    is_admitted: watch::Sender<bool>,
+    /// Whether the server is a member, or has found since its admission that it is not wanted.
+    is_settled: watch::Sender<bool>,
+}
+
+impl Local {
+    fn new(
+        runtime: &Runtime,
+        channels: Channels,
+        host: Option<Arc<dyn Host>>,
+        configured: Vec<String>,
+    ) -> Arc<Local> {
+        Arc::new(Local {
+            nonce: runtime.rng.u64(),
+            runtime: runtime.clone(),
+            channels: Arc::new(channels),
+            vote: Mutex::default(),
+            host,
+            configured,
+            is_low_on_space: AtomicBool::new(false),
+            force: Mutex::default(),
+            forced: Notify::new(),
+            is_admitted: watch::Sender::new(false),
+            is_settled: watch::Sender::new(false),
+        })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn detached(runtime: &Runtime) -> Arc<Local> {
+        Local::new(runtime, Channels::detached(), None, Vec::new())
+    }
+
+    pub(crate) fn is_embedded(&self) -> bool {
+        self.host.is_some()
+    }
+
+    pub(crate) fn store_id(&self) -> Option<u64> {
+        Some(self.host.as_ref()?.identity()?.1)
+    }
+
+    fn host_cluster_id(&self) -> Option<u64> {
+        Some(self.host.as_ref()?.identity()?.0)
+    }
+
+    pub(crate) fn floors(&self) -> Floors {
+        self.host.as_ref().map(|it| it.floors()).unwrap_or_default()
+    }
+
+    /// Returns the configured URLs of other servers, and those that the host remembers.
+    pub(crate) fn seeds(&self) -> Vec<String> {
+        let remembered = self.host.iter().flat_map(|it| it.pd_urls());
+        self.configured.iter().cloned().chain(remembered).collect()
+    }
+
+    pub(crate) fn is_low_on_space(&self) -> bool {
+        self.is_low_on_space.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn request_force(&self, force: Force) {
+        *self.force.lock() = Some(force);
+        self.forced.notify_one();
+    }
+
+    pub(crate) async fn admit(&self) {
+        self.is_admitted.send_replace(true);
+        // The sender is a field of `self`, so waiting cannot fail.
+        let _ = self.is_settled.subscribe().wait_for(|it| *it).await;
+    }
+}
+
+/// What a server knows when it has started.
+pub(crate) struct Started {
+    pub(crate) cluster_id: u64,
+    pub(crate) client_urls: Vec<String>,
+    pub(crate) member_urls: Vec<String>,
+}
+
+/// Why a role ends.
+enum Exit {
+    Stop,
+    /// The metadata has changed, and with it the role.
+    NextRole,
+    /// The group has removed or rejected this member, for this reason.
+    Rejected(String),
+    Force(Force),
+}
+
+pub(crate) struct Running<E> {
+    options: Options<E>,
+    startup: Startup,
+    env: Arc<Environment>,
+    runtime: Runtime,
+    pub(crate) local: Arc<Local>,
+    pub(crate) settings: OnlineSettings,
+    /// The client port. A standalone PD opens it only when it is ready to serve.
+    port: Option<Port>,
+    /// The port for other members.
+    peers: Option<Port>,
+    stop: Shutdown,
+    /// Receives the result of the start.
+    started: Option<oneshot::Sender<Result<Started>>>,
+    /// The members that the server has known in its last role.
+    member_urls: Vec<String>,
+}
+
+impl<E: KvEngine> Running<E> {
+    pub(crate) fn new(
+        options: Options<E>,
+        startup: Startup,
+        env: Arc<Environment>,
+        runtime: &Runtime,
+        (stop, started): (Shutdown, oneshot::Sender<Result<Started>>),
+    ) -> Self {
+        let channels = Channels::new(&env, options.config.security.clone());
+        let configured = [&options.join[..], &startup.initial_cluster].concat();
+        Running {
+            local: Local::new(runtime, channels, startup.host.clone(), configured),
+            settings: OnlineSettings::default(),
+            port: None,
+            peers: None,
+            options,
+            startup,
+            env,
+            runtime: runtime.clone(),
+            stop,
+            started: Some(started),
+            member_urls: Vec::new(),
+        }
+    }
+
+    pub(crate) async fn run(mut self) {
+        let ended = self.run_roles().await;
+        self.close_ports().await;
+        self.local.is_settled.send_replace(true);
+        let Err(error) = ended else {
+            tracing::info!("PD server stopped");
+            return;
+        };
+        match self.started.take() {
+            Some(started) => drop(started.send(Err(error))),
+            None => (self.options.config.on_fatal)(&error.to_string()),
+        }
+    }
+
+    async fn run_roles(&mut self) -> Result<()> {
+        let engine = self.options.engine.clone();
+        if let Some(identity) = directory::identity(&engine)? {
+            startup_checks::reject_copy(&engine, identity, &self.local.channels).await?;
+        }
+        self.force_at_start().await?;
+        loop {
+            let exit = match directory::identity(&engine)? {
+                Some(identity) => self.run_as_member(identity).await?,
+                None if directory::is_new(&engine)? => self.run_without_metadata().await?,
+                None => self.run_standalone().await?,
+            };
+            match exit {
+                Exit::Stop => return Ok(()),
+                Exit::NextRole => {}
+                Exit::Force(Force {
+                    cluster_id,
+                    floors,
+                    done,
+                }) => {
+                    self.force(cluster_id, floors)?;
+                    // The operator may have disconnected.
+                    let _ = done.send(());
+                }
+                Exit::Rejected(reason) if self.local.is_embedded() => {
+                    tracing::info!(reason, "continuing without a PD member");
+                    directory::wipe(&engine)?;
+                    directory::remove_folder(&self.options.folder)?;
+                    self.local.is_settled.send_replace(true);
+                }
+                Exit::Rejected(reason) => {
+                    // A server that never was a member may try again with other options.
+                    if !reason.contains(REMOVED) && !force::has_replica(&engine)? {
+                        directory::wipe(&engine)?;
+                    }
+                    return Err(Error::Refused(format!("{NOT_A_MEMBER}: {reason}")));
+                }
+            }
+        }
+    }
+
+    /// Returns the path of a small file beside the member's folder.
+    fn file(&self, extension: &str) -> PathBuf {
+        self.options.folder.with_extension(extension)
+    }
+
+    /// Handles `force-new-cluster`. The flag acts once, because it tends to stay in a unit file,
+    /// where it would split the group at every restart.
+    async fn force_at_start(&mut self) -> Result<()> {
+        let (marker, engine) = (self.file("forced"), &self.options.engine);
+        if !self.startup.force_new_cluster {
+            // It rarely exists.
+            let _ = std::fs::remove_file(marker);
+            return Ok(());
+        }
+        let identity = directory::identity(engine)?;
+        if marker.exists() || (identity.is_none() && !directory::is_new(engine)?) {
+            tracing::warn!(
+                "force-new-cluster has no effect: it was applied before, or this PD is alone already; remove it"
+            );
+            return Ok(());
+        }
+        let member = identity.filter(|_| force::has_replica(engine) == Ok(true));
+        let host = self.local.host_cluster_id().map(|cluster_id| Identity {
+            cluster_id,
+            member_id: 0,
+        });
+        let identity = member.or(host).ok_or_else(|| {
+            let text = "force-new-cluster needs the data directory of a member; if no PD data is left, start a new PD without it and run: tikv-ctl recover";
+            Error::Refused(text.to_owned())
+        })?;
+        local_api::check_quorum_is_lost(&*self.roster(identity)?).await?;
+        self.force(identity.cluster_id, Floors::default())?;
+        std::fs::write(&marker, "").map_err(|error| file_error(&marker, &error))
+    }
+
+    fn force(&self, cluster_id: u64, floors: Floors) -> Result<()> {
+        let known = (cluster_id, floors.max(self.local.floors()));
+        force::new_cluster(
+            &self.options.engine,
+            &self.options.folder,
+            known,
+            &self.runtime,
+        )
+    }
+
+    /// Runs `work` until it ends, the server stops, or an operator forces a new cluster.
+    async fn unless_interrupted<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> std::result::Result<T, Exit> {
+        let forced = async {
+            loop {
+                self.local.forced.notified().await;
+                if let Some(force) = self.local.force.lock().take() {
+                    return Exit::Force(force);
+                }
+            }
+        };
+        let interrupted = select(self.stop.wait().map(|()| Exit::Stop), Box::pin(forced));
+        match select(interrupted, Box::pin(work)).await {
+            Either::Left((exit, _)) => Err(exit.factor_first().0),
+            Either::Right((output, _)) => Ok(output),
+        }
+    }
+
+    /// Returns a roster in which this server has the addresses of its open ports.
+    fn roster(&self, identity: Identity) -> Result<Arc<Roster<E>>> {
+        let roster = Roster::new(identity, self.options.engine.clone(), &self.local);
+        roster.set_me(self.member_info(identity.member_id)?);
+        Ok(roster)
+    }
+
+    fn member_info(&self, member_id: u64) -> Result<pdpb::Member> {
+        let (config, engine) = (&self.options.config, &self.options.engine);
+        let urls = self.port.as_ref().map_or(&[][..], Port::client_urls);
+        let mut me = member_info(config, member_id, urls);
+        if let Some(peers) = &self.peers {
+            me.set_peer_urls(peers.client_urls().to_vec().into());
+        }
+        // A member keeps its name, except that an embedded one is named after its current address.
+        let recorded = records::of(engine, member_id)?.map(|mut it| it.take_name());
+        let is_first = self.local.configured.is_empty()
+            && directory::identity(engine)?.is_none()
+            && member_id != 0;
+        let is_unnamed = self.local.is_embedded() && config.name == PdConfig::default().name;
+        match (recorded, urls.first().filter(|_| is_unnamed && !is_first)) {
+            (Some(name), url) if url.is_none() || !name.starts_with("pd-") => me.set_name(name),
+            (_, Some(url)) => me.set_name(format!("pd-{}", address(url))),
+            (_, None) => {}
+        }
+        Ok(me)
+    }
+
+    fn follow(&self, roster: &Arc<Roster<E>>) -> Result<()> {
+        let follower = Follower {
+            roster: Arc::clone(roster),
+            channels: Arc::clone(&self.local.channels),
+            timer: self.runtime.timer.clone(),
+        };
+        if self.port.is_some() {
+            self.install(
+                follower.open(&self.options.config, Arc::clone(&self.env))?,
+                roster,
+            );
+        }
+        Ok(())
+    }
+
+    /// Installs new handlers on the client port.
+    fn install(&self, handlers: Backend, roster: &Arc<Roster<E>>) {
+        self.replace_handlers(
+            self.port.as_ref(),
+            handlers.with_routes(local_api::routes(roster)),
+        );
+    }
+
+    /// Calls to the previous handlers get time to finish.
+    fn replace_handlers(&self, port: Option<&Port>, handlers: Backend) {
+        if let Some(last) = port.and_then(|port| port.put(handlers)) {
+            let timer = self.runtime.timer.clone();
+            drop(
+                self.runtime
+                    .spawner
+                    .spawn(async move { last.end(&timer).await }),
+            );
+        }
+    }
+
+    /// Opens the client port, unless it is open already.
+    fn open_for_clients(&mut self) -> Result<()> {
+        if self.port.is_none() {
+            self.port = Some(Port::open(&self.options.config, &self.runtime)?);
+        }
+        Ok(())
+    }
+
+    /// Opens the peer port, unless it is open already.
+    fn open_for_members(&mut self) -> Result<()> {
+        if self.peers.is_none() {
+            let config = PdConfig {
+                client_urls: self.options.listen_peer_urls.clone(),
+                advertise_client_urls: self.options.config.peer_urls.clone(),
+                ..self.options.config.clone()
+            };
+            self.peers = Some(Port::open(&config, &self.runtime)?);
+        }
+        Ok(())
+    }
+
+    /// Closes both ports at once: while a former leader serves, it returns itself to clients that
+    /// look for the new leader.
+    async fn close_ports(&mut self) {
+        let ports = [self.port.take(), self.peers.take()];
+        futures::future::join_all(ports.iter().flatten().map(Port::close)).await;
+    }
+
+    /// Applies this server's settings to a PD instance that is about to serve.
+    async fn configure(&self, instance: &Arc<PdInstance>) -> Result<()> {
+        self.settings.set_instance(instance);
+        let ignored = instance
+            .configure_new_cluster(self.startup.settings.clone())
+            .await?;
+        if !ignored.is_empty() {
+            tracing::warn!(
+                ?ignored,
+                "the configuration file applies only to a new cluster, whose settings differ; change them with pd-ctl config set"
+            );
+        }
+        Ok(())
+    }
+
+    fn check_disk(&self) {
+        if let Ok(disk) = rustix::fs::statvfs(&self.options.folder) {
+            let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+            let is_low = bytes(disk.f_bavail) < FREE_BYTES_MIN.min(bytes(disk.f_blocks) / 5);
+            self.local.is_low_on_space.store(is_low, Ordering::Relaxed);
+        }
+    }
+
+    fn report_started(&mut self, roster: &Roster<E>) {
+        let Some(report) = self.started.take() else {
+            return;
+        };
+        let Identity {
+            cluster_id,
+            member_id,
+        } = roster.identity;
+        let client_urls: Vec<String> = roster.me().take_client_urls().into();
+        tracing::info!(cluster_id, member_id, urls = ?client_urls, "PD server started");
+        let member_urls = roster.member_urls();
+        // The caller may have given up.
+        let _ = report.send(Ok(Started {
+            cluster_id,
+            client_urls,
+            member_urls,
+        }));
+        if !self.options.join.is_empty() {
+            let (join, timer) = (self.options.join.clone(), self.runtime.timer.clone());
+            let channels = Arc::clone(&self.local.channels);
+            let check = startup_checks::warn_if_other_cluster(cluster_id, join, channels, timer);
+            drop(
+                self.runtime
+                    .spawner
+                    .spawn(select(Box::pin(check), self.stop.wait()).map(drop)),
+            );
+        }
+    }
+}

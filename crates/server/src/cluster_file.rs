@@ -1,0 +1,132 @@
+//! `cluster.json` in the data directory: what a store remembers of its cluster's PD.
+//!
+//! With the addresses, a server finds PD after the servers on its command line have been replaced.
+//! With the floors, a PD that has lost all its data allocates no id or timestamp twice. The file is
+//! a hint: a server starts without it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_control::Floors;
+use cluster_control::extension::{Extension as _, StoreProfile};
+use parking_lot::Mutex;
+use pd_client::{PdClient as _, RpcClient};
+use runtime::Timer;
+use serde::{Deserialize, Serialize};
+
+use crate::format_mark::replace_file;
+
+const NAME: &str = "cluster.json";
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Every so many refreshes read the list of all stores.
+const STORES_EVERY: u64 = 10;
+
+/// The file is not rewritten for less progress of the TSO than this.
+const TSO_STEP_MS: u64 = 60_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Contents {
+    /// The client URLs of the PD members.
+    members: BTreeSet<String>,
+    /// The client URLs of the servers that can run a member.
+    hosts: BTreeSet<String>,
+    floors: Floors,
+}
+
+pub(crate) struct ClusterFile {
+    dir: PathBuf,
+    /// The cluster id and the store id, from the key-value engine.
+    identity: Mutex<Option<(u64, u64)>>,
+    current: Mutex<Contents>,
+    saved: Mutex<Contents>,
+}
+
+impl ClusterFile {
+    pub(crate) fn new(dir: &Path) -> ClusterFile {
+        ClusterFile {
+            dir: dir.to_owned(),
+            identity: Mutex::default(),
+            current: Mutex::default(),
+            saved: Mutex::default(),
+        }
+    }
+
+    /// Reads the file. An empty store must not call this: a leftover file is not about its cluster.
+    pub(crate) fn load(&self) {
+        let Ok(bytes) = std::fs::read(self.dir.join(NAME)) else {
+            return;
+        };
+        match serde_json::from_slice::<Contents>(&bytes) {
+            Ok(contents) => {
+                (*self.current.lock(), *self.saved.lock()) = (contents.clone(), contents)
+            }
+            Err(error) => {
+                tracing::warn!(%error, file = NAME, "ignoring the remembered PD addresses")
+            }
+        }
+    }
+
+    pub(crate) fn set_identity(&self, cluster_id: u64, store_id: u64) {
+        *self.identity.lock() = Some((cluster_id, store_id));
+    }
+
+    pub(crate) fn raise(&self, floors: Floors) {
+        let mut current = self.current.lock();
+        current.floors = current.floors.max(floors);
+    }
+
+    /// Updates the addresses of the members, and writes the file if it has changed.
+    pub(crate) fn save(&self, pd: &RpcClient) {
+        let members = pd.members().take_members().into_iter();
+        self.current.lock().members = members.flat_map(|mut it| it.take_client_urls()).collect();
+        let (current, mut saved) = (self.current.lock().clone(), self.saved.lock());
+        let mut compared = current.clone();
+        if current.floors.tso_ms < saved.floors.tso_ms + TSO_STEP_MS {
+            compared.floors.tso_ms = saved.floors.tso_ms;
+        }
+        if compared == *saved {
+            return;
+        }
+        let text = serde_json::to_string_pretty(&current).unwrap_or_default();
+        match replace_file(&self.dir, NAME, &text) {
+            Ok(()) => *saved = current,
+            // The disk watch reports a full disk.
+            Err(error) => tracing::debug!(%error, file = NAME, "failed to write the PD addresses"),
+        }
+    }
+
+    /// Keeps the file up to date. It blocks on disk IO and never completes.
+    pub(crate) async fn keep_current(self: Arc<Self>, pd: RpcClient, timer: Timer) {
+        for round in 0.. {
+            if round % STORES_EVERY == 1
+                && let Ok(stores) = pd.get_all_stores(true).await
+            {
+                let profiles = stores.iter().filter_map(StoreProfile::of);
+                self.current.lock().hosts = profiles.flat_map(|it| it.pd_urls).collect();
+            }
+            self.save(&pd);
+            timer.sleep(REFRESH_INTERVAL).await;
+        }
+    }
+}
+
+impl pd_group::Host for ClusterFile {
+    fn identity(&self) -> Option<(u64, u64)> {
+        *self.identity.lock()
+    }
+
+    fn floors(&self) -> Floors {
+        self.current.lock().floors
+    }
+
+    fn pd_urls(&self) -> Vec<String> {
+        let current = self.current.lock();
+        let others = current.hosts.difference(&current.members);
+        current.members.iter().chain(others).cloned().collect()
+    }
+}
