@@ -21,7 +21,7 @@ pub(crate) const SERVERS: usize = 3;
 /// Raft logs are compacted early, so that a replica that was down for a while needs a snapshot.
 /// Pessimistic locks are persisted, because `tikv-client` cannot roll back the in-memory locks of a
 /// dead transaction.
-const CONFIG: &str =
+pub(crate) const CONFIG: &str =
     "[pessimistic-txn]\nin-memory = false\n[raftstore]\nraft-log-gc-count-limit = 200\n";
 /// The thread pools of each server: those that suit this machine, and those of larger ones.
 const POOLS: [&str; SERVERS] = [

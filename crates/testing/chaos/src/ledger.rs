@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const WRITERS: usize = 3;
 /// Key prefixes that lie in different regions.
 const PREFIXES: [&str; 4] = ["a", "f", "m", "t"];
-/// Time between two writes of one writer.
+/// The default time between two writes of one writer.
 const PAUSE: Duration = Duration::from_millis(10);
 /// A writer reconnects after this time, instead of waiting for the client's own retries.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,22 +24,40 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const READ_BATCH: usize = 256;
 
 /// The numbers of the acknowledged writes.
-#[derive(Default)]
 pub(crate) struct Ledger {
+    /// Time between two writes of one writer.
+    pause: Duration,
     next: AtomicU64,
     acknowledged: Mutex<Vec<u64>>,
 }
 
+fn prefix(number: u64) -> &'static str {
+    PREFIXES[number as usize % PREFIXES.len()]
+}
+
 fn key(number: u64) -> String {
-    let prefix = PREFIXES[number as usize % PREFIXES.len()];
-    format!("{prefix}/ledger/{number:08}")
+    format!("{}/ledger/{number:08}", prefix(number))
 }
 
 fn value(number: u64) -> Vec<u8> {
     format!("{number:08}").repeat(256).into_bytes()
 }
 
+impl Default for Ledger {
+    fn default() -> Ledger {
+        Ledger::new(PAUSE)
+    }
+}
+
 impl Ledger {
+    pub(crate) fn new(pause: Duration) -> Ledger {
+        Ledger {
+            pause,
+            next: AtomicU64::default(),
+            acknowledged: Mutex::default(),
+        }
+    }
+
     /// Starts the writers. They stop when the returned set is dropped.
     pub(crate) fn start(self: &Arc<Ledger>, pd_endpoints: &[String]) -> JoinSet<()> {
         let writers = (0..WRITERS).map(|_| self.clone().write_forever(pd_endpoints.to_vec()));
@@ -49,7 +67,7 @@ impl Ledger {
     async fn write_forever(self: Arc<Ledger>, pd_endpoints: Vec<String>) {
         let mut client = None;
         loop {
-            let _ = timeout(PAUSE, pending::<()>()).await;
+            let _ = timeout(self.pause, pending::<()>()).await;
             let written = timeout(WRITE_TIMEOUT, self.write(&mut client, &pd_endpoints)).await;
             if !matches!(written, Ok(Ok(()))) {
                 client = None;
@@ -75,6 +93,19 @@ impl Ledger {
     /// Returns the number of acknowledged writes.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged.lock().len() as u64
+    }
+
+    /// Returns the number of the next write.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.next.load(Ordering::Relaxed)
+    }
+
+    /// Returns a key prefix under which no write numbered `first` or later is acknowledged.
+    pub(crate) fn stalled_prefix(&self, first: u64) -> Option<&'static str> {
+        let acknowledged = self.acknowledged.lock();
+        let recent = || acknowledged.iter().filter(|number| **number >= first);
+        let is_stalled = |it: &&str| !recent().any(|number| prefix(*number) == *it);
+        PREFIXES.into_iter().find(is_stalled)
     }
 
     /// Fails unless the current leaders have every acknowledged write.

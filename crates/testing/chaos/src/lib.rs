@@ -26,6 +26,7 @@ mod ledger;
 mod links;
 mod lists;
 mod logical_clock;
+mod operator;
 mod page_cache;
 mod power_losses;
 mod registers;
@@ -37,8 +38,10 @@ use cluster::{Cluster, SERVERS};
 pub use deprecated::*;
 pub use faults::Fault;
 use faults::FaultInjector;
+pub use operator::{OperatorPlan, OperatorReport, run_operator};
 pub use power_losses::{PowerLossPlan, PowerLossReport, run_power_losses};
 pub use slow_disk::SlowDisk;
+pub use work::Load;
 use work::{Count, Kind, Workload};
 
 /// Interval at which the cluster is polled.

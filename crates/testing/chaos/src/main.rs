@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use chaos::{Plan, PowerLossPlan, run, run_power_losses};
+use chaos::{Load, OperatorPlan, Plan, PowerLossPlan, run, run_operator, run_power_losses};
 use clap::Parser;
 
 /// Start three servers and inject faults into them under client load.
@@ -23,6 +23,13 @@ struct Arguments {
     /// Inject only power losses, this many, into clusters that grow from one server to three.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["minutes", "keep_majority"])]
     power_losses: Option<u64>,
+    /// Instead of injecting faults, join, wipe, re-address, misconfigure, decommission and restart
+    /// servers. Every kind of step runs at least once, even with `--minutes 0`.
+    #[arg(long, conflicts_with_all = ["power_losses", "keep_majority"])]
+    operator: bool,
+    /// Run fewer and slower clients, for a debug build or a busy machine.
+    #[arg(long, requires = "operator")]
+    light_load: bool,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -31,11 +38,18 @@ fn main() -> anyhow::Result<ExitCode> {
         minutes,
         keep_majority,
         power_losses,
+        operator,
+        light_load,
     } = Arguments::parse();
     let plan = Plan {
         seed,
         length: Duration::from_secs(60 * minutes),
         keep_majority,
+    };
+    let operator_plan = OperatorPlan {
+        seed,
+        length: plan.length,
+        load: if light_load { Load::Light } else { Load::Full },
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -46,6 +60,7 @@ fn main() -> anyhow::Result<ExitCode> {
             Some(count) => run_power_losses(&PowerLossPlan { seed, count }, &log)
                 .await?
                 .to_string(),
+            None if operator => run_operator(&operator_plan, &log).await?.to_string(),
             None => run(&plan, &log).await?.to_string(),
         })
     };

@@ -35,6 +35,32 @@ const CLEAN_ATTEMPTS: usize = 20;
 /// Pause between two operations: the checkers' cost is quadratic in the number of transactions.
 const PAUSE_MS: std::ops::Range<u64> = 10..60;
 
+/// How hard the clients work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// The load of the fault campaigns.
+    Full,
+    /// Half of the clients, with longer pauses, for a debug build or a busy machine.
+    Light,
+}
+
+impl Load {
+    /// Returns the factor by which the pause between two operations is stretched.
+    pub(crate) fn pause_factor(self) -> u32 {
+        match self {
+            Load::Full => 1,
+            Load::Light => 5,
+        }
+    }
+
+    fn tasks(self, at_full_load: usize) -> usize {
+        match self {
+            Load::Full => at_full_load,
+            Load::Light => at_full_load.div_ceil(2),
+        }
+    }
+}
+
 /// The kinds of client operations. Each kind runs in its own tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -99,24 +125,28 @@ struct Counted {
 }
 
 struct Clients {
+    pd_endpoints: Vec<String>,
     raw: RawClient,
     transactional: TransactionClient,
 }
 
 impl Clients {
-    async fn connect(pd_endpoints: &[String]) -> tikv_client::Result<Clients> {
+    async fn connect(pd_endpoints: Vec<String>) -> tikv_client::Result<Clients> {
         let config = Config::default().with_timeout(REQUEST_TIMEOUT);
         Ok(Clients {
-            raw: RawClient::new_with_config(pd_endpoints.to_vec(), config.clone()).await?,
-            transactional: TransactionClient::new_with_config(pd_endpoints.to_vec(), config)
-                .await?,
+            raw: RawClient::new_with_config(pd_endpoints.clone(), config.clone()).await?,
+            transactional: TransactionClient::new_with_config(pd_endpoints.clone(), config).await?,
+            pd_endpoints,
         })
     }
 }
 
 /// The workload of one round, which uses its own keys.
 pub(crate) struct Workload {
-    pd_endpoints: Vec<String>,
+    pd_endpoints: Mutex<Vec<String>>,
+    load: Load,
+    /// The locks of older transactions are resolved, regardless of their TTL.
+    transaction_max: Duration,
     lists: Lists,
     accounts: Accounts,
     registers: Registers,
@@ -134,7 +164,9 @@ impl Workload {
         timestamps: Arc<Mutex<Timestamps>>,
     ) -> Workload {
         Workload {
-            pd_endpoints,
+            pd_endpoints: Mutex::new(pd_endpoints),
+            load: Load::Full,
+            transaction_max: TRANSACTION_MAX,
             lists: Lists::new(round),
             accounts: Accounts::new(round),
             registers: Registers::new(round),
@@ -145,12 +177,31 @@ impl Workload {
         }
     }
 
+    pub(crate) fn with_load(self, load: Load) -> Workload {
+        Workload { load, ..self }
+    }
+
+    pub(crate) fn with_transaction_max(mut self, transaction_max: Duration) -> Workload {
+        self.transaction_max = transaction_max;
+        self
+    }
+
+    /// Replaces the PD endpoints. A connected client reconnects to them after its next failure.
+    pub(crate) fn set_pd_endpoints(&self, pd_endpoints: Vec<String>) {
+        *self.pd_endpoints.lock() = pd_endpoints;
+    }
+
+    async fn connect(&self) -> tikv_client::Result<Clients> {
+        let pd_endpoints = self.pd_endpoints.lock().clone();
+        Clients::connect(pd_endpoints).await
+    }
+
     /// Writes the initial data and starts the client tasks.
     pub(crate) async fn start(
         self: &Arc<Workload>,
         rng: &mut StdRng,
     ) -> anyhow::Result<JoinSet<()>> {
-        let clients = Clients::connect(&self.pd_endpoints).await?;
+        let clients = self.connect().await?;
         self.accounts.open(&clients.transactional).await?;
         let mut tasks = JoinSet::new();
         for (kind, count) in KINDS {
@@ -160,7 +211,7 @@ impl Workload {
                 failure: String::new(),
             };
             self.counts.lock().insert(kind, counted);
-            for _ in 0..count {
+            for _ in 0..self.load.tasks(count) {
                 let rng = StdRng::seed_from_u64(rng.random());
                 tasks.spawn(self.clone().endless(kind, rng));
             }
@@ -179,11 +230,12 @@ impl Workload {
             let client = &clients.transactional;
             let cleaned = timeout(STEP_MAX, async {
                 let mut until = client.current_timestamp().await?;
-                until.physical -= i64::try_from(TRANSACTION_MAX.as_millis()).unwrap_or(i64::MAX);
+                until.physical -=
+                    i64::try_from(self.transaction_max.as_millis()).unwrap_or(i64::MAX);
                 client.cleanup_locks(.., &until, Default::default()).await
             });
             if !matches!(cleaned.await, Ok(Ok(_)))
-                && let Ok(Ok(again)) = timeout(STEP_MAX, Clients::connect(&self.pd_endpoints)).await
+                && let Ok(Ok(again)) = timeout(STEP_MAX, self.connect()).await
             {
                 clients = again;
             }
@@ -194,9 +246,9 @@ impl Workload {
         let (mut clients, mut failures) = (None, 0);
         while !self.is_over.load(Ordering::Relaxed) {
             let pause = Duration::from_millis(rng.random_range(PAUSE_MS));
-            let _ = timeout(pause, pending::<()>()).await;
+            let _ = timeout(pause * self.load.pause_factor(), pending::<()>()).await;
             if clients.is_none() {
-                let connecting = timeout(STEP_MAX, Clients::connect(&self.pd_endpoints));
+                let connecting = timeout(STEP_MAX, self.connect());
                 clients = connecting.await.ok().and_then(Result::ok);
             }
             let Some(connected) = &clients else {
@@ -218,7 +270,8 @@ impl Workload {
                     counted.count.failed += 1;
                     counted.failure = failure;
                     failures += 1;
-                    if failures == FAILURES_MAX {
+                    let is_outdated = connected.pd_endpoints != *self.pd_endpoints.lock();
+                    if failures == FAILURES_MAX || is_outdated {
                         (clients, failures) = (None, 0);
                         counted.count.reconnected += 1;
                     }
@@ -242,7 +295,7 @@ impl Workload {
         clients: &Clients,
         rng: &mut StdRng,
     ) -> tikv_client::Result<Outcome> {
-        let Clients { raw, transactional } = clients;
+        let (raw, transactional) = (&clients.raw, &clients.transactional);
         let violation = match kind {
             Kind::Write => self.registers.put(raw, rng).await.map(|()| None)?,
             Kind::Read => self.registers.get(raw, rng).await?,
@@ -287,7 +340,7 @@ impl Workload {
         if let Some(violation) = self.violation() {
             return Ok(Some(violation));
         }
-        let clients = Clients::connect(&self.pd_endpoints).await?;
+        let clients = self.connect().await?;
         let client = &clients.transactional;
         // All clients have finished, so every remaining lock belongs to a dead transaction.
         let now = client.current_timestamp().await?;

@@ -1,8 +1,8 @@
-//! Samples of both campaigns: a short run that injects every fault, and a few power losses.
+//! Samples of the campaigns: every fault, a few power losses, and every operator step.
 
 use std::time::Duration;
 
-use chaos::{Plan, PowerLossPlan, run, run_power_losses};
+use chaos::{Load, OperatorPlan, Plan, PowerLossPlan, run, run_operator, run_power_losses};
 
 /// Each fault lasts up to 9 s, and two are active at a time.
 const LENGTH: Duration = Duration::from_secs(45);
@@ -22,6 +22,19 @@ async fn power_losses_lose_no_acknowledged_write() {
     println!("{report}");
     assert!(report.of_one > 0 && report.of_all > 0 && report.while_growing > 0);
     assert!(report.bytes_lost > 0 && report.writes_verified > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_steps_lose_no_acknowledged_write() {
+    let plan = OperatorPlan {
+        seed: seed(),
+        length: Duration::ZERO,
+        load: Load::Light,
+    };
+    let report = run_operator(&plan, &|line| println!("{line}")).await;
+    let report = report.unwrap();
+    println!("{report}");
+    assert!(report.has_every_step() && report.writes_verified > 0);
 }
 
 #[test]
