@@ -89,7 +89,8 @@ pub(crate) fn steps(
 }
 
 /// Returns the live, matching voter other than the leader whose store has the lowest leader score.
-/// A voter on a store that must not have leaders, or is warming up, is chosen only if there is no other.
+/// A voter on a store that must not have leaders, is leaving or is warming up is chosen only if
+/// there is no other.
 pub(crate) fn next_leader(
     planner: &Planner<'_>,
     region: &Region,
@@ -108,7 +109,7 @@ pub(crate) fn next_leader(
     };
     let avoided = |peer: &Peer| {
         let store = view.stores.get(&peer.store_id);
-        store.map(|store| (!store.may_lead, store.warming_up))
+        store.map(|store| (!store.may_lead, view.is_leaving(store.id), store.warming_up))
     };
     let least = candidates.min_by(|one, other| {
         let by_eligibility = avoided(one).cmp(&avoided(other));

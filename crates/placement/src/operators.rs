@@ -7,7 +7,9 @@
 //! 3. It is cancelled if `conf_ver` has advanced more than its steps explain, or if a step no
 //!    longer applies. Two controllers of one region would undo each other's work.
 //! 4. If the leader sends no heartbeat after a step, the step is resent after an interval.
-//! 5. Every operator has a timeout. The next plan picks up any change that it left unfinished.
+//! 5. It is cancelled if its new store or its next leader is unreachable or leaving, and a balance
+//!    operator also if the region needs a repair. Otherwise the repair would wait for the timeout.
+//! 6. Every operator has a timeout. The next plan picks up any change that it left unfinished.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -195,8 +197,8 @@ impl Operators {
         is_running
     }
 
-    /// Ends operators that timed out, lost their region or a target store, or hold up a repair, and forgets old
-    /// outcomes. Returns the steps to resend because no heartbeat has followed them.
+    /// Ends operators that timed out, lost their region or a target store, or hold up a repair, and
+    /// forgets old outcomes. Returns the steps to resend because no heartbeat has followed them.
     pub fn tick(&mut self, view: &ClusterView) -> Vec<StepCommand> {
         let now = view.now;
         let is_old = |at: Duration| now.saturating_sub(at) >= OUTCOME_RETENTION;
@@ -278,6 +280,14 @@ impl Running {
         if is_optional && !region.is_joint() && staying.any(|it| view.is_lost(it.store_id)) {
             return Some("the region needs a repair");
         }
+        // A leaving store remains the next leader if planning again would find no better one.
+        let is_better = |peer: &Peer| {
+            peer.will_vote()
+                && region.leader != Some(peer.id)
+                && view.is_alive(region, peer)
+                && view.may_lead(peer.store_id)
+                && !view.is_leaving(peer.store_id)
+        };
         match operator.steps.get(self.next)? {
             Step::AddLearner(new) if is_away(new.store_id) => Some("the new store is unreachable"),
             Step::TransferLeader(next) if view.is_corrupt(region, *next) => {
@@ -287,6 +297,10 @@ impl Running {
             Step::TransferLeader(_) if operator.reason == Reason::LeaveJointState => None,
             Step::TransferLeader(next) if is_away(next.store_id) => {
                 Some("the next leader is unreachable")
+            }
+            Step::TransferLeader(next) if view.is_leaving(next.store_id) => {
+                let has_better = region.peers.iter().filter(stays).any(is_better);
+                has_better.then_some("the next leader is leaving")
             }
             _ => None,
         }

@@ -124,7 +124,9 @@ fn place(planner: &Planner<'_>, region: &Region, spread: &mut Spread) -> Option<
     let present = region.leading()?.store_id;
     let leads = |store_id: u64| {
         let led = Spread::of(&spread.leaders, store_id);
-        (!view.may_lead(store_id), led, store_id != present)
+        let is_new = store_id != present;
+        let is_cold = is_new && view.stores.get(&store_id).is_some_and(|it| it.warming_up);
+        (!view.may_lead(store_id), is_cold, led, is_new)
     };
     let leader = stores
         .iter()

@@ -7,8 +7,9 @@
 //! incoming and demoting voters of a joint state. In outputs `*` marks the leader, `?` a pending
 //! peer and `!` a down peer.
 //!
-//! - `store 3 silent=31m state=offline leads=false labels=zone:a,host:b`, `forget 3`, `set
-//!   replicas=5 labels=zone`: change a store or the settings
+//! - `store 3 silent=31m state=offline leads=false unreachable=true warming-up=true
+//!   labels=zone:a,host:b`, `forget 3`, `set replicas=5 labels=zone`: change a store or the
+//!   settings
 //! - `region 1 peers=1,2,3 leader=1 size=96 down=3 pending=2`: sets what the region's leader
 //!   reports from now on
 //! - `plan`: prints the operators that start and the steps sent to leaders
@@ -146,6 +147,8 @@ impl Script {
             match *name {
                 "silent" => store.silent = duration(value),
                 "leads" => store.may_lead = value.parse().unwrap(),
+                "unreachable" => store.unreachable = value.parse().unwrap(),
+                "warming-up" => store.warming_up = value.parse().unwrap(),
                 "damaged" => store.damaged = numbers(value).collect(),
                 "regions" => store.reported_regions = value.parse().unwrap(),
                 "capacity" => store.capacity = value.parse::<u64>().unwrap() << 30,
