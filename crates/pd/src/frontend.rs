@@ -1,5 +1,5 @@
-//! Builds the backend of PD's port: all gRPC services and the HTTP routes. It also starts GC and the
-//! health checks, which need clients of the stores.
+//! Builds the backend of PD's port: all gRPC services and the HTTP routes. It also starts GC and
+//! the health checks, which need clients of the stores.
 
 use std::sync::Arc;
 use std::time::Duration;

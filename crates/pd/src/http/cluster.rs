@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use axum::extract::{Path, Query, State};
 use kvproto::pdpb;
 use pd_core::keyspaces::DEFAULT_ID;
-use pd_core::stores::{StoreInfo, Stores};
+use pd_core::state::PdState;
+use pd_core::stores::{StoreInfo, Stores, is_purged};
 use pd_etcd::EtcdState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Body, Http, HttpResult, Json, config, documents, format, number};
+use super::{Body, Http, HttpResult, Json, bad_request, config, documents, format, number};
 use crate::health::{self, Report};
 
 pub(super) async fn version(State(http): State<Http>) -> Json<Value> {
@@ -166,7 +167,17 @@ pub(super) async fn transfer(
     Path(name): Path<String>,
 ) -> HttpResult<Json<&'static str>> {
     let member_id = http.shared().member_by(|it| it.get_name() == name)?;
-    http.shared().transfer_leader(Some(member_id)).await?;
+    let shared = http.shared();
+    let priorities = |state: &PdState| member_priorities(state.etcd(), shared.cluster_id);
+    let priorities = shared.cluster.read(priorities);
+    let priority = |id: u64| priorities.get(&id).copied().unwrap_or(0);
+    // The new leader would transfer the leadership back at once.
+    if priority(member_id) < priority(shared.member()?.get_member_id()) {
+        return Err(bad_request(format!(
+            "member {name:?} has a lower leader priority than the leader"
+        )));
+    }
+    shared.transfer_leader(Some(member_id)).await?;
     Ok(Json("that member leads"))
 }
 
@@ -179,7 +190,7 @@ pub(super) async fn cluster(State(http): State<Http>) -> HttpResult<Json<Value>>
 }
 
 pub(super) async fn cluster_status(State(http): State<Http>) -> HttpResult<Json<Value>> {
-    let look = |state: &pd_core::state::PdState| {
+    let look = |state: &PdState| {
         // Made together with the first region.
         let default = state.keyspaces().by_id(DEFAULT_ID).ok();
         Ok(default.map(|keyspace| keyspace.get_created_at()))
@@ -244,7 +255,8 @@ pub(super) async fn min_resolved_ts(
         .read(|state| {
             let stores = state.stores();
             if all {
-                wanted.extend(stores.iter().map(|info| info.store.get_id()));
+                let listed = stores.iter().filter(|info| !is_purged(&info.store));
+                wanted.extend(listed.map(|info| info.store.get_id()));
             }
             let each = wanted.iter().map(|id| (*id, resolved_by(stores, *id)));
             Ok((stores.min_resolved_ts(), each.collect::<BTreeMap<_, _>>()))

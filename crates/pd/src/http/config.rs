@@ -1,7 +1,11 @@
 //! `/config`: reads all settings and changes some, permanently or with a TTL. Three of them are not
 //! scheduling settings: the log level, the cluster version and the replication mode.
+//!
+//! A setting without effect is stored, because tools set and restore such settings, and the
+//! response names it. `pd-ctl` discards the body of a 200 response, so it gets an error instead.
 
 use axum::extract::{Query, State};
+use axum::http::HeaderMap;
 use pd_core::state::PdState;
 use pd_core::version;
 use semver::Version;
@@ -178,11 +182,20 @@ pub(super) struct Ttl {
 pub(super) async fn set(
     State(http): State<Http>,
     Query(ttl): Query<Ttl>,
+    headers: HeaderMap,
     Body(mut wanted): Body<Map<String, Value>>,
 ) -> HttpResult<Json<String>> {
     let Some(seconds) = ttl.seconds else {
         let other = OtherSettings::take(&mut wanted)?;
         let wanted = settings::check(wanted, None).map_err(bad_request)?;
+        if headers.get("x-caller-id").is_some_and(|it| it == "pd-ctl")
+            && let Some(name) = wanted.keys().find(|name| !has_effect(name))
+        {
+            return Err(bad_request(format!(
+                "config item {name} is not supported: it would have no effect"
+            )));
+        }
+        check_isolation_level(&http, &wanted).await?;
         other.apply(&http).await?;
         let response = updated("The config is updated.", &wanted);
         if !wanted.is_empty() {
@@ -223,9 +236,28 @@ pub(super) async fn set_replication(
     Body(wanted): Body<Map<String, Value>>,
 ) -> HttpResult<Json<String>> {
     let wanted = settings::check(wanted, Some("replication")).map_err(bad_request)?;
+    check_isolation_level(&http, &wanted).await?;
     let response = updated("The replication config is updated.", &wanted);
     store(&http, wanted).await?;
     Ok(response)
+}
+
+/// Rejects a new `isolation-level` that would have no effect.
+async fn check_isolation_level(http: &Http, wanted: &Overrides) -> HttpResult<()> {
+    let level = wanted.get("replication.isolation-level");
+    let Some(level) = level.and_then(Value::as_str).filter(|it| !it.is_empty()) else {
+        return Ok(());
+    };
+    let Json(current) = section(http, "replication").await?;
+    let labels = wanted.get("replication.location-labels");
+    let labels = labels.unwrap_or(&current["location-labels"]).as_str();
+    let mut labels = labels.unwrap_or_default().split(',');
+    match labels.any(|label| label.trim() == level) {
+        true => Ok(()),
+        false => Err(bad_request(
+            "isolation-level must be one of location-labels or empty",
+        )),
+    }
 }
 
 /// Returns `text`, followed by the settings that are stored without an effect.

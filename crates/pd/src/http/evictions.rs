@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 
 use super::schedule::no_scheduler;
 use super::store_settings::Ttl;
-use super::{Body, Http, HttpResult, Json, bad_request, documents, number};
+use super::{Body, Http, HttpResult, Json, bad_request, documents, number, schedulers};
 
 /// The scheduler's name. With a dash and a store id appended, it names the eviction of that store.
 pub(super) const NAME: &str = "evict-leader-scheduler";
@@ -141,9 +141,9 @@ pub(super) async fn configure(
     State(http): State<Http>,
     Query(ttl): Query<Ttl>,
     Body(body): Body<Map<String, Value>>,
-) -> HttpResult<Json<&'static str>> {
+) -> HttpResult<Json<String>> {
     begin(&http, &body, &ttl).await?;
-    Ok(Json("The scheduler has been applied to the store."))
+    schedulers::added(&http, NAME, schedulers::APPLIED).await
 }
 
 async fn end(http: &Http, store_id: u64) -> HttpResult<()> {

@@ -9,6 +9,7 @@ use pd_core::regions::before_end;
 use pd_core::state::PdState;
 use placement::{End, IndexedView, Operator, Operators, Reason, Region, Step, transfer_leader};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{Body, Http, HttpResult, Json, bad_request, format, http_error, number};
 use crate::{Error, Result};
@@ -136,8 +137,13 @@ pub(super) struct Wanted {
 
 pub(super) async fn ask(
     State(http): State<Http>,
-    Body(wanted): Body<Wanted>,
+    Body(body): Body<Value>,
 ) -> HttpResult<Json<&'static str>> {
+    if body["name"] == "merge-region" {
+        return Err(bad_request("merge-region is not supported"));
+    }
+    let wanted = Wanted::deserialize(body);
+    let wanted = wanted.map_err(|error| bad_request(format!("invalid JSON: {error}")))?;
     let split_keys = wanted.keys.iter().map(hex::decode);
     let split_keys = split_keys.collect::<std::result::Result<Vec<_>, _>>();
     let split_keys = split_keys.map_err(|error| bad_request(format!("keys: {error}")))?;
@@ -196,10 +202,14 @@ impl Wanted {
             |why: &str| Error::Refused(format!("{} region {}: {why}", self.name, region.id));
         let known = |store_id: u64| {
             let store = view.stores.get(&store_id);
-            let store = store.filter(|store| store.state == placement::StoreState::Up);
-            store
-                .map(|_| store_id)
-                .ok_or_else(|| rejected(&format!("store {store_id} does not serve")))
+            match store.filter(|store| store.state == placement::StoreState::Up) {
+                None => Err(rejected(&format!("store {store_id} does not serve"))),
+                // The operator would be cancelled at once.
+                Some(store) if !store.is_connected() && region.on_store(store_id).is_none() => {
+                    Err(rejected(&format!("store {store_id} is unreachable")))
+                }
+                Some(_) => Ok(store_id),
+            }
         };
         let mut stores: BTreeSet<u64> = region.voters().map(|peer| peer.store_id).collect();
         match self.name.as_str() {
@@ -214,7 +224,12 @@ impl Wanted {
                     return Err(rejected(&format!("store {id} cannot hold leaders ({why})")));
                 }
                 let next = transfer_leader(region, self.to_store_id);
-                return next.ok_or_else(|| rejected("no voter is on that store"));
+                let next = next.ok_or_else(|| rejected("no voter is on that store"))?;
+                let id = known(self.to_store_id)?;
+                if target.is_some_and(|store| !store.is_connected()) {
+                    return Err(rejected(&format!("store {id} is unreachable")));
+                }
+                return Ok(next);
             }
             "split-region" => {
                 let steps = vec![Step::Split(split_keys)];

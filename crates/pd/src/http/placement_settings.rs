@@ -23,8 +23,7 @@ const SWITCHES: [(&str, Reason); 5] = [
 ];
 
 /// The other settings that have an effect.
-const USED: [&str; 17] = [
-    "pd-server.min-resolved-ts-persistence-interval",
+const USED: [&str; 16] = [
     "replication.enable-placement-rules",
     "replication.isolation-level",
     "replication.location-labels",

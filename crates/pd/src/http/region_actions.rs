@@ -3,7 +3,7 @@
 use axum::extract::{Path, Query, State};
 use kvproto::metapb::PeerRole;
 use pd_core::change::Change;
-use pd_core::regions::RegionInfo;
+use pd_core::regions::{RegionInfo, before_end};
 use pd_core::state::PdState;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -34,7 +34,8 @@ pub(super) struct KeyRange {
     end_key: String,
 }
 
-/// Returns whether all regions of a range have `max-replicas` voters, none of them pending.
+/// Returns whether a range has no hole, and all its regions have `max-replicas` voters, none of
+/// them pending.
 pub(super) async fn replicated(
     State(http): State<Http>,
     Query(range): Query<KeyRange>,
@@ -52,7 +53,10 @@ pub(super) async fn replicated(
                 && peers.iter().all(|it| it.get_role() == PeerRole::Voter)
                 && info.pending_peers.is_empty()
         };
-        Ok(state.regions().scan(&start, &end).all(is_complete))
+        let overlaps =
+            |(from, to): &(&[u8], &[u8])| before_end(from, &end) && before_end(&start, to);
+        let has_hole = holes(state).iter().any(overlaps);
+        Ok(!has_hole && state.regions().scan(&start, &end).all(is_complete))
     };
     Ok(Json(if http.read(look).await? {
         "REPLICATED"

@@ -205,7 +205,9 @@ pub(super) async fn set(
         deletes: Vec::new(),
     };
     patch.apply(&http).await?;
-    Ok(Json("Update region label rule successfully."))
+    Ok(Json(
+        "Update region label rule successfully. Stored, but without effect.",
+    ))
 }
 
 #[derive(Default, Deserialize)]
@@ -222,7 +224,9 @@ pub(super) async fn patch(
     Body(patch): Body<Patch>,
 ) -> HttpResult<Json<&'static str>> {
     patch.apply(&http).await?;
-    Ok(Json("Update region label rules successfully."))
+    Ok(Json(
+        "Update region label rules successfully. Stored, but without effect.",
+    ))
 }
 
 impl Patch {

@@ -473,13 +473,13 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/scheduler-config/{*rest}",
         "GET, POST",
-        "not found (404)",
-        || get(schedule::no_scheduler).post(schedule::no_scheduler),
+        "rejected: schedulers have no other settings",
+        || get(schedulers::no_settings).post(schedulers::no_settings),
     ),
     route(
         "/pd/api/v1/schedulers/{name}",
         "POST, DELETE",
-        "pauses a scheduler, or `all`, for `delay` seconds; removes one, or with `-` and a store id appended, one of its stores",
+        "pauses a scheduler, or `all`, for `delay` seconds; removes one or `all`, or with `-` and a store id appended, one of its stores",
         || post(schedulers::pause).delete(schedulers::remove),
     ),
     route(

@@ -11,7 +11,7 @@ use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_core::stores::find_store;
 use pd_etcd::EtcdState;
-use placement::{ClusterView, Reason};
+use placement::{ClusterView, Reason, StoreState};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -28,6 +28,7 @@ const BALANCERS: [(&str, Reason); 2] = [
 const GRANT_LEADER: &str = "grant-leader-scheduler";
 const EVICT_SLOW_STORE: &str = "evict-slow-store-scheduler";
 const REJECT_LEADER: &str = "reject-leader";
+pub(super) const APPLIED: &str = "The scheduler has been applied to the store.";
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -93,11 +94,14 @@ pub(crate) fn apply(view: &mut ClusterView, state: &PdState, cluster_id: u64, un
         .iter()
         .filter(|it| it.stats.get_slow_score() >= SLOW_SCORE);
     let slow: Vec<u64> = slow.map(|it| it.store.get_id()).collect();
+    // Without a usable granted store, a grant would leave no store to transfer leaders to.
+    let mut granted = all.granted.iter().filter_map(|id| view.stores.get(id));
+    let is_granting = runs(GRANT_LEADER)
+        && granted.any(|it| it.state == StoreState::Up && it.is_connected() && it.may_lead);
     for store in view.stores.values_mut() {
         // If several stores are slow, the load is the cause, and an eviction would add to it.
         let is_slow = all.evicts_slow_store && runs(EVICT_SLOW_STORE) && slow == [store.id];
-        let is_passed_over =
-            !all.granted.is_empty() && runs(GRANT_LEADER) && !all.granted.contains(&store.id);
+        let is_passed_over = is_granting && !all.granted.contains(&store.id);
         let mut labels = all.reject_leader.iter();
         let is_rejected = labels.any(|(key, value)| store.labels.get(key) == Some(value));
         store.may_lead &= !is_slow && !is_passed_over && !is_rejected;
@@ -164,7 +168,7 @@ pub(super) async fn add(
     State(http): State<Http>,
     Query(ttl): Query<Ttl>,
     Body(body): Body<Map<String, Value>>,
-) -> HttpResult<Json<&'static str>> {
+) -> HttpResult<Json<String>> {
     let name = body.get("name").and_then(Value::as_str);
     let name = name
         .ok_or_else(|| bad_request("missing scheduler name"))?
@@ -173,6 +177,7 @@ pub(super) async fn add(
         evictions::NAME => evictions::begin(&http, &body, &ttl).await?,
         GRANT_LEADER => grant_to(&http, &body).await?,
         _ => {
+            let name = name.clone();
             change(&http, move |_, all| {
                 match name.as_str() {
                     EVICT_SLOW_STORE => all.evicts_slow_store = true,
@@ -186,13 +191,41 @@ pub(super) async fn add(
             .await?;
         }
     }
-    Ok(Json("The scheduler is created."))
+    added(&http, &name, "The scheduler is created.").await
+}
+
+/// Returns `text`, with a warning if the scheduler is paused.
+pub(super) async fn added(http: &Http, name: &str, text: &str) -> HttpResult<Json<String>> {
+    let now = evictions::unix_seconds(http);
+    Ok(Json(match read(http).await?.pause_of(name, now) {
+        Some(_) => format!("{text} It has no effect until {name} is resumed."),
+        None => text.to_owned(),
+    }))
+}
+
+async fn remove_all(http: &Http) -> HttpResult<()> {
+    if evictions::has_any(http).await? {
+        evictions::remove(http, evictions::NAME).await?;
+    }
+    change(http, |_, all| {
+        *all = Schedulers {
+            removed: BALANCERS.map(|(name, _)| name.to_owned()).into(),
+            reject_leader: std::mem::take(&mut all.reject_leader),
+            ..Schedulers::default()
+        };
+        Ok(())
+    })
+    .await
 }
 
 pub(super) async fn remove(
     State(http): State<Http>,
     Path(name): Path<String>,
 ) -> HttpResult<Json<&'static str>> {
+    if name == "all" {
+        remove_all(&http).await?;
+        return Ok(Json("The schedulers are removed."));
+    }
     if name.starts_with(evictions::NAME) {
         evictions::remove(&http, &name).await?;
         return Ok(Json("The scheduler is removed."));
@@ -266,9 +299,9 @@ async fn grant_to(http: &Http, body: &Map<String, Value>) -> HttpResult<()> {
 pub(super) async fn grant(
     State(http): State<Http>,
     Body(body): Body<Map<String, Value>>,
-) -> HttpResult<Json<&'static str>> {
+) -> HttpResult<Json<String>> {
     grant_to(&http, &body).await?;
-    Ok(Json("The scheduler has been applied to the store."))
+    added(&http, GRANT_LEADER, APPLIED).await
 }
 
 pub(super) async fn revoke(
@@ -287,6 +320,19 @@ pub(super) async fn granted(State(http): State<Http>) -> HttpResult<Json<Value>>
     let everything = json!([{ "start-key": "", "end-key": "" }]);
     let ranges: BTreeMap<_, _> = granted.iter().map(|id| (id, &everything)).collect();
     Ok(Json(json!({ "store-id-ranges": ranges })))
+}
+
+/// Rejects a request for settings that a scheduler does not have.
+pub(super) async fn no_settings(
+    State(http): State<Http>,
+    Path(path): Path<String>,
+) -> HttpResult<()> {
+    let name = path.split('/').next().unwrap_or_default();
+    let names = read(&http).await?.names(evictions::has_any(&http).await?);
+    Err(match names.contains(&name) {
+        true => bad_request(format!("{name} has no such settings")),
+        false => no_scheduler().await,
+    })
 }
 
 pub(super) async fn label_properties(State(http): State<Http>) -> HttpResult<Json<Value>> {

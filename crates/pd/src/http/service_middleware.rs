@@ -77,5 +77,7 @@ pub(super) async fn set(
         etcd.plan_put(&put).map(|(changes, _)| changes)
     })
     .await?;
-    Ok(Json("The service-middleware config is updated."))
+    Ok(Json(
+        "The service-middleware config is updated. Stored, but without effect.",
+    ))
 }

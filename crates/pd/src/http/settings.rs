@@ -84,7 +84,7 @@ impl Setting {
     /// The value in the type of the default; numbers also come as text.
     fn accept(&self, value: Value) -> Result<Value, String> {
         let reject = |why: &str| Err(format!("config item {}: {value} {why}", self.full_name()));
-        if self.name == "enable-placement-rules" && value != json!(false) {
+        if self.name == "enable-placement-rules" && value != false && value != "false" {
             return reject("is not supported: there are no placement rules");
         }
         let number = value.as_str().and_then(|text| text.parse::<f64>().ok());
@@ -95,6 +95,7 @@ impl Setting {
             (Value::Number(default), given) => {
                 let given = number.or(given.as_f64());
                 match given {
+                    Some(0.0) if self.name == "max-replicas" => reject("is less than 1"),
                     Some(given)
                         if default.is_u64()
                             && given >= 0.0
@@ -236,6 +237,7 @@ mod tests {
             json!({"max-store-down-time": "soon"}),
             json!({"max-store-down-time": ""}),
             json!({"enable-placement-rules": true}),
+            json!({"max-replicas": 0}),
             json!({"location-labels": [1]}),
             json!({"metric-storage": "x".repeat(5000)}),
         ] {

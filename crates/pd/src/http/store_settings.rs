@@ -140,8 +140,7 @@ struct Wanted {
     removing: bool,
     /// Those with one of these labels; `None` is all.
     labels: Option<BTreeMap<String, String>>,
-    /// Whether the limit has a TTL. Upstream PD does not report such a limit either, so it is not
-    /// stored.
+    /// Whether the limit has a TTL. Such a limit is accepted and ignored.
     passing: bool,
 }
 
@@ -181,6 +180,13 @@ impl Wanted {
         })
     }
 
+    fn response(&self, success: &'static str) -> Json<&'static str> {
+        Json(match self.passing {
+            true => "Accepted, but without effect: store limits do not support ttlSecond.",
+            false => success,
+        })
+    }
+
     fn apply(&self, limit: &mut Limit) {
         if self.adding {
             limit.add_peer = self.rate.clone();
@@ -207,6 +213,7 @@ pub(super) async fn set_limit(
 ) -> HttpResult<Json<&'static str>> {
     let id: u64 = number("store", &id)?;
     let wanted = Wanted::parse(&body, &ttl)?;
+    let response = wanted.response("The store's limit is updated.");
     change(&http, move |state, settings| {
         find_store(state.stores(), id)?;
         if !wanted.passing {
@@ -217,7 +224,7 @@ pub(super) async fn set_limit(
         Ok(())
     })
     .await?;
-    Ok(Json("The store's limit is updated."))
+    Ok(response)
 }
 
 pub(super) async fn set_limits(
@@ -226,6 +233,16 @@ pub(super) async fn set_limits(
     Body(body): Body<Map<String, Value>>,
 ) -> HttpResult<Json<&'static str>> {
     let wanted = Wanted::parse(&body, &ttl)?;
+    let mut response = wanted.response("Set store limit successfully.");
+    if let Some(labels) = &wanted.labels {
+        let matches = |state: &PdState| {
+            let mut stores = state.stores().iter();
+            Ok(stores.any(|info| wanted.fits(labels, &info.store)))
+        };
+        if !http.read(matches).await? {
+            response = Json("Accepted, but without effect: no store has one of these labels.");
+        }
+    }
     change(&http, move |state, settings| {
         if wanted.passing {
             return Ok(());
@@ -249,7 +266,7 @@ pub(super) async fn set_limits(
         Ok(())
     })
     .await?;
-    Ok(Json("Set store limit successfully."))
+    Ok(response)
 }
 
 pub(super) async fn limits(State(http): State<Http>) -> HttpResult<Json<Value>> {

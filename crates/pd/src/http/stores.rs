@@ -359,9 +359,11 @@ pub(super) async fn progress(
         ));
     }
     let done = 1.0 - left.iter().sum::<u64>() as f64 / (most as f64 * left.len() as f64);
-    Ok(Json(
-        json!({ "action": "removing", "store_id": which.id, "progress": done }),
-    ))
+    let mut progress = json!({ "action": "removing", "progress": done });
+    if let Some(id) = which.id {
+        progress["store_id"] = id.into();
+    }
+    Ok(Json(progress))
 }
 
 pub(super) async fn remove(
