@@ -177,7 +177,7 @@ impl Stores {
                 && other.get_peer_address() == store.get_peer_address();
             if other.get_address() == store.get_address() || same_peer_address {
                 return Err(Error::Refused(format!(
-                    "duplicated store address: {} is registered by store {id}; use another address, or if the data of that store is lost, run: tikv-ctl decommission --destroyed {id}",
+                    "duplicated store address: {} is already registered by store {id}; use another address, or if the data of that store is lost, run: tikv-ctl decommission --destroyed {id}",
                     store.get_address(),
                     id = other.get_id()
                 )));
@@ -275,6 +275,7 @@ impl Stores {
 
     /// Plans setting a store offline, so that its replicas move away.
     pub fn plan_leave(&self, store_id: u64) -> Result<Vec<Change>> {
+        fail::fail_point!("pd_tombstone_before_empty", |_| self.plan_remove(store_id));
         let mut store = self.check_alive(store_id)?.store.clone();
         store.set_state(StoreState::Offline);
         store.set_node_state(NodeState::Removing);
@@ -360,6 +361,7 @@ pub fn is_removed(store: &Store) -> bool {
 
 /// Returns whether a store can never run again: it is removed, or its data is declared lost.
 pub fn is_gone(store: &Store) -> bool {
+    fail::fail_point!("pd_destroyed_store_returns", |_| is_removed(store));
     is_removed(store) || store.get_physically_destroyed()
 }
 
@@ -371,6 +373,7 @@ pub fn is_purged(store: &Store) -> bool {
 /// Merges a registration into the known store. The request replaces everything except the states
 /// and the heartbeat time, which PD owns, and the labels, which are merged.
 fn merged(known: &Store, request: Store) -> Store {
+    fail::fail_point!("pd_new_address_ignored", |_| known.clone());
     let mut store = request;
     store.set_state(known.get_state());
     store.set_node_state(known.get_node_state());

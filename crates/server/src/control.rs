@@ -221,6 +221,10 @@ fn group_of(progress: &LeaderProgress, target: u64) -> RegionGroup {
         }
     }
     group.down.sort_unstable();
+    fail::fail_point!("server_lagging_replica_unnoticed", |_| RegionGroup {
+        lagging: Vec::new(),
+        ..group.clone()
+    });
     group.lagging.sort_unstable();
     group
 }

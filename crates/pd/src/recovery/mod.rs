@@ -364,10 +364,12 @@ async fn complete(shared: &Shared, steps: &mut Steps, reports: &Reports) -> Resu
         format!("regions that continue from one replica: {rebuilt}"),
     );
     let count = u32::try_from(new.len() * 2).map_err(|_| Error::Busy)?;
-    let last = shared
-        .cluster
-        .mutate(move |state| state.plan_ids(count))
-        .await?;
+    let allocate = move |state: &PdState| {
+        let (changes, last) = state.plan_ids(count)?;
+        fail::fail_point!("pd_recovery_reuses_ids", |_| Ok((Vec::new(), last)));
+        Ok((changes, last))
+    };
+    let last = shared.cluster.mutate(allocate).await?;
     for (region, id) in new
         .into_iter()
         .zip((last + 1 - u64::from(count)..).step_by(2))

@@ -70,6 +70,15 @@ fn epoch(replica: &Replica) -> (u64, u64) {
     (epoch.get_version(), epoch.get_conf_ver())
 }
 
+/// Orders the replicas of a region, each with its store. The best one is the greatest.
+fn rank((store_id, replica): &(u64, &Replica)) -> (bool, bool, (u64, u64), u64) {
+    let (has_data, is_intact) = (has_data(replica), !replica.is_quarantined);
+    fail::fail_point!("pd_recovery_ignores_log_length", |_| {
+        (has_data, is_intact, (0, 0), *store_id)
+    });
+    (has_data, is_intact, replica.last_entry, *store_id)
+}
+
 impl<'a> Candidate<'a> {
     fn new(replicas: Vec<(u64, &'a Replica)>, reports: &Reports, is_stuck: bool) -> Option<Self> {
         let all = || replicas.iter().copied();
@@ -82,8 +91,6 @@ impl<'a> Candidate<'a> {
             RegionGroup::of(peers.map(|it| (it.get_store_id(), it.get_role())))
                 .has_quorum(is_usable)
         };
-        let rank =
-            |(id, it): &(u64, &Replica)| (has_data(it), !it.is_quarantined, it.last_entry, *id);
         let newest = all().max_by_key(|(_, it)| (has_data(it), epoch(it)))?.1;
         let leader = all()
             .filter(|(_, it)| it.is_leader && has_quorum(it))
@@ -169,7 +176,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn keeping(&self, state: State) -> impl Iterator<Item = (u64, &Candidate<'a>)> {
+    fn keeping(&self, state: State) -> impl Iterator<Item = (u64, &Candidate<'a>)> + Clone {
         let kept = self.kept.keys().map(|id| (*id, &self.regions[id]));
         kept.filter(move |(_, it)| it.state == state)
     }
@@ -244,6 +251,7 @@ impl<'a> Layout<'a> {
                 },
             )
         });
+        fail::fail_point!("pd_recovery_leaves_holes", |_| by_store(rebuilt.clone()));
         let store = self.reports.keys().next().copied();
         let empty = store.into_iter().flat_map(|store_id| {
             self.holes.iter().map(move |range| {

@@ -68,6 +68,7 @@ impl<L: RaftLog> Peer<L> {
     /// entry, and before the removal of this peer, which would delete the data.
     fn last_recoverable(&self) -> u64 {
         let (log, mut index) = (self.raft.store(), self.raft.raft.raft_log.committed);
+        fail::fail_point!("raftstore_recovery_drops_log_tail", |_| index);
         while index < log.last().index {
             let context = GetEntriesContext::empty(false);
             let next = log.entries(index + 1, index + 2, None, context);

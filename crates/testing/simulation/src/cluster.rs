@@ -22,7 +22,7 @@ use raft_log_engine::{CachedLog, Durability, LogBatch, LogChange, MemoryLog, Raf
 use raftkv::{Inbox, Options, Pools, RaftEngine, SplitConfig, Start};
 use raftstore::states;
 use runtime::{Rng, Runtime, ShutdownTrigger, Stepper, shutdown_pair};
-use server::{PdSplitIds, PdWiring};
+use server::{ControlHandler, PdSplitIds, PdWiring};
 use storage::Storage;
 use tempfile::TempDir;
 use txn_types::TimeStamp;
@@ -32,8 +32,9 @@ use crate::network::{Network, Port, StoreTransport};
 use crate::pd_client::SimulatedPdClient;
 use crate::pd_cluster::PdCluster;
 use crate::sizes::Sizes;
-use crate::{detectors, garbage, growth, healing, sockets};
+use crate::{detectors, garbage, ground_truth, growth, healing, sockets};
 
+/// The number of stores at the start. Their ids count from 1.
 pub(crate) const STORES: u64 = 5;
 /// Maximum drift of a store's clock, in parts per million. The drift between two stores stays below
 /// [`raftstore::Config::max_clock_drift`].
@@ -62,6 +63,7 @@ pub(crate) struct Running {
     pub(crate) detector: Detector,
     pub(crate) inbox: Inbox,
     pub(crate) pd: Arc<SimulatedPdClient>,
+    pub(crate) control: ControlHandler,
     pub(crate) incarnation: Incarnation,
     /// Stop the GC worker, and the transport and the heartbeats.
     shutdown: [ShutdownTrigger; 2],
@@ -71,6 +73,10 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    pub(crate) fn is_paused(&self) -> bool {
+        self.process.is_paused()
+    }
+
     /// Waits while the store is paused. Messages that queued up meanwhile are delivered with random
     /// delays after it resumes.
     pub(crate) async fn until_resumed(&self, cluster: &Cluster) {
@@ -109,6 +115,8 @@ impl Default for Disks {
 
 #[derive(Default)]
 struct Node {
+    /// The address on which the store listens while it runs.
+    address: String,
     disks: Disks,
     running: Option<Arc<Running>>,
     /// Whether writes to one of the disks fail.
@@ -132,6 +140,8 @@ pub(crate) struct Cluster {
     pub(crate) injecting_faults: AtomicBool,
     /// Whether clients have suspended their writes.
     pub(crate) quiet: AtomicBool,
+    /// The region and peer ids that are known to be in use, also on lost stores.
+    pub(crate) used_ids: Mutex<BTreeMap<u64, ground_truth::Owner>>,
     /// Coverage counters, by event.
     reached: Mutex<BTreeMap<&'static str, u64>>,
     /// The event log, for debugging.
@@ -156,7 +166,10 @@ impl Cluster {
         }
         let mut nodes = BTreeMap::new();
         for store_id in 1..=STORES {
-            let node = Node::default();
+            let node = Node {
+                address: format!("store-{store_id}:20160"),
+                ..Node::default()
+            };
             if store_id <= start.voters() {
                 let mut batch = node.disks.engine.write_batch();
                 states::put_new_region(&mut batch, &region).unwrap();
@@ -183,6 +196,7 @@ impl Cluster {
             damaged_store: AtomicU64::new(0),
             injecting_faults: AtomicBool::new(false),
             quiet: AtomicBool::new(false),
+            used_ids: Mutex::default(),
             reached: Mutex::default(),
             events: Mutex::default(),
         });
@@ -218,7 +232,7 @@ impl Cluster {
     pub(crate) async fn log_regions(&self) {
         for route in self.pd.routes() {
             self.log_event(format!("PD has {route:?}"));
-            for store_id in 1..=STORES {
+            for store_id in self.stores() {
                 let store = self.running(store_id);
                 let status =
                     store.map(|it| it.storage.engine().region_status(route.region.get_id()));
@@ -229,7 +243,7 @@ impl Cluster {
                 }
             }
         }
-        for store_id in 1..=STORES {
+        for store_id in self.stores() {
             let Some(store) = self.running(store_id) else {
                 self.log_event(format!("store {store_id} is down"));
                 continue;
@@ -242,6 +256,33 @@ impl Cluster {
 
     pub(crate) fn events(&self) -> Vec<String> {
         self.events.lock().clone()
+    }
+
+    /// Returns the ids of all stores that have disks, running or not.
+    pub(crate) fn stores(&self) -> Vec<u64> {
+        self.nodes.lock().keys().copied().collect()
+    }
+
+    pub(crate) fn address(&self, store_id: u64) -> String {
+        self.nodes.lock()[&store_id].address.clone()
+    }
+
+    /// Sets the address of a stopped store. A new store gets empty disks.
+    pub(crate) fn install(&self, store_id: u64, address: String) {
+        self.nodes.lock().entry(store_id).or_default().address = address;
+    }
+
+    /// Crashes a store and removes its disks.
+    pub(crate) fn destroy(&self, store_id: u64) {
+        self.crash(store_id);
+        self.nodes.lock().remove(&store_id);
+    }
+
+    /// Returns the running store that listens on an address, with its id.
+    pub(crate) fn listener(&self, address: &str) -> Option<(u64, Arc<Running>)> {
+        let nodes = self.nodes.lock();
+        let mut there = nodes.iter().filter(|(_, node)| node.address == address);
+        there.find_map(|(store_id, node)| Some((*store_id, node.running.clone()?)))
     }
 
     pub(crate) fn running(&self, store_id: u64) -> Option<Arc<Running>> {
@@ -270,6 +311,11 @@ impl Cluster {
     /// Returns the KV engine of a store, whether the store is running or not.
     pub(crate) fn disk(&self, store_id: u64) -> MemEngine {
         self.nodes.lock()[&store_id].disks.engine.clone()
+    }
+
+    /// Returns the Raft logs of a store, whether the store is running or not.
+    pub(crate) fn raft_log(&self, store_id: u64) -> MemoryLog {
+        self.nodes.lock()[&store_id].disks.log.clone()
     }
 
     /// Starts a store from the data that survived its last crash, unless it is running.
@@ -348,12 +394,14 @@ impl Cluster {
             pd: pd.clone(),
             events: event_rx,
         };
+        let control = wiring.control(&runtime, stopped.clone());
         wiring.start(&server_config(), &runtime, stopped);
         node.running = Some(Arc::new(Running {
             storage,
             detector,
             inbox,
             pd,
+            control,
             incarnation,
             shutdown: [gc_shutdown, stop],
             runtime,
@@ -448,7 +496,7 @@ impl Cluster {
         self.crash(store_id);
         let mut batch = LogBatch::default();
         batch.push(region_id, LogChange::Remove);
-        let log = self.nodes.lock()[&store_id].disks.log.clone();
+        let log = self.raft_log(store_id);
         log.write(batch, Durability::Synced).unwrap();
         self.start(store_id);
     }
@@ -484,7 +532,7 @@ impl Cluster {
     }
 
     pub(crate) fn end_hangs(&self) {
-        let stores = (1..=STORES).filter_map(|store_id| self.running(store_id));
+        let stores = self.stores().into_iter().filter_map(|id| self.running(id));
         stores.for_each(|store| store.process.end_hang());
     }
 

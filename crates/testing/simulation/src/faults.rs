@@ -157,7 +157,7 @@ async fn inject_one(cluster: &Arc<Cluster>) {
 }
 
 /// Stops a store gracefully: it transfers its leaders first.
-async fn stop_gracefully(cluster: &Cluster, store_id: u64) {
+pub(crate) async fn stop_gracefully(cluster: &Cluster, store_id: u64) {
     let Some(store) = cluster.running(store_id) else {
         return;
     };
@@ -224,7 +224,7 @@ async fn attempt<T>(cluster: &Cluster, what: String, done: impl Future<Output = 
     cluster.log_event(format!("{what}: {outcome}"));
 }
 
-async fn split(cluster: &Cluster) {
+pub(crate) async fn split(cluster: &Cluster) {
     let Some((route, store, ctx)) = any_region(cluster) else {
         return;
     };

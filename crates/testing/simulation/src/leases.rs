@@ -9,12 +9,12 @@ use kvproto::kvrpcpb::Context;
 use kvproto::metapb::Region;
 use txn_types::TimeStamp;
 
-use crate::cluster::{Cluster, STORES};
+use crate::cluster::Cluster;
 
 /// Checks the leases right after `winner` has won the election of `term`. Its votes may have been
 /// queued while it was paused, so a later term may have begun, whose leader may hold a lease.
 pub(crate) fn check(cluster: &Cluster, region_id: u64, winner: u64, term: u64) {
-    for store_id in (1..=STORES).filter(|it| *it != winner) {
+    for store_id in cluster.stores().into_iter().filter(|it| *it != winner) {
         let leased_in = lease_term(cluster, region_id, store_id);
         assert!(
             leased_in.is_none_or(|leased_in| leased_in > term),
@@ -32,7 +32,7 @@ fn check_parent(cluster: &Cluster, region_id: u64, winner: u64) {
     };
     for route in cluster.pd.routes() {
         let id = route.region.get_id();
-        for store_id in (1..=STORES).filter(|it| *it != winner) {
+        for store_id in cluster.stores().into_iter().filter(|it| *it != winner) {
             let is_former = |it: &Region| is_before(it, &led) && overlap(it, &led);
             assert!(
                 !region_of(store_id, id).as_ref().is_some_and(is_former)

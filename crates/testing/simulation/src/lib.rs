@@ -5,9 +5,11 @@
     reason = "a simulation reports failure by panicking"
 )]
 
+mod admin;
 mod bank;
 mod client;
 mod cluster;
+mod control;
 mod costs;
 mod counters;
 mod deadlocks;
@@ -17,13 +19,16 @@ mod failover;
 mod faults;
 mod flashback;
 mod garbage;
+mod ground_truth;
 mod growth;
 mod healing;
 mod leases;
+mod ledger;
 mod lists;
 mod long_links;
 pub mod members;
 mod network;
+mod operations;
 mod partitioned_leader;
 mod pd_client;
 mod pd_cluster;
@@ -39,6 +44,8 @@ mod sockets;
 mod stalled_split;
 mod targeted_faults;
 mod transactions;
+mod unsafe_recovery;
+mod workloads;
 
-pub use play::{Report, play};
-pub use seeds::first_failure;
+pub use play::{Report, Scenario, play, play_scenario};
+pub use seeds::{first_failure, first_failure_in};

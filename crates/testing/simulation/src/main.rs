@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};
+use simulation::Scenario;
 
 /// A fifth of the time is spent in the allocator.
 #[global_allocator]
@@ -16,6 +17,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Run deterministic simulations of a cluster with faults, one per seed.
 #[derive(Parser)]
 struct Arguments {
+    /// Scenario to run [default: the environment variable SCENARIO, or faults].
+    #[arg(long, value_enum)]
+    scenario: Option<Scenario>,
     /// First seed to run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -34,12 +38,21 @@ struct Sum {
 }
 
 fn main() -> ExitCode {
-    let Arguments { seed, iterations } = Arguments::parse();
+    let Arguments {
+        scenario,
+        seed,
+        iterations,
+    } = Arguments::parse();
+    let name = std::env::var("SCENARIO").unwrap_or_else(|_| "faults".to_owned());
+    let Some(scenario) = scenario.or(Scenario::from_str(&name, true).ok()) else {
+        println!("there is no scenario {name}; --help lists them");
+        return ExitCode::FAILURE;
+    };
     let clock = Clock::system();
     let start = clock.now();
     let sum = Mutex::new(Sum::default());
     let last = seed.saturating_add(iterations.saturating_sub(1));
-    let failed = simulation::first_failure(seed..=last, |_, report| {
+    let failed = simulation::first_failure_in(scenario, seed..=last, |_, report| {
         if iterations == 1 {
             report.told.iter().for_each(|line| println!("{line}"));
         }
@@ -55,7 +68,7 @@ fn main() -> ExitCode {
         }
     });
     if let Some(seed) = failed {
-        println!("reproduce the failure with: cargo xtask sim --seed {seed}");
+        println!("reproduce the failure with: {}", scenario.command(seed));
         return ExitCode::FAILURE;
     }
     let (took, sum) = (clock.now() - start, sum.into_inner());

@@ -32,6 +32,8 @@ pub(crate) struct Network {
     pub(crate) partitioned: Mutex<BTreeSet<(u64, u64)>>,
     /// Links that carry liveness heartbeats but no Raft messages.
     pub(crate) raft_partitioned: Mutex<BTreeSet<(u64, u64)>>,
+    /// Stores that control requests from PD do not reach.
+    pub(crate) control_partitioned: Mutex<BTreeSet<u64>>,
     /// Messages dropped per 1000. As many are duplicated.
     pub(crate) losses: AtomicU64,
     /// Maximum message latency, in milliseconds.
@@ -56,6 +58,7 @@ impl Network {
 
     pub(crate) fn heal(&self) {
         self.raft_partitioned.lock().clear();
+        self.control_partitioned.lock().clear();
         self.base_delay_ms.store(0, Ordering::Relaxed);
         self.partitioned.lock().clear();
         self.losses.store(0, Ordering::Relaxed);
@@ -143,7 +146,8 @@ impl Transport for StoreTransport {
         let Some(cluster) = self.port.live_cluster() else {
             return;
         };
-        for to in 1..=STORES {
+        let receivers = messages.iter().map(|it| it.get_to_peer().get_store_id());
+        for to in receivers.collect::<BTreeSet<_>>() {
             let sent = messages
                 .iter()
                 .filter(|it| it.get_to_peer().get_store_id() == to);

@@ -11,7 +11,7 @@ use kvproto::pdpb::RegionHeartbeatRequest;
 use parking_lot::Mutex;
 use pd::PdConfig;
 use runtime::{Rng, Runtime, Stepper};
-use serde_json::json;
+use serde_json::{Value, json};
 use txn_types::TimeStamp;
 
 use crate::members::Group;
@@ -221,6 +221,11 @@ impl PdCluster {
         })
     }
 
+    /// Waits for a PD leader that serves timestamps.
+    pub(crate) async fn leader(&self) -> Arc<pd::PdInstance> {
+        self.members.leader().await.1
+    }
+
     /// Awaits a PD request with a timeout.
     pub(crate) async fn call<T>(
         &self,
@@ -231,15 +236,8 @@ impl PdCluster {
     }
 
     /// Bootstraps the cluster in PD and registers the stores.
-    pub(crate) async fn open(&self, stores: u64) {
-        let (_, pd) = self.members.leader().await;
-        let store = |id: u64| {
-            let mut store = Store::default();
-            store.set_id(id);
-            store.set_address(format!("store-{id}:20160"));
-            store.set_version(PdConfig::default().version);
-            store
-        };
+    pub(crate) async fn open(&self, mut stores: Vec<Store>) {
+        let pd = self.leader().await;
         // Bootstrap takes one peer. PD learns of the others from the first region heartbeat.
         let mut region = Region::default();
         region.set_id(2);
@@ -247,9 +245,9 @@ impl PdCluster {
         region.mut_region_epoch().set_version(1);
         region.mut_peers().push(crate::cluster::peer(11, 1));
         pd.ids(IDS_TAKEN).await.unwrap();
-        pd.bootstrap(store(1), region).await.unwrap();
-        for id in 2..=stores {
-            pd.register_store(store(id)).await.unwrap();
+        pd.bootstrap(stores.remove(0), region).await.unwrap();
+        for store in stores {
+            pd.register_store(store).await.unwrap();
         }
         let settings = json!({ "max-store-down-time": "5s" });
         let settings = settings.as_object().cloned().unwrap();
@@ -258,7 +256,12 @@ impl PdCluster {
 
     /// Stops or resumes the planning of operators, retrying until PD is available.
     pub(crate) async fn halt_scheduling(&self, is_halted: bool) {
-        let settings = json!({ "halt-scheduling": is_halted });
+        self.configure(json!({ "halt-scheduling": is_halted }))
+            .await;
+    }
+
+    /// Changes scheduling options, retrying until PD is available.
+    pub(crate) async fn configure(&self, settings: Value) {
         let settings = settings.as_object().cloned().unwrap();
         loop {
             let (_, pd) = self.members.leader().await;
@@ -389,6 +392,11 @@ impl PdCluster {
         let routes = self.routes.lock();
         let (_, route) = routes.range(..=key.to_vec()).next_back()?;
         Some(route).filter(|route| route.holds(key)).cloned()
+    }
+
+    /// Empties the region cache, which the next region heartbeats fill again.
+    pub(crate) fn forget_routes(&self) {
+        self.routes.lock().clear();
     }
 
     pub(crate) fn routes(&self) -> Vec<Route> {

@@ -8,25 +8,22 @@ use std::time::Duration;
 use futures::future::join_all;
 use runtime::{Clock, Stepper};
 
-use crate::bank::Bank;
 use crate::client::Client;
-use crate::cluster::{Cluster, STORES};
-use crate::counters::Counters;
+use crate::cluster::Cluster;
 use crate::deadlocks;
 use crate::failover;
 use crate::faults;
-use crate::flashback;
 use crate::garbage;
 use crate::growth::{self, Start};
 use crate::healing;
-use crate::lists::Lists;
 use crate::long_links;
 use crate::partitioned_leader;
 use crate::pd_client;
-use crate::registers::Registers;
 use crate::replicas;
 use crate::slow_disks;
 use crate::stalled_split;
+use crate::workloads::Workloads;
+use crate::{admin, operations, unsafe_recovery};
 
 /// Duration of the fault phase.
 const FAULTS: Duration = Duration::from_secs(10);
@@ -34,17 +31,36 @@ const FAULTS: Duration = Duration::from_secs(10);
 const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between two comparisons of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const BANK_CLIENTS: usize = 3;
-const WRITERS: usize = 3;
-/// Number of clients that increment counters in pessimistic transactions.
-const LOCKERS: usize = 2;
-/// Number of clients that append to lists.
-const APPENDERS: usize = 2;
 /// Number of clients that hold locks during leader transfers: more than there are locks, so that
 /// each lock has a waiter.
 const HOLDERS: usize = 8;
 /// Duration of the phase with leader transfers and splits but no faults.
 const CALM: Duration = Duration::from_secs(2);
+
+/// What happens to the cluster in a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum Scenario {
+    /// Random faults are injected into a fixed set of stores.
+    Faults,
+    /// An administrator adds, wipes, moves, decommissions and restarts stores.
+    Operations,
+    /// A majority of the stores is lost, and an unsafe recovery follows.
+    UnsafeRecovery,
+}
+
+impl Scenario {
+    /// Returns the command that runs a seed and prints its event log.
+    #[must_use]
+    pub fn command(self, seed: u64) -> String {
+        let variable = match self {
+            Scenario::Faults => "",
+            Scenario::Operations => "SCENARIO=operations ",
+            Scenario::UnsafeRecovery => "SCENARIO=unsafe-recovery ",
+        };
+        format!("{variable}cargo xtask sim --seed {seed}")
+    }
+}
 
 /// The result of a successful run.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -76,18 +92,28 @@ impl Drop for LogOnPanic {
     }
 }
 
-/// Runs the simulation for one seed.
+/// Runs [`Scenario::Faults`] for one seed.
+///
+/// # Panics
+///
+/// Panics if a property is violated.
+#[must_use]
+pub fn play(seed: u64) -> Report {
+    play_scenario(Scenario::Faults, seed)
+}
+
+/// Runs a scenario for one seed.
 ///
 /// # Panics
 ///
 /// Panics if a property is violated. The message names the violation, and the seed reproduces it.
 #[must_use]
-pub fn play(seed: u64) -> Report {
+pub fn play_scenario(scenario: Scenario, seed: u64) -> Report {
     let stepper = Stepper::new(seed);
     let cluster = Cluster::new(&stepper);
     let log_on_panic = LogOnPanic(cluster.clone());
     let start = stepper.clock().now();
-    stepper.block_on(run(cluster.clone(), stepper.clock()));
+    stepper.block_on(run(scenario, cluster.clone()));
     let report = Report {
         reached: cluster.reached(),
         told: cluster.events(),
@@ -103,20 +129,21 @@ pub fn play(seed: u64) -> Report {
     report
 }
 
-/// The workloads and their histories.
-#[derive(Default)]
-struct Workloads {
-    bank: Bank,
-    registers: Registers,
-    counters: Counters,
-    lists: Lists,
+async fn run(scenario: Scenario, cluster: Arc<Cluster>) {
+    let describe = |store_id| admin::describe(store_id, cluster.address(store_id));
+    let stores = cluster.stores().into_iter().map(describe).collect();
+    cluster.pd.open(stores).await;
+    let client = Client { cluster };
+    match scenario {
+        Scenario::Faults => run_faults(client).await,
+        Scenario::Operations => operations::run(client).await,
+        Scenario::UnsafeRecovery => unsafe_recovery::run(client).await,
+    }
 }
 
-async fn run(cluster: Arc<Cluster>, clock: Clock) {
-    let client = Client {
-        cluster: cluster.clone(),
-    };
-    cluster.pd.open(STORES).await;
+async fn run_faults(client: Client) {
+    let cluster = client.cluster.clone();
+    let clock = cluster.runtime.clock.clone();
     let timer = &cluster.runtime.timer;
     match cluster.start {
         Start::GrowingIdle => {
@@ -131,10 +158,7 @@ async fn run(cluster: Arc<Cluster>, clock: Clock) {
         Start::GrowingUnderFaults => cluster.count("clients started with one voter"),
         Start::ThreeVoters => {}
     }
-    let work = Arc::new(Workloads::default());
-    work.bank.open(&client).await;
-    work.counters.open(&client).await;
-    work.lists.open(&client).await;
+    let work = Workloads::open(&client).await;
     let all = timer
         .timeout(PHASE_TIMEOUT, fault_phase(&client, &work, &clock))
         .await;
@@ -151,11 +175,7 @@ async fn run(cluster: Arc<Cluster>, clock: Clock) {
         .timeout(PHASE_TIMEOUT, calm(&client, &work, &clock))
         .await;
     calm.expect("clients did not finish in the fault-free phase");
-    let checks = async {
-        work.bank.check(&client).await;
-        work.counters.check(&client).await;
-        work.lists.check(&client).await;
-    };
+    let checks = work.check_transactions(&client);
     let checked = timer.timeout(PHASE_TIMEOUT, checks).await;
     checked.expect("transaction checks timed out after the faults were healed");
     settle(&client, &clock).await;
@@ -203,83 +223,8 @@ async fn fault_phase(client: &Client, work: &Arc<Workloads>, clock: &Clock) {
     let (cluster, end) = (&client.cluster, clock.now() + FAULTS);
     let spawner = &cluster.runtime.spawner;
     let mut tasks = vec![spawner.spawn(faults::inject(cluster.clone(), FAULTS))];
-    for _ in 0..BANK_CLIENTS {
-        let (client, work, clock) = (client.clone(), work.clone(), clock.clone());
-        tasks.push(spawner.spawn(async move {
-            while clock.now() < end {
-                client.pause(100).await;
-                match client.cluster.rng.chance(1, 4) || client.only_reads() {
-                    true => work.bank.audit(&client).await,
-                    false => work.bank.transfer(&client).await,
-                }
-            }
-        }));
-    }
-    for _ in 0..WRITERS {
-        let (client, work, clock) = (client.clone(), work.clone(), clock.clone());
-        let visitors = spawner.clone();
-        tasks.push(spawner.spawn(async move {
-            while clock.now() < end {
-                client.pause(50).await;
-                let (client, work) = (client.clone(), work.clone());
-                // Use a task per request, so that an unresponsive store does not block later
-                // requests.
-                drop(visitors.spawn(async move {
-                    match client.cluster.rng.chance(1, 2) || client.only_reads() {
-                        true => work.registers.get(&client).await,
-                        false => work.registers.put(&client).await,
-                    }
-                }));
-            }
-        }));
-    }
-    for _ in 0..LOCKERS {
-        let (client, work, clock) = (client.clone(), work.clone(), clock.clone());
-        tasks.push(spawner.spawn(async move {
-            while clock.now() < end {
-                client.pause(100).await;
-                if !client.only_reads() {
-                    work.counters.increment(&client).await;
-                }
-            }
-        }));
-    }
-    for _ in 0..APPENDERS {
-        let (client, work, clock) = (client.clone(), work.clone(), clock.clone());
-        tasks.push(spawner.spawn(async move {
-            while clock.now() < end {
-                client.pause(100).await;
-                match client.cluster.rng.chance(1, 3) {
-                    _ if client.only_reads() => {}
-                    true => work.lists.append_locked(&client).await,
-                    false => work.lists.append(&client).await,
-                }
-            }
-        }));
-    }
-    let (writer, ticking) = (client.clone(), clock.clone());
-    tasks.push(spawner.spawn(async move {
-        while ticking.now() < end {
-            writer.pause(300).await;
-            if !writer.only_reads() {
-                flashback::write(&writer).await;
-            }
-        }
-    }));
-    let (setter, ticking) = (client.clone(), clock.clone());
-    tasks.push(spawner.spawn(async move {
-        while ticking.now() < end {
-            setter.pause(3_000).await;
-            flashback::restore(&setter).await;
-        }
-    }));
-    let (collector, clock) = (client.clone(), clock.clone());
-    tasks.push(spawner.spawn(async move {
-        while clock.now() < end {
-            collector.pause(1_000).await;
-            garbage::collect(&collector).await;
-        }
-    }));
+    let ticking = clock.clone();
+    tasks.extend(work.spawn(client, 1, move || ticking.now() < end));
     for ended in join_all(tasks).await {
         ended.expect("a simulation task failed");
     }
@@ -304,7 +249,7 @@ async fn calm(client: &Client, work: &Arc<Workloads>, clock: &Clock) {
 }
 
 /// Waits until no store is paused and the replicas of every region are equal.
-async fn settle(client: &Client, clock: &Clock) {
+pub(crate) async fn settle(client: &Client, clock: &Clock) {
     let cluster = &client.cluster;
     let deadline = clock.now() + PHASE_TIMEOUT;
     while cluster.is_any_paused() {

@@ -3,16 +3,16 @@
 
 use engine_mem::MemEngine;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, Iterable as _};
-use kvproto::metapb::Region;
+use kvproto::metapb::{Peer, Region};
 
-use crate::cluster::{Cluster, STORES};
+use crate::cluster::Cluster;
 use crate::pd_cluster::Route;
 
 type Contents = Vec<(Cf, Vec<u8>, Vec<u8>)>;
 
 /// Returns the first inconsistency, if any.
 pub(crate) fn difference(cluster: &Cluster) -> Option<String> {
-    let routes = cluster.pd.routes();
+    let (routes, stores) = (cluster.pd.routes(), cluster.stores());
     let mut end = Vec::new();
     for (number, route) in routes.iter().enumerate() {
         let region = &route.region;
@@ -20,6 +20,13 @@ pub(crate) fn difference(cluster: &Cluster) -> Option<String> {
             return Some(format!("no region starts at {end:?}"));
         }
         end = region.get_end_key().to_vec();
+        let mut hosts = region.get_peers().iter().map(Peer::get_store_id);
+        if let Some(store_id) = hosts.find(|it| !stores.contains(it)) {
+            let region_id = region.get_id();
+            return Some(format!(
+                "region {region_id} has a peer on lost store {store_id}"
+            ));
+        }
         let mut replicas = region.get_peers().iter().map(|peer| {
             let store_id = peer.get_store_id();
             (store_id, contents(&cluster.disk(store_id), region))
@@ -38,7 +45,10 @@ pub(crate) fn difference(cluster: &Cluster) -> Option<String> {
             ));
         }
     }
-    if let Some(store_id) = (1..=STORES).find(|it| !is_tidy(cluster, *it, &routes)) {
+    if let Some(store_id) = stores
+        .into_iter()
+        .find(|it| !is_tidy(cluster, *it, &routes))
+    {
         return Some(format!("store {store_id} has data outside its regions"));
     }
     (routes.is_empty() || !end.is_empty()).then(|| format!("no region starts at {end:?}"))

@@ -6,10 +6,19 @@ use std::thread;
 
 use parking_lot::Mutex;
 
-use crate::play::{Report, play};
+use crate::play::{Report, Scenario, play_scenario};
+
+/// Calls [`first_failure_in`] for [`Scenario::Faults`].
+pub fn first_failure(
+    seeds: RangeInclusive<u64>,
+    on_success: impl Fn(u64, Report) + Sync,
+) -> Option<u64> {
+    first_failure_in(Scenario::Faults, seeds, on_success)
+}
 
 /// Runs seeds until one fails, and returns that seed. Calls `on_success` for each seed that passes.
-pub fn first_failure(
+pub fn first_failure_in(
+    scenario: Scenario,
     seeds: RangeInclusive<u64>,
     on_success: impl Fn(u64, Report) + Sync,
 ) -> Option<u64> {
@@ -19,7 +28,7 @@ pub fn first_failure(
             let Some(seed) = next.lock().next() else {
                 return;
             };
-            match catch_unwind(|| play(seed)) {
+            match catch_unwind(|| play_scenario(scenario, seed)) {
                 Ok(report) => on_success(seed, report),
                 Err(_) => {
                     failed.lock().get_or_insert(seed);

@@ -3,14 +3,15 @@
 //! mutant; several are separated by commas.
 
 use std::panic;
+use std::sync::{Arc, Mutex};
 
-use simulation::first_failure;
+use simulation::{Scenario, first_failure_in};
 
 /// Maximum number of seeds to run per mutant.
 const SEEDS: u64 = 400;
 
-/// Each mutant's fail point and description.
-pub(crate) const MUTANTS: [(&str, &str); 32] = [
+/// The fail point and the description of each mutant that [`Scenario::Faults`] detects.
+const FAULT_MUTANTS: [(&str, &str); 32] = [
     (
         "liveness_counted_from_answer",
         "a store counts liveness support from the response instead of from the request",
@@ -141,6 +142,57 @@ pub(crate) const MUTANTS: [(&str, &str); 32] = [
     ),
 ];
 
+const OPERATIONS_MUTANTS: [(&str, &str); 4] = [
+    (
+        "pd_destroyed_store_returns",
+        "PD treats a destroyed store like one that can still register",
+    ),
+    (
+        "pd_new_address_ignored",
+        "PD keeps the old address of a store that has moved",
+    ),
+    (
+        "pd_tombstone_before_empty",
+        "a decommissioned store is a tombstone while it has replicas",
+    ),
+    (
+        "server_lagging_replica_unnoticed",
+        "the verdict is healthy although a quorum depends on a lagging replica",
+    ),
+];
+
+const RECOVERY_MUTANTS: [(&str, &str); 4] = [
+    (
+        "pd_recovery_ignores_log_length",
+        "an unsafe recovery continues from a replica with a shorter log",
+    ),
+    (
+        "pd_recovery_leaves_holes",
+        "an unsafe recovery creates no region for keys without a replica",
+    ),
+    (
+        "pd_recovery_reuses_ids",
+        "PD allocates the ids of recovered regions again",
+    ),
+    (
+        "raftstore_recovery_drops_log_tail",
+        "an unsafe recovery drops the entries above a survivor's commit index",
+    ),
+];
+
+/// Returns each mutant's scenario, fail point and description.
+pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'static str)> {
+    let lists = [
+        (Scenario::Faults, &FAULT_MUTANTS[..]),
+        (Scenario::Operations, &OPERATIONS_MUTANTS),
+        (Scenario::UnsafeRecovery, &RECOVERY_MUTANTS),
+    ];
+    lists.into_iter().flat_map(|(scenario, list)| {
+        list.iter()
+            .map(move |(point, what)| (scenario, *point, *what))
+    })
+}
+
 #[test]
 fn simulation_detects_every_mutant() {
     if !fail::has_failpoints() {
@@ -150,23 +202,28 @@ fn simulation_detects_every_mutant() {
         return;
     }
     let mutant = |name: &str| {
-        let found = MUTANTS.into_iter().find(|(point, _)| *point == name);
+        let found = mutants().find(|(_, point, _)| *point == name);
         found.unwrap_or_else(|| panic!("there is no mutant {name}"))
     };
     let mutants: Vec<_> = match std::env::var("BUG") {
         Ok(names) => names.split(',').map(mutant).collect(),
-        Err(_) => MUTANTS.into(),
+        Err(_) => mutants().collect(),
     };
-    // Silence the dozens of expected panics.
-    let hook = panic::take_hook();
-    panic::set_hook(Box::new(|_| {}));
+    // Keep only the first message of each mutant, out of the dozens of expected panics.
+    let (hook, violation) = (panic::take_hook(), Arc::new(Mutex::new(None)));
+    let first = violation.clone();
+    panic::set_hook(Box::new(move |info| {
+        let message = info.payload_as_str().unwrap_or_default().to_owned();
+        first.lock().unwrap().get_or_insert(message);
+    }));
     let mut missed = Vec::new();
-    for (point, what) in mutants {
+    for (scenario, point, what) in mutants {
         fail::cfg(point, "return").unwrap();
-        let found = first_failure(1..=SEEDS, |_, _| {});
+        let found = first_failure_in(scenario, 1..=SEEDS, |_, _| {});
         fail::remove(point);
+        let violation = violation.lock().unwrap().take().unwrap_or_default();
         match found {
-            Some(seed) => println!("seed {seed} detects that {what}"),
+            Some(seed) => println!("seed {seed} detects that {what}: {violation:.200}"),
             None => missed.push(what),
         }
     }

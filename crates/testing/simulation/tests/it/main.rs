@@ -4,6 +4,7 @@
 
 mod failpoints;
 mod properties;
+mod scenarios;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

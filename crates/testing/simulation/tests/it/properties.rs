@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::failpoints::MUTANTS;
+use crate::failpoints;
 
 #[test]
 fn names_in_the_properties_table_exist() {
@@ -16,7 +16,7 @@ fn names_in_the_properties_table_exist() {
             if name.contains('/') {
                 let found = fs::read_to_string(crates.join(name));
                 file = found.unwrap_or_else(|error| panic!("{name}: {error}"));
-            } else if MUTANTS.iter().any(|(point, _)| *point == name) {
+            } else if failpoints::mutants().any(|(_, point, _)| point == name) {
                 mutants += 1;
             } else {
                 let function = format!("fn {name}(");
@@ -25,7 +25,7 @@ fn names_in_the_properties_table_exist() {
         }
     }
     assert!(
-        mutants >= MUTANTS.len(),
+        mutants >= failpoints::mutants().count(),
         "a mutant is missing from the table"
     );
 }

@@ -1,0 +1,40 @@
+//! Runs a few seeds of the operations and unsafe recovery scenarios, and one of each twice.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Mutex;
+
+use simulation::{Scenario, first_failure_in, play_scenario};
+
+/// Checks that the seeds pass and reach all `events`, and that the shortest run is deterministic.
+fn check(scenario: Scenario, seeds: RangeInclusive<u64>, events: &[&str]) {
+    let reports = Mutex::new(BTreeMap::new());
+    let collect = |seed, report| drop(reports.lock().unwrap().insert(seed, report));
+    if let Some(seed) = first_failure_in(scenario, seeds, collect) {
+        panic!("{}", scenario.command(seed));
+    }
+    let reports = reports.into_inner().unwrap();
+    for event in events {
+        let is_reached = reports.values().any(|it| it.reached.contains_key(event));
+        assert!(is_reached, "{event}: never in {} seeds", reports.len());
+    }
+    let (seed, first) = reports.iter().min_by_key(|(_, it)| it.length).unwrap();
+    let again = play_scenario(scenario, *seed);
+    assert!(again == *first, "seed {seed} is not deterministic");
+}
+
+#[test]
+fn stores_are_added_wiped_moved_and_removed_safely() {
+    let events = [
+        "healthy verdict confirmed",
+        "risk to a quorum reported",
+        "store joined",
+    ];
+    check(Scenario::Operations, 1..=3, &events);
+}
+
+#[test]
+fn unsafe_recovery_keeps_the_writes_of_the_survivors() {
+    let events = ["empty region created", "region rebuilt from a replica"];
+    check(Scenario::UnsafeRecovery, 1..=5, &events);
+}
