@@ -36,6 +36,13 @@ const PD_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Exit codes of `tikv-ctl status` when all regions are available and at most disk space is low.
 const HEALTHY_EXIT_CODES: [i32; 2] = [0, 3];
+/// The conditions that `tikv-ctl status` may report for fewer than three servers, all of them up.
+const SMALL_CLUSTER_CONDITIONS: [&str; 4] = [
+    "pd_at_risk",
+    "region_at_risk",
+    "replica_missing",
+    "low_space",
+];
 
 pub(crate) struct Server {
     process: Process,
@@ -232,7 +239,12 @@ impl Cluster {
         let is_healthy = code.is_some_and(|code| HEALTHY_EXIT_CODES.contains(&code));
         let problems = report["problems"].as_array().into_iter().flatten();
         let others = problems.filter(|it| !it.as_str().is_some_and(|it| it.ends_with("disk left")));
-        if is_healthy && others.count() == 0 && report["servers"] == servers {
+        let is_expected = |name: &String| SMALL_CLUSTER_CONDITIONS.contains(&name.as_str());
+        let is_ready = match report["conditions"].as_object() {
+            Some(conditions) if servers < SERVERS => conditions.keys().all(is_expected),
+            _ => is_healthy && others.count() == 0,
+        };
+        if is_ready && report["servers"] == servers {
             return Ok(None);
         }
         let members = self.ctl(&["members"])?;

@@ -18,7 +18,7 @@ const WRITERS: usize = 3;
 const PREFIXES: [&str; 4] = ["a", "f", "m", "t"];
 /// The default time between two writes of one writer.
 const PAUSE: Duration = Duration::from_millis(10);
-/// A writer reconnects after this time, instead of waiting for the client's own retries.
+/// The default timeout of a write, including the connect.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keys per read when the ledger is verified.
 const READ_BATCH: usize = 256;
@@ -27,6 +27,8 @@ const READ_BATCH: usize = 256;
 pub(crate) struct Ledger {
     /// Time between two writes of one writer.
     pause: Duration,
+    /// A writer reconnects after this time, instead of waiting for the client's own retries.
+    write_timeout: Duration,
     next: AtomicU64,
     acknowledged: Mutex<Vec<u64>>,
 }
@@ -45,14 +47,15 @@ fn value(number: u64) -> Vec<u8> {
 
 impl Default for Ledger {
     fn default() -> Ledger {
-        Ledger::new(PAUSE)
+        Ledger::new(PAUSE, WRITE_TIMEOUT)
     }
 }
 
 impl Ledger {
-    pub(crate) fn new(pause: Duration) -> Ledger {
+    pub(crate) fn new(pause: Duration, write_timeout: Duration) -> Ledger {
         Ledger {
             pause,
+            write_timeout,
             next: AtomicU64::default(),
             acknowledged: Mutex::default(),
         }
@@ -68,7 +71,7 @@ impl Ledger {
         let mut client = None;
         loop {
             let _ = timeout(self.pause, pending::<()>()).await;
-            let written = timeout(WRITE_TIMEOUT, self.write(&mut client, &pd_endpoints)).await;
+            let written = timeout(self.write_timeout, self.write(&mut client, &pd_endpoints)).await;
             if !matches!(written, Ok(Ok(()))) {
                 client = None;
             }

@@ -37,6 +37,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two writes of a ledger writer at full load: about 200 MB per hour in all.
 const LEDGER_PAUSE: Duration = Duration::from_millis(100);
+/// Timeout of a ledger write. It includes the connect, which takes seconds on a busy machine.
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(6);
 /// A client that fails during a step leaves locks that block the others until they are resolved.
 /// This is just above the pause of the slowest transfer, so that the next step need not wait long.
 const TRANSACTION_MAX: Duration = Duration::from_secs(7);
@@ -292,7 +294,10 @@ async fn run_in(
         plan: *plan,
         rng: StdRng::seed_from_u64(plan.seed),
         schedule: Schedule::default(),
-        ledger: Arc::new(Ledger::new(LEDGER_PAUSE * plan.load.pause_factor())),
+        ledger: Arc::new(Ledger::new(
+            LEDGER_PAUSE * plan.load.pause_factor(),
+            LEDGER_TIMEOUT,
+        )),
         writers: Default::default(),
         timestamps: Arc::default(),
         report: OperatorReport::default(),
