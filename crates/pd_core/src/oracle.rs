@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_was_set_back_is_counted_while_it_runs_and_after_a_start() {
+    fn tso_advances_at_half_speed_while_the_clock_is_behind() {
         let (stepper, engine) = (Stepper::new(5), MemEngine::new());
         let slow_ticks = || TSO_EVENTS.with_label_values(&["system_time_slow"]).get();
         for begins_behind in [false, true] {
@@ -303,7 +303,8 @@ mod tests {
             }
             let (before, ts) = (slow_ticks(), oracle.moment().ts);
             stepper.advance(Duration::from_secs(10));
-            assert_eq!(oracle.moment().ts, ts, "they stand still");
+            let advanced_ms = (oracle.moment().ts >> 18) - (ts >> 18);
+            assert!((4_500..=5_000).contains(&advanced_ms), "{advanced_ms}");
             assert!(slow_ticks() - before >= 190);
             stop.trigger();
             stepper.run_until_stalled();

@@ -5,8 +5,9 @@
 //!
 //! 1. The target of a run is now minus the life time. Now is the system clock, or the TSO if that
 //!    is behind: the TSO may just have jumped hours ahead, and data written before the jump must
-//!    live as long as other data. The same holds if the clock jumps (`clock_jumps`). Barriers, running transactions and the stores' min resolved ts
-//!    hold the safe points back, and nothing decreases them.
+//!    live as long as other data. The same holds if the clock jumps (`clock_jumps`). Barriers,
+//!    running transactions and the stores' min resolved ts hold the safe points back, and nothing
+//!    decreases them.
 //! 2. A run is due when its target is one interval ahead of the safe point, so restarts neither
 //!    delay runs nor add any. A cluster that never had a safe point gets its first one interval
 //!    after startup, which gives a client time to claim GC.

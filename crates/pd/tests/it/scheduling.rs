@@ -307,3 +307,65 @@ fn evicted_store_transfers_its_leaders() {
     let (status, text) = ask(back);
     assert_eq!(status, 200, "{text}");
 }
+
+/// Like `on_three_stores`, after PD has received the region's heartbeat.
+fn reported_on_three_stores() -> (World, Region, Peer) {
+    let (world, region, leader) = on_three_stores();
+    let mut report = heartbeat(region.clone(), 6);
+    report.set_header(world.header());
+    crate::streams::report_region(&world, report);
+    (world, region, leader)
+}
+
+fn transfer_to(world: &World, store_id: u64) -> (u16, String) {
+    let body = format!(r#"{{"name":"transfer-leader","region_id":2,"to_store_id":{store_id}}}"#);
+    request(&world.address, "POST", "/pd/api/v1/operators", &body)
+}
+
+fn add_scheduler(world: &World, name: &str, store_id: u64) {
+    let body = format!(r#"{{"name":"{name}-scheduler","store_id":{store_id}}}"#);
+    let (status, text) = request(&world.address, "POST", "/pd/api/v1/schedulers", &body);
+    assert_eq!(status, 200, "{text}");
+}
+
+#[test]
+fn leaders_are_evicted_from_the_only_slow_store() {
+    let (world, mut region, mut leader) = reported_on_three_stores();
+    let report_slow = |store_id| {
+        let mut heartbeat = request!(world, pdpb::StoreHeartbeatRequest);
+        heartbeat.mut_stats().set_store_id(store_id);
+        heartbeat.mut_stats().set_slow_score(100);
+        granted!(world, world.pd.store_heartbeat(&heartbeat));
+    };
+    report_slow(1);
+    add_scheduler(&world, "evict-slow-store", 0);
+    serve(&world, &mut region, &mut leader, |_, leader| {
+        leader.get_store_id() != 1
+    });
+    assert!(transfer_to(&world, 1).1.contains("cannot hold leaders"));
+    report_slow(2);
+    assert_eq!(transfer_to(&world, 1).0, 200);
+}
+
+#[test]
+fn leaders_can_be_evicted_from_the_only_granted_store() {
+    let (world, mut region, mut leader) = reported_on_three_stores();
+    add_scheduler(&world, "grant-leader", 1);
+    assert!(transfer_to(&world, 2).1.contains("cannot hold leaders"));
+    add_scheduler(&world, "evict-leader", 1);
+    serve(&world, &mut region, &mut leader, |_, leader| {
+        leader.get_store_id() != 1
+    });
+}
+
+#[test]
+fn a_store_that_is_deleted_by_force_is_destroyed_and_gets_no_leader() {
+    let (world, _, _) = reported_on_three_stores();
+    let call = |method, path: &str| request(&world.address, method, path, "");
+    assert_eq!(call("DELETE", "/pd/api/v1/store/3").0, 400);
+    assert_eq!(call("DELETE", "/pd/api/v1/store/3?force=true").0, 200);
+    let (_, store) = call("GET", "/pd/api/v1/store/3");
+    assert!(store.contains("\"physically_destroyed\": true"), "{store}");
+    assert_eq!(call("POST", "/pd/api/v1/store/3/state?state=Up").0, 400);
+    assert_eq!(transfer_to(&world, 3).0, 400);
+}

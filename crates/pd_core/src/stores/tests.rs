@@ -207,3 +207,40 @@ fn protocol_revision_of_the_cluster_is_that_of_the_oldest_store() {
         assert_eq!(stores.cluster_version(), cluster);
     }
 }
+
+#[test]
+fn only_a_known_store_with_a_profile_may_take_a_registered_address() {
+    let mut stores = two_stores();
+    let with_profile = |mut store: Store| {
+        StoreProfile::default().attach(&mut store);
+        store
+    };
+    assert!(put(&mut stores, store(2, "a:1", "8.5.6")).is_err());
+    assert!(put(&mut stores, with_profile(store(3, "a:1", "8.5.6"))).is_err());
+    put(&mut stores, with_profile(store(2, "a:1", "8.5.6"))).unwrap();
+}
+
+#[test]
+fn a_destroyed_store_frees_its_address_and_never_returns() {
+    let mut stores = two_stores();
+    let changes = stores.plan_destroy(1).unwrap();
+    apply(&mut stores, changes);
+    put(&mut stores, store(3, "a:1", "8.5.6")).unwrap();
+    let registered = put(&mut stores, store(1, "c:1", "8.5.6"));
+    assert!(matches!(registered, Err(Error::StoreTombstone(1))));
+    assert!(heartbeat(&mut stores, 1, 0, 1).is_err());
+    assert!(plan_store_up(&stores, 1).is_err());
+}
+
+#[test]
+fn a_purged_store_is_not_found_and_cannot_register() {
+    let mut stores = two_stores();
+    let failed = stores.plan_fail(1);
+    apply(&mut stores, vec![failed]);
+    assert!(find_store(&stores, 1).is_ok());
+    let changes = stores.plan_purge_tombstones();
+    apply(&mut stores, changes);
+    assert!(find_store(&stores, 1).is_err() && find_store(&stores, 2).is_ok());
+    let registered = put(&mut stores, store(1, "a:1", "8.5.6"));
+    assert!(matches!(registered, Err(Error::StoreTombstone(1))));
+}

@@ -260,8 +260,23 @@ fn a_clock_that_jumps_does_not_run_ahead_of_the_timestamps() {
     world.stepper.virtual_clock().jump_unix(-86_000_000_000_000);
     world.pass(100 * SECOND);
     assert_eq!(world.safe_point(), before);
+    // A snapshot that was taken meanwhile must last one life time.
     world.stepper.virtual_clock().jump_unix(86_000_000_000_000);
-    world.pass(2 * SECOND);
+    world.pass(58 * SECOND);
+    assert_eq!(world.safe_point(), before);
+    world.pass(4 * SECOND);
+    assert!((60..=72).contains(&world.seconds_behind()));
+}
+
+#[test]
+fn a_forward_clock_jump_does_not_shorten_the_life_of_a_snapshot() {
+    let world = World::bootstrapped();
+    world.pass(11 * SECOND);
+    let (before, snapshot) = (world.safe_point(), world.oracle.moment().ts);
+    world.stepper.virtual_clock().jump_unix(7_200_000_000_000);
+    world.pass(58 * SECOND);
+    assert!((before + 1..snapshot).contains(&world.safe_point()));
+    world.pass(4 * SECOND);
     assert!((60..=72).contains(&world.seconds_behind()));
 }
 
