@@ -23,6 +23,12 @@ pub(crate) struct Campaign {
     /// Inject only power losses, this many, into clusters that grow from one server to three.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["minutes", "keep_majority"])]
     power_losses: Option<u64>,
+    /// Instead of faults, run an operator's steps: joins, wipes, address changes and mistakes.
+    #[arg(long, conflicts_with_all = ["power_losses", "keep_majority"])]
+    operator: bool,
+    /// With --operator, run fewer and slower clients.
+    #[arg(long, requires = "operator")]
+    light_load: bool,
     /// Use a release build.
     #[arg(long)]
     release: bool,
@@ -40,5 +46,7 @@ pub(crate) fn chaos(machine: &Machine, campaign: &Campaign) -> anyhow::Result<()
         None => command.args(["--minutes", &campaign.minutes.to_string()]),
     };
     command.args(campaign.keep_majority.then_some("--keep-majority"));
+    command.args(campaign.operator.then_some("--operator"));
+    command.args(campaign.light_load.then_some("--light-load"));
     run(&mut command)
 }

@@ -37,8 +37,8 @@ const KEYS: &[&str] = &[
     "replication-mode.replication-mode",
 ];
 
-/// Standalone placement driver (PD) for a TiKV-compatible cluster. It starts a new PD cluster, alone
-/// or with --initial-cluster, or joins an existing one with --join.
+/// Standalone placement driver (PD) for a TiKV-compatible cluster. It starts a new PD cluster,
+/// alone or with --initial-cluster, or joins an existing one with --join.
 #[derive(Debug, Parser)]
 #[command(name = "pd-server", version, disable_help_subcommand = true)]
 pub(crate) struct Flags {

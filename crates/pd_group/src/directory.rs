@@ -109,10 +109,10 @@ pub(crate) fn wipe(engine: &impl KvEngine) -> Result<()> {
     Ok(engine.write(batch, &WriteOptions::SYNCED)?)
 }
 
-/// Removes the Raft log and the snapshots that an earlier membership has left in `folder`.
-pub(crate) fn remove_folder(folder: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(folder, &error)),
+/// Removes the Raft log and the snapshots that an earlier membership has left in `dir`.
+pub(crate) fn remove_member_dir(dir: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(dir, &error)),
         _ => Ok(()),
     }
 }

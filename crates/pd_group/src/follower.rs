@@ -1,5 +1,6 @@
-//! The API of a PD follower, or of a server that is not a member. It forwards calls to the PD leader, so that clients can use any
-//! member. It serves `GetMembers` itself, even while there is no leader.
+//! The API of a PD follower, or of a server that is not a member. It forwards calls to the PD
+//! leader, so that clients can use any member. It serves `GetMembers` itself, even while there is
+//! no leader.
 //!
 //! An election takes about 1 s. Calls wait for it to finish, so that clients do not notice it. A
 //! member that is partitioned from all others fails calls at once, so that its clients try another

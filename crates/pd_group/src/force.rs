@@ -45,7 +45,7 @@ pub(crate) fn voters(engine: &impl KvEngine) -> Result<Vec<u64>> {
 /// Makes `engine` that of the standalone PD of `cluster_id`. No member may be running on it.
 pub(crate) fn new_cluster(
     engine: &impl KvEngine,
-    folder: &Path,
+    dir: &Path,
     (cluster_id, floors): (u64, Floors),
     runtime: &Runtime,
 ) -> Result<()> {
@@ -53,7 +53,7 @@ pub(crate) fn new_cluster(
     if has_metadata {
         directory::remove_standalone_copy(engine)?;
         directory::copy(engine, OUTER, b"")?;
-        apply_log(engine, folder)?;
+        apply_log(engine, dir)?;
     } else {
         directory::wipe(engine)?;
     }
@@ -87,14 +87,14 @@ pub(crate) fn new_cluster(
         has_metadata,
         "forced a new PD cluster with this server as its only member"
     );
-    directory::remove_folder(folder)
+    directory::remove_member_dir(dir)
 }
 
 /// Applies the entries after the applied index to the standalone copy.
-fn apply_log(engine: &impl KvEngine, folder: &Path) -> Result<()> {
+fn apply_log(engine: &impl KvEngine, dir: &Path) -> Result<()> {
     let failed = |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft log: {error}"));
     let config = raft_log_engine::Config {
-        dir: folder.join("log"),
+        dir: dir.join("log"),
         ..raft_log_engine::Config::default()
     };
     let log = DiskLog::open(&config).map_err(|error| failed(&error))?;

@@ -1,4 +1,4 @@
-//! The `Hello` RPC, with which PD servers tell each other who they are.
+//! The `Hello` RPC, with which PD servers exchange their ids, addresses and roles.
 //!
 //! Every server responds itself, on both its ports, with or without metadata or a leader. An
 //! address proves nothing, so the caller goes by the ids in the response.

@@ -4,6 +4,8 @@
 pub const CLUSTER_HEADER: &str = "cluster_id";
 /// The header with the sender's store id.
 pub(crate) const STORE_HEADER: &str = "source_store_id";
+/// The header with the recipient's store id, on streams whose messages do not name it.
+pub(crate) const TARGET_HEADER: &str = "target_store_id";
 
 /// The cluster and store that a service or client acts for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use runtime::Clock;
 
 use crate::client::{Links, Outage, RaftClient, call_option};
-use crate::identity::ServiceIdentity;
+use crate::identity::{ServiceIdentity, TARGET_HEADER};
 use crate::receiver::RecipientCheck;
 
 /// The reconnect backoff, which bounds the time to notice that a store is back.
@@ -156,7 +156,7 @@ impl Transport for LivenessClient {
                     (channel, None)
                 }
             };
-            let calling = call(&links, channel, idle, &heartbeat);
+            let calling = call(&links, (store_id, channel), idle, &heartbeat);
             let (response, idle) = match links
                 .runtime
                 .timer
@@ -203,7 +203,7 @@ async fn connect(links: &Links, store_id: u64) -> Option<Channel> {
 /// Sends a heartbeat on the idle stream, or on a new one if that has ended.
 async fn call(
     links: &Links,
-    channel: Channel,
+    (store_id, channel): (u64, Channel),
     idle: Option<HeartbeatStream>,
     heartbeat: &Heartbeat,
 ) -> Result<(HeartbeatResponse, HeartbeatStream), HeartbeatError> {
@@ -212,7 +212,9 @@ async fn call(
     {
         return Ok((response, stream));
     }
-    let option = call_option(links.identity, None).map_err(|_| HeartbeatError::Lost)?;
+    // Another store may have taken over the address, and must not respond in this one's place.
+    let option = call_option(links.identity, Some((TARGET_HEADER, &store_id.to_string())));
+    let option = option.map_err(|_| HeartbeatError::Lost)?;
     let opened = Client::new(channel).duplex_streaming(&HEARTBEAT, option);
     let mut stream = opened.map_err(|_| HeartbeatError::Lost)?;
     Ok((exchange(&mut stream, heartbeat).await?, stream))

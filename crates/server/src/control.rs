@@ -84,8 +84,8 @@ impl<N: NodeEngine> Control<N> {
         if let Some((file, floors)) = self.cluster_file.as_ref().zip(request.floors) {
             file.raise(floors);
         }
-        let patience = Duration::from_millis(request.catch_up_ms).min(CATCH_UP_MAX);
-        let (led, groups) = self.led_regions(patience).await;
+        let timeout = Duration::from_millis(request.catch_up_ms).min(CATCH_UP_MAX);
+        let (led, groups) = self.led_regions(timeout).await;
         let mut stats = StoreStats::default();
         if let Some(meta) = self.regions.store_meta() {
             meta.fill_store_stats(&mut stats);
@@ -125,8 +125,8 @@ impl<N: NodeEngine> Control<N> {
     }
 
     /// Returns the regions that the store leads, and how many of them each group has. A follower
-    /// lags if it does not reach the leader's current commit index within `patience`.
-    async fn led_regions(&self, patience: Duration) -> (Vec<u64>, BTreeMap<RegionGroup, u64>) {
+    /// lags if it does not reach the leader's current commit index within `timeout`.
+    async fn led_regions(&self, timeout: Duration) -> (Vec<u64>, BTreeMap<RegionGroup, u64>) {
         let (mut led, mut groups) = (Vec::new(), BTreeMap::new());
         let mut count = |region_id, group| {
             led.push(region_id);
@@ -139,7 +139,7 @@ impl<N: NodeEngine> Control<N> {
                 count(report.get_region().get_id(), group);
             }
         }
-        let deadline = self.runtime.clock.now() + patience;
+        let deadline = self.runtime.clock.now() + timeout;
         let (mut pending, mut targets) = (self.regions.led_regions(), BTreeMap::new());
         while !pending.is_empty() {
             let is_last = self.runtime.clock.now() >= deadline;

@@ -24,13 +24,16 @@ pub(crate) struct Standing {
     pub(crate) is_caught_up: bool,
 }
 
+/// A result, with the start of its check.
+type Checked = (Instant, Standing);
+
 pub(crate) struct Readiness {
     store_id: u64,
     pd: Arc<dyn PdClient>,
     control: GrpcControl,
     runtime: Runtime,
-    /// The last list of stores, and the last result with the start of its check.
-    last: Mutex<(Vec<Store>, Option<(Instant, Standing)>)>,
+    /// The last list of stores, and the last result.
+    last: Mutex<(Vec<Store>, Option<Checked>)>,
 }
 
 impl Readiness {

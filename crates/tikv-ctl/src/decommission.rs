@@ -4,6 +4,7 @@
 //! Must never: report that a server can be stopped before its store is a tombstone.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::bail;
 use serde_json::{Value, json};
@@ -16,6 +17,8 @@ use crate::{print, verdict};
 
 /// After this many seconds without progress, the output suggests `tikv-ctl status`.
 const STALL_TIMEOUT: u64 = 60;
+
+const MEMBER_REMOVAL_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(
     args: &DecommissionArgs,
@@ -51,6 +54,15 @@ pub(crate) async fn run(
             );
         }
         pd_api.set_destroyed(id)?;
+        // The member's address is free only once PD has removed it.
+        let progress = Progress::begin(style)?;
+        while pd_api.hosts_member(id).unwrap_or(true) {
+            if progress.waited() > MEMBER_REMOVAL_MAX || !progress.pause().await {
+                bail!(
+                    "{name} is declared destroyed, but its PD member is not removed yet: see {call} members"
+                );
+            }
+        }
         print_result(&format!(
             "{name} is declared destroyed: a server with an empty data directory may use its address\nshow progress: {call} status"
         ));

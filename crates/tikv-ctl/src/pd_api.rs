@@ -270,6 +270,12 @@ impl PdApi {
         self.execute(&Request::Delete, &format!("/pd/api/v1/store/{id}"))
     }
 
+    /// Returns whether the server of a store runs a PD member.
+    pub(crate) fn hosts_member(&self, id: u64) -> anyhow::Result<bool> {
+        let members: Vec<Value> = self.pd.read("/pd/api/v1/health")?;
+        Ok(members.iter().any(|it| it["store_id"] == id))
+    }
+
     /// Declares that a store has lost its data for good.
     pub(crate) fn set_destroyed(&self, id: u64) -> anyhow::Result<()> {
         self.execute(

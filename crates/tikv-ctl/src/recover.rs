@@ -237,7 +237,7 @@ impl Guide<'_> {
         };
         let running: Vec<_> = survivors.pds.keys().map(String::as_str).collect();
         let plan = format!(
-            "PD of cluster {cluster_id} has no quorum. Running: {}.\n{addr} will continue as the only PD member.\n{loss}\nThe missing members must be stopped for good, not merely cut off from this machine.",
+            "PD of cluster {cluster_id} has no quorum. Running: {}.\n{addr} will continue as the only PD member.\n{loss}\nThe missing members must be stopped for good, not merely partitioned from this machine.",
             running.join(", ")
         );
         if !self.confirm(&plan)? {

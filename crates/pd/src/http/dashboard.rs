@@ -46,19 +46,23 @@ pub(super) async fn page() -> Response {
     )
 }
 
+pub(super) async fn script() -> Response {
+    let text = include_str!("../../dashboard/app.js");
+    respond("text/javascript; charset=utf-8", text)
+}
+
+pub(super) async fn style() -> Response {
+    let text = include_str!("../../dashboard/style.css");
+    respond("text/css; charset=utf-8", text)
+}
+
 pub(super) async fn asset(
     State(http): State<Http>,
     Path(name): Path<String>,
 ) -> HttpResult<Response> {
     Ok(match name.as_str() {
-        "app.js" => respond(
-            "text/javascript; charset=utf-8",
-            include_str!("../../dashboard/app.js"),
-        ),
-        "style.css" => respond(
-            "text/css; charset=utf-8",
-            include_str!("../../dashboard/style.css"),
-        ),
+        "app.js" => script().await,
+        "style.css" => style().await,
         "overview.json" => respond("application/json", overview(&http).await?.to_string()),
         _ => return Err(http_error(StatusCode::NOT_FOUND, "404 page not found")),
     })

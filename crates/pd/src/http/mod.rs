@@ -204,7 +204,12 @@ fn number<N: std::str::FromStr<Err: std::fmt::Display>>(name: &str, text: &str) 
 pub fn local_routes() -> Router {
     // A metric is registered on its first use, and an alert needs it before.
     drop(crate::metrics::all());
-    let mut router = Router::new().route("/metrics", get(metrics));
+    // The dashboard must open while there is no leader, to say so.
+    let mut router = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/dashboard/", get(dashboard::page))
+        .route("/dashboard/app.js", get(dashboard::script))
+        .route("/dashboard/style.css", get(dashboard::style));
     for path in ["/ping", "/pd/ping", "/pd/api/v1/ping"] {
         router = router.route(path, get(cluster::ping));
     }

@@ -230,7 +230,7 @@ impl<E: KvEngine> Running<E> {
                 Exit::Rejected(reason) if self.local.is_embedded() => {
                     tracing::info!(reason, "continuing without a PD member");
                     directory::wipe(&engine)?;
-                    directory::remove_folder(&self.options.folder)?;
+                    directory::remove_member_dir(&self.options.folder)?;
                     self.local.is_settled.send_replace(true);
                 }
                 Exit::Rejected(reason) => {
@@ -244,7 +244,7 @@ impl<E: KvEngine> Running<E> {
         }
     }
 
-    /// Returns the path of a small file beside the member's folder.
+    /// Returns the path of a small file beside the member's directory.
     fn file(&self, extension: &str) -> PathBuf {
         self.options.folder.with_extension(extension)
     }

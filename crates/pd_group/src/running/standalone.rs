@@ -47,7 +47,7 @@ impl<E: KvEngine> Running<E> {
         drop(instance);
         if matches!(exit, Exit::NextRole) {
             roster.set_me(self.member_info(roster.identity.member_id)?);
-            directory::remove_folder(&self.options.folder)?;
+            directory::remove_member_dir(&self.options.folder)?;
             directory::convert(&engine, &roster.me())?;
         }
         Ok(exit)

@@ -95,7 +95,7 @@ impl<E: KvEngine> Running<E> {
         self.open_for_clients()?;
         self.open_for_members()?;
         let member_id = self.runtime.rng.u64() | 1;
-        directory::remove_folder(&self.options.folder)?;
+        directory::remove_member_dir(&self.options.folder)?;
         directory::claim(
             &self.options.engine,
             Identity {
@@ -231,7 +231,9 @@ impl<E: KvEngine> Running<E> {
                     .filter(|it| it.cluster_id == 0)
                     .flat_map(|it| it.client_urls.clone()),
             );
-            if clock.now() >= reminder {
+            // Servers that all respond are about to found the cluster, unless they stay so.
+            let is_overdue = clock.now() > began + FOUNDING_GRACE;
+            if clock.now() >= reminder && (is_overdue || responses.values().any(|it| it.is_err())) {
                 reminder = clock.now() + REMINDER_INTERVAL;
                 let missing: Vec<_> = failures
                     .map(|(url, error)| format!("{url}: {error}"))

@@ -6,6 +6,11 @@ use futures::future::BoxFuture;
 pub trait Addresses: Send + Sync {
     /// Returns the `host:port` on which the store listens for other stores.
     fn address(&self, store_id: u64) -> BoxFuture<'static, Result<String, NoAddress>>;
+
+    /// Returns what the log calls the destinations.
+    fn kind(&self) -> &'static str {
+        "store"
+    }
 }
 
 /// The reason why a store has no address.

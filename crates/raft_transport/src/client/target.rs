@@ -180,7 +180,8 @@ impl Target {
         let is_due = {
             let mut reported = self.reported.lock();
             if reason != reported.reason {
-                tracing::warn!(store_id, reason, "store is unreachable");
+                let kind = self.links.addresses.kind();
+                tracing::warn!(store_id, reason, "{kind} is unreachable");
                 reported.reason = reason;
             }
             is_due(&mut reported.at, now)

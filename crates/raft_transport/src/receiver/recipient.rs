@@ -11,7 +11,7 @@ use grpcio::{Metadata, RpcStatus, RpcStatusCode};
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 
-use crate::identity::{CLUSTER_HEADER, ServiceIdentity};
+use crate::identity::{CLUSTER_HEADER, ServiceIdentity, TARGET_HEADER};
 use crate::metrics;
 
 /// Maximum number of distinct rejections that are logged. Further ones are only counted.
@@ -45,8 +45,13 @@ impl RecipientCheck {
 
     /// Rejects a stream whose header names another cluster.
     pub(crate) fn check_stream(&self, peer: &str, headers: &Metadata) -> Result<(), RpcStatus> {
+        let store_id = self.identity.store_id;
+        if let Some(theirs) = id_in(headers, TARGET_HEADER).filter(|it| *it != store_id) {
+            let reason = format!("the stream is for store {theirs}, this is store {store_id}");
+            return Err(self.reject(peer, Rejection::OtherStore(theirs), reason));
+        }
         let ours = self.identity.cluster_id;
-        match cluster_of(headers) {
+        match id_in(headers, CLUSTER_HEADER) {
             Some(theirs) if theirs != ours => {
                 let reason =
                     format!("the stream is from cluster {theirs}, this store is in cluster {ours}");
@@ -85,10 +90,9 @@ impl RecipientCheck {
     }
 }
 
-/// Returns the cluster id in a stream's header. A value that is not a number gives 0, which no
-/// cluster has.
-fn cluster_of(headers: &Metadata) -> Option<u64> {
-    let (_, value) = headers.iter().find(|(name, _)| *name == CLUSTER_HEADER)?;
+/// Returns the id in a stream's header. A value that is not a number gives 0, which is no id.
+fn id_in(headers: &Metadata, header: &str) -> Option<u64> {
+    let (_, value) = headers.iter().find(|(name, _)| *name == header)?;
     let text = std::str::from_utf8(value).ok();
     Some(text.and_then(|text| text.parse().ok()).unwrap_or(0))
 }

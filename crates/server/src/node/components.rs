@@ -214,7 +214,6 @@ impl Components {
         .await?;
         self.start_heartbeats(&config, store, &concurrency, pd.clone(), &regions);
 
-        let is_replicated = regions.raft_inbox().is_some();
         let storage_builder = StorageBuilder {
             region_id: identity.region.get_id(),
             regions: regions.clone(),
@@ -239,13 +238,8 @@ impl Components {
         )?;
         drop(reserved);
         self.state.set_identity(identity.clone());
-        let opened = self.runtime.timer.timeout(OPEN_MAX, regions.opened());
-        if opened.await.is_err() {
-            tracing::warn!(limit = ?OPEN_MAX, "timed out waiting for regions to start serving");
-        } else if let (true, Some(pd_server)) = (is_replicated, &self.pd_server) {
-            let timer = &self.runtime.timer;
-            wait_for_split(&mut identity, pd_server, pd.as_ref(), timer).await?;
-        }
+        self.wait_for_regions(&regions, &mut identity, pd.as_ref())
+            .await?;
         self.enter_service(identity.store_id, client).await;
         self.state.serving.store(true, Ordering::Relaxed);
         Ok((addrs, identity))
@@ -449,6 +443,24 @@ impl Components {
             .cluster_file
             .set_identity(identity.cluster_id, identity.store_id);
         Ok(identity)
+    }
+
+    /// Waits for the regions that need no other store, and for the first split.
+    async fn wait_for_regions(
+        &self,
+        regions: &impl NodeEngine,
+        identity: &mut Identity,
+        pd: &dyn PdClient,
+    ) -> Result<()> {
+        let is_replicated = regions.raft_inbox().is_some();
+        let opened = self.runtime.timer.timeout(OPEN_MAX, regions.opened());
+        if opened.await.is_err() {
+            tracing::warn!(limit = ?OPEN_MAX, "timed out waiting for regions to start serving");
+        } else if let (true, Some(pd_server)) = (is_replicated, &self.pd_server) {
+            let timer = &self.runtime.timer;
+            wait_for_split(identity, pd_server, pd, timer).await?;
+        }
+        Ok(())
     }
 
     /// The last steps of the startup, when nothing can reject the server any more.

@@ -272,10 +272,9 @@ async fn documented_commands_replace_a_lost_server() {
     client.put("k".to_owned(), "2".to_owned()).await.unwrap();
     assert_missed(&cluster, 2).await;
 
-    let (_, dead) = cluster.members();
     let gone = cluster.servers[2].address.clone();
     for command in commands("A server is permanently lost") {
-        let command = command.replace("NAME", &dead[0]).replace("ADDRESS", &gone);
+        let command = command.replace("ADDRESS", &gone);
         let output = cluster.ctl(&command);
         assert!(output.status.success(), "{command}: {}", text(&output));
         if cluster.servers.len() == 3 {

@@ -350,6 +350,8 @@ async fn version_1_client_certificate_is_accepted_at_every_port() {
             assert!(output.contains(expected), "{script}\n{output}");
         }
     }
+    let script = with_addresses(&block("tikv-ctl"), &server);
+    assert!(tokio::task::block_in_place(|| site.run(&script)).contains("127.0.0.1"));
     // `tikv-client` connects to PD and then to the store.
     let raw = RawClient::new_with_config(server.pd_endpoints(), site.client()).await;
     let raw = raw.unwrap();

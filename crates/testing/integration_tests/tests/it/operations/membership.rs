@@ -1,0 +1,318 @@
+//! Servers that join, leave, lose their disks, change their addresses or start in any order.
+
+use std::process::Command;
+
+use integration_tests::binaries;
+use test_case::test_case;
+
+use super::site::{Site, ctl};
+use crate::failures::text;
+
+#[test]
+fn a_rejected_or_lost_second_server_does_not_stop_the_first() {
+    let mut site = Site::new(0, 3);
+    site.start(0, "");
+    site.until_serving(0);
+    site.write("1");
+    let (join, taken) = (
+        format!("--join {}", site.machines[0].pd),
+        site.machines[0].addr.clone(),
+    );
+    site.assert_rejected(
+        1,
+        &format!("{join} --advertise-addr {taken}"),
+        "duplicated store address",
+    );
+    // The data of another cluster.
+    site.start(2, "");
+    site.until_serving(2);
+    site.kill(2);
+    std::fs::remove_dir_all(site.machines[2].dir.join("pd")).unwrap();
+    site.assert_rejected(2, &join, "but PD belongs to cluster");
+    assert_eq!(site.json("members").as_array().map(Vec::len), Some(1));
+    site.assert_values("1");
+
+    site.wipe(1);
+    site.start(1, &join);
+    site.until_serving(1);
+    site.until("the second server has copies", || {
+        let regions = site.api("GET /regions", &().into());
+        regions["regions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|it| it["peers"][1]["role_name"] == "Learner")
+    });
+    assert_eq!(site.members("is-learner"), [1]);
+    assert_eq!(site.ctl("status").0, 4);
+    site.wipe(1);
+    site.write("2");
+    site.kill(0);
+    site.restart(0);
+    site.assert_values("2");
+}
+
+#[test]
+fn a_server_with_other_shared_settings_is_rejected() {
+    let mut site = Site::new(0, 2);
+    site.start(0, "");
+    site.until_serving(0);
+    let join = format!("--join {}", site.machines[0].pd);
+    for (config, cause) in [
+        (
+            "storage.enable-ttl = true",
+            "storage.enable-ttl is true on this server, but false",
+        ),
+        (
+            "storage = { api-version = 2, enable-ttl = true }",
+            "storage.api-version is 2 on this server, but 1",
+        ),
+        (
+            "raftstore.raft-election-timeout-ticks = 31",
+            "raft-election-timeout-ticks is 31",
+        ),
+        (
+            "raftstore.raft-base-tick-interval = '170ms'",
+            "raft-base-tick-interval is 170ms",
+        ),
+        (
+            "raftstore.store-liveness = false",
+            "store-liveness is false",
+        ),
+        ("pd.embedded.max-members = 5", "max-members is 5"),
+    ] {
+        site.machines[1].config = config.to_owned();
+        site.assert_rejected(1, &join, cause);
+    }
+    for listed in ["store", "members"] {
+        assert_eq!(site.json(listed).as_array().map(Vec::len), Some(1));
+    }
+    site.machines[1].config.clear();
+    site.restart(1);
+    site.until_serving(1);
+}
+
+#[test]
+fn one_command_line_founds_the_cluster_and_brings_a_wiped_server_back() {
+    let mut site = Site::new(0, 3);
+    let flags = format!("--initial-cluster {}", site.pd_list(0..3));
+    site.start(2, &flags);
+    site.until_logged(2, "waiting for other PD servers");
+    assert!(site.machines[2].log().contains(&site.machines[0].pd));
+    (0..2).for_each(|it| site.start(it, &flags));
+    site.until_healthy();
+    site.write("1");
+
+    let (id, addr) = (site.store_id(0), site.machines[0].addr.clone());
+    let (code, output) = site.ctl(&format!("decommission --destroyed {id}"));
+    assert!(code == 1 && output.contains("stop it first"), "{output}");
+    site.wipe(0);
+    site.assert_rejected(
+        0,
+        &flags,
+        &format!("tikv-ctl decommission --destroyed {id}"),
+    );
+    site.run(&format!("decommission --destroyed {addr}"));
+    site.restart(0);
+    site.until_serving(0);
+    site.until_healthy();
+    assert_eq!(site.members("answers"), [0, 1, 2]);
+    site.kill(1);
+    site.assert_values("1");
+}
+
+#[test]
+fn a_second_cluster_at_the_address_of_a_member_is_the_worst_verdict() {
+    let mut site = Site::new(0, 3);
+    site.start_joined(3);
+    site.wipe(0);
+    site.restart(0);
+    site.until_serving(0);
+    for asked in [0..3, 1..3, 0..1] {
+        let pd = site.pd_list(asked);
+        site.until(&format!("{pd} names both clusters"), || {
+            let (code, output) = ctl(&pd, "status", "");
+            code == 5 && output.matches("cluster ").count() >= 2 && output.contains("--join")
+        });
+    }
+    assert!(site.machines[0].log().contains("[ERROR]"));
+    assert!(
+        ctl(&site.pd_list(1..3), "members", "")
+            .1
+            .contains("responds at this address")
+    );
+    // A restarting server skips the newer cluster.
+    site.stop(1);
+    site.restart(1);
+    site.until_serving(1);
+}
+
+#[test]
+fn all_machines_are_replaced_with_decommission_alone() {
+    let mut site = Site::new(0, 6);
+    site.start_joined(6);
+    for old in 0..3 {
+        let output = site.run(&format!("decommission {}", site.machines[old].addr));
+        assert!(output.contains("can be stopped"), "{output}");
+        assert!(!site.members("answers").contains(&old));
+        assert_eq!(
+            site.http(&site.machines[old].status, "GET /ready", "").0,
+            500
+        );
+        site.kill(old);
+        site.assert_values("1");
+    }
+    site.until_healthy();
+    assert_eq!(site.members("answers"), [3, 4, 5]);
+    site.assert_rejected(1, &format!("--join {}", site.machines[3].pd), "tombstone");
+    // Their command lines name only the first server.
+    (3..6).for_each(|it| site.kill(it));
+    (3..6).for_each(|it| site.restart(it));
+    site.until_healthy();
+    site.assert_values("1");
+}
+
+#[test_case(0; "the first")]
+#[test_case(1; "the second")]
+fn one_of_two_servers_is_decommissioned(leaving: usize) {
+    let mut site = Site::new(0, 2);
+    site.start(0, "");
+    site.start(1, &format!("--join {}", site.machines[0].pd));
+    (0..2).for_each(|it| site.until_serving(it));
+    site.write("1");
+    site.run(&format!("decommission {}", site.machines[leaving].addr));
+    site.wipe(leaving);
+    site.assert_values("1");
+    site.timestamp();
+}
+
+#[test]
+fn any_addresses_may_change() {
+    let mut site = Site::new(0, 3);
+    site.start_joined(3);
+    let changes: [fn(&mut Site); 3] = [
+        |site| site.machines.iter_mut().for_each(|it| it.readdress()),
+        |site| site.machines[1..].iter_mut().for_each(|it| it.readdress()),
+        |site| {
+            let [_, b, c] = &mut site.machines[..] else {
+                unreachable!()
+            };
+            std::mem::swap(&mut b.dir, &mut c.dir);
+        },
+    ];
+    for change in changes {
+        (0..3).for_each(|it| site.kill(it));
+        change(&mut site);
+        site.start(0, "");
+        (1..3).for_each(|it| site.start(it, &format!("--join {}", site.machines[0].pd)));
+        (0..3).for_each(|it| site.until_serving(it));
+        site.until_healthy();
+        site.assert_values("1");
+        assert_eq!(site.members("answers"), [0, 1, 2]);
+    }
+}
+
+#[test]
+fn pd_servers_start_from_an_initial_cluster_and_grow_beyond_three() {
+    let mut site = Site::new(4, 0);
+    let named = (0..3).map(|it| format!("pd{it}=http://{}", site.machines[it].peer));
+    let flags = format!("--initial-cluster {}", named.collect::<Vec<_>>().join(","));
+    (0..3).for_each(|it| site.start(it, &flags));
+    site.until("three members", || site.members("answers") == [0, 1, 2]);
+    let before = site.timestamp();
+    site.assert_rejected(3, &flags, "does not list this member");
+    site.start(3, &format!("--join http://{}", site.machines[0].pd));
+    site.until("four members", || site.members("answers") == [0, 1, 2, 3]);
+
+    // An empty member founds nothing.
+    site.wipe(0);
+    site.until("the member is removed", || {
+        site.ctl("members remove pd0").0 == 0
+    });
+    site.restart(0);
+    site.stop(1);
+    site.restart(1);
+    site.until("four members again", || {
+        site.members("answers") == [0, 1, 2, 3]
+    });
+    assert!(site.timestamp() > before);
+}
+
+#[test]
+fn a_server_waits_for_pd_and_remembers_its_addresses() {
+    let mut site = Site::new(0, 4);
+    site.start_joined(4);
+    site.kill(0);
+    site.kill(3);
+    site.restart(3);
+    site.until_serving(3);
+
+    (1..4).for_each(|it| site.kill(it));
+    site.restart(2);
+    site.until_logged(2, "waiting for other PD members");
+    assert!(site.machines[2].log().contains(&site.machines[1].pd));
+    assert_eq!(site.http(&site.machines[2].status, "GET /ready", "").0, 500);
+    // The fourth warning comes more than 30 s after the start.
+    site.until("it goes on waiting", || {
+        site.machines[2]
+            .log()
+            .matches("waiting for other PD members")
+            .count()
+            > 3
+    });
+    site.restart(1);
+    site.until_serving(2);
+}
+
+#[test]
+fn zones_from_the_file_spread_replicas_and_pd_members() {
+    let mut site = Site::new(0, 5);
+    for (machine, zone) in site.machines.iter_mut().zip(["a", "a", "a", "b", "c"]) {
+        machine.config = format!(
+            "server.labels.zone = '{zone}'\n[replication]\nlocation-labels = ['zone']\n[schedule]\nmax-store-down-time = '1h'"
+        );
+    }
+    site.start_joined(5);
+    let settings = site.api("GET /config", &().into());
+    assert_eq!(settings["schedule"]["max-store-down-time"], "1h");
+    site.until_healthy();
+    (0..3).for_each(|it| site.kill(it));
+    site.assert_values("1");
+    site.timestamp();
+}
+
+#[test]
+fn names_are_resolved_by_the_system() {
+    let mut site = Site::new(0, 1);
+    // Only `getaddrinfo` knows this short form of 127.0.0.1.
+    let name = site.machines[0].pd.replace("127.0.0.1", "127.1");
+    site.start(0, &format!("--advertise-pd-addr {name}"));
+    site.until_serving(0);
+    assert_eq!(ctl(&name, "timestamp", "").0, 0);
+}
+
+#[test]
+fn documented_deployment_commands_are_valid() {
+    const PAGE: &str = include_str!("../../../../../../docs/deployment.md");
+    let blocks = |language: &str| {
+        let blocks = PAGE.split("```").filter_map(|it| it.strip_prefix(language));
+        blocks.map(str::trim).collect::<Vec<_>>()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("tikv.toml"), blocks("toml\n")[0]).unwrap();
+    assert_eq!(blocks("sh\n").len(), 3);
+    for line in blocks("sh\n") {
+        let (program, flags) = line.split_once(' ').unwrap();
+        let mut command = Command::new(binaries::tikv_server().unwrap().with_file_name(program));
+        let output = command
+            .current_dir(&dir)
+            .args(flags.split(' '))
+            .arg("--config-check")
+            .output();
+        assert_eq!(
+            text(&output.unwrap()),
+            "the configuration is fine\n",
+            "{line}"
+        );
+    }
+}

@@ -1,0 +1,7 @@
+//! What operators do to a cluster, and their mistakes, on real processes.
+
+mod membership;
+mod recovery;
+mod sick_server;
+mod site;
+mod status;

@@ -1,0 +1,417 @@
+//! Machines with fixed directories and addresses, on which a test starts servers as an operator
+//! does. All calls block.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use integration_tests::{Process, binaries, free_address, request};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tikv_client::RawClient;
+use tokio::runtime::Runtime;
+
+use crate::clients;
+use crate::failures::{eventually, text};
+
+const KEYS: usize = 12;
+
+pub(super) struct Machine {
+    pub(super) dir: PathBuf,
+    pub(super) addr: String,
+    pub(super) status: String,
+    pub(super) pd: String,
+    pub(super) peer: String,
+    pub(super) config: String,
+    pub(super) environment: Vec<(&'static str, String)>,
+    /// Whether it runs `pd-server` instead of `tikv-server`.
+    pub(super) is_pd: bool,
+    /// The flags after those for the directory and the addresses.
+    pub(super) flags: String,
+    process: Option<Process>,
+    starts: usize,
+}
+
+impl Machine {
+    pub(super) fn process(&mut self) -> &mut Process {
+        self.process.as_mut().unwrap()
+    }
+
+    /// Returns the output of the last start.
+    pub(super) fn log(&self) -> String {
+        self.process.as_ref().unwrap().log()
+    }
+
+    pub(super) fn readdress(&mut self) {
+        [self.addr, self.status, self.pd, self.peer] = [(); 4].map(|()| free_address().to_string());
+    }
+}
+
+pub(super) struct Site {
+    pub(super) machines: Vec<Machine>,
+    pub(super) runtime: Runtime,
+    home: TempDir,
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.home.disable_cleanup(std::thread::panicking());
+        if std::thread::panicking() {
+            println!(
+                "kept {}\n{}",
+                self.home.path().display(),
+                self.ctl("--timeout 3s status").1
+            );
+        }
+    }
+}
+
+impl Site {
+    /// Returns `pds` machines for `pd-server`, followed by `servers` for `tikv-server`.
+    pub(super) fn new(pds: usize, servers: usize) -> Site {
+        let home = TempDir::with_prefix("tikv-site-").unwrap();
+        let machine = |number: usize| {
+            let [addr, status, pd, peer] = [(); 4].map(|()| free_address().to_string());
+            Machine {
+                dir: home.path().join(number.to_string()),
+                addr,
+                status,
+                pd,
+                peer,
+                config: String::new(),
+                environment: Vec::new(),
+                is_pd: number < pds,
+                flags: String::new(),
+                process: None,
+                starts: 0,
+            }
+        };
+        Site {
+            machines: (0..pds + servers).map(machine).collect(),
+            runtime: tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap(),
+            home,
+        }
+    }
+
+    /// Starts the first `count` machines as the README does, and writes the keys.
+    pub(super) fn start_joined(&mut self, count: usize) {
+        self.start(0, "");
+        self.until_serving(0);
+        for number in 1..count {
+            self.start(number, &format!("--join {}", self.machines[0].pd));
+            self.until_serving(number);
+        }
+        self.until_healthy();
+        self.write("1");
+    }
+
+    /// Starts all `pd-server` machines as one initial cluster, and the others as its stores.
+    pub(super) fn start_separate(&mut self) {
+        let pds = self.machines.iter().filter(|it| it.is_pd).count();
+        let named = (0..pds).map(|it| format!("pd{it}=http://{}", self.machines[it].peer));
+        let initial = format!("--initial-cluster {}", named.collect::<Vec<_>>().join(","));
+        let endpoints = format!("--pd-endpoints {}", self.pd_list(0..pds));
+        for number in 0..self.machines.len() {
+            self.start(number, if number < pds { &initial } else { &endpoints });
+        }
+        (pds..self.machines.len()).for_each(|it| self.until_serving(it));
+        self.until_healthy();
+        self.write("1");
+    }
+
+    pub(super) fn pd_list(&self, numbers: impl IntoIterator<Item = usize>) -> String {
+        let addresses = numbers.into_iter().map(|it| self.machines[it].pd.as_str());
+        addresses.collect::<Vec<_>>().join(",")
+    }
+
+    pub(super) fn start(&mut self, number: usize, flags: &str) {
+        let (home, machine) = (self.home.path(), &mut self.machines[number]);
+        assert!(machine.process.is_none(), "machine {number} runs");
+        let config = home.join(format!("{number}.toml"));
+        std::fs::write(&config, &machine.config).unwrap();
+        let Machine {
+            addr,
+            status,
+            pd,
+            peer,
+            ..
+        } = &*machine;
+        // With a capacity, the verdict does not depend on how full this machine's disk is.
+        let store = format!("--addr {addr} --status-addr {status} --capacity 2GiB");
+        let (program, addresses) = match (machine.is_pd, flags.contains("--pd-endpoints")) {
+            (true, _) => (
+                binaries::pd_server(),
+                format!("--name pd{number} --client-urls http://{pd} --peer-urls http://{peer}"),
+            ),
+            (false, true) => (binaries::tikv_server(), store),
+            (false, false) => (
+                binaries::tikv_server(),
+                format!("{store} --pd-addr {pd} --pd-peer-addr {peer}"),
+            ),
+        };
+        let mut command = Command::new(program.unwrap());
+        command
+            .arg("--data-dir")
+            .arg(&machine.dir)
+            .arg("--config")
+            .arg(config);
+        command.args(addresses.split(' ').chain(flags.split_whitespace()));
+        command.envs(machine.environment.iter().cloned());
+        machine.starts += 1;
+        let log = home.join(format!("{number}-{}.log", machine.starts));
+        machine.process = Some(Process::spawn_command("a server", command, &log).unwrap());
+        flags.clone_into(&mut machine.flags);
+    }
+
+    /// Starts a machine with the flags of its last start.
+    pub(super) fn restart(&mut self, number: usize) {
+        self.start(number, &self.machines[number].flags.clone());
+    }
+
+    pub(super) fn kill(&mut self, number: usize) {
+        self.machines[number].process = None;
+    }
+
+    /// Kills the server and removes its data directory.
+    pub(super) fn wipe(&mut self, number: usize) {
+        self.kill(number);
+        std::fs::remove_dir_all(&self.machines[number].dir).unwrap();
+    }
+
+    /// Waits for the exit of a server, and returns its exit code and its output.
+    pub(super) fn exit(&mut self, number: usize) -> (Option<i32>, String) {
+        let machine = &mut self.machines[number];
+        let status = self
+            .runtime
+            .block_on(machine.process().wait(Duration::from_secs(25)));
+        (
+            status.unwrap().code(),
+            machine.process.take().unwrap().log(),
+        )
+    }
+
+    pub(super) fn stop(&mut self, number: usize) {
+        self.machines[number].process().terminate().unwrap();
+        let (code, log) = self.exit(number);
+        assert_eq!(code, Some(0), "{log}");
+    }
+
+    /// Starts a server that must exit with `cause`, given once.
+    pub(super) fn assert_rejected(&mut self, number: usize, flags: &str, cause: &str) {
+        self.start(number, flags);
+        let (code, log) = self.exit(number);
+        assert_eq!(
+            (code, log.matches(cause).count()),
+            (Some(1), 1),
+            "{cause}: {log}"
+        );
+    }
+
+    pub(super) fn until(&self, what: &str, holds: impl FnMut() -> bool + Send) {
+        // The condition may block on `self.runtime`, so the wait has a runtime of its own.
+        let (mut holds, timer) = (
+            holds,
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap(),
+        );
+        timer.block_on(eventually(what, || {
+            std::thread::scope(|scope| scope.spawn(&mut holds).join().unwrap())
+        }));
+    }
+
+    pub(super) fn until_serving(&mut self, number: usize) {
+        let mut process = self.machines[number].process.take().unwrap();
+        self.until(&format!("machine {number} serves"), || {
+            assert_eq!(
+                process.exit_status().unwrap(),
+                None,
+                "{}",
+                process.log_tail()
+            );
+            self.http(&self.machines[number].status, "GET /ready?local", "")
+                .0
+                == 200
+        });
+        self.machines[number].process = Some(process);
+    }
+
+    pub(super) fn until_logged(&self, number: usize, words: &str) {
+        self.until(words, || self.machines[number].log().contains(words));
+    }
+
+    pub(super) fn until_healthy(&self) {
+        self.until("the cluster is healthy", || self.ctl("status").0 == 0);
+    }
+
+    pub(super) fn until_status(&self, words: &str) {
+        self.until(words, || self.ctl("status").1.contains(words));
+    }
+
+    /// Returns the status code, which is 0 without a response, and the body.
+    pub(super) fn http(&self, address: &str, line: &str, body: &str) -> (u16, String) {
+        let (method, path) = line.split_once(' ').unwrap();
+        let response = request(address.parse().unwrap(), method, path, &[], body.as_bytes());
+        self.runtime
+            .block_on(response)
+            .map_or((0, String::new()), |it| (it.status, it.body))
+    }
+
+    /// Sends a request to PD's API, which must succeed. `line` is a method and a short path.
+    pub(super) fn api(&self, line: &str, body: &Value) -> Value {
+        let line = line.replacen(' ', " /pd/api/v1", 1);
+        let (code, text) = self.http(&self.running_pds()[0], &line, &body.to_string());
+        assert_eq!(code, 200, "{line}: {text}");
+        serde_json::from_str(&text).unwrap()
+    }
+
+    fn running_pds(&self) -> Vec<String> {
+        let running = self.machines.iter().filter(|it| it.process.is_some());
+        let with_pd = running.filter(|it| !it.flags.contains("--pd-endpoints"));
+        with_pd.map(|it| it.pd.clone()).collect()
+    }
+
+    /// Runs `tikv-ctl` with the PD addresses of all running servers.
+    pub(super) fn ctl(&self, words: &str) -> (i32, String) {
+        ctl(&self.running_pds().join(","), words, "")
+    }
+
+    pub(super) fn ctl_with_input(&self, words: &str, input: &str) -> (i32, String) {
+        ctl(&self.running_pds().join(","), words, input)
+    }
+
+    /// Returns the output of a command that must succeed.
+    pub(super) fn run(&self, words: &str) -> String {
+        let (code, output) = self.ctl(words);
+        assert_eq!(code, 0, "{words}: {output}");
+        output
+    }
+
+    pub(super) fn json(&self, words: &str) -> Value {
+        serde_json::from_str(&self.ctl(&format!("--json {words}")).1).unwrap_or_default()
+    }
+
+    /// Returns the machines that PD lists as members with this field set, in order.
+    pub(super) fn members(&self, field: &str) -> Vec<usize> {
+        let members = self.json("members");
+        let wanted = members
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|it| it[field] == true);
+        let urls: Vec<_> = wanted
+            .map(|it| it["urls"][0].as_str().unwrap().to_owned())
+            .collect();
+        (0..self.machines.len())
+            .filter(|it| urls.contains(&format!("http://{}", self.machines[*it].pd)))
+            .collect()
+    }
+
+    pub(super) fn make_pd_leader(&self, number: usize) {
+        self.until("the PD leadership has moved", || {
+            let members = self.json("members");
+            let url = format!("http://{}", self.machines[number].pd);
+            let member = members
+                .as_array()
+                .into_iter()
+                .flatten()
+                .find(|it| it["urls"][0] == url);
+            member.is_some_and(|it| {
+                it["leads"] == true
+                    || self
+                        .ctl(&format!("members lead {}", it["name"].as_str().unwrap()))
+                        .0
+                        == 0
+            })
+        });
+    }
+
+    pub(super) fn store_id(&self, number: usize) -> u64 {
+        let (_, body) = self.http(&self.machines[number].status, "GET /status", "");
+        serde_json::from_str::<Value>(&body).unwrap()["store_id"]
+            .as_u64()
+            .unwrap()
+    }
+
+    /// Splits the keys of [`Site::write`] into regions.
+    pub(super) fn split(&self) {
+        let keys: Vec<_> = (1..KEYS)
+            .map(|it| {
+                key(it)
+                    .bytes()
+                    .map(|byte| format!("{byte:02x}"))
+                    .collect::<String>()
+            })
+            .collect();
+        let response = self.api("POST /regions/split", &json!({ "split_keys": keys }));
+        assert_eq!(response["processed-percentage"], 100);
+    }
+
+    pub(super) fn client(&self) -> Option<RawClient> {
+        self.runtime
+            .block_on(RawClient::new_with_config(
+                self.running_pds(),
+                clients::config(),
+            ))
+            .ok()
+    }
+
+    /// Sets all keys to `value`.
+    pub(super) fn write(&self, value: &str) {
+        self.until("a write succeeds", || {
+            let pairs = (0..KEYS).map(|it| (key(it), value.to_owned()));
+            self.client()
+                .is_some_and(|it| self.runtime.block_on(it.batch_put(pairs)).is_ok())
+        });
+    }
+
+    /// Asserts that all keys have `value`.
+    pub(super) fn assert_values(&self, value: &str) {
+        let mut found = None;
+        self.until("a read succeeds", || {
+            found = self
+                .client()
+                .and_then(|it| self.runtime.block_on(it.batch_get((0..KEYS).map(key))).ok());
+            found.is_some()
+        });
+        let values: Vec<_> = clients::texts(found.unwrap())
+            .into_iter()
+            .map(|it| it.1)
+            .collect();
+        assert_eq!(values, [value; KEYS]);
+    }
+
+    pub(super) fn timestamp(&self) -> u64 {
+        let mut found = None;
+        self.until("PD gives a timestamp", || {
+            found = self.json("--timeout 2s timestamp")["timestamp"].as_u64();
+            found.is_some()
+        });
+        found.unwrap()
+    }
+}
+
+fn key(number: usize) -> String {
+    format!("k{number:02}")
+}
+
+/// Runs `tikv-ctl`, and returns its exit code and its output.
+pub(super) fn ctl(pd: &str, words: &str, input: &str) -> (i32, String) {
+    let mut command = Command::new(binaries::tikv_ctl().unwrap());
+    command.args(["--pd", pd]).args(words.split(' '));
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    // The command may exit without reading.
+    let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+    let output = child.wait_with_output().unwrap();
+    (output.status.code().unwrap(), text(&output))
+}
