@@ -89,8 +89,11 @@ impl Scheduler {
         let off = self.shared.pauses.reasons(self.shared.clock.now());
         view.settings.off.extend(off);
         view.settings.halted |= self.is_suspended();
-        let reachability = self.shared.reachability.lock();
+        let mut reachability = self.shared.reachability.lock();
         for store in view.stores.values_mut() {
+            if store.state == placement::StoreState::Tombstone {
+                reachability.forget(store.id);
+            }
             store.unreachable |= reachability.is_unreachable(store.id);
             store.warming_up = reachability.is_warming_up(store.id, view.now);
         }

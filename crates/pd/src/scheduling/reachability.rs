@@ -60,6 +60,11 @@ impl Reachability {
         !before.keys().eq(self.unreachable_since.keys())
     }
 
+    /// Discards the last heartbeat of a tombstone store, whose accusations it can never retract.
+    pub(super) fn forget(&mut self, store_id: u64) {
+        self.heartbeats.remove(&store_id);
+    }
+
     fn returned(&mut self, store_id: u64, outage: Duration, now: Duration) {
         let warm_from = self.warm_from.entry(store_id).or_default();
         *warm_from = (now + outage.clamp(WARM_UP_MIN, WARM_UP_MAX)).max(*warm_from);
@@ -115,6 +120,16 @@ mod tests {
             stores.record(id, contact(1, list), Duration::ZERO);
         }
         (1..=3).filter(|id| stores.is_unreachable(*id)).collect()
+    }
+
+    #[test]
+    fn the_accusations_of_a_tombstone_store_end() {
+        let mut stores = Reachability::default();
+        stores.record(1, contact(1, &[2]), Duration::ZERO);
+        assert!(stores.is_unreachable(2));
+        stores.forget(1);
+        stores.record(2, contact(1, &[1]), Duration::ZERO);
+        assert!(!stores.is_unreachable(2) && stores.is_unreachable(1));
     }
 
     #[test]
