@@ -64,31 +64,30 @@ impl Ledger {
     pub(crate) fn excuse_lost_writes(&self, cluster: &Cluster, count: usize) {
         let writes = self.writes.lock()[..count].to_vec();
         let mut lost: BTreeSet<_> = writes.iter().map(|(key, _)| key.clone()).collect();
-        let mut entries = Vec::new();
+        let mut logged = BTreeSet::new();
         for store_id in cluster.stores() {
             let (engine, log) = (cluster.disk(store_id), cluster.raft_log(store_id));
             for region in ground_truth::replicas(cluster, store_id) {
                 let (start, end) = (region.get_start_key(), region.get_end_key());
-                lost.retain(|key| {
-                    let is_inside =
-                        start <= key.as_slice() && (end.is_empty() || key.as_slice() < end);
-                    !is_inside
-                        || engine
-                            .get(Cf::Default, &keys::data_key(key))
-                            .unwrap()
-                            .is_none()
-                });
+                // After a split, the log also has applied writes that belong to another region.
+                let is_inside = |key: &[u8]| start <= key && (end.is_empty() || key < end);
+                let is_applied = |key: &[u8]| {
+                    engine
+                        .get(Cf::Default, &keys::data_key(key))
+                        .unwrap()
+                        .is_some()
+                };
+                lost.retain(|key| !is_inside(key) || !is_applied(key));
                 let indexes = log.indexes(region.get_id()).into_iter().flatten();
-                entries.extend(indexes.filter_map(|it| log.entry(region.get_id(), it).unwrap()));
+                for entry in indexes.filter_map(|it| log.entry(region.get_id(), it).unwrap()) {
+                    let has = |key: &[u8]| entry.data.windows(key.len()).any(|part| part == key);
+                    logged.extend(lost.iter().filter(|it| is_inside(it) && has(it)).cloned());
+                }
             }
         }
         for (key, outcome) in &writes {
-            let is_logged = || {
-                let mut data = entries.iter().map(|it| &it.data);
-                data.any(|it| it.windows(key.len()).any(|part| part == key))
-            };
             if *outcome == Outcome::Acknowledged && lost.contains(key) {
-                cluster.count(match is_logged() && lost.remove(key) {
+                cluster.count(match logged.contains(key) && lost.remove(key) {
                     true => "acknowledged write survived only in a log",
                     false => "acknowledged write lost with its stores",
                 });

@@ -10,18 +10,17 @@ use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
 use futures::future::join_all;
+use kvproto::metapb::{Peer, PeerRole};
 use pd::stores::is_removed;
+use runtime::Rng;
 
 use crate::admin::{Admin, SETTINGS, describe};
 use crate::client::Client;
 use crate::workloads::Workloads;
 use crate::{faults, ground_truth, healing, play};
 
-/// The number of operations in a run.
-const OPERATIONS: usize = 7;
 /// The default of `max-replicas`.
 const STORES_MIN: usize = 3;
-const STORES_MAX: usize = 6;
 /// A run is several times as long as a fault phase, so its clients are slower.
 const SLOWDOWN: u64 = 12;
 /// Duration of the leader transfers and splits that accompany some operations.
@@ -29,6 +28,38 @@ const MOVES: Duration = Duration::from_secs(1);
 const FAULT_MS_MAX: u64 = 6_000;
 /// Some outages exceed `max-store-down-time`, which is 5 s.
 const OUTAGE_MS_MAX: u64 = 7_000;
+
+#[derive(Clone, Copy)]
+enum Operation {
+    Join,
+    JoinMisconfigured,
+    Wipe,
+    ChangeAddress,
+    ExchangeAddresses,
+    Decommission,
+    Restart,
+}
+
+/// Returns every operation once and two more, in random order.
+fn choose_operations(rng: &Rng) -> Vec<Operation> {
+    let another = || match rng.chance(3, 4) {
+        true => Operation::Decommission,
+        false => Operation::Wipe,
+    };
+    let mut all = vec![
+        Operation::Join,
+        Operation::JoinMisconfigured,
+        Operation::Wipe,
+        Operation::ChangeAddress,
+        Operation::ExchangeAddresses,
+        Operation::Decommission,
+        Operation::Restart,
+        another(),
+        another(),
+    ];
+    all.sort_by_cached_key(|_| rng.u64());
+    all
+}
 
 struct Operations {
     admin: Admin,
@@ -48,7 +79,7 @@ pub(crate) async fn run(client: Client) {
         work: work.clone(),
     };
     let spawner = &cluster.runtime.spawner;
-    for number in 0..OPERATIONS {
+    for (number, operation) in choose_operations(&cluster.rng).into_iter().enumerate() {
         if number == 0 || cluster.rng.chance(1, 4) {
             tasks.push(spawner.spawn(faults::move_regions(cluster.clone(), MOVES)));
         }
@@ -57,7 +88,7 @@ pub(crate) async fn run(client: Client) {
             .chance(1, 2)
             .then(|| spawner.spawn(inject_fault(admin.clone())));
         admin.pause(1_000).await;
-        operations.any().await;
+        operations.execute(operation).await;
         if let Some(fault) = fault {
             fault.await.expect("a simulation task failed");
         }
@@ -146,18 +177,17 @@ async fn inject_fault(admin: Admin) {
 }
 
 impl Operations {
-    async fn any(&self) {
-        let (admin, cluster) = (&self.admin, &self.admin.cluster);
-        let stores = admin.shuffled_stores();
+    async fn execute(&self, operation: Operation) {
+        let stores = self.admin.shuffled_stores();
         let store_id = stores[0];
-        match cluster.rng.below(8) {
-            0 if stores.len() < STORES_MAX => admin.join(None).await,
-            1 => self.join_misconfigured(store_id).await,
-            2 => self.wipe(store_id).await,
-            3 => self.change_address(store_id).await,
-            4 => self.exchange_addresses(store_id, stores[1]).await,
-            5 | 6 => self.decommission(store_id).await,
-            _ => self.restart(store_id).await,
+        match operation {
+            Operation::Join => self.admin.join(None).await,
+            Operation::JoinMisconfigured => self.join_misconfigured(store_id).await,
+            Operation::Wipe => self.wipe(store_id).await,
+            Operation::ChangeAddress => self.change_address(store_id).await,
+            Operation::ExchangeAddresses => self.exchange_addresses(store_id, stores[1]).await,
+            Operation::Decommission => self.decommission(store_id).await,
+            Operation::Restart => self.restart(store_id).await,
         }
     }
 
@@ -284,13 +314,13 @@ impl Operations {
             }
         };
         admin.in_time("a decommission does not end", removal).await;
+        // A step that adds a learner may be in flight. PD promotes only learners that it knows, and
+        // `check_end` requires that it has removed this one.
+        let votes = |it: &Peer| it.get_store_id() == store_id && it.get_role() != PeerRole::Learner;
         for (region_id, region) in ground_truth::regions(cluster) {
             assert!(
-                region
-                    .get_peers()
-                    .iter()
-                    .all(|it| it.get_store_id() != store_id),
-                "store {store_id} is a tombstone, but has a peer of region {region_id}"
+                !region.get_peers().iter().any(votes),
+                "store {store_id} is a tombstone, but has a voter of region {region_id}"
             );
         }
         let old = describe(store_id, cluster.address(store_id));

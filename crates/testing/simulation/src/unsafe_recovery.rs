@@ -50,7 +50,9 @@ pub(crate) async fn run(client: Client) {
     let failed = lose_majority(&admin, &client, &ledger).await;
     pause_ms.store(CALM_PAUSE_MS, Ordering::Relaxed);
 
-    recover(&admin, &failed).await;
+    admin
+        .in_time("the recovery does not finish", recover(&admin, &failed))
+        .await;
     // Clients may have cached regions that only the lost stores knew.
     cluster.pd.forget_routes();
     check_regions(&admin, &client, &ledger).await;
@@ -130,65 +132,71 @@ async fn lose_majority(admin: &Admin, client: &Client, ledger: &Arc<Ledger>) -> 
     failed.into_iter().collect()
 }
 
-/// Runs recoveries until one finishes. Only an interruption may make one fail.
+/// Runs a recovery with up to two interruptions. A new PD leader has to be asked again.
 async fn recover(admin: &Admin, failed: &BTreeSet<u64>) {
     let cluster = &admin.cluster;
     let mut interruptions = cluster.rng.below(3);
     loop {
-        let started = admin.request(async |pd| {
-            pd.remove_failed_stores(failed.clone(), TIMEOUT / 2).await?;
-            Ok(Arc::downgrade(&pd))
-        });
-        let pd = started
-            .await
-            .unwrap_or_else(|error| panic!("the recovery is rejected: {error}"));
-        cluster.log_event("the recovery starts".to_owned());
-        let mut has_restarted_pd = false;
-        while interruptions > 0 && !has_restarted_pd {
-            interruptions -= 1;
-            admin.pause(INTERRUPTION_MS_MAX).await;
-            has_restarted_pd = cluster.rng.chance(1, 2);
-            match has_restarted_pd {
-                true => restart_pd(admin),
-                false => restart_store(admin).await,
+        let last = admin.pd().await.recovery_stages().pop();
+        match last {
+            None => {
+                let timeout = TIMEOUT / 2;
+                let start = admin
+                    .request(async |pd| pd.remove_failed_stores(failed.clone(), timeout).await);
+                let started = start.await;
+                started.unwrap_or_else(|error| panic!("the recovery is rejected: {error}"));
+                cluster.log_event("the recovery starts".to_owned());
             }
-        }
-        if has_restarted_pd {
-            continue;
-        }
-        loop {
-            let pd = pd
-                .upgrade()
-                .expect("the PD leader has changed without a fault");
-            let last = pd.recovery_stages().pop().unwrap();
-            if last.info.starts_with("Unsafe recovery Finished") {
-                cluster.log_event(format!("the recovery has finished: {:?}", last.details));
+            Some(stage) if stage.info.starts_with("Unsafe recovery Finished") => {
+                cluster.log_event(format!("the recovery has finished: {:?}", stage.details));
                 return cluster.count("recovery finished");
             }
-            if last.info.starts_with("Unsafe recovery failed") {
+            Some(stage) if stage.info.starts_with("Unsafe recovery failed") => {
                 cluster.log_regions().await;
-                panic!("{}", last.info);
+                panic!("{}", stage.info);
             }
-            admin.pause(100).await;
+            Some(_) if interruptions > 0 => {
+                interruptions -= 1;
+                admin.pause(INTERRUPTION_MS_MAX).await;
+                interrupt(admin).await;
+            }
+            Some(_) => admin.pause(100).await,
         }
     }
 }
 
-fn restart_pd(admin: &Admin) {
-    let cluster = &admin.cluster;
-    cluster.log_event("all PD members crash and restart".to_owned());
-    cluster.count("PD restarted during a recovery");
-    cluster.pd.crash();
-    cluster.pd.heal();
-}
-
-async fn restart_store(admin: &Admin) {
+/// Injects one fault into a recovery, and heals it.
+async fn interrupt(admin: &Admin) {
     let (cluster, store_id) = (&admin.cluster, admin.shuffled_stores()[0]);
-    cluster.log_event(format!("store {store_id} crashes"));
-    cluster.count("store restarted during a recovery");
-    cluster.crash(store_id);
-    admin.pause(1_000).await;
-    admin.start(store_id, cluster.address(store_id)).await;
+    match cluster.rng.below(6) {
+        0 | 1 => {
+            cluster.log_event(format!("store {store_id} crashes"));
+            cluster.count("store restarted during a recovery");
+            cluster.crash(store_id);
+            admin.pause(1_000).await;
+            admin.start(store_id, cluster.address(store_id)).await;
+        }
+        2 | 3 => {
+            cluster.log_event("all PD members crash and restart".to_owned());
+            cluster.count("PD restarted during a recovery");
+            cluster.pd.crash();
+            cluster.pd.heal();
+        }
+        4 => {
+            // A deposed PD leader may go on with its recovery beside that of its successor.
+            let what = cluster.pd.inject_fault();
+            cluster.log_event(format!("a PD member {what}"));
+            cluster.count("PD fault injected");
+            admin.pause(PARTITION_MS_MAX).await;
+            cluster.pd.heal();
+        }
+        _ => {
+            cluster.log_event(format!("store {store_id} is partitioned"));
+            cluster.network.isolate(store_id);
+            admin.pause(PARTITION_MS_MAX).await;
+            cluster.network.heal();
+        }
+    }
 }
 
 /// Checks that the regions cover the key space exactly once, and that each accepts a write.

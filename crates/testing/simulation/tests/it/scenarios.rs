@@ -26,15 +26,28 @@ fn check(scenario: Scenario, seeds: RangeInclusive<u64>, events: &[&str]) {
 #[test]
 fn stores_are_added_wiped_moved_and_removed_safely() {
     let events = [
+        "address changed",
+        "addresses exchanged",
+        "conflicting setting rejected",
+        "destroyed store rejected",
+        "duplicate address rejected",
         "healthy verdict confirmed",
         "risk to a quorum reported",
+        "store decommissioned",
         "store joined",
+        "store restarted",
     ];
-    check(Scenario::Operations, 1..=3, &events);
+    check(Scenario::Operations, 1..=2, &events);
 }
 
 #[test]
 fn unsafe_recovery_keeps_the_writes_of_the_survivors() {
-    let events = ["empty region created", "region rebuilt from a replica"];
-    check(Scenario::UnsafeRecovery, 1..=5, &events);
+    let events = [
+        "acknowledged write lost with its stores",
+        "acknowledged write survived only in a log",
+        "empty region created",
+        "log of a fenced replica applied",
+        "region rebuilt from a replica",
+    ];
+    check(Scenario::UnsafeRecovery, 1..=6, &events);
 }
