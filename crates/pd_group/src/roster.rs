@@ -440,6 +440,10 @@ impl<E: KvEngine> Roster<E> {
 }
 
 impl<E: KvEngine> Addresses for Roster<E> {
+    fn kind(&self) -> &'static str {
+        "PD member"
+    }
+
     fn address(
         &self,
         member_id: u64,

@@ -24,6 +24,9 @@ const SPACE_LEFT_MIN: u64 = 20;
 /// The first request may be redirected to a leader that has just begun to hang.
 const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(4);
 
+const LEADER_POLL: Duration = Duration::from_millis(150);
+const LEADER_POLLS: usize = 12;
+
 /// The health of the cluster, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -185,6 +188,9 @@ fn ask(target: &Target) -> anyhow::Result<Report> {
     let mut quick = target.clone();
     quick.timeout.0 = quick.timeout.0.min(FIRST_ATTEMPT_MAX);
     quick.pd.retain(is_preferred);
+    if has_leader && servers.len() < target.pd.len() {
+        wait_for_leader(&quick)?;
+    }
     let response = match PdEndpoints::starting_at(&quick, is_preferred)?.send(&Request::Get, PATH) {
         Ok(response) => response,
         Err(error) if !has_leader && !servers.is_empty() => return Err(error),
@@ -204,6 +210,17 @@ fn ask(target: &Target) -> anyhow::Result<Report> {
         }
         Err(rejection) => anyhow::bail!("PD cannot check the cluster: {rejection}"),
     }
+}
+
+/// Waits for a PD leader that responds. If the leader is the server that has just begun to hang,
+/// the others redirect to it until they have elected another.
+fn wait_for_leader(target: &Target) -> anyhow::Result<()> {
+    let mut quick = target.clone();
+    quick.timeout.0 = LEADER_POLL;
+    quick.pd.truncate(1);
+    let pd = PdEndpoints::new(&quick)?;
+    (0..LEADER_POLLS).find(|_| pd.send(&Request::Get, "/pd/api/v1/leader").is_ok());
+    Ok(())
 }
 
 fn fetch_and_evaluate(pd_api: &PdApi, target: &Target) -> anyhow::Result<Report> {
