@@ -176,6 +176,9 @@ impl<E: KvEngine> Roster<E> {
     /// Records the `Hello` of a server of this cluster.
     fn record(&self, hello: &Hello) {
         let (id, me) = (hello.member_id, self.identity.member_id);
+        if me == 0 && hello.leads_in.is_some() {
+            self.contacts.lock().record(hello, self.clock.now());
+        }
         let Some(record) = self.record_of(id).filter(|_| id != me && me != 0) else {
             return;
         };

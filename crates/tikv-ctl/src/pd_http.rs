@@ -21,6 +21,12 @@ const NOT_BOOTSTRAPPED: &str = "not bootstrapped";
 /// other waits 3 s for an election.
 const REASON_MAX: Duration = Duration::from_secs(4);
 
+/// Part of a member's error when its leader has just failed. An election follows.
+const LEADER_GONE: &str = "failed to forward to the PD leader";
+
+const ELECTION_POLL: Duration = Duration::from_millis(200);
+const ELECTION_POLLS: usize = 20;
+
 /// The PD endpoints given by `--pd`.
 pub(crate) struct PdEndpoints {
     servers: Vec<Status>,
@@ -54,6 +60,23 @@ impl PdEndpoints {
     /// Sends a request. Returns the response body or PD's rejection, and fails if no leader is
     /// reachable.
     pub(crate) fn send(
+        &self,
+        request: &Request<'_>,
+        path: &str,
+    ) -> anyhow::Result<Result<String, Rejection>> {
+        for _ in 0..ELECTION_POLLS {
+            match self.try_each(request, path) {
+                #[expect(clippy::disallowed_methods, reason = "the HTTP client blocks too")]
+                Err(error) if error.to_string().contains(LEADER_GONE) => {
+                    std::thread::sleep(ELECTION_POLL)
+                }
+                response => return response,
+            }
+        }
+        self.try_each(request, path)
+    }
+
+    fn try_each(
         &self,
         request: &Request<'_>,
         path: &str,
@@ -133,6 +156,7 @@ pub(crate) fn addr_of(url: &str) -> &str {
 mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::{TcpListener, TcpStream};
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use clap::Parser as _;
     use serde_json::json;
@@ -188,7 +212,7 @@ mod tests {
     }
 
     fn endpoints(addresses: &[&str]) -> PdEndpoints {
-        PdEndpoints::new(&target(addresses)).unwrap()
+        PdEndpoints::starting_at(&target(addresses), |_| true).unwrap()
     }
 
     #[test]
@@ -226,6 +250,17 @@ mod tests {
         assert_eq!(why_no_leader(&target(&[&alone])).unwrap(), why);
         let leader = serve(1, |_| response(200, "", "{}"));
         assert_eq!(why_no_leader(&target(&[&leader])), None);
+    }
+
+    #[test]
+    fn request_is_retried_while_the_leader_is_replaced() {
+        let is_elected = AtomicBool::new(false);
+        let follower = serve(2, move |_| match is_elected.swap(true, Ordering::Relaxed) {
+            true => response(200, "", "done"),
+            false => response(503, "", &json!(LEADER_GONE).to_string()),
+        });
+        let result = endpoints(&[&follower]).send(&Request::Delete, "/pd/x");
+        assert_eq!(result.unwrap().unwrap(), "done");
     }
 
     #[test]

@@ -124,7 +124,7 @@ fn invalid_flags_are_explained() {
     let text = fails(&["--peer-url", "x"]);
     assert!(text.contains("unexpected argument '--peer-url'"), "{text}");
     let text = fails(&["--initial-cluster", "a=http://a:1,b=http://b:1"]);
-    assert!(text.contains("names several members (a, b)"), "{text}");
+    assert!(text.contains("(a, b) does not list this member"), "{text}");
     let text = fails(&["--client-urls", "nowhere"]);
     assert!(
         text.contains("client-urls: \"nowhere\": a port is missing"),

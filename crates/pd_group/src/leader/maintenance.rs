@@ -2,6 +2,7 @@
 //! makes the changes that `reconcile` decides.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::Error as CallError;
@@ -169,6 +170,7 @@ impl<E: KvEngine> Leader<E> {
         };
         let members: Vec<_> = probed.iter().map(state).collect();
         let now = self.member.runtime.clock.unix_nanos().cast_signed();
+        self.greet_silent_servers(&stores, now);
         let spare = stores.iter().filter(|store| {
             waits
                 && Condition::of(store, now) == Condition::Up
@@ -190,6 +192,21 @@ impl<E: KvEngine> Leader<E> {
             next_action(&members, &spare, max),
             members.iter().any(|it| it.is_leaving),
         )
+    }
+
+    /// Tells the servers of silent stores where PD is: all addresses that they know may be stale.
+    fn greet_silent_servers(&self, stores: &[Store], unix_nanos: i64) {
+        let silent = stores.iter().filter(|it| {
+            !pd::stores::is_gone(it) && Condition::of(it, unix_nanos) != Condition::Up
+        });
+        for url in silent
+            .filter_map(StoreProfile::of)
+            .flat_map(|it| it.pd_urls)
+        {
+            let (hello, channels) = (self.roster.hello(), Arc::clone(&self.channels));
+            let greeting = async move { drop(hello.send(&channels, &url).await) };
+            drop(self.member.runtime.spawner.spawn(greeting));
+        }
     }
 
     /// Promotes the learners that can vote. The caller holds the lock for membership changes.

@@ -185,7 +185,7 @@ impl<E: KvEngine> Running<E> {
         let mut learned = BTreeSet::from_iter(self.member_urls.iter().cloned());
         loop {
             let hello = roster.hello();
-            learned.extend(hello.vote.clone());
+            learned.extend(hello.vote.clone().into_iter().chain(roster.hints()));
             let urls: BTreeSet<String> = self
                 .local
                 .seeds()
@@ -363,7 +363,9 @@ impl<E: KvEngine> Running<E> {
             .await;
         if !known.as_ref().is_some_and(GetMembersResponse::has_leader) {
             roster.set_told(None);
-            let urls = roster.member_urls().into_iter().chain(self.local.seeds());
+            let urls = [roster.member_urls(), self.local.seeds(), roster.hints()]
+                .concat()
+                .into_iter();
             known = self
                 .members_of(cluster_id, urls.filter(|it| !mine.contains(it)).collect())
                 .await;

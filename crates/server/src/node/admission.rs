@@ -107,7 +107,7 @@ impl Admission<'_> {
                 || other.get_peer_address() == store.get_peer_address();
             if is_shared && self.runs(other).await {
                 return Err(Error::Rejected(format!(
-                    "duplicated store address: store {} runs at {}; give this server its own --advertise-addr",
+                    "duplicated store address: store {} runs at {}; use another address for --advertise-addr",
                     other.get_id(),
                     other.get_address()
                 )));

@@ -129,6 +129,16 @@ async fn one_becomes_three_and_any_of_them_may_die() {
         client.until_members_are(&["a", "b", "c"]).await;
         clients.push(client);
     }
+    // A member is listed while it is still a learner.
+    let (begun, mut ticks) = (Instant::now(), interval(Duration::from_millis(20)));
+    let health = || integration_tests::get(pds[0].address(), "/pd/api/v1/health");
+    while !health()
+        .await
+        .is_ok_and(|it| it.body.matches("\"is_voter\":true").count() == 3)
+    {
+        assert!(begun.elapsed() < TIMEOUT, "the learners are not promoted");
+        ticks.tick().await;
+    }
     for _ in 0..3 {
         let leader = clients[0].until_members_are(&["a", "b", "c"]).await;
         let dead = ["a", "b", "c"].iter().position(|it| *it == leader).unwrap();

@@ -213,6 +213,18 @@ fn any_addresses_may_change() {
 }
 
 #[test]
+fn a_server_without_a_member_finds_pd_after_all_members_have_moved() {
+    let mut site = Site::new(0, 4);
+    site.start_joined(4);
+    (0..4).for_each(|it| site.kill(it));
+    site.machines[..3].iter_mut().for_each(|it| it.readdress());
+    site.restart(3);
+    site.start(0, "");
+    (1..3).for_each(|it| site.start(it, &format!("--join {}", site.machines[0].pd)));
+    site.until_serving(3);
+}
+
+#[test]
 fn pd_servers_start_from_an_initial_cluster_and_grow_beyond_three() {
     let mut site = Site::new(4, 0);
     let named = (0..3).map(|it| format!("pd{it}=http://{}", site.machines[it].peer));
