@@ -20,6 +20,9 @@ use crate::target::until;
 const SCENARIO: &str = "pd-scale";
 const REGIONS: u64 = 1_000_000;
 const STORES: u64 = 100;
+const NAMES: [&str; 3] = ["a", "b", "c"];
+/// A region that PD does not know this long after the last report was lost with a leader.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) fn pd_scale(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
@@ -29,6 +32,7 @@ pub(super) fn pd_scale(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         || measure(lab, regions),
         |(_, outage, _)| format!("timestamps after {outage:.1?}"),
     )?;
+    let bytes = bytes.context("the PD leader has changed under load")?;
     let line = |what: &str| Line::new(SCENARIO, format!("{what}, with {regions} regions"));
     let per_region = bytes as f64 / regions as f64 / 1024.0;
     Ok(vec![
@@ -42,11 +46,11 @@ pub(super) fn pd_scale(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     ])
 }
 
-/// Returns the leader's memory growth, and the times from its kill until a timestamp and until a
-/// region lookup.
-fn measure(lab: &Lab, regions: u64) -> anyhow::Result<(u64, Duration, Duration)> {
+/// Returns the leader's memory growth, unless the leader has changed, and the times from its kill
+/// until a timestamp and until a region lookup.
+fn measure(lab: &Lab, regions: u64) -> anyhow::Result<(Option<u64>, Duration, Duration)> {
     let mut members: Vec<PdServer> = Vec::new();
-    for name in ["a", "b", "c"] {
+    for name in NAMES {
         let mut arguments = vec![
             format!("--name={name}"),
             "--peer-urls=http://127.0.0.1:0".to_owned(),
@@ -61,32 +65,34 @@ fn measure(lab: &Lab, regions: u64) -> anyhow::Result<(u64, Duration, Duration)>
     }
     let client =
         |member: &PdServer| PdClient::new(connect(&lab.env, &member.address().to_string()));
-    let (first, last) = (client(&members[0]), client(&members[2]));
-    let next_timestamp = || {
-        until(
-            TIMEOUT,
-            || Ok(timestamp(&last).map_err(|it| it.to_string())),
-        )
-    };
-    next_timestamp()?;
+    let first = client(&members[0]);
+    let next_timestamp =
+        |pd: &PdClient| until(TIMEOUT, || Ok(timestamp(pd).map_err(|it| it.to_string())));
+    next_timestamp(&client(&members[2]))?;
     let known = first.get_members(&pdpb::GetMembersRequest::default())?;
     let mut header = RequestHeader::default();
     header.set_cluster_id(known.get_header().get_cluster_id());
     let before = members[0].resident_bytes()?;
     register_stores(&first, &header)?;
-    report_regions(&first, &header, regions)?;
+    // On a starved machine the leader may change. Stores then report their regions again.
+    until(TIMEOUT, || {
+        Ok(report_regions(&first, &header, regions).map_err(|it| it.to_string()))
+    })?;
     let bytes = members[0].resident_bytes()?.saturating_sub(before);
-    let known = first.get_members(&pdpb::GetMembersRequest::default())?;
-    ensure!(
-        known.get_leader().get_name() == "a",
-        "the PD leader has changed under load"
-    );
+    let leader = until(TIMEOUT, || {
+        let known = first.get_members(&pdpb::GetMembersRequest::default())?;
+        let leader = NAMES
+            .iter()
+            .position(|it| *it == known.get_leader().get_name());
+        Ok(leader.ok_or_else(|| "PD has no leader".to_owned()))
+    })?;
+    let survivor = client(&members[(leader + 2) % NAMES.len()]);
     let killed = Instant::now();
-    members[0].kill()?;
-    next_timestamp()?;
+    members[leader].kill()?;
+    next_timestamp(&survivor)?;
     let outage = killed.elapsed();
-    until_known(&last, &header, regions)?;
-    Ok((bytes, outage, killed.elapsed()))
+    until_known(&survivor, &header, regions, TIMEOUT)?;
+    Ok(((leader == 0).then_some(bytes), outage, killed.elapsed()))
 }
 
 fn store(id: u64) -> Store {
@@ -150,14 +156,20 @@ fn report_regions(pd: &PdClient, header: &RequestHeader, regions: u64) -> anyhow
         anyhow::Ok((sink, responses))
     });
     let _open = block_on(try_join_all(streams))?;
-    (regions + 1 - STORES..=regions).try_for_each(|number| until_known(pd, header, number))
+    (regions + 1 - STORES..=regions)
+        .try_for_each(|number| until_known(pd, header, number, REPORT_TIMEOUT))
 }
 
-fn until_known(pd: &PdClient, header: &RequestHeader, number: u64) -> anyhow::Result<()> {
+fn until_known(
+    pd: &PdClient,
+    header: &RequestHeader,
+    number: u64,
+    timeout: Duration,
+) -> anyhow::Result<()> {
     let mut request = pdpb::GetRegionByIDRequest::default();
     request.set_header(header.clone());
     request.set_region_id(region(number, 3).get_id());
-    until(TIMEOUT, || {
+    until(timeout, || {
         Ok(match pd.get_region_by_id(&request) {
             Ok(found) if found.has_region() => Ok(()),
             other => Err(format!("PD does not know the last region: {other:?}")),

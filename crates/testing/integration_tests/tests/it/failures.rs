@@ -228,8 +228,9 @@ async fn documented_commands_name_a_full_disk() {
             .success()
     };
     eventually("the others go on", || put("full")).await;
-    let rejected = text(&ctl(&pd_addrs, &lead));
-    assert!(rejected.contains("its disk is full"), "{rejected}");
+    // `status` probes the store, whereas the scheduler waits for its next heartbeat.
+    let is_rejected = || text(&ctl(&pd_addrs, &lead)).contains("its disk is full");
+    eventually("it cannot become the leader", is_rejected).await;
     disk.empty().unwrap();
     eventually("it has free space", || !is_named()).await;
 
