@@ -132,10 +132,11 @@ async fn one_becomes_three_and_any_of_them_may_die() {
     // A member is listed while it is still a learner.
     let (begun, mut ticks) = (Instant::now(), interval(Duration::from_millis(20)));
     let health = || integration_tests::get(pds[0].address(), "/pd/api/v1/health");
-    while !health()
-        .await
-        .is_ok_and(|it| it.body.matches("\"is_voter\":true").count() == 3)
-    {
+    let all_vote = |body: &str| {
+        let members: Vec<serde_json::Value> = serde_json::from_str(body).unwrap_or_default();
+        members.iter().filter(|it| it["is_voter"] == true).count() == 3
+    };
+    while !health().await.is_ok_and(|it| all_vote(&it.body)) {
         assert!(begun.elapsed() < TIMEOUT, "the learners are not promoted");
         ticks.tick().await;
     }
