@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions, Value};
 use tokio::time::timeout;
 
-use crate::commit::{Outcome, commit};
+use crate::commit::{LockCleaner, Outcome, commit};
 
 const ACCOUNTS: usize = 12;
 const OPENING_BALANCE: i64 = 1_000;
@@ -71,6 +71,7 @@ impl Accounts {
     pub(crate) async fn transfer(
         &self,
         client: &TransactionClient,
+        cleaner: &LockCleaner,
         rng: &mut StdRng,
     ) -> tikv_client::Result<Outcome> {
         let from = rng.random_range(0..ACCOUNTS);
@@ -91,7 +92,7 @@ impl Accounts {
             return Err(error);
         }
         self.bank.lock().begin(&receipt, transfer);
-        let outcome = commit(transaction).await?;
+        let outcome = commit(transaction, cleaner).await?;
         match outcome {
             Outcome::Done => self.bank.lock().acknowledge(&receipt),
             Outcome::Rejected => self.bank.lock().reject(&receipt),

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use test_support::lists::{self, History, anomaly};
 use tikv_client::{CheckLevel, Transaction, TransactionClient, TransactionOptions};
 
-use crate::commit::{Outcome, commit};
+use crate::commit::{LockCleaner, Outcome, commit};
 use crate::logical_clock::LogicalClock;
 
 const LISTS: usize = 4;
@@ -51,6 +51,7 @@ impl Lists {
     pub(crate) async fn append(
         &self,
         client: &TransactionClient,
+        cleaner: &LockCleaner,
         rng: &mut StdRng,
     ) -> tikv_client::Result<Outcome> {
         let began = self.clock.next();
@@ -73,7 +74,7 @@ impl Lists {
             let _ = transaction.rollback().await;
             return Err(error);
         }
-        let outcome = commit(transaction).await;
+        let outcome = commit(transaction, cleaner).await;
         let now = self.clock.next();
         let mut history = self.history.lock();
         let noted = history.entry(number).or_default();

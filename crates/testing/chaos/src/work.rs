@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, timeout};
 
 use crate::accounts::Accounts;
-use crate::commit::Outcome;
+use crate::commit::{LockCleaner, Outcome};
 use crate::lists::Lists;
 use crate::registers::Registers;
 
@@ -147,6 +147,7 @@ pub(crate) struct Workload {
     load: Load,
     /// The locks of older transactions are resolved, regardless of their TTL.
     transaction_max: Duration,
+    cleaner: LockCleaner,
     lists: Lists,
     accounts: Accounts,
     registers: Registers,
@@ -167,6 +168,7 @@ impl Workload {
             pd_endpoints: Mutex::new(pd_endpoints),
             load: Load::Full,
             transaction_max: TRANSACTION_MAX,
+            cleaner: LockCleaner::default(),
             lists: Lists::new(round),
             accounts: Accounts::new(round),
             registers: Registers::new(round),
@@ -232,7 +234,7 @@ impl Workload {
                 let mut until = client.current_timestamp().await?;
                 until.physical -=
                     i64::try_from(self.transaction_max.as_millis()).unwrap_or(i64::MAX);
-                client.cleanup_locks(.., &until, Default::default()).await
+                self.cleaner.clean(client, &until).await
             });
             if !matches!(cleaned.await, Ok(Ok(_)))
                 && let Ok(Ok(again)) = timeout(STEP_MAX, self.connect()).await
@@ -296,11 +298,12 @@ impl Workload {
         rng: &mut StdRng,
     ) -> tikv_client::Result<Outcome> {
         let (raw, transactional) = (&clients.raw, &clients.transactional);
+        let cleaner = &self.cleaner;
         let violation = match kind {
             Kind::Write => self.registers.put(raw, rng).await.map(|()| None)?,
             Kind::Read => self.registers.get(raw, rng).await?,
-            Kind::Append => return self.lists.append(transactional, rng).await,
-            Kind::Transfer => return self.accounts.transfer(transactional, rng).await,
+            Kind::Append => return self.lists.append(transactional, cleaner, rng).await,
+            Kind::Transfer => return self.accounts.transfer(transactional, cleaner, rng).await,
             Kind::Sum => self.accounts.check_sum(transactional).await?,
             Kind::Timestamp => {
                 let lower_bound = self.timestamps.lock().lower_bound();
@@ -354,7 +357,7 @@ impl Workload {
                 attempts.next().is_some(),
                 "locks that cannot be resolved: {left:?}"
             );
-            client.cleanup_locks(.., &now, Default::default()).await?;
+            self.cleaner.clean(client, &now).await?;
         }
         let checks = [
             self.registers.check(&clients.raw).await?,
