@@ -1,6 +1,7 @@
 //! `cargo xtask test` and `cargo xtask bless`: builds everything once, then runs the selected test
 //! programs directly, so that a selection never causes another build.
 
+mod disk_space;
 mod passes;
 mod plan;
 
@@ -87,6 +88,9 @@ fn run(machine: &Machine, selection: &Selection, vars: &[(&str, &str)]) -> anyho
     if selection.filter.is_none() && jobs.iter().any(Job::makes_packages) {
         // Otherwise the test of the packages would compile the tool while other tests run.
         dist::tools(machine)?;
+    }
+    if jobs.iter().any(Job::starts_clusters) {
+        disk_space::ensure_enough(&machine.target_directory())?;
     }
     let logs = machine.target_directory().join("test-logs");
     fs::create_dir_all(&logs)?;

@@ -151,6 +151,10 @@ impl Selection {
 }
 
 impl Job<'_> {
+    pub(super) fn starts_clusters(&self) -> bool {
+        self.package().is_some_and(|it| WITH_SERVERS.contains(&it))
+    }
+
     fn package(&self) -> Option<&str> {
         match self.what {
             What::Program(it) | What::FailPoints(it) | What::Exclusive(it) => Some(&it.package),
