@@ -239,9 +239,12 @@ mod tests {
         // The cleanup finds the secondary lock, and stops once it has removed the primary lock.
         let other = cleaning.block_on(connect(&pd));
         let mut cleanup = pin!(other.cleanup_locks("z".to_owned().., &now, Default::default()));
-        let primary_locks = || main.block_on(client.scan_locks(&now, .."b".to_owned(), 10));
-        let began = std::time::Instant::now();
-        while !primary_locks().unwrap().is_empty() {
+        let is_primary_locked = async || {
+            let locks = client.scan_locks(&now, .."b".to_owned(), 10).await;
+            !locks.unwrap().is_empty()
+        };
+        let began = Instant::now();
+        while main.block_on(is_primary_locked()) {
             assert!(began.elapsed() < TIMEOUT, "the primary lock stays");
             cleaning.block_on(async {
                 tokio::select! {
