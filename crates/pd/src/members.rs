@@ -22,6 +22,11 @@ pub trait Group: Send + Sync {
     /// Transfers leadership to `member_id`, or to any other member if it is `None`.
     fn hand_over(&self, member_id: Option<u64>) -> BoxFuture<'static, Result<()>>;
 
+    /// Returns whether a member has stopped sending liveness heartbeats.
+    fn is_silent(&self, _member_id: u64) -> bool {
+        false
+    }
+
     /// Asks every member for its state. By default all are healthy voters.
     fn probe(&self) -> BoxFuture<'static, Vec<MemberHealth>> {
         let members = self.members().unwrap_or_default().into_iter();
@@ -86,6 +91,16 @@ impl Shared {
     pub(crate) fn member(&self) -> Result<&Member> {
         let (member, _) = self.member.get().ok_or(Error::Stopped)?;
         Ok(member)
+    }
+
+    /// Returns all members, the silent ones last. A client may wait without a timeout for the first
+    /// one that it tries.
+    pub(crate) fn members_for_clients(&self) -> Result<Vec<Member>> {
+        let mut members = self.members()?;
+        if let Some((_, Some(group))) = self.member.get() {
+            members.sort_by_cached_key(|it| group.is_silent(it.get_member_id()));
+        }
+        Ok(members)
     }
 
     /// Returns all members, always including this one.

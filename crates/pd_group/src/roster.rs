@@ -381,13 +381,22 @@ impl<E: KvEngine> Roster<E> {
         (!is_me || self.is_serving()).then_some(leader)
     }
 
-    /// Builds the `GetMembers` response.
+    /// Returns whether a member has stopped sending liveness heartbeats.
+    pub(crate) fn is_silent(&self, member_id: u64) -> bool {
+        let liveness = self.region.get().and_then(|it| it.liveness().cloned());
+        liveness.is_some_and(|it| it.is_silent(member_id))
+    }
+
+    /// Builds the `GetMembers` response. Silent members are listed last, because a client may wait
+    /// without a timeout for the first one that it tries.
     pub(crate) async fn members_response(&self) -> Result<GetMembersResponse> {
         let mut response = GetMembersResponse::default();
         response
             .mut_header()
             .set_cluster_id(self.identity.cluster_id);
-        response.set_members(self.members()?.into());
+        let mut members = self.members()?;
+        members.sort_by_cached_key(|it| self.is_silent(it.get_member_id()));
+        response.set_members(members.into());
         if let Some(leader) = self.serving_leader().await {
             response.set_leader(leader.clone());
             response.set_etcd_leader(leader);

@@ -13,6 +13,7 @@ use tikv_client::{
     BoundRange, CheckLevel, ColumnFamily, Config, RawClient, Timestamp, TimestampExt as _,
     Transaction, TransactionClient, TransactionOptions,
 };
+use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::flags::{KeyForm, RawOp, ScanArgs, Target, TxnOp};
@@ -24,6 +25,8 @@ use crate::{survey, timestamp};
 
 /// Number of connection attempts when `--pd` lists several members.
 const ATTEMPTS: u32 = 15;
+/// The timeout of each attempt but the last. The client has none for a PD member that hangs.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The transaction mode.
@@ -98,7 +101,7 @@ impl Data {
     }
 
     /// Connects, with retries if PD has several members, because they soon elect a new leader.
-    async fn connect_with_retry<C, F>(&self, connect: impl Fn() -> F) -> tikv_client::Result<C>
+    async fn connect_with_retry<C, F>(&self, connect: impl Fn() -> F) -> anyhow::Result<C>
     where
         F: Future<Output = tikv_client::Result<C>>,
     {
@@ -110,11 +113,13 @@ impl Data {
         let mut next = tokio::time::interval(ATTEMPT_INTERVAL);
         for _ in 1..attempts {
             next.tick().await;
-            if let Ok(client) = connect().await {
+            if let Ok(Ok(client)) = timeout(ATTEMPT_TIMEOUT, connect()).await {
                 return Ok(client);
             }
         }
-        connect().await
+        let limit = self.target.timeout.0;
+        let connected = timeout(limit, connect()).await;
+        Ok(connected.map_err(|_| anyhow!("no response within {limit:?}"))??)
     }
 
     fn unreachable(&self) -> String {

@@ -193,7 +193,7 @@ impl Service {
         }
         let mut response = GetMembersResponse::default();
         let member = self.shared.member()?;
-        response.set_members(self.shared.members()?.into());
+        response.set_members(self.shared.members_for_clients()?.into());
         response.set_leader(member.clone());
         response.set_etcd_leader(member.clone());
         Ok(response)

@@ -316,6 +316,10 @@ impl<E: KvEngine> Group for Leader<E> {
         self.roster.members()
     }
 
+    fn is_silent(&self, member_id: u64) -> bool {
+        self.roster.is_silent(member_id)
+    }
+
     fn remove(&self, member_id: u64) -> BoxFuture<'static, Result<()>> {
         self.clone().remove_member(member_id).boxed()
     }

@@ -187,6 +187,21 @@ async fn documented_commands_name_a_server_that_hangs() {
 }
 
 #[tokio::test]
+async fn data_commands_work_while_any_one_server_hangs() {
+    let mut cluster = Cluster::of_three().await;
+    for server in 0..3 {
+        eventually("three PD members respond", || {
+            !text(&cluster.ctl("members")).contains("unreachable")
+        })
+        .await;
+        cluster.servers[server].process.pause().unwrap();
+        let is_written = || cluster.ctl("--timeout 3s raw put k v").status.success();
+        eventually("a write", is_written).await;
+        cluster.servers[server].process.resume().unwrap();
+    }
+}
+
+#[tokio::test]
 async fn documented_commands_name_a_full_disk() {
     let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
         println!("SKIPPED: this user may not mount a file system");
