@@ -22,7 +22,7 @@ pub trait Group: Send + Sync {
     /// Transfers leadership to `member_id`, or to any other member if it is `None`.
     fn hand_over(&self, member_id: Option<u64>) -> BoxFuture<'static, Result<()>>;
 
-    /// Returns whether a member has stopped sending liveness heartbeats.
+    /// Returns whether a member has not been heard from lately.
     fn is_silent(&self, _member_id: u64) -> bool {
         false
     }

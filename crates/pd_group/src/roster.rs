@@ -381,10 +381,10 @@ impl<E: KvEngine> Roster<E> {
         (!is_me || self.is_serving()).then_some(leader)
     }
 
-    /// Returns whether a member has stopped sending liveness heartbeats.
+    /// Returns whether another member has not been heard from lately.
     pub(crate) fn is_silent(&self, member_id: u64) -> bool {
-        let liveness = self.region.get().and_then(|it| it.liveness().cloned());
-        liveness.is_some_and(|it| it.is_silent(member_id))
+        let (contacts, now) = (self.contacts.lock(), self.clock.now());
+        member_id != self.identity.member_id && contacts.fresh(member_id, now).is_none()
     }
 
     /// Builds the `GetMembers` response. Silent members are listed last, because a client may wait
