@@ -1,5 +1,6 @@
 //! Three PD members with the metadata of a large cluster: their memory, and a failover.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -20,6 +21,8 @@ use crate::target::until;
 const SCENARIO: &str = "pd-scale";
 const REGIONS: u64 = 1_000_000;
 const STORES: u64 = 100;
+/// The regions that are reported before PD has to catch up. A multiple of `STORES`.
+const PAGE: u64 = 2_000;
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// A region that PD does not know this long after the last report was lost with a leader.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,10 +77,13 @@ fn measure(lab: &Lab, regions: u64) -> anyhow::Result<(Option<u64>, Duration, Du
     header.set_cluster_id(known.get_header().get_cluster_id());
     let before = members[0].resident_bytes()?;
     register_stores(&first, &header)?;
-    // On a starved machine the leader may change. Stores then report their regions again.
-    until(TIMEOUT, || {
-        Ok(report_regions(&first, &header, regions).map_err(|it| it.to_string()))
-    })?;
+    for start in (0..regions).step_by(PAGE as usize) {
+        // On a starved machine the leader may change. Stores then report their regions again.
+        until(TIMEOUT, || {
+            let page = start..regions.min(start + PAGE);
+            Ok(report_regions(&first, &header, page).map_err(|it| it.to_string()))
+        })?;
+    }
     let bytes = members[0].resident_bytes()?.saturating_sub(before);
     let leader = until(TIMEOUT, || {
         let known = first.get_members(&pdpb::GetMembersRequest::default())?;
@@ -141,11 +147,12 @@ fn register_stores(pd: &PdClient, header: &RequestHeader) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Reports the regions on one stream for each store, as their leaders would.
-fn report_regions(pd: &PdClient, header: &RequestHeader, regions: u64) -> anyhow::Result<()> {
+/// Reports the regions after `page.start` up to `page.end` on one stream for each store, as their
+/// leaders would.
+fn report_regions(pd: &PdClient, header: &RequestHeader, page: Range<u64>) -> anyhow::Result<()> {
     let streams = (1..=STORES).map(async |store_id| {
         let (mut sink, responses) = pd.region_heartbeat()?;
-        for number in (store_id..=regions).step_by(STORES as usize) {
+        for number in (page.start + store_id..=page.end).step_by(STORES as usize) {
             let mut heartbeat = pdpb::RegionHeartbeatRequest::default();
             heartbeat.set_header(header.clone());
             heartbeat.set_region(region(number, 3));
@@ -156,7 +163,7 @@ fn report_regions(pd: &PdClient, header: &RequestHeader, regions: u64) -> anyhow
         anyhow::Ok((sink, responses))
     });
     let _open = block_on(try_join_all(streams))?;
-    (regions + 1 - STORES..=regions)
+    (page.end.saturating_sub(STORES) + 1..=page.end)
         .try_for_each(|number| until_known(pd, header, number, REPORT_TIMEOUT))
 }
 

@@ -136,11 +136,12 @@ fn a_second_cluster_at_the_address_of_a_member_is_the_worst_verdict() {
         });
     }
     assert!(site.machines[0].log().contains("[ERROR]"));
-    assert!(
-        ctl(&site.pd_list(1..3), "members", "")
+    let pd = site.pd_list(1..3);
+    site.until("members names the other cluster", || {
+        ctl(&pd, "members", "")
             .1
             .contains("responds at this address")
-    );
+    });
     // A restarting server skips the newer cluster.
     site.stop(1);
     site.restart(1);
