@@ -255,6 +255,11 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// - [`flashback_in_progress`](region_error::flashback_in_progress) if the region is in
     ///   flashback and the read is neither part of it nor older than it.
     /// - [`Error::Closed`](crate::Error::Closed) if the engine is stopping.
+    /// - With `replica_read`, a follower may serve the read. It fails with
+    ///   [`Error::KeyIsLocked`](crate::Error::KeyIsLocked) or
+    ///   [`read_index_not_ready`](region_error::read_index_not_ready).
+    /// - With `stale_read`, any replica may return a snapshot that has only the transactions up to
+    ///   `ctx.start_ts`, or fail with [`data_is_not_ready`](region_error::data_is_not_ready).
     fn async_snapshot(
         &self,
         ctx: SnapshotContext,
@@ -329,6 +334,13 @@ pub trait Engine: Clone + Send + Sync + 'static {
         _leaders: Vec<kvrpcpb::LeaderInfo>,
     ) -> impl Future<Output = Vec<u64>> + Send + 'static + use<Self> {
         std::future::ready(Vec::new())
+    }
+
+    /// Returns the lowest safe timestamp of this store's replicas in the encoded range
+    /// `[start, end)`, where an empty end is unbounded. Replicas that have none yet do not count.
+    /// Returns zero if none has one.
+    fn safe_ts(&self, _start: &[u8], _end: &[u8]) -> TimeStamp {
+        TimeStamp::zero()
     }
 
     /// Starts a write and returns the stream of its events. The write continues if the stream is

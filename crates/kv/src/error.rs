@@ -5,7 +5,7 @@
 //! one error; [`Error::write_outcome`] does. It must never report a definite outcome for a write
 //! that could still take effect.
 
-use kvproto::errorpb;
+use kvproto::{errorpb, kvrpcpb};
 
 /// The result of a snapshot or a write.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -30,6 +30,9 @@ pub enum Error {
     /// The deadline passed before the write began. Nothing was written.
     #[error("deadline is exceeded")]
     DeadlineExceeded,
+    /// A follower read is blocked by a memory lock on the leader.
+    #[error("a key is locked on the leader")]
+    KeyIsLocked(Box<kvrpcpb::LockInfo>),
 }
 
 /// The outcome of a failed write.
@@ -58,7 +61,9 @@ impl Error {
     #[must_use]
     pub fn write_outcome(&self) -> WriteOutcome {
         match self {
-            Error::Closed | Error::DeadlineExceeded => WriteOutcome::NotWritten,
+            Error::Closed | Error::DeadlineExceeded | Error::KeyIsLocked(_) => {
+                WriteOutcome::NotWritten
+            }
             Error::NotInEffect(_) => WriteOutcome::NotInEffect,
             Error::Region(error) if error.has_undetermined_result() => WriteOutcome::Unknown,
             Error::Region(_) => WriteOutcome::NotWritten,
@@ -72,7 +77,9 @@ impl Error {
     pub fn region_error(&self) -> Option<&errorpb::Error> {
         match self {
             Error::Region(error) | Error::NotInEffect(error) => Some(error),
-            Error::Engine(_) | Error::Closed | Error::DeadlineExceeded => None,
+            Error::Engine(_) | Error::Closed | Error::DeadlineExceeded | Error::KeyIsLocked(_) => {
+                None
+            }
         }
     }
 }
@@ -108,6 +115,7 @@ mod tests {
             Error::Engine(_) => "Engine",
             Error::Closed => "Closed",
             Error::DeadlineExceeded => "DeadlineExceeded",
+            Error::KeyIsLocked(_) => "KeyIsLocked",
         }
     }
     const VARIANTS: usize = 5;

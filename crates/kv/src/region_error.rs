@@ -158,6 +158,44 @@ pub fn is_undetermined_locally(error: &errorpb::Error) -> bool {
     error.get_undetermined_result().get_message() == UNDETERMINED_LOCALLY
 }
 
+/// Builds the error for a stale read above the safe timestamp of the replica.
+#[must_use]
+pub fn data_is_not_ready(region_id: u64, peer_id: u64, safe_ts: u64) -> errorpb::Error {
+    let mut error = errorpb::Error::default();
+    error.set_message(format!(
+        "data is not ready: peer {peer_id} of region {region_id} has the safe timestamp {safe_ts}"
+    ));
+    let detail = error.mut_data_is_not_ready();
+    detail.set_region_id(region_id);
+    detail.set_peer_id(peer_id);
+    detail.set_safe_ts(safe_ts);
+    error
+}
+
+/// Builds the error for a follower read that has no read index, or cannot reach it.
+#[must_use]
+pub fn read_index_not_ready(region_id: u64, reason: &str) -> errorpb::Error {
+    let mut error = errorpb::Error::default();
+    error.set_message(format!(
+        "region {region_id}: read index is not ready: {reason}"
+    ));
+    let detail = error.mut_read_index_not_ready();
+    detail.set_region_id(region_id);
+    detail.set_reason(reason.to_owned());
+    error
+}
+
+/// Builds the error for a request to a region that is being merged into another.
+#[must_use]
+pub fn proposal_in_merging_mode(region_id: u64) -> errorpb::Error {
+    let mut error = errorpb::Error::default();
+    error.set_message(format!("region {region_id} is being merged"));
+    error
+        .mut_proposal_in_merging_mode()
+        .set_region_id(region_id);
+    error
+}
+
 /// Returns `FlashbackInProgress`. Clients fail the request.
 pub fn flashback_in_progress(region_id: u64, flashback_start_ts: u64) -> errorpb::Error {
     let mut error = with_message(format!(

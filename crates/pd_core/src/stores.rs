@@ -12,6 +12,9 @@ use semver::Version;
 use crate::change::Change;
 use crate::version;
 
+/// A store whose last heartbeat is this much older than that of another is disconnected.
+const DISCONNECTED_NANOS: i64 = 20_000_000_000;
+
 /// A cluster with fewer regions takes new stores into service at once.
 const TINY_CLUSTER_REGIONS: usize = 100;
 /// A store that has run this long serves, whatever it holds.
@@ -337,14 +340,27 @@ impl Stores {
         }
     }
 
-    /// Applies a store's min resolved ts.
+    /// Applies a store's min resolved ts. Stores that are empty or disconnected do not count for
+    /// the cluster's.
     pub(crate) fn see_resolved(&mut self, store_id: u64, ts: u64) {
-        if let Some(info) = self.stores.get_mut(&store_id) {
-            info.min_resolved_ts = ts;
-        }
-        let up = self.stores.values();
-        let up = up.filter(|info| info.store.get_state() == StoreState::Up);
-        let lowest = up.map(|info| info.min_resolved_ts).min();
+        let Some(info) = self.stores.get_mut(&store_id) else {
+            return;
+        };
+        info.min_resolved_ts = ts;
+        let since = info
+            .store
+            .get_last_heartbeat()
+            .saturating_sub(DISCONNECTED_NANOS);
+        let counts = |info: &&StoreInfo| {
+            let is_empty = info.stats.get_store_id() != 0 && info.stats.get_region_count() == 0;
+            !is_removed(&info.store) && !is_empty && info.store.get_last_heartbeat() >= since
+        };
+        let lowest = self
+            .stores
+            .values()
+            .filter(counts)
+            .map(|info| info.min_resolved_ts)
+            .min();
         self.min_resolved_ts = self.min_resolved_ts.max(lowest.unwrap_or_default());
     }
 

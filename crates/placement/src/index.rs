@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use crate::cluster::{ClusterView, Region, Settings, Store, StoreState};
 use crate::load::Loads;
-use crate::operator::Operator;
+use crate::merge::{self, MergeCandidate, MergeSettings};
+use crate::operator::{Operator, Reason};
 use crate::operators::Operators;
 use crate::plan::{self, Planner};
 use crate::ready::{self, Unready};
@@ -222,6 +223,34 @@ impl IndexedView {
     ) -> Scattered {
         let planner = Planner::new(&self.view, &self.index, operators);
         scatter::scatter_with(planner, operators, regions, spread)
+    }
+
+    /// Returns the operators of the merges that should start now, each source before its target.
+    pub fn plan_merges(
+        &self,
+        operators: &Operators,
+        settings: &MergeSettings,
+        candidates: &[MergeCandidate],
+    ) -> Vec<Operator> {
+        let planner = Planner::new(&self.view, &self.index, operators);
+        merge::plan(planner, operators, settings, candidates)
+    }
+
+    /// Returns the operators of the source and of the target, for a user's request to merge two
+    /// adjacent regions.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if a region is not healthy, or the source cannot move to the target's
+    /// stores.
+    pub fn merge(
+        &self,
+        operators: &Operators,
+        source: &Region,
+        target: &Region,
+    ) -> Result<[Operator; 2], &'static str> {
+        let planner = Planner::new(&self.view, &self.index, operators);
+        merge::operators(&planner, (source, target), Reason::AskedMerge)
     }
 
     /// Like [`move_peers`](crate::move_peers).

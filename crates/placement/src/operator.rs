@@ -40,6 +40,10 @@ pub enum Reason {
     AskedSplit,
     /// A region crosses a keyspace boundary.
     SeparateKeyspaces,
+    /// A region is small enough to be merged into a neighbour.
+    Merge,
+    /// A user requested a merge.
+    AskedMerge,
 }
 
 /// The class of an operator, which selects its concurrency limit.
@@ -53,10 +57,12 @@ pub enum Kind {
     Region,
     /// Leader balancing.
     Leader,
+    /// Merges. Each has an operator for its source and one for its target.
+    Merge,
 }
 
 impl Reason {
-    /// All reasons.
+    /// The reasons for operators on a single region: all but those of merges.
     pub const ALL: [Reason; 15] = [
         Reason::LeaveJointState,
         Reason::ReplaceDown,
@@ -93,6 +99,8 @@ impl Reason {
             Reason::AskedPeers => "admin-move-peer",
             Reason::AskedSplit => "admin-split-region",
             Reason::SeparateKeyspaces => "labeler-split-region",
+            Reason::Merge => "merge-region",
+            Reason::AskedMerge => "admin-merge-region",
         }
     }
 
@@ -105,6 +113,7 @@ impl Reason {
             | Reason::AskedLeader
             | Reason::AskedPeers
             | Reason::AskedSplit
+            | Reason::AskedMerge
             | Reason::SeparateKeyspaces => Kind::Admin,
             Reason::ReplaceDown
             | Reason::ReplaceOffline
@@ -114,6 +123,7 @@ impl Reason {
             | Reason::Relocate => Kind::Replica,
             Reason::BalanceRegion => Kind::Region,
             Reason::BalanceLeader => Kind::Leader,
+            Reason::Merge => Kind::Merge,
         }
     }
 }
@@ -126,6 +136,7 @@ impl Kind {
             Kind::Replica => "replica",
             Kind::Region => "region",
             Kind::Leader => "leader",
+            Kind::Merge => "merge",
         }
     }
 }

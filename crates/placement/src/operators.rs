@@ -9,7 +9,8 @@
 //! 4. If the leader sends no heartbeat after a step, the step is resent after an interval.
 //! 5. It is cancelled if its new store or its next leader is unreachable or leaving, and a balance
 //!    operator also if the region needs a repair. Otherwise the repair would wait for the timeout.
-//! 6. Every operator has a timeout. The next plan picks up any change that it left unfinished.
+//! 6. The two operators of a merge end together, unless the stores have already prepared it.
+//! 7. Every operator has a timeout. The next plan picks up any change that it left unfinished.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -210,12 +211,19 @@ impl Operators {
         let (mut over, mut due) = (Vec::new(), Vec::new());
         for (region_id, running) in &self.running {
             let Some(region) = view.regions.get(region_id) else {
-                over.push((*region_id, End::Cancelled("the region is gone")));
+                let end = match running.operator.steps.get(running.next) {
+                    Some(Step::MergeInto(_)) => End::Success,
+                    _ => End::Cancelled("the region is gone"),
+                };
+                over.push((*region_id, end));
                 continue;
             };
             if now.saturating_sub(running.started) >= running.operator.time_limit() {
                 over.push((*region_id, End::Timeout));
-            } else if let Some(why) = running.obstacle(view, region) {
+            } else if let Some(why) = running
+                .obstacle(view, region)
+                .or_else(|| self.merge_obstacle(view, &running.operator))
+            {
                 over.push((*region_id, End::Cancelled(why)));
             } else if running.is_resend_due(now) && !running.transfers_to_disconnected_store(view) {
                 due.push(region);
@@ -227,6 +235,36 @@ impl Operators {
         due.into_iter()
             .filter_map(|region| self.on_region_heartbeat(region, now))
             .collect()
+    }
+
+    /// Returns why one half of a merge must not go on.
+    fn merge_obstacle(&self, view: &ClusterView, operator: &Operator) -> Option<&'static str> {
+        let (own, region) = (operator.region_id, view.regions.get(&operator.region_id)?);
+        let has_half = |id: &u64, step: Step| {
+            self.running(*id)
+                .is_some_and(|it| it.steps.last() == Some(&step))
+        };
+        match operator.steps.last()? {
+            Step::AwaitMerge(source) if !has_half(source, Step::MergeInto(own)) => {
+                Some("the operator of the source has ended")
+            }
+            Step::MergeInto(_) if region.version > operator.version => None,
+            Step::MergeInto(target) if !has_half(target, Step::AwaitMerge(own)) => {
+                Some("the target has changed")
+            }
+            Step::MergeInto(_) if view.settings.off.contains(&operator.reason) => {
+                Some("merges are turned off")
+            }
+            Step::MergeInto(_) => {
+                let is_down = |peer: &Peer| {
+                    let store = view.stores.get(&peer.store_id);
+                    region.down.contains(&peer.id) || store.is_none_or(|it| !it.is_connected())
+                };
+                let needs_repair = !region.is_joint() && region.peers.iter().any(is_down);
+                needs_repair.then_some("a replica is down")
+            }
+            _ => None,
+        }
     }
 
     fn end(&mut self, region_id: u64, end: End, at: Duration) {

@@ -44,6 +44,10 @@ pub enum Step {
     /// Splits the region at these keys, which are encoded like its boundaries. Without keys, splits
     /// it in half.
     Split(Vec<Vec<u8>>),
+    /// Merges the region into the region with this id.
+    MergeInto(u64),
+    /// Waits for the region with this id to be merged into this one. Nothing is sent.
+    AwaitMerge(u64),
 }
 
 /// The progress of a step according to the latest region heartbeat.
@@ -114,8 +118,16 @@ impl Step {
                 Some(Role::Voter | Role::IncomingVoter) => Progress::Todo,
                 Some(_) => Progress::Changed("the next leader is not a voter"),
             },
-            Step::Split(_) if region.version > version => Progress::Done,
+            Step::Split(_) | Step::AwaitMerge(_) if region.version > version => Progress::Done,
             Step::Split(_) => Progress::Todo,
+            Step::AwaitMerge(_) => Progress::Waits,
+            // `PrepareMerge` and `RollbackMerge` each increase the version. A merged region sends
+            // no heartbeat any more.
+            Step::MergeInto(_) => match region.version.saturating_sub(version) {
+                0 => Progress::Todo,
+                1 => Progress::Waits,
+                _ => Progress::Changed("the merge was rolled back"),
+            },
         }
     }
 
@@ -123,9 +135,13 @@ impl Step {
     /// joint state is counted for the step that enters it.
     pub fn conf_changes(&self) -> u64 {
         match self {
-            Step::AddLearner(_) | Step::Promote(_) | Step::Demote(_) | Step::RemovePeer(_) => 1,
+            Step::AddLearner(_)
+            | Step::Promote(_)
+            | Step::Demote(_)
+            | Step::RemovePeer(_)
+            | Step::MergeInto(_) => 1,
             Step::EnterJoint { promote, demote } => 2 * (promote.len() + demote.len()) as u64,
-            Step::LeaveJoint | Step::TransferLeader(_) | Step::Split(_) => 0,
+            Step::LeaveJoint | Step::TransferLeader(_) | Step::Split(_) | Step::AwaitMerge(_) => 0,
         }
     }
 
@@ -141,6 +157,8 @@ impl Step {
                 quick * clamped((promote.len() + demote.len() + 1) as u64)
             }
             Step::LeaveJoint => quick * 3,
+            // It ends with the operator of the source.
+            Step::AwaitMerge(_) => Duration::from_secs(24 * 3600),
             _ => quick,
         }
     }
@@ -162,7 +180,9 @@ impl Step {
             | Step::RemovePeer(peer)
             | Step::TransferLeader(peer) => vec![peer],
             Step::EnterJoint { promote, demote } => promote.iter_mut().chain(demote).collect(),
-            Step::LeaveJoint | Step::Split(_) => Vec::new(),
+            Step::LeaveJoint | Step::Split(_) | Step::MergeInto(_) | Step::AwaitMerge(_) => {
+                Vec::new()
+            }
         }
     }
 }
@@ -232,6 +252,8 @@ impl Display for Step {
             Step::TransferLeader(peer) => write!(f, "transfer leader to {peer}"),
             Step::Split(keys) if keys.is_empty() => write!(f, "split in the middle"),
             Step::Split(keys) => write!(f, "split at {} keys", keys.len()),
+            Step::MergeInto(target) => write!(f, "merge into region {target}"),
+            Step::AwaitMerge(source) => write!(f, "wait for the merge of region {source}"),
         }
     }
 }

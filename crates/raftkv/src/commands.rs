@@ -14,8 +14,8 @@ use kvproto::kvrpcpb::LeaderInfo;
 use kvproto::pdpb::RegionHeartbeatRequest;
 use kvproto::raft_serverpb::RaftMessage;
 use raftstore::{
-    AdminCommand, ConsistencyReply, LeaderProgress, PeerStatus, ReadCommand, RecoveryStep,
-    Rejection, ReplicaReport, SnapshotFiles, WriteCommand,
+    AdminCommand, ConsistencyReply, FollowerRead, LeaderProgress, PeerStatus, ReadCommand,
+    RecoveryStep, Rejection, ReplicaReport, SnapshotFiles, WriteCommand,
 };
 use runtime::{ByteQueue, PushError, QueueClosed};
 
@@ -28,6 +28,13 @@ pub(crate) enum Command {
     Write(u64, WriteCommand),
     Administer(u64, Box<AdminCommand>),
     Read(u64, ReadCommand),
+    FollowerRead(u64, Box<FollowerRead>),
+    /// The leader of `term` has applied the entry at `index`.
+    Committed {
+        region_id: u64,
+        index: u64,
+        term: u64,
+    },
     Flashback(u64, FlashbackCommand),
     /// A reader found that the lease expires soon.
     RenewLease(u64),
@@ -121,6 +128,8 @@ impl Command {
             Command::Write(region_id, _)
             | Command::Administer(region_id, _)
             | Command::Read(region_id, _)
+            | Command::FollowerRead(region_id, _)
+            | Command::Committed { region_id, .. }
             | Command::Flashback(region_id, _)
             | Command::RenewLease(region_id)
             | Command::TransferLeader { region_id, .. }
@@ -146,6 +155,7 @@ impl Command {
             Command::Write(_, command) => command.reply.finish(Err(error)),
             Command::Administer(_, command) => command.reply.finish(Err(error)),
             Command::Read(_, command) => (command.reply)(Err(error)),
+            Command::FollowerRead(_, command) => (command.read.reply)(Err(error)),
             Command::Flashback(_, command) => command.reject(error),
             Command::TransferLeader { responder, .. } => drop(responder.send(Err(error))),
             Command::ReceiveSnapshot { responder, .. } => drop(responder.send(false)),
@@ -157,6 +167,7 @@ impl Command {
             | Command::Liveness
             | Command::Finished
             | Command::RenewLease(_)
+            | Command::Committed { .. }
             | Command::LocksWritten { .. }
             | Command::Receive(_)
             | Command::SnapshotSent { .. }

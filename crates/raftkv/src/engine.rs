@@ -10,6 +10,7 @@ use engine_traits::KvEngine;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, FutureExt, Shared, ready};
 use futures::{Future, Stream};
+use kv::in_memory_locks::RegionStamp;
 use kv::region_check::{check_key, check_ranges};
 use kv::space::{Deleted, DestroyQueue, DiskGate};
 use kv::{
@@ -29,10 +30,11 @@ use runtime::{Clock, ShutdownTrigger, Timer};
 use txn_types::{Key, TimeStamp};
 
 use crate::commands::{Command, CommandQueue, queue_full};
-use crate::environment::SplitIds;
+use crate::environment::{SplitIds, Transport};
 use crate::flashback::{Change, FlashbackCommand};
 use crate::inbox::Inbox;
 use crate::regions::{RegionView, Regions, stamp};
+use crate::resolved_ts::Resolver;
 use crate::split_check::{Halve, SplitConfig};
 use crate::write::{FreedRanges, WriteQuota, WriteReply, nothing_to_write, rejected, requests};
 
@@ -143,6 +145,8 @@ pub(crate) struct Inner<E> {
     pub(crate) store_id: u64,
     pub(crate) meta: Arc<StoreMeta>,
     pub(crate) split_ids: Arc<dyn SplitIds>,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) resolver: Option<Resolver>,
     pub(crate) clock: Clock,
     pub(crate) timer: Timer,
     /// A lease that expires within this time is renewed.
@@ -196,6 +200,13 @@ impl<E: KvEngine> RaftEngine<E> {
     /// region's leader was elected in `term`. See [`kv::Snapshot::max_ts_synced`].
     pub fn max_ts_synced(&self, region_id: u64, term: u64) {
         self.inner.regions.max_ts_synced(region_id, term);
+    }
+
+    /// Like [`max_ts_synced`](Self::max_ts_synced), for a sync that began when the region had the
+    /// epoch version `version`. Returns `false` if a merge may have made another one necessary.
+    pub fn max_ts_synced_at(&self, region_id: u64, term: u64, version: u64) -> bool {
+        let stamp = RegionStamp { term, version };
+        self.inner.regions.max_ts_synced_at(region_id, stamp)
     }
 
     /// Transfers the leadership of a region, with its in-memory locks, to the peer `peer_id`. `Ok`
@@ -307,8 +318,21 @@ impl<E: KvEngine> RaftEngine<E> {
     where
         F: FnOnce(&Inner<E>, ReadView) -> Result<T> + Send + 'static,
     {
-        let (responder, response) = oneshot::channel();
         let region_id = ctx.ctx.get_region_id();
+        let (command, response) = self.read_command(ctx, then);
+        self.inner
+            .commands
+            .submit(Command::Read(region_id, command), 0);
+        response.map(|result| result.unwrap_or(Err(Error::Closed)))
+    }
+
+    /// Builds the command for such a read, and the channel of its result.
+    pub(crate) fn read_command<T: Send + 'static>(
+        &self,
+        ctx: SnapshotContext,
+        then: impl FnOnce(&Inner<E>, ReadView) -> Result<T> + Send + 'static,
+    ) -> (ReadCommand, oneshot::Receiver<Result<T>>) {
+        let (responder, response) = oneshot::channel();
         // A weak reference: a queued command must not keep the engine from being closed.
         let inner = Arc::downgrade(&self.inner);
         let submitted = self.inner.clock.now();
@@ -329,10 +353,7 @@ impl<E: KvEngine> RaftEngine<E> {
                 drop(responder.send(taken));
             }),
         };
-        self.inner
-            .commands
-            .submit(Command::Read(region_id, command), 0);
-        response.map(|result| result.unwrap_or(Err(Error::Closed)))
+        (command, response)
     }
 
     fn flashback(
@@ -407,7 +428,7 @@ impl<E: KvEngine> Inner<E> {
     }
 
     /// Takes a snapshot. Must be called from the peer's read callback, on the event loop's thread.
-    fn snapshot(&self, view: ReadView) -> RegionSnapshot<E::Snapshot> {
+    pub(crate) fn snapshot(&self, view: ReadView) -> RegionSnapshot<E::Snapshot> {
         let snapshot = self.engine.snapshot();
         let ReadView { region, term, .. } = view;
         let published = self.regions.get(region.get_id());
@@ -431,15 +452,26 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
     ) -> impl Future<Output = Result<Self::Snap>> + Send + 'static + use<E> {
         if !ctx.flashback {
             let check = |region: &Region| check_ranges(region, &ctx.key_ranges);
-            if let Some(taken) = self.try_lease_read(&ctx.ctx, check) {
+            let taken = self.try_stale_read(&ctx.ctx, ctx.start_ts, check);
+            if let Some(taken) = taken.or_else(|| self.try_lease_read(&ctx.ctx, check)) {
                 return Either::Left(ready(taken));
+            }
+            if ctx.ctx.get_replica_read() {
+                return Either::Right(Either::Left(self.follower_read(ctx)));
             }
         }
         let ranges = ctx.key_ranges.clone();
-        Either::Right(self.read_via_peer(ctx, move |inner, view| {
-            check_ranges(&view.region, &ranges)?;
-            Ok(inner.snapshot(view))
-        }))
+        Either::Right(Either::Right(self.read_via_peer(
+            ctx,
+            move |inner, view| {
+                check_ranges(&view.region, &ranges)?;
+                Ok(inner.snapshot(view))
+            },
+        )))
+    }
+
+    fn safe_ts(&self, start: &[u8], end: &[u8]) -> TimeStamp {
+        self.min_safe_ts(start, end).into()
     }
 
     fn read_index(
@@ -459,14 +491,15 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
     fn memory_snapshot(
         &self,
         ctx: &kvrpcpb::Context,
-        _start_ts: TimeStamp,
+        start_ts: TimeStamp,
         key: Option<&Key>,
     ) -> Option<Result<Self::Snap>> {
         let check = |region: &Region| match key {
             Some(key) => check_key(region, key.as_encoded()),
             None => Ok(()),
         };
-        let taken = self.try_lease_read(ctx, check)?;
+        let taken = self.try_stale_read(ctx, start_ts, check);
+        let taken = taken.or_else(|| self.try_lease_read(ctx, check))?;
         Some(taken.map(RegionSnapshot::of_memory))
     }
 

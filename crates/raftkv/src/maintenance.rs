@@ -168,7 +168,8 @@ fn measure(engine: &impl KvEngine, regions: &Regions, heartbeat: &mut RegionHear
         None => SizeEstimate::default().get(engine, region),
     };
     crate::metrics::REGION_SIZE.observe(bytes as f64);
-    heartbeat.set_approximate_size(bytes);
+    // PD takes 0 for an unknown size.
+    heartbeat.set_approximate_size(bytes.max(1));
     heartbeat.set_approximate_keys(keys);
 }
 
@@ -214,6 +215,7 @@ fn delete(engine: &impl KvEngine, regions: &Regions, start: &Key, end: &Key) -> 
         .collect();
     engine.write(batch, &WriteOptions::SYNCED)?;
     locks.into_iter().for_each(LocksInWrite::applied);
+    regions.lock_trackers.clear();
     views
         .iter()
         .for_each(|view| view.size_estimate.invalidate());

@@ -35,6 +35,21 @@ pub(crate) static ADMIN_COMMANDS: LazyLock<IntCounter> =
 pub(crate) static TRANSFERS: LazyLock<IntCounter> =
     LazyLock::new(|| PROPOSALS.with_label_values(&["transfer_leader"]));
 
+static REPLICA_READS: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    register_int_counter_vec!(
+        "tikv_raftstore_replica_read_total",
+        "Reads served without the leader lease: by read index on a follower, or at or below the safe timestamp on any replica",
+        &["type"]
+    )
+    .expect("a series is registered once")
+});
+
+pub(crate) static FOLLOWER_READS: LazyLock<IntCounter> =
+    LazyLock::new(|| REPLICA_READS.with_label_values(&["follower"]));
+
+pub(crate) static STALE_READS: LazyLock<IntCounter> =
+    LazyLock::new(|| REPLICA_READS.with_label_values(&["stale"]));
+
 static REGIONS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!(
         "tikv_raftstore_region_count",
@@ -137,6 +152,7 @@ pub(crate) fn round(took: Duration) {
 pub fn all() -> Vec<&'static dyn Collector> {
     vec![
         &*PROPOSALS,
+        &*REPLICA_READS,
         &*REGIONS,
         &*MESSAGES,
         &*ROUNDS,

@@ -10,12 +10,12 @@ use txn_types::Key;
 use crate::RaftEngine;
 
 impl<E: KvEngine> RaftEngine<E> {
-    /// Executes the operator step in a region heartbeat response: a leader transfer, a split or a
-    /// conf change. A response without a step is ignored.
+    /// Executes the operator step in a region heartbeat response: a leader transfer, a split, a
+    /// merge or a conf change. A response without a step is ignored.
     ///
     /// # Errors
     ///
-    /// Fails with [`kv::Error::Region`] for a merge or a witness switch, which are not supported.
+    /// Fails with [`kv::Error::Region`] for a witness switch, which is not supported.
     /// Otherwise passes on the errors of [`transfer_leader`](Self::transfer_leader),
     /// [`halve_region`](Self::halve_region), [`kv::Engine::split_region`] and
     /// [`administer`](Self::administer). A stale conf change or split by keys is rejected with
@@ -50,6 +50,11 @@ async fn execute_operator_step<E: KvEngine>(
         let keys = keys.map(|key| Key::from_encoded_slice(key)).collect();
         return engine.split_region(ctx, keys).await.map(drop);
     }
+    if step.has_merge() {
+        return engine
+            .merge_region(ctx, step.take_merge().take_target())
+            .await;
+    }
     let mut request = AdminRequest::default();
     if step.has_change_peer() {
         request.set_cmd_type(AdminCmdType::ChangePeer);
@@ -60,8 +65,8 @@ async fn execute_operator_step<E: KvEngine>(
         request
             .mut_change_peer_v2()
             .set_changes(changes.map(change).collect());
-    } else if step.has_merge() || step.has_switch_witnesses() {
-        return Err(unsupported(region_id, "a merge or a witness switch"));
+    } else if step.has_switch_witnesses() {
+        return Err(unsupported(region_id, "a witness switch"));
     } else {
         return Ok(());
     }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
-use raftstore::{ApplyObserver, RegionHasher};
+use raftstore::{ApplyObserver, MergeHook, RegionHasher};
 
 /// The threads of a store besides its Raft threads, of which there is one per shard of the
 /// [`Inbox`](crate::Inbox).
@@ -41,6 +42,11 @@ pub struct Options<E: KvEngine> {
     pub hasher: Option<RegionHasher<E::Snapshot>>,
     /// Receives the commands that the regions apply.
     pub observer: Option<Arc<dyn ApplyObserver>>,
+    /// The `max_ts` and the memory locks of the transaction layer. A store that runs transactions
+    /// needs them for follower reads and for the resolved timestamp.
+    pub concurrency: Option<ConcurrencyManager>,
+    /// Runs before the store writes the state of a merge.
+    pub merge_hook: Option<MergeHook>,
     /// Checks all invariants after every round, which is too slow for anything but tests.
     pub checks_invariants: bool,
 }
@@ -51,6 +57,8 @@ impl<E: KvEngine> Default for Options<E> {
             pools: Pools::default(),
             hasher: None,
             observer: None,
+            concurrency: None,
+            merge_hook: None,
             checks_invariants: false,
         }
     }

@@ -19,10 +19,11 @@ use kvproto::kvrpcpb;
 use kvproto::metapb::{self, Region};
 use parking_lot::{Mutex, RwLock};
 use raft_log_engine::RaftLog;
-use raftstore::{Peer, SharedLease};
+use raftstore::{Peer, SharedAppliedIndex, SharedLease};
 use txn_types::{Key, TimeStamp};
 
 use crate::metrics::{LEADERS, REPLICAS};
+use crate::resolved_ts::{LockTrackers, SafeTsTable};
 use crate::size_estimate::SizeEstimate;
 use crate::split_check::SizeDiff;
 
@@ -31,6 +32,11 @@ pub(crate) struct RegionView {
     pub(crate) bounds: Arc<RegionBounds>,
     pub(crate) locks: RegionLocks,
     pub(crate) lease: SharedLease,
+    pub(crate) applied: SharedAppliedIndex,
+    /// Whether the region is the source of a prepared merge.
+    is_merging: bool,
+    /// See [`Peer::merged_version`].
+    merged_version: u64,
     store_id: u64,
     me: metapb::Peer,
     pub(crate) leads: bool,
@@ -64,20 +70,37 @@ impl RegionView {
 
     /// Returns whether a lease read with this context may use this view.
     pub(crate) fn serves(&self, ctx: &kvrpcpb::Context) -> bool {
-        !self.region().get_is_in_flashback() && self.matches_context(ctx)
+        self.is_serving() && self.matches_context(ctx)
     }
 
-    /// Returns whether this peer is the leader and `ctx` matches its store, id, term and region
-    /// epoch.
-    pub(crate) fn matches_context(&self, ctx: &kvrpcpb::Context) -> bool {
-        let state = PeerState {
+    /// Returns whether the region accepts ordinary reads.
+    pub(crate) fn is_serving(&self) -> bool {
+        !self.region().get_is_in_flashback() && !self.is_merging
+    }
+
+    fn state(&self) -> PeerState<'_> {
+        PeerState {
             region: self.region(),
             store_id: self.store_id,
             peer_id: self.me.get_id(),
             leader: self.leads.then_some(&self.me),
             term: self.term,
-        };
-        state.check_context(ctx).is_ok()
+        }
+    }
+
+    /// Checks `ctx` against this peer, whether or not it is the leader.
+    pub(crate) fn check_replica(&self, ctx: &kvrpcpb::Context) -> kv::Result<()> {
+        self.state().check_peer(ctx)?;
+        match self.region().get_peers().is_empty() {
+            true => Err(kv::region_error::region_not_found(ctx.get_region_id()).into()),
+            false => self.state().check_state(ctx),
+        }
+    }
+
+    /// Returns whether this peer is the leader and `ctx` matches its store, id, term and region
+    /// epoch.
+    pub(crate) fn matches_context(&self, ctx: &kvrpcpb::Context) -> bool {
+        self.state().check_context(ctx).is_ok()
     }
 
     /// Returns a request context that matches this view.
@@ -141,6 +164,8 @@ pub(crate) struct Regions {
     finished_flashback: AtomicU64,
     /// Whether the store is about to stop and accepts no more leader transfers.
     is_draining: AtomicBool,
+    pub(crate) safe_ts: SafeTsTable,
+    pub(crate) lock_trackers: LockTrackers,
 }
 
 impl Regions {
@@ -152,7 +177,13 @@ impl Regions {
             inherited: Mutex::default(),
             finished_flashback: AtomicU64::new(0),
             is_draining: AtomicBool::new(false),
+            safe_ts: SafeTsTable::default(),
+            lock_trackers: LockTrackers::default(),
         }
+    }
+
+    pub(crate) fn store_id(&self) -> u64 {
+        self.store_id
     }
 
     pub(crate) fn get(&self, region_id: u64) -> Option<Arc<RegionView>> {
@@ -186,8 +217,10 @@ impl Regions {
             .is_some_and(|it| it.leads && it.term == term);
         // With a single peer, the region cannot have had a leader on another store.
         let single_peer = region.get_peers().len() == 1;
+        // The source of a merge may have been led by another store.
+        let has_merged = |before: &RegionView| before.merged_version != peer.merged_version();
         let max_ts_synced = match &before {
-            Some(before) if led => before.max_ts_synced.clone(),
+            Some(before) if led && !has_merged(before) => before.max_ts_synced.clone(),
             _ => Arc::new(AtomicBool::new(single_peer)),
         };
         let size_diff = match &before {
@@ -199,6 +232,11 @@ impl Regions {
         }
         match (leads, led) {
             (true, _) if keeps_locks => locks.inherit(now),
+            (true, true) if before.as_ref().is_some_and(|it| it.stamp() != now) => {
+                // A merge has changed the version, which rejects the removals in flight.
+                drop(locks.split(now.version, &[]));
+                locks.inherit(now);
+            }
             (true, true) => {}
             (true, false) => locks.lead(now),
             (false, _) => locks.step_down(now),
@@ -207,6 +245,9 @@ impl Regions {
             bounds: Arc::new(RegionBounds::new(region.clone())),
             locks,
             lease: peer.lease(),
+            applied: peer.shared_applied_index(),
+            is_merging: peer.is_merging(),
+            merged_version: peer.merged_version(),
             store_id: self.store_id,
             me: peer.me().clone(),
             leads,
@@ -256,6 +297,7 @@ impl Regions {
     pub(crate) fn remove(&self, region_id: u64) {
         self.inherited.lock().remove(&region_id);
         let removed = self.views.write().remove(&region_id);
+        self.safe_ts.remove(region_id);
         count(removed.as_deref(), None);
         if let Some(view) = removed {
             view.outdated.store(true, Ordering::SeqCst);
@@ -268,6 +310,17 @@ impl Regions {
         if let Some(view) = self.get(region_id).filter(|view| view.term == term) {
             view.max_ts_synced.store(true, Ordering::SeqCst);
         }
+    }
+
+    /// Like [`max_ts_synced`](Self::max_ts_synced), if the region still has the epoch version that
+    /// it had before the sync. Returns `false` if the sync must be repeated.
+    pub(crate) fn max_ts_synced_at(&self, region_id: u64, stamp: RegionStamp) -> bool {
+        let Some(view) = self.get(region_id).filter(|view| view.term == stamp.term) else {
+            return true;
+        };
+        let is_same = view.stamp() == stamp;
+        view.max_ts_synced.fetch_or(is_same, Ordering::SeqCst);
+        is_same
     }
 
     pub(crate) fn start_draining(&self) {
@@ -320,6 +373,11 @@ impl Regions {
         let led = views.iter().filter(|(_, view)| view.leads);
         let led = led.filter(|(_, view)| view.region().get_peers().len() > 1);
         led.map(|(region_id, _)| *region_id).collect()
+    }
+
+    /// Returns the views of all regions in any order.
+    pub(crate) fn unordered(&self) -> Vec<Arc<RegionView>> {
+        self.views.read().values().cloned().collect()
     }
 
     /// Returns the views of all regions, ordered by region id.

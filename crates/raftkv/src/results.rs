@@ -6,7 +6,7 @@ use std::sync::Arc;
 use engine_traits::KvEngine;
 use kv::OnFatal;
 use parking_lot::Mutex;
-use raftstore::{Applied, MadeSnapshot, NewPeer, Restored, TaskResult};
+use raftstore::{Applied, MadeSnapshot, MergeTask, NewPeer, Restored, TaskResult};
 
 use crate::commands::{Command, CommandQueue};
 use crate::regions::Regions;
@@ -21,6 +21,7 @@ pub(crate) enum Finished<E: KvEngine> {
     LogStalled,
     Task(TaskResult),
     NewPeer(NewPeer),
+    Merge(MergeTask),
     /// The logs of these regions keep the log engine above its size limit.
     LogsTooOld(Vec<u64>),
 }

@@ -56,8 +56,11 @@ impl SizeEstimate {
             *cached = Cached::default();
             for cf in Cf::DATA {
                 cached.bytes += engine.approximate_size(cf, &lower, &upper).unwrap_or(0);
-                cached.keys += engine.approximate_keys(cf, &lower, &upper).unwrap_or(0);
             }
+            // As in TiKV, only MVCC versions count. TiDB takes the number for a row count.
+            cached.keys = engine
+                .approximate_keys(Cf::Write, &lower, &upper)
+                .unwrap_or(0);
             // Writes are recorded when they are proposed, so the last ones may not be applied yet.
             if !is_outdated {
                 cached.reuses_left = REUSES + region.get_id() % REUSES;
@@ -83,7 +86,7 @@ mod tests {
         let mut keys_after_put = || {
             added += 1;
             let mut batch = engine.write_batch();
-            batch.put(Cf::Default, &keys::data_key(&[added]), &[0; 1000]);
+            batch.put(Cf::Write, &keys::data_key(&[added]), &[0; 1000]);
             engine.write(batch, &WriteOptions::SYNCED).unwrap();
             estimate.get(&engine, &Region::default()).1
         };

@@ -20,6 +20,8 @@ use crate::inbox::Inbox;
 use crate::maintenance::delete_all;
 use crate::options::Options;
 use crate::regions::Regions;
+use crate::replica_read::MemoryLocks;
+use crate::resolved_ts::{LockObserver, Resolver};
 use crate::results::Results;
 use crate::split_check::{SplitCheck, SplitConfig};
 use crate::store_liveness::{self, Watchdogs};
@@ -89,11 +91,11 @@ impl<E: KvEngine> RaftEngine<E> {
         };
         let (now, (stop, stopping)) = (runtime.clock.now(), shutdown_pair());
         let commands = start.inbox.commands().clone();
-        let mut shards = open_shards(&start, &options, runtime)?;
+        let regions = Arc::new(Regions::new(start.store_id));
+        let mut shards = open_shards(&start, &options, &regions, runtime)?;
         let meta = shards[0].meta().clone();
         let (transport, until) = (&start.transport, (now, stopping.clone()));
         let liveness = store_liveness::start(&mut shards, transport, &commands, until, &threads)?;
-        let regions = Arc::new(Regions::new(start.store_id));
         let results = Results::new(&commands, &regions, &start.on_fatal);
         let delete_all = delete_all(start.engine.clone(), regions.clone(), commands.clone());
         let (destroyer, destroy) =
@@ -133,6 +135,10 @@ impl<E: KvEngine> RaftEngine<E> {
             store_id: start.store_id,
             meta,
             split_ids: start.split_ids,
+            transport: shared.transport.clone(),
+            resolver: options
+                .concurrency
+                .map(|it| Resolver::new(it, runtime.rng.fork())),
             clock: runtime.clock.clone(),
             timer: runtime.timer.clone(),
             renew_ahead: shared.config.tick_interval * 2,
@@ -161,6 +167,7 @@ impl<E: KvEngine> RaftEngine<E> {
 fn open_shards<E: KvEngine, L: RaftLog>(
     start: &Start<E, L>,
     options: &Options<E>,
+    regions: &Arc<Regions>,
     runtime: &Runtime,
 ) -> raftstore::Result<Vec<Store<E, L>>> {
     let context = StoreContext {
@@ -177,8 +184,17 @@ fn open_shards<E: KvEngine, L: RaftLog>(
     };
     let (count, now) = (start.inbox.commands().shards(), runtime.clock.now());
     let mut shards = Store::open_shards(context, start.engine.clone(), count, now)?;
-    if let Some(observer) = &options.observer {
-        shards[0].meta().set_observer(observer.clone());
+    let (meta, mut observer) = (shards[0].meta(), options.observer.clone());
+    if let Some(concurrency) = &options.concurrency {
+        meta.set_lock_checker(Arc::new(MemoryLocks(concurrency.clone())));
+        let (regions, next) = (regions.clone(), observer);
+        observer = Some(Arc::new(LockObserver { regions, next }));
+    }
+    if let Some(hook) = &options.merge_hook {
+        meta.set_merge_hook(hook.clone());
+    }
+    if let Some(observer) = observer {
+        meta.set_observer(observer);
     }
     if let Some(hasher) = &options.hasher {
         shards

@@ -43,11 +43,17 @@ impl<E: KvEngine> RaftEngine<E> {
     }
 
     /// Returns the ids of the regions whose leader, term and epoch on this store match `leaders`.
+    /// The safe timestamps in them are recorded.
     pub(crate) fn check_leaders(
         &self,
         leaders: Vec<LeaderInfo>,
     ) -> impl Future<Output = Vec<u64>> + Send + 'static + use<E> {
-        let commands = &self.inner.commands;
+        let (commands, regions) = (&self.inner.commands, &self.inner.regions);
+        for leader in leaders.iter().filter(|it| it.has_read_state()) {
+            if let Some(view) = regions.get(leader.get_region_id()) {
+                regions.safe_ts.record(leader, &view);
+            }
+        }
         let shards = commands.by_shard(leaders, LeaderInfo::get_region_id);
         let responses = shards.into_iter().map(|(shard, leaders)| {
             let (responder, response) = oneshot::channel();

@@ -103,3 +103,14 @@ pub struct ReadCommand {
     /// The callback that receives the result.
     pub reply: ReadReply,
 }
+
+/// A linearizable read that any replica can serve. A follower asks the leader for a read index.
+pub struct FollowerRead {
+    /// The read.
+    pub read: ReadCommand,
+    /// The encoded key ranges in which the leader checks its memory locks, if the read has a
+    /// timestamp. None stands for the whole region.
+    pub ranges: Vec<kvrpcpb::KeyRange>,
+    /// Called instead of the read's callback if such a lock blocks the read.
+    pub locked: Box<dyn FnOnce(kvrpcpb::LockInfo) + Send>,
+}

@@ -5,7 +5,7 @@
 //! that every store supports. A version without the suffix has revision 0.
 
 /// The revision of this implementation: that of its newest [`Feature`].
-const REVISION: u32 = 1;
+const REVISION: u32 = 2;
 
 /// Separates the revision from the version. Semantic versioning treats it as build metadata.
 const SEPARATOR: &str = "+raft.";
@@ -18,6 +18,10 @@ pub enum Feature {
     SnapshotPrecheck,
     /// Replicas respond to `ComputeHash` with their hash.
     ConsistencyCheck,
+    /// Leaders respond to `MsgReadIndex`, and send safe timestamps.
+    ReplicaRead,
+    /// Replicas apply `PrepareMerge`, `CommitMerge` and `RollbackMerge`.
+    Merge,
 }
 
 impl Feature {
@@ -25,6 +29,7 @@ impl Feature {
     pub(crate) fn revision(self) -> u32 {
         match self {
             Feature::SnapshotPrecheck | Feature::ConsistencyCheck => 1,
+            Feature::ReplicaRead | Feature::Merge => 2,
         }
     }
 }

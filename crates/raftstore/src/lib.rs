@@ -1,6 +1,7 @@
 //! Crate root: the modules and what they export. It holds no logic of its own.
 #![doc = include_str!("../README.md")]
 
+mod applied_index;
 mod apply;
 mod command;
 mod config;
@@ -23,23 +24,24 @@ pub mod states;
 mod store;
 mod tasks;
 
+pub use applied_index::SharedAppliedIndex;
 pub use apply::{Applied, ApplyTask, Applying};
 pub use command::{
-    AdminCommand, Done, ReadCommand, ReadReply, ReadView, Rejection, Reply, RequestContext,
-    WriteCommand,
+    AdminCommand, Done, FollowerRead, ReadCommand, ReadReply, ReadView, Rejection, Reply,
+    RequestContext, WriteCommand,
 };
 pub use config::Config;
 pub use deprecated::*;
 pub use error::{Error, Result};
 pub use features::{Feature, store_version};
 pub use lease::SharedLease;
-pub use meta::{StoreMeta, shard_of};
+pub use meta::{MergeHook, ReadLockChecker, StoreMeta, shard_of};
 pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
 pub use peer::{
     ConsistencyReply, ConsistencyReport, LeaderProgress, MemberStatus, Peer, PeerStatus,
-    ReplicaProgress, ReplicaReport, StoreContext,
+    ReplicaProgress, ReplicaReport, StoreContext, TakeLocks,
 };
 pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
-pub use store::{NewPeer, Offload, RecoveryStep, Store, Work};
+pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work};
 pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};

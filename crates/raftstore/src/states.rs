@@ -97,6 +97,24 @@ pub fn region_state(engine: &impl Peekable, region_id: u64) -> Result<Option<Reg
     read(engine, region_id, &keys::region_state_key(region_id))
 }
 
+pub(crate) fn put_restored_version(batch: &mut impl WriteBatch, region: &metapb::Region) {
+    let version = region.get_region_epoch().get_version().to_be_bytes();
+    batch.put(
+        Cf::Raft,
+        &keys::restored_version_key(region.get_id()),
+        &version,
+    );
+}
+
+/// Returns the epoch version of the last snapshot that a region has restored on this store, or 0.
+pub(crate) fn restored_version(engine: &impl Peekable, region_id: u64) -> Result<u64> {
+    let Some(found) = engine.get(Cf::Raft, &keys::restored_version_key(region_id))? else {
+        return Ok(0);
+    };
+    // An unreadable value proves nothing.
+    Ok(found[..].try_into().map_or(u64::MAX, u64::from_be_bytes))
+}
+
 /// Returns the apply state of a region.
 pub fn apply_state(engine: &impl Peekable, region_id: u64) -> Result<Option<RaftApplyState>> {
     read(engine, region_id, &keys::apply_state_key(region_id))

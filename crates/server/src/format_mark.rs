@@ -14,15 +14,20 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
+use raftstore::MergeHook;
 use serde::{Deserialize, Serialize};
 
 /// The name of the marker file.
 const NAME: &str = "FORMAT";
 /// The format of a directory without Raft logs.
 const FIRST: u64 = 1;
-/// The highest format that this server supports: a directory with Raft logs.
-const KNOWN: u64 = 2;
+/// The format of a directory with Raft logs.
+const WITH_RAFT: u64 = 2;
+/// The highest format that this server supports: a directory whose regions have begun to merge.
+const KNOWN: u64 = 3;
 /// The subdirectory of the Raft logs.
 pub(crate) const RAFT: &str = "raft";
 /// The subdirectories in which this server and TiKV store Raft logs.
@@ -49,7 +54,7 @@ impl Mark {
 /// marker if there is none.
 pub(crate) fn claim(directory: &Path) -> Result<(), String> {
     let format = format(directory)?;
-    let is_ours = |subdir: &&str| *subdir == RAFT && format == Some(KNOWN);
+    let is_ours = |subdir: &&str| *subdir == RAFT && format >= Some(WITH_RAFT);
     for subdir in RAFT_LOGS.iter().filter(|subdir| !is_ours(subdir)) {
         if holds_files(&directory.join(subdir)).map_err(|error| format!("{subdir}: {error}"))? {
             return Err(format!(
@@ -70,13 +75,30 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
 
 /// Upgrades the directory to the format with Raft logs.
 pub(crate) fn raise(directory: &Path) -> Result<(), String> {
-    if format(directory)? == Some(KNOWN) {
+    raise_to(directory, WITH_RAFT, "Raft logs")
+}
+
+/// Returns the hook that upgrades the directory before its first region merge.
+pub(crate) fn merge_hook(directory: &Path) -> MergeHook {
+    let (directory, is_raised) = (directory.to_owned(), Mutex::new(false));
+    Arc::new(move || {
+        let mut is_raised = is_raised.lock();
+        if !*is_raised {
+            raise_to(&directory, KNOWN, "region merges")?;
+            *is_raised = true;
+        }
+        Ok(())
+    })
+}
+
+fn raise_to(directory: &Path, wanted: u64, feature: &str) -> Result<(), String> {
+    if format(directory)? >= Some(wanted) {
         return Ok(());
     }
-    write(directory, &Mark::of(KNOWN)).map_err(|error| format!("cannot write {NAME}: {error}"))?;
+    write(directory, &Mark::of(wanted)).map_err(|error| format!("cannot write {NAME}: {error}"))?;
     tracing::info!(
-        format = KNOWN,
-        "data directory upgraded to the format with Raft logs"
+        format = wanted,
+        "data directory upgraded to the format with {feature}"
     );
     Ok(())
 }
@@ -172,8 +194,8 @@ mod tests {
     fn newer_or_invalid_format_is_rejected_and_not_modified() {
         for (text, words) in [
             (
-                "format = 3\nwritten-by = \"tikv-server 9.0.0\"\nraft = true",
-                &["format 3", "tikv-server 9.0.0", "another directory"][..],
+                "format = 4\nwritten-by = \"tikv-server 9.0.0\"\nraft = true",
+                &["format 4", "tikv-server 9.0.0", "another directory"][..],
             ),
             ("format = -1\nwritten-by = \"\"", &[NAME]),
             ("", &[NAME, "format"]),
@@ -200,6 +222,11 @@ mod tests {
         assert!(reason.contains("Raft logs"), "{reason}");
         let mark = fs::read_to_string(dir.path().join(NAME)).unwrap();
         assert!(mark.starts_with("format = 2\n"), "{mark}");
+
+        merge_hook(dir.path())().unwrap();
+        claim(dir.path()).unwrap();
+        raise(dir.path()).unwrap();
+        assert_eq!(format(dir.path()), Ok(Some(3)));
     }
 
     #[test]

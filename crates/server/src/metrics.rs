@@ -10,8 +10,8 @@ use cluster_control::Traffic;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
-    Histogram, IntCounterVec, IntGaugeVec, exponential_buckets, register_histogram,
-    register_int_counter_vec, register_int_gauge_vec,
+    Histogram, IntCounterVec, IntGauge, IntGaugeVec, exponential_buckets, register_histogram,
+    register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
 };
 
 /// Space of the store: `capacity`, `available` and `used`.
@@ -58,6 +58,14 @@ pub(crate) static HEARTBEAT_TICK: LazyLock<IntGaugeVec> = LazyLock::new(|| {
         "tikv_pd_heartbeat_tick_total",
         "Replicas (`region`) and leaders (`leader`) on the store at its last heartbeat",
         &["type"]
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+pub(crate) static SAFE_TS_GAP: LazyLock<IntGauge> = LazyLock::new(|| {
+    register_int_gauge!(
+        "tikv_resolved_ts_min_safe_ts_gap_millis",
+        "How far the lowest safe timestamp of the store's replicas is behind PD's timestamp"
     )
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
 });
@@ -113,6 +121,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*LOG_LAG,
         &*APPEND_SECONDS,
         &*HEARTBEAT_TICK,
+        &*SAFE_TS_GAP,
     ];
     [
         own,

@@ -34,6 +34,7 @@ use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, 
 use runtime::{Runtime, Shutdown};
 use security::Security;
 use service::{RaftInbox, ServiceIdentity, SnapshotInbox};
+use txn_types::TimeStamp;
 
 use crate::addresses::PdAddressResolver;
 use crate::config::Config;
@@ -42,7 +43,7 @@ use crate::{Error, Identity, Result, format_mark};
 /// An event in a region of this store that other components must handle.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegionEvent {
-    /// This store's peer became the leader.
+    /// This store's peer became the leader, or has taken over a range as the leader of a merge.
     Elected {
         /// The region id.
         region_id: u64,
@@ -262,6 +263,16 @@ pub trait NodeEngine: Engine {
     fn max_ts_synced(&self, region_id: u64, term: u64) {
         let _ = (region_id, term);
     }
+
+    /// Like [`max_ts_synced`](Self::max_ts_synced), for a sync that began when the region had the
+    /// epoch version `version`. Returns `false` if the sync must be repeated.
+    fn max_ts_synced_at(&self, region_id: u64, term: u64, _version: u64) -> bool {
+        self.max_ts_synced(region_id, term);
+        true
+    }
+
+    /// See [`raftkv::RaftEngine::advance_resolved_ts`].
+    fn advance_resolved_ts(&self, _now: TimeStamp) {}
 
     /// Transfers all leaders to other stores before the node stops. Resolves to the number of
     /// regions.

@@ -212,6 +212,16 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
         if unsynced.is_empty() {
             return;
         }
+        // The timestamp must be newer than the last merge into each region too.
+        let engine = self.storage.engine();
+        let version = |id: &u64| {
+            engine
+                .region_by_id(*id)
+                .unwrap_or_default()
+                .get_region_epoch()
+                .get_version()
+        };
+        let versions: BTreeMap<u64, u64> = unsynced.keys().map(|id| (*id, version(id))).collect();
         let ts = match self.pd.get_tso(1).await {
             Ok(ts) => ts,
             Err(error) => {
@@ -223,8 +233,6 @@ impl<N: NodeEngine, F: KvFormat> RegionWatch<N, F> {
             tracing::warn!(%error, "failed to update max_ts after an election");
             return;
         }
-        for (region_id, term) in std::mem::take(unsynced) {
-            self.storage.engine().max_ts_synced(region_id, term);
-        }
+        unsynced.retain(|id, term| !engine.max_ts_synced_at(*id, *term, versions[id]));
     }
 }

@@ -16,6 +16,7 @@ use crate::control::{Control, ControlHandler};
 use crate::heartbeat::{Heartbeats, Intervals};
 use crate::node_engine::{NodeEngine, RegionEvent};
 use crate::region_watch::RegionWatch;
+use crate::resolved_ts::ResolvedTs;
 
 /// The parts of a store that exchange state with PD.
 pub struct PdWiring<'a, N: NodeEngine, F: KvFormat> {
@@ -56,6 +57,13 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             resend_regions: Notify::new(),
         };
         heartbeats.start();
+        let resolved_ts = ResolvedTs {
+            store_id: self.store_id,
+            regions: self.storage.engine().clone(),
+            pd: self.pd.clone(),
+            runtime: runtime.clone(),
+        };
+        resolved_ts.start(&config.resolved_ts, shutdown.clone());
         RegionWatch::new(self.storage, self.detector, self.pd, runtime, shutdown)
             .start(self.events);
     }

@@ -9,6 +9,7 @@ mod details;
 pub mod errors;
 mod feedback;
 mod flashback;
+mod forward;
 mod health;
 mod in_flight;
 mod message;
@@ -27,6 +28,7 @@ mod split;
 mod txn;
 
 pub use deadlock::{DeadlockPeers, DeadlockService, FindLeader, OpenChannel};
+pub use forward::ForwardTargets;
 pub use health::{HealthService, ServingStatus};
 pub use in_flight::InFlight;
 pub use message::Failure;

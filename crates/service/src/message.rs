@@ -25,8 +25,8 @@ use kvproto::kvrpcpb::{
     RawGetResponse, RawPutRequest, RawPutResponse, RawScanRequest, RawScanResponse,
     ReadIndexRequest, ReadIndexResponse, ResolveLockRequest, ResolveLockResponse, ScanLockRequest,
     ScanLockResponse, ScanRequest, ScanResponse, SplitRegionRequest, SplitRegionResponse,
-    TxnHeartBeatRequest, TxnHeartBeatResponse, UnsafeDestroyRangeRequest,
-    UnsafeDestroyRangeResponse,
+    StoreSafeTSRequest, StoreSafeTSResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
+    UnsafeDestroyRangeRequest, UnsafeDestroyRangeResponse,
 };
 
 use crate::errors;
@@ -195,6 +195,25 @@ impl Request for CheckLeaderRequest {
     }
 }
 
+/// This request covers many regions and has no request context.
+impl Request for StoreSafeTSRequest {
+    fn context(&self) -> &Context {
+        <&Context>::default()
+    }
+
+    fn start_ts(&self) -> u64 {
+        0
+    }
+
+    fn first_key(&self) -> &[u8] {
+        &[]
+    }
+
+    fn check(&self) -> storage::Result<()> {
+        Ok(())
+    }
+}
+
 /// Implements [`Response`]: how the response takes a key error, and whether it has
 /// `exec_details_v2`.
 macro_rules! responses {
@@ -293,6 +312,15 @@ impl Response for BroadcastTxnStatusResponse {
 
 impl Response for CheckLeaderResponse {
     /// The response has no error field. A region that it omits counts as unconfirmed.
+    fn fail(&mut self, _: Failure, _: u64) {}
+
+    fn exec_details(&mut self) -> Option<&mut ExecDetailsV2> {
+        None
+    }
+}
+
+impl Response for StoreSafeTSResponse {
+    /// The response has no error field. Clients take 0 for no safe timestamp.
     fn fail(&mut self, _: Failure, _: u64) {}
 
     fn exec_details(&mut self) -> Option<&mut ExecDetailsV2> {

@@ -46,6 +46,14 @@ static GRPC_MSG_FAIL: LazyLock<IntCounterVec> = LazyLock::new(|| {
     ))
 });
 
+static FORWARDED: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    registered!(register_int_counter_vec!(
+        "tikv_grpc_proxy_msg_total",
+        "Calls forwarded to another store",
+        &["type", "success"]
+    ))
+});
+
 static REQUEST_SOURCE_COUNTER: LazyLock<IntCounterVec> = LazyLock::new(|| {
     registered!(register_int_counter_vec!(
         "tikv_grpc_request_source_counter_vec",
@@ -119,6 +127,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
     vec![
         &*GRPC_MSG_HISTOGRAM,
         &*GRPC_MSG_FAIL,
+        &*FORWARDED,
         &*REQUEST_SOURCE_COUNTER,
         &*REQUEST_SOURCE_DURATION,
         &*BATCH_REQUESTS,
@@ -204,6 +213,12 @@ pub(crate) fn failed(rpc: RpcId) {
     if let Some(counter) = GRPC_MSG_FAIL_STATIC.get(rpc) {
         counter.inc();
     }
+}
+
+/// Counts a forwarded call.
+pub(crate) fn forwarded(handler: &str, is_success: bool) {
+    let success = if is_success { "true" } else { "false" };
+    FORWARDED.with_label_values(&[handler, success]).inc();
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Handlers of the RPCs that other stores send about regions: `ReadIndex` and `CheckLeader`.
+//! Handlers of the RPCs behind reads on replicas: `ReadIndex`, `CheckLeader` and `GetStoreSafeTS`.
 
 use std::future::Future;
 
@@ -6,6 +6,7 @@ use api_version::KvFormat;
 use kv::Engine;
 use kvproto::kvrpcpb::{
     CheckLeaderRequest, CheckLeaderResponse, ReadIndexRequest, ReadIndexResponse,
+    StoreSafeTSRequest, StoreSafeTSResponse,
 };
 use lock_manager::LockManager;
 use storage::Storage;
@@ -46,4 +47,19 @@ pub(crate) fn future_check_leader<E: Engine, L: LockManager, F: KvFormat>(
         response.set_regions(agreed.await);
         response
     }
+}
+
+/// Returns the timestamp up to which this store can serve stale reads in a range.
+pub(crate) fn future_store_safe_ts<E: Engine, L: LockManager, F: KvFormat>(
+    storage: &Storage<E, L, F>,
+    req: StoreSafeTSRequest,
+    _: TrackerHandle,
+) -> impl Future<Output = StoreSafeTSResponse> + Send + 'static + use<E, L, F> {
+    let range = req.get_key_range();
+    let safe_ts = storage
+        .engine()
+        .safe_ts(range.get_start_key(), range.get_end_key());
+    let mut response = StoreSafeTSResponse::default();
+    response.set_safe_ts(safe_ts.into_inner());
+    std::future::ready(response)
 }

@@ -330,7 +330,11 @@ pub const RPCS: &[Rpc] = &[
         "check_leader",
         "an unreplicated node confirms no region",
     ),
-    no("GetStoreSafeTS", "get_store_safe_ts", "stale read"),
+    live_unary(
+        "GetStoreSafeTS",
+        "get_store_safe_ts",
+        "0 on an unreplicated node",
+    ),
     live_unary(
         "GetLockWaitInfo",
         "get_lock_wait_info",

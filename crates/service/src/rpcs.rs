@@ -68,6 +68,8 @@ macro_rules! live_rpcs {
             split_region = split::future_split: SplitRegionRequest => SplitRegionResponse;
             read_index = replicas::future_read_index: ReadIndexRequest => ReadIndexResponse;
             check_leader = replicas::future_check_leader: CheckLeaderRequest => CheckLeaderResponse;
+            get_store_safe_ts = replicas::future_store_safe_ts:
+                StoreSafeTSRequest => StoreSafeTSResponse;
             get_health_feedback = feedback::future_get_health_feedback:
                 GetHealthFeedbackRequest => GetHealthFeedbackResponse, batch GetHealthFeedback;
         }

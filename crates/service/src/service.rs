@@ -30,6 +30,7 @@ use tracker::TrackerHandle;
 
 use crate::batch::WaitingBytes;
 use crate::feedback::HealthFeedback;
+use crate::forward::{Forward, ForwardTargets};
 use crate::in_flight::InFlight;
 use crate::message::{self, Request, Response};
 use crate::rpc_table::{self, RpcId};
@@ -55,6 +56,7 @@ pub struct Service<E: Engine, L: LockManager, F: KvFormat> {
     pub(crate) waiting_bytes: WaitingBytes,
     /// Receives Raft messages and snapshots from other stores.
     stores: RaftService,
+    forward_targets: Option<Arc<dyn ForwardTargets>>,
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
@@ -69,6 +71,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
             message_bytes_max: self.message_bytes_max,
             waiting_bytes: self.waiting_bytes.clone(),
             stores: self.stores.clone(),
+            forward_targets: self.forward_targets.clone(),
         }
     }
 }
@@ -87,6 +90,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             message_bytes_max: MESSAGE_BYTES_MAX,
             waiting_bytes: WaitingBytes::default(),
             stores: RaftService::new(identity),
+            forward_targets: None,
         }
     }
 
@@ -113,6 +117,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     #[must_use]
     pub fn with_message_bytes_max(mut self, bytes: usize) -> Self {
         self.message_bytes_max = bytes;
+        self
+    }
+
+    /// Forwards the calls that name one of `targets` in `tikv-forwarded-host`. Without targets,
+    /// such calls return `UNIMPLEMENTED`.
+    #[must_use]
+    pub fn with_forwarding(mut self, targets: Arc<dyn ForwardTargets>) -> Self {
+        self.forward_targets = Some(targets);
         self
     }
 
@@ -160,11 +172,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         sink: UnarySink<Resp>,
         future: impl FnOnce(&Part, Req, TrackerHandle) -> Fut,
     ) where
-        Req: Request,
-        Resp: Response + Message,
+        Req: Request + Message,
+        Resp: Response + Message + Unpin,
         Fut: Future<Output = Resp> + Send + 'static,
         Self: AsRef<Part>,
     {
+        if let Some(forward) = Forward::of(&ctx, self.forward_targets.as_ref()) {
+            return ctx.spawn(forward.unary(rpc, request, sink));
+        }
         let arrived = self.clock.now();
         // Count the request first: either shutdown waits for it, or it sees the shutdown.
         let mut call = self.begin(rpc, &request, arrived, ctx.peer());
@@ -244,6 +259,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
         if let Some(status) = self.stopping() {
             reject_stream(&ctx, requests, sink.fail(status));
             return;
+        }
+        if let Some(forward) = Forward::of(&ctx, self.forward_targets.as_ref()) {
+            return ctx.spawn(forward.batch_commands(requests, sink));
         }
         let stream = batch::serve(self.clone(), ctx.peer(), requests, sink);
         // As with a unary request, a panic may end the stream but not the thread, which serves

@@ -200,6 +200,7 @@ impl From<kv::Error> for Error {
     fn from(error: kv::Error) -> Self {
         match error {
             kv::Error::Closed => Error::Closed,
+            kv::Error::KeyIsLocked(lock) => Error::Mvcc(mvcc::Error::KeyIsLocked(lock)),
             kv::Error::DeadlineExceeded => Error::DeadlineExceeded,
             error => Error::Kv(error),
         }

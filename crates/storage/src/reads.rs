@@ -4,7 +4,8 @@
 //! ([`crate::memory_locks`]), take the snapshot, check the locks, read the write records, and
 //! finally check that the GC safe point has not passed the read.
 //!
-//! A stale read is treated like any other read: there is no resolved timestamp.
+//! Follower reads and stale reads take the same steps. The engine decides whether a replica may
+//! serve them.
 //!
 //! Must never: raise `max_ts` for a read of the latest version, or reserve memory according to a
 //! client's limit.

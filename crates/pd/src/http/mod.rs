@@ -20,7 +20,7 @@ mod operators;
 pub(crate) mod placement_settings;
 mod recovery;
 mod region_actions;
-mod region_labels;
+pub(crate) mod region_labels;
 mod region_lists;
 mod regions;
 mod routes;

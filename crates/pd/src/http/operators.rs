@@ -135,12 +135,29 @@ pub(super) struct Wanted {
     keys: Vec<String>,
 }
 
+#[derive(Deserialize)]
+struct WantedMerge {
+    source_region_id: u64,
+    target_region_id: u64,
+}
+
 pub(super) async fn ask(
     State(http): State<Http>,
     Body(body): Body<Value>,
 ) -> HttpResult<Json<&'static str>> {
     if body["name"] == "merge-region" {
-        return Err(bad_request("merge-region is not supported"));
+        let wanted = WantedMerge::deserialize(body);
+        let wanted = wanted.map_err(|error| bad_request(format!("invalid JSON: {error}")))?;
+        let (shared, source, target) = (
+            http.shared(),
+            wanted.source_region_id,
+            wanted.target_region_id,
+        );
+        shared
+            .scheduler
+            .ask_merge(&shared.cluster, source, target)
+            .await?;
+        return Ok(Json("The operator is created."));
     }
     let wanted = Wanted::deserialize(body);
     let wanted = wanted.map_err(|error| bad_request(format!("invalid JSON: {error}")))?;

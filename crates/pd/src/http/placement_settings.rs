@@ -1,9 +1,12 @@
 //! Converts the settings of `/config` and of individual stores for `placement`. Unset values take
 //! the defaults of `placement`.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use pd_core::change::Change;
 use pd_etcd::{EtcdChange, EtcdState};
-use placement::{Reason, Settings, Store};
+use placement::{MergeSettings, Reason, Settings, Store};
 use serde_json::{Map, Value};
 
 use super::store_settings::StoreSettings;
@@ -23,22 +26,28 @@ const SWITCHES: [(&str, Reason); 5] = [
 ];
 
 /// The other settings that have an effect.
-const USED: [&str; 16] = [
+const USED: [&str; 22] = [
     "replication.enable-placement-rules",
     "replication.isolation-level",
     "replication.location-labels",
     "replication.max-replicas",
     "replication.strictly-match-label",
+    "schedule.enable-cross-table-merge",
     "schedule.enable-joint-consensus",
+    "schedule.enable-one-way-merge",
     "schedule.enable-tikv-split-region",
     "schedule.halt-scheduling",
     "schedule.leader-schedule-limit",
     "schedule.low-space-ratio",
+    "schedule.max-merge-region-keys",
+    "schedule.max-merge-region-size",
     "schedule.max-pending-peer-count",
     "schedule.max-snapshot-count",
     "schedule.max-store-down-time",
+    "schedule.merge-schedule-limit",
     "schedule.region-schedule-limit",
     "schedule.replica-schedule-limit",
+    "schedule.split-merge-interval",
     "schedule.tolerant-size-ratio",
 ];
 
@@ -97,6 +106,7 @@ pub(crate) fn settings(etcd: &EtcdState, cluster_id: u64) -> Settings {
         .split(',')
         .map(str::trim);
     let off = SWITCHES.iter().filter(|(name, _)| is(name, false));
+    let no_merges = (!merge_policy_of(&set).is_on()).then_some(Reason::Merge);
     Settings {
         max_replicas: count("replication.max-replicas", default.max_replicas).max(1),
         location_labels: labels
@@ -114,8 +124,49 @@ pub(crate) fn settings(etcd: &EtcdState, cluster_id: u64) -> Settings {
         low_space_ratio: ratio("schedule.low-space-ratio", default.low_space_ratio),
         tolerant_size_ratio: ratio("schedule.tolerant-size-ratio", default.tolerant_size_ratio),
         joint: !is("schedule.enable-joint-consensus", false),
-        off: off.map(|(_, reason)| *reason).collect(),
+        off: off.map(|(_, reason)| *reason).chain(no_merges).collect(),
         halted: is("schedule.halt-scheduling", true),
+    }
+}
+
+/// The settings of the merge checker, with those that need keys or times.
+pub(crate) struct MergePolicy {
+    pub(crate) checker: MergeSettings,
+    /// A region is not merged for this long after a split.
+    pub(crate) split_interval: Duration,
+    pub(crate) crosses_tables: bool,
+}
+
+impl MergePolicy {
+    pub(crate) fn is_on(&self) -> bool {
+        self.checker.size_mib_max > 0 && self.checker.limit > 0
+    }
+}
+
+pub(crate) fn merge_policy(etcd: &EtcdState, cluster_id: u64) -> MergePolicy {
+    merge_policy_of(&settings::in_force(etcd, cluster_id))
+}
+
+fn merge_policy_of(set: &BTreeMap<String, Value>) -> MergePolicy {
+    let get = |name: &str| set.get(&format!("schedule.{name}"));
+    let number = |name: &str| get(name).and_then(Value::as_u64);
+    let mut checker = MergeSettings::default();
+    checker.size_mib_max = number("max-merge-region-size").unwrap_or(checker.size_mib_max);
+    checker.keys_max = match number("max-merge-region-keys") {
+        None | Some(0) => checker.size_mib_max.saturating_mul(10_000),
+        Some(keys) => keys,
+    };
+    checker.is_one_way = get("enable-one-way-merge") == Some(&Value::Bool(true));
+    if let Some(limit) = number("merge-schedule-limit") {
+        checker.limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    }
+    let interval = get("split-merge-interval").and_then(Value::as_str);
+    MergePolicy {
+        checker,
+        split_interval: interval
+            .and_then(format::parse_duration)
+            .unwrap_or(Duration::from_secs(3600)),
+        crosses_tables: get("enable-cross-table-merge") != Some(&Value::Bool(false)),
     }
 }
 

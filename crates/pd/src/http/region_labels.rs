@@ -1,5 +1,5 @@
-//! `/config/region-label`: rules that label key ranges. They have no effect; they are stored for
-//! the programs that read them back, one document each, under the same keys as in upstream PD.
+//! `/config/region-label`: rules that label key ranges. They restrict merges, and have no other
+//! effect. Each is one document, under the same key as in upstream PD.
 //!
 //! A label may have a TTL. It is omitted once it has expired; a rule without labels is removed when
 //! the next rule is stored.
@@ -146,6 +146,38 @@ fn find(etcd: &EtcdState, cluster_id: u64, id: &str, unix_nanos: i64) -> crate::
     documents::read::<Rule>(etcd, &key_of(cluster_id, id))
         .and_then(|rule| rule.current(unix_nanos))
         .ok_or_else(|| Error::EntryNotFound(format!("region label rule {id:?} not found")))
+}
+
+/// A range of a rule that is in force.
+pub(crate) struct LabeledRange {
+    pub(crate) start: Vec<u8>,
+    pub(crate) end: Vec<u8>,
+    /// Whether it has `merge_option=deny` or `schedule=deny`.
+    pub(crate) denies_merge: bool,
+}
+
+/// Returns the ranges of all rules.
+pub(crate) fn ranges(
+    etcd: &EtcdState,
+    cluster_id: u64,
+    unix_nanos: i64,
+) -> crate::Result<Vec<LabeledRange>> {
+    let rules: Vec<(String, Rule)> = documents::below(etcd, &topic(cluster_id))?;
+    let denies =
+        |it: &Label| matches!(it.key.as_str(), "merge_option" | "schedule") && it.value == "deny";
+    let mut ranges = Vec::new();
+    for rule in rules
+        .into_iter()
+        .filter_map(|(_, it)| it.current(unix_nanos))
+    {
+        // The keys were checked when the rule was stored.
+        ranges.extend(rule.data.iter().map(|range| LabeledRange {
+            start: hex::decode(&range.start_key).unwrap_or_default(),
+            end: hex::decode(&range.end_key).unwrap_or_default(),
+            denies_merge: rule.labels.iter().any(denies),
+        }));
+    }
+    Ok(ranges)
 }
 
 async fn rules(http: &Http) -> HttpResult<Vec<Rule>> {

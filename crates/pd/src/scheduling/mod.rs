@@ -11,10 +11,11 @@
 //! None of this is on disk. After a restart nothing is planned until the leaders have sent
 //! heartbeats; half-finished changes are then detected and completed.
 //!
-//! Lock order: the cluster view, the operators, the cluster state.
+//! Lock order: the cluster view, the operators or the merges, the cluster state.
 
 mod cluster_view;
 mod groups;
+mod merges;
 mod pauses;
 mod reachability;
 mod steps;
@@ -40,6 +41,7 @@ pub(crate) use worker::run;
 
 use self::cluster_view::CurrentView;
 use self::groups::Groups;
+use self::merges::Merges;
 use self::reachability::Reachability;
 use self::streams::HeartbeatStreams;
 use crate::{Error, Group, Result};
@@ -59,6 +61,7 @@ struct Shared {
     streams: HeartbeatStreams,
     pauses: Pauses,
     groups: Mutex<Groups>,
+    merges: Mutex<Merges>,
     reachability: Mutex<Reachability>,
     /// The PD members, which a store must not embed when it becomes a tombstone.
     members: OnceLock<Weak<dyn Group>>,
@@ -83,6 +86,7 @@ impl Scheduler {
                 streams: HeartbeatStreams::default(),
                 pauses: Pauses::default(),
                 groups: Mutex::default(),
+                merges: Mutex::default(),
                 reachability: Mutex::default(),
                 members: OnceLock::new(),
                 is_suspended: AtomicBool::new(false),
@@ -160,7 +164,7 @@ impl Scheduler {
             self.shared.succeeded.notify_one();
         }
         let command = command?;
-        Some(steps::message(self.shared.cluster_id, &command))
+        self.message(cluster, &command)
     }
 
     /// Cancels the region's operator.
@@ -275,16 +279,29 @@ impl Scheduler {
             if let Ok(command) = outcome {
                 tracing::info!(region_id, operator = %text, "operator started");
                 started += 1;
-                command.iter().for_each(|command| self.send(command));
+                command
+                    .iter()
+                    .for_each(|command| self.send(cluster, command));
             }
         }
         self.shared.asked.notify_one();
         Ok(started)
     }
 
-    fn send(&self, command: &StepCommand) {
-        let message = steps::message(self.shared.cluster_id, command);
-        self.shared.streams.send(command.leader.store_id, message);
+    /// Returns `None` for a merge whose target is gone.
+    fn message(&self, cluster: &Cluster, command: &StepCommand) -> Option<RegionHeartbeatResponse> {
+        let mut message = steps::message(self.shared.cluster_id, command);
+        if let Step::MergeInto(target_id) = command.step {
+            let target = cluster.read(|state| Some(state.regions().get(target_id)?.region.clone()));
+            message.mut_merge().set_target(target?);
+        }
+        Some(message)
+    }
+
+    fn send(&self, cluster: &Cluster, command: &StepCommand) {
+        if let Some(message) = self.message(cluster, command) {
+            self.shared.streams.send(command.leader.store_id, message);
+        }
     }
 }
 

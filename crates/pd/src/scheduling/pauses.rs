@@ -11,7 +11,7 @@ use runtime::Instant;
 const CHECKERS: [(&str, &[Reason]); 6] = [
     ("joint-state", &[Reason::LeaveJointState]),
     ("learner", &[Reason::RemoveOrphan]),
-    ("merge", &[]),
+    ("merge", &[Reason::Merge]),
     ("replica", REPLICAS),
     ("rule", REPLICAS),
     ("split", &[]),

@@ -49,6 +49,8 @@ pub(super) fn message(cluster_id: u64, command: &StepCommand) -> RegionHeartbeat
             message.set_transfer_leader(transfer);
             return message;
         }
+        // The caller adds the target, of which the cluster view has no keys.
+        Step::MergeInto(_) | Step::AwaitMerge(_) => return message,
         Step::Split(keys) => {
             let mut split = SplitRegion::default();
             split.set_policy(if keys.is_empty() {

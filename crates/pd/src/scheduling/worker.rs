@@ -1,7 +1,8 @@
 //! The scheduling loop: each round resends due steps and plans new operators. An operator that
 //! succeeds is replaced at once, so the limits on concurrent operators do not limit their rate. No
-//! rounds run while there is one store and no operator is requested.
+//! rounds run while there is one store, no operator is requested and no merge is possible.
 
+use std::collections::BTreeSet;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use pd_core::Cluster;
 use pd_core::regions::placement_changes;
 use pd_core::state::{PdState, plan_bury_store};
 use pd_core::stores::is_removed;
-use placement::{IndexedView, Operators, Store, Unready};
+use placement::{IndexedView, Operator, Operators, Store, Unready};
 use runtime::{Runtime, Shutdown};
 
 use super::cluster_view::CurrentView;
@@ -137,9 +138,10 @@ impl Readiness {
 }
 
 impl Scheduler {
-    /// With one store there is nothing to place, but requested operators still run.
+    /// With one store there is nothing to place, but merges and requested operators still run.
     fn has_nothing_to_do(&self, cluster: &Cluster) -> bool {
-        is_alone(cluster) && self.look(|operators| operators.iter().next().is_none())
+        let is_idle = is_alone(cluster) && self.look(|operators| operators.iter().next().is_none());
+        is_idle && self.merge_policy(cluster).is_none()
     }
 
     /// Times out slow operators and resends unacknowledged steps.
@@ -151,7 +153,9 @@ impl Scheduler {
         let repeated = operators.tick(view.indexed.view());
         log_ended(&operators, &running);
         drop(operators);
-        repeated.iter().for_each(|command| self.send(command));
+        repeated
+            .iter()
+            .for_each(|command| self.send(cluster, command));
     }
 
     /// Whether there is nothing to do.
@@ -165,7 +169,11 @@ impl Scheduler {
             // Heartbeats do not wait while a plan is made.
             let running = self.look(Operators::without_ended);
             view.round += 1;
-            let planned = view.indexed.plan(&running);
+            let mut planned = view.indexed.plan(&running);
+            let merges = self.plan_merges(cluster, &view.indexed, &running);
+            let busy: BTreeSet<u64> = planned.iter().map(|it| it.region_id).collect();
+            let is_free = |pair: &&[Operator]| pair.iter().all(|it| !busy.contains(&it.region_id));
+            planned.extend(merges.chunks(2).filter(is_free).flatten().cloned());
             (running, planned, empty_offline_stores(&view.indexed))
         };
         let group = self.shared.members.get().and_then(Weak::upgrade);

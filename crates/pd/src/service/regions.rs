@@ -163,6 +163,7 @@ impl Service {
     async fn plan_split(&self, region: Option<metapb::Region>, count: u32) -> Result<Vec<SplitID>> {
         let cluster_id = self.shared.cluster_id;
         let is_suspended = self.shared.scheduler.is_suspended();
+        let parent = region.as_ref().map(metapb::Region::get_id);
         let plan = move |state: &PdState| {
             state.check_bootstrapped()?;
             if is_suspended || !placement_settings::may_split(state.etcd(), cluster_id) {
@@ -171,7 +172,10 @@ impl Service {
             let missing = || Error::RegionNotFound("missing region for split".to_owned());
             state.plan_split(&region.ok_or_else(missing)?, count)
         };
-        self.shared.cluster.mutate(plan).await
+        let ids = self.shared.cluster.mutate(plan).await?;
+        let new = ids.iter().map(SplitID::get_new_region_id);
+        self.shared.scheduler.on_split(new.chain(parent));
+        Ok(ids)
     }
 
     /// The leaders' heartbeats bring the regions in as well, but one by one.

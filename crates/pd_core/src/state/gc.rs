@@ -93,9 +93,11 @@ impl PdState {
     }
 
     /// Plans the start of PD's own GC run: `txn` of the null keyspace advances towards `target` as
-    /// far as barriers, running transactions and the stores' min resolved ts allow. Returns the new
-    /// `txn` if `gc` is behind it: locks must be resolved up to there. Changes nothing once a
-    /// client has claimed GC.
+    /// far as barriers and running transactions allow. Returns the new `txn` if `gc` is behind it:
+    /// locks must be resolved up to there. Changes nothing once a client has claimed GC.
+    ///
+    /// The stores' min resolved ts is no limit: an abandoned lock holds it until GC resolves that
+    /// lock, and a stale read below the safe point is rejected.
     pub fn plan_gc_begin(&self, target: u64, now: Moment) -> Result<(Vec<Change>, Option<u64>)> {
         let points = self.gc.points(NULL_KEYSPACE);
         if self.gc.is_claimed() || !self.is_bootstrapped() {
@@ -104,13 +106,7 @@ impl PdState {
         let mut changes = Vec::new();
         let mut reached = points.txn;
         if target > points.txn {
-            let resolved = self.stores.min_resolved_ts();
-            let resolved = (resolved > 0).then(|| Limit {
-                ts: resolved,
-                owner: "the stores' min resolved ts".to_owned(),
-            });
-            let limits = [self.min_start_ts(NULL_KEYSPACE), resolved];
-            let limit = limits.into_iter().flatten().min_by_key(|limit| limit.ts);
+            let limit = self.min_start_ts(NULL_KEYSPACE);
             let planned = self
                 .gc
                 .plan_advance_txn(NULL_KEYSPACE, target, limit, now)?;

@@ -489,9 +489,7 @@ fn the_own_run_stays_within_every_limit_and_stops_when_claimed() {
     etcd_put(&mut disk, "/tidb/server/minstartts/a", Some("150"));
     let resolved = disk.state.plan_min_resolved(1, 130).unwrap();
     disk.commit(resolved);
-    assert_eq!(run(&mut disk, 200), 130);
-    let resolved = disk.state.plan_min_resolved(1, 190).unwrap();
-    disk.commit(resolved);
+    // An abandoned lock holds the min resolved ts until GC resolves it, so that is no limit.
     assert_eq!(run(&mut disk, 200), 150);
     etcd_put(&mut disk, "/tidb/server/minstartts/a", None);
     let (changes, _) = disk
@@ -502,7 +500,6 @@ fn the_own_run_stays_within_every_limit_and_stops_when_claimed() {
     disk.commit(changes);
     assert_eq!(run(&mut disk, 200), 160);
     disk.restart();
-    // No store has reported a min resolved ts yet, but the barrier still holds.
     assert_eq!(run(&mut disk, 200), 160);
     disk.commit(vec![Change::BarrierDelete(Place::Global, "br".to_owned())]);
     disk.commit(vec![Change::GcClaimed(true)]);

@@ -159,6 +159,7 @@ fn change(region: &mut Region, step: &Step) -> Result<(), &'static str> {
             region.leader = Some(next.peer_id);
         }
         Step::Split(keys) => region.version += keys.len() as u64,
+        Step::MergeInto(_) | Step::AwaitMerge(_) => unreachable!("this model has no keys"),
     }
     Ok(())
 }

@@ -3,5 +3,6 @@
 
 mod cluster;
 mod index;
+mod merge;
 mod script;
 mod simulation;

@@ -4,6 +4,8 @@ use engine_traits::{Cf, KvEngine};
 use kv::region_check::missing_region;
 use kv::{Modify, region_error};
 use kvproto::kvrpcpb::LeaderInfo;
+use kvproto::raft_cmdpb::AdminCmdType;
+use kvproto::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 use raftstore::{AdminCommand, Done, Peer, Rejection, Reply, RequestContext, WriteCommand};
 use runtime::Instant;
@@ -12,7 +14,7 @@ use super::EventLoop;
 use crate::commands::{Command, CommandQueue, Query};
 use crate::flashback::{self, FlashbackCommand};
 use crate::write::requests;
-use crate::{disk_state, drain, metrics};
+use crate::{disk_state, drain, merge, metrics, resolved_ts};
 
 impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
     pub(super) fn execute(&mut self, command: Command, now: Instant) -> raftstore::Result<()> {
@@ -21,13 +23,23 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 metrics::WRITES.inc();
                 self.store.write(region_id, command, now);
             }
-            Command::Administer(region_id, command) => {
-                metrics::ADMIN_COMMANDS.inc();
-                self.store.administer(region_id, *command, now);
-            }
+            Command::Administer(region_id, command) => self.administer(region_id, *command, now)?,
             Command::Read(region_id, command) => {
                 metrics::READS.inc();
                 self.store.read(region_id, command, now);
+            }
+            Command::FollowerRead(region_id, command) => {
+                metrics::READS.inc();
+                self.store.follower_read(region_id, *command, now);
+            }
+            Command::Committed {
+                region_id,
+                index,
+                term,
+            } => {
+                if let Some(peer) = self.store.wake(region_id) {
+                    peer.learn_commit(index, term);
+                }
             }
             Command::Flashback(region_id, command) => self.flashback(region_id, command, now),
             Command::RenewLease(region_id) => {
@@ -51,11 +63,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 // The transfer was possible a moment ago. If it no longer is, the leader stays.
                 let _ = self.start_transfer(region_id, peer_id);
             }
-            Command::Receive(message)
-                if disk_state::forbids(self.shared.disk.status(), &message) => {}
-            Command::Receive(message)
-                if self.shared.regions.is_draining() && drain::is_leader_transfer(&message) => {}
-            Command::Receive(message) => self.store.receive(message, now)?,
+            Command::Receive(message) => self.receive(message, now)?,
             Command::ReceiveSnapshot {
                 message,
                 files,
@@ -100,6 +108,44 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
             }
         }
         Ok(())
+    }
+
+    fn administer(
+        &mut self,
+        region_id: u64,
+        command: AdminCommand,
+        now: Instant,
+    ) -> raftstore::Result<()> {
+        metrics::ADMIN_COMMANDS.inc();
+        if command.request.get_cmd_type() != AdminCmdType::PrepareMerge {
+            self.store.administer(region_id, command, now);
+            return Ok(());
+        }
+        let locks = self
+            .shared
+            .regions
+            .get(region_id)
+            .map(|it| it.locks.clone());
+        self.store
+            .prepare_merge(region_id, merge::with_locks(command, locks), now)
+    }
+
+    fn receive(&mut self, message: RaftMessage, now: Instant) -> raftstore::Result<()> {
+        let shared = &self.shared;
+        if resolved_ts::is_for_store(&message) {
+            if let Some(response) =
+                resolved_ts::receive(&message, &shared.regions, &shared.commands)
+            {
+                shared.transport.send(vec![response]);
+            }
+            return Ok(());
+        }
+        let is_unwanted = disk_state::forbids(shared.disk.status(), &message)
+            || (shared.regions.is_draining() && drain::is_leader_transfer(&message));
+        match is_unwanted {
+            true => Ok(()),
+            false => self.store.receive(message, now),
+        }
     }
 
     /// Handles a command while the disk is full. Reads that need no other store are served;

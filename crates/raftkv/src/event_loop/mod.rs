@@ -200,6 +200,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 Finished::LogStalled => self.store.log_stalled(),
                 Finished::Task(result) => self.store.task_done(result, now)?,
                 Finished::NewPeer(peer) => self.store.add_peer(peer, now)?,
+                Finished::Merge(task) => self.store.add_merge_task(task),
                 Finished::LogsTooOld(regions) => self.store.force_compactions(&regions),
             }
         }
@@ -254,6 +255,10 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
         for peer in work.new_peers {
             let shard = self.shared.commands.shard_of(peer.region_id());
             self.shared.results.push(shard, Finished::NewPeer(peer));
+        }
+        for task in work.merge_tasks {
+            let shard = self.shared.commands.shard_of(task.region_id());
+            self.shared.results.push(shard, Finished::Merge(task));
         }
         self.send(output);
         if self.shared.checks_invariants {

@@ -237,7 +237,9 @@ fn estimate(engine: &impl KvEngine, region: &Region) -> Amount {
     let mut amount = Amount::default();
     for cf in [Cf::Default, Cf::Write] {
         amount.bytes += engine.approximate_size(cf, &lower, &upper).unwrap_or(0);
-        amount.keys += engine.approximate_keys(cf, &lower, &upper).unwrap_or(0);
     }
+    amount.keys = engine
+        .approximate_keys(Cf::Write, &lower, &upper)
+        .unwrap_or(0);
     amount
 }

@@ -44,7 +44,7 @@ pub(super) fn by_limits(
 ) -> engine_traits::Result<Vec<Vec<u8>>> {
     let mut split_keys = Vec::new();
     let mut since = Amount::default();
-    scan(engine, region, stop, |key, bytes| {
+    scan(engine, region, stop, |key, amount| {
         if let Some(key) = key.filter(|_| since.reaches(limits.split)) {
             if split_keys.len() == limits.at_once {
                 return false;
@@ -52,7 +52,7 @@ pub(super) fn by_limits(
             split_keys.push(key.to_vec());
             since = Amount::default();
         }
-        since = since.plus(Amount { bytes, keys: 1 });
+        since = since.plus(amount);
         true
     })?;
     // The remainder joins the previous part if together they stay below the split threshold.
@@ -70,7 +70,7 @@ pub(super) fn middle(
 ) -> engine_traits::Result<Option<Vec<u8>>> {
     let (mut step, mut since) = (0, 0);
     let mut split_keys = Vec::new();
-    scan(engine, region, stop, |key, bytes| {
+    scan(engine, region, stop, |key, Amount { bytes, .. }| {
         if let Some(key) = key.filter(|_| since > step) {
             split_keys.push(key.to_vec());
             since = 0;
@@ -98,7 +98,7 @@ fn scan(
     engine: &impl Iterable,
     region: &Region,
     stop: &impl Fn() -> bool,
-    mut visit: impl FnMut(Option<&[u8]>, u64) -> bool,
+    mut visit: impl FnMut(Option<&[u8]>, Amount) -> bool,
 ) -> engine_traits::Result<()> {
     let lower = keys::data_key(region.get_start_key());
     let upper = keys::data_end_key(region.get_end_key());
@@ -126,7 +126,9 @@ fn scan(
             last.clear();
             last.extend_from_slice(key);
         }
-        if !visit(begins.then_some(key), bytes) {
+        // As in TiKV, only MVCC versions count as keys. Raw data is split by its size.
+        let keys = u64::from(!from_data);
+        if !visit(begins.then_some(key), Amount { bytes, keys }) {
             return Ok(());
         }
         next.next()?;
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_keys_are_used_as_split_keys_unchanged() {
+    fn raw_data_is_split_by_size_only_and_at_unchanged_keys() {
         let engine = MemEngine::new();
         let mut batch = engine.write_batch();
         for number in 0..12 {
@@ -232,6 +234,12 @@ mod tests {
         }
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
         let found = by_limits(&engine, &Region::default(), &limits(7, 11), &|| false);
+        assert!(found.unwrap().is_empty());
+
+        let mut by_size = limits(7, 11);
+        let pair_bytes = "zplain00value".len() as u64;
+        (by_size.split.bytes, by_size.max.bytes) = (7 * pair_bytes, 11 * pair_bytes);
+        let found = by_limits(&engine, &Region::default(), &by_size, &|| false);
         assert_eq!(found.unwrap(), [b"plain07".to_vec()]);
     }
 }

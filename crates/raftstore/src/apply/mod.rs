@@ -12,6 +12,7 @@
 mod async_apply;
 mod conf_change;
 mod data;
+mod merge;
 mod split;
 
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use kvproto::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryT
 use kvproto::errorpb;
 use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{
-    AdminCmdType, AdminRequest, BatchSplitRequest, RaftCmdRequest, RaftRequestHeader,
+    AdminCmdType, AdminRequest, BatchSplitRequest, CommitMergeRequest, RaftCmdRequest,
+    RaftRequestHeader,
 };
 use kvproto::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState};
 
@@ -31,6 +33,7 @@ pub use async_apply::{Applied, ApplyTask, Applying};
 pub(crate) use async_apply::{ApplyResult, writes_data};
 pub(crate) use conf_change::{changed, changes_of};
 pub(crate) use data::check as check_write_request;
+pub(crate) use merge::precedes;
 pub(crate) use split::split_region;
 
 use crate::epoch::{self, EpochCheck};
@@ -61,6 +64,12 @@ pub(crate) enum Outcome {
         /// The regions for which this store has created a new peer.
         created: Vec<Region>,
     },
+    /// The region has prepared a merge as its source, or has rolled one back.
+    MergeStateChanged,
+    /// The next entry is this `CommitMerge`, whose source is not ready. Nothing was applied.
+    AwaitsMergeSource(Box<CommitMergeRequest>),
+    /// The region has taken over the range and the data of another.
+    Merged { source_id: u64 },
     /// The log is no longer needed up to this entry.
     Compacted(Position),
     /// The region entered or left the flashback state.
@@ -86,14 +95,27 @@ pub(crate) struct AppliedEntry {
 }
 
 impl AppliedEntry {
+    /// Returns whether the region's metadata has changed.
+    pub(crate) fn changes_region(&self) -> bool {
+        matches!(
+            self.outcome,
+            Outcome::ConfChange(_)
+                | Outcome::Split { .. }
+                | Outcome::MergeStateChanged
+                | Outcome::Merged { .. }
+                | Outcome::Flashback
+        )
+    }
+
     /// Returns whether the changes must be synced before they take effect.
     ///
     /// - After a split, the new regions write to their logs at once, which needs their states.
     /// - After a conf change, the other peers count on the new quorum. A peer that fell back to its
     ///   old configuration in a power loss could elect itself beside their leader.
+    /// - After a merge, the log of the source is deleted.
     pub(crate) fn needs_sync(&self) -> bool {
         match self.outcome {
-            Outcome::Split { .. } => true,
+            Outcome::Split { .. } | Outcome::Merged { .. } => true,
             Outcome::ConfChange(_) => persists_conf_changes(),
             _ => false,
         }
@@ -176,7 +198,7 @@ impl Apply {
 
     /// Applies the next entries, and adds their changes and the new apply state to `batch`. The
     /// entries after a `ComputeHash` are left in `committed`, so that the hash can be computed on
-    /// an engine snapshot at its index.
+    /// an engine snapshot at its index. So are those after a merge, and one that must wait.
     pub(crate) fn apply_all<E: KvEngine>(
         &mut self,
         committed: &mut Committed,
@@ -196,11 +218,18 @@ impl Apply {
         while !self.is_removed()
             && let Some(entry) = entries.next()
         {
-            let entry = self.apply(&entry, engine, batch)?;
-            if matches!(entry.outcome, Outcome::ComputeHash(_)) {
-                committed.entries.extend(entries.by_ref());
+            let done = self.apply(&entry, engine, batch)?;
+            match done.outcome {
+                Outcome::AwaitsMergeSource(_) => {
+                    committed.entries.push(entry);
+                    committed.entries.extend(entries.by_ref());
+                }
+                Outcome::ComputeHash(_) | Outcome::Merged { .. } => {
+                    committed.entries.extend(entries.by_ref());
+                }
+                _ => {}
             }
-            applied.push(entry);
+            applied.push(done);
         }
         self.save(batch)?;
         Ok(applied)
@@ -227,6 +256,14 @@ impl Apply {
             EntryType::EntryNormal => {
                 let command: RaftCmdRequest = self.parse(&entry.data)?;
                 let outcome = self.apply_command(entry.index, &command, engine, batch)?;
+                if let Outcome::AwaitsMergeSource(_) = outcome {
+                    let (at, command) = (self.applied(), None);
+                    return Ok(AppliedEntry {
+                        at,
+                        outcome,
+                        command,
+                    });
+                }
                 let has_observer = self
                     .meta
                     .as_ref()
@@ -290,7 +327,7 @@ impl Apply {
             return Err(crate::Error::corrupt(self.region().get_id(), what));
         }
         if admin {
-            return self.apply_admin(command.get_admin_request(), engine, batch);
+            return self.apply_admin(index, command.get_admin_request(), engine, batch);
         }
         let written = data::write(self.region(), command.get_requests(), batch);
         Ok(match written {
@@ -325,6 +362,7 @@ impl Apply {
 
     fn apply_admin<E: KvEngine>(
         &mut self,
+        index: u64,
         request: &AdminRequest,
         engine: &E,
         batch: &mut E::WriteBatch,
@@ -338,6 +376,11 @@ impl Apply {
                 splits.mut_requests().push(request.get_split().clone());
                 self.split(&splits, engine, batch)
             }
+            AdminCmdType::PrepareMerge => {
+                self.prepare_merge(index, request.get_prepare_merge(), batch)
+            }
+            AdminCmdType::CommitMerge => self.commit_merge(request.get_commit_merge(), batch),
+            AdminCmdType::RollbackMerge => self.rollback_merge(request.get_rollback_merge(), batch),
             AdminCmdType::CompactLog => {
                 let compact = request.get_compact_log();
                 let to = Position {
@@ -384,6 +427,10 @@ impl Apply {
     }
 
     fn compact(&mut self, to: Position) -> Outcome {
+        // `CommitMerge` carries the last entries of the source.
+        if self.merge_state().is_some() {
+            return Outcome::Done;
+        }
         let truncated = self.progress.get_truncated_state().get_index();
         // A stale `CompactLog` may name entries that are already truncated.
         if to.term == 0 || to.index <= truncated || to.index > self.progress.get_applied_index() {

@@ -8,10 +8,12 @@
 //!    shard has loaded the peer, it accepts no snapshot for that id and destroys no peer with it.
 //! 3. The removal of a peer reserves the id too. A split treats such a region like one that has a
 //!    tombstone, and the range stays claimed until the data is deleted.
+//! 4. A merge moves the range from the source's claim to the target's in one step (`merges`).
 //!
 //! No lock here is held during IO, except for the rare writes of the vote guard marker.
 
 mod disks;
+mod merges;
 mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +21,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use fail::fail_point;
+use kvproto::kvrpcpb::LockInfo;
 use kvproto::metapb::Region;
 use kvproto::pdpb::StoreStats;
 use liveness::{Liveness, SupportChanges};
@@ -29,6 +32,7 @@ use crate::features::{Feature, revision_of};
 use crate::observer::ApplyObserver;
 use crate::peer::mix;
 use disks::Disks;
+pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
 use ranges::RangeIndex;
 
@@ -37,6 +41,16 @@ use ranges::RangeIndex;
 pub fn shard_of(region_id: u64, shards: usize) -> usize {
     // Region ids alternate with peer ids, so their remainders are not uniform.
     (mix(region_id) % shards as u64) as usize
+}
+
+/// Prepares the leader's store for a follower read.
+pub trait ReadLockChecker: Send + Sync {
+    /// Raises `max_ts` to `start_ts`. Returns `false` if the timestamp is invalid.
+    fn raise_max_ts(&self, start_ts: u64) -> bool;
+
+    /// Returns a memory lock in the encoded range `[start, end)` that blocks a read at `start_ts`.
+    /// An empty end is unbounded. It runs on a Raft thread, so it must not block.
+    fn blocking_lock(&self, start_ts: u64, start: &[u8], end: &[u8]) -> Option<LockInfo>;
 }
 
 /// The state that the shards of one store share: the range index, the cluster version, and the
@@ -53,6 +67,8 @@ pub struct StoreMeta {
     liveness_updates: Mutex<()>,
     pub(crate) guard_marker: Mutex<GuardMarker>,
     pub(crate) observer: OnceLock<Arc<dyn ApplyObserver>>,
+    pub(crate) lock_checker: OnceLock<Arc<dyn ReadLockChecker>>,
+    merge_hook: OnceLock<MergeHook>,
 }
 
 #[derive(Default)]
@@ -63,6 +79,8 @@ struct Regions {
     /// The regions whose peers are being destroyed.
     removing: BTreeSet<u64>,
     quarantined: BTreeSet<u64>,
+    /// The frozen sources of merges.
+    merge_sources: BTreeMap<u64, merges::Source>,
 }
 
 #[derive(Default)]
@@ -106,6 +124,8 @@ impl StoreMeta {
             liveness_updates: Mutex::default(),
             guard_marker: Mutex::default(),
             observer: OnceLock::new(),
+            lock_checker: OnceLock::new(),
+            merge_hook: OnceLock::new(),
         }
     }
 
@@ -122,6 +142,12 @@ impl StoreMeta {
     /// Installs the apply observer. Returns `false` if the store has one already.
     pub fn set_observer(&self, observer: Arc<dyn ApplyObserver>) -> bool {
         self.observer.set(observer).is_ok()
+    }
+
+    /// Installs the check that precedes the read index for a follower. A store that runs
+    /// transactions needs one. Returns `false` if the store has one already.
+    pub fn set_lock_checker(&self, checker: Arc<dyn ReadLockChecker>) -> bool {
+        self.lock_checker.set(checker).is_ok()
     }
 
     /// Adds the quarantined replicas and the snapshot counts to a store heartbeat.

@@ -72,13 +72,22 @@ impl RangeIndex {
 
     /// Returns a region other than `region_id` whose claim overlaps `range`.
     pub(super) fn overlapping(&self, region_id: u64, range: &KeyRange) -> Option<u64> {
+        self.all_overlapping(region_id, range).next()
+    }
+
+    /// Returns all such regions, in descending key order.
+    pub(super) fn all_overlapping(
+        &self,
+        region_id: u64,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = u64> {
         let end = match range.end.is_empty() {
             true => Bound::Unbounded,
             false => Bound::Excluded((range.end.clone(), 0)),
         };
-        let mut before_end = self.by_start.range((Bound::Unbounded, end));
-        let ((_, other), end) = before_end.rfind(|((_, id), _)| *id != region_id)?;
-        ends_after(end, &range.start).then_some(*other)
+        let before_end = self.by_start.range((Bound::Unbounded, end)).rev();
+        let others = before_end.filter(move |((_, id), _)| *id != region_id);
+        others.map_while(|((_, id), end)| ends_after(end, &range.start).then_some(*id))
     }
 
     pub(super) fn check_invariants(&self) {

@@ -16,6 +16,11 @@ impl<L: RaftLog> Peer<L> {
     /// Ends the round after its changes are in the engine. Returns whether the peer needs another
     /// round at once.
     pub(crate) fn end_round(&mut self, now: Instant, output: &mut Output) -> bool {
+        // The safe timestamp relies on an index that covers every acknowledged write.
+        if self.is_changing_region() {
+            self.reads.applied.revoke();
+        }
+        self.publish_applied_index();
         if std::mem::take(&mut self.incoming.is_restored) {
             self.region_changed(output);
         }
@@ -39,6 +44,8 @@ impl<L: RaftLog> Peer<L> {
             if self.has_own_entry_applied() {
                 self.serve_reads();
             }
+            self.serve_follower_reads();
+            self.continue_prepare_merge(now);
             if self
                 .proposals
                 .changing
@@ -53,6 +60,19 @@ impl<L: RaftLog> Peer<L> {
         }
         self.flush_outbox(output);
         self.has_work()
+    }
+
+    /// Returns whether the region metadata is newer than the last `Event::RegionChanged`.
+    fn is_changing_region(&self) -> bool {
+        let mut applied = self.unapplied.applied.iter();
+        self.incoming.is_restored || applied.any(AppliedEntry::changes_region)
+    }
+
+    pub(super) fn publish_applied_index(&mut self) {
+        let is_intact = !self.is_quarantined() && !self.is_restoring() && !self.role.is_fenced;
+        if is_intact && !self.apply.is_removed() {
+            self.reads.applied.set(self.apply.applied().index);
+        }
     }
 
     fn entry_applied(&mut self, entry: AppliedEntry, output: &mut Output) {
@@ -70,8 +90,9 @@ impl<L: RaftLog> Peer<L> {
                 command: &command,
             });
         }
-        // The regions that a split has created exist, whatever has become of their parent.
-        if self.is_quarantined() && !matches!(outcome, Outcome::Split { .. }) {
+        // A split or a merge has changed other regions, whatever has become of this one.
+        let affects_others = matches!(outcome, Outcome::Split { .. } | Outcome::Merged { .. });
+        if self.is_quarantined() && !affects_others {
             return;
         }
         let result = self.take_effect(at, outcome, output);
@@ -108,6 +129,15 @@ impl<L: RaftLog> Peer<L> {
                     lead: self.is_leader(),
                 });
                 return Ok(Done::Regions(parts));
+            }
+            Outcome::MergeStateChanged => {
+                self.merge_state_changed(output);
+                return Ok(Done::Regions(vec![self.region().clone()]));
+            }
+            Outcome::AwaitsMergeSource(request) => self.await_merge_source(*request),
+            Outcome::Merged { source_id } => {
+                self.merged(source_id, output);
+                return Ok(Done::Regions(vec![self.region().clone()]));
             }
             Outcome::Flashback => {
                 self.region_changed(output);
@@ -160,7 +190,11 @@ impl<L: RaftLog> Peer<L> {
     }
 
     fn serve_reads(&mut self) {
-        for read in self.reads.served(self.apply.applied().index) {
+        let (reads, remote) = self.reads.served(self.apply.applied().index);
+        remote
+            .iter()
+            .for_each(|it| self.respond_with_read_index(it));
+        for read in reads {
             let view = self.view();
             let checked = self.check_read(&read);
             (read.reply)(checked.map(|()| view));
@@ -169,6 +203,10 @@ impl<L: RaftLog> Peer<L> {
 
     /// Rejects the reads that wait for a quorum, which a store with a full disk cannot reach.
     pub(crate) fn reject_pending_reads(&mut self) {
+        if !self.reads.on_follower.is_empty() {
+            let error = self.not_ready("the disk is full");
+            self.reads.on_follower.reject_all(&error);
+        }
         if !self.reads.is_empty() && !self.raft.raft.prs().is_singleton() {
             let error = region_error::not_leader(self.region().get_id(), None).into();
             self.reads.reject_all(&error);
@@ -179,7 +217,10 @@ impl<L: RaftLog> Peer<L> {
     pub(crate) fn fail_pending_requests(&mut self) {
         self.lease.end();
         let error: Rejection = region_error::region_not_found(self.region().get_id()).into();
+        self.reads.applied.revoke();
         self.reads.reject_all(&error);
+        self.reads.on_follower.reject_all(&error);
+        self.abort_prepare_merge(&error);
         self.abort_consistency_check(&error);
         self.proposals.abandon();
         for command in std::mem::take(&mut self.proposals.held) {

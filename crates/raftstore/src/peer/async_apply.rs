@@ -50,6 +50,11 @@ impl Unapplied {
         self.waiting.compact_to = Some(to);
     }
 
+    /// Drops the waiting entries, which a snapshot will replace.
+    pub(super) fn discard_waiting(&mut self) {
+        (self.waiting, self.bytes) = (Committed::default(), 0);
+    }
+
     fn has_waiting(&self) -> bool {
         !self.waiting.entries.is_empty() || self.waiting.compact_to.is_some()
     }
@@ -71,7 +76,8 @@ impl<L: RaftLog> Peer<L> {
 
     /// Returns whether a round can apply or submit entries.
     pub(crate) fn can_apply(&self) -> bool {
-        self.unapplied.has_waiting() && !self.unapplied.is_applying && !self.is_quarantined()
+        let is_stopped = self.is_quarantined() || self.is_apply_stopped_by_merge();
+        self.unapplied.has_waiting() && !self.unapplied.is_applying && !is_stopped
     }
 
     /// Returns whether the peer must skip rounds until apply catches up: a snapshot is waiting to

@@ -56,7 +56,11 @@ impl<L: RaftLog> Peer<L> {
     /// replica can do that on its own, and needs neither a leader nor a quorum.
     pub(crate) fn force_compaction(&mut self) {
         let (truncated, applied) = (self.raft.store().truncated().index, self.applied().0);
-        if applied <= truncated || self.is_paused() || self.raft.snap().is_some() {
+        if applied <= truncated
+            || self.is_in_merge()
+            || self.is_paused()
+            || self.raft.snap().is_some()
+        {
             return;
         }
         let half = truncated + (applied - truncated).div_ceil(2);
@@ -91,7 +95,7 @@ impl<L: RaftLog> Peer<L> {
 
     /// Returns the index of the last entry that can be compacted.
     fn compactable(&self, least: u64, is_large_and_idle: bool) -> Option<u64> {
-        if !self.has_own_entry_applied() {
+        if !self.has_own_entry_applied() || self.is_merging() {
             return None;
         }
         let config = &self.context.config;

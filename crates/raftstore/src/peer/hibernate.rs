@@ -30,7 +30,8 @@ impl<L: RaftLog> Peer<L> {
             return false;
         }
         let has_all = log.committed == log.last_index() && log.committed == self.applied().0;
-        if !has_all || self.is_paused() || self.is_writing_log() {
+        let is_busy = self.is_in_merge() || !self.reads.on_follower.is_empty();
+        if !has_all || is_busy || self.is_paused() || self.is_writing_log() {
             return false;
         }
         let may_hibernate = if self.is_leader() {

@@ -11,6 +11,7 @@ use raft_log_engine::RaftLog;
 
 use super::Peer;
 use super::liveness_tag::LivenessTag;
+use super::read_context::ReadContext;
 
 /// No real cluster reaches a higher term.
 const MAX_TERM: u64 = 1 << 56;
@@ -32,6 +33,16 @@ pub(crate) fn is_from_leader(message: &Message) -> bool {
     )
 }
 
+/// Returns the payload of a valid read index message.
+fn read_context(message: &Message) -> Option<ReadContext> {
+    match (message.get_msg_type(), message.get_entries()) {
+        (MessageType::MsgReadIndex | MessageType::MsgReadIndexResp, [entry]) => {
+            ReadContext::from_bytes(&entry.data)
+        }
+        _ => None,
+    }
+}
+
 impl<L: RaftLog> Peer<L> {
     /// Handles a message from another peer. The store has checked that it is addressed to this
     /// peer.
@@ -44,7 +55,7 @@ impl<L: RaftLog> Peer<L> {
                 .peer_cache
                 .insert(from.get_id(), from.clone());
         }
-        if self.is_quarantined() || self.is_restoring() || self.role.is_fenced {
+        if self.is_quarantined() || self.is_restoring() || self.role.is_fenced || self.is_frozen() {
             return;
         }
         let tag = LivenessTag::from_bytes(message.get_extra_ctx());
@@ -80,9 +91,7 @@ impl<L: RaftLog> Peer<L> {
         if is_from_leader(&message) {
             self.role.leaderless = 0;
         }
-        if message.get_msg_type() == MessageType::MsgTransferLeader {
-            // raft-rs would treat it as a request to transfer leadership.
-            self.respond_to_transfer_request(&message);
+        if self.intercept(&message) {
             return;
         }
         let is_timeout = message.get_msg_type() == MessageType::MsgTimeoutNow;
@@ -107,6 +116,18 @@ impl<L: RaftLog> Peer<L> {
             self.acknowledge_leader(&from, tag);
         }
         self.set_election_timeout();
+    }
+
+    /// Handles the messages that raft-rs would treat in another way. Returns `false` for all
+    /// others.
+    fn intercept(&mut self, message: &Message) -> bool {
+        match (message.get_msg_type(), read_context(message)) {
+            (MessageType::MsgTransferLeader, _) => self.respond_to_transfer_request(message),
+            (MessageType::MsgReadIndex, Some(it)) => self.receive_read_request(message.from, it),
+            (MessageType::MsgReadIndexResp, Some(it)) => self.receive_read_index(message, it),
+            _ => return false,
+        }
+        true
     }
 
     /// Describes the loss, if `message` shows that this peer has lost entries that it acknowledged:
@@ -177,9 +198,11 @@ impl<L: RaftLog> Peer<L> {
         let log = &self.raft.raft.raft_log;
         let (committed, last) = (log.committed, log.last_index());
         match message.get_msg_type() {
-            // Proposals and reads are not forwarded: clients contact the leader directly.
-            MessageType::MsgPropose | MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
-                Err("this message type is not sent between stores".into())
+            // Proposals are not forwarded: clients contact the leader directly.
+            MessageType::MsgPropose => Err("this message type is not sent between stores".into()),
+            MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
+                let context = read_context(message).map(drop);
+                context.ok_or_else(|| "invalid read index context".into())
             }
             MessageType::MsgSnapshot => {
                 let metadata = message.get_snapshot().get_metadata();

@@ -21,17 +21,20 @@ mod conf_change;
 mod consistency;
 mod early_send;
 mod flow;
+mod follower_read;
 mod hibernate;
 mod invariants;
 mod liveness_tag;
 mod load;
 mod membership;
+mod merge;
 mod messages;
 mod notice;
 mod proposal_batch;
 mod proposals;
 mod propose;
 mod quarantine;
+mod read_context;
 mod read_index;
 mod ready;
 mod recovery;
@@ -54,7 +57,7 @@ use raft_log_engine::RaftLog;
 use crate::apply::Apply;
 use crate::lease::Lease;
 use crate::log::RegionLog;
-use crate::{Config, Feature, SharedLease, StoreMeta, members, rejections};
+use crate::{Config, Feature, SharedAppliedIndex, SharedLease, StoreMeta, members, rejections};
 pub(crate) use async_apply::ApplyTasks;
 use async_apply::Unapplied;
 use compaction::LogSize;
@@ -64,6 +67,8 @@ use flow::Flow;
 use hibernate::IdleState;
 pub(crate) use liveness_tag::LivenessTag;
 use membership::Membership;
+use merge::Merge;
+pub use merge::TakeLocks;
 pub(crate) use messages::{is_from_leader, is_initial};
 pub(crate) use notice::Notice;
 use proposals::Proposals;
@@ -123,6 +128,8 @@ pub struct Peer<L: RaftLog> {
     idle: IdleState,
     /// `None` until the first consistency check.
     consistency: Option<Box<Consistency>>,
+    /// `None` until the first merge.
+    merge: Option<Box<Merge>>,
     quarantine: Option<Box<Quarantine>>,
 }
 
@@ -193,6 +200,12 @@ impl<L: RaftLog> Peer<L> {
     /// Returns the lease, for readers on other threads.
     pub fn lease(&self) -> SharedLease {
         self.lease.shared()
+    }
+
+    /// Returns the applied index for readers on other threads. It is valid until the region
+    /// metadata changes.
+    pub fn shared_applied_index(&self) -> SharedAppliedIndex {
+        self.reads.applied.clone()
     }
 
     /// Returns the state shared with the other peers of the store, if a store runs this peer.

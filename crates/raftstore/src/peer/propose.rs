@@ -35,11 +35,14 @@ type Checked = Result<(), Rejection>;
 
 impl<L: RaftLog> Peer<L> {
     /// Adds a write to the batch that is proposed when the next round begins.
-    pub fn write(&mut self, mut command: WriteCommand, now: Instant) {
-        if self.proposals.changing.is_some() {
-            self.proposals.held.push(command);
-            return;
+    pub fn write(&mut self, command: WriteCommand, now: Instant) {
+        match self.proposals.changing.is_some() || self.is_preparing_merge() {
+            true => self.proposals.held.push(command),
+            false => self.add_to_batch(command, now),
         }
+    }
+
+    pub(super) fn add_to_batch(&mut self, mut command: WriteCommand, now: Instant) {
         if let Err(error) = self.check_write(&mut command, now) {
             command.reply.finish(Err(error));
             return;
@@ -61,21 +64,26 @@ impl<L: RaftLog> Peer<L> {
     /// Proposes an admin command.
     pub fn administer(&mut self, command: AdminCommand, now: Instant) {
         self.propose_batch(now);
-        let AdminCommand {
-            envelope: context,
-            request,
-            reply,
-        } = command;
-        if let Err(error) = self.check_admin(&context, &request, now) {
-            reply.finish(Err(error));
-            return;
+        match self.check_admin(&command.envelope, &command.request, now) {
+            Ok(()) => self.propose_admin(command.request, command.reply, now),
+            Err(error) => command.reply.finish(Err(error)),
         }
+    }
+
+    /// Proposes an admin command that was checked against the current epoch.
+    pub(super) fn propose_admin(
+        &mut self,
+        request: AdminRequest,
+        reply: Box<dyn Reply>,
+        now: Instant,
+    ) {
+        self.propose_batch(now);
         let kind = request.get_cmd_type();
         let mut command = RaftCmdRequest::default();
         let header = command.mut_header();
         header.set_region_id(self.region().get_id());
         header.set_peer(self.me.clone());
-        header.set_region_epoch(context.ctx.get_region_epoch().clone());
+        header.set_region_epoch(self.region().get_region_epoch().clone());
         command.set_admin_request(request);
         let changes_range = EpochCheck::by(kind).version;
         let at = match kind {
@@ -127,9 +135,13 @@ impl<L: RaftLog> Peer<L> {
             self.lease.resume();
             self.supporters_changed();
             self.raft.skip_bcast_commit(true);
-            for command in std::mem::take(&mut self.proposals.held) {
-                self.write(command, now);
-            }
+            self.resubmit_held(now);
+        }
+    }
+
+    pub(super) fn resubmit_held(&mut self, now: Instant) {
+        for command in std::mem::take(&mut self.proposals.held) {
+            self.write(command, now);
         }
     }
 
@@ -292,6 +304,7 @@ impl<L: RaftLog> Peer<L> {
 
     fn check_write(&self, command: &mut WriteCommand, now: Instant) -> Checked {
         self.check_request_context(&command.envelope, now)?;
+        self.check_not_merging()?;
         let region = self.region();
         let region_id = region.get_id();
         match (command.envelope.flashback, region.get_is_in_flashback()) {
@@ -335,6 +348,7 @@ impl<L: RaftLog> Peer<L> {
         self.state()
             .check_state(&read.envelope.ctx)
             .map_err(rejections::of)?;
+        self.check_not_merging()?;
         let flashback = region.get_flashback_start_ts();
         let older = read.start_ts != 0 && read.start_ts < flashback;
         if region.get_is_in_flashback() && !read.envelope.flashback && !older {
@@ -344,13 +358,21 @@ impl<L: RaftLog> Peer<L> {
         Ok(())
     }
 
-    fn check_admin(
+    /// The source of a merge serves nothing: its target may already own the range elsewhere.
+    fn check_not_merging(&self) -> Checked {
+        match self.is_merging() {
+            true => Err(region_error::proposal_in_merging_mode(self.region().get_id()).into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Runs the checks that all admin commands have in common.
+    pub(super) fn check_admin_context(
         &self,
         context: &RequestContext,
-        request: &AdminRequest,
+        kind: AdminCmdType,
         now: Instant,
     ) -> Checked {
-        let kind = request.get_cmd_type();
         check_deadline(context, now)?;
         let state = self.state();
         let checked = state.check_peer(&context.ctx);
@@ -367,11 +389,24 @@ impl<L: RaftLog> Peer<L> {
         if !self.has_own_entry_applied() {
             return reject("the leader has not applied an entry of its term yet");
         }
-        if self.proposals.changing.is_some()
-            && EpochCheck::by(kind) != EpochCheck::by(AdminCmdType::CompactLog)
-        {
-            return reject("a split or flashback command is in flight");
+        let is_changing = self.proposals.changing.is_some() || self.is_preparing_merge();
+        if is_changing && EpochCheck::by(kind) != EpochCheck::by(AdminCmdType::CompactLog) {
+            return reject("a split, merge or flashback command is in flight");
         }
+        match self.is_merging() && kind != AdminCmdType::RollbackMerge {
+            true => Err(region_error::proposal_in_merging_mode(region.get_id()).into()),
+            false => Ok(()),
+        }
+    }
+
+    fn check_admin(
+        &self,
+        context: &RequestContext,
+        request: &AdminRequest,
+        now: Instant,
+    ) -> Checked {
+        let (kind, region) = (request.get_cmd_type(), self.region());
+        self.check_admin_context(context, kind, now)?;
         let impossible = match kind {
             AdminCmdType::CompactLog
             | AdminCmdType::PrepareFlashback
@@ -391,7 +426,7 @@ impl<L: RaftLog> Peer<L> {
             other => Some(format!("{other:?} is not supported")),
         };
         match impossible {
-            Some(what) => reject(&what),
+            Some(what) => Err(rejections::invalid(region.get_id(), what)),
             None => Ok(()),
         }
     }

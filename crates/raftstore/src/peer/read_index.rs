@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 use fail::fail_point;
 use runtime::Instant;
 
+use super::follower_read::{FollowerReads, RemoteRead};
+use crate::SharedAppliedIndex;
 use crate::command::{ReadCommand, Rejection};
 
 struct ReadIndexRequest {
@@ -18,11 +20,18 @@ struct ReadIndexRequest {
     /// The read index, known once a quorum has responded.
     index: Option<u64>,
     reads: Vec<ReadCommand>,
+    remote: Vec<RemoteRead>,
 }
 
 #[derive(Default)]
 pub(super) struct Reads {
+    /// The reads that wait for the leader's read index.
+    pub(super) on_follower: FollowerReads,
+    /// The applied index for stale reads.
+    pub(super) applied: SharedAppliedIndex,
     queued: Vec<ReadCommand>,
+    /// The requests of followers that have passed the lock check.
+    queued_remote: Vec<RemoteRead>,
     pending: VecDeque<ReadIndexRequest>,
     /// A lease renewal is requested without a read.
     renew: bool,
@@ -34,14 +43,33 @@ impl Reads {
         self.queued.push(read);
     }
 
-    /// Returns whether no read is pending.
+    pub(super) fn enqueue_remote(&mut self, read: RemoteRead) {
+        self.queued_remote.push(read);
+    }
+
+    /// Confirms the requests of followers without a quorum round, because the lease holds.
+    pub(super) fn confirm_remote(&mut self, committed: u64, now: Instant) {
+        self.pending.push_back(ReadIndexRequest {
+            id: Vec::new(),
+            began: now,
+            index: Some(committed),
+            reads: Vec::new(),
+            remote: std::mem::take(&mut self.queued_remote),
+        });
+    }
+
+    pub(super) fn has_queued_remote(&self) -> bool {
+        !self.queued_remote.is_empty()
+    }
+
+    /// Returns whether no read is pending on the leader.
     pub(super) fn is_empty(&self) -> bool {
-        self.queued.is_empty() && self.pending.is_empty()
+        !self.has_queued() && self.pending.is_empty()
     }
 
     /// Returns whether reads wait for a read index request to start.
     pub(super) fn has_queued(&self) -> bool {
-        !self.queued.is_empty()
+        !self.queued.is_empty() || self.has_queued_remote()
     }
 
     /// Requests a quorum round without a read, so that later reads find a valid lease.
@@ -51,7 +79,7 @@ impl Reads {
 
     /// Starts a read index request if one is needed, and returns its context.
     pub(super) fn start_request(&mut self, peer_id: u64, now: Instant) -> Option<Vec<u8>> {
-        if self.queued.is_empty() && !std::mem::take(&mut self.renew) {
+        if !self.has_queued() && !std::mem::take(&mut self.renew) {
             return None;
         }
         self.last_id += 1;
@@ -61,6 +89,7 @@ impl Reads {
             began: now,
             index: None,
             reads: std::mem::take(&mut self.queued),
+            remote: std::mem::take(&mut self.queued_remote),
         });
         Some(id)
     }
@@ -83,14 +112,14 @@ impl Reads {
     }
 
     /// Removes and returns the reads that can be served at index `applied`.
-    pub(super) fn served(&mut self, applied: u64) -> Vec<ReadCommand> {
-        let mut served = Vec::new();
-        while let Some(first) = self.pending.front()
-            && first.index.is_some_and(|index| index <= applied)
-        {
-            served.extend(self.pending.pop_front().into_iter().flat_map(|it| it.reads));
+    pub(super) fn served(&mut self, applied: u64) -> (Vec<ReadCommand>, Vec<RemoteRead>) {
+        let (mut reads, mut remote) = (Vec::new(), Vec::new());
+        let is_reached = |it: &mut ReadIndexRequest| it.index.is_some_and(|index| index <= applied);
+        while let Some(first) = self.pending.pop_front_if(is_reached) {
+            reads.extend(first.reads);
+            remote.extend(first.remote);
         }
-        served
+        (reads, remote)
     }
 
     pub(super) fn reject_all(&mut self, error: &Rejection) {
@@ -99,6 +128,7 @@ impl Reads {
         for read in pending.chain(self.queued.drain(..)) {
             (read.reply)(Err(error.clone()));
         }
+        self.queued_remote.clear();
         self.renew = false;
     }
 }

@@ -56,6 +56,7 @@ impl<L: RaftLog> Peer<L> {
             self.raft.has_ready()
                 || !self.proposals.batch.is_empty()
                 || self.needs_leader_probe()
+                || self.has_read_index_to_request()
                 || (self.reads.has_queued() && self.has_own_entry_applied())
         };
         !self.outbox.is_empty() || self.can_apply() || (!self.is_paused() && has_input())
@@ -90,6 +91,11 @@ impl<L: RaftLog> Peer<L> {
             return;
         }
         self.propose_batch(now);
+        self.request_read_indexes(now);
+        if self.reads.has_queued_remote() && self.has_own_entry_applied() && self.lease.holds(now) {
+            let committed = self.raft.raft.raft_log.committed;
+            self.reads.confirm_remote(committed, now);
+        }
         if self.has_own_entry_applied()
             && let Some(read_ctx) = self.reads.start_request(self.me.get_id(), now)
         {
@@ -113,7 +119,9 @@ impl<L: RaftLog> Peer<L> {
         for entry in &committed {
             self.proposals.committed(Position::from(entry));
         }
-        self.unapplied.extend(committed);
+        if !self.has_lost_merge_source() {
+            self.unapplied.extend(committed);
+        }
         if !ready.snapshot().is_empty() {
             return self.restore(ready, output);
         }

@@ -41,6 +41,7 @@ impl<L: RaftLog> Peer<L> {
             is_fenced: self.is_fenced(),
             has_unapplied: self.is_fenced()
                 && !self.is_quarantined()
+                && !self.has_lost_merge_source()
                 && self.last_recoverable() > self.applied().0,
         }
     }
@@ -52,6 +53,9 @@ impl<L: RaftLog> Peer<L> {
     pub(crate) fn fence(&mut self, now: Instant) {
         self.step_down(now);
         self.role.is_fenced = true;
+        self.reads.applied.revoke();
+        let error = self.not_ready("an unsafe recovery is in progress");
+        self.reads.on_follower.reject_all(&error);
     }
 
     /// Commits the log of a fenced peer without a quorum. Any of its entries may have been

@@ -111,7 +111,10 @@ impl<L: RaftLog> Peer<L> {
         log.push(region_id, LogChange::Remove);
         log.push(region_id, LogChange::State(raft_state.clone()));
         self.log_size = LogSize::default();
-        self.consistency = None;
+        (self.consistency, self.merge) = (None, None);
+        self.reads.applied.revoke();
+        let error = self.not_ready("the replica is restoring a snapshot");
+        self.reads.on_follower.reject_all(&error);
         let entries = ready.take_entries();
         let last_index = entries.last().map_or(at.index, |entry| entry.index);
         self.add_to_log_batch(entries.clone(), last_index, &mut log);

@@ -62,6 +62,8 @@ impl<L: RaftLog> Peer<L> {
         };
         !self.is_quarantined()
             && !self.role.is_fenced
+            && !self.is_frozen()
+            && !self.has_lost_merge_source()
             && !self.is_apply_blocked()
             && (log.persisted == log.last_index() || !wins_alone())
     }
@@ -73,10 +75,12 @@ impl<L: RaftLog> Peer<L> {
 
     /// Like [`tick`](Self::tick), but an election timeout waits until the store `may_campaign`.
     pub(crate) fn tick_on_store(&mut self, now: Instant, may_campaign: bool) {
+        self.tick_merge();
         if self.is_quarantined() {
             return self.tick_quarantine();
         }
-        if self.is_restoring() || self.role.is_fenced {
+        self.tick_follower_reads();
+        if self.is_restoring() || self.role.is_fenced || self.is_frozen() {
             return;
         }
         self.role.leaderless += 1;

@@ -144,7 +144,8 @@ impl<L: RaftLog> Peer<L> {
     /// Returns the task that generates an admitted snapshot. All applied entries must be in the
     /// engine.
     pub(crate) fn make_snapshot<E: KvEngine>(&self, engine: &E) -> Option<MakeSnapshot<E>> {
-        if !self.can_make_snapshot() {
+        // A snapshot does not carry the merge state.
+        if !self.can_make_snapshot() || self.is_merging() {
             return None;
         }
         let view = engine.snapshot();

@@ -1,8 +1,9 @@
 //! Wraps outgoing raft-rs messages in `RaftMessage`, and releases them at the end of a round.
 //!
-//! No follower may apply a region change that readers on the leader's store do not see yet. So
-//! while such a change is unapplied here, the leader advertises its applied index as the commit
-//! index, and broadcasts the real one afterwards.
+//! No follower may apply an entry that readers on the leader's store do not see yet: a follower
+//! read would be ahead of a later lease read, and a new region could have a leader while the old
+//! one still serves. So the leader advertises at most its applied index as the commit index. After
+//! a region change it broadcasts the real one at once.
 
 use fail::fail_point;
 use kvproto::eraftpb::{Message, MessageType};
@@ -108,10 +109,11 @@ impl<L: RaftLog> Peer<L> {
                     continue;
                 }
                 MessageType::MsgAppend | MessageType::MsgHeartbeat
-                    if is_changing && inner.commit > applied =>
+                    if inner.commit > applied && (is_changing || withholds_every_commit()) =>
                 {
                     message.mut_message().commit = applied;
-                    if !self.outbox.withheld_from.contains(message.get_to_peer()) {
+                    let is_urgent = is_changing || self.is_checking_consistency();
+                    if is_urgent && !self.outbox.withheld_from.contains(message.get_to_peer()) {
                         let to = message.get_to_peer().clone();
                         self.outbox.withheld_from.push(to);
                     }
@@ -138,4 +140,10 @@ impl<L: RaftLog> Peer<L> {
             }
         }
     }
+}
+
+/// Returns true, except in the mutant with which the simulator proves its check.
+fn withholds_every_commit() -> bool {
+    fail_point!("raftstore_lease_while_splitting", |_| false);
+    true
 }

@@ -112,6 +112,7 @@ impl Restore {
         }
         states::put_region_state(&mut changes, state)?;
         states::put_apply_state(&mut changes, region_id, &self.progress)?;
+        states::put_restored_version(&mut changes, state.get_region());
         let copy = states::to_bytes(region_id, &self.raft_state)?;
         changes.put(Cf::Raft, &keys::snapshot_raft_state_key(region_id), &copy);
         Ok(engine.write(changes, &WriteOptions::SYNCED)?)

@@ -14,6 +14,7 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use super::Store;
+use super::merge::merge_notice;
 use super::stale_peer::stale_peer_response;
 use crate::epoch::is_older;
 use crate::meta::KeyRange;
@@ -34,6 +35,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         }
         let from = message.get_from_peer().get_store_id();
         self.meta.record_disk_usage(from, message.get_disk_usage());
+        if message.has_merge_target() {
+            self.receive_merge_notice(&message);
+            return Ok(());
+        }
         if message.has_extra_msg() {
             return self.receive_extra_message(&message, now);
         }
@@ -103,11 +108,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         else {
             return Ok(false);
         };
-        if !self
-            .meta
-            .try_claim(region_id, KeyRange::of(data.get_region()))
-        {
+        let range = KeyRange::of(data.get_region());
+        if !self.meta.try_claim(region_id, range.clone()) {
             // A split or merge of an overlapping region is not applied here yet.
+            self.notify_overlapped(&message, &range, true);
             return Ok(false);
         }
         self.lifecycle.claimed_for_snapshot.insert(region_id);
@@ -179,6 +183,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             // Most likely the region was split from the overlapping one, and the split is not
             // applied here yet. Dropping the message would cost the new region an election timeout.
             self.keep_initial_message(message);
+            if is_heartbeat {
+                self.notify_overlapped(message, &range, false);
+            }
             return Ok(None);
         } else {
             match Peer::uninitialized(context.clone(), region_id, me.clone(), epoch.clone()) {
@@ -199,6 +206,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return Ok(region_id != 0 && to != 0);
         };
         let region = state.get_region();
+        if state.get_state() == PeerState::Tombstone && state.has_merge_state() {
+            let notice = merge_notice(message, &state);
+            let response = notice.or_else(|| stale_peer_response(message, region));
+            self.output.messages.extend(response);
+            return Ok(false);
+        }
         let last = members::on_store(region, self.context.store_id).map_or(0, PeerMeta::get_id);
         if state.get_state() != PeerState::Tombstone || to <= last {
             return Ok(false);

@@ -11,8 +11,8 @@ use kvproto::raft_serverpb::{PeerState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::Store;
 use super::failover::TURN;
+use super::{MergeTask, Store};
 use crate::meta::KeyRange;
 use crate::output::Event;
 use crate::peer::Peer;
@@ -50,6 +50,9 @@ pub(super) struct Lifecycle {
     to_retry: Vec<Destroy>,
     /// The regions whose claim includes the range of a received snapshot.
     pub(super) claimed_for_snapshot: BTreeSet<u64>,
+    /// The regions whose merges may be able to advance.
+    pub(super) merges_due: BTreeSet<u64>,
+    pub(super) merge_tasks: Vec<MergeTask>,
 }
 
 impl Lifecycle {
@@ -190,8 +193,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Sets a region's claim to the range of its data and of a snapshot that it has received.
     pub(super) fn update_claim(&self, region_id: u64) {
         // The claim of a destroyed peer ends with its data. A quarantined peer may not know what
-        // the engine has.
-        let Some(peer) = self.peers.get(&region_id).filter(|it| !it.is_quarantined()) else {
+        // the engine has, and the claim of a frozen one passes to its merge target.
+        let peer = self.peers.get(&region_id);
+        let Some(peer) = peer.filter(|it| !it.is_quarantined() && !it.is_frozen()) else {
             return;
         };
         let own = peer.is_initialized().then(|| peer.region());
@@ -209,6 +213,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Some(peer) = self.peers.get(&region_id) else {
             return Ok(());
         };
+        if !self.meta.withdraw_merge_source(region_id) {
+            return Ok(());
+        }
         if peer.is_applying() || peer.is_restoring() || !self.meta.begin_removal(region_id) {
             self.lifecycle.stale_peers.insert(region_id);
             return Ok(());
@@ -229,9 +236,17 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Removes a peer and its log, but not its data, which other regions have taken over.
     pub(super) fn forget_peer(&mut self, region_id: u64) {
         if let Some(peer) = self.take_peer(region_id) {
-            let (mut region, keeps_log) = (peer.region().clone(), false);
+            let mut region = peer.region().clone();
             region.clear_region_epoch();
-            self.queue_destroy(&peer, Destroy { region, keeps_log });
+            self.queue_destroy(&peer, Destroy::of(region));
+        }
+    }
+
+    /// Removes the peer and the log of a merge source whose data belongs to its target.
+    pub(super) fn remove_merged_peer(&mut self, region_id: u64) {
+        if let Some(peer) = self.take_peer(region_id) {
+            self.output.events.push(Event::Removed { region_id });
+            self.queue_destroy(&peer, Destroy::log_of(region_id));
         }
     }
 
@@ -239,6 +254,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let mut peer = self.peers.remove(&region_id)?;
         self.meta.begin_removal(region_id);
         self.meta.cancel_splits(region_id);
+        self.meta.forget_merge_source(region_id);
         // A peer that learns of its removal from others may have been leader and may still have
         // pending requests.
         peer.fail_pending_requests();
@@ -276,7 +292,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             region.clear_region_epoch();
         }
         let keeps_log = !peer.is_initialized() && !peer.is_quarantined();
-        Ok(Destroy { region, keeps_log })
+        Ok(Destroy {
+            keeps_log,
+            merged_into: peer.merged_into().cloned(),
+            ..Destroy::of(region)
+        })
     }
 
     /// Takes the result of a task that destroys replicas.

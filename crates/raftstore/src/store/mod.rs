@@ -15,6 +15,7 @@ mod incoming;
 mod invariants;
 mod lifecycle;
 mod log_gc;
+mod merge;
 mod open;
 mod pipeline;
 mod precheck;
@@ -32,7 +33,9 @@ use kv::region_check::missing_region;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use crate::command::{AdminCommand, ReadCommand, Rejection, RequestContext, WriteCommand};
+use crate::command::{
+    AdminCommand, FollowerRead, ReadCommand, Rejection, RequestContext, WriteCommand,
+};
 use crate::output::Output;
 use crate::peer::{Peer, StoreContext};
 use crate::{RegionHasher, StoreMeta};
@@ -43,6 +46,7 @@ use hibernate_checks::HibernateChecks;
 use lifecycle::Lifecycle;
 pub use lifecycle::NewPeer;
 use log_gc::LogGc;
+pub use merge::MergeTask;
 use pipeline::Pipeline;
 pub use pipeline::{Offload, Work};
 use precheck::Admissions;
@@ -149,6 +153,14 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         }
     }
 
+    /// Submits a read that a follower may serve.
+    pub fn follower_read(&mut self, region_id: u64, read: FollowerRead, now: Instant) {
+        match self.serving(region_id) {
+            Some(peer) => peer.follower_read(read, now),
+            None => self.read(region_id, read.read, now),
+        }
+    }
+
     /// Like [`wake`](Self::wake), but a quarantined peer counts as missing.
     fn serving(&mut self, region_id: u64) -> Option<&mut Peer<L>> {
         self.wake(region_id).filter(|peer| !peer.is_quarantined())
@@ -193,7 +205,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             if !can_hibernate || !peer.tick_hibernation() {
                 self.ticking.insert(region_id);
             }
-            if peer.has_work() {
+            if peer.has_work() || peer.is_merge_due() {
                 self.awake.insert(region_id);
             }
             if may_campaign && let Some(incarnation) = peer.drop_unsupported_leader() {

@@ -75,8 +75,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                     shard.insert(peer);
                 }
             } else if has_log && has_entries(region_id)? {
-                let (region, keeps_log) = (state.take_region(), false);
-                unfinished.push(Destroy { region, keeps_log });
+                unfinished.push(match state.has_merge_state() {
+                    true => Destroy::log_of(region_id),
+                    false => Destroy::of(state.take_region()),
+                });
             }
         }
         if !unfinished.is_empty() {

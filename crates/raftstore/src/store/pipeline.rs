@@ -10,7 +10,7 @@ use kvproto::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::{NewPeer, Store};
+use super::{MergeTask, NewPeer, Store};
 use crate::round::{Begun, Stalled, Step};
 use crate::tasks::{Job, JobResult};
 use crate::{ApplyTask, LogWrite, Result, Task, TaskResult};
@@ -34,6 +34,8 @@ pub struct Work<E: KvEngine> {
     /// Peers that splits have created for other shards. Pass them to [`Store::add_peer`] after the
     /// events of the splits are published.
     pub new_peers: Vec<NewPeer>,
+    /// Steps of merges for other shards. Pass them to [`Store::add_merge_task`].
+    pub merge_tasks: Vec<MergeTask>,
 }
 
 impl<E: KvEngine> Default for Work<E> {
@@ -42,6 +44,7 @@ impl<E: KvEngine> Default for Work<E> {
             log_writes: Vec::new(),
             tasks: Vec::new(),
             new_peers: Vec::new(),
+            merge_tasks: Vec::new(),
         }
     }
 }

@@ -35,6 +35,12 @@ impl Admissions {
     }
 }
 
+/// Returns the range of the snapshot. TiKV sends none, which looks like the range of all keys.
+fn range_of(request: &RaftMessage) -> Option<KeyRange> {
+    let range = KeyRange::new(request.get_start_key(), request.get_end_key());
+    (range != KeyRange::new(b"", b"")).then_some(range)
+}
+
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub(super) fn receive_precheck(&mut self, request: &RaftMessage) {
         let region_id = request.get_region_id();
@@ -44,6 +50,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return;
         }
         let can_take = self.can_take_snapshot(request);
+        if let Some(range) = range_of(request).filter(|_| !can_take) {
+            self.notify_overlapped(request, &range, true);
+        }
         if is_admitted || !can_take {
             return self.respond_to_precheck(request, can_take);
         }
@@ -90,9 +99,6 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         else {
             return false;
         };
-        // TiKV sends no range.
-        let range = KeyRange::new(request.get_start_key(), request.get_end_key());
-        let has_range = range != KeyRange::new(b"", b"");
         // A full disk takes a snapshot only if that frees space.
         let frees_space = || {
             let local = peer
@@ -101,7 +107,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             (1..=local.unwrap_or(0) / 2).contains(&request.get_extra_msg().get_index())
         };
         peer.takes_snapshot()
-            && !(has_range && self.meta.conflicts(region_id, &range))
+            && !range_of(request).is_some_and(|it| self.meta.conflicts(region_id, &it))
             && (self.meta.disk_usage() != DiskUsage::AlreadyFull || frees_space())
     }
 

@@ -30,6 +30,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             self.mark_short_guards(now)?;
         }
         while !self.is_stalled() {
+            let has_merged = self.run_merges(now)?;
             self.create_and_destroy_peers(now)?;
             self.grant_catch_up();
             self.admit_outgoing_snapshots();
@@ -38,7 +39,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             let awake = std::mem::take(&mut self.awake);
             if !awake.is_empty() {
                 self.round(&awake, None, now)?;
-            } else if !has_run_tasks {
+            } else if !has_run_tasks && !has_merged {
                 break;
             }
         }
@@ -154,6 +155,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let stalled: BTreeSet<u64> = stalled.copied().collect();
         for region_id in regions.filter(|id| !stalled.contains(id)) {
             self.follow_up(region_id)?;
+            self.follow_up_merge(region_id);
         }
         Ok(())
     }

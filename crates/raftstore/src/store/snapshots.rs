@@ -108,7 +108,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let mut before = self.peers.remove(&region_id);
         before.iter_mut().for_each(|it| it.fail_pending_requests());
         match states::region_state(&self.engine, region_id)? {
-            Some(state) if state.get_state() == PeerState::Normal => {
+            Some(state) if matches!(state.get_state(), PeerState::Normal | PeerState::Merging) => {
                 if let Some(mut peer) = self.load(state)? {
                     before
                         .iter()

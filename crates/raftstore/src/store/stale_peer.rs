@@ -13,6 +13,7 @@ use engine_traits::KvEngine;
 
 use super::Store;
 use super::incoming::tombstone_message;
+use super::merge::merge_notice;
 use crate::epoch::is_older;
 use crate::peer::{Notice, Peer, extra_message};
 use crate::{Result, members, states};
@@ -21,9 +22,13 @@ impl<L: RaftLog> Peer<L> {
     /// Returns a `MsgCheckStalePeer` for every known peer, if this one has been without a leader
     /// for long.
     pub(super) fn stale_peer_checks(&self) -> Vec<RaftMessage> {
-        if !self.misses_leader() {
-            return Vec::new();
+        match self.misses_leader() {
+            true => self.ask_whether_stale(),
+            false => Vec::new(),
         }
+    }
+
+    pub(super) fn ask_whether_stale(&self) -> Vec<RaftMessage> {
         let others = self.known_peers().into_iter();
         let kind = ExtraMessageType::MsgCheckStalePeer;
         let check = |to| extra_message(self.region(), self.me(), &to, kind);
@@ -48,10 +53,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         match message.get_extra_msg().get_field_type() {
             // A peer that tries to wake up its leader has none.
             ExtraMessageType::MsgCheckStalePeer | ExtraMessageType::MsgRegionWakeUp => {
-                if let Some(region) = self.last_known(region_id)? {
-                    self.output
-                        .messages
-                        .extend(stale_peer_response(message, &region));
+                let response = self.respond_to_stale_check(message)?;
+                self.output.messages.extend(response);
+            }
+            ExtraMessageType::MsgWantRollbackMerge => {
+                if let Some(peer) = self.wake_receiver(message) {
+                    peer.receive_rollback_request(message, now);
                 }
             }
             ExtraMessageType::MsgCheckStalePeerResponse => {
@@ -74,19 +81,22 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     }
 
     /// Returns the peer to which a message is addressed, and schedules it for the next round.
-    fn wake_receiver(&mut self, message: &RaftMessage) -> Option<&mut Peer<L>> {
+    pub(super) fn wake_receiver(&mut self, message: &RaftMessage) -> Option<&mut Peer<L>> {
         let peer = self.wake(message.get_region_id());
         peer.filter(|peer| peer.me().get_id() == message.get_to_peer().get_id())
     }
 
-    /// Returns the region metadata of the local peer or of its tombstone.
-    fn last_known(&self, region_id: u64) -> Result<Option<Region>> {
-        if let Some(peer) = self.peers.get(&region_id) {
-            return Ok(peer.is_initialized().then(|| peer.region().clone()));
+    /// Compares the sender with the local peer or its tombstone.
+    fn respond_to_stale_check(&self, check: &RaftMessage) -> Result<Option<RaftMessage>> {
+        if let Some(peer) = self.peers.get(&check.get_region_id()) {
+            let region = peer.is_initialized().then(|| peer.region());
+            return Ok(region.and_then(|region| stale_peer_response(check, region)));
         }
-        let state = states::region_state(&self.engine, region_id)?;
+        let state = states::region_state(&self.engine, check.get_region_id())?;
         let state = state.filter(|state| state.get_state() == PeerState::Tombstone);
-        Ok(state.map(|mut state| state.take_region()))
+        Ok(state.and_then(|state| {
+            merge_notice(check, &state).or_else(|| stale_peer_response(check, state.get_region()))
+        }))
     }
 }
 

@@ -17,9 +17,31 @@ pub(crate) struct Destroy {
     pub(crate) region: Region,
     /// The log of an uninitialized peer holds only its vote, and is kept.
     pub(crate) keeps_log: bool,
+    /// The target of the merge that has ended the region, for other replicas that have missed it.
+    pub(crate) merged_into: Option<Region>,
+    /// The tombstone is written, and the data is gone or belongs to another region.
+    pub(crate) has_only_log: bool,
 }
 
 impl Destroy {
+    pub(crate) fn of(region: Region) -> Destroy {
+        Destroy {
+            region,
+            keeps_log: false,
+            merged_into: None,
+            has_only_log: false,
+        }
+    }
+
+    pub(crate) fn log_of(region_id: u64) -> Destroy {
+        let mut region = Region::default();
+        region.set_id(region_id);
+        Destroy {
+            has_only_log: true,
+            ..Destroy::of(region)
+        }
+    }
+
     /// Returns the region, unless the replica had no data.
     pub(super) fn data(&self) -> Option<&Region> {
         self.region.has_region_epoch().then_some(&self.region)
@@ -38,7 +60,12 @@ pub(crate) fn destroy_all(
         let mut state = RegionLocalState::default();
         state.set_state(PeerState::Tombstone);
         state.set_region(replica.region.clone());
-        states::put_region_state(&mut batch, &state)?;
+        if let Some(target) = &replica.merged_into {
+            state.mut_merge_state().set_target(target.clone());
+        }
+        if !replica.has_only_log {
+            states::put_region_state(&mut batch, &state)?;
+        }
         states::delete_apply_state(&mut batch, region_id);
         snapshot::forget_restore(region_id, &mut batch);
         if let Some(region) = replica.data() {

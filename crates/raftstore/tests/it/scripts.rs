@@ -88,6 +88,14 @@ fn run(cluster: &mut Cluster, args: &Args<'_>) {
         "get" => {
             cluster.get(store, region, args.need("key"));
         }
+        "follower-get" => {
+            for key in args.need("keys").split(',') {
+                cluster.follower_get(store, region, key, 0);
+            }
+            cluster.run(store);
+        }
+        "upgrade" => cluster.finish_upgrade(),
+        "merge" => drop(cluster.merge(store, region, args.number("into").unwrap())),
         "transfer" => {
             let target = args.number("to").unwrap();
             let result = cluster
@@ -123,17 +131,7 @@ fn run(cluster: &mut Cluster, args: &Args<'_>) {
         "members" => {
             cluster.administer(store, region, conf_change(changes(args)));
         }
-        "compact" => {
-            let now = cluster.now();
-            cluster.store(store).propose_compactions(now);
-            cluster.run(store);
-            cluster.settle();
-            for store_id in cluster.nodes.keys().copied().collect::<Vec<_>>() {
-                if cluster.is_running(store_id) {
-                    cluster.store(store_id).remove_compacted().unwrap();
-                }
-            }
-        }
+        "compact" => cluster.compact(store),
         "flashback" => cluster_flashback(cluster, store, region, args),
         "partition" => {
             for from in args.numbers("from") {

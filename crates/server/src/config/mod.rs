@@ -11,6 +11,7 @@ mod memory;
 mod placement;
 pub mod reference;
 mod regions;
+mod resolved_ts;
 mod sections;
 mod share;
 mod sizing;
@@ -26,6 +27,7 @@ pub(crate) use self::load::nearest_key;
 pub use self::memory::MemoryPlan;
 pub use self::placement::{EmbeddedEtcdConfig, EmbeddedPdConfig, PdConfig};
 pub use self::regions::CoprocessorConfig;
+pub use self::resolved_ts::ResolvedTsConfig;
 pub use self::sections::{
     BlockCacheConfig, LogConfig, LogFileConfig, RaftstoreConfig, ReadPoolConfig, RedactInfoLog,
     RedactName, SecurityConfig, ServerConfig, StorageConfig, UnifiedReadPoolConfig,
@@ -70,6 +72,8 @@ pub struct Config {
     pub raft_engine: RaftEngineConfig,
     /// Region size limits.
     pub coprocessor: CoprocessorConfig,
+    /// The resolved timestamp, for stale reads.
+    pub resolved_ts: ResolvedTsConfig,
     /// The placement driver (PD).
     pub pd: PdConfig,
     /// The first replication settings of a new cluster, for the embedded PD: `max-replicas`,
@@ -101,6 +105,7 @@ impl Default for Config {
             raftstore: RaftstoreConfig::default(),
             raft_engine: RaftEngineConfig::default(),
             coprocessor: CoprocessorConfig::default(),
+            resolved_ts: ResolvedTsConfig::default(),
             pd: PdConfig::default(),
             replication: toml::Table::new(),
             schedule: toml::Table::new(),
@@ -244,6 +249,7 @@ impl Config {
         self.raftstore.validate(&mut problems);
         self.raft_engine.validate(&mut problems);
         self.coprocessor.validate(&mut problems);
+        self.resolved_ts.validate(&mut problems);
         self.pd.validate(&mut problems);
         self.pd_settings(&mut Vec::new(), &mut problems);
         self.security.validate(&mut problems);

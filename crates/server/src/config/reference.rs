@@ -19,6 +19,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("", include_str!("sections.rs")),
     ("", include_str!("placement.rs")),
     ("", include_str!("regions.rs")),
+    ("", include_str!("resolved_ts.rs")),
     ("", include_str!("sizing.rs")),
     ("storage::", include_str!("../../../storage/src/config.rs")),
     (
@@ -52,6 +53,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("raftstore", &["RaftstoreConfig"]),
     ("raft-engine", &["RaftEngineConfig"]),
     ("coprocessor", &["CoprocessorConfig"]),
+    ("resolved-ts", &["ResolvedTsConfig"]),
     ("pd", &["PdConfig"]),
     ("pd.embedded", &["EmbeddedPdConfig"]),
     ("pd.embedded.etcd", &["EmbeddedEtcdConfig"]),

@@ -18,7 +18,7 @@ pub struct CoprocessorConfig {
     /// Target size of the regions that a split creates.
     pub region_split_size: ReadableSize,
     /// A region is split when it reaches this number of keys and also has more than
-    /// `region-split-keys`. Each MVCC version counts as a key.
+    /// `region-split-keys`. Each MVCC version counts as a key, and raw keys do not count.
     pub region_max_keys: u64,
     /// Target number of keys in the regions that a split creates.
     pub region_split_keys: u64,

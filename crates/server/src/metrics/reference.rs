@@ -71,6 +71,7 @@ const NOTES: &[(&str, &str, Upstream)] = &[
     ),
     ("tikv_grpc_msg_duration_seconds", "seconds", Upstream::Tikv),
     ("tikv_grpc_msg_fail_total", "requests", Upstream::Tikv),
+    ("tikv_grpc_proxy_msg_total", "calls", Upstream::Tikv),
     (
         "tikv_grpc_request_source_counter_vec",
         "requests",
@@ -120,10 +121,16 @@ const NOTES: &[(&str, &str, Upstream)] = &[
     ),
     ("tikv_raftstore_region_count", "regions", Upstream::Tikv),
     ("tikv_raftstore_region_size", "bytes", Upstream::Tikv),
+    ("tikv_raftstore_replica_read_total", "reads", Upstream::None),
     (
         "tikv_raftstore_round_duration_seconds",
         "seconds",
         Upstream::None,
+    ),
+    (
+        "tikv_resolved_ts_min_safe_ts_gap_millis",
+        "milliseconds",
+        Upstream::Tikv,
     ),
     (
         "tikv_scheduler_command_duration_seconds",

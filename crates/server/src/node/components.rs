@@ -30,7 +30,7 @@ use pd_group::Host as _;
 use raft_transport::{SnapshotLimits, liveness_service};
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use security::{ClientCertificate, HttpVersions, Security};
-use service::{HealthService, Service, ServiceIdentity, SlowLog};
+use service::{ForwardTargets, HealthService, Service, ServiceIdentity, SlowLog};
 use yatp::Pool;
 
 use super::admission::{self, Admission};
@@ -47,6 +47,7 @@ use crate::control::Control;
 use crate::data_dir::DataDir;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
+use crate::forwarding::ClusterStores;
 use crate::gc::{GarbageCollection, load_safe_point};
 use crate::grpc_threads::GrpcThreads;
 use crate::heartbeat::{Heartbeats, Intervals, first_max_ts_limit, store_description};
@@ -55,6 +56,7 @@ use crate::node_engine::{EngineContext, NodeEngine, RegionEvent};
 use crate::node_state::NodeState;
 use crate::readiness::Readiness;
 use crate::region_watch::RegionWatch;
+use crate::resolved_ts::ResolvedTs;
 use crate::server::{Server, ServerOptions};
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
@@ -539,6 +541,13 @@ impl Components {
         ];
         let controller = self.state.config();
         controller.register(keys, move |config| changed.set(&config.raftstore));
+        let resolved_ts = ResolvedTs {
+            store_id: store.get_id(),
+            regions: regions.clone(),
+            pd: pd.clone(),
+            runtime: self.runtime.clone(),
+        };
+        resolved_ts.start(&config.resolved_ts, shutdown.clone());
         let heartbeats = Heartbeats {
             store_id: store.get_id(),
             registered: Some(store),
@@ -588,6 +597,7 @@ impl Components {
         self.collect_garbage::<N, F>(config, &storage_builder)?;
         let regions = storage_builder.regions.clone();
         let pd = storage_builder.pd.clone();
+        let targets = self.forward_targets(config, addr, pd.clone());
         let storage = storage_builder.storage::<F>(reads, commands, &settings, &self.runtime)?;
         let shutdown = self.heartbeat_shutdown();
         RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
@@ -621,7 +631,7 @@ impl Components {
         control.cluster_file = Some(Arc::clone(&self.state.cluster_file));
         let control = control.into_handler();
         let service = Service::new(storage, identity, self.runtime.clock.clone());
-        let service = self.attach_inboxes(&regions, service)?;
+        let service = self.attach_inboxes(&regions, service.with_forwarding(targets))?;
         service.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
         let changed = service.clone();
         let keys = &["server.concurrent-recv-snap-limit"];
@@ -662,6 +672,23 @@ impl Components {
             port.server = listen(port.reserved.addr(), Vec::new(), &port.threads)?;
         }
         Ok(())
+    }
+
+    fn forward_targets(
+        &self,
+        config: &Config,
+        addr: SocketAddr,
+        pd: Arc<dyn PdClient>,
+    ) -> Arc<dyn ForwardTargets> {
+        let stores = ClusterStores {
+            own_address: net::advertised(config.server.advertised(), addr),
+            pd,
+            security: self.security.clone(),
+            env: Arc::downgrade(&self.threads.env()),
+            config: config.server.clone(),
+            runtime: self.runtime.clone(),
+        };
+        stores.into_targets()
     }
 
     /// Starts the periodic consistency checks, and returns the service for those on request.

@@ -15,6 +15,7 @@ use raft_log_engine::{CachedLog, DiskLog, RaftLog, TimedLog};
 use raftkv::{Inbox, Options, PeerStatus, RaftEngine, SplitConfig, Start};
 use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
 use service::{RaftInbox, SnapshotInbox};
+use txn_types::TimeStamp;
 
 use self::transport::NodeTransport;
 pub use self::transport::PdSplitIds;
@@ -69,6 +70,8 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
     let inbox = Inbox::with_shards(INBOX_BYTES_MAX, shards);
     let mut options = Options::default();
     options.pools = pools;
+    options.concurrency = Some(context.concurrency.clone());
+    options.merge_hook = Some(crate::format_mark::merge_hook(&context.data_dir));
     options.hasher = Some(consistency::hasher(&context));
     let config = raftstore::Config {
         log_gc_bytes: log_sizes(&context).purge_threshold.0 / 8,
@@ -203,6 +206,14 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
 
     fn max_ts_synced(&self, region_id: u64, term: u64) {
         self.max_ts_synced(region_id, term);
+    }
+
+    fn max_ts_synced_at(&self, region_id: u64, term: u64, version: u64) -> bool {
+        self.max_ts_synced_at(region_id, term, version)
+    }
+
+    fn advance_resolved_ts(&self, now: TimeStamp) {
+        self.advance_resolved_ts(now);
     }
 
     fn hand_all_over(&self) -> impl Future<Output = usize> + Send + 'static + use<E> {

@@ -73,6 +73,7 @@ const READ: &[(&str, [&str; 3])] = &[
     ("SplitRegion", [REGION_ONLY, REGION_ONLY, ""]),
     ("ReadIndex", ["", "", ""]),
     ("CheckLeader", ["", "", ""]),
+    ("GetStoreSafeTS", ["", "", ""]),
     ("GetHealthFeedback", [REGION_ONLY, "", ""]),
 ];
 

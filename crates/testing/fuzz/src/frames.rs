@@ -45,8 +45,8 @@ requests! {
         MvccGetByStartTsRequest, PessimisticLockRequest, PessimisticRollbackRequest, PrewriteRequest, RawBatchDeleteRequest, RawBatchGetRequest,
         RawBatchPutRequest, RawBatchScanRequest, RawCASRequest, RawChecksumRequest,
         RawDeleteRangeRequest, RawDeleteRequest, RawGetKeyTTLRequest, RawGetRequest, RawPutRequest,
-        RawScanRequest, ReadIndexRequest, ResolveLockRequest, ScanLockRequest, ScanRequest, SplitRegionRequest, TxnHeartBeatRequest,
-        UnsafeDestroyRangeRequest;
+        RawScanRequest, ReadIndexRequest, ResolveLockRequest, ScanLockRequest, ScanRequest, SplitRegionRequest,
+        StoreSafeTSRequest, TxnHeartBeatRequest, UnsafeDestroyRangeRequest;
     meta_storagepb:
         DeleteRequest, GetRequest, PutRequest, WatchRequest;
     pdpb:

@@ -98,6 +98,12 @@ impl Bank {
         client.cluster.count("sum checked");
     }
 
+    /// Compares stale reads of the accounts with the leaders' reads.
+    pub(crate) async fn audit_replicas(&self, client: &Client) {
+        let any = || account(client.cluster.rng.below(ACCOUNTS));
+        client.check_stale_reads(any).await;
+    }
+
     async fn check_sum(&self, client: &Client, ts: TimeStamp) {
         let mut balances = Vec::new();
         for it in 0..ACCOUNTS {

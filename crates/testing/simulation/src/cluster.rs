@@ -367,10 +367,10 @@ impl Cluster {
             snapshots: node.disks.snapshots.path().to_owned(),
             on_fatal: self.on_fatal(store_id, &incarnation),
         };
-        let engine = Cluster::start_engine(start, pools, &runtime);
+        let concurrency = ConcurrencyManager::new(TimeStamp::zero());
+        let engine = Cluster::start_engine(start, (pools, &concurrency), &runtime);
         let pool = |name: &str| yatp::Builder::new(name).build_stepped(&process);
         let detector = detectors::start(self, store_id, &incarnation, &runtime);
-        let concurrency = ConcurrencyManager::new(TimeStamp::zero());
         let gc_shutdown = garbage::remove(
             Arc::downgrade(self),
             node.disks.engine.clone(),
@@ -411,11 +411,12 @@ impl Cluster {
 
     fn start_engine(
         start: Start<MemEngine, CachedLog<TimedLog>>,
-        pools: Pools,
+        (pools, concurrency): (Pools, &ConcurrencyManager),
         runtime: &Runtime,
     ) -> RaftEngine<MemEngine> {
         let mut options = Options::default();
         (options.pools, options.hasher) = (pools, Some(healing::hasher()));
+        options.concurrency = Some(concurrency.clone());
         options.checks_invariants = true;
         RaftEngine::start_with(start, options, runtime).unwrap()
     }
@@ -583,6 +584,7 @@ fn server_config() -> server::config::Config {
     let interval = ReadableDuration(Duration::from_secs(1));
     config.raftstore.pd_heartbeat_tick_interval = interval;
     config.raftstore.pd_store_heartbeat_tick_interval = interval;
+    config.resolved_ts.advance_ts_interval = ReadableDuration(Duration::from_millis(400));
     config
 }
 

@@ -13,6 +13,7 @@ use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest};
 use txn_types::Key;
 
 use crate::cluster::{Cluster, Disk, Running, STORES, peer};
+use crate::merges;
 use crate::pd_cluster::Route;
 use crate::targeted_faults;
 
@@ -49,14 +50,21 @@ pub(crate) async fn move_regions(cluster: Arc<Cluster>, length: Duration) {
     while cluster.runtime.clock.now() < end {
         let pause = Duration::from_millis(cluster.rng.below(200));
         cluster.runtime.timer.sleep(pause).await;
-        match cluster.rng.chance(1, 4) {
-            true => split(&cluster).await,
-            false => transfer(&cluster).await,
+        match cluster.rng.below(8) {
+            0..2 => split(&cluster).await,
+            2..4 => merges::merge(&cluster, false).await,
+            _ => transfer(&cluster).await,
         }
     }
 }
 
 async fn inject_one(cluster: &Arc<Cluster>) {
+    if cluster.rng.chance(1, 3) {
+        // The merge runs beside the next faults.
+        let merging = cluster.clone();
+        let merge = async move { merges::merge(&merging, true).await };
+        drop(cluster.runtime.spawner.spawn(merge));
+    }
     let store_id = 1 + cluster.rng.below(STORES);
     match cluster.rng.below(100) {
         0..10 => {
@@ -213,7 +221,11 @@ pub(crate) fn any_region(cluster: &Cluster) -> Option<(Route, Arc<Running>, Cont
 }
 
 /// Awaits an admin operation with a timeout and logs the outcome. Failure is allowed.
-async fn attempt<T>(cluster: &Cluster, what: String, done: impl Future<Output = kv::Result<T>>) {
+pub(crate) async fn attempt<T>(
+    cluster: &Cluster,
+    what: String,
+    done: impl Future<Output = kv::Result<T>>,
+) {
     let timeout = Duration::from_secs(1);
     let outcome = cluster.runtime.timer.timeout(timeout, done).await;
     let outcome = match outcome {
@@ -235,6 +247,26 @@ pub(crate) async fn split(cluster: &Cluster) {
         .engine()
         .split_region(ctx, vec![Key::from_encoded(key)]);
     attempt(cluster, what, split).await;
+}
+
+/// Splits a region at the first letter after its start key.
+pub(crate) async fn split_inside(cluster: &Cluster, route: &Route) {
+    let Some(store) = cluster.running(route.leader.get_store_id()) else {
+        return;
+    };
+    let mut ctx = Context::default();
+    ctx.set_region_id(route.region.get_id());
+    ctx.set_region_epoch(route.region.get_region_epoch().clone());
+    ctx.set_peer(route.leader.clone());
+    let mut letters = (b'a'..=b'z').map(|it| vec![it]);
+    if let Some(key) = letters.find(|key| **key > *route.region.get_start_key()) {
+        let what = format!("split region {} at {key:?}", route.region.get_id());
+        let split = store
+            .storage
+            .engine()
+            .split_region(ctx, vec![Key::from_encoded(key)]);
+        attempt(cluster, what, split).await;
+    }
 }
 
 async fn transfer(cluster: &Cluster) {

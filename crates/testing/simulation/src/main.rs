@@ -48,6 +48,8 @@ fn main() -> ExitCode {
         println!("there is no scenario {name}; --help lists them");
         return ExitCode::FAILURE;
     };
+    // In a build with fail points, `FAILPOINTS=NAME=return` enables a mutant.
+    let _mutants = fail::FailScenario::setup();
     let clock = Clock::system();
     let start = clock.now();
     let sum = Mutex::new(Sum::default());

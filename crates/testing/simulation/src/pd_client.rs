@@ -291,7 +291,8 @@ impl PdClient for SimulatedPdClient {
     }
 
     fn report_min_resolved_ts(&self, _: u64, _: TimeStamp) -> BoxFuture<Result<()>> {
-        unused()
+        // Nothing in a run reads it from PD.
+        Box::pin(std::future::ready(Ok(())))
     }
 
     fn load_keyspace(&self, _: &str) -> BoxFuture<Result<KeyspaceMeta>> {

@@ -17,6 +17,7 @@ use crate::garbage;
 use crate::growth::{self, Start};
 use crate::healing;
 use crate::long_links;
+use crate::merges;
 use crate::partitioned_leader;
 use crate::pd_client;
 use crate::replicas;
@@ -159,6 +160,7 @@ async fn run_faults(client: Client) {
         Start::ThreeVoters => {}
     }
     let work = Workloads::open(&client).await;
+    merges::set_checker(&cluster, cluster.rng.chance(1, 2)).await;
     let all = timer
         .timeout(PHASE_TIMEOUT, fault_phase(&client, &work, &clock))
         .await;
@@ -166,6 +168,7 @@ async fn run_faults(client: Client) {
         cluster.log_regions().await;
     }
     all.expect("clients did not finish after the faults were healed");
+    merges::set_checker(&cluster, false).await;
     let checked = timer
         .timeout(PHASE_TIMEOUT, work.registers.check(&client))
         .await;
@@ -179,6 +182,7 @@ async fn run_faults(client: Client) {
     let checked = timer.timeout(PHASE_TIMEOUT, checks).await;
     checked.expect("transaction checks timed out after the faults were healed");
     settle(&client, &clock).await;
+    merges::count(&cluster);
     stalled_split::check(&client).await;
     settle(&client, &clock).await;
     partitioned_leader::check(&client).await;
@@ -255,7 +259,9 @@ pub(crate) async fn settle(client: &Client, clock: &Clock) {
     while cluster.is_any_paused() {
         cluster.runtime.timer.sleep(POLL_INTERVAL).await;
     }
-    while let Some(difference) = replicas::difference(cluster) {
+    while let Some(difference) =
+        merges::unfinished(cluster).or_else(|| replicas::difference(cluster))
+    {
         if clock.now() >= deadline {
             cluster.log_regions().await;
             panic!("{difference}");

@@ -64,7 +64,7 @@ impl Registers {
     async fn read(&self, client: &Client, which: usize) -> bool {
         let key = KEYS[which].as_bytes().to_vec();
         let began = self.now();
-        let reply = client.send(&key, |store, ctx| {
+        let reply = client.send_read(&key, |store, ctx| {
             let tracker = TrackerHandle::default();
             store
                 .raw_get(ctx, String::new(), key.clone(), tracker)

@@ -101,11 +101,15 @@ impl Client {
     pub(crate) async fn get(&self, key: &[u8], ts: TimeStamp) -> Option<Vec<u8>> {
         let encoded = Key::from_raw(key);
         loop {
-            let found = self.send_with_retry(encoded.as_encoded(), |store, ctx| {
+            let get = |store: &StoreStorage, ctx| {
                 let tracker = TrackerHandle::default();
                 store.get(ctx, encoded.clone(), ts, false, tracker).boxed()
-            });
-            match found.await {
+            };
+            let found = match self.send_read(encoded.as_encoded(), get).await {
+                Reply::Response(found @ (Ok(_) | Err(Error::Mvcc(_)))) => found,
+                _ => self.send_with_retry(encoded.as_encoded(), get).await,
+            };
+            match found {
                 Ok(found) => return found.map(|entry| entry.value),
                 Err(Error::Mvcc(MvccError::KeyIsLocked(lock))) => self.resolve(&lock).await,
                 Err(error) => panic!("read of {key:?} at {ts} failed: {error}"),

@@ -106,6 +106,12 @@ impl Workloads {
                 }
             }));
         }
+        let (reader, work, running) = (client.clone(), self.clone(), goes_on.clone());
+        tasks.push(spawner.spawn(async move {
+            while running() {
+                work.bank.audit_replicas(&reader).await;
+            }
+        }));
         let (writer, running) = (client.clone(), goes_on.clone());
         tasks.push(spawner.spawn(async move {
             while running() {

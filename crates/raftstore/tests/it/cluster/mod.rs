@@ -169,6 +169,17 @@ impl Cluster {
         assert_eq!(self.leader(1), Some(store_id));
     }
 
+    /// Compacts the logs of the regions that a store leads, on all running stores.
+    pub(crate) fn compact(&mut self, store_id: u64) {
+        let now = self.now();
+        self.store(store_id).propose_compactions(now);
+        self.run(store_id);
+        self.settle();
+        for store in self.nodes.values_mut().filter_map(|it| it.store.as_mut()) {
+            store.remove_compacted().unwrap();
+        }
+    }
+
     /// Returns the value of a key in a store's engine.
     pub(crate) fn value(&self, store_id: u64, key: &str) -> Option<String> {
         let key = keys::data_key(key.as_bytes());
@@ -390,16 +401,22 @@ impl Cluster {
 
     /// Delivers all packets in order until the cluster is idle.
     pub(crate) fn settle(&mut self) {
-        for _ in 0..100_000 {
-            if self.apply_all() || self.finish_work() {
-                continue;
-            }
-            let Some(packet) = self.wire.pop_front() else {
-                return;
-            };
-            self.deliver(packet);
+        let is_idle = (0..100_000).any(|_| !self.step());
+        assert!(
+            is_idle,
+            "the cluster does not become idle: {:#?}",
+            self.last_lines()
+        );
+    }
+
+    /// Finishes one piece of a store's work, or else delivers one packet. Returns `false` if the
+    /// cluster is idle.
+    pub(crate) fn step(&mut self) -> bool {
+        if self.apply_all() || self.finish_work() {
+            return true;
         }
-        panic!("the cluster does not become idle: {:#?}", self.last_lines());
+        let packet = self.wire.pop_front();
+        packet.map(|packet| self.deliver(packet)).is_some()
     }
 
     /// Advances the clock and ticks `stores`, `ticks` times.

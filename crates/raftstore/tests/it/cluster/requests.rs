@@ -3,11 +3,15 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, KvEngine, Peekable};
+use kvproto::eraftpb::ConfChangeType;
+use kvproto::kvrpcpb::KeyRange;
 use kvproto::raft_cmdpb::{
     AdminCmdType, AdminRequest, ChangePeerRequest, CmdType, Request, SplitRequest,
 };
 use parking_lot::Mutex;
-use raftstore::{AdminCommand, ReadCommand, Rejection, Reply, RequestContext, WriteCommand};
+use raftstore::{
+    AdminCommand, FollowerRead, ReadCommand, Rejection, Reply, RequestContext, WriteCommand,
+};
 
 use super::replies::Waiting;
 use super::{Cluster, Outcome, show};
@@ -69,7 +73,7 @@ impl Cluster {
         outcome
     }
 
-    pub(crate) fn get(&mut self, store_id: u64, region_id: u64, key: &str) -> Found {
+    fn read_command(&self, store_id: u64, region_id: u64, key: &str) -> (ReadCommand, Found) {
         let found = Found::default();
         let (slot, transcript, name) = (found.clone(), self.transcript.clone(), key.to_owned());
         let engine = self.nodes[&store_id].engine.clone();
@@ -85,10 +89,54 @@ impl Cluster {
                 *slot.lock() = Some(value);
             }),
         };
+        (read, found)
+    }
+
+    pub(crate) fn get(&mut self, store_id: u64, region_id: u64, key: &str) -> Found {
+        let (read, found) = self.read_command(store_id, region_id, key);
         let now = self.now();
         self.store(store_id).read(region_id, read, now);
         self.run(store_id);
         found
+    }
+
+    /// Submits a follower read without running the store, so that further reads can join its
+    /// request. The result goes to the transcript.
+    pub(crate) fn follower_get(&mut self, store_id: u64, region_id: u64, key: &str, start_ts: u64) {
+        let (mut read, _) = self.read_command(store_id, region_id, key);
+        read.start_ts = start_ts;
+        let mut range = KeyRange::default();
+        range.set_start_key(key.into());
+        range.set_end_key(format!("{key}\0").into());
+        let (transcript, line) = (self.transcript.clone(), format!("get {key}: locked"));
+        let read = FollowerRead {
+            read,
+            ranges: vec![range],
+            locked: Box::new(move |_| transcript.lock().push(line)),
+        };
+        let now = self.now();
+        self.store(store_id).follower_read(region_id, read, now);
+    }
+
+    /// Starts a merge, with the target's state on the same store.
+    pub(crate) fn merge(&mut self, store_id: u64, source: u64, target: u64) -> Arc<Mutex<Outcome>> {
+        let mut request = AdminRequest::default();
+        request.set_cmd_type(AdminCmdType::PrepareMerge);
+        let target = self.store(store_id).peer(target).unwrap().region().clone();
+        request.mut_prepare_merge().set_target(target);
+        let (reply, outcome) = self.waiting("PrepareMerge".to_owned());
+        let command = AdminCommand {
+            envelope: self.request_context(store_id, source),
+            request,
+            reply,
+        };
+        let now = self.now();
+        let store = self.store(store_id);
+        store
+            .prepare_merge(source, (command, Box::new(Vec::new)), now)
+            .unwrap();
+        self.run(store_id);
+        outcome
     }
 
     pub(crate) fn administer(
@@ -152,4 +200,11 @@ pub(crate) fn conf_change(mut changes: Vec<ChangePeerRequest>) -> AdminRequest {
         request.mut_change_peer_v2().set_changes(changes.into());
     }
     request
+}
+
+pub(crate) fn remove_peer(peer_id: u64, store_id: u64) -> AdminRequest {
+    let mut change = ChangePeerRequest::default();
+    change.set_change_type(ConfChangeType::RemoveNode);
+    change.set_peer(super::peer(peer_id, store_id));
+    conf_change(vec![change])
 }

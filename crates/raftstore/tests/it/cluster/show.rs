@@ -69,6 +69,8 @@ pub(super) fn packet(packet: &Packet) -> String {
     let region_id = wrapped.get_region_id();
     let what = if wrapped.get_is_tombstone() {
         "tombstone".to_owned()
+    } else if wrapped.has_extra_msg() {
+        format!("{:?}", wrapped.get_extra_msg().get_field_type())
     } else {
         message(wrapped.get_message())
     };
@@ -136,7 +138,7 @@ pub(super) fn request(request: &Request) -> String {
     }
 }
 
-pub(super) fn outcome(outcome: &Outcome) -> String {
+pub(crate) fn outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Waiting => "waits".to_owned(),
         Outcome::Done(Done::Written) => "done".to_owned(),

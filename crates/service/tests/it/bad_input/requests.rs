@@ -17,7 +17,7 @@ macro_rules! request {
 }
 
 /// The number of RPCs without a request context, because they cover many regions.
-const WITHOUT_CONTEXT: usize = 1;
+const WITHOUT_CONTEXT: usize = 2;
 
 /// Returns a valid request with `context` for each live RPC that has a request context.
 pub(crate) fn requests(context: &Context) -> Vec<(&'static str, Vec<u8>)> {

@@ -142,6 +142,30 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
     ),
 ];
 
+/// The same for region merges and replica reads.
+const REGION_MUTANTS: [(&str, &str); 5] = [
+    (
+        "raftkv_locks_left_at_merge",
+        "a merge drops the in-memory locks of its source",
+    ),
+    (
+        "raftkv_safe_ts_ahead_of_apply",
+        "a replica uses a safe timestamp before it has applied its index",
+    ),
+    (
+        "raftstore_follower_read_ignores_locks",
+        "a follower read skips the leader's max_ts and memory locks",
+    ),
+    (
+        "raftstore_follower_read_unapplied",
+        "a follower serves a read before it has applied the read index",
+    ),
+    (
+        "raftstore_read_index_of_another_request",
+        "a follower uses the read index of an earlier request",
+    ),
+];
+
 const OPERATIONS_MUTANTS: [(&str, &str); 4] = [
     (
         "pd_destroyed_store_returns",
@@ -184,6 +208,7 @@ const RECOVERY_MUTANTS: [(&str, &str); 4] = [
 pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'static str)> {
     let lists = [
         (Scenario::Faults, &FAULT_MUTANTS[..]),
+        (Scenario::Faults, &REGION_MUTANTS),
         (Scenario::Operations, &OPERATIONS_MUTANTS),
         (Scenario::UnsafeRecovery, &RECOVERY_MUTANTS),
     ];

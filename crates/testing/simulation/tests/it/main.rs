@@ -17,7 +17,10 @@ const SEEDS: u64 = 500;
 const TWICE: u64 = 12;
 
 /// Events that the seeds must reach: a fault that is never injected tests nothing.
-const REACHED: [&str; 47] = [
+const REACHED: [&str; 50] = [
+    "follower read served",
+    "replica merged",
+    "stale read compared",
     "Raft stream failed",
     "leader crashed on long links",
     "link partitioned for Raft only",

@@ -1,0 +1,79 @@
+//! The hand-over of a merge's source to its target, which may run on different threads.
+//!
+//! The source's shard offers a frozen source. Then either the target's apply takes it, or its shard
+//! withdraws it in order to destroy it, but never both.
+
+use std::sync::Arc;
+
+use kvproto::metapb::Region;
+
+use super::{KeyRange, StoreMeta};
+
+/// Runs before a store writes the state of a merge, which versions without merges would misread. An
+/// error stops the store like a failed write.
+pub type MergeHook = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+pub(super) struct Source {
+    /// The index of the source's `PrepareMerge`.
+    commit: u64,
+    is_taken: bool,
+}
+
+impl StoreMeta {
+    /// Installs the merge hook. Returns `false` if the store has one already.
+    pub fn set_merge_hook(&self, hook: MergeHook) -> bool {
+        self.merge_hook.set(hook).is_ok()
+    }
+
+    pub(crate) fn run_merge_hook(&self) -> engine_traits::Result<()> {
+        let ran = self.merge_hook.get().map_or(Ok(()), |hook| hook());
+        ran.map_err(engine_traits::Error::Io)
+    }
+
+    /// Offers a source that has applied its `PrepareMerge` at index `commit` and is frozen.
+    pub(crate) fn offer_merge_source(&self, region_id: u64, commit: u64) {
+        let sources = &mut self.regions.lock().merge_sources;
+        let is_taken = false;
+        sources
+            .entry(region_id)
+            .or_insert(Source { commit, is_taken });
+    }
+
+    /// Returns whether the source is ready for the merge that it prepared at index `commit`. From
+    /// then on its data belongs to the target.
+    pub(crate) fn take_merge_source(&self, region_id: u64, commit: u64) -> bool {
+        let sources = &mut self.regions.lock().merge_sources;
+        let source = sources.get_mut(&region_id).filter(|it| it.commit == commit);
+        source.map(|it| it.is_taken = true).is_some()
+    }
+
+    /// Withdraws the offer, if there is one. Returns `false` if the target has taken the source.
+    pub(crate) fn withdraw_merge_source(&self, region_id: u64) -> bool {
+        let sources = &mut self.regions.lock().merge_sources;
+        let is_taken = sources.get(&region_id).is_some_and(|it| it.is_taken);
+        if !is_taken {
+            sources.remove(&region_id);
+        }
+        !is_taken
+    }
+
+    /// Forgets a source whose target has finished with it.
+    pub(crate) fn forget_merge_source(&self, region_id: u64) {
+        self.regions.lock().merge_sources.remove(&region_id);
+    }
+
+    /// Moves the claim of a source to its target, which is given with its new range.
+    pub(crate) fn merge_claims(&self, source_id: u64, target: &Region) {
+        let ranges = &mut self.regions.lock().ranges;
+        let claimed = ranges.get(target.get_id()).into_iter();
+        let range = claimed.fold(KeyRange::of(target), KeyRange::hull);
+        ranges.set(source_id, None);
+        ranges.set(target.get_id(), Some(range));
+    }
+
+    /// Returns the other regions that have claimed a part of `range`.
+    pub(crate) fn overlapping(&self, region_id: u64, range: &KeyRange) -> Vec<u64> {
+        let regions = self.regions.lock();
+        regions.ranges.all_overlapping(region_id, range).collect()
+    }
+}

@@ -1,0 +1,59 @@
+//! The loop that advances the store's resolved timestamps, and reports its safe timestamp to PD.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::select;
+use pd_client::PdClient;
+use runtime::{Runtime, Shutdown};
+
+use crate::config::ResolvedTsConfig;
+use crate::metrics;
+use crate::node_engine::NodeEngine;
+
+/// Timeout of each call to PD.
+const PD_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct ResolvedTs<N> {
+    pub(crate) store_id: u64,
+    pub(crate) regions: N,
+    pub(crate) pd: Arc<dyn PdClient>,
+    pub(crate) runtime: Runtime,
+}
+
+impl<N: NodeEngine> ResolvedTs<N> {
+    /// Runs rounds until `stop`, on a thread of their own: they may read from disk.
+    pub(crate) fn start(self, config: &ResolvedTsConfig, stop: Shutdown) {
+        if !config.enable || self.regions.store_meta().is_none() {
+            return;
+        }
+        let (interval, spawner) = (config.advance_ts_interval.0, self.runtime.spawner.clone());
+        drop(spawner.spawn_dedicated("resolved-ts", async move {
+            let rounds = async {
+                loop {
+                    let next = self.runtime.timer.sleep(interval);
+                    self.round().await;
+                    next.await;
+                }
+            };
+            select(stop.wait(), pin!(rounds)).await;
+        }));
+    }
+
+    /// The heartbeats log it if PD is unavailable.
+    async fn round(&self) {
+        let timer = &self.runtime.timer;
+        let Ok(Ok(now)) = timer.timeout(PD_TIMEOUT, self.pd.get_tso(1)).await else {
+            return;
+        };
+        self.regions.advance_resolved_ts(now);
+        let safe_ts = self.regions.safe_ts(b"", b"");
+        if !safe_ts.is_zero() {
+            let gap = now.physical().saturating_sub(safe_ts.physical());
+            metrics::SAFE_TS_GAP.set(i64::try_from(gap).unwrap_or(i64::MAX));
+            let report = self.pd.report_min_resolved_ts(self.store_id, safe_ts);
+            drop(timer.timeout(PD_TIMEOUT, report).await);
+        }
+    }
+}
