@@ -3,7 +3,10 @@ module tikv-server/go-client
 
 go 1.25.12
 
-require github.com/tikv/client-go/v2 v2.0.8-0.20260803075849-c3b50791b9fb
+require (
+	github.com/pingcap/kvproto v0.0.0-20260608025309-50b863799195
+	github.com/tikv/client-go/v2 v2.0.8-0.20260803075849-c3b50791b9fb
+)
 
 require (
 	github.com/beorn7/perks v1.0.1 // indirect
@@ -23,7 +26,6 @@ require (
 	github.com/opentracing/opentracing-go v1.2.0 // indirect
 	github.com/pingcap/errors v0.11.5-0.20241219054535-6b8c588c3122 // indirect
 	github.com/pingcap/failpoint v0.0.0-20240528011301-b51a646c7c86 // indirect
-	github.com/pingcap/kvproto v0.0.0-20260608025309-50b863799195 // indirect
 	github.com/pingcap/log v1.1.1-0.20221110025148-ca232912c9f3 // indirect
 	github.com/pkg/errors v0.9.1 // indirect
 	github.com/prometheus/client_golang v1.20.5 // indirect

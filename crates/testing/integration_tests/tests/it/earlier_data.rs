@@ -50,12 +50,14 @@ const FORMATS: [Format; 3] = [
 ];
 
 /// The archives of standalone servers in `testdata`. Each is named after one of [`FORMATS`].
-const STANDALONE_ARCHIVES: [&str; 5] = [
+const STANDALONE_ARCHIVES: [&str; 7] = [
     "data-format-1/v1.tar.gz",
     "data-format-1/v1ttl.tar.gz",
     "data-format-1/v2.tar.gz",
     "data-format-2/v1.tar.gz",
     "data-format-2/v2.tar.gz",
+    "data-format-3/v1.tar.gz",
+    "data-format-3/v2.tar.gz",
 ];
 const CLUSTER_ARCHIVE: &str = "data-format-2/cluster.tar.gz";
 

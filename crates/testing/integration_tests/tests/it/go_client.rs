@@ -21,6 +21,24 @@ async fn the_go_client_is_served() {
 }
 
 #[tokio::test]
+async fn the_go_client_reads_from_followers_and_through_other_stores() {
+    if go::skips("the replica reads of the Go client").await {
+        return;
+    }
+    let cluster = Cluster::start().await.unwrap();
+    let status = cluster
+        .servers
+        .iter()
+        .map(|it| it.status_address().to_string());
+    let status = status.collect::<Vec<_>>().join(",");
+    let variables = [
+        ("PD_ADDR", &*cluster.pd_endpoints()[0]),
+        ("STATUS_ADDRS", &status),
+    ];
+    println!("{}", go::test("./replicas", &variables).await.unwrap());
+}
+
+#[tokio::test]
 async fn the_go_client_works_through_failures() {
     if go::skips("the Go client in a cluster").await {
         return;

@@ -7,7 +7,7 @@ use integration_tests::{PdServer, TikvServer};
 use tikv_client::{Key, Value};
 
 use crate::clients;
-use crate::replicas::{until, voters};
+use crate::replicas::{FIRST_REGIONS, until, voters};
 
 const SMALL_REGIONS: &str = "[coprocessor]\nregion-max-keys = 10\nregion-split-keys = 7\n\
     batch-split-limit = 100\n[raftstore]\nregion-split-check-diff = \"1B\"\n\
@@ -30,6 +30,13 @@ async fn the_client_works_on_forty_regions_of_three_stores() {
         let builder = TikvServer::builder().config(SMALL_REGIONS);
         servers.push(builder.pd_endpoints(&endpoint).start().await.unwrap());
     }
+    let first = ("three replicas", FIRST_REGIONS);
+    until(&endpoint, first, |region, _| voters(region) == STORES).await;
+    // Raw keys do not count towards the limit, so transactional keys make the regions.
+    let client = clients::transactional(&servers[1]).await;
+    let marks: Vec<String> = (0..KEYS).map(key).collect();
+    let marks: Vec<_> = marks.iter().map(|key| (key.as_str(), "mark")).collect();
+    clients::write(&client, &marks).await;
     let raw = clients::raw(&servers[0]).await;
     let mut wanted: BTreeMap<String, String> = BTreeMap::new();
     for number in 0..KEYS {
@@ -71,7 +78,6 @@ async fn the_client_works_on_forty_regions_of_three_stores() {
     let some = raw.scan(key(95)..=key(131), 50).await.unwrap();
     assert_eq!(some.len(), 7);
 
-    let client = clients::transactional(&servers[1]).await;
     let mut transaction = client.begin_optimistic().await.unwrap();
     for number in 0..KEYS {
         transaction

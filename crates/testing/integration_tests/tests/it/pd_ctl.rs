@@ -19,14 +19,18 @@ const REPLICATED: &str = "v1/regions/replicated?startKey=&endKey=";
 const REGIONS: u64 = 5 + 7;
 
 /// A client of PD's HTTP API.
-struct Admin {
+pub(crate) struct Admin {
     pd: SocketAddr,
     pd_ctl: Option<OsString>,
 }
 
 impl Admin {
+    pub(crate) fn http_only(pd: SocketAddr) -> Admin {
+        Admin { pd, pd_ctl: None }
+    }
+
     /// Sends `METHOD path [body]` as `pd-ctl` would. Returns the body, or `[status] body`.
-    async fn http(&self, line: &str) -> Result<String, String> {
+    pub(crate) async fn http(&self, line: &str) -> Result<String, String> {
         let mut words = line.splitn(3, ' ');
         let (method, path) = (words.next().unwrap(), words.next().unwrap());
         let (path, body) = (format!("/pd/api/{path}"), words.next().unwrap_or_default());
@@ -67,14 +71,19 @@ impl Admin {
     }
 
     /// Sends a request for which `pd-ctl` has no command.
-    async fn send(&self, line: &str) -> Value {
+    pub(crate) async fn send(&self, line: &str) -> Value {
         let body = self.http(line).await;
         let body = body.unwrap_or_else(|error| panic!("{line}: {error}"));
         body.parse().unwrap()
     }
 
     /// Polls `path` until the response satisfies the condition, and returns it.
-    async fn until(&self, what: &str, path: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn until(
+        &self,
+        what: &str,
+        path: &str,
+        is_so: impl Fn(&Value) -> bool,
+    ) -> Value {
         let deadline = Instant::now() + TIMEOUT;
         let mut ticks = interval(Duration::from_millis(50));
         loop {
@@ -100,7 +109,7 @@ impl Admin {
         store.unwrap()["id"].as_u64().unwrap()
     }
 
-    async fn set(&self, name: &str, value: &str) {
+    pub(crate) async fn set(&self, name: &str, value: &str) {
         let line = format!("POST v1/config {}", json!({ name: value }));
         self.run(&format!("config set {name} {value}"), &line).await;
     }
@@ -215,8 +224,8 @@ async fn labels(admin: &Admin, store: u64) {
 }
 
 async fn settings(admin: &Admin) {
-    let command = "config set max-merge-region-size 0";
-    let line = r#"POST v1/config {"max-merge-region-size":0}"#;
+    let command = "config set hot-region-schedule-limit 8";
+    let line = r#"POST v1/config {"hot-region-schedule-limit":8}"#;
     admin.rejects(command, line, "no effect").await;
     let command = "config placement-rules show";
     admin.rejects(command, "GET v1/config/rules", "[412]").await;

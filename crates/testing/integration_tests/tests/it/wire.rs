@@ -272,7 +272,7 @@ rpcs! {
 pub(crate) const LIVE_STREAMS: &[&str] = &["Raft", "BatchRaft", "Snapshot", "BatchCommands"];
 
 /// The implemented unary RPCs that have no request context.
-pub(crate) const LIVE_WITHOUT_CONTEXT: &[&str] = &["CheckLeader"];
+pub(crate) const LIVE_WITHOUT_CONTEXT: &[&str] = &["CheckLeader", "GetStoreSafeTS"];
 
 /// A mutation that writes a value.
 pub(crate) fn put(key: &[u8], value: &[u8]) -> Mutation {

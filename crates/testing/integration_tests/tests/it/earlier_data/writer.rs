@@ -21,6 +21,7 @@ use super::{
     stores,
 };
 use crate::clients;
+use crate::merges::{has_format, split_and_merge};
 use crate::wire::{self, Wire};
 
 /// A TTL in seconds that will not expire while this test exists.
@@ -234,13 +235,15 @@ impl Writer {
     }
 }
 
-/// Writes a directory, with a restart half-way and a kill at the end.
+/// Writes a directory, with a region merge first, a restart half-way and a kill at the end.
 async fn written(format: &Format) -> (TempDir, Manifest) {
     let builder = TikvServer::builder()
         .one_region()
         .config(format.config)
         .config(NOTHING_IS_COLLECTED);
     let mut server = builder.start().await.unwrap();
+    split_and_merge(&server).await;
+    assert!(has_format(&server, 3));
     let mut writer = Writer::connect(&server, format).await;
     writer.all(format, "1").await;
     let mut reads = writer.reads;
