@@ -20,6 +20,9 @@ pub(crate) struct Campaign {
     /// Inject faults into one server at a time instead of two, so that a quorum stays available.
     #[arg(long)]
     keep_majority: bool,
+    /// Split and merge regions all the time, beside the faults.
+    #[arg(long, conflicts_with_all = ["power_losses", "operator"])]
+    merges: bool,
     /// Inject only power losses, this many, into clusters that grow from one server to three.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["minutes", "keep_majority"])]
     power_losses: Option<u64>,
@@ -46,6 +49,7 @@ pub(crate) fn chaos(machine: &Machine, campaign: &Campaign) -> anyhow::Result<()
         None => command.args(["--minutes", &campaign.minutes.to_string()]),
     };
     command.args(campaign.keep_majority.then_some("--keep-majority"));
+    command.args(campaign.merges.then_some("--merges"));
     command.args(campaign.operator.then_some("--operator"));
     command.args(campaign.light_load.then_some("--light-load"));
     run(&mut command)

@@ -52,7 +52,7 @@ pub(crate) struct Server {
     arguments: Vec<String>,
     log: PathBuf,
     /// The client address that the embedded PD member listens on.
-    pd: SocketAddr,
+    pub(crate) pd: SocketAddr,
     /// The advertised address of the proxy in front of `pd`.
     pub(crate) pd_proxy: SocketAddr,
 }

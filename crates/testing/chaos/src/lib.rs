@@ -26,6 +26,7 @@ mod ledger;
 mod links;
 mod lists;
 mod logical_clock;
+mod merges;
 mod operator;
 mod page_cache;
 mod power_losses;
@@ -223,7 +224,16 @@ impl Run<'_> {
 /// Fails on any violation: inconsistent responses, a lost acknowledged write, an unexpected server
 /// exit, or a cluster that does not recover. The servers' data and logs are then kept.
 pub async fn run(plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Result<Report> {
-    in_temporary_directory(log, async |home| run_in(home, plan, log).await).await
+    in_temporary_directory(log, async |home| run_in(home, plan, false, log).await).await
+}
+
+/// Like [`run`], while regions split and merge all the time.
+///
+/// # Errors
+///
+/// Fails like [`run`], or if no region was merged.
+pub async fn run_with_merges(plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Result<Report> {
+    in_temporary_directory(log, async |home| run_in(home, plan, true, log).await).await
 }
 
 /// Calls `run` with a new directory, which is removed unless `run` fails.
@@ -241,7 +251,12 @@ async fn in_temporary_directory<T>(
     result
 }
 
-async fn run_in(home: &TempDir, plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Result<Report> {
+async fn run_in(
+    home: &TempDir,
+    plan: &Plan,
+    has_merges: bool,
+    log: &dyn Fn(&str),
+) -> anyhow::Result<Report> {
     let mut rng = StdRng::seed_from_u64(plan.seed);
     let cluster = Cluster::start(home.path()).await?;
     cluster.split_at(&SPLIT_KEYS)?;
@@ -258,12 +273,23 @@ async fn run_in(home: &TempDir, plan: &Plan, log: &dyn Fn(&str)) -> anyhow::Resu
     if run.cluster.servers.iter().any(|it| it.disk.is_none()) {
         run.log("this user may not mount file systems: disk faults are skipped");
     }
+    let splits = has_merges.then(|| merges::keep_splitting(&run.cluster, plan.seed));
+    if has_merges {
+        merges::set_delay(&run.cluster, "2s").await?;
+    }
     for number in 0.. {
         let has_seen_all = run.faults.all_have_happened(&run.cluster);
         if run.began.elapsed() >= plan.length && has_seen_all {
             break;
         }
         run.round(number).await?;
+    }
+    drop(splits);
+    if has_merges {
+        merges::set_delay(&run.cluster, "24h").await?;
+        let count = merges::count(&mut run.cluster);
+        ensure!(count > 0, "no region was merged");
+        run.log(&format!("{count} regions were merged"));
     }
     run.cluster.check_consistency().await?;
     run.log("the consistency check found all replicas equal");

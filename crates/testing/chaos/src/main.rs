@@ -4,7 +4,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use chaos::{Load, OperatorPlan, Plan, PowerLossPlan, run, run_operator, run_power_losses};
+use chaos::{
+    Load, OperatorPlan, Plan, PowerLossPlan, run, run_operator, run_power_losses, run_with_merges,
+};
 use clap::Parser;
 
 /// Start three servers and inject faults into them under client load.
@@ -20,6 +22,9 @@ struct Arguments {
     /// quorum.
     #[arg(long)]
     keep_majority: bool,
+    /// Split and merge regions all the time, beside the faults.
+    #[arg(long, conflicts_with_all = ["power_losses", "operator"])]
+    merges: bool,
     /// Inject only power losses, this many, into clusters that grow from one server to three.
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["minutes", "keep_majority"])]
     power_losses: Option<u64>,
@@ -37,6 +42,7 @@ fn main() -> anyhow::Result<ExitCode> {
         seed,
         minutes,
         keep_majority,
+        merges,
         power_losses,
         operator,
         light_load,
@@ -61,6 +67,7 @@ fn main() -> anyhow::Result<ExitCode> {
                 .await?
                 .to_string(),
             None if operator => run_operator(&operator_plan, &log).await?.to_string(),
+            None if merges => run_with_merges(&plan, &log).await?.to_string(),
             None => run(&plan, &log).await?.to_string(),
         })
     };

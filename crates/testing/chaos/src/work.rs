@@ -32,6 +32,8 @@ const CLEAN_EVERY: Duration = Duration::from_secs(3);
 const FAILURES_MAX: u32 = 5;
 /// Maximum number of lock resolution passes before leftover locks count as a failure.
 const CLEAN_ATTEMPTS: usize = 20;
+/// The final check is attempted this often if its requests fail.
+const CHECK_ATTEMPTS: usize = 5;
 /// Pause between two operations: the checkers' cost is quadratic in the number of transactions.
 const PAUSE_MS: std::ops::Range<u64> = 10..60;
 
@@ -343,6 +345,17 @@ impl Workload {
         if let Some(violation) = self.violation() {
             return Ok(Some(violation));
         }
+        // The client does not retry every region error, and regions may still split and merge.
+        for _ in 1..CHECK_ATTEMPTS {
+            if let Ok(violation) = self.check_final_state().await {
+                return Ok(violation);
+            }
+        }
+        self.check_final_state().await
+    }
+
+    /// Returns a violation, or fails if a request does.
+    async fn check_final_state(&self) -> anyhow::Result<Option<String>> {
         let clients = self.connect().await?;
         let client = &clients.transactional;
         // All clients have finished, so every remaining lock belongs to a dead transaction.
