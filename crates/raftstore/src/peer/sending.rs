@@ -21,6 +21,8 @@ pub(super) struct Outbox {
     messages: Vec<RaftMessage>,
     /// The followers from which the commit index was withheld.
     withheld_from: Vec<metapb::Peer>,
+    /// The applied index that they were sent instead.
+    withheld_at: u64,
 }
 
 impl Outbox {
@@ -98,7 +100,9 @@ impl<L: RaftLog> Peer<L> {
     /// Moves the messages of this round to `output`.
     pub(super) fn flush_outbox(&mut self, output: &mut Output) {
         let (is_changing, applied) = (self.has_unapplied_change(), self.apply.applied().index);
-        if !is_changing && !self.outbox.withheld_from.is_empty() {
+        // A broadcast at the same applied index would only be withheld again.
+        let has_news = applied > self.outbox.withheld_at || !self.is_leader();
+        if !is_changing && has_news && !self.outbox.withheld_from.is_empty() {
             self.send_withheld_commit(output);
         }
         for mut message in std::mem::take(&mut self.outbox.messages) {
@@ -116,6 +120,7 @@ impl<L: RaftLog> Peer<L> {
                     if is_urgent && !self.outbox.withheld_from.contains(message.get_to_peer()) {
                         let to = message.get_to_peer().clone();
                         self.outbox.withheld_from.push(to);
+                        self.outbox.withheld_at = applied;
                     }
                 }
                 _ => {}
