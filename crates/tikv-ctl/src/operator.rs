@@ -89,12 +89,14 @@ pub(crate) async fn run_operator(
             return Ok(Output::done(&format!("{how} already")));
         }
         let is_busy = pd_api.operator_state(region_id)? == OperatorState::Running;
-        match pd_api.create_operator(&change.operator(region_id)) {
-            Ok(()) => break region,
-            Err(error) if !is_busy || !poller.wait_for(&error.to_string()).await => {
-                return Err(error);
-            }
-            Err(_) => {}
+        let Err(error) = pd_api.create_operator(&change.operator(region_id)) else {
+            break region;
+        };
+        // PD may have started an operator of its own since the check.
+        let reason = error.to_string();
+        let may_pass = is_busy || reason.contains("has another operator");
+        if !may_pass || !poller.wait_for(&reason).await {
+            return Err(error);
         }
     };
     if limit.is_zero() {
