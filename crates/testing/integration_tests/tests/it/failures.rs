@@ -47,7 +47,23 @@ impl Cluster {
         let replicated = ("three replicas", FIRST_REGIONS);
         let first = cluster.pd_addrs()[0].clone();
         until(&first, replicated, |region, _| voters(region) == 3).await;
+        // A PD member that responds may still be a learner.
+        cluster.wait_for_status(0).await;
         cluster
+    }
+
+    /// Waits until `status` exits with `code`.
+    async fn wait_for_status(&self, code: i32) {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut ticks = interval(Duration::from_millis(100));
+        loop {
+            let output = self.ctl("status");
+            if output.status.code() == Some(code) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "not {code}: {}", text(&output));
+            ticks.tick().await;
+        }
     }
 
     fn start_another(&mut self) {
@@ -163,10 +179,7 @@ async fn documented_restart_commands_work() {
 
 /// Checks that the commands for an unreachable server work and name it.
 async fn assert_missed(cluster: &Cluster, server: usize) {
-    eventually("a verdict", || {
-        cluster.ctl("status").status.code() == Some(4)
-    })
-    .await;
+    cluster.wait_for_status(4).await;
     for command in commands("A server is unreachable") {
         let output = cluster.ctl(command);
         let reported = text(&output);
@@ -190,10 +203,7 @@ async fn documented_commands_name_a_server_that_hangs() {
 async fn data_commands_work_while_any_one_server_hangs() {
     let mut cluster = Cluster::of_three().await;
     for server in 0..3 {
-        eventually("three PD members respond", || {
-            !text(&cluster.ctl("members")).contains("unreachable")
-        })
-        .await;
+        cluster.wait_for_status(0).await;
         cluster.servers[server].process.pause().unwrap();
         let is_written = || cluster.ctl("--timeout 3s raw put k v").status.success();
         eventually("a write", is_written).await;
