@@ -11,7 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::build;
-use crate::cluster::{Region, Role, Store, StoreState};
+use crate::cluster::{Region, Role, Store};
+use crate::hot::{self, Work};
 use crate::limits::Direction;
 use crate::location;
 use crate::operator::{Operator, Reason};
@@ -66,7 +67,7 @@ impl<'a, 'b> Movable<'a, 'b> {
                 Among::Peers => &store.peers,
             };
             let regions = planner.sample(ids, TRIES);
-            let is_free = |it: &&Region| !(self.is_busy)(it.id) && planner.view.is_sound(it);
+            let is_free = |it: &&Region| !(self.is_busy)(it.id) && planner.is_movable(it);
             regions.filter(is_free).collect()
         });
         let mut sample = sample.iter().copied();
@@ -76,7 +77,7 @@ impl<'a, 'b> Movable<'a, 'b> {
 
 /// Returns the next balance-leader operator.
 pub(crate) fn leader<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -> Option<Operator> {
-    let mut stores = serving(planner);
+    let mut stores = planner.serving();
     stores.retain(|store| store.may_lead);
     let leaders: i64 = stores
         .iter()
@@ -95,6 +96,8 @@ pub(crate) fn leader<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -
         let votes_there = |region: &Region| {
             let peer = region.on_store(to.id);
             peer.is_some_and(|peer| peer.role == Role::Voter)
+                && planner.rules_allow_leader(region, to.id)
+                && hot::allows(planner, region, Work::Leading, [from.id, to.id])
         };
         let Some(region) = movable.some(planner, (from.id, Among::Leaders), votes_there) else {
             continue;
@@ -110,7 +113,7 @@ pub(crate) fn leader<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -
 /// Returns the next balance-region operator.
 pub(crate) fn region<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -> Option<Operator> {
     let view = planner.view;
-    let stores = serving(planner);
+    let stores = planner.serving();
     let tolerance = tolerance(planner, &stores);
     let score = |store: &Store, more| planner.loads.region_score(store, more);
     for (from, to) in pairs(&stores, &score) {
@@ -120,18 +123,20 @@ pub(crate) fn region<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -
         let can_move = |region: &Region| {
             let size = i64::try_from(region.weight_mib()).unwrap_or(i64::MAX);
             let margin = tolerance.max(size);
-            let (now, then) = exchange(region, from.id, to.id);
+            // The load of a hot leader would go to whichever voter takes over.
+            let is_hot_leader = planner.index.hot.loads.contains_key(&region.id)
+                && region.leading().is_some_and(|it| it.store_id == from.id);
             let can_remove =
                 planner
                     .limits
                     .allows(from, Direction::Remove, region.weight_mib(), view.now);
             can_remove
-                && region.peers.len() >= planner.possible
+                && !is_hot_leader
                 && score(from, -margin) >= score(to, margin)
-                && location::could_hold(view, region, &then[..then.len() - 1], to)
+                && region.on_store(to.id).is_none()
                 && location::takes_now(planner, region, to)
-                && location::can_be_led(&then[..then.len() - 1], to)
-                && location::isolation(view, &then) >= location::isolation(view, &now)
+                && planner.can_replace(region, from.id, to)
+                && hot::allows(planner, region, Work::Applying, [from.id, to.id])
         };
         let follows = |region: &Region| {
             let leader = region.leading();
@@ -143,30 +148,12 @@ pub(crate) fn region<'a>(planner: &Planner<'a>, movable: &mut Movable<'a, '_>) -
         let Some(region) = follower.or_else(|| movable.some(planner, peers, can_move)) else {
             continue;
         };
-        let (_, then) = exchange(region, from.id, to.id);
-        let goal: BTreeSet<u64> = then.into_iter().collect();
+        let goal = build::moved(region, from.id, to.id);
         movable.taken.insert(region.id);
-        let steps = build::steps(planner, region, &goal)?;
+        let steps = build::steps_to(planner, region, &goal)?;
         return Some(Operator::new(region, Reason::BalanceRegion, steps));
     }
     None
-}
-
-/// Returns the region's stores before and after replacing `from` with `to`, which comes last.
-fn exchange(region: &Region, from: u64, to: u64) -> (Vec<u64>, Vec<u64>) {
-    let now: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
-    let stay = now.iter().copied().filter(|store| *store != from);
-    let then = stay.chain([to]).collect();
-    (now, then)
-}
-
-/// Returns the stores that are up, connected, not busy and not reserved.
-fn serving<'a>(planner: &Planner<'a>) -> Vec<&'a Store> {
-    let stores = planner.view.stores.values();
-    let serves = |store: &&Store| {
-        store.state == StoreState::Up && store.is_connected() && !store.busy && !store.is_reserved()
-    };
-    stores.filter(serves).collect()
 }
 
 /// Returns all pairs of a source and a target with a lower score, highest source and lowest target

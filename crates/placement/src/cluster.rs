@@ -194,11 +194,9 @@ impl Store {
     }
 
     /// Returns whether the store's labels reserve it for something other than ordinary data. Only
-    /// placement rules that name such labels can use the store, and placement rules are not
-    /// supported.
+    /// placement rules that name such labels can use the store.
     pub fn is_reserved(&self) -> bool {
-        let mut keys = self.labels.keys();
-        keys.any(|key| key == "engine" || key == "exclusive" || key.starts_with('$'))
+        self.labels.keys().any(|key| is_exclusive(key))
     }
 
     pub(crate) fn is_low_on_space(&self, settings: &Settings) -> bool {
@@ -208,6 +206,11 @@ impl Store {
         }
         (self.available as f64) < self.capacity as f64 * (1.0 - settings.low_space_ratio)
     }
+}
+
+/// Returns whether a label with this key reserves its store.
+pub(crate) fn is_exclusive(key: &str) -> bool {
+    key == "engine" || key == "exclusive" || key.starts_with('$')
 }
 
 /// The scheduling settings.
@@ -318,14 +321,9 @@ impl ClusterView {
             && store.is_some_and(|it| it.damaged.contains(&region.id))
     }
 
-    /// Returns whether the region has a leader and every peer is a live voter on a store that
-    /// stays.
-    pub(crate) fn is_sound(&self, region: &Region) -> bool {
-        let sound = |peer: &Peer| {
-            peer.role == Role::Voter
-                && self.is_alive(region, peer)
-                && !self.is_leaving(peer.store_id)
-        };
-        region.leading().is_some() && region.peers.iter().all(sound)
+    /// Returns whether the region has a leader, and every peer is live on a store that stays.
+    pub(crate) fn is_live(&self, region: &Region) -> bool {
+        let is_live = |it: &Peer| self.is_alive(region, it) && !self.is_leaving(it.store_id);
+        region.leading().is_some() && region.peers.iter().all(is_live)
     }
 }

@@ -10,9 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{ClusterView, Region, Settings, Store, StoreState};
+use crate::explain::{Explanation, explain};
+use crate::hot::HotRegions;
 use crate::load::Loads;
 use crate::merge::{self, MergeCandidate, MergeSettings};
 use crate::operator::{Operator, Reason};
@@ -20,6 +23,7 @@ use crate::operators::Operators;
 use crate::plan::{self, Planner};
 use crate::ready::{self, Unready};
 use crate::repair::is_settled;
+use crate::rule::{Policy, Rule};
 use crate::scatter::{self, Scattered, Spread};
 
 /// The regions that a plan takes from the sweep, and from the suspects.
@@ -50,6 +54,9 @@ pub(crate) struct RegionIndex {
     /// The number of regions that have sent a heartbeat.
     pub(crate) reported: u64,
     pub(crate) by_store: BTreeMap<u64, StoreRegions>,
+    /// By region id, for the regions that have rules or labels.
+    pub(crate) policies: BTreeMap<u64, Arc<Policy>>,
+    pub(crate) hot: HotRegions,
 }
 
 impl RegionIndex {
@@ -82,7 +89,7 @@ impl RegionIndex {
 }
 
 /// A [`ClusterView`] with indexes. Its methods plan like the functions of this crate, which scan
-/// all regions in each call.
+/// all regions in each call. Only it knows placement rules and hot regions.
 #[derive(Default)]
 pub struct IndexedView {
     view: ClusterView,
@@ -144,10 +151,13 @@ impl IndexedView {
     pub fn set_region(&mut self, region_id: u64, region: Option<Region>) {
         let old = self.view.regions.get(&region_id);
         self.index.replace(region_id, old, region.as_ref());
+        if region.is_none() {
+            self.index.policies.remove(&region_id);
+        }
         self.sweep.1 += usize::from(old.is_none() && self.sweep.1 > 0);
         match region
             .as_ref()
-            .is_some_and(|it| !is_settled(&self.view, it))
+            .is_some_and(|it| !is_settled(&self.view, &self.index, it))
         {
             true => self.suspects.insert(region_id),
             false => self.suspects.remove(&region_id),
@@ -156,6 +166,51 @@ impl IndexedView {
             Some(region) => self.view.regions.insert(region_id, region),
             None => self.view.regions.remove(&region_id),
         };
+    }
+
+    /// Sets the policy of a region of the view. With `None`, the replication settings apply.
+    pub fn set_policy(&mut self, region_id: u64, policy: Option<Arc<Policy>>) {
+        let policies = &mut self.index.policies;
+        if policies.get(&region_id) == policy.as_ref()
+            || !self.view.regions.contains_key(&region_id)
+        {
+            return;
+        }
+        match policy {
+            Some(policy) => policies.insert(region_id, policy),
+            None => policies.remove(&region_id),
+        };
+        self.suspects.insert(region_id);
+    }
+
+    /// Returns the policy that was set for a region.
+    pub fn policy(&self, region_id: u64) -> Option<&Policy> {
+        self.index.policies.get(&region_id).map(Arc::as_ref)
+    }
+
+    /// Replaces the input of the hot region scheduler.
+    pub fn set_hot_regions(&mut self, hot: HotRegions) {
+        self.index.hot = hot;
+    }
+
+    /// Explains how a region meets its rules, or else the replication settings.
+    pub fn explain(&self, region: &Region) -> Explanation {
+        match self.index.rules(&self.view, region) {
+            Some(rules) => explain(&self.view, region, &rules),
+            None => explain(
+                &self.view,
+                region,
+                &[Rule::from_settings(&self.view.settings)],
+            ),
+        }
+    }
+
+    /// Returns the regions that may need a repair. No other region does.
+    pub fn unsettled(&mut self) -> Vec<u64> {
+        while self.is_sweeping() {
+            self.continue_sweep();
+        }
+        self.suspects.iter().copied().collect()
     }
 
     /// Returns the number of regions that have a peer on a store.
@@ -188,7 +243,7 @@ impl IndexedView {
         let unsettled = suspects.into_iter().filter_map(|region_id| {
             self.last_suspect = region_id;
             let region = &view.regions[&region_id];
-            if is_settled(view, region) {
+            if is_settled(view, &self.index, region) {
                 remaining.remove(&region_id);
                 return None;
             }
@@ -208,7 +263,7 @@ impl IndexedView {
         self.sweep.1 = remaining.saturating_sub(CHECKS_MAX);
         for (region_id, region) in regions.take(remaining.min(CHECKS_MAX)) {
             self.sweep.0 = *region_id;
-            if !is_settled(&self.view, region) {
+            if !is_settled(&self.view, &self.index, region) {
                 self.suspects.insert(*region_id);
             }
         }

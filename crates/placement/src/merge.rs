@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::build;
-use crate::cluster::{ClusterView, Region};
+use crate::cluster::Region;
 use crate::limits::Direction;
 use crate::operator::{Kind, Operator, Reason};
 use crate::operators::Operators;
@@ -76,10 +76,10 @@ pub(crate) fn operators(
     (source, target): (&Region, &Region),
     reason: Reason,
 ) -> Result<[Operator; 2], &'static str> {
-    if !planner.view.is_sound(source) || !planner.view.is_sound(target) {
+    if !planner.is_sound(source) || !planner.is_sound(target) {
         return Err("a region has no leader, or a replica that is not a live voter");
     }
-    let steps = build::steps(planner, source, &stores_of(target));
+    let steps = build::steps_to(planner, source, target);
     let mut steps = steps.ok_or("the source cannot move to the stores of the target")?;
     steps.push(Step::MergeInto(target.id));
     Ok([
@@ -89,10 +89,11 @@ pub(crate) fn operators(
 }
 
 /// Returns the region of `part` if its size is known and it needs no repair.
-fn eligible(view: &ClusterView, part: MergePart) -> Option<&Region> {
-    let region = view.regions.get(&part.region_id)?;
+fn eligible<'a>(planner: &Planner<'a>, part: MergePart) -> Option<&'a Region> {
+    let region = planner.view.regions.get(&part.region_id)?;
     let is_known = region.version == part.version && region.size_mib > 0;
-    (is_known && view.is_sound(region) && is_settled(view, region)).then_some(region)
+    (is_known && planner.is_movable(region) && is_settled(planner.view, planner.index, region))
+        .then_some(region)
 }
 
 /// Returns whether the stores that `source` must move to can take a replica now.
@@ -133,7 +134,7 @@ pub(crate) fn plan(
         let idle = |part: MergePart| {
             let is_idle =
                 !busy.contains(&part.region_id) && running.running(part.region_id).is_none();
-            eligible(view, part).filter(|_| is_idle)
+            eligible(&planner, part).filter(|_| is_idle)
         };
         let keys = candidate.source.keys;
         let is_small =
@@ -148,7 +149,8 @@ pub(crate) fn plan(
             .filter_map(|part| {
                 let target = idle(part)?;
                 let fits = source.size_mib + target.size_mib < MERGED_MIB_MAX
-                    && keys.saturating_add(part.keys) < MERGED_KEYS_MAX;
+                    && keys.saturating_add(part.keys) < MERGED_KEYS_MAX
+                    && !planner.index.hot.forbid_merge([source, target]);
                 (fits && can_move(&planner, source, target)).then_some(target)
             });
         // A target on the same stores needs no snapshot.

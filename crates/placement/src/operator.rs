@@ -44,6 +44,18 @@ pub enum Reason {
     Merge,
     /// A user requested a merge.
     AskedMerge,
+    /// A peer is on a store that no placement rule allows.
+    ReplaceRulePeer,
+    /// A placement rule needs a peer promoted or demoted.
+    FixRole,
+    /// The placement rules prefer another leader.
+    FixLeader,
+    /// A region crosses a boundary of a placement rule or of a region label.
+    SplitAtRules,
+    /// The leaders on a store have more traffic than those on another.
+    HotLeader,
+    /// The replicas on a store have more traffic than those on another.
+    HotPeer,
 }
 
 /// The class of an operator, which selects its concurrency limit.
@@ -59,10 +71,12 @@ pub enum Kind {
     Leader,
     /// Merges. Each has an operator for its source and one for its target.
     Merge,
+    /// Moves of hot regions.
+    Hot,
 }
 
 impl Reason {
-    /// The reasons for operators on a single region: all but those of merges.
+    /// All reasons but those of merges, placement rules and hot regions.
     pub const ALL: [Reason; 15] = [
         Reason::LeaveJointState,
         Reason::ReplaceDown,
@@ -101,6 +115,12 @@ impl Reason {
             Reason::SeparateKeyspaces => "labeler-split-region",
             Reason::Merge => "merge-region",
             Reason::AskedMerge => "admin-merge-region",
+            Reason::ReplaceRulePeer => "replace-rule-peer",
+            Reason::FixRole => "fix-peer-role",
+            Reason::FixLeader => "fix-leader-role",
+            Reason::SplitAtRules => "rule-split-region",
+            Reason::HotLeader => "transfer-hot-leader",
+            Reason::HotPeer => "move-hot-peer",
         }
     }
 
@@ -114,13 +134,18 @@ impl Reason {
             | Reason::AskedPeers
             | Reason::AskedSplit
             | Reason::AskedMerge
+            | Reason::SplitAtRules
             | Reason::SeparateKeyspaces => Kind::Admin,
             Reason::ReplaceDown
             | Reason::ReplaceOffline
             | Reason::MakeUp
             | Reason::RemoveExtra
             | Reason::RemoveOrphan
+            | Reason::ReplaceRulePeer
+            | Reason::FixRole
+            | Reason::FixLeader
             | Reason::Relocate => Kind::Replica,
+            Reason::HotLeader | Reason::HotPeer => Kind::Hot,
             Reason::BalanceRegion => Kind::Region,
             Reason::BalanceLeader => Kind::Leader,
             Reason::Merge => Kind::Merge,
@@ -137,6 +162,7 @@ impl Kind {
             Kind::Region => "region",
             Kind::Leader => "leader",
             Kind::Merge => "merge",
+            Kind::Hot => "hot-region",
         }
     }
 }

@@ -311,7 +311,7 @@ impl Running {
         }
         let is_optional = matches!(
             operator.reason,
-            Reason::BalanceLeader | Reason::BalanceRegion
+            Reason::BalanceLeader | Reason::BalanceRegion | Reason::HotLeader | Reason::HotPeer
         );
         let stays = |peer: &&Peer| operator.sources().all(|id| id != peer.store_id);
         let mut staying = region.peers.iter().filter(stays);

@@ -1,5 +1,5 @@
-//! Plans the operators to start now: first leader evictions, then replica repairs, then balancing,
-//! each within its limits.
+//! Plans the operators to start now: first leader evictions, then replica repairs, then hot
+//! regions, then balancing, each within its limits.
 //!
 //! The plan is a pure function of the cluster view and the running operators. Nothing is planned
 //! for a cluster with a single store.
@@ -10,6 +10,7 @@ use crate::balance::{self, Movable};
 use crate::build;
 use crate::cluster::{ClusterView, Region, StoreState};
 use crate::evict;
+use crate::hot::{self, Heat};
 use crate::index::RegionIndex;
 use crate::limits::{Direction, StoreLimits};
 use crate::load::Loads;
@@ -27,6 +28,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) view: &'a ClusterView,
     pub(crate) index: &'a RegionIndex,
     pub(crate) loads: Loads,
+    pub(crate) heat: Heat,
     pub(crate) limits: StoreLimits,
     /// The number of voters that a region can have on the stores that stay in service.
     pub(crate) possible: usize,
@@ -40,10 +42,11 @@ impl<'a> Planner<'a> {
     ) -> Planner<'a> {
         let stores = view.stores.values();
         let lasting = stores.filter(|store| !view.is_lost(store.id) && !store.is_reserved());
-        let mut loads = index.loads.clone();
+        let (mut loads, mut heat) = (index.loads.clone(), Heat::new(view, &index.hot));
         for (operator, _) in operators.iter() {
             if let Some(region) = view.regions.get(&operator.region_id) {
                 loads.expect(region, operator);
+                heat.expect(&index.hot, region, operator);
             }
         }
         Planner {
@@ -51,6 +54,7 @@ impl<'a> Planner<'a> {
             view,
             index,
             loads,
+            heat,
             limits: operators.limits().clone(),
         }
     }
@@ -79,11 +83,12 @@ impl<'a> Planner<'a> {
         charge(&mut self.limits, self.view, operator);
         if let Some(region) = self.view.regions.get(&operator.region_id) {
             self.loads.expect(region, operator);
+            self.heat.expect(&self.index.hot, region, operator);
         }
     }
 }
 
-/// Charges an operator to the store limits. Only balance-region is charged for removing a peer: a
+/// Charges an operator to the store limits. Only balancing is charged for removing a peer: a
 /// store that has lost its peer has no work to do for the removal.
 pub(crate) fn charge(limits: &mut StoreLimits, view: &ClusterView, operator: &Operator) {
     let size = operator.size_mib;
@@ -95,7 +100,7 @@ pub(crate) fn charge(limits: &mut StoreLimits, view: &ClusterView, operator: &Op
     for store_id in operator.targets() {
         take(store_id, Direction::Add);
     }
-    if operator.reason == Reason::BalanceRegion {
+    if matches!(operator.reason, Reason::BalanceRegion | Reason::HotPeer) {
         for store_id in operator.sources() {
             take(store_id, Direction::Remove);
         }
@@ -143,7 +148,17 @@ pub(crate) fn plan_with<'a>(
         }
     }
 
-    let busy: BTreeSet<u64> = planned.iter().map(|operator| operator.region_id).collect();
+    let mut busy: BTreeSet<u64> = planned.iter().map(|operator| operator.region_id).collect();
+    for _ in 0..available(Kind::Hot, planner.index.hot.limit).min(MOVES_MAX) {
+        let is_busy = |id| operators.running(id).is_some() || busy.contains(&id);
+        let Some(operator) = hot::next(&planner, &is_busy) else {
+            break;
+        };
+        planner.expect(&operator);
+        busy.insert(operator.region_id);
+        planned.push(operator);
+    }
+
     let is_busy = |region_id| operators.running(region_id).is_some() || busy.contains(&region_id);
     let mut movable = Movable::new(&is_busy);
     let moves = [
@@ -152,8 +167,9 @@ pub(crate) fn plan_with<'a>(
     ];
     for (reason, limit) in moves {
         // With fewer stores than replicas, every store is to have every region.
-        let is_pointless =
-            reason == Reason::BalanceRegion && planner.possible < settings.max_replicas;
+        let is_pointless = reason == Reason::BalanceRegion
+            && planner.possible < settings.max_replicas
+            && planner.index.policies.is_empty();
         if settings.off.contains(&reason) || is_pointless {
             continue;
         }

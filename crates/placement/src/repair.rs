@@ -1,4 +1,5 @@
-//! The replica checker: finds the most urgent repair of one region.
+//! The replica checker: finds the most urgent repair of one region. A region with placement
+//! rules goes to the rule checker.
 //!
 //! In order of priority: leave a leftover joint state, which blocks all other conf changes; replace
 //! corrupt replicas and those on down or offline stores; add missing replicas; remove extra ones;
@@ -13,15 +14,25 @@ use std::collections::BTreeSet;
 
 use crate::build;
 use crate::cluster::{ClusterView, Peer, Region, Role};
-use crate::location::{self, Choice};
+use crate::fit::stores_of;
+use crate::index::RegionIndex;
+use crate::location::{Choice, Locator};
 use crate::operator::{Operator, Reason};
 use crate::plan::Planner;
+use crate::rule_checker::{self, RuleChecker};
 use crate::step::{PeerRef, Step};
 
 pub(crate) fn repair(planner: &Planner<'_>, region: &Region) -> Option<Operator> {
     region.leading()?;
+    let is_lost = |peer: &Peer| loss(planner.view, region, peer).is_some();
+    let is_urgent = region.is_joint() || region.peers.iter().any(is_lost);
+    if planner.index.spans_rules(region) && !is_urgent {
+        return None;
+    }
     let reasons_and_steps = if region.is_joint() {
         leave_joint_state(planner, region)
+    } else if let Some(rules) = planner.index.rules(planner.view, region) {
+        RuleChecker::new(planner, region, &rules).repair()
     } else {
         replace_lost(planner, region)
             .or_else(|| make_up(planner, region))
@@ -36,15 +47,21 @@ pub(crate) fn repair(planner: &Planner<'_>, region: &Region) -> Option<Operator>
 
 /// Returns whether a region needs no repair until it changes, or until the settings or the lasting
 /// properties of the stores do.
-pub(crate) fn is_settled(view: &ClusterView, region: &Region) -> bool {
+pub(crate) fn is_settled(view: &ClusterView, index: &RegionIndex, region: &Region) -> bool {
+    if index.spans_rules(region) {
+        return false;
+    }
+    if let Some(rules) = index.rules(view, region) {
+        return rule_checker::is_settled(view, region, &rules);
+    }
     let stays = |peer: &Peer| peer.role == Role::Voter && !view.is_lost(peer.store_id);
     region.peers.len() == view.settings.max_replicas
         && region.down.is_empty()
         && region.peers.iter().all(stays)
-        && !location::can_improve(view, region)
+        && !Locator::for_settings(view).can_improve(region, &stores_of(&region.peers))
 }
 
-type Found = Option<(Reason, Vec<Step>)>;
+pub(crate) type Found = Option<(Reason, Vec<Step>)>;
 
 fn is_on(planner: &Planner<'_>, reason: Reason) -> bool {
     !planner.view.settings.off.contains(&reason)
@@ -64,8 +81,7 @@ fn leave_joint_state(planner: &Planner<'_>, region: &Region) -> Found {
 }
 
 /// Returns the reason for replacing this peer, if there is one.
-fn loss(planner: &Planner<'_>, region: &Region, peer: &Peer) -> Option<Reason> {
-    let view = planner.view;
+pub(crate) fn loss(view: &ClusterView, region: &Region, peer: &Peer) -> Option<Reason> {
     if view.is_leaving(peer.store_id) {
         Some(Reason::ReplaceOffline)
     } else if region.down.contains(&peer.id) && view.is_dead(peer.store_id)
@@ -80,7 +96,7 @@ fn loss(planner: &Planner<'_>, region: &Region, peer: &Peer) -> Option<Reason> {
 fn replace_lost(planner: &Planner<'_>, region: &Region) -> Found {
     let max_replicas = planner.view.settings.max_replicas;
     region.voters().find_map(|peer| {
-        let reason = loss(planner, region, peer).filter(|reason| is_on(planner, *reason))?;
+        let reason = loss(planner.view, region, peer).filter(|reason| is_on(planner, *reason))?;
         let others = region.voters().filter(|other| other.id != peer.id);
         let mut goal: Vec<u64> = others.map(|other| other.store_id).collect();
         if goal.len() < max_replicas {
@@ -119,7 +135,9 @@ fn add_spare_learner(planner: &Planner<'_>, region: &Region) -> Found {
     if !is_due || !is_on(planner, Reason::MakeUp) {
         return None;
     }
-    let Choice::Store(store_id) = location::choose(planner, region, &voters) else {
+    let Choice::Store(store_id) =
+        Locator::for_settings(planner.view).choose(planner, region, &voters)
+    else {
         return None;
     };
     let learner = PeerRef {
@@ -142,7 +160,7 @@ fn remove_extra(planner: &Planner<'_>, region: &Region) -> Found {
     // Prefer removing a peer that is not live, then the one whose removal leaves the best
     // isolation, then a follower.
     let worst = region.voters().min_by_key(|peer| {
-        let isolation = location::isolation(view, &without(peer));
+        let isolation = Locator::for_settings(view).isolation(&without(peer));
         (
             view.is_alive(region, peer),
             std::cmp::Reverse(isolation),
@@ -156,45 +174,29 @@ fn remove_extra(planner: &Planner<'_>, region: &Region) -> Found {
 }
 
 /// Removes a learner left behind by a failed operator. The learner stays while a voter is
-/// unhealthy or missing, because it may have to become one, and on stores reserved for learners.
+/// unhealthy or missing, because it may have to become one.
 fn remove_orphan(planner: &Planner<'_>, region: &Region) -> Found {
     let view = planner.view;
     let is_sound = region
         .voters()
-        .all(|peer| view.is_alive(region, peer) && loss(planner, region, peer).is_none());
-    let mut learners = region.peers.iter().filter(|peer| {
-        let store = view.stores.get(&peer.store_id);
-        peer.role == Role::Learner && !store.is_some_and(|store| store.is_reserved())
-    });
+        .all(|peer| view.is_alive(region, peer) && loss(planner.view, region, peer).is_none());
+    let mut learners = region.peers.iter().filter(|it| it.role == Role::Learner);
     let is_needed = voting_stores(region).len() < view.settings.max_replicas;
-    let orphan = learners
-        .find(|learner| loss(planner, region, learner).is_some() || (is_sound && !is_needed))?;
+    let orphan = learners.find(|learner| {
+        loss(planner.view, region, learner).is_some() || (is_sound && !is_needed)
+    })?;
     let steps = vec![Step::RemovePeer(orphan.into())];
     is_on(planner, Reason::RemoveOrphan).then_some((Reason::RemoveOrphan, steps))
 }
 
 fn relocate(planner: &Planner<'_>, region: &Region) -> Found {
-    let view = planner.view;
-    if view.settings.location_labels.is_empty()
-        || !is_on(planner, Reason::Relocate)
-        || !view.is_sound(region)
-    {
+    if !is_on(planner, Reason::Relocate) || !planner.is_sound(region) {
         return None;
     }
-    let voters = voting_stores(region);
-    let now = location::isolation(view, &voters);
-    let moves = voters.iter().filter_map(|from| {
-        let others = voters.iter().copied().filter(|store| store != from);
-        let mut goal: Vec<u64> = others.collect();
-        let Choice::Store(to) = location::choose(planner, region, &goal) else {
-            return None;
-        };
-        goal.push(to);
-        let isolation = location::isolation(view, &goal);
-        (isolation > now).then_some((isolation, goal))
-    });
-    let (_, goal) = moves.max_by_key(|(isolation, _)| *isolation)?;
-    Some((Reason::Relocate, steps_to(planner, region, goal)?))
+    let locator = Locator::for_settings(planner.view);
+    let (from, to) = locator.better_location(planner, region, &voting_stores(region))?;
+    let goal = build::moved(region, from, to);
+    Some((Reason::Relocate, build::steps_to(planner, region, &goal)?))
 }
 
 fn voting_stores(region: &Region) -> Vec<u64> {
@@ -212,22 +214,17 @@ fn more_stores(planner: &Planner<'_>, region: &Region, keep: &[u64], count: usiz
     let learners = region.peers.iter().filter(|peer| {
         peer.role == Role::Learner
             && planner.view.is_alive(region, peer)
-            && is_useful(planner, peer)
+            && !planner.view.is_lost(peer.store_id)
     });
     let mut found: Vec<u64> = learners.map(|peer| peer.store_id).take(count).collect();
     while found.len() < count {
         let together: Vec<u64> = keep.iter().chain(&found).copied().collect();
-        match location::choose(planner, region, &together) {
+        match Locator::for_settings(planner.view).choose(planner, region, &together) {
             Choice::Store(store_id) => found.push(store_id),
             Choice::Later | Choice::Nowhere => break,
         }
     }
     found
-}
-
-fn is_useful(planner: &Planner<'_>, learner: &Peer) -> bool {
-    let store = planner.view.stores.get(&learner.store_id);
-    store.is_some_and(|store| !store.is_reserved()) && !planner.view.is_lost(learner.store_id)
 }
 
 /// Returns the number of voters that a region can have on `stores` stores: `max_replicas` if there

@@ -11,11 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::build;
 use crate::cluster::{ClusterView, Region, Store};
 use crate::index::RegionIndex;
-use crate::location;
 use crate::operator::{Operator, Reason};
 use crate::operators::Operators;
 use crate::plan::Planner;
-use crate::step::{PeerRef, Step};
 
 /// The placement of a scatter group's regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -111,65 +109,50 @@ pub(crate) fn scatter_with(
 /// `None` if the region is not healthy and fully replicated.
 fn place(planner: &Planner<'_>, region: &Region, spread: &mut Spread) -> Option<Operator> {
     let view = planner.view;
-    if !view.is_sound(region) || region.peers.len() < planner.possible {
+    if !planner.is_sound(region) || !planner.is_replicated(region) {
         return None;
     }
     spread.forget(region.id);
-    let mut stores: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
-    for position in 0..stores.len() {
-        if let Some(better) = better_store(planner, region, spread, &stores, position) {
-            stores[position] = better;
+    let mut placed = region.clone();
+    let mut voters = Vec::new();
+    for peer in &region.peers {
+        let better = better_store(planner, (region, &placed), spread, peer.store_id);
+        if let Some(better) = better {
+            placed = build::moved(&placed, peer.store_id, better);
         }
+        voters.extend(peer.will_vote().then_some(better.unwrap_or(peer.store_id)));
     }
     let present = region.leading()?.store_id;
     let leads = |store_id: u64| {
         let led = Spread::of(&spread.leaders, store_id);
         let is_new = store_id != present;
         let is_cold = is_new && view.stores.get(&store_id).is_some_and(|it| it.warming_up);
-        (!view.may_lead(store_id), is_cold, led, is_new)
+        let penalty = planner.leader_penalty(&placed, store_id);
+        (!view.may_lead(store_id), penalty, is_cold, led, is_new)
     };
-    let leader = stores
-        .iter()
-        .copied()
-        .min_by_key(|store_id| leads(*store_id))?;
-
-    let goal: BTreeSet<u64> = stores.into_iter().collect();
-    let steps = build::steps(planner, region, &goal)?;
+    let leader = voters.into_iter().min_by_key(|store_id| leads(*store_id))?;
+    let steps = build::steps_to(planner, region, &placed)?;
     let mut operator = Operator::new(region, Reason::Scatter, steps);
-    if operator.outcome(region).1 != Some(leader) {
-        let known = region.on_store(leader).map(PeerRef::from);
-        // A new replica gets its id in `Operator::assign_ids`.
-        let new = PeerRef {
-            store_id: leader,
-            peer_id: 0,
-        };
-        operator
-            .steps
-            .push(Step::TransferLeader(known.unwrap_or(new)));
-    }
-    spread.count(region.id, goal, leader);
+    build::end_with_leader(&mut operator, region, leader);
+    let stores = placed.peers.iter().map(|peer| peer.store_id);
+    spread.count(region.id, stores.collect(), leader);
     Some(operator)
 }
 
-/// Returns a store that the group has used less than the one at `position`.
+/// Returns a store that the group has used less than `present`. `placed` is the region after the
+/// moves so far.
 fn better_store(
     planner: &Planner<'_>,
-    region: &Region,
+    (region, placed): (&Region, &Region),
     spread: &Spread,
-    stores: &[u64],
-    position: usize,
+    present: u64,
 ) -> Option<u64> {
     let view = planner.view;
-    let isolation = location::isolation(view, stores);
-    let mut others = stores.to_vec();
-    let present = others.remove(position);
     let is_as_good = |store: &&Store| {
-        let then: Vec<u64> = others.iter().copied().chain([store.id]).collect();
         store.is_connected()
             && !store.busy
-            && location::could_hold(view, region, &others, store)
-            && location::can_be_led(&others, store)
-            && location::isolation(view, &then) >= isolation
+            && region.on_store(store.id).is_none()
+            && planner.can_replace(placed, present, store)
     };
     let used = |store_id: u64| Spread::of(&spread.replicas, store_id);
     let score = |store: &Store| planner.loads.region_score(store, 0);

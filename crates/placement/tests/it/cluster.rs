@@ -1,9 +1,11 @@
 //! Simulated stores that execute and reject operator steps as real stores do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use placement::{
-    ClusterView, Operator, Operators, Peer, PeerRef, Region, Role, Step, StepCommand, plan,
+    ClusterView, HotRegions, IndexedView, Operator, Operators, Peer, PeerRef, Policy, Region, Role,
+    Step, StepCommand, plan,
 };
 
 /// A cluster view that is always accurate, and its running operators.
@@ -12,12 +14,28 @@ pub(crate) struct Cluster {
     pub(crate) view: ClusterView,
     pub(crate) operators: Operators,
     pub(crate) last_id: u64,
+    pub(crate) policies: BTreeMap<u64, Policy>,
+    pub(crate) hot: HotRegions,
 }
 
 impl Cluster {
     /// Plans and starts operators. Returns each operator's description and first step.
     pub(crate) fn plan(&mut self) -> Vec<(String, Option<StepCommand>)> {
-        self.start(plan(&self.view, &self.operators))
+        self.start(
+            match self.policies.is_empty() && self.hot.loads.is_empty() {
+                true => plan(&self.view, &self.operators),
+                false => self.indexed().plan(&self.operators),
+            },
+        )
+    }
+
+    pub(crate) fn indexed(&self) -> IndexedView {
+        let mut indexed = IndexedView::new(self.view.clone());
+        for (region_id, policy) in &self.policies {
+            indexed.set_policy(*region_id, Some(Arc::new(policy.clone())));
+        }
+        indexed.set_hot_regions(self.hot.clone());
+        indexed
     }
 
     /// Assigns peer ids and starts the operators.

@@ -12,6 +12,11 @@
 //!   settings
 //! - `region 1 peers=1,2,3 leader=1 size=96 down=3 pending=2`: sets what the region's leader
 //!   reports from now on
+//! - `rule 1 role=voter count=2 in=zone:a,b labels=zone level=zone`: adds a placement rule to a
+//!   region; `policy 1 rules=none deny=true spans=true` changes the rest of its policy
+//! - `hot 1 read=500 write=100`: sets the load of a region
+//! - `explain 1`: prints the peers of each rule of a region
+//! - `settle`: plans and executes until there is nothing to do, and prints only the operators
 //! - `plan`: prints the operators that start and the steps sent to leaders
 //! - `scatter 1 2 3`: like `plan`, for scattering the regions as one group
 //! - `execute`: leaders execute the last step sent to them and send a heartbeat
@@ -24,7 +29,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use placement::{Peer, Reason, Region, Role, Spread, StepCommand, Store, StoreState, scatter};
+use placement::{
+    LabelConstraint, LabelOp, Peer, Reason, Region, Role, Rule, RuleRole, Spread, StepCommand,
+    Store, StoreState,
+};
 
 use crate::cluster::Cluster;
 
@@ -102,16 +110,18 @@ impl Script {
             "forget" => drop(self.cluster.view.stores.remove(&args.subject)),
             "set" => self.set(&args),
             "region" => self.region(&args),
+            "rule" => self.rule(&args),
+            "policy" | "hot" => self.policy_or_load(&args),
+            "explain" => self.explain(args.subject),
+            "settle" => self.settle(),
             "plan" => {
                 let planned = self.cluster.plan();
                 self.show_started(planned);
             }
             "scatter" => {
                 let regions: Vec<u64> = parts.iter().map(|part| part.parse().unwrap()).collect();
-                let Cluster {
-                    view, operators, ..
-                } = &self.cluster;
-                let scattered = scatter(view, operators, &regions, &mut self.spread);
+                let (indexed, operators) = (self.cluster.indexed(), &self.cluster.operators);
+                let scattered = indexed.scatter(operators, &regions, &mut self.spread);
                 for region_id in scattered.refused {
                     writeln!(self.out, "region {region_id} cannot be scattered").unwrap();
                 }
@@ -239,6 +249,86 @@ impl Script {
             }
         }
         self.cluster.view.regions.insert(id, region);
+    }
+
+    fn rule(&mut self, args: &Args<'_>) {
+        let rules = &mut self.cluster.policies.entry(args.subject).or_default().rules;
+        let mut rule = Rule::default();
+        (rule.name, rule.count) = (format!("r{}", rules.len() + 1), 1);
+        for (name, value) in &args.settings {
+            match (*name, *value) {
+                ("role", "voter") => rule.role = RuleRole::Voter,
+                ("role", "leader") => rule.role = RuleRole::Leader,
+                ("role", "follower") => rule.role = RuleRole::Follower,
+                ("role", "learner") => rule.role = RuleRole::Learner,
+                ("count", _) => rule.count = value.parse().unwrap(),
+                ("labels", _) => rule.location_labels = words(value),
+                ("level", _) => rule.isolation_level = (*value).to_owned(),
+                ("in", _) => {
+                    let (key, values) = value.split_once(':').unwrap();
+                    rule.constraints.push(LabelConstraint {
+                        key: key.to_owned(),
+                        op: LabelOp::In,
+                        values: words(values),
+                    });
+                }
+                other => panic!("a rule has no {other:?}"),
+            }
+        }
+        rules.push(rule);
+    }
+
+    fn policy_or_load(&mut self, args: &Args<'_>) {
+        let Cluster { policies, hot, .. } = &mut self.cluster;
+        (hot.limit, hot.size_mib_max) = (4, 512);
+        for (name, value) in &args.settings {
+            let (policy, load) = (policies.entry(args.subject), hot.loads.entry(args.subject));
+            match *name {
+                "rules" => policy.or_default().rules.clear(),
+                "deny" => policy.or_default().denies_scheduling = value.parse().unwrap(),
+                "spans" => policy.or_default().spans_rules = value.parse().unwrap(),
+                "read" => load.or_default().read = value.parse().unwrap(),
+                "write" => load.or_default().write = value.parse().unwrap(),
+                name => panic!("a region has no {name:?}"),
+            }
+        }
+    }
+
+    fn explain(&mut self, region_id: u64) {
+        let found = self
+            .cluster
+            .indexed()
+            .explain(&self.cluster.view.regions[&region_id]);
+        let stores = |peers: &[Peer]| Vec::from_iter(peers.iter().map(|it| it.store_id));
+        for fit in found.fits {
+            let obstacle = fit
+                .obstacle
+                .map(|it| format!(", but {it}"))
+                .unwrap_or_default();
+            writeln!(self.out, "{}: {:?}{obstacle}", fit.rule, stores(&fit.peers)).unwrap();
+        }
+        writeln!(self.out, "orphans: {:?}", stores(&found.orphans)).unwrap();
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..100 {
+            let started = self.cluster.plan();
+            if started.is_empty() {
+                let regions = self.cluster.view.regions.values();
+                return regions.for_each(|it| writeln!(self.out, "{}", shown(it)).unwrap());
+            }
+            for (text, mut next) in started {
+                writeln!(self.out, "{text}").unwrap();
+                while let Some(command) = next {
+                    self.cluster.execute(&command).unwrap();
+                    let regions = &mut self.cluster.view.regions;
+                    regions.get_mut(&command.region.id).unwrap().pending.clear();
+                    next = self.cluster.heartbeat(command.region.id);
+                }
+            }
+            self.cluster.view.now += duration("1m");
+        }
+        panic!("the schedulers do not converge");
     }
 
     fn show_started(&mut self, started: Vec<(String, Option<StepCommand>)>) {

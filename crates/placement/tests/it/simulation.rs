@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use placement::{Peer, Region, Role, StepCommand, Store, StoreState, ready};
+use placement::{
+    LabelConstraint, LabelOp, Peer, Policy, Region, RegionLoad, Role, Rule, RuleRole, StepCommand,
+    Store, StoreState, ready,
+};
 use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use proptest::strategy::Just;
 
@@ -365,5 +368,85 @@ mod failpoints {
         let message = settled.unwrap_err();
         let message = message.downcast_ref::<String>().unwrap();
         assert!(message.contains("begins during"), "{message}");
+    }
+}
+
+/// Rules with zones as a bit set. The first one is for a voter or the leader.
+fn rule_sets() -> impl Strategy<Value = Vec<Rule>> {
+    let rule = (0..3_usize, 1..=3_usize, 1..8_u8);
+    (proptest::collection::vec(rule, 1..=3), any::<bool>()).prop_map(|(rules, has_leader)| {
+        let rules = rules
+            .into_iter()
+            .enumerate()
+            .map(|(at, (role, count, zones))| {
+                let mut rule = Rule::default();
+                (rule.role, rule.count) = match at {
+                    0 if has_leader => (RuleRole::Leader, 1),
+                    0 => (RuleRole::Voter, count),
+                    _ => (
+                        [RuleRole::Voter, RuleRole::Follower, RuleRole::Learner][role],
+                        count,
+                    ),
+                };
+                let zones = (0..3).filter(|zone| zones >> zone & 1 == 1);
+                rule.constraints.push(LabelConstraint {
+                    key: "zone".to_owned(),
+                    op: LabelOp::In,
+                    values: zones.map(|zone| zone.to_string()).collect(),
+                });
+                rule.location_labels = vec!["zone".to_owned()];
+                rule
+            });
+        rules.collect()
+    })
+}
+
+/// Returns whether each of `slots` can get one of `stores` for itself.
+fn can_fill(slots: &[&Rule], stores: &[&Store]) -> bool {
+    let Some((rule, rest)) = slots.split_first() else {
+        return true;
+    };
+    (0..stores.len()).any(|at| {
+        rule.accepts(stores[at]) && can_fill(rest, &[&stores[..at], &stores[at + 1..]].concat())
+    })
+}
+
+proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(48))]
+
+    #[test]
+    fn rules_that_can_be_met_are_met_and_hot_regions_come_to_rest(
+        mut scenario in scenarios(),
+        rules in rule_sets(),
+    ) {
+        scenario.regions.truncate(6);
+        let follows = scenario.conditions.iter_mut().filter(|it| **it == Condition::Follows);
+        follows.for_each(|it| *it = Condition::Serves);
+        let mut world = World::new(&scenario);
+        let Cluster { view, policies, hot, .. } = &mut world.cluster;
+        for store in view.stores.values_mut() {
+            store.labels.insert("zone".to_owned(), (store.id % 3).to_string());
+        }
+        (hot.limit, hot.size_mib_max) = (4, 512);
+        for id in view.regions.keys() {
+            let mut policy = Policy::default();
+            policy.rules.clone_from(&rules);
+            policies.insert(*id, policy);
+            let [read, write] = [0, 32].map(|by| ((scenario.seed >> (by + 3 * id)) & 7) as f64 * 100.0);
+            hot.loads.insert(*id, RegionLoad { read, write });
+        }
+        world.settle();
+
+        let (view, indexed) = (&world.cluster.view, world.cluster.indexed());
+        let stays = |store: &&Store| scenario.conditions[store.id as usize - 1].stays();
+        let staying: Vec<&Store> = view.stores.values().filter(stays).collect();
+        let slots: Vec<&Rule> = rules.iter().flat_map(|it| std::iter::repeat_n(it, it.count)).collect();
+        for region in view.regions.values().filter(|_| view.stores.len() > 1) {
+            let explanation = indexed.explain(region);
+            match can_fill(&slots, &staying) {
+                true => assert!(explanation.is_satisfied(), "{region:?}: {explanation:#?}"),
+                false => assert!(explanation.fits.iter().any(|it| it.obstacle.is_some())),
+            }
+        }
     }
 }
