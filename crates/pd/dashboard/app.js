@@ -15,6 +15,7 @@
  * @property {Member[]} members
  * @property {Region[]} regions
  * @property {Sample[]} history
+ * @property {HeatMap} heat-map
  * @property {number} operator-count
  * @property {{region: string, reason: string, done: number, steps: number}[]} operators
  * @property {{key: string, holder: string, waiter: string, "wait-ms": number}[]} lock-waits
@@ -30,6 +31,8 @@
  *   replicas: {store: string, down: boolean}[], bytes: number}} Region
  * @typedef {{"unix-ms": number, "reads-per-second": number, "writes-per-second": number,
  *   p50: ?number, p99: ?number}} Sample
+ * @typedef {{starts: string[],
+ *   columns: {"unix-ms": number, reads: number[], writes: number[]}[]}} HeatMap
  * @typedef {{"safe-point-ms": number, "life-time-seconds": number,
  *   collector: {"who": string, client?: string}, "last-run": ?GcRun}} Gc
  * @typedef {{ended_at: number, result: string, error?: string, resolved_locks?: number,
@@ -405,6 +408,47 @@ function renderPlots({ history }) {
   renderPlot("latency", history, latency, duration);
 }
 
+/** The height of a row, and the width and length of its key, in pixels and characters. */
+const HEAT = { row: 15, left: 124, keyLength: 17 };
+/** PD samples the hot regions at this spacing. */
+const HEAT_SPACING_MS = 10_000;
+
+/** @type {(kind: "reads" | "writes", heatMap: HeatMap) => void} */
+function renderHeatMap(kind, { starts, columns }) {
+  const [id, first, last] = [`hot-${kind}`, columns[0], columns.at(-1)];
+  const max = Math.max(0, ...columns.flatMap((column) => column[kind]));
+  if (!first || !last || max === 0) return fill(id, empty(`No region has had many ${kind}.`));
+
+  const [right, bottom] = [byId(id).clientWidth - PLOT.right, starts.length * HEAT.row];
+  const to = last["unix-ms"];
+  const from = Math.min(first["unix-ms"] - HEAT_SPACING_MS, to - 60_000);
+  /** @type {(unixMs: number) => number} */
+  const x = (unixMs) => Math.round(HEAT.left + ((right - HEAT.left) * (unixMs - from)) / (to - from));
+  const cells = columns.flatMap(({ "unix-ms": at, [kind]: values }, index) => {
+    const left = x(columns[index - 1]?.["unix-ms"] ?? at - HEAT_SPACING_MS);
+    return values.flatMap((value, row) => {
+      if (value === 0) return [];
+      const box = { x: left, y: row * HEAT.row, width: x(at) - left, height: HEAT.row - 1 };
+      const title = svg("title", {}, `${rate(value)} from ${starts[row] || "−∞"}, ${timeOfDay(at)}`);
+      return [svg("rect", { ...box, class: "heat", opacity: 0.08 + (0.92 * value) / max }, title)];
+    });
+  });
+  const keys = starts.map((key, row) => {
+    // Neighbouring keys differ at their ends.
+    const label = key.length > HEAT.keyLength ? `…${key.slice(1 - HEAT.keyLength)}` : key || "−∞";
+    const place = { x: HEAT.left - 6, y: (row + 1) * HEAT.row - 4, "text-anchor": "end" };
+    return svg("text", place, label, svg("title", {}, key));
+  });
+  const times = timeTicks(from, to, (right - HEAT.left) / 75).filter(([at]) => x(at) < right - 24);
+  const timeAxis = times.map(([at, label]) =>
+    svg("text", { x: x(at), y: bottom + PLOT.bottom - 4, "text-anchor": "middle" }, label),
+  );
+  const summary = `${kind} by key range, with a peak of ${rate(max)}`;
+  const attributes = { height: bottom + PLOT.bottom, role: "img", "aria-label": summary };
+  const legend = html("p", "legend", html("span", "", "Peak ", html("b", "", rate(max))));
+  fill(id, legend, svg("svg", attributes, ...cells, ...keys, ...timeAxis));
+}
+
 // Stores, members and regions
 
 /** @type {(store: Store) => Element} */
@@ -557,6 +601,8 @@ function render(overview) {
   renderVerdict(overview.report);
   renderTotals(overview);
   renderPlots(overview);
+  renderHeatMap("reads", overview["heat-map"]);
+  renderHeatMap("writes", overview["heat-map"]);
   renderStores(overview);
   renderMembers(overview);
   renderRegions(overview);

@@ -25,6 +25,7 @@ use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use serde_json::{Map, Value};
 
 use crate::health::{self, Report};
+use crate::http::rules;
 use crate::http::{FileSettings, member_priorities, placement_settings};
 use crate::online::OnlineSettings;
 use crate::parts::Parts;
@@ -182,6 +183,17 @@ impl PdInstance {
             let changes = placement_settings::plan(state.etcd(), cluster_id, wanted)?;
             Ok((changes.into_iter().map(Change::Etcd).collect(), ()))
         };
+        shared.cluster.mutate(plan).await
+    }
+
+    /// Replaces the placement rules of some groups. `bundles` is a list in the format of
+    /// `/config/placement-rule`.
+    pub async fn set_rule_bundles(&self, bundles: Value) -> Result<()> {
+        let (shared, cluster_id) = (&self.service.shared, self.cluster_id());
+        let bundles = serde_json::from_value(bundles)
+            .map_err(|error| crate::Error::InvalidArgument(format!("invalid bundles: {error}")))?;
+        let put = |set: &mut rules::RuleSet| set.put_bundles(bundles, true);
+        let plan = move |state: &PdState| Ok((rules::plan_edit(state, cluster_id, put)?, ()));
         shared.cluster.mutate(plan).await
     }
 

@@ -78,12 +78,13 @@ conditions! {
     MEMBER_UNHEALTHY, "member_unhealthy", Degraded, "A PD member is unreachable or lags.";
     REPLICA_DOWN, "replica_down", Degraded, "Regions have a replica that does not respond.";
     REPLICA_LAGGING, "replica_lagging", Degraded, "Regions have a voter that lags.";
-    REPLICA_MISSING, "replica_missing", Degraded, "Regions have fewer voters than max-replicas.";
+    REPLICA_MISSING, "replica_missing", Degraded, "Regions have fewer voters than they should.";
     REPLICA_CORRUPT, "replica_corrupt", Degraded, "A store has corrupt replicas.";
     LOW_SPACE, "low_space", Degraded, "A store has less than 20 % of its disk free.";
     SLOW_STORE, "slow_store", Degraded, "A store writes its Raft log slowly.";
     CLOCK_SKEW, "clock_skew", Degraded, "A clock differs from the time of the cluster.";
     SETTINGS_DIFFER, "settings_differ", Degraded, "Stores differ in a setting they must share.";
     ZONE_AT_RISK, "zone_at_risk", Degraded, "The loss of one zone would cost a quorum.";
+    RULE_UNMET, "rule_unmet", Degraded, "A placement rule cannot be met with these stores.";
     LABELS_UNUSED, "labels_unused", Degraded, "Stores have location labels that PD ignores.";
 }

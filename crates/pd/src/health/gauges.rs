@@ -1,6 +1,5 @@
 //! Publishes a health check as metrics, under PD's names where it has the same series.
 
-use cluster_control::RegionGroup;
 use kvproto::metapb::StoreState;
 use prometheus::GaugeVec;
 
@@ -44,23 +43,16 @@ pub(super) fn publish(survey: &Survey, report: &Report) {
             ("leader_count", survey.count_led(|_| true)),
         ],
     );
-    let voters = |group: &RegionGroup| group.voters.first().map_or(0, Vec::len);
     let is_offline = |id| {
         let store = survey.stores.get(&id);
         store.is_none_or(|it| it.store.get_state() == StoreState::Offline)
     };
-    let wanted = survey.settings.max_replicas;
+    let (few, extra) = survey.with_few_and_extra_voters();
     set(
         &REGIONS_STATUS,
         [
-            (
-                "miss-peer-region-count",
-                survey.count_led(|it| voters(it) < wanted),
-            ),
-            (
-                "extra-peer-region-count",
-                survey.count_led(|it| voters(it) > wanted),
-            ),
+            ("miss-peer-region-count", few),
+            ("extra-peer-region-count", extra),
             (
                 "down-peer-region-count",
                 survey.count_led(|it| survey.has_down_voter(it)),

@@ -20,6 +20,7 @@ use pd_core::stores::{Condition as StoreCondition, is_gone, is_removed};
 use placement::Settings;
 
 use crate::http::placement_settings;
+use crate::scheduling::RuleStatus;
 use crate::service::Shared;
 use crate::{MemberHealth, Result};
 
@@ -119,6 +120,8 @@ pub(crate) struct Survey {
     /// region counts as one without voters.
     pub(crate) leaderless: Vec<RegionGroup>,
     pub(crate) is_recovering: bool,
+    /// By the last region heartbeats. `None` without placement rules.
+    pub(crate) rules: Option<RuleStatus>,
 }
 
 pub(super) async fn collect(shared: &Shared, scope: Scope) -> Result<Survey> {
@@ -146,6 +149,7 @@ pub(super) async fn collect(shared: &Shared, scope: Scope) -> Result<Survey> {
     survey.displaced_cluster = shared.group().and_then(|it| it.displaced_cluster());
     survey.tso_ahead_ms = tso_ms.saturating_sub(unix_ms);
     survey.is_recovering = shared.scheduler.is_suspended();
+    survey.rules = shared.scheduler.rule_status(&shared.cluster);
     if !survey.stores.is_empty() {
         find_leaderless(shared, &mut survey, request).await;
     }

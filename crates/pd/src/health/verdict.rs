@@ -83,6 +83,7 @@ pub(super) fn evaluate(survey: &Survey) -> Report {
         .values()
         .for_each(|it| check_store(survey, it, &mut found));
     check_replicas(survey, &mut found);
+    check_rules(survey, &mut found);
     check_clocks(survey, &mut found);
     check_settings(survey, &mut found);
     check_zones(survey, &mut found);
@@ -141,6 +142,22 @@ impl Survey {
             .filter(|it| holds(it))
             .map(|it| it.count)
             .sum()
+    }
+
+    /// Returns the number of regions with too few voters, and of those with too many.
+    pub(super) fn with_few_and_extra_voters(&self) -> (u64, u64) {
+        if let Some(rules) = &self.rules {
+            return (
+                rules.few_voters.len() as u64,
+                rules.extra_voters.len() as u64,
+            );
+        }
+        let voters = |group: &RegionGroup| group.voters.first().map_or(0, Vec::len);
+        let wanted = self.settings.max_replicas;
+        (
+            self.count_led(|it| voters(it) < wanted),
+            self.count_led(|it| voters(it) > wanted),
+        )
     }
 
     pub(super) fn has_down_voter(&self, group: &RegionGroup) -> bool {
@@ -356,7 +373,7 @@ fn check_replicas(survey: &Survey, found: &mut Findings) {
         let mut voters = group.voter_stores();
         voters.any(|id| survey.is_live(id) && group.lagging.contains(&id))
     });
-    let few = survey.count_led(|group| group.voters.first().is_some_and(|it| it.len() < wanted));
+    let few = survey.with_few_and_extra_voters().0;
     let kinds = [
         (
             Condition::REPLICA_DOWN,
@@ -371,7 +388,10 @@ fn check_replicas(survey: &Survey, found: &mut Findings) {
         (
             Condition::REPLICA_MISSING,
             few,
-            format!("fewer than {wanted} replicas vote"),
+            match survey.rules {
+                Some(_) => "fewer replicas vote than the placement rules require".to_owned(),
+                None => format!("fewer than {wanted} replicas vote"),
+            },
         ),
     ];
     for (condition, count, what) in kinds {
@@ -382,17 +402,35 @@ fn check_replicas(survey: &Survey, found: &mut Findings) {
         .values()
         .filter(|it| it.store.get_state() == StoreState::Up);
     let missing = wanted.saturating_sub(usable.count());
-    if missing > 0 && few + down > 0 {
+    if missing > 0 && few + down > 0 && survey.rules.is_none() {
         let servers = if missing == 1 { "server" } else { "servers" };
         found.advise(format!(
             "add {missing} {servers} with --join: max-replicas is {wanted}"
         ));
-    } else if few + lagging > 0 {
+    } else if few + lagging > 0 && survey.rules.as_ref().is_none_or(|it| it.unmet.is_empty()) {
         found.advise("wait: replicas are being added, or are catching up");
     }
     if down > 0 {
         found.advise("list the regions: tikv-ctl regions --unhealthy");
     }
+}
+
+fn check_rules(survey: &Survey, found: &mut Findings) {
+    const NAMED_MAX: usize = 10;
+    let mut unmet = survey.rules.iter().flat_map(|it| &it.unmet);
+    for ((rule, obstacle), (count, example)) in unmet.by_ref().take(NAMED_MAX) {
+        let text = format!(
+            "rule {rule} cannot be met in {}: {obstacle}",
+            regions(*count)
+        );
+        found.problem(Condition::RULE_UNMET, *count, text);
+        found.advise(format!(
+            "add a matching server, or change the rule; for the details: tikv-ctl explain-region {example}"
+        ));
+    }
+    let count = unmet.map(|(_, (count, _))| count).sum();
+    let text = format!("other rules cannot be met in {}", regions(count));
+    found.problem(Condition::RULE_UNMET, count, text);
 }
 
 fn check_clocks(survey: &Survey, found: &mut Findings) {
@@ -455,7 +493,13 @@ fn check_zones(survey: &Survey, found: &mut Findings) {
         let text = format!(
             "stores have the labels {keys}, but location-labels is empty, so replicas are not spread by them"
         );
-        if found.problem(Condition::LABELS_UNUSED, unused.len() as u64, text) {
+        // Placement rules may use the labels.
+        let count = if survey.rules.is_none() {
+            unused.len() as u64
+        } else {
+            0
+        };
+        if found.problem(Condition::LABELS_UNUSED, count, text) {
             found.advise(format!(
                 "spread the replicas: pd-ctl config set location-labels {keys}"
             ));
@@ -484,7 +528,8 @@ fn check_zones(survey: &Survey, found: &mut Findings) {
             "{key} {zone} cannot be lost: {} would have no quorum",
             lost.join(" and ")
         );
-        if zones.len() < ZONES_MIN {
+        // Placement rules may keep a quorum in one zone on purpose.
+        if zones.len() < ZONES_MIN || survey.rules.is_some() {
             found.notes.push(text);
         } else {
             found.problem(Condition::ZONE_AT_RISK, 1, text);

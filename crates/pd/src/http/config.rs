@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 use super::documents::{self, change, transaction};
 use super::known_settings::MIN_RESOLVED_INTERVAL;
 use super::placement_settings::has_effect;
+use super::rules::{self, RuleSet};
 use super::settings::{self, Overrides};
 use super::{Body, Http, HttpResult, Json, bad_request, number};
 
@@ -195,6 +196,7 @@ pub(super) async fn set(
                 "config item {name} is not supported: it would have no effect"
             )));
         }
+        check_default_rule(&http, &wanted).await?;
         check_isolation_level(&http, &wanted).await?;
         other.apply(&http).await?;
         let response = updated("The config is updated.", &wanted);
@@ -236,10 +238,35 @@ pub(super) async fn set_replication(
     Body(wanted): Body<Map<String, Value>>,
 ) -> HttpResult<Json<String>> {
     let wanted = settings::check(wanted, Some("replication")).map_err(bad_request)?;
+    check_default_rule(&http, &wanted).await?;
     check_isolation_level(&http, &wanted).await?;
     let response = updated("The replication config is updated.", &wanted);
     store(&http, wanted).await?;
     Ok(response)
+}
+
+/// Rejects a change of the settings that only the default rule uses, if that has been replaced.
+async fn check_default_rule(http: &Http, wanted: &Overrides) -> HttpResult<()> {
+    let Json(current) = section(http, "replication").await?;
+    let changes = |name: &&str| {
+        let value = wanted.get(&format!("replication.{name}"));
+        value.is_some_and(|it| *it != current[name])
+    };
+    let mut names = ["max-replicas", "location-labels", "isolation-level"].into_iter();
+    let Some(name) = names.find(changes) else {
+        return Ok(());
+    };
+    let cluster_id = http.shared().cluster_id;
+    let look = |state: &PdState| {
+        Ok(!rules::are_enabled(state.etcd(), cluster_id)
+            || RuleSet::load(state.etcd(), cluster_id)?.has_plain_default())
+    };
+    match http.shared().cluster.read_durable(look).await? {
+        true => Ok(()),
+        false => Err(bad_request(format!(
+            "{name} would have no effect: the placement rule pd/default was edited or deleted, so update the rules instead"
+        ))),
+    }
 }
 
 /// Rejects a new `isolation-level` that would have no effect.

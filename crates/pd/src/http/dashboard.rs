@@ -13,6 +13,7 @@ use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
 use serde_json::{Value, json};
 
+use super::heat_map::heat_map;
 use super::regions::size_mib;
 use super::{Http, HttpResult, gc, http_error};
 use crate::health::{self, Reach, StoreHealth, Survey};
@@ -111,6 +112,7 @@ async fn overview(http: &Http) -> HttpResult<Value> {
         })
     });
     let stores = survey.stores.values().map(|it| store(&survey, it));
+    let heat_map = heat_map(&shared.scheduler.traffic().history, boundary_text);
     Ok(json!({
         "cluster-id": shared.cluster_id.to_string(),
         "unix-ms": survey.unix_ms,
@@ -120,6 +122,7 @@ async fn overview(http: &Http) -> HttpResult<Value> {
         "members": members.collect::<Vec<_>>(),
         "regions": shared.cluster.read(|state| notable_regions(state, &survey)),
         "history": shared.monitor.history(),
+        "heat-map": heat_map,
         "operator-count": count,
         "operators": running,
         "lock-waits": lock_waits(&survey),

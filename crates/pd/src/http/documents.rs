@@ -14,17 +14,31 @@ pub(super) fn read<T: DeserializeOwned>(etcd: &EtcdState, key: &[u8]) -> Option<
     serde_json::from_slice(etcd.get(key)?.get_value()).ok()
 }
 
-/// Everything below `topic`, which ends in a slash, without it.
-pub(super) fn below<T: DeserializeOwned>(
-    etcd: &EtcdState,
-    topic: &str,
-) -> EtcdResult<Vec<(String, T)>> {
+fn range_below(topic: &str) -> RangeRequest {
     let mut request = RangeRequest::default();
     request.set_key(topic.as_bytes().to_vec());
     // '0' follows '/'.
     let end = topic.trim_end_matches('/').to_owned() + "0";
     request.set_range_end(end.into_bytes());
-    let mut found = etcd.range(&request)?;
+    request
+}
+
+/// Returns the number of documents below `topic` and their last revision, one of which changes with
+/// any of them.
+pub(super) fn stamp(etcd: &EtcdState, topic: &str) -> EtcdResult<(usize, i64)> {
+    let mut request = range_below(topic);
+    request.set_keys_only(true);
+    let found = etcd.range(&request)?;
+    let revisions = found.get_kvs().iter().map(|it| it.get_mod_revision());
+    Ok((found.get_kvs().len(), revisions.max().unwrap_or_default()))
+}
+
+/// Everything below `topic`, which ends in a slash, without it.
+pub(super) fn below<T: DeserializeOwned>(
+    etcd: &EtcdState,
+    topic: &str,
+) -> EtcdResult<Vec<(String, T)>> {
+    let mut found = etcd.range(&range_below(topic))?;
     let found = found.take_kvs().into_iter().filter_map(|kv| {
         let name = std::str::from_utf8(kv.get_key().get(topic.len()..)?).ok()?;
         let document = serde_json::from_slice(kv.get_value()).ok()?;

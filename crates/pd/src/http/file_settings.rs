@@ -25,7 +25,7 @@ impl FileSettings {
         value: Value,
     ) -> Result<Option<String>, String> {
         let key = format!("{section}.{name}");
-        if !has_effect(&key) || name == "enable-placement-rules" {
+        if !has_effect(&key) {
             let known = settings::effective(&Overrides::new());
             return Ok(Some(match known.get(section).and_then(|it| it.get(name)) {
                 Some(_) => format!("{key} has no effect"),

@@ -26,7 +26,7 @@ pub(super) fn schedule() -> Vec<Known> {
         ("replica-schedule-limit", json!(64), true),
         ("merge-schedule-limit", json!(8), true),
         ("hot-region-schedule-limit", json!(4), true),
-        ("hot-region-cache-hits-threshold", json!(3), false),
+        ("hot-region-cache-hits-threshold", json!(2), false),
         ("hot-regions-write-interval", json!("10m0s"), false),
         ("hot-regions-reserved-days", json!(7), false),
         ("max-movable-hot-peer-size", json!(512), false),
@@ -65,7 +65,7 @@ pub(super) fn replication() -> Vec<Known> {
         ("max-replicas", json!(3), false),
         ("location-labels", json!(""), false),
         ("strictly-match-label", json!(false), false),
-        ("enable-placement-rules", json!(false), false),
+        ("enable-placement-rules", json!(true), false),
         ("enable-placement-rules-cache", json!(false), false),
         ("isolation-level", json!(""), false),
     ]

@@ -1,9 +1,8 @@
 //! The HTTP API for monitors, operators and clients. It only translates: reads come from
 //! [`state`](crate::state), and writes go through the same plans as gRPC.
 //!
-//! An error is a JSON string with upstream PD's status code. The routes for hot spots report
-//! that there are none. The duration and size of a
-//! request are bounded; the port authenticates connections.
+//! An error is a JSON string with upstream PD's status code. The duration and size of a request
+//! are bounded; the port authenticates connections.
 
 mod admin;
 mod cluster;
@@ -14,6 +13,8 @@ mod evictions;
 mod file_settings;
 pub(crate) mod format;
 mod gc;
+mod heat_map;
+mod hotspot;
 mod keyspaces;
 mod known_settings;
 mod operators;
@@ -24,6 +25,7 @@ pub(crate) mod region_labels;
 mod region_lists;
 mod regions;
 mod routes;
+pub(crate) mod rules;
 mod schedule;
 pub(crate) mod schedulers;
 mod service_middleware;

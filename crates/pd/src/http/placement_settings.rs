@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pd_core::change::Change;
 use pd_etcd::{EtcdChange, EtcdState};
-use placement::{MergeSettings, Reason, Settings, Store};
+use placement::{HotRegions, MergeSettings, Reason, Settings, Store};
 use serde_json::{Map, Value};
 
 use super::store_settings::StoreSettings;
@@ -26,7 +26,8 @@ const SWITCHES: [(&str, Reason); 5] = [
 ];
 
 /// The other settings that have an effect.
-const USED: [&str; 22] = [
+const USED: [&str; 26] = [
+    "pd-server.key-type",
     "replication.enable-placement-rules",
     "replication.isolation-level",
     "replication.location-labels",
@@ -37,10 +38,13 @@ const USED: [&str; 22] = [
     "schedule.enable-one-way-merge",
     "schedule.enable-tikv-split-region",
     "schedule.halt-scheduling",
+    "schedule.hot-region-cache-hits-threshold",
+    "schedule.hot-region-schedule-limit",
     "schedule.leader-schedule-limit",
     "schedule.low-space-ratio",
     "schedule.max-merge-region-keys",
     "schedule.max-merge-region-size",
+    "schedule.max-movable-hot-peer-size",
     "schedule.max-pending-peer-count",
     "schedule.max-snapshot-count",
     "schedule.max-store-down-time",
@@ -168,6 +172,17 @@ fn merge_policy_of(set: &BTreeMap<String, Value>) -> MergePolicy {
             .unwrap_or(Duration::from_secs(3600)),
         crosses_tables: get("enable-cross-table-merge") != Some(&Value::Bool(false)),
     }
+}
+
+/// Returns the settings of the hot region scheduler, and the store heartbeats in a row in which a
+/// region must be hot to count.
+pub(crate) fn hot_policy(etcd: &EtcdState, cluster_id: u64) -> (HotRegions, u64) {
+    let set = settings::effective(&settings::in_force(etcd, cluster_id));
+    let number = |name: &str| set["schedule"][name].as_u64().unwrap_or_default();
+    let mut hot = HotRegions::default();
+    hot.limit = usize::try_from(number("hot-region-schedule-limit")).unwrap_or(usize::MAX);
+    hot.size_mib_max = number("max-movable-hot-peer-size");
+    (hot, number("hot-region-cache-hits-threshold"))
 }
 
 /// Plans permanent overrides, by their names under `/config`.

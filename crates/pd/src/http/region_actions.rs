@@ -1,15 +1,14 @@
 //! Routes that act on a key range: split, scatter, and checks for holes and replication.
 
 use axum::extract::{Path, Query, State};
-use kvproto::metapb::PeerRole;
 use pd_core::change::Change;
-use pd_core::regions::{RegionInfo, before_end};
+use pd_core::regions::before_end;
 use pd_core::state::PdState;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::format::hex_key;
-use super::{Body, Http, HttpResult, Json, bad_request, number, placement_settings};
+use super::{Body, Http, HttpResult, Json, bad_request, number};
 use crate::Error;
 use crate::health::holes;
 
@@ -34,8 +33,8 @@ pub(super) struct KeyRange {
     end_key: String,
 }
 
-/// Returns whether a range has no hole, and all its regions have `max-replicas` voters, none of
-/// them pending.
+/// Returns whether a range has no hole, and all its regions meet their rules without a pending
+/// peer. `PENDING` means that a placement rule cannot be met.
 pub(super) async fn replicated(
     State(http): State<Http>,
     Query(range): Query<KeyRange>,
@@ -44,25 +43,37 @@ pub(super) async fn replicated(
         key("startKey", &range.start_key)?,
         key("endKey", &range.end_key)?,
     );
-    let cluster_id = http.shared().cluster_id;
     let look = |state: &PdState| {
-        let wanted = placement_settings::settings(state.etcd(), cluster_id).max_replicas;
-        let is_complete = |info: &RegionInfo| {
-            let peers = info.region.get_peers();
-            peers.len() == wanted
-                && peers.iter().all(|it| it.get_role() == PeerRole::Voter)
-                && info.pending_peers.is_empty()
-        };
         let overlaps =
             |(from, to): &(&[u8], &[u8])| before_end(from, &end) && before_end(&start, to);
-        let has_hole = holes(state).iter().any(overlaps);
-        Ok(!has_hole && state.regions().scan(&start, &end).all(is_complete))
+        let ids = state
+            .regions()
+            .scan(&start, &end)
+            .map(|it| it.region.get_id());
+        Ok((holes(state).iter().any(overlaps), ids.collect::<Vec<_>>()))
     };
-    Ok(Json(if http.read(look).await? {
-        "REPLICATED"
-    } else {
-        "INPROGRESS"
-    }))
+    let (mut is_incomplete, ids) = http.read(look).await?;
+    let shared = http.shared();
+    Ok(Json(shared.scheduler.with_view(
+        &shared.cluster,
+        |indexed| {
+            for region in ids.iter().filter_map(|id| indexed.view().regions.get(id)) {
+                let (explanation, policy) = (indexed.explain(region), indexed.policy(region.id));
+                let has_rules = policy.is_some_and(|it| !it.rules.is_empty());
+                if has_rules && explanation.fits.iter().any(|it| it.obstacle.is_some()) {
+                    return "PENDING";
+                }
+                is_incomplete |= !explanation.is_satisfied()
+                    || !region.pending.is_empty()
+                    || policy.is_some_and(|it| it.spans_rules);
+            }
+            if is_incomplete {
+                "INPROGRESS"
+            } else {
+                "REPLICATED"
+            }
+        },
+    )))
 }
 
 #[derive(Deserialize)]

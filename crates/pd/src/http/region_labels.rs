@@ -1,5 +1,6 @@
-//! `/config/region-label`: rules that label key ranges. They restrict merges, and have no other
-//! effect. Each is one document, under the same key as in upstream PD.
+//! `/config/region-label`: rules that label key ranges. Regions are split at their boundaries, and
+//! `schedule=deny` and `merge_option=deny` restrict the schedulers. Each is one document, under the
+//! same key as in upstream PD.
 //!
 //! A label may have a TTL. It is omitted once it has expired; a rule without labels is removed when
 //! the next rule is stored.
@@ -53,7 +54,9 @@ struct KeyRange {
 }
 
 /// Clients write a list without entries as `null`.
-fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
@@ -134,7 +137,7 @@ impl Rule {
     }
 }
 
-fn topic(cluster_id: u64) -> String {
+pub(super) fn topic(cluster_id: u64) -> String {
     format!("/pd/{cluster_id}/region_label/")
 }
 
@@ -154,6 +157,9 @@ pub(crate) struct LabeledRange {
     pub(crate) end: Vec<u8>,
     /// Whether it has `merge_option=deny` or `schedule=deny`.
     pub(crate) denies_merge: bool,
+    pub(crate) denies_scheduling: bool,
+    /// When the first of its labels expires, in nanoseconds since the Unix epoch.
+    pub(crate) expires_at: Option<i128>,
 }
 
 /// Returns the ranges of all rules.
@@ -163,18 +169,23 @@ pub(crate) fn ranges(
     unix_nanos: i64,
 ) -> crate::Result<Vec<LabeledRange>> {
     let rules: Vec<(String, Rule)> = documents::below(etcd, &topic(cluster_id))?;
-    let denies =
-        |it: &Label| matches!(it.key.as_str(), "merge_option" | "schedule") && it.value == "deny";
     let mut ranges = Vec::new();
     for rule in rules
         .into_iter()
         .filter_map(|(_, it)| it.current(unix_nanos))
     {
+        let denies = |key| {
+            rule.labels
+                .iter()
+                .any(|it| it.key == key && it.value == "deny")
+        };
         // The keys were checked when the rule was stored.
         ranges.extend(rule.data.iter().map(|range| LabeledRange {
             start: hex::decode(&range.start_key).unwrap_or_default(),
             end: hex::decode(&range.end_key).unwrap_or_default(),
-            denies_merge: rule.labels.iter().any(denies),
+            denies_merge: denies("merge_option") || denies("schedule"),
+            denies_scheduling: denies("schedule"),
+            expires_at: rule.labels.iter().filter_map(Label::ends_at).min(),
         }));
     }
     Ok(ranges)
@@ -237,9 +248,7 @@ pub(super) async fn set(
         deletes: Vec::new(),
     };
     patch.apply(&http).await?;
-    Ok(Json(
-        "Update region label rule successfully. Stored, but without effect.",
-    ))
+    Ok(Json("Update region label rule successfully."))
 }
 
 #[derive(Default, Deserialize)]
@@ -256,9 +265,7 @@ pub(super) async fn patch(
     Body(patch): Body<Patch>,
 ) -> HttpResult<Json<&'static str>> {
     patch.apply(&http).await?;
-    Ok(Json(
-        "Update region label rules successfully. Stored, but without effect.",
-    ))
+    Ok(Json("Update region label rules successfully."))
 }
 
 impl Patch {

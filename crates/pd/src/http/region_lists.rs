@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::regions::{Arguments, list, region_json, size_mib};
 use super::{Http, HttpResult, Json, http_error, number, placement_settings};
+use crate::scheduling::RuleStatus;
 
 /// Returns the measure to sort regions by, descending. Query counts and CPU usage are not reported.
 fn measure(order: &str) -> Option<fn(&RegionInfo) -> u64> {
@@ -51,10 +52,12 @@ struct Expected {
     possible: usize,
     /// Stores that are to be emptied.
     leaving: BTreeSet<u64>,
+    /// Takes the place of the two counts if there are placement rules.
+    rules: Option<RuleStatus>,
 }
 
 impl Expected {
-    fn new(state: &PdState, cluster_id: u64) -> Expected {
+    fn new(state: &PdState, cluster_id: u64, rules: Option<RuleStatus>) -> Expected {
         let settings = placement_settings::settings(state.etcd(), cluster_id);
         let stores = || state.stores().iter().map(|info| &info.store);
         let leaving = stores().filter(|store| store.get_state() != StoreState::Up);
@@ -62,6 +65,7 @@ impl Expected {
         Expected {
             max_replicas: settings.max_replicas,
             possible: placement::possible_replicas(serving.count(), settings.max_replicas),
+            rules,
             leaving: leaving.map(Store::get_id).collect(),
         }
     }
@@ -85,8 +89,14 @@ fn lacks(what: &str) -> Option<fn(&RegionInfo, &Expected) -> bool> {
         },
         // 0 is not yet known.
         "empty-region" => |info, _| size_mib(info) == 1,
-        "miss-peer" => |info, expected| voters(info) < expected.possible,
-        "extra-peer" => |info, expected| voters(info) > expected.max_replicas,
+        "miss-peer" => |info, expected| match &expected.rules {
+            Some(rules) => rules.few_voters.contains(&info.region.get_id()),
+            None => voters(info) < expected.possible,
+        },
+        "extra-peer" => |info, expected| match &expected.rules {
+            Some(rules) => rules.extra_voters.contains(&info.region.get_id()),
+            None => voters(info) > expected.max_replicas,
+        },
         "offline-peer" => |info, expected| {
             let mut peers = info.region.get_peers().iter();
             peers.any(|peer| expected.leaving.contains(&peer.get_store_id()))
@@ -102,8 +112,9 @@ pub(super) async fn check(
 ) -> HttpResult<Json<Value>> {
     let lacks = lacks(&what).ok_or_else(not_found)?;
     let cluster_id = http.shared().cluster_id;
+    let rules = http.shared().scheduler.rule_status(&http.shared().cluster);
     let look = |state: &PdState| {
-        let expected = Expected::new(state, cluster_id);
+        let expected = Expected::new(state, cluster_id, rules);
         let regions = state.regions().scan(b"", b"");
         let found = regions.filter(|info| lacks(info, &expected));
         Ok(found.map(region_json).collect())

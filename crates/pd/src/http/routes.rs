@@ -3,8 +3,8 @@
 use axum::routing::{MethodRouter, delete, get, patch, post, put};
 
 use super::{
-    Http, admin, cluster, config, dashboard, evictions, gc, keyspaces, metrics, operators,
-    recovery, region_actions, region_labels, region_lists, regions, schedule, schedulers,
+    Http, admin, cluster, config, dashboard, evictions, gc, hotspot, keyspaces, metrics, operators,
+    recovery, region_actions, region_labels, region_lists, regions, rules, schedule, schedulers,
     service_middleware, store_settings, stores,
 };
 use crate::markers::Marker;
@@ -262,7 +262,7 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/regions/replicated",
         "GET",
-        "whether the regions from `startKey` to `endKey` are fully replicated",
+        "whether the regions from `startKey` to `endKey` meet their placement rules",
         || get(region_actions::replicated),
     ),
     route(
@@ -334,7 +334,7 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/config/region-label/rules",
         "GET, PATCH",
-        "region label rules, stored but without effect; sets and deletes rules",
+        "region label rules; sets and deletes rules",
         || get(region_labels::all).patch(region_labels::patch),
     ),
     route(
@@ -358,7 +358,7 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/config/pd-server",
         "GET",
-        "PD server settings; stored but without effect",
+        "PD server settings; only `key-type` has an effect",
         || get(config::pd_server),
     ),
     route(
@@ -376,39 +376,57 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/config/rules",
         "GET, POST",
-        "placement rules: disabled (412)",
-        no_rules,
+        "all placement rules; sets some",
+        || get(rules::all).post(rules::set_all),
     ),
     route(
         "/pd/api/v1/config/rules/{*rest}",
         "GET, POST",
-        "disabled (412)",
-        no_rules,
+        "the rules of `group/ID`, `key/HEX` or `region/ID`; `region/ID/detail` assigns its peers to them; `batch` adds and deletes rules",
+        || get(rules::some).post(rules::batch),
     ),
-    route("/pd/api/v1/config/rule", "POST", "disabled (412)", no_rules),
+    route("/pd/api/v1/config/rule", "POST", "sets a rule", || {
+        post(rules::set_one)
+    }),
     route(
         "/pd/api/v1/config/rule/{*rest}",
         "GET, DELETE",
-        "disabled (412)",
-        no_rules,
+        "the rule `GROUP/ID`",
+        || get(rules::one).delete(rules::delete),
     ),
     route(
         "/pd/api/v1/config/rule_groups",
         "GET",
-        "disabled (412)",
-        no_rules,
+        "the index and `override` of each rule group",
+        || get(rules::groups),
+    ),
+    route(
+        "/pd/api/v1/config/rule_group",
+        "POST",
+        "sets them for one group",
+        || post(rules::set_group),
+    ),
+    route(
+        "/pd/api/v1/config/rule_group/{id}",
+        "GET, DELETE",
+        "those of one group; resets them",
+        || get(rules::group).delete(rules::delete_group),
     ),
     route(
         "/pd/api/v1/config/placement-rule",
         "GET, POST",
-        "disabled (412)",
-        no_rules,
+        "all groups with their rules, as bundles; replaces all, or with `partial` those given",
+        || get(rules::bundles).post(rules::set_bundles),
     ),
     route(
         "/pd/api/v1/config/placement-rule/{*rest}",
         "GET, POST, DELETE",
-        "disabled (412)",
-        no_rules,
+        "the bundle of one group",
+        || {
+            get(rules::bundle)
+                .post(rules::set_bundle)
+                .delete(rules::delete_bundle)
+        },
     ),
     route(
         "/pd/api/v1/gc/safepoint",
@@ -506,18 +524,30 @@ pub const ROUTES: &[HttpRoute] = &[
         "whether a checker is paused; `delay` pauses",
         || get(schedule::checker).post(schedule::pause_checker),
     ),
-    route("/pd/api/v1/hotspot/regions/read", "GET", "none", || {
-        get(schedule::no_hot_regions)
-    }),
-    route("/pd/api/v1/hotspot/regions/write", "GET", "none", || {
-        get(schedule::no_hot_regions)
-    }),
-    route("/pd/api/v1/hotspot/regions/history", "GET", "none", || {
-        get(schedule::no_history)
-    }),
-    route("/pd/api/v1/hotspot/stores", "GET", "none", || {
-        get(schedule::no_hot_stores)
-    }),
+    route(
+        "/pd/api/v1/hotspot/regions/read",
+        "GET",
+        "the regions with many reads, by store; `store_id` selects",
+        || get(hotspot::read),
+    ),
+    route(
+        "/pd/api/v1/hotspot/regions/write",
+        "GET",
+        "the regions with many writes, by store; `store_id` selects",
+        || get(hotspot::write),
+    ),
+    route(
+        "/pd/api/v1/hotspot/regions/history",
+        "GET",
+        "the hot regions of the last 15 minutes; the body selects",
+        || get(hotspot::history),
+    ),
+    route(
+        "/pd/api/v1/hotspot/stores",
+        "GET",
+        "the read and write rates of each store",
+        || get(hotspot::stores),
+    ),
     route(
         "/pd/api/v1/service-middleware/config",
         "GET, POST",
@@ -612,8 +642,3 @@ pub const ROUTES: &[HttpRoute] = &[
         || put(keyspaces::set_state),
     ),
 ];
-
-fn no_rules() -> MethodRouter<Http> {
-    let handler = schedule::no_rules;
-    get(handler).post(handler).delete(handler)
-}

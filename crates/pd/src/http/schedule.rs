@@ -1,6 +1,4 @@
-//! Routes for checkers, hot spots and placement rules. There are no placement rules, and traffic is
-//! not tracked: these routes say so with upstream PD's messages. Checkers can be paused, which
-//! importers do.
+//! Routes that pause checkers, which importers do.
 
 use std::time::Duration;
 
@@ -50,30 +48,4 @@ pub(super) async fn pause_checker(
 
 pub(super) async fn no_scheduler() -> HttpError {
     http_error(StatusCode::NOT_FOUND, "scheduler not found")
-}
-
-pub(super) async fn no_rules() -> HttpError {
-    http_error(
-        StatusCode::PRECONDITION_FAILED,
-        "placement rules feature is disabled",
-    )
-}
-
-pub(super) async fn no_hot_regions() -> Json<Value> {
-    Json(json!({ "as_peer": {}, "as_leader": {} }))
-}
-
-pub(super) async fn no_history() -> Json<Value> {
-    Json(json!({ "history_hot_region": [] }))
-}
-
-pub(super) async fn no_hot_stores() -> Json<Value> {
-    Json(json!({
-        "bytes-write-rate": {},
-        "bytes-read-rate": {},
-        "keys-write-rate": {},
-        "keys-read-rate": {},
-        "query-write-rate": {},
-        "query-read-rate": {},
-    }))
 }

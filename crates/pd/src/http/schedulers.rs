@@ -1,7 +1,7 @@
 //! Routes that list, add, pause and remove schedulers, and the label properties. All of that is one
 //! document in the etcd store, except the leader evictions (`evictions`).
 //!
-//! Every scheduler other than the two balancers only decides which stores may have leaders, and
+//! Every scheduler other than the three balancers only decides which stores may have leaders, and
 //! `placement` evicts the leaders from the others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +21,13 @@ use super::{Body, Http, HttpResult, Json, bad_request, documents, evictions, for
 use crate::Error;
 use crate::health::SLOW_SCORE;
 
-const BALANCERS: [(&str, Reason); 2] = [
-    ("balance-leader-scheduler", Reason::BalanceLeader),
-    ("balance-region-scheduler", Reason::BalanceRegion),
+const BALANCERS: [(&str, &[Reason]); 3] = [
+    (
+        "balance-hot-region-scheduler",
+        &[Reason::HotLeader, Reason::HotPeer],
+    ),
+    ("balance-leader-scheduler", &[Reason::BalanceLeader]),
+    ("balance-region-scheduler", &[Reason::BalanceRegion]),
 ];
 const GRANT_LEADER: &str = "grant-leader-scheduler";
 const EVICT_SLOW_STORE: &str = "evict-slow-store-scheduler";
@@ -80,7 +84,9 @@ pub(crate) fn apply(view: &mut ClusterView, state: &PdState, cluster_id: u64, un
     let all = Schedulers::stored(state.etcd(), cluster_id);
     let runs = |name| !all.removed.contains(name) && all.pause_of(name, unix_seconds).is_none();
     let off = BALANCERS.into_iter().filter(|(name, _)| !runs(name));
-    view.settings.off.extend(off.map(|(_, reason)| reason));
+    view.settings
+        .off
+        .extend(off.flat_map(|(_, reasons)| reasons));
     if runs(evictions::NAME) {
         evictions::mark(
             view.stores.values_mut(),

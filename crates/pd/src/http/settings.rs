@@ -84,8 +84,8 @@ impl Setting {
     /// The value in the type of the default; numbers also come as text.
     fn accept(&self, value: Value) -> Result<Value, String> {
         let reject = |why: &str| Err(format!("config item {}: {value} {why}", self.full_name()));
-        if self.name == "enable-placement-rules" && value != false && value != "false" {
-            return reject("is not supported: there are no placement rules");
+        if self.name == "key-type" && !["table", "raw", "txn"].iter().any(|it| value == *it) {
+            return reject("is not table, raw or txn");
         }
         let number = value.as_str().and_then(|text| text.parse::<f64>().ok());
         match (&self.default, &value) {
@@ -236,7 +236,7 @@ mod tests {
             json!({"enable-one-way-merge": 1}),
             json!({"max-store-down-time": "soon"}),
             json!({"max-store-down-time": ""}),
-            json!({"enable-placement-rules": true}),
+            json!({"key-type": "row"}),
             json!({"max-replicas": 0}),
             json!({"location-labels": [1]}),
             json!({"metric-storage": "x".repeat(5000)}),

@@ -4,7 +4,8 @@
 //! Regions are read page by page, so that heartbeats never wait long. A view may therefore be
 //! inconsistent. Each operator step carries its region epoch, so at worst a store rejects the step.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvproto::metapb::{self, NodeState, PeerRole, StoreState};
@@ -13,9 +14,10 @@ use pd_core::Cluster;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
 use pd_core::stores::{StoreInfo, is_removed};
-use placement::{ClusterView, IndexedView, Peer, Region, Role, Store};
+use placement::{ClusterView, IndexedView, Peer, Policy, Region, Role, Store};
 
 use super::Scheduler;
+use crate::http::rules::Layout;
 use crate::http::{placement_settings, schedulers};
 
 /// Regions that are read under one lock.
@@ -28,6 +30,26 @@ pub(super) struct CurrentView {
     position: u64,
     /// The number of plans that were made.
     pub(super) round: u64,
+    pub(super) layout: Layout,
+    /// The regions that span a boundary of `layout`.
+    pub(super) unsplit: BTreeSet<u64>,
+}
+
+/// What the layout means for one region.
+#[derive(Default)]
+struct Placing {
+    policy: Option<Arc<Policy>>,
+    needs_split: bool,
+}
+
+impl Placing {
+    fn of(layout: &Layout, info: &RegionInfo) -> Placing {
+        let (start, end) = (info.region.get_start_key(), info.region.get_end_key());
+        Placing {
+            policy: layout.policy(start, end),
+            needs_split: layout.boundaries_within(start, end).next().is_some(),
+        }
+    }
 }
 
 impl CurrentView {
@@ -37,7 +59,8 @@ impl CurrentView {
         while self.position < end {
             let page = cluster.read(|state| {
                 let changed = state.regions().changed_since(self.position)?.take(PAGE);
-                let page = changed.map(|id| (id, state.regions().get(id).map(region)));
+                let both = |info| (region(info), Placing::of(&self.layout, info));
+                let page = changed.map(|id| (id, state.regions().get(id).map(both).unzip()));
                 Some(page.collect::<Vec<_>>())
             });
             let Some(page) = page else {
@@ -45,9 +68,46 @@ impl CurrentView {
                 continue;
             };
             self.position += page.len() as u64;
-            for (region_id, region) in page {
+            for (region_id, (region, placing)) in page {
                 self.indexed.set_region(region_id, region);
+                self.place(region_id, placing.unwrap_or_default());
             }
+        }
+    }
+
+    fn place(&mut self, region_id: u64, placing: Placing) {
+        self.indexed.set_policy(region_id, placing.policy);
+        match placing.needs_split {
+            true => self.unsplit.insert(region_id),
+            false => self.unsplit.remove(&region_id),
+        };
+    }
+
+    /// Gives new policies to the regions for which the layout differs from `old`.
+    fn place_changed(&mut self, cluster: &Cluster, old: &Layout) {
+        for [start, end] in self.layout.differences(old) {
+            let changed: Vec<_> = cluster.read(|state| {
+                let regions = state.regions().scan(&start, &end);
+                regions
+                    .map(|it| (it.region.get_id(), Placing::of(&self.layout, it)))
+                    .collect()
+            });
+            changed
+                .into_iter()
+                .for_each(|(region_id, placing)| self.place(region_id, placing));
+        }
+    }
+
+    /// Follows the changes of placement rules and region labels.
+    pub(super) fn update_layout(&mut self, cluster: &Cluster, scheduler: &Scheduler) {
+        let (cluster_id, now) = (scheduler.shared.cluster_id, scheduler.unix_nanos());
+        match cluster.read(|state| self.layout.newer(state.etcd(), cluster_id, now)) {
+            Ok(Some(newer)) => {
+                let old = std::mem::replace(&mut self.layout, newer);
+                self.place_changed(cluster, &old);
+            }
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "failed to read the placement rules"),
         }
     }
 
@@ -77,6 +137,8 @@ impl CurrentView {
             });
         }
         self.indexed = IndexedView::new(view);
+        self.unsplit.clear();
+        self.place_changed(cluster, &Layout::default());
     }
 }
 
@@ -84,7 +146,7 @@ impl Scheduler {
     /// Updates and locks the cluster view.
     pub(super) fn cluster_view(&self, cluster: &Cluster) -> MutexGuard<'_, CurrentView> {
         let mut current = self.shared.view.lock();
-        let unix_nanos = i64::try_from(self.shared.clock.unix_nanos()).unwrap_or(i64::MAX);
+        let unix_nanos = self.unix_nanos();
         let mut view = cluster.read(|state| self.without_regions(state, unix_nanos));
         let off = self.shared.pauses.reasons(self.shared.clock.now());
         view.settings.off.extend(off);
@@ -100,6 +162,7 @@ impl Scheduler {
         drop(reachability);
         view.round = current.round;
         current.indexed.update(view);
+        current.update_layout(cluster, self);
         current.catch_up(cluster);
         current
     }
@@ -117,6 +180,9 @@ impl Scheduler {
             now,
             ..ClusterView::default()
         };
+        if !placement_settings::may_split(state.etcd(), cluster_id) {
+            view.settings.off.insert(placement::Reason::SplitAtRules);
+        }
         schedulers::apply(&mut view, state, cluster_id, unix_seconds);
         view
     }

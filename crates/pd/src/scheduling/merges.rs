@@ -1,8 +1,8 @@
 //! Finds the neighbours that may be merged, which needs the keys that `placement` does not have.
 //!
-//! Two regions are not merged across a boundary of a keyspace or of a region label rule, if a label
-//! forbids it, or if one was split recently. Splits are remembered in memory only, so a new PD
-//! leader waits for one `split-merge-interval` too.
+//! Two regions are not merged across a boundary of a keyspace, a placement rule or a region label
+//! rule, if a label forbids it, or if one was split recently. Splits are remembered in memory only,
+//! so a new PD leader waits for one `split-merge-interval` too.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,11 +11,13 @@ use kvproto::metapb;
 use pd_core::Cluster;
 use pd_core::regions::{RegionInfo, before_end};
 use pd_core::state::PdState;
-use placement::{IndexedView, MergeCandidate, MergePart, Operator, Operators};
+use placement::{MergeCandidate, MergePart, Operator, Operators};
 
 use super::Scheduler;
+use super::cluster_view::CurrentView;
 use crate::http::placement_settings::{self, MergePolicy};
-use crate::http::region_labels::{self, LabeledRange};
+use crate::http::region_labels::LabeledRange;
+use crate::http::rules::Layout;
 use crate::{Error, Result};
 
 /// The regions that one round looks at.
@@ -43,13 +45,18 @@ fn stores_can_merge(state: &PdState) -> bool {
 
 /// Returns why no merge may join these regions, which are given in key order.
 fn boundary(
-    state: &PdState,
+    (state, layout): (&PdState, &Layout),
     left: &metapb::Region,
     right: &metapb::Region,
 ) -> Option<&'static str> {
     let key = right.get_start_key();
     if key.is_empty() || left.get_end_key() != key {
         return Some("the regions are not adjacent");
+    }
+    if layout.is_boundary(key) {
+        return Some(
+            "a boundary of a placement rule or of a region label lies between the regions",
+        );
     }
     let keyspaces = state.keyspaces();
     let bounds = keyspaces.bounds_within(left.get_start_key(), right.get_end_key());
@@ -97,7 +104,7 @@ impl Merges {
         &mut self,
         state: &PdState,
         policy: &MergePolicy,
-        labels: &[LabeledRange],
+        layout: &Layout,
     ) -> Vec<MergeCandidate> {
         let from = std::mem::take(&mut self.cursor);
         let page: Vec<&RegionInfo> = state.regions().scan(&from, b"").take(PAGE).collect();
@@ -109,8 +116,8 @@ impl Merges {
             ![left, right]
                 .iter()
                 .any(|it| self.splits.contains_key(&it.get_id()))
-                && boundary(state, left, right).is_none()
-                && !stay_apart(policy, labels, left, right)
+                && boundary((state, layout), left, right).is_none()
+                && !stay_apart(policy, &layout.labels, left, right)
         };
         let bytes_max = policy.checker.size_mib_max.saturating_mul(1 << 20);
         let small = page
@@ -157,20 +164,17 @@ impl Scheduler {
     pub(super) fn plan_merges(
         &self,
         cluster: &Cluster,
-        view: &IndexedView,
+        view: &CurrentView,
         running: &Operators,
     ) -> Vec<Operator> {
         let Some(policy) = self.merge_policy(cluster) else {
             return Vec::new();
         };
-        let unix_nanos = i64::try_from(self.shared.clock.unix_nanos()).unwrap_or(i64::MAX);
         let mut merges = self.shared.merges.lock();
-        let candidates = cluster.read(|state| {
-            let labels = region_labels::ranges(state.etcd(), self.shared.cluster_id, unix_nanos);
-            Some(merges.candidates(state, &policy, &labels.ok()?))
-        });
+        let candidates = cluster.read(|state| merges.candidates(state, &policy, &view.layout));
         drop(merges);
-        view.plan_merges(running, &policy.checker, &candidates.unwrap_or_default())
+        view.indexed
+            .plan_merges(running, &policy.checker, &candidates)
     }
 
     /// Starts a merge that a user has requested.
@@ -187,7 +191,8 @@ impl Scheduler {
             ))
         };
         let pair = {
-            let view = &self.cluster_view(cluster).indexed;
+            let current = self.cluster_view(cluster);
+            let (view, layout) = (&current.indexed, &current.layout);
             let obstacle = cluster.read(|state| {
                 let find = |id| {
                     state
@@ -199,7 +204,7 @@ impl Scheduler {
                 let mut both = [find(source_id)?, find(target_id)?];
                 both.sort_by_key(|it| it.get_start_key());
                 Ok::<_, Error>(match stores_can_merge(state) {
-                    true => boundary(state, both[0], both[1]),
+                    true => boundary((state, layout), both[0], both[1]),
                     false => Some("not all stores support merges: finish the upgrade first"),
                 })
             })?;

@@ -11,15 +11,17 @@
 //! None of this is on disk. After a restart nothing is planned until the leaders have sent
 //! heartbeats; half-finished changes are then detected and completed.
 //!
-//! Lock order: the cluster view, the operators or the merges, the cluster state.
+//! Lock order: the cluster view, the operators or the merges, the cluster state, the traffic.
 
 mod cluster_view;
 mod groups;
 mod merges;
 mod pauses;
 mod reachability;
+mod rules;
 mod steps;
 mod streams;
+mod traffic;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -27,8 +29,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use kvproto::pdpb::RegionHeartbeatResponse;
-use parking_lot::Mutex;
+use kvproto::pdpb::{RegionHeartbeatResponse, StoreStats};
+use parking_lot::{Mutex, MutexGuard};
 use pd_core::Cluster;
 use placement::{End, IndexedView, Operator, Operators, Reason, Step, StepCommand};
 use runtime::{Clock, Instant, Runtime};
@@ -36,7 +38,9 @@ use tokio::sync::Notify;
 
 pub(crate) use pauses::Pauses;
 pub(crate) use reachability::Contact;
+pub(crate) use rules::RuleStatus;
 pub(crate) use streams::HeartbeatStream;
+pub(crate) use traffic::{HotRange, Rate, Rates, Traffic};
 pub(crate) use worker::run;
 
 use self::cluster_view::CurrentView;
@@ -63,6 +67,7 @@ struct Shared {
     groups: Mutex<Groups>,
     merges: Mutex<Merges>,
     reachability: Mutex<Reachability>,
+    traffic: Mutex<Traffic>,
     /// The PD members, which a store must not embed when it becomes a tombstone.
     members: OnceLock<Weak<dyn Group>>,
     /// Whether an unsafe recovery is running, during which no region may change.
@@ -88,6 +93,7 @@ impl Scheduler {
                 groups: Mutex::default(),
                 merges: Mutex::default(),
                 reachability: Mutex::default(),
+                traffic: Mutex::default(),
                 members: OnceLock::new(),
                 is_suspended: AtomicBool::new(false),
                 asked: Notify::new(),
@@ -105,6 +111,24 @@ impl Scheduler {
         if reachability.record(store_id, contact, self.now()) {
             self.shared.succeeded.notify_one();
         }
+    }
+
+    /// Takes the traffic in a store heartbeat.
+    pub(crate) fn record_traffic(&self, cluster: &Cluster, stats: &StoreStats) {
+        let now = (self.now(), self.shared.clock.unix_millis());
+        cluster.read(|state| {
+            if state.stores().get(stats.get_store_id()).is_some() {
+                self.traffic().record(stats, state.regions(), now);
+            }
+        });
+    }
+
+    pub(crate) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        self.shared.traffic.lock()
+    }
+
+    fn unix_nanos(&self) -> i64 {
+        i64::try_from(self.shared.clock.unix_nanos()).unwrap_or(i64::MAX)
     }
 
     /// Cancels all operators, and starts no others until [`resume`](Self::resume).

@@ -7,14 +7,14 @@ use parking_lot::Mutex;
 use placement::Reason;
 use runtime::Instant;
 
-/// Maps upstream PD's checkers to scheduling reasons. A checker without reasons does nothing here.
+/// Maps upstream PD's checkers to scheduling reasons.
 const CHECKERS: [(&str, &[Reason]); 6] = [
     ("joint-state", &[Reason::LeaveJointState]),
     ("learner", &[Reason::RemoveOrphan]),
     ("merge", &[Reason::Merge]),
     ("replica", REPLICAS),
     ("rule", REPLICAS),
-    ("split", &[]),
+    ("split", &[Reason::SplitAtRules]),
 ];
 
 const REPLICAS: &[Reason] = &[
@@ -23,6 +23,9 @@ const REPLICAS: &[Reason] = &[
     Reason::MakeUp,
     Reason::RemoveExtra,
     Reason::Relocate,
+    Reason::ReplaceRulePeer,
+    Reason::FixRole,
+    Reason::FixLeader,
 ];
 
 /// Until when each checker is paused.

@@ -18,6 +18,7 @@ use runtime::{Runtime, Shutdown};
 use super::cluster_view::CurrentView;
 use super::{Scheduler, log_ended};
 use crate::Result;
+use crate::http::placement_settings::hot_policy;
 use crate::members::host_stores;
 
 /// Between two rounds.
@@ -60,7 +61,7 @@ pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime
         if let Either::Left(_) = select(stop.wait(), sleep).await {
             return;
         }
-        let situation = Situation::of(&cluster);
+        let situation = Situation::of(&cluster, &scheduler);
         if let Some((before, rounds)) = &mut calm
             && *before == situation
             && *rounds < CALM_ROUNDS
@@ -92,14 +93,17 @@ struct Situation {
     moves: u64,
     /// The revision of the etcd store, which holds settings and leader evictions.
     revision: i64,
+    /// The change counter of the hot regions.
+    traffic: u64,
     stores: Vec<(u64, StoreState, NodeState)>,
 }
 
 impl Situation {
-    fn of(cluster: &Cluster) -> Situation {
+    fn of(cluster: &Cluster, scheduler: &Scheduler) -> Situation {
         cluster.read(|state| Situation {
             moves: placement_changes(state.regions()),
             revision: state.etcd().revision(),
+            traffic: scheduler.traffic().changes,
             stores: {
                 let stores = state.stores().iter().map(|info| &info.store);
                 let states = stores.map(|it| (it.get_id(), it.get_state(), it.get_node_state()));
@@ -169,9 +173,18 @@ impl Scheduler {
             // Heartbeats do not wait while a plan is made.
             let running = self.look(Operators::without_ended);
             view.round += 1;
+            let cluster_id = self.shared.cluster_id;
+            let (mut hot, degree) = cluster.read(|state| hot_policy(state.etcd(), cluster_id));
+            hot.loads = self.traffic().loads(degree);
+            view.indexed.set_hot_regions(hot);
             let mut planned = view.indexed.plan(&running);
-            let merges = self.plan_merges(cluster, &view.indexed, &running);
-            let busy: BTreeSet<u64> = planned.iter().map(|it| it.region_id).collect();
+            let merges = self.plan_merges(cluster, &view, &running);
+            let mut busy: BTreeSet<u64> = planned.iter().map(|it| it.region_id).collect();
+            // A single store may be running without Raft, and then cannot split.
+            if !is_alone(cluster) {
+                planned.extend(view.plan_splits(cluster, &running, &busy));
+            }
+            busy.extend(&view.unsplit);
             let is_free = |pair: &&[Operator]| pair.iter().all(|it| !busy.contains(&it.region_id));
             planned.extend(merges.chunks(2).filter(is_free).flatten().cloned());
             (running, planned, empty_offline_stores(&view.indexed))

@@ -349,7 +349,11 @@ impl Service {
             let text = "invalid store heartbeat: stats are missing";
             return Err(Error::InvalidArgument(text.to_owned()));
         }
-        let stats = req.take_stats();
+        let mut stats = req.take_stats();
+        self.shared
+            .scheduler
+            .record_traffic(&self.shared.cluster, &stats);
+        stats.clear_peer_stats();
         let store_id = stats.get_store_id();
         let unix_nanos = self.unix_nanos();
         let bytes = usize::try_from(stats.compute_size()).unwrap_or(usize::MAX);
