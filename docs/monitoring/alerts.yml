@@ -99,7 +99,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Regions have fewer voters than max-replicas. Count: {{ $value }}.'
+          summary: 'Regions have fewer voters than they should. Count: {{ $value }}.'
           description: 'Add servers until at least max-replicas stores are up and have free space.'
           runbook: docs/failures.md#a-server-is-permanently-lost
       - alert: TikvReplicaCorrupt
@@ -156,6 +156,15 @@ groups:
           summary: 'The loss of one zone would cost a quorum. Count: {{ $value }}.'
           description: '`tikv-ctl status` names the zone. Check that every other zone has a running server with free space.'
           runbook: docs/failures.md
+      - alert: TikvRuleUnmet
+        expr: 'max by (cluster) (pd_cluster_problems{type="rule_unmet"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A placement rule cannot be met with these stores. Count: {{ $value }}.'
+          description: '`tikv-ctl status` names the rule and the reason. Add a matching server, or change the rule.'
+          runbook: docs/placement-rules.md#when-a-rule-cannot-be-met
       - alert: TikvLabelsUnused
         expr: 'max by (cluster) (pd_cluster_problems{type="labels_unused"}) > 0'
         for: 5m

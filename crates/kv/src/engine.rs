@@ -5,6 +5,7 @@
 //! caller that subscribed to `Committed` may respond to its client before the write is applied.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use engine_traits::{Cf, EngineIterator, IterOptions, ReadOptions};
 use futures::{Future, Stream, StreamExt as _};
@@ -13,7 +14,7 @@ use runtime::Instant;
 use txn_types::{Key, TimeStamp, Value};
 
 use crate::in_memory_locks::SnapshotLocks;
-use crate::{Result, region_error};
+use crate::{ReadMeter, Result, region_error};
 
 /// One modification of a region. Keys are encoded keys without the data prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -195,6 +196,11 @@ pub trait Snapshot: Clone + Send + Sync + 'static {
     /// Returns the in-memory pessimistic locks of the region, if the engine keeps any. Commands
     /// that may modify a key treat them like persisted locks; readers ignore them.
     fn memory_locks(&self) -> Option<&SnapshotLocks> {
+        None
+    }
+
+    /// Returns the receiver of the region's client reads, if the engine counts them.
+    fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {
         None
     }
 }

@@ -9,6 +9,7 @@ mod error;
 pub mod in_memory_locks;
 mod local;
 pub mod metrics;
+mod read_meter;
 pub mod region_check;
 pub mod region_error;
 mod region_snapshot;
@@ -20,6 +21,7 @@ pub use engine::{
 };
 pub use error::{Error, Result, WriteOutcome};
 pub use local::{Config, LocalEngine, LocalRegion, LocalStats, OnFatal};
+pub use read_meter::{MeteredRead, ReadMeter};
 pub use region_snapshot::{RegionBounds, RegionIterator, RegionSnapshot};
 /// The names of the region snapshot types as used by [`LocalEngine`].
 pub use region_snapshot::{RegionIterator as LocalIterator, RegionSnapshot as LocalSnapshot};

@@ -15,7 +15,7 @@ use kvproto::metapb;
 use txn_types::{Key, TimeStamp};
 
 use crate::in_memory_locks::SnapshotLocks;
-use crate::{Result, Snapshot, region_error};
+use crate::{ReadMeter, Result, Snapshot, region_error};
 
 /// Limits of a cache-only iterator: its number of movements, and the tombstones that one movement
 /// may skip. They suffice for a read that seeks directly to its key and passes a few newer
@@ -37,6 +37,7 @@ pub struct RegionBounds {
     region: metapb::Region,
     lower: Vec<u8>,
     upper: Vec<u8>,
+    meter: Option<Arc<dyn ReadMeter>>,
 }
 
 impl RegionBounds {
@@ -47,7 +48,14 @@ impl RegionBounds {
             lower: keys::data_key(region.get_start_key()),
             upper: keys::data_end_key(region.get_end_key()),
             region,
+            meter: None,
         }
+    }
+
+    /// Sets the result of [`Snapshot::read_meter`] for the snapshots with these bounds.
+    #[must_use]
+    pub fn with_read_meter(self, meter: Option<Arc<dyn ReadMeter>>) -> Self {
+        RegionBounds { meter, ..self }
     }
 
     /// Returns the region.
@@ -192,6 +200,10 @@ impl<S: engine_traits::Snapshot> Snapshot for RegionSnapshot<S> {
 
     fn memory_locks(&self) -> Option<&SnapshotLocks> {
         Some(&self.memory_locks)
+    }
+
+    fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {
+        self.bounds.meter.as_ref()
     }
 }
 

@@ -433,11 +433,12 @@ impl<E: KvEngine> Inner<E> {
         let ReadView { region, term, .. } = view;
         let published = self.regions.get(region.get_id());
         let stamp = stamp(&region, term);
+        let meter = published.as_ref().map(|view| view.meter.clone() as _);
         let (locks, max_ts_synced) = match published {
             Some(view) => (view.locks.at(stamp), view.max_ts_synced()),
             None => (self.regions.no_locks(stamp), false),
         };
-        let bounds = Arc::new(RegionBounds::new(region));
+        let bounds = Arc::new(RegionBounds::new(region).with_read_meter(meter));
         RegionSnapshot::new(snapshot, bounds, NonZeroU64::new(term), locks)
             .with_max_ts_synced(max_ts_synced)
     }

@@ -33,6 +33,7 @@ mod start;
 mod status;
 mod store_liveness;
 mod threads;
+mod traffic;
 mod workers;
 mod write;
 
@@ -45,3 +46,4 @@ pub use options::{Options, Pools};
 pub use raftstore::{ConsistencyReport, MemberStatus, PeerStatus};
 pub use split_check::SplitConfig;
 pub use start::Start;
+pub use traffic::LoadThresholds;

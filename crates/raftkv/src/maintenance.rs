@@ -76,15 +76,15 @@ impl<E: KvEngine> RaftEngine<E> {
         &self.inner.meta
     }
 
-    /// Builds region heartbeats for PD, with approximate sizes, for the regions `of` or for all if
-    /// it is `None`. Regions that this store does not lead are left out. So are all
+    /// Builds region heartbeats for PD, with approximate sizes and traffic, for the regions `of`
+    /// or for all if it is `None`. Regions that this store does not lead are left out. So are all
     /// regions while the store is busy or stopping.
     pub fn region_heartbeats(
         &self,
         of: Option<Vec<u64>>,
     ) -> impl Future<Output = Vec<RegionHeartbeatRequest>> + Send + 'static + use<E> {
         let (engine, commands) = (self.inner.engine.clone(), self.inner.commands.clone());
-        let views = self.inner.regions.clone();
+        let (views, clock) = (self.inner.regions.clone(), self.inner.clock.clone());
         let regions = of.unwrap_or_else(|| self.led_regions());
         async move {
             let mut all = Vec::new();
@@ -100,6 +100,7 @@ impl<E: KvEngine> RaftEngine<E> {
                     all.append(&mut heartbeats);
                 }
             }
+            crate::traffic::fill_heartbeats(&views, &clock, &mut all);
             all
         }
     }

@@ -50,6 +50,15 @@ pub(crate) static FOLLOWER_READS: LazyLock<IntCounter> =
 pub(crate) static STALE_READS: LazyLock<IntCounter> =
     LazyLock::new(|| REPLICA_READS.with_label_values(&["stale"]));
 
+pub(crate) static LOAD_SPLITS: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    register_int_counter_vec!(
+        "tikv_load_base_split_event",
+        "Splits of regions with many reads, by outcome",
+        &["type"]
+    )
+    .expect("a series is registered once")
+});
+
 static REGIONS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!(
         "tikv_raftstore_region_count",
@@ -153,6 +162,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
     vec![
         &*PROPOSALS,
         &*REPLICA_READS,
+        &*LOAD_SPLITS,
         &*REGIONS,
         &*MESSAGES,
         &*ROUNDS,

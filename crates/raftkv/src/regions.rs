@@ -26,6 +26,7 @@ use crate::metrics::{LEADERS, REPLICAS};
 use crate::resolved_ts::{LockTrackers, SafeTsTable};
 use crate::size_estimate::SizeEstimate;
 use crate::split_check::SizeDiff;
+use crate::traffic::{Meter, Traffic};
 
 /// The published state of one peer: its region, role, term, lease and in-memory locks.
 pub(crate) struct RegionView {
@@ -33,8 +34,11 @@ pub(crate) struct RegionView {
     pub(crate) locks: RegionLocks,
     pub(crate) lease: SharedLease,
     pub(crate) applied: SharedAppliedIndex,
-    /// Whether the region is the source of a prepared merge.
-    is_merging: bool,
+    /// Copies from `bounds`, for passes over all regions.
+    pub(crate) region_id: u64,
+    version: u64,
+    /// Whether the region is neither in flashback nor the source of a prepared merge.
+    is_serving: bool,
     /// See [`Peer::merged_version`].
     merged_version: u64,
     store_id: u64,
@@ -44,6 +48,7 @@ pub(crate) struct RegionView {
     /// Bytes written since the last split check.
     pub(crate) size_diff: SizeDiff,
     pub(crate) size_estimate: SizeEstimate,
+    pub(crate) meter: Arc<Meter>,
     outdated: AtomicBool,
     /// Whether a lease renewal has been requested.
     renewal_requested: AtomicBool,
@@ -56,9 +61,10 @@ impl RegionView {
         self.bounds.region()
     }
 
-    /// Counts a proposed write of `bytes` for the split check and the size estimate.
+    /// Counts a proposed write of `bytes` for the split check, the size estimate and the traffic.
     pub(crate) fn record_write(&self, modifies: &[Modify], bytes: usize) {
         self.size_diff.add(bytes);
+        self.meter.record_write(modifies.len(), bytes);
         match modifies
             .iter()
             .any(|it| matches!(it, Modify::DeleteRange(..)))
@@ -75,7 +81,7 @@ impl RegionView {
 
     /// Returns whether the region accepts ordinary reads.
     pub(crate) fn is_serving(&self) -> bool {
-        !self.region().get_is_in_flashback() && !self.is_merging
+        self.is_serving
     }
 
     fn state(&self) -> PeerState<'_> {
@@ -117,7 +123,10 @@ impl RegionView {
     }
 
     pub(crate) fn stamp(&self) -> RegionStamp {
-        stamp(self.region(), self.term)
+        RegionStamp {
+            term: self.term,
+            version: self.version,
+        }
     }
 
     pub(crate) fn term(&self) -> Option<NonZeroU64> {
@@ -157,6 +166,10 @@ pub(crate) fn stamp(region: &Region, term: u64) -> RegionStamp {
 pub(crate) struct Regions {
     store_id: u64,
     views: RwLock<HashMap<u64, Arc<RegionView>>>,
+    /// Counts the changes of `views`, after each is made.
+    changes: AtomicU64,
+    /// The last result of [`Regions::listed`], and the count of changes before it.
+    listed: Mutex<(u64, Arc<[Arc<RegionView>]>)>,
     quota: LockTableQuota,
     /// In-memory locks of regions that have just been split, by region id.
     inherited: Mutex<HashMap<u64, RegionLocks>>,
@@ -166,6 +179,7 @@ pub(crate) struct Regions {
     is_draining: AtomicBool,
     pub(crate) safe_ts: SafeTsTable,
     pub(crate) lock_trackers: LockTrackers,
+    pub(crate) traffic: Traffic,
 }
 
 impl Regions {
@@ -173,12 +187,15 @@ impl Regions {
         Regions {
             store_id,
             views: RwLock::default(),
+            changes: AtomicU64::new(0),
+            listed: Mutex::default(),
             quota: LockTableQuota::new(LockTableLimits::default()),
             inherited: Mutex::default(),
             finished_flashback: AtomicU64::new(0),
             is_draining: AtomicBool::new(false),
             safe_ts: SafeTsTable::default(),
             lock_trackers: LockTrackers::default(),
+            traffic: Traffic::default(),
         }
     }
 
@@ -227,6 +244,10 @@ impl Regions {
             Some(before) if before.stamp().version == now.version => before.size_diff.clone(),
             _ => SizeDiff::unknown(),
         };
+        let meter = match &before {
+            Some(it) if (it.stamp().version, it.leads) == (now.version, leads) => it.meter.clone(),
+            _ => self.traffic.new_meter(region_id),
+        };
         if let Some(before) = &before {
             before.outdated.store(true, Ordering::SeqCst);
         }
@@ -242,11 +263,16 @@ impl Regions {
             (false, _) => locks.step_down(now),
         }
         let view = RegionView {
-            bounds: Arc::new(RegionBounds::new(region.clone())),
+            bounds: Arc::new(
+                RegionBounds::new(region.clone()).with_read_meter(Some(meter.clone())),
+            ),
+            meter,
             locks,
             lease: peer.lease(),
             applied: peer.shared_applied_index(),
-            is_merging: peer.is_merging(),
+            region_id,
+            version: now.version,
+            is_serving: !region.get_is_in_flashback() && !peer.is_merging(),
             merged_version: peer.merged_version(),
             store_id: self.store_id,
             me: peer.me().clone(),
@@ -260,6 +286,7 @@ impl Regions {
         };
         let view = Arc::new(view);
         let replaced = self.views.write().insert(region_id, view.clone());
+        self.changes.fetch_add(1, Ordering::SeqCst);
         count(replaced.as_deref(), Some(&view));
     }
 
@@ -297,6 +324,7 @@ impl Regions {
     pub(crate) fn remove(&self, region_id: u64) {
         self.inherited.lock().remove(&region_id);
         let removed = self.views.write().remove(&region_id);
+        self.changes.fetch_add(1, Ordering::SeqCst);
         self.safe_ts.remove(region_id);
         count(removed.as_deref(), None);
         if let Some(view) = removed {
@@ -375,9 +403,13 @@ impl Regions {
         led.map(|(region_id, _)| *region_id).collect()
     }
 
-    /// Returns the views of all regions in any order.
-    pub(crate) fn unordered(&self) -> Vec<Arc<RegionView>> {
-        self.views.read().values().cloned().collect()
+    /// Like [`all`](Self::all), for frequent callers: the list is kept until a region changes.
+    pub(crate) fn listed(&self) -> Arc<[Arc<RegionView>]> {
+        let (mut listed, changes) = (self.listed.lock(), self.changes.load(Ordering::SeqCst));
+        if listed.0 != changes {
+            *listed = (changes, self.all().into());
+        }
+        listed.1.clone()
     }
 
     /// Returns the views of all regions, ordered by region id.

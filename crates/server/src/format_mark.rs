@@ -57,6 +57,12 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
     let is_ours = |subdir: &&str| *subdir == RAFT && format >= Some(WITH_RAFT);
     for subdir in RAFT_LOGS.iter().filter(|subdir| !is_ours(subdir)) {
         if holds_files(&directory.join(subdir)).map_err(|error| format!("{subdir}: {error}"))? {
+            if *subdir != RAFT {
+                return Err(format!(
+                    "it looks like a directory of TiKV: it holds a Raft log in {subdir}, which this server cannot read. \
+                     Start this server with an empty directory in TiKV's cluster, and let PD move the replicas: see docs/coming-from-tikv.md"
+                ));
+            }
             return Err(format!(
                 "it holds a Raft log (the subdirectory {subdir}) that is not from this server: writes that are only there \
                  would be lost. Start the version that wrote it, or use another directory"

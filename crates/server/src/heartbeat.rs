@@ -215,6 +215,7 @@ impl<N: NodeEngine> Heartbeats<N> {
         if let Some(meta) = self.regions.store_meta() {
             meta.fill_store_stats(&mut stats);
         }
+        self.regions.report_traffic(&mut stats);
         fill_space(
             &self.regions,
             self.data_dir.as_deref(),
@@ -264,8 +265,11 @@ impl<N: NodeEngine> Heartbeats<N> {
 
     async fn send_region_heartbeats(&self, of: Option<Vec<u64>>, (start, end): (u64, u64)) {
         for mut report in self.regions.region_reports(of).await {
-            report.mut_interval().set_start_timestamp(start);
-            report.mut_interval().set_end_timestamp(end);
+            // A report with traffic has the interval in which that was counted.
+            if !report.has_interval() {
+                report.mut_interval().set_start_timestamp(start);
+                report.mut_interval().set_end_timestamp(end);
+            }
             if let Err(error) = self.pd.region_heartbeat(report) {
                 tracing::warn!(%error, "failed to send region heartbeat");
             }

@@ -20,6 +20,7 @@ mod forwarding;
 mod gc;
 mod grpc_threads;
 mod heartbeat;
+mod load_split;
 pub mod metrics;
 mod net;
 mod node;

@@ -29,7 +29,7 @@ use kvproto::{metapb, pdpb};
 use liveness::Liveness;
 use pd_client::PdClient;
 use raft_transport::{ConnectionSettings, Links, RaftClient, RaftReports, SnapshotLimits};
-use raftkv::{PeerStatus, SplitConfig};
+use raftkv::{LoadThresholds, PeerStatus, SplitConfig};
 use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
 use runtime::{Runtime, Shutdown};
 use security::Security;
@@ -273,6 +273,14 @@ pub trait NodeEngine: Engine {
 
     /// See [`raftkv::RaftEngine::advance_resolved_ts`].
     fn advance_resolved_ts(&self, _now: TimeStamp) {}
+
+    /// See [`raftkv::RaftEngine::report_traffic`].
+    fn report_traffic(&self, _stats: &mut pdpb::StoreStats) {}
+
+    /// See [`raftkv::RaftEngine::split_by_load`].
+    fn split_by_load(&self, _thresholds: LoadThresholds) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
 
     /// Transfers all leaders to other stores before the node stops. Resolves to the number of
     /// regions.

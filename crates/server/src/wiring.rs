@@ -64,6 +64,13 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             runtime: runtime.clone(),
         };
         resolved_ts.start(&config.resolved_ts, shutdown.clone());
+        let regions = self.storage.engine().clone();
+        drop(crate::load_split::start(
+            regions,
+            config,
+            runtime,
+            shutdown.clone(),
+        ));
         RegionWatch::new(self.storage, self.detector, self.pd, runtime, shutdown)
             .start(self.events);
     }

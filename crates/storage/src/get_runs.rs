@@ -31,7 +31,7 @@ use std::vec::IntoIter;
 use api_version::{CommandKind, KvFormat};
 use concurrency_manager::KeySpan;
 use futures::FutureExt as _;
-use kv::Engine;
+use kv::{Engine, MeteredRead};
 use kvproto::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::{PointGetter, ReadView, ValueEntry};
@@ -154,6 +154,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> PointRead<E, L, F> for GetCommand {
             need_commit_ts: self.need_commit_ts,
             ..read_view(&self.ctx, self.ts)
         };
+        let mut metered = MeteredRead::begin(&snapshot);
         let mut getter = PointGetter::new(snapshot, view);
         let found = getter.get(&self.key);
         if !found.as_ref().is_err_and(mvcc::Error::is_not_in_memory) {
@@ -161,7 +162,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> PointRead<E, L, F> for GetCommand {
             statistics::record(CommandKind::Get.name(), &cost, &self.tracker);
         }
         storage.end_reading_at(KeySpan::of_keys([&self.key]), self.ts)?;
-        Ok(found?.map(|entry| asked_for(entry, self.need_commit_ts)))
+        let found = found?;
+        let value_bytes = found.as_ref().map_or(0, |entry| entry.value.len());
+        metered.add(self.key.as_encoded().len() + value_bytes, || {
+            self.key.clone()
+        });
+        metered.finish();
+        Ok(found.map(|entry| asked_for(entry, self.need_commit_ts)))
     }
 }
 
@@ -194,7 +201,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> PointRead<E, L, F> for RawGetComman
     }
 
     fn read(&self, storage: &Storage<E, L, F>, snapshot: E::Snap) -> Result<Option<Vec<u8>>> {
-        storage.raw_value(&snapshot, &self.ctx, &self.cf, &self.key)
+        let found = storage.raw_value(&snapshot, &self.ctx, &self.cf, &self.key)?;
+        let mut metered = MeteredRead::begin(&snapshot);
+        let bytes = self.key.len() + found.as_ref().map_or(0, Vec::len);
+        metered.add(bytes, || F::encode_raw_key(&self.key, None));
+        metered.finish();
+        Ok(found)
     }
 }
 

@@ -16,7 +16,7 @@ use std::task::Poll;
 
 use api_version::{CommandKind, KvFormat};
 use concurrency_manager::KeySpan;
-use kv::{Engine, Snapshot as _, SnapshotContext};
+use kv::{Engine, MeteredRead, Snapshot as _, SnapshotContext};
 use kvproto::kvrpcpb::{Context, LockInfo};
 use lock_manager::LockManager;
 use mvcc::{
@@ -198,8 +198,11 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             };
             let ranges = key_ranges(&keys);
             let snapshot = this.read_snapshot(ctx, ts, ranges, &tracker).await?;
+            let metered = MeteredRead::begin(&snapshot);
             let mut getter = PointGetter::new(snapshot, view);
-            let pairs = this.get_each(&mut getter, keys, need_commit_ts).await;
+            let pairs = this
+                .get_each(&mut getter, keys, need_commit_ts, metered)
+                .await;
             statistics::record(KIND, &getter.take_statistics(), &tracker);
             this.end_reading_at(span, ts)?;
             pairs
@@ -211,6 +214,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         getter: &mut PointGetter<S>,
         keys: Vec<Key>,
         need_commit_ts: bool,
+        mut metered: MeteredRead,
     ) -> Result<Vec<Result<KvPair>>> {
         let mut budget = self.read_budget();
         let mut pairs = Vec::new();
@@ -231,8 +235,10 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 Err(error) => return Err(error.into()),
             };
             budget.take(pair_bytes(&pair))?;
+            metered.add(pair_bytes(&pair), || key.clone());
             pairs.push(pair);
         }
+        metered.finish();
         Ok(pairs)
     }
 
@@ -303,8 +309,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             } else {
                 Direction::Forward
             };
+            let metered = MeteredRead::begin(&snapshot);
             let mut scanner = Scanner::new(snapshot, view, direction, (lower, upper))?;
-            let rows = this.collect_rows(&mut scanner, options).await;
+            let rows = this.collect_rows(&mut scanner, options, metered).await;
             statistics::record(KIND, &scanner.take_statistics(), &tracker);
             this.end_reading_at(span, ts)?;
             rows
@@ -315,6 +322,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         &self,
         scanner: &mut Scanner<S>,
         options: ScanOptions,
+        mut metered: MeteredRead,
     ) -> Result<R> {
         let step = options.sample_step.max(1);
         let mut budget = self.read_budget();
@@ -332,6 +340,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 if let Err(error) = budget.take(row.key.len() + row.value.len()) {
                     return ControlFlow::Break(Err(error));
                 }
+                metered.add(row.key.len() + row.value.len(), || Key::from_raw(row.key));
                 rows.push_row(row);
                 match missing {
                     0 => ControlFlow::Break(Ok(())),
@@ -356,6 +365,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 Err(error) => return Err(error.into()),
             }
         }
+        metered.finish();
         Ok(rows)
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct Resolver {
 struct Rounds {
     /// The regions of the last round, ordered by id.
     published: Vec<Published>,
+    /// For each store, the number of those regions that have a peer there.
+    shared: BTreeMap<u64, usize>,
     /// For each store that is up to date: the id of its stream, and the next sequence number.
     streams: BTreeMap<u64, (u64, u64)>,
 }
@@ -92,19 +94,21 @@ impl Rounds {
         };
         let mut gone = Vec::new();
         let mut before = std::mem::take(&mut self.published).into_iter().peekable();
-        for view in inner.regions.matching(|view| view.leads) {
-            let Some(entry) = inner.resolve(&view) else {
+        self.published.reserve(before.len());
+        for view in inner.regions.listed().iter().filter(|view| view.leads) {
+            gone.extend(std::iter::from_fn(|| {
+                before.next_if(|it| it.entry.region_id < view.region_id)
+            }));
+            let Some(entry) = inner.resolve(view, before.peek().map(|it| &it.entry)) else {
                 continue;
             };
-            gone.extend(std::iter::from_fn(|| {
-                before.next_if(|it| it.entry.region_id < entry.region_id)
-            }));
             match before.next_if(|it| it.entry.region_id == entry.region_id) {
                 Some(old) if old.entry == entry => self.published.push(old),
                 old => {
                     let peers = view.region().get_peers().iter();
                     let stores: Vec<u64> = peers.map(|it| it.get_store_id()).collect();
                     let mut left = old.map(|it| it.stores).unwrap_or_default();
+                    self.count_shared(&stores, &left);
                     left.retain(|id| !stores.contains(id));
                     send(&left, Entry::removal(entry.region_id));
                     send(&stores, entry);
@@ -114,9 +118,20 @@ impl Rounds {
         }
         for old in gone.into_iter().chain(before) {
             inner.regions.lock_trackers.remove(old.entry.region_id);
+            self.count_shared(&[], &old.stores);
             send(&old.stores, Entry::removal(old.entry.region_id));
         }
+        self.shared.retain(|_, count| *count > 0);
         changes
+    }
+
+    fn count_shared(&mut self, added: &[u64], removed: &[u64]) {
+        added
+            .iter()
+            .for_each(|id| *self.shared.entry(*id).or_default() += 1);
+        removed
+            .iter()
+            .for_each(|id| *self.shared.entry(*id).or_default() -= 1);
     }
 
     /// Returns the messages that bring a store up to `ts`.
@@ -151,9 +166,9 @@ impl Rounds {
 }
 
 impl<E: KvEngine> Inner<E> {
-    /// Steps 2 to 4.
-    fn resolve(&self, view: &RegionView) -> Option<Entry> {
-        let region_id = view.region().get_id();
+    /// Steps 2 to 4. `last` may be the region's entry of the last round.
+    fn resolve(&self, view: &RegionView, last: Option<&Entry>) -> Option<Entry> {
+        let region_id = view.region_id;
         if !view.is_serving() {
             return None;
         }
@@ -164,13 +179,20 @@ impl<E: KvEngine> Inner<E> {
             return None;
         }
         let (index, stamp) = (view.applied.get()?, view.stamp());
-        let oldest_lock = self.regions.lock_trackers.oldest(&self.engine, view)?;
-        Some(Entry {
+        let without_locks = Entry {
             region_id,
             term: stamp.term,
             version: stamp.version,
             index,
-            limit: oldest_lock,
+            limit: None,
+        };
+        if last == Some(&without_locks) {
+            return Some(without_locks);
+        }
+        let limit = self.regions.lock_trackers.oldest(&self.engine, view)?;
+        Some(Entry {
+            limit,
+            ..without_locks
         })
     }
 }
@@ -190,7 +212,7 @@ impl<E: KvEngine> RaftEngine<E> {
         };
         let mut changes = rounds.replace(inner);
         let mut stores: BTreeSet<u64> = changes.keys().copied().collect();
-        stores.extend(rounds.published.iter().flat_map(|it| &it.stores));
+        stores.extend(rounds.shared.keys());
         stores.retain(|id| {
             let is_silent = inner.liveness.as_ref().is_some_and(|it| it.is_silent(*id));
             *id == inner.store_id || (!is_silent && inner.meta.supports(Feature::ReplicaRead))
@@ -217,10 +239,14 @@ impl<E: KvEngine> RaftEngine<E> {
     /// Returns the lowest safe timestamp of the replicas in `[start, end)` that have one, or 0.
     pub(crate) fn min_safe_ts(&self, start: &[u8], end: &[u8]) -> u64 {
         let regions = &self.inner.regions;
-        let views = regions.unordered();
+        let views = regions.listed();
         let inside = views.iter().filter(|view| {
-            let (first, last) = (view.region().get_start_key(), view.region().get_end_key());
-            (end.is_empty() || first < end) && (last.is_empty() || start < last)
+            let (first, last) = (
+                || view.region().get_start_key(),
+                || view.region().get_end_key(),
+            );
+            (end.is_empty() || first() < end)
+                && (start.is_empty() || last().is_empty() || start < last())
         });
         regions.safe_ts.min_of(inside.map(|it| &**it))
     }

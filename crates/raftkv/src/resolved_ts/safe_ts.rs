@@ -5,7 +5,7 @@
 //! mark of a region takes its timestamp from the stream of the leader's store, so an idle region
 //! advances without any work of its own.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -80,7 +80,8 @@ struct Stream {
 
 #[derive(Default)]
 struct Table {
-    regions: HashMap<u64, Marks>,
+    /// Ordered, because passes over all regions look them up in that order.
+    regions: BTreeMap<u64, Marks>,
     /// The incoming streams, by the store that sends them.
     streams: BTreeMap<u64, Stream>,
 }
@@ -100,7 +101,7 @@ fn position(view: &RegionView) -> Option<(u64, u64)> {
 
 impl Table {
     fn safe_ts(&self, view: &RegionView) -> u64 {
-        let marks = self.regions.get(&view.region().get_id());
+        let marks = self.regions.get(&view.region_id);
         let found = marks.zip(position(view)).filter(|_| view.is_serving());
         found.map_or(0, |(marks, (version, applied))| {
             marks.safe_ts(version, applied)

@@ -7,6 +7,7 @@
 mod file;
 mod info;
 mod load;
+mod load_split;
 mod memory;
 mod placement;
 pub mod reference;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize, Serializer};
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;
 pub(crate) use self::load::nearest_key;
+pub use self::load_split::LoadSplitConfig;
 pub use self::memory::MemoryPlan;
 pub use self::placement::{EmbeddedEtcdConfig, EmbeddedPdConfig, PdConfig};
 pub use self::regions::CoprocessorConfig;
@@ -72,6 +74,8 @@ pub struct Config {
     pub raft_engine: RaftEngineConfig,
     /// Region size limits.
     pub coprocessor: CoprocessorConfig,
+    /// The thresholds of load-based split.
+    pub split: LoadSplitConfig,
     /// The resolved timestamp, for stale reads.
     pub resolved_ts: ResolvedTsConfig,
     /// The placement driver (PD).
@@ -105,6 +109,7 @@ impl Default for Config {
             raftstore: RaftstoreConfig::default(),
             raft_engine: RaftEngineConfig::default(),
             coprocessor: CoprocessorConfig::default(),
+            split: LoadSplitConfig::default(),
             resolved_ts: ResolvedTsConfig::default(),
             pd: PdConfig::default(),
             replication: toml::Table::new(),
@@ -155,6 +160,8 @@ impl OnlineConfig for Config {
         "server.concurrent-send-snap-limit",
         "server.snap-io-max-bytes-per-sec",
         "slow-log-threshold",
+        "split.byte-threshold",
+        "split.qps-threshold",
         "storage.block-cache.capacity",
         "storage.flow-control.enable",
         "storage.flow-control.hard-pending-compaction-bytes-limit",

@@ -176,6 +176,11 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
              with free space.",
             FAILURES,
         ),
+        Condition::RULE_UNMET => (
+            "`tikv-ctl status` names the rule and the reason. Add a matching server, or change \
+             the rule.",
+            "placement-rules.md#when-a-rule-cannot-be-met",
+        ),
         Condition::LABELS_UNUSED => (
             "Set location-labels of PD to the label keys that `tikv-ctl status` names.",
             FAILURES,

@@ -87,6 +87,7 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         "requests",
         Upstream::Tikv,
     ),
+    ("tikv_load_base_split_event", "splits", Upstream::Tikv),
     (
         "tikv_lock_manager_waiter_lifetime_duration",
         "seconds",

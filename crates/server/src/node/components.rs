@@ -51,6 +51,7 @@ use crate::forwarding::ClusterStores;
 use crate::gc::{GarbageCollection, load_safe_point};
 use crate::grpc_threads::GrpcThreads;
 use crate::heartbeat::{Heartbeats, Intervals, first_max_ts_limit, store_description};
+use crate::load_split;
 use crate::net::{self, Reservation};
 use crate::node_engine::{EngineContext, NodeEngine, RegionEvent};
 use crate::node_state::NodeState;
@@ -210,10 +211,10 @@ impl Components {
             snapshots: self.snapshot_limits(&config),
         })?;
         self.register_engine(&regions);
-        patiently(&self.runtime, || async {
-            Ok(pd.put_store(store.clone()).await?)
-        })
-        .await?;
+        let register = || async { Ok(pd.put_store(store.clone()).await?) };
+        patiently(&self.runtime, register)
+            .await
+            .map_err(admission::explain)?;
         self.start_heartbeats(&config, store, &concurrency, pd.clone(), &regions);
 
         let storage_builder = StorageBuilder {
@@ -439,7 +440,9 @@ impl Components {
             }
             Ok(identity)
         };
-        let identity = patiently(&self.runtime, attempt).await?;
+        let identity = patiently(&self.runtime, attempt)
+            .await
+            .map_err(admission::explain)?;
         store.set_id(identity.store_id);
         self.state
             .cluster_file
@@ -548,6 +551,8 @@ impl Components {
             runtime: self.runtime.clone(),
         };
         resolved_ts.start(&config.resolved_ts, shutdown.clone());
+        let set = load_split::start(regions.clone(), config, &self.runtime, shutdown.clone());
+        controller.register_prefix("split.", set);
         let heartbeats = Heartbeats {
             store_id: store.get_id(),
             registered: Some(store),

@@ -216,6 +216,14 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
         self.advance_resolved_ts(now);
     }
 
+    fn report_traffic(&self, stats: &mut pdpb::StoreStats) {
+        self.report_traffic(stats);
+    }
+
+    fn split_by_load(&self, thresholds: raftkv::LoadThresholds) -> BoxFuture<'static, ()> {
+        Box::pin(self.split_by_load(thresholds))
+    }
+
     fn hand_all_over(&self) -> impl Future<Output = usize> + Send + 'static + use<E> {
         self.transfer_all_leaders()
     }

@@ -6,7 +6,7 @@ use std::future::Future;
 
 use api_version::{CommandKind, KvFormat};
 use engine_traits::Cf;
-use kv::{Engine, Snapshot};
+use kv::{Engine, MeteredRead, Snapshot};
 use kvproto::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::Direction;
@@ -161,6 +161,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                     pairs.push((key, value));
                 }
             }
+            report::<F>(&snapshot, &pairs);
             Ok(pairs)
         })
     }
@@ -233,6 +234,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 }
                 collect(&view, request, &mut budget, &mut pairs).await?;
             }
+            report::<F>(&snapshot, &pairs);
             Ok(pairs)
         })
     }
@@ -280,4 +282,13 @@ async fn collect<S: Snapshot, F: KvFormat>(
         found += 1;
     }
     Ok(())
+}
+
+/// Reports a read that has returned `pairs` to its region.
+fn report<F: KvFormat>(snapshot: &impl Snapshot, pairs: &[RawKvPair]) {
+    let mut metered = MeteredRead::begin(snapshot);
+    for (key, value) in pairs {
+        metered.add(key.len() + value.len(), || F::encode_raw_key(key, None));
+    }
+    metered.finish();
 }

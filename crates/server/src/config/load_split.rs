@@ -1,0 +1,34 @@
+//! The thresholds of load-based split.
+
+use online_config::ReadableSize;
+use raftkv::LoadThresholds;
+use serde::{Deserialize, Serialize};
+
+/// `[split]`
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct LoadSplitConfig {
+    /// A region whose leader serves this many reads per second for 5 s is split, so that PD can
+    /// spread the parts. 0 turns this threshold off.
+    pub qps_threshold: u64,
+    /// Like `qps-threshold`, for the bytes read per second.
+    pub byte_threshold: ReadableSize,
+}
+
+impl Default for LoadSplitConfig {
+    fn default() -> Self {
+        LoadSplitConfig {
+            qps_threshold: 3000,
+            byte_threshold: ReadableSize::mb(30),
+        }
+    }
+}
+
+impl LoadSplitConfig {
+    pub(crate) fn thresholds(&self) -> LoadThresholds {
+        LoadThresholds {
+            reads: self.qps_threshold,
+            bytes: self.byte_threshold.0,
+        }
+    }
+}
