@@ -229,6 +229,29 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArgs,
     },
+    /// Merge a region into its neighbour
+    MergeRegion {
+        /// Id of the region that ends
+        region: u64,
+        /// Id of the adjacent region that takes over its keys
+        target: u64,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Explain where a region's replicas are: the rule that each serves, and any that cannot be met
+    ExplainRegion {
+        /// Region id
+        region: u64,
+    },
+    /// List the regions with the most reads and writes, and the traffic of each store
+    Hot {
+        /// Maximum number of regions
+        #[arg(long, default_value_t = 20)]
+        limit: usize,
+        /// Show the boundaries as raw keys
+        #[arg(long)]
+        raw: bool,
+    },
     /// Add a replica of a region on a store
     ///
     /// If the region then has more than max-replicas, PD removes one again.

@@ -14,7 +14,9 @@ mod decommission;
 mod drain;
 mod escape;
 mod explain;
+mod explain_region;
 mod flags;
+mod hot;
 mod inspect;
 mod key;
 mod lock_view;
@@ -52,7 +54,9 @@ use crate::boundaries::Boundaries;
 use crate::cluster::Cluster;
 use crate::data::Data;
 use crate::explain::Explanation;
+use crate::explain_region::RegionExplanation;
 use crate::flags::{Command, ConfigOp, Flags, Style, Target, WaitArgs};
+use crate::hot::HotReport;
 use crate::inspect::Inspector;
 use crate::key::KeyReport;
 use crate::lock_view::{LockView, LocksReport};
@@ -178,23 +182,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let findings = Inspector::connect(&target).await?.findings(key).await?;
             Ok(Output::of(&Explanation::new(&findings, &target.call()))?)
         }
-        Command::Store { id } => {
-            let cluster = Cluster::connect(&target).await?;
-            let ids = match id {
-                Some(id) => vec![id],
-                None => {
-                    let stores = cluster.stores().await?;
-                    stores.iter().map(|store| store.get_id()).collect()
-                }
-            };
-            let (mut reports, unreachable) =
-                (Vec::new(), verdict::fetch(&target).unreachable_stores);
-            for id in ids {
-                let (store, stats) = cluster.store(id).await?;
-                reports.push(StoreReport::new(&store, &stats).unless_unreachable(&unreachable));
-            }
-            Ok(Output::of(&StoresReport(reports))?)
-        }
+        Command::Store { id } => stores(&target, id).await,
         Command::Region { key, raw } => {
             let mut key = bytes(&key)?;
             if !raw {
@@ -222,6 +210,23 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let names = Boundaries::of(&target, raw).await?;
             let change = Change::Split(key.map(|key| names.encode(&key)));
             run_operator(&target, region, &change, &names, wait.wait.0).await
+        }
+        Command::MergeRegion {
+            region,
+            target: into,
+            wait,
+        } => change(&target, region, Change::Merge(into), wait).await,
+        Command::ExplainRegion { region } => Ok(Output::of(&RegionExplanation::fetch(
+            &PdApi::connect(&target)?,
+            region,
+        )?)?),
+        Command::Hot { limit, raw } => {
+            let names = Boundaries::of(&target, raw).await?;
+            Ok(Output::of(&HotReport::fetch(
+                &PdApi::connect(&target)?,
+                &names,
+                limit,
+            )?)?)
         }
         Command::Members { op } => members::run(op, &target).await,
         Command::Timestamp => {
@@ -258,6 +263,24 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         | Command::Completions { .. }
         | Command::WriteManual { .. } => Err(anyhow!("this command prints its own output")),
     }
+}
+
+/// Describes one store, or all.
+async fn stores(target: &Target, id: Option<u64>) -> anyhow::Result<Output> {
+    let cluster = Cluster::connect(target).await?;
+    let ids = match id {
+        Some(id) => vec![id],
+        None => {
+            let stores = cluster.stores().await?;
+            stores.iter().map(|store| store.get_id()).collect()
+        }
+    };
+    let (mut reports, unreachable) = (Vec::new(), verdict::fetch(target).unreachable_stores);
+    for id in ids {
+        let (store, stats) = cluster.store(id).await?;
+        reports.push(StoreReport::new(&store, &stats).unless_unreachable(&unreachable));
+    }
+    Ok(Output::of(&StoresReport(reports))?)
 }
 
 /// Runs a region change that takes no key.

@@ -3,10 +3,11 @@
 //! It uses only endpoints that upstream PD also has, and does not depend on fields that a response
 //! may omit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::anyhow;
 use online_config::ReadableSize;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
@@ -145,6 +146,15 @@ impl StoreInfo {
         format!("store {} at {}", self.id, self.address)
     }
 
+    /// Returns the labels as `--labels` takes them.
+    pub(crate) fn labels(&self) -> String {
+        let labels = self
+            .labels
+            .iter()
+            .map(|it| format!("{}={}", it.key, it.value));
+        labels.collect::<Vec<_>>().join(",")
+    }
+
     /// Returns the free disk space in percent, if the store has reported it.
     pub(crate) fn space_left(&self) -> Option<u64> {
         let (available, capacity) = self.space?;
@@ -235,6 +245,28 @@ impl PdApi {
     pub(crate) fn connect(target: &Target) -> anyhow::Result<PdApi> {
         let pd = PdEndpoints::new(target)?;
         Ok(PdApi { pd })
+    }
+
+    pub(crate) fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        self.pd.read(path)
+    }
+
+    /// Returns the regions with too few voters, if placement rules and not `max-replicas` decide.
+    pub(crate) fn short_of_rules(&self) -> anyhow::Result<Option<BTreeSet<u64>>> {
+        // PD rejects the request while rules are disabled.
+        let rules = self.pd.send(&Request::Get, "/pd/api/v1/config/rules")?;
+        let rules: Vec<Value> =
+            serde_json::from_str(&rules.unwrap_or_default()).unwrap_or_default();
+        if rules
+            .iter()
+            .all(|it| it["group_id"] == "pd" && it["id"] == "default")
+        {
+            return Ok(None);
+        }
+        let list: RegionList = self.pd.read("/pd/api/v1/regions/check/miss-peer")?;
+        Ok(Some(
+            list.regions.iter().flatten().map(|it| it.id).collect(),
+        ))
     }
 
     /// Returns all PD members and whether each is reachable.

@@ -58,7 +58,7 @@ impl StoreReport {
 pub(crate) struct StoresReport(pub(crate) Vec<StoreReport>);
 
 /// Formats a size with at most one decimal.
-fn rounded(bytes: u64) -> String {
+pub(crate) fn rounded(bytes: u64) -> String {
     let power = bytes.max(1).ilog(1024).min(4);
     let size = format!("{:.1}", bytes as f64 / 1024_u64.pow(power) as f64);
     format!(

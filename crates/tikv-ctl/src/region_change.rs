@@ -1,5 +1,5 @@
-//! Region changes: leader transfer, split, and adding or removing a replica. This module validates
-//! a change, builds its PD operator and checks whether it is in effect. It is pure;
+//! Region changes: leader transfer, split, merge, and adding or removing a replica. This module
+//! validates a change, builds its PD operator and checks whether it is in effect. It is pure;
 //! [`crate::operator`] talks to PD.
 
 use anyhow::bail;
@@ -20,6 +20,8 @@ pub(crate) enum Change {
     Add(u64),
     /// Remove the replica on this store.
     Remove(u64),
+    /// Merge into the region with this id.
+    Merge(u64),
 }
 
 /// Whether a change is in effect.
@@ -70,7 +72,8 @@ impl Change {
                     "region {id} does not contain \"{key}\": its range is \"{start}\" to \"{end}\""
                 );
             }
-            Change::Split(_) => {}
+            // PD knows the neighbours, and the boundaries that must stay.
+            Change::Split(_) | Change::Merge(_) => {}
             Change::Add(store_id) => serving(*store_id)?,
             Change::Remove(store_id) => {
                 if region.on_store(*store_id).is_none() {
@@ -95,6 +98,9 @@ impl Change {
             Change::Split(Some(key)) => json!({
                 "name": "split-region", "region_id": region_id, "policy": "usekey", "keys": [hex::encode(key)],
             }),
+            Change::Merge(target) => json!({
+                "name": "merge-region", "source_region_id": region_id, "target_region_id": target,
+            }),
             Change::Add(store) => {
                 json!({ "name": "add-peer", "region_id": region_id, "store_id": store })
             }
@@ -114,7 +120,7 @@ impl Change {
     ) -> ChangeState {
         let id = before.id;
         let own = now.iter().find(|region| region.id == id);
-        if own.is_none() && !matches!(self, Change::Split(_)) {
+        if own.is_none() && !matches!(self, Change::Split(_) | Change::Merge(_)) {
             return ChangeState::Missing(format!(
                 "region {id} is gone: it was merged into another"
             ));
@@ -153,6 +159,10 @@ impl Change {
                     _ => ChangeState::Missing(format!("region {id} is not split")),
                 }
             }
+            Change::Merge(target) => match own {
+                Some(_) => ChangeState::Missing(format!("region {id} is not merged yet")),
+                None => ChangeState::Reached(format!("region {id} is merged into region {target}")),
+            },
             Change::Add(store) => match peer(store).map(|peer| peer.role()) {
                 Some(Role::Voter) => {
                     ChangeState::Reached(format!("store {store} has a replica of region {id}"))

@@ -44,6 +44,8 @@ pub(crate) struct ClusterState {
     pub(crate) stores: Stores,
     /// The target number of voters per region.
     pub(crate) replicas_wanted: usize,
+    /// See [`PdApi::short_of_rules`].
+    pub(crate) short_of_rules: Option<std::collections::BTreeSet<u64>>,
 }
 
 impl ClusterState {
@@ -51,6 +53,7 @@ impl ClusterState {
         Ok(ClusterState {
             stores: pd_api.stores()?,
             replicas_wanted: pd_api.replicas_wanted()?,
+            short_of_rules: pd_api.short_of_rules()?,
         })
     }
 
@@ -88,12 +91,16 @@ impl ClusterState {
         let any = |is: &dyn Fn(&PeerInfo) -> bool| region.peers.iter().any(is);
         let will_vote = |peer: &&PeerInfo| matches!(peer.role(), Role::Voter | Role::IncomingVoter);
         let voters = region.peers.iter().filter(will_vote).count();
+        let has_few = match &self.short_of_rules {
+            Some(regions) => regions.contains(&region.id),
+            None => voters < self.replicas_possible(),
+        };
         let leader = region.leader_store();
         if leader.is_none_or(|store_id| self.is_unreachable(store_id)) {
             Health::NoLeader
         } else if any(&|peer| self.is_down(region, peer)) {
             Health::PeerDown
-        } else if voters < self.replicas_possible() {
+        } else if has_few {
             Health::FewVoters
         } else if any(&|peer| matches!(peer.role(), Role::IncomingVoter | Role::DemotingVoter)) {
             Health::JointState
@@ -286,6 +293,7 @@ mod tests {
         ClusterState {
             stores: stores(states),
             replicas_wanted: 3,
+            short_of_rules: None,
         }
     }
 

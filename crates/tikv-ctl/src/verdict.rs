@@ -372,6 +372,7 @@ mod tests {
         let cluster = ClusterState {
             stores: stores(states),
             replicas_wanted: 3,
+            short_of_rules: None,
         };
         let mut count = Count::default();
         regions
