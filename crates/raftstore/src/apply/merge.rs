@@ -16,6 +16,20 @@ pub(crate) fn precedes(left: &Region, right: &Region) -> bool {
     !left.get_end_key().is_empty() && left.get_end_key() == right.get_start_key()
 }
 
+/// Returns `state`, except in the mutant with which the simulator proves its check.
+pub(super) fn as_loaded(state: RegionLocalState) -> RegionLocalState {
+    fail::fail_point!(
+        "raftstore_merge_forgotten",
+        state.get_state() == PeerState::Merging,
+        |_| {
+            let mut forgetful = state.clone();
+            forgetful.set_state(PeerState::Normal);
+            forgetful
+        }
+    );
+    state
+}
+
 impl Apply {
     /// Returns the merge that this region has prepared as the source, if any.
     pub(crate) fn merge_state(&self) -> Option<&MergeState> {

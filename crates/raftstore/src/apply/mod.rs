@@ -167,7 +167,7 @@ impl Apply {
     ) -> Self {
         Apply {
             store_id,
-            state,
+            state: merge::as_loaded(state),
             progress,
             term,
             meta: None,

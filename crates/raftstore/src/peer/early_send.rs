@@ -8,6 +8,7 @@ use kvproto::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 
 use super::Peer;
+use super::sending::advertises_unapplied;
 
 impl<L: RaftLog> Peer<L> {
     /// Moves the messages that need not wait for the end of the round to `early`.
@@ -31,9 +32,11 @@ impl<L: RaftLog> Peer<L> {
             }
         };
         early.extend(messages.extract_if(.., is_early).map(|mut message| {
-            // No follower may apply a region change that readers on this store do not see yet.
+            // No follower may apply an entry that readers on this store do not see yet.
             let commit = &mut message.mut_message().commit;
-            *commit = applied.min(*commit);
+            if !advertises_unapplied() {
+                *commit = applied.min(*commit);
+            }
             message
         }));
     }

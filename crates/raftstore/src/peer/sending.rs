@@ -150,5 +150,11 @@ impl<L: RaftLog> Peer<L> {
 /// Returns true, except in the mutant with which the simulator proves its check.
 fn withholds_every_commit() -> bool {
     fail_point!("raftstore_lease_while_splitting", |_| false);
-    true
+    !advertises_unapplied()
+}
+
+/// Returns false, except in the mutant with which the simulator proves its check.
+pub(super) fn advertises_unapplied() -> bool {
+    fail_point!("raftstore_follower_ahead_of_leader", |_| true);
+    false
 }

@@ -83,6 +83,12 @@ fn has_moved_on(view: &impl Peekable, named: &Region, local: &Region) -> Result<
     Ok(now.get_version() == before.get_version() || restored <= before.get_version())
 }
 
+/// Returns false, except in the mutant with which the simulator proves its check.
+fn rolls_back_without_proof() -> bool {
+    fail::fail_point!("raftstore_merge_rolled_back_without_proof", |_| true);
+    false
+}
+
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Submits a `PrepareMerge` command to the source region. Its reply is called when the merge is
     /// prepared; the stores then commit it or roll it back on their own.
@@ -229,6 +235,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         } else if local.get_region().region_epoch == named.region_epoch
             && let Some(request) = peer.commit_merge_request()
         {
+            if rolls_back_without_proof() {
+                peer.request_rollback(now);
+                self.wake(region_id);
+            }
             let step = Step::Commit(named.get_region_epoch().clone(), Box::new(request));
             self.submit_merge_step(named.get_id(), step);
         }

@@ -32,6 +32,8 @@ pub(crate) struct Network {
     pub(crate) partitioned: Mutex<BTreeSet<(u64, u64)>>,
     /// Links that carry liveness heartbeats but no Raft messages.
     pub(crate) raft_partitioned: Mutex<BTreeSet<(u64, u64)>>,
+    /// Replicas that get no messages, as `(region id, store id)`.
+    pub(crate) blocked_replicas: Mutex<BTreeSet<(u64, u64)>>,
     /// Stores that control requests from PD do not reach.
     pub(crate) control_partitioned: Mutex<BTreeSet<u64>>,
     /// Messages dropped per 1000. As many are duplicated.
@@ -58,6 +60,7 @@ impl Network {
 
     pub(crate) fn heal(&self) {
         self.raft_partitioned.lock().clear();
+        self.blocked_replicas.lock().clear();
         self.control_partitioned.lock().clear();
         self.base_delay_ms.store(0, Ordering::Relaxed);
         self.partitioned.lock().clear();
@@ -116,7 +119,9 @@ impl Port {
 
     fn deliver(&self, cluster: &Arc<Cluster>, message: RaftMessage) {
         let to = message.get_to_peer().get_store_id();
-        let is_blocked = cluster.network.blocks_raft(self.store_id, to);
+        let (network, replica) = (&cluster.network, (message.get_region_id(), to));
+        let is_blocked = network.blocks_raft(self.store_id, to)
+            || network.blocked_replicas.lock().contains(&replica);
         let Some(late) = self.latency(cluster, to).filter(|_| !is_blocked) else {
             return;
         };

@@ -47,7 +47,7 @@ const STALE_ROUTES_MAX: usize = 16;
 pub(crate) struct Route {
     pub(crate) region: Region,
     pub(crate) leader: Peer,
-    term: u64,
+    pub(crate) term: u64,
 }
 
 impl Route {

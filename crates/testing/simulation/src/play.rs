@@ -24,7 +24,7 @@ use crate::replicas;
 use crate::slow_disks;
 use crate::stalled_split;
 use crate::workloads::Workloads;
-use crate::{admin, operations, unsafe_recovery};
+use crate::{admin, operations, races, rules, unsafe_recovery};
 
 /// Duration of the fault phase.
 const FAULTS: Duration = Duration::from_secs(10);
@@ -48,6 +48,8 @@ pub enum Scenario {
     Operations,
     /// A majority of the stores is lost, and an unsafe recovery follows.
     UnsafeRecovery,
+    /// Placement rules change under faults; then merges and follower reads meet their races.
+    Regions,
 }
 
 impl Scenario {
@@ -58,6 +60,7 @@ impl Scenario {
             Scenario::Faults => "",
             Scenario::Operations => "SCENARIO=operations ",
             Scenario::UnsafeRecovery => "SCENARIO=unsafe-recovery ",
+            Scenario::Regions => "SCENARIO=regions ",
         };
         format!("{variable}cargo xtask sim --seed {seed}")
     }
@@ -132,13 +135,21 @@ pub fn play_scenario(scenario: Scenario, seed: u64) -> Report {
 
 async fn run(scenario: Scenario, cluster: Arc<Cluster>) {
     let describe = |store_id| admin::describe(store_id, cluster.address(store_id));
-    let stores = cluster.stores().into_iter().map(describe).collect();
+    let stores = cluster.stores().into_iter().map(describe);
+    let stores = match scenario {
+        Scenario::Regions => stores.map(rules::with_zone).collect(),
+        _ => stores.collect(),
+    };
     cluster.pd.open(stores).await;
     let client = Client { cluster };
     match scenario {
         Scenario::Faults => run_faults(client).await,
         Scenario::Operations => operations::run(client).await,
         Scenario::UnsafeRecovery => unsafe_recovery::run(client).await,
+        Scenario::Regions => {
+            rules::run(&client).await;
+            races::run(&client).await;
+        }
     }
 }
 

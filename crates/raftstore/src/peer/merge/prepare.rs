@@ -4,6 +4,7 @@
 //! then are the in-memory locks written, so that they overwrite no write that was in flight, and
 //! the wait repeats. So `PrepareMerge` is the only entry that a replica can lack.
 
+use fail::fail_point;
 use kv::region_error;
 use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{AdminCmdType, Request};
@@ -153,6 +154,13 @@ impl<L: RaftLog> Peer<L> {
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
         let is_applied = self.apply.applied().index == last && self.proposals.batch.is_empty();
+        fail_point!("raftstore_merge_without_learners", |_| {
+            let mut voters = raft
+                .prs()
+                .iter()
+                .filter(|(id, _)| raft.prs().conf().voters().contains(**id));
+            is_applied && voters.all(|(_, it)| it.matched == last)
+        });
         is_applied && raft.prs().iter().all(|(_, it)| it.matched == last)
     }
 

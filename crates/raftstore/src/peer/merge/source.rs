@@ -1,6 +1,7 @@
 //! The source of a merge after `PrepareMerge`: it asks for the commit or the rollback, and catches
 //! up for its target.
 
+use fail::fail_point;
 use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, CommitMergeRequest};
 use kvproto::raft_serverpb::{ExtraMessageType, MergeState, RaftMessage};
@@ -15,6 +16,12 @@ use crate::peer::extra_message;
 /// The `extra_ctx` of a rollback request whose sender knows that the merge cannot commit. TiKV's
 /// peers only suspect it, so a quorum of them must agree.
 const CERTAIN: &[u8] = &[19];
+
+/// Returns true, except in the mutant with which the simulator proves its check.
+fn catches_up() -> bool {
+    fail_point!("raftstore_merge_source_behind", |_| false);
+    true
+}
 
 impl<L: RaftLog> Peer<L> {
     pub(crate) fn merge_state(&self) -> Option<&MergeState> {
@@ -101,7 +108,8 @@ impl<L: RaftLog> Peer<L> {
         (merge.awaited_index, merge.is_due) = (Some(commit), true);
         let committed = self.raft.raft.raft_log.committed;
         // The target asks again after a snapshot is restored.
-        if committed >= commit || self.is_restoring() || self.raft.snap().is_some() {
+        if committed >= commit || !catches_up() || self.is_restoring() || self.raft.snap().is_some()
+        {
             return true;
         }
         let all = request.get_entries();
@@ -131,7 +139,7 @@ impl<L: RaftLog> Peer<L> {
     pub(crate) fn freeze_for_merge(&mut self, now: Instant) -> Option<u64> {
         let index = self.merge.as_ref()?.awaited_index?;
         let is_idle = !self.is_applying() && self.takes_snapshot();
-        if !is_idle || self.apply.applied().index < index {
+        if !is_idle || (self.apply.applied().index < index && catches_up()) {
             return None;
         }
         self.step_down(now);

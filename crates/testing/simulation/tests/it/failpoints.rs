@@ -166,6 +166,29 @@ const REGION_MUTANTS: [(&str, &str); 5] = [
     ),
 ];
 
+const RACE_MUTANTS: [(&str, &str); 5] = [
+    (
+        "raftstore_follower_ahead_of_leader",
+        "a follower serves a write that its leader has not applied",
+    ),
+    (
+        "raftstore_merge_forgotten",
+        "the source of a merge serves again after a restart",
+    ),
+    (
+        "raftstore_merge_rolled_back_without_proof",
+        "a merge is rolled back while its target commits it",
+    ),
+    (
+        "raftstore_merge_source_behind",
+        "a target takes over a source that has not applied its whole log",
+    ),
+    (
+        "raftstore_merge_without_learners",
+        "a merge starts without waiting for the log of a learner",
+    ),
+];
+
 const OPERATIONS_MUTANTS: [(&str, &str); 4] = [
     (
         "pd_destroyed_store_returns",
@@ -209,6 +232,7 @@ pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'stati
     let lists = [
         (Scenario::Faults, &FAULT_MUTANTS[..]),
         (Scenario::Faults, &REGION_MUTANTS),
+        (Scenario::Regions, &RACE_MUTANTS),
         (Scenario::Operations, &OPERATIONS_MUTANTS),
         (Scenario::UnsafeRecovery, &RECOVERY_MUTANTS),
     ];

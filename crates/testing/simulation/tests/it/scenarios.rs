@@ -1,4 +1,4 @@
-//! Runs a few seeds of the operations and unsafe recovery scenarios, and one of each twice.
+//! Runs a few seeds of each scenario other than the random faults, and one of each twice.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -50,4 +50,16 @@ fn unsafe_recovery_keeps_the_writes_of_the_survivors() {
         "region rebuilt from a replica",
     ];
     check(Scenario::UnsafeRecovery, 1..=6, &events);
+}
+
+#[test]
+fn regions_meet_changing_rules_and_survive_their_races() {
+    let events = [
+        "leader read after a follower read",
+        "merge rejected for a lagging learner",
+        "merge with a lagging source",
+        "rules changed",
+        "stores restarted during a merge",
+    ];
+    check(Scenario::Regions, 1..=3, &events);
 }

@@ -1,0 +1,221 @@
+//! Schedules for merges and follower reads that random faults rarely produce. Each runs on two new
+//! adjacent regions, which have three voters and a learner.
+
+use std::time::Duration;
+
+use futures::{FutureExt as _, TryFutureExt as _, join};
+use kv::Engine as _;
+use kvproto::metapb::{Peer, PeerRole};
+use tracker::TrackerHandle;
+use txn_types::Key;
+
+use crate::admin::Admin;
+use crate::client::{Client, Reply};
+use crate::cluster::STORES;
+use crate::faults::APPLIERS;
+use crate::pd_cluster::Route;
+use crate::play;
+
+struct Pair<'a> {
+    client: &'a Client,
+    /// The first keys of the source and of the target.
+    keys: [Vec<u8>; 2],
+}
+
+pub(crate) async fn run(client: &Client) {
+    let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
+    cluster.pd.halt_scheduling(true).await;
+    for number in 0..4 {
+        let race = async {
+            let pair = Pair::split_off(client, number).await;
+            match number {
+                0 => pair.follower_applies_before_its_leader().await,
+                1 => pair.source_lags_on_one_store().await,
+                2 => pair.learner_lags().await,
+                _ => pair.stores_restart_during_a_merge().await,
+            }
+        };
+        admin.in_time("a race did not end", race).await;
+        cluster.network.heal();
+        play::settle(client, &cluster.runtime.clock).await;
+    }
+}
+
+impl Pair<'_> {
+    async fn split_off(client: &Client, number: u8) -> Pair<'_> {
+        let pd = &client.cluster.pd;
+        let keys = [0, 1].map(|half| vec![b'y', b'0' + number, half]);
+        // Stores may not split while scheduling is halted.
+        pd.halt_scheduling(false).await;
+        for key in &keys {
+            let starts_region = || {
+                pd.current_route(key)
+                    .is_some_and(|it| it.region.start_key == *key)
+            };
+            while !starts_region() {
+                let at = vec![Key::from_encoded(key.clone())];
+                let split = client.send(key, |store, ctx| {
+                    store.engine().split_region(ctx, at).err_into().boxed()
+                });
+                split.await;
+                client.pause(100).await;
+            }
+        }
+        pd.halt_scheduling(true).await;
+        while keys.iter().any(|key| pd.current_route(key).is_none()) {
+            client.pause(100).await;
+        }
+        let pair = Pair { client, keys };
+        join!(pair.put(0, 0), pair.put(1, 0));
+        pair.sleep(500).await;
+        pair
+    }
+
+    async fn sleep(&self, millis: u64) {
+        let timer = &self.client.cluster.runtime.timer;
+        timer.sleep(Duration::from_millis(millis)).await;
+    }
+
+    fn route(&self, half: usize) -> Route {
+        let route = self.client.cluster.pd.current_route(&self.keys[half]);
+        route.expect("the regions have sent heartbeats")
+    }
+
+    /// Returns a peer of the source with this role, on a store that leads neither region.
+    fn follower(&self, role: PeerRole) -> Option<Peer> {
+        let leaders = [0, 1].map(|half| self.route(half).leader.get_store_id());
+        let mut peers = self.route(0).region.take_peers().into_iter();
+        peers.find(|it| it.get_role() == role && !leaders.contains(&it.get_store_id()))
+    }
+
+    fn block(&self, half: usize, store_id: u64) {
+        let blocked = &self.client.cluster.network.blocked_replicas;
+        blocked
+            .lock()
+            .insert((self.route(half).region.get_id(), store_id));
+    }
+
+    async fn try_put(&self, half: usize, value: u8) -> bool {
+        let pair = (self.keys[half].clone(), vec![value]);
+        let reply = self.client.send_to(self.route(half), |store, ctx| {
+            store
+                .raw_put(ctx, String::new(), pair, 0, TrackerHandle::default())
+                .boxed()
+        });
+        matches!(reply.await, Reply::Response(Ok(())))
+    }
+
+    async fn put(&self, half: usize, value: u8) {
+        while !self.try_put(half, value).await {
+            self.sleep(50).await;
+        }
+    }
+
+    /// Reads the source's key on one of its replicas.
+    async fn get(&self, leader: Peer) -> Option<Vec<u8>> {
+        let (key, route) = (self.keys[0].clone(), self.route(0));
+        let reply = self
+            .client
+            .send_to(Route { leader, ..route }, |store, mut ctx| {
+                ctx.set_replica_read(true);
+                store
+                    .raw_get(ctx, String::new(), key, TrackerHandle::default())
+                    .boxed()
+            });
+        match reply.await {
+            Reply::Response(Ok(found)) => found,
+            _ => None,
+        }
+    }
+
+    /// Returns whether the merge was prepared.
+    async fn merge(&self) -> bool {
+        let target = self.route(1).region;
+        let reply = self.client.send_to(self.route(0), |store, ctx| {
+            store.engine().merge_region(ctx, target).err_into().boxed()
+        });
+        matches!(reply.await, Reply::Response(Ok(_)))
+    }
+
+    /// A follower read waits for apply, and a write commits that the leader cannot apply yet.
+    async fn follower_applies_before_its_leader(&self) {
+        let (cluster, leader) = (&self.client.cluster, self.route(0).leader);
+        let Some(follower) = self.follower(PeerRole::Voter) else {
+            return;
+        };
+        let hang =
+            |store_id, millis| cluster.hang(store_id, APPLIERS, Duration::from_millis(millis));
+        let reads = async {
+            let earlier = self.get(follower.clone()).await;
+            let later = self.get(leader.clone()).await;
+            if earlier.is_some() && later.is_some() {
+                assert!(
+                    earlier <= later,
+                    "a follower read {earlier:?}, and then its leader {later:?}"
+                );
+                cluster.count("leader read after a follower read");
+            }
+        };
+        let stalled_writes = async {
+            self.sleep(20).await;
+            let next = self.sleep(20).then(|()| self.try_put(0, 4));
+            join!(hang(leader.get_store_id(), 600), self.try_put(0, 3), next);
+        };
+        let schedule = async {
+            self.put(0, 1).await;
+            self.put(0, 2).await;
+            join!(reads, stalled_writes);
+        };
+        join!(hang(follower.get_store_id(), 150), schedule);
+    }
+
+    /// A store gets `CommitMerge` before its source knows that the last write is committed.
+    async fn source_lags_on_one_store(&self) {
+        let Some(follower) = self.follower(PeerRole::Voter) else {
+            return;
+        };
+        self.put(0, 1).await;
+        self.sleep(10).await;
+        self.block(0, follower.get_store_id());
+        if self.merge().await {
+            self.client.cluster.count("merge with a lagging source");
+        }
+        self.sleep(1_000).await;
+    }
+
+    /// `CommitMerge` would not carry the entry that the learner lacks.
+    async fn learner_lags(&self) {
+        let Some(learner) = self.follower(PeerRole::Learner) else {
+            return;
+        };
+        self.block(0, learner.get_store_id());
+        self.put(0, 1).await;
+        assert!(
+            !self.merge().await,
+            "a merge starts although a learner lacks a write"
+        );
+        self.client
+            .cluster
+            .count("merge rejected for a lagging learner");
+    }
+
+    /// All stores restart while the target cannot commit the merge.
+    async fn stores_restart_during_a_merge(&self) {
+        let cluster = &self.client.cluster;
+        (1..=STORES).for_each(|store_id| self.block(1, store_id));
+        if !self.merge().await {
+            return;
+        }
+        self.sleep(1_500).await;
+        (1..=STORES).for_each(|store_id| cluster.crash(store_id));
+        (1..=STORES).for_each(|store_id| cluster.start(store_id));
+        for _ in 0..10 {
+            self.sleep(400).await;
+            assert!(
+                !self.try_put(0, 1).await,
+                "the source of a merge accepts a write"
+            );
+        }
+        cluster.count("stores restarted during a merge");
+    }
+}

@@ -1,0 +1,116 @@
+//! Placement rules that change under all faults. Once the faults are healed, every region must come
+//! to meet the last rules.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use kvproto::metapb::{PeerRole, Store};
+use serde_json::{Value, json};
+
+use crate::admin::Admin;
+use crate::client::Client;
+use crate::pd_cluster::Route;
+use crate::workloads::Workloads;
+use crate::{faults, merges, play};
+
+const FAULTS: Duration = Duration::from_secs(6);
+/// The zone of each store, from store 1 on.
+const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
+
+pub(crate) fn with_zone(mut store: Store) -> Store {
+    let zone = ZONES[store.get_id() as usize - 1];
+    let label = store.mut_labels().push_default();
+    label.set_key("zone".to_owned());
+    label.set_value(zone.to_owned());
+    store
+}
+
+/// A role, a count and the allowed zones.
+type Rule = (&'static str, u64, &'static str);
+
+const RULE_SETS: [&[Rule]; 5] = [
+    &[],
+    &[("voter", 3, "bc")],
+    &[("voter", 3, "ab"), ("learner", 1, "c")],
+    &[("leader", 1, "c"), ("follower", 2, "ab")],
+    &[("voter", 2, "abc"), ("voter", 1, "c")],
+];
+const LAST_RULES: &[Rule] = &[
+    ("leader", 1, "a"),
+    ("follower", 2, "b"),
+    ("learner", 1, "c"),
+];
+
+async fn set_rules(admin: &Admin, [start, end]: [&str; 2], rules: &[Rule]) {
+    admin
+        .cluster
+        .log_event(format!("the rules from {start:?} to {end:?} are {rules:?}"));
+    let rules = rules.iter().enumerate().map(|(id, (role, count, zones))| {
+        let values: Vec<char> = zones.chars().collect();
+        json!({
+            "id": id.to_string(), "role": role, "count": count, "start_key": start, "end_key": end,
+            "label_constraints": [{ "key": "zone", "op": "in", "values": values }],
+            "location_labels": ["zone"],
+        })
+    });
+    let rules: Value = rules.collect();
+    let bundles = json!([{ "group_id": "sim", "group_override": true, "rules": rules }]);
+    let set = admin.request(async |pd| pd.set_rule_bundles(bundles.clone()).await);
+    set.await.expect("PD rejected valid rules");
+    admin.cluster.count("rules changed");
+}
+
+fn meets_last_rules(route: &Route) -> bool {
+    let peers = route.region.get_peers().iter();
+    let mut peers: Vec<_> = peers.map(|it| (it.get_store_id(), it.get_role())).collect();
+    peers.sort_by_key(|(store_id, _)| *store_id);
+    let (leader, voter) = (route.leader.get_store_id(), PeerRole::Voter);
+    leader <= 2
+        && peers
+            == [
+                (leader, voter),
+                (3, voter),
+                (4, voter),
+                (5, PeerRole::Learner),
+            ]
+}
+
+/// Ends with three voters and a learner in every region.
+pub(crate) async fn run(client: &Client) {
+    let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
+    let (clock, work) = (cluster.runtime.clock.clone(), Workloads::open(client).await);
+    cluster.pd.configure(json!({ "key-type": "raw" })).await;
+    merges::set_checker(cluster, true).await;
+    let (end, ticking) = (clock.now() + FAULTS, clock.clone());
+    let mut tasks = work.spawn(client, 2, move || ticking.now() < end);
+    tasks.push(
+        cluster
+            .runtime
+            .spawner
+            .spawn(faults::inject(cluster.clone(), FAULTS)),
+    );
+    while clock.now() < end {
+        let range = [["", ""], ["68", "70"], ["63", "73"]][cluster.rng.below(3) as usize];
+        set_rules(&admin, range, RULE_SETS[cluster.rng.below(5) as usize]).await;
+        admin.pause(3_000).await;
+    }
+    for ended in admin
+        .in_time("clients did not finish", join_all(tasks))
+        .await
+    {
+        ended.expect("a simulation task failed");
+    }
+    merges::set_checker(cluster, false).await;
+    set_rules(&admin, ["", ""], LAST_RULES).await;
+    let checks = async {
+        work.registers.check(client).await;
+        work.check_transactions(client).await;
+        while !cluster.pd.routes().iter().all(meets_last_rules) {
+            admin.pause(500).await;
+        }
+    };
+    admin
+        .in_time("the regions do not meet their rules", checks)
+        .await;
+    play::settle(client, &clock).await;
+}
