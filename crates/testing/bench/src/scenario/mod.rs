@@ -19,6 +19,7 @@ mod overload;
 mod pd_scale;
 mod pipeline;
 mod reads;
+mod region_layer;
 mod regions;
 mod release;
 mod replication;
@@ -202,6 +203,26 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "splits",
         about: "split rate of empty regions",
         run: |lab| repeated(lab, regions::splits),
+    },
+    Scenario {
+        name: "merges",
+        about: "time to merge 2,000 empty regions, and the write pause of a merge",
+        run: |lab| repeated(lab, region_layer::merges),
+    },
+    Scenario {
+        name: "replica-reads",
+        about: "CPU of follower reads and stale reads, against leader reads",
+        run: region_layer::replica_reads,
+    },
+    Scenario {
+        name: "safe-ts",
+        about: "lag and CPU cost of the safe timestamp",
+        run: region_layer::safe_ts,
+    },
+    Scenario {
+        name: "hot-range",
+        about: "time until a hot range is split and spread",
+        run: |lab| repeated(lab, region_layer::hot_range),
     },
     Scenario {
         name: "restart",

@@ -194,6 +194,7 @@ pub(crate) fn increments(tikv: &Rc<Tikv>, clients: usize) -> Load<'static> {
                     set.get_one_pc_commit_ts() > 0,
                     "the transaction did not use 1PC"
                 );
+                keyspace.advance_past(set.get_one_pc_commit_ts());
                 Ok(1)
             }
         };

@@ -52,11 +52,24 @@ impl Keyspace {
 
     /// Returns a copy whose requests have this maximum execution duration, queueing included.
     pub(crate) fn within(&self, max_execution: Duration) -> Keyspace {
-        let mut context = self.context();
         let millis = u64::try_from(max_execution.as_millis()).unwrap_or(u64::MAX);
-        context.set_max_execution_duration_ms(millis);
+        self.with_context(|it| it.set_max_execution_duration_ms(millis))
+    }
+
+    /// Returns a copy whose requests have a changed context.
+    pub(crate) fn with_context(&self, change: impl FnOnce(&mut kvrpcpb::Context)) -> Keyspace {
+        let mut context = self.context();
+        change(&mut context);
         Keyspace {
             context: Arc::new(context),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a copy whose transactional reads have this timestamp.
+    pub(crate) fn reading_at(&self, read_ts: u64) -> Keyspace {
+        Keyspace {
+            read_ts,
             ..self.clone()
         }
     }

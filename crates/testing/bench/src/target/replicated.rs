@@ -12,9 +12,10 @@ use kvproto::pdpb;
 use kvproto::tikvpb::TikvClient;
 use tokio::runtime::Runtime;
 
+use super::Keyspace;
 use super::ready::until;
 use super::tikv::{CONFIG, Tikv, load};
-use crate::client::connect;
+use crate::client::{CONNECTIONS, Connections, connect};
 
 /// How long PD may take to add a peer on every store.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -22,6 +23,7 @@ const STORES: usize = 3;
 /// The clients know only the regions that they have made.
 pub(super) const NO_SPLITS: &str =
     "[coprocessor]\nregion-split-size = '32GiB'\nregion-max-size = '48GiB'";
+pub(super) const NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 0\nbyte-threshold = '0B'";
 
 impl Tikv {
     /// Starts three servers and writes all keys. The connections lead to the region leader.
@@ -39,12 +41,13 @@ impl Tikv {
             Some(program) => TikvServer::builder().installed(program.to_owned()),
             None => TikvServer::builder(),
         };
-        let builder = server().config(NO_SPLITS).config(CONFIG).one_region();
+        let server = || server().config(NO_SPLITS).config(NO_LOAD_SPLITS);
+        let builder = server().config(CONFIG).one_region();
         let first = tokio.block_on(builder.any_pd_peer_port().start())?;
         let pd_endpoints = first.pd_endpoints().join(",");
         let mut others = Vec::new();
         for _ in 1..STORES {
-            let builder = server().config(NO_SPLITS).pd_endpoints(&pd_endpoints);
+            let builder = server().pd_endpoints(&pd_endpoints);
             others.push(tokio.block_on(builder.start())?);
         }
         let client = pdpb::PdClient::new(connect(env, &pd_endpoints));
@@ -56,6 +59,35 @@ impl Tikv {
         let mut tikv = Tikv::over(tikv.into_server(), env, true)?;
         tikv.others = others;
         Ok(tikv)
+    }
+
+    /// Returns connections to a follower of the region, and the requests for its peer.
+    pub(crate) fn follower(
+        &self,
+        env: &Arc<Environment>,
+    ) -> anyhow::Result<(Connections, Keyspace)> {
+        let (pd, server) = (pdpb::PdClient::new(self.pd.channel(0)), self.others.first());
+        let address = server
+            .context("there is no other server")?
+            .client_address()
+            .to_string();
+        let mut request = pdpb::GetAllStoresRequest::default();
+        request.mut_header().set_cluster_id(self.cluster_id);
+        let mut stores = pd.get_all_stores(&request)?.take_stores().into_iter();
+        let store = stores
+            .find(|it| it.get_address() == address)
+            .context("unknown store")?;
+        let mut request = pdpb::GetRegionRequest::default();
+        request.mut_header().set_cluster_id(self.cluster_id);
+        let mut peers = pd
+            .get_region(&request)?
+            .take_region()
+            .take_peers()
+            .into_iter();
+        let peer = peers.find(|it| it.get_store_id() == store.get_id());
+        let peer = peer.context("the store has no peer")?;
+        let keyspace = self.keyspace.with_context(|it| it.set_peer(peer));
+        Ok((Connections::open(env, &address, CONNECTIONS), keyspace))
     }
 
     /// Returns the process id of each server.

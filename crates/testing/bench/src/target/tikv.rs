@@ -20,6 +20,7 @@ use txn_types::TimeStamp;
 
 use super::keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
 use super::ready::until;
+use super::replicated::NO_LOAD_SPLITS;
 use crate::client::{CONNECTIONS, Connections, connect};
 use crate::random::Random;
 
@@ -67,7 +68,7 @@ impl Tikv {
         env: &Arc<Environment>,
         config: &str,
     ) -> anyhow::Result<Tikv> {
-        let builder = TikvServer::builder().config(config);
+        let builder = TikvServer::builder().config(config).config(NO_LOAD_SPLITS);
         Tikv::over(tokio.block_on(builder.start())?, env, false)
     }
 

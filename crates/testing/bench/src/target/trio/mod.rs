@@ -1,6 +1,7 @@
 //! A cluster of three servers with many regions, each with a peer on every store.
 
 mod files;
+mod moving;
 mod writes;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,141 @@
+//! Merges, replica reads, the safe timestamp and hot ranges.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::failover::quantile;
+use super::line::{Line, Target};
+use super::loads;
+use crate::client::Connections;
+use crate::lab::{Lab, Load};
+use crate::load::{self, Batched};
+use crate::procfs;
+use crate::sample::Sample;
+use crate::target::{Keyspace, Tikv, Trio};
+use crate::window::Timing;
+
+const IN_FLIGHT: usize = 64;
+
+fn at_most(scenario: &str, what: impl Into<String>, goal: f64) -> Line {
+    Line::new(scenario, what).target(Target::AtMost(goal))
+}
+
+fn cpu(sample: &Sample) -> f64 {
+    sample.server_cpu_us_per_op().unwrap_or(f64::NAN)
+}
+
+pub(super) fn merges(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let (on, regions) = ((&lab.tokio, &lab.env), lab.settings.amount(2000) as usize);
+    let (took, paused) = lab.progress.during(
+        "merges: start three servers, split regions, let PD merge them",
+        || Trio::start(on.0, on.1, regions)?.merge_down_to(on, 10),
+        |(took, _)| format!("{took:.1?}"),
+    )?;
+    let time = at_most(
+        "merges",
+        format!("time until {regions} empty regions are at most 10"),
+        120.0,
+    );
+    let pause = at_most(
+        "merges",
+        "p99 latency of the writes that meet a merge, with retries",
+        50.0,
+    );
+    let pause = pause.remark(format!("{} writes", paused.len()));
+    let p99 = quantile(paused, 0.99).unwrap_or_default();
+    Ok(vec![
+        time.value(took.as_secs_f64(), "s"),
+        pause.value(p99.as_secs_f64() * 1e3, "ms"),
+    ])
+}
+
+/// Batched gets, with the CPU time of all servers.
+fn gets(name: &str, tikv: &Rc<Tikv>, to: &Connections, keyspace: Keyspace) -> Load<'static> {
+    let (tikv, to) = (tikv.clone(), to.clone());
+    Load::new(format!("KvGet in BatchCommands, {name}"), move |timing| {
+        let pids = tikv.cluster_pids();
+        let times = || pids.iter().map(|pid| procfs::cpu_time(*pid));
+        let timing = Timing {
+            warmup: Duration::ZERO,
+            ..timing
+        };
+        let before = times().sum::<anyhow::Result<Duration>>()?;
+        let mut sample = load::batched(&to, IN_FLIGHT, timing, None, &keyspace, Batched::KvGet)?;
+        let used = times().sum::<anyhow::Result<Duration>>()? - before;
+        sample.server_cpu_us = Some(used.as_secs_f64() * 1e6);
+        Ok(sample)
+    })
+}
+
+pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let tikv = Rc::new(lab.progress.during(
+        "start three servers and load them",
+        || Tikv::start_three(&lab.tokio, &lab.env),
+        |tikv| format!("the leader is pid {}", tikv.pid()),
+    )?);
+    let (follower, keyspace) = tikv.follower(&lab.env)?;
+    let leader = gets(
+        "leader read",
+        &tikv,
+        &tikv.connections,
+        tikv.keyspace.clone(),
+    );
+    // At or below the safe timestamp, a follower would need no read index.
+    let indexed = keyspace
+        .with_context(|it| it.set_replica_read(true))
+        .reading_at(u64::MAX);
+    let stale = keyspace.with_context(|it| it.set_stale_read(true));
+    let rows = [("follower read", indexed, 1.5), ("stale read", stale, 1.05)];
+    let compare = |(name, keyspace, goal)| {
+        let what = format!("3 nodes: CPU of all servers per batched {name} ÷ leader read");
+        let load = gets(name, &tikv, &follower, keyspace);
+        lab.compare(at_most("replica-reads", what, goal), &load, &leader, cpu)
+    };
+    rows.into_iter().map(compare).collect()
+}
+
+pub(super) fn safe_ts(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    const SCENARIO: &str = "safe-ts";
+    let (tokio, env, settings) = (&lab.tokio, &lab.env, lab.settings);
+    let regions = settings.amount(10_000) as usize;
+    let (lag, share) = lab.progress.during(
+        "safe-ts: start three servers, split regions, let them idle",
+        || {
+            let trio = Trio::start(tokio, env, regions)?;
+            trio.safe_ts_lag(tokio, Duration::from_secs(10))?;
+            trio.safe_ts_lag(tokio, Duration::from_secs(20))
+        },
+        |(lag, _)| format!("{lag:.1?}"),
+    )?;
+    let start = |config| Tikv::start_with(tokio, env, config).map(Rc::new);
+    let (with, without) = (start("")?, start("[resolved-ts]\nenable = false")?);
+    let (with, mut without) = (
+        loads::txn(&with, IN_FLIGHT),
+        loads::txn(&without, IN_FLIGHT),
+    );
+    without.name.push_str(", no resolved ts");
+    let what = format!("CPU usage (of one core) to advance it for {regions} idle regions");
+    let cost = at_most(
+        SCENARIO,
+        "CPU per transaction ÷ that without the resolved timestamp",
+        1.03,
+    );
+    Ok(vec![
+        at_most(SCENARIO, "longest lag of the safe timestamp", 2.0).value(lag.as_secs_f64(), "s"),
+        at_most(SCENARIO, what, 0.5).value(share * 100.0, "%"),
+        lab.compare(cost, &with, &without, cpu)?,
+    ])
+}
+
+pub(super) fn hot_range(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let on = (&lab.tokio, &lab.env);
+    let (settled, regions) = lab.progress.during(
+        "hot-range: start three servers, read one range for a minute",
+        || Trio::start(on.0, on.1, 1)?.spread_hot_range(on, Duration::from_secs(60)),
+        |(_, regions)| format!("{regions} regions"),
+    )?;
+    let what = "time of the last split or leader move, until a hot range is led by all 3 stores";
+    let seconds = settled.map_or(60.0, |it| it.as_secs_f64());
+    let line = at_most("hot-range", what, 30.0).value(seconds, "s");
+    Ok(vec![line.remark(format!("{regions} regions after 60 s"))])
+}

@@ -1,0 +1,223 @@
+//! Requests to a [`Trio`] whose regions merge, split and move, and the lag of its safe timestamps.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use futures::future::{try_join, try_join_all};
+use grpcio::Environment;
+use kvproto::{kvrpcpb, pdpb};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{PAUSE, TIMEOUT, Trio, context, key, put};
+use crate::client::connect;
+use crate::procfs;
+use crate::random::Random;
+
+/// The clients that write during merges, and those that read a hot range.
+const CLIENTS: usize = 16;
+const HOT_KEYS: u64 = 1000;
+const LOOK: Duration = Duration::from_millis(250);
+const RETRY: Duration = Duration::from_millis(2);
+
+/// A client of the cluster's PD.
+struct Pd {
+    client: pdpb::PdClient,
+    endpoint: String,
+    header: pdpb::RequestHeader,
+}
+
+impl Pd {
+    async fn configure(&self, settings: Value) -> anyhow::Result<()> {
+        let (address, body) = (self.endpoint.parse()?, settings.to_string());
+        let set =
+            integration_tests::request(address, "POST", "/pd/api/v1/config", &[], body.as_bytes());
+        let response = set.await?;
+        ensure!(
+            response.status == 200,
+            "PD rejected the settings: {response:?}"
+        );
+        Ok(())
+    }
+
+    /// Returns at most `limit` regions from the key `number` on.
+    async fn scan(&self, number: usize, limit: i32) -> anyhow::Result<Vec<pdpb::Region>> {
+        let mut request = pdpb::ScanRegionsRequest::default();
+        request.set_header(self.header.clone());
+        request.set_start_key(key(number));
+        request.set_limit(limit);
+        Ok(self
+            .client
+            .scan_regions_async(&request)?
+            .await?
+            .take_regions()
+            .into())
+    }
+
+    /// Returns the context for the leader of a key, as soon as PD knows one.
+    async fn route(&self, number: usize) -> anyhow::Result<kvrpcpb::Context> {
+        let mut retries = interval(RETRY);
+        retries.tick().await;
+        loop {
+            retries.tick().await;
+            if let [found] = &self.scan(number, 1).await?[..]
+                && let Ok(context) = context(found.get_region(), found.get_leader().get_store_id())
+            {
+                return Ok(context);
+            }
+        }
+    }
+}
+
+impl Trio {
+    fn pd(&self, env: &Arc<Environment>) -> anyhow::Result<Pd> {
+        let first = self.members.values().next().context("no server")?;
+        let endpoint = first
+            .server
+            .pd_endpoints()
+            .pop()
+            .context("no PD endpoint")?;
+        let client = pdpb::PdClient::new(connect(env, &endpoint));
+        let members = client.get_members(&pdpb::GetMembersRequest::default())?;
+        let mut header = pdpb::RequestHeader::default();
+        header.set_cluster_id(members.get_header().get_cluster_id());
+        Ok(Pd {
+            client,
+            endpoint,
+            header,
+        })
+    }
+
+    /// Lets PD merge the regions down to `goal` under light writes. Returns the time, and the
+    /// latencies of the writes that met a merge.
+    pub(crate) fn merge_down_to(
+        &self,
+        (tokio, env): (&Runtime, &Arc<Environment>),
+        goal: usize,
+    ) -> anyhow::Result<(Duration, Vec<Duration>)> {
+        let (pd, is_done, began) = (self.pd(env)?, Cell::new(false), Instant::now());
+        let write = async |number: usize| {
+            let (mut route, mut paused, mut ticks) =
+                (pd.route(number).await?, Vec::new(), interval(PAUSE));
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+            while !is_done.get() {
+                ticks.tick().await;
+                let (sent, mut was_rejected) = (Instant::now(), false);
+                loop {
+                    let client = &self.members[&route.get_peer().get_store_id()].client;
+                    if !client
+                        .raw_put_async(&put(route.clone(), number))?
+                        .await?
+                        .has_region_error()
+                    {
+                        break;
+                    }
+                    (route, was_rejected) = (pd.route(number).await?, true);
+                }
+                paused.extend(was_rejected.then(|| sent.elapsed()));
+            }
+            anyhow::Ok(paused)
+        };
+        let merge = async {
+            pd.configure(json!({ "split-merge-interval": "1s", "merge-schedule-limit": 64 }))
+                .await?;
+            let mut looks = interval(LOOK);
+            while pd.scan(0, i32::try_from(goal)? + 1).await?.len() > goal {
+                ensure!(began.elapsed() < 5 * TIMEOUT, "the regions do not merge");
+                looks.tick().await;
+            }
+            is_done.set(true);
+            Ok(began.elapsed())
+        };
+        let writers = (0..CLIENTS).map(|client| write(client * self.regions.len() / CLIENTS));
+        let (took, paused) = tokio.block_on(try_join(merge, try_join_all(writers)))?;
+        Ok((took, paused.concat()))
+    }
+
+    /// Reads a range of keys without a pause. Returns the time of the last change within `length`
+    /// to its regions or their leaders, if every store has a leader by then.
+    pub(crate) fn spread_hot_range(
+        &self,
+        (tokio, env): (&Runtime, &Arc<Environment>),
+        length: Duration,
+    ) -> anyhow::Result<(Option<Duration>, usize)> {
+        let (pd, began) = (self.pd(env)?, Instant::now());
+        let read = async |client: usize| {
+            let mut random = Random::new(client as u64);
+            let mut routes = vec![pd.route(0).await?; HOT_KEYS as usize];
+            while began.elapsed() < length {
+                let number = random.below(HOT_KEYS) as usize;
+                let mut get = kvrpcpb::RawGetRequest::default();
+                get.set_context(routes[number].clone());
+                get.set_key(key(number));
+                let client = &self.members[&routes[number].get_peer().get_store_id()].client;
+                if client.raw_get_async(&get)?.await?.has_region_error() {
+                    routes[number] = pd.route(number).await?;
+                }
+            }
+            anyhow::Ok(())
+        };
+        let watch = async {
+            pd.configure(json!({ "leader-schedule-limit": 4 })).await?;
+            let (mut looks, mut leaders, mut changed) =
+                (interval(LOOK), Vec::new(), Duration::ZERO);
+            while began.elapsed() < length {
+                looks.tick().await;
+                let regions = pd.scan(0, 0).await?;
+                let now = Vec::from_iter(regions.iter().map(|it| it.get_leader().get_store_id()));
+                if now != leaders {
+                    (leaders, changed) = (now, began.elapsed());
+                }
+            }
+            let is_spread = BTreeSet::from_iter(&leaders).len() == self.members.len();
+            Ok((is_spread.then_some(changed), leaders.len()))
+        };
+        let readers = try_join_all((0..CLIENTS).map(read));
+        Ok(tokio.block_on(try_join(watch, readers))?.0)
+    }
+
+    /// Returns the longest lag of any store's safe timestamp during `length`, and the highest share
+    /// of a core that a store has used to advance it.
+    pub(crate) fn safe_ts_lag(
+        &self,
+        tokio: &Runtime,
+        length: Duration,
+    ) -> anyhow::Result<(Duration, f64)> {
+        let cpu = || -> anyhow::Result<Vec<Duration>> {
+            let pids = self.members.values().map(|it| it.server.pid());
+            pids.map(|pid| procfs::cpu_time_of(pid, |name| name.starts_with("resolved-ts")))
+                .collect()
+        };
+        let (before, began, mut longest) = (cpu()?, Instant::now(), Duration::ZERO);
+        tokio.block_on(async {
+            // The looks must not keep step with the rounds.
+            let mut looks = interval(Duration::from_millis(310));
+            while began.elapsed() < length {
+                looks.tick().await;
+                for member in self.members.values() {
+                    let request = kvrpcpb::StoreSafeTSRequest::default();
+                    let safe_ts = member.client.get_store_safe_ts(&request)?.get_safe_ts();
+                    let lag = runtime::Clock::system()
+                        .unix_millis()
+                        .saturating_sub(safe_ts >> 18);
+                    longest = longest.max(Duration::from_millis(lag));
+                }
+            }
+            anyhow::Ok(())
+        })?;
+        let used = cpu()?
+            .into_iter()
+            .zip(before)
+            .map(|(now, before)| now - before);
+        Ok((
+            longest,
+            used.max()
+                .unwrap_or_default()
+                .div_duration_f64(began.elapsed()),
+        ))
+    }
+}
