@@ -77,6 +77,8 @@ impl Cluster {
             ("--status-addr", &status),
             ("--pd-addr", &pd),
             ("--pd-peer-addr", &peers),
+            // With a capacity, the verdict does not depend on how full this machine's disk is.
+            ("--capacity", &"2GiB".to_owned()),
         ] {
             arguments.extend([flag.to_owned(), value.clone()]);
         }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, interval};
 
 /// Elections within 1 to 2 s, and frequent heartbeats.
-const QUICK: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n\
+pub(crate) const QUICK: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n\
     pd-heartbeat-tick-interval = \"500ms\"\npd-store-heartbeat-tick-interval = \"500ms\"";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REPLICATED: &str = "v1/regions/replicated?startKey=&endKey=";
@@ -102,7 +102,7 @@ impl Admin {
         self.until(name, &format!("v1/store/{store}"), is_so).await;
     }
 
-    async fn store_id(&self, server: &TikvServer) -> u64 {
+    pub(crate) async fn store_id(&self, server: &TikvServer) -> u64 {
         let stores = self.send("GET v1/stores").await;
         let mut stores = items(&stores["stores"]).iter().map(|it| &it["store"]);
         let store = stores.find(|it| it["address"] == server.client_address().to_string());
@@ -224,11 +224,14 @@ async fn labels(admin: &Admin, store: u64) {
 }
 
 async fn settings(admin: &Admin) {
-    let command = "config set hot-region-schedule-limit 8";
-    let line = r#"POST v1/config {"hot-region-schedule-limit":8}"#;
+    let command = "config set witness-schedule-limit 8";
+    let line = r#"POST v1/config {"witness-schedule-limit":8}"#;
     admin.rejects(command, line, "no effect").await;
     let command = "config placement-rules show";
-    admin.rejects(command, "GET v1/config/rules", "[412]").await;
+    let rules = admin.run(command, "GET v1/config/rules").await;
+    assert_eq!(rules[0]["count"], 3);
+    let stores = admin.run("hot store", "GET v1/hotspot/stores").await;
+    assert!(stores["query-read-rate"].is_object());
     admin.set("location-labels", "zone").await;
     admin.set("strictly-match-label", "true").await;
 }
