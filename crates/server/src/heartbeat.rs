@@ -180,7 +180,13 @@ impl<N: NodeEngine> Heartbeats<N> {
             result = self.pd.store_heartbeat(stats).await;
         }
         match (result, self.regions.store_meta()) {
-            (Ok(response), Some(meta)) => meta.set_cluster_version(response.get_cluster_version()),
+            (Ok(response), Some(meta)) => {
+                meta.set_cluster_version(response.get_cluster_version());
+                if meta.needs_stores() && self.registered.is_some() {
+                    // Without the list, the features stay off until the next heartbeat.
+                    meta.set_stores(&self.pd.get_all_stores(true).await.unwrap_or_default());
+                }
+            }
             (Ok(_), None) => {}
             (Err(error), _) => tracing::warn!(%error, "failed to send store heartbeat"),
         }

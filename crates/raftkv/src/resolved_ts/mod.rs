@@ -215,7 +215,7 @@ impl<E: KvEngine> RaftEngine<E> {
         stores.extend(rounds.shared.keys());
         stores.retain(|id| {
             let is_silent = inner.liveness.as_ref().is_some_and(|it| it.is_silent(*id));
-            *id == inner.store_id || (!is_silent && inner.meta.supports(Feature::ReplicaRead))
+            *id == inner.store_id || (!is_silent && inner.meta.supports(Feature::SafeTs))
         });
         let broken = inner.regions.safe_ts.take_broken_streams();
         rounds

@@ -17,18 +17,18 @@ mod merges;
 mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use fail::fail_point;
 use kvproto::kvrpcpb::LockInfo;
-use kvproto::metapb::Region;
+use kvproto::metapb::{Region, Store};
 use kvproto::pdpb::StoreStats;
 use liveness::{Liveness, SupportChanges};
 use parking_lot::Mutex;
 use runtime::Instant;
 
-use crate::features::{Feature, revision_of};
+use crate::features::{Feature, Features};
 use crate::observer::ApplyObserver;
 use crate::peer::mix;
 use disks::Disks;
@@ -59,8 +59,7 @@ pub struct StoreMeta {
     store_id: u64,
     regions: Mutex<Regions>,
     shards: Vec<Mutex<Shard>>,
-    /// The protocol revision of the cluster version.
-    revision: AtomicU32,
+    features: Features,
     disks: Disks,
     pub(crate) liveness: OnceLock<Arc<Liveness>>,
     /// Serializes the updates of the heartbeat targets and the distribution of support changes.
@@ -118,7 +117,7 @@ impl StoreMeta {
             store_id,
             regions: Mutex::default(),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
-            revision: AtomicU32::new(0),
+            features: Features::default(),
             disks: Disks::default(),
             liveness: OnceLock::new(),
             liveness_updates: Mutex::default(),
@@ -131,12 +130,23 @@ impl StoreMeta {
 
     /// Records PD's cluster version, which enables the features that all stores support.
     pub fn set_cluster_version(&self, version: &str) {
-        self.revision.store(revision_of(version), Ordering::Relaxed);
+        self.features.set_cluster_version(version);
+    }
+
+    /// Returns whether the cluster version leaves features off that
+    /// [`set_stores`](Self::set_stores) might enable.
+    pub fn needs_stores(&self) -> bool {
+        !self.features.are_all_in_cluster_version()
+    }
+
+    /// Records all stores that are not tombstones, which enables the features that they share.
+    pub fn set_stores(&self, stores: &[Store]) {
+        self.features.set_stores(stores);
     }
 
     /// Returns whether every store of the cluster supports `feature`.
     pub fn supports(&self, feature: Feature) -> bool {
-        self.revision.load(Ordering::Relaxed) >= feature.revision()
+        self.features.has(feature)
     }
 
     /// Installs the apply observer. Returns `false` if the store has one already.
