@@ -9,14 +9,15 @@
 //! 2. Every get of the run raises `max_ts` before the first snapshot is taken. An async commit or
 //!    1PC that computes its timestamp after the snapshot therefore commits above all of them,
 //!    including those that are read last.
-//! 3. Sharing a snapshot is correct because all gets of a run arrived before it was taken. Each
-//!    replica read or stale read takes its own snapshot, because the data it may see depends on its
-//!    timestamp.
+//! 3. Sharing a snapshot is correct because all gets of a run arrived before it was taken. Follower
+//!    reads and stale reads share one that was taken for all their keys and their newest timestamp.
 //! 4. The consumer may apply backpressure between two gets. No snapshot is held meanwhile, since it
 //!    would keep the engine from dropping old versions.
 //! 5. A snapshot may be delayed because the region has no leader, or the leader has to confirm its
 //!    leadership with a quorum. The gets of that region are then detached individually, and the run
-//!    continues in another task. This costs nothing when snapshots are ready immediately.
+//!    continues in another task. This costs nothing when snapshots are ready immediately. A
+//!    follower read always waits, so it is not detached if the rest of the run needs the same
+//!    snapshot.
 //!
 //! A single get takes the same path without a consumer, if it needs the pool at all: see
 //! [`crate::inline_get`].
@@ -213,20 +214,24 @@ impl<E: Engine, L: LockManager, F: KvFormat> PointRead<E, L, F> for RawGetComman
 /// A snapshot and the request context that it was taken for.
 struct SharedSnapshot<S> {
     ctx: Context,
+    ts: TimeStamp,
     snapshot: S,
     /// Whether it also covers the rest of the run.
     is_for_all: bool,
 }
 
-/// Whether a snapshot that was taken for `a` can serve `b`.
-fn same_snapshot(a: &Context, b: &Context) -> bool {
-    let of_replica = |ctx: &Context| ctx.get_replica_read() || ctx.get_stale_read();
+/// Whether reads with these contexts and timestamps can use one snapshot.
+fn same_snapshot((a, a_ts): (&Context, TimeStamp), (b, b_ts): (&Context, TimeStamp)) -> bool {
+    let kind = |ctx: &Context| (ctx.get_replica_read(), ctx.get_stale_read());
+    // A replica can serve no stale read at zero, and the maximum raises no `max_ts` on the leader.
+    let needs =
+        |ctx: &Context, ts: TimeStamp| (ctx.get_isolation_level(), ts.is_zero(), ts.is_max());
     a.get_region_id() == b.get_region_id()
         && a.region_epoch == b.region_epoch
         && a.peer == b.peer
         && a.get_term() == b.get_term()
-        && !of_replica(a)
-        && !of_replica(b)
+        && kind(a) == kind(b)
+        && (kind(a) == (false, false) || needs(a, a_ts) == needs(b, b_ts))
 }
 
 type Admitted<R> = (Result<ReadTicket>, R);
@@ -238,7 +243,8 @@ fn cover<E: Engine, L, F, R: PointRead<E, L, F>>(
     rest: &[Admitted<R>],
 ) -> (Option<(Key, Key)>, TimeStamp) {
     let rest = rest.iter().filter_map(|(ticket, other)| {
-        let shares = ticket.is_ok() && same_snapshot(read.ctx(), other.ctx());
+        let shares =
+            ticket.is_ok() && same_snapshot((read.ctx(), read.ts()), (other.ctx(), other.ts()));
         shares.then_some(other)
     });
     let single = (read.key(), read.key(), read.ts());
@@ -345,16 +351,18 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 }
             }
         }
-        self.read_run(run.into_iter(), submitted, consumer).await;
+        self.read_run(run.into_iter(), submitted, consumer, true)
+            .await;
     }
 
     /// Reads the rest of a run. If a get has to wait for its snapshot, the following gets continue
-    /// without it.
+    /// without it. `may_wait` allows the one wait of a run of follower reads.
     async fn read_run<R: PointRead<E, L, F>>(
         self,
         mut run: IntoIter<Admitted<R>>,
         submitted: Instant,
         mut consumer: impl RunConsumer<R::Output>,
+        mut may_wait: bool,
     ) {
         let clock = self.scheduler.clock();
         let mut shared = None;
@@ -377,14 +385,21 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                     continue;
                 }
             };
-            let fits = |shared: &&SharedSnapshot<E::Snap>| same_snapshot(&shared.ctx, read.ctx());
+            let own = (read.ctx(), read.ts());
+            let fits =
+                |shared: &&SharedSnapshot<E::Snap>| same_snapshot((&shared.ctx, shared.ts), own);
             let snapshot = match shared.as_ref().filter(fits) {
                 Some(shared) => Ok(shared.snapshot.clone()),
                 None => {
                     let taken = pin!(self.run_snapshot(&read, cover(&read, run.as_slice())));
                     let mut taken = pin!(self.reads.wait_for(&ticket, taken));
+                    let shares = |(_, it): &Admitted<R>| same_snapshot(own, (it.ctx(), it.ts()));
+                    let waits = std::mem::take(&mut may_wait)
+                        && read.ctx().get_replica_read()
+                        && run.as_slice().iter().all(shares);
                     let taken = match futures::poll!(taken.as_mut()) {
                         Poll::Ready(taken) => taken,
+                        Poll::Pending if waits => taken.await,
                         Poll::Pending => match consumer.set_aside() {
                             None => taken.await,
                             Some(mut single) => {
@@ -418,7 +433,10 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         if run.len() == 0 {
             return;
         }
-        let rest = self.clone().read_run(run, submitted, consumer).boxed();
+        let rest = self
+            .clone()
+            .read_run(run, submitted, consumer, false)
+            .boxed();
         // A pool that is closed drops the task, and the consumer with it.
         let _ = self.reads.spawn(options, rest);
     }
@@ -445,6 +463,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ) -> Result<SharedSnapshot<E::Snap>> {
         let shared = |snapshot, is_for_all| SharedSnapshot {
             ctx: read.ctx().clone(),
+            ts,
             snapshot,
             is_for_all,
         };

@@ -316,3 +316,46 @@ fn a_region_that_is_stuck_stops_no_swap_elsewhere() {
     assert!(store.run(behind).unwrap().succeed);
     store.assert_idle();
 }
+
+/// Fails the test on an error.
+struct Succeeds;
+
+impl<T> storage::RunConsumer<T> for Succeeds {
+    fn poll_room(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<storage::Readiness> {
+        storage::Readiness::Free.into()
+    }
+
+    fn consume(&mut self, result: storage::Result<T>) {
+        result.map(drop).unwrap();
+    }
+}
+
+#[test]
+fn gets_of_a_run_share_a_snapshot_only_with_their_own_kind() {
+    let store = Store::new(1);
+    let get = |(follower, stale), ts: u64| {
+        let mut ctx = Store::<ApiV1>::context(NEAR);
+        ctx.set_replica_read(follower);
+        ctx.set_stale_read(stale);
+        storage::GetCommand {
+            ctx,
+            key: Key::from_raw(b"a"),
+            ts: ts.into(),
+            need_commit_ts: false,
+            tracker: tracker(),
+        }
+    };
+    let (leader, follower, stale) = ((false, false), (true, false), (false, true));
+    let kinds = [follower, follower, follower, stale, stale, leader, leader];
+    let gets = kinds.into_iter().zip([u64::MAX, 7, 9, 7, 9, 7, u64::MAX]);
+    store.regions.asked();
+    store
+        .storage
+        .get_run(gets.map(|(kind, ts)| get(kind, ts)).collect(), Succeeds);
+    store.stepper.run_until_stalled();
+    let asked = store.regions.asked().into_iter();
+    let asked: Vec<_> = asked
+        .map(|it| (it.get_replica_read(), it.get_stale_read()))
+        .collect();
+    assert_eq!(asked, [follower, follower, stale, leader]);
+}
