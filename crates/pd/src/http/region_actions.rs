@@ -46,18 +46,22 @@ pub(super) async fn replicated(
     let look = |state: &PdState| {
         let overlaps =
             |(from, to): &(&[u8], &[u8])| before_end(from, &end) && before_end(&start, to);
-        let ids = state
-            .regions()
-            .scan(&start, &end)
-            .map(|it| it.region.get_id());
-        Ok((holes(state).iter().any(overlaps), ids.collect::<Vec<_>>()))
+        let regions = state.regions().scan(&start, &end).map(|it| &it.region);
+        let versions = regions.map(|it| (it.get_id(), it.get_region_epoch().get_version()));
+        Ok((holes(state).iter().any(overlaps), Vec::from_iter(versions)))
     };
-    let (mut is_incomplete, ids) = http.read(look).await?;
+    let (mut is_incomplete, versions) = http.read(look).await?;
     let shared = http.shared();
     Ok(Json(shared.scheduler.with_view(
         &shared.cluster,
         |indexed| {
-            for region in ids.iter().filter_map(|id| indexed.view().regions.get(id)) {
+            for (id, version) in versions {
+                // After a split or merge since the scan, the id names another range.
+                let region = indexed.view().regions.get(&id);
+                let Some(region) = region.filter(|it| it.version == version) else {
+                    is_incomplete = true;
+                    continue;
+                };
                 let (explanation, policy) = (indexed.explain(region), indexed.policy(region.id));
                 let has_rules = policy.is_some_and(|it| !it.rules.is_empty());
                 if has_rules && explanation.fits.iter().any(|it| it.obstacle.is_some()) {
