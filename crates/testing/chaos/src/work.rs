@@ -246,14 +246,26 @@ impl Workload {
         }
     }
 
+    async fn connect_or_count_failure(&self, kind: Kind) -> Option<Clients> {
+        let failure = match timeout(STEP_MAX, self.connect()).await {
+            Ok(Ok(clients)) => return Some(clients),
+            Ok(Err(error)) => format!("failed to connect: {error}"),
+            Err(_) => format!("not connected within {STEP_MAX:?}"),
+        };
+        let mut counts = self.counts.lock();
+        let counted = counts.get_mut(&kind)?;
+        counted.count.failed += 1;
+        counted.failure = failure;
+        None
+    }
+
     async fn endless(self: Arc<Workload>, kind: Kind, mut rng: StdRng) {
         let (mut clients, mut failures) = (None, 0);
         while !self.is_over.load(Ordering::Relaxed) {
             let pause = Duration::from_millis(rng.random_range(PAUSE_MS));
             let _ = timeout(pause * self.load.pause_factor(), pending::<()>()).await;
             if clients.is_none() {
-                let connecting = timeout(STEP_MAX, self.connect());
-                clients = connecting.await.ok().and_then(Result::ok);
+                clients = self.connect_or_count_failure(kind).await;
             }
             let Some(connected) = &clients else {
                 continue;
