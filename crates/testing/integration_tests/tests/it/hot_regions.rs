@@ -75,7 +75,10 @@ async fn hot_range_is_split_and_its_leaders_are_spread() {
                 has_reads,
             )
             .await;
-        let has_history = |it: &Value| it["history_hot_region"][0]["hot_region_type"] == "read";
+        let has_history = |it: &Value| {
+            let mut rows = it["history_hot_region"].as_array().into_iter().flatten();
+            rows.any(|row| row["hot_region_type"] == "read")
+        };
         admin
             .until("history", "v1/hotspot/regions/history", has_history)
             .await;

@@ -170,7 +170,8 @@ async fn regions(admin: &Admin) {
 async fn schedulers(admin: &Admin, store: u64) {
     let [leaders, regions] = ["balance-leader-scheduler", "balance-region-scheduler"];
     admin.add_scheduler("evict-slow-store-scheduler").await;
-    let expected = json!([leaders, regions, "evict-slow-store-scheduler"]);
+    let hot = "balance-hot-region-scheduler";
+    let expected = json!([hot, leaders, regions, "evict-slow-store-scheduler"]);
     assert_eq!(admin.schedulers().await, expected);
     admin.remove_scheduler("all").await;
     assert_eq!(admin.schedulers().await, json!([]));

@@ -86,10 +86,18 @@ async fn readme_commands_start_a_three_server_cluster() {
     until(endpoint, replicated, |region, _| voters(region) == 3).await;
     let value = client.get("k".to_owned()).await.unwrap();
     assert_eq!(value.as_deref(), Some(&b"v"[..]));
-    // Every PD member lists the same members.
+    // Every PD member lists the same members. A server may hold replicas before it has joined PD.
+    let deadline = Instant::now() + TIMEOUT;
     for at in [0, 4, 8] {
         let pd = pd_client_at(&addresses[at]);
-        let members = pd.get_members_async(&GetMembersRequest::default()).unwrap();
-        assert_eq!(members.await.unwrap().get_members().len(), 3);
+        loop {
+            let members = pd.get_members_async(&GetMembersRequest::default()).unwrap();
+            let members = members.await.map(|it| it.get_members().len());
+            if matches!(members, Ok(3)) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "PD members: {members:?}");
+            ticks.tick().await;
+        }
     }
 }
