@@ -1,6 +1,7 @@
-//! Maps a TCP connection to the server that opened it, using the kernel's socket table.
+//! Maps a TCP connection to the server that opened it.
 //!
-//! Reading the table takes milliseconds, and longer with each recently closed connection. It is
+//! A sock_diag query finds one socket in constant time. The fallback is the kernel's socket
+//! table, which takes 200 ms to read while other tests leave 10,000 closed connections in it. It is
 //! therefore read on a blocking thread, once for all waiting lookups. Otherwise a burst of
 //! connections stalls all links, which causes more connections.
 
@@ -8,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
 use procfs::process::{FDTarget, Process};
+use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketType, netlink};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -31,6 +33,11 @@ impl Callers {
 
     /// Returns the server that owns this connection, or `None` for a client's connection.
     pub(crate) async fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
+        if let Some(inode) = socket_inode(from, to) {
+            let pids = self.pids.lock().clone();
+            let owner = spawn_blocking(move || owners_by_inode(&pids).remove(&inode));
+            return owner.await.ok()?;
+        }
         let asked = Instant::now();
         let (owners, read) = &mut *self.table.lock().await;
         if read.is_none_or(|read| read <= asked) {
@@ -42,7 +49,50 @@ impl Callers {
     }
 }
 
-fn read_owners(pids: &BTreeMap<usize, u32>) -> Option<Owners> {
+/// Asks the kernel for the inode of a TCP socket, in the format of sock_diag(7).
+fn socket_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    const NLM_F_REQUEST: u16 = 1;
+    const REQUEST_LENGTH: u32 = 72;
+    /// The offset of inet_diag_msg.idiag_inode, with the netlink header.
+    const INODE_AT: usize = 84;
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else {
+        return None;
+    };
+    let request = [
+        // nlmsghdr, without sequence number and port id.
+        &REQUEST_LENGTH.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &NLM_F_REQUEST.to_ne_bytes(),
+        &[0; 8],
+        // inet_diag_req_v2: AF_INET, TCP, no extensions, all states.
+        &[2, 6, 0, 0],
+        &[0xff; 4],
+        // inet_diag_sockid, without interface and cookie.
+        &local.port().to_be_bytes(),
+        &remote.port().to_be_bytes(),
+        &local.ip().octets(),
+        &[0; 12],
+        &remote.ip().octets(),
+        &[0; 16],
+        &[0xff; 8],
+    ];
+    let protocol = Some(netlink::SOCK_DIAG);
+    let flags = net::SocketFlags::CLOEXEC;
+    let kernel = net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol).ok()?;
+    // The kernel queues its response before `send` returns.
+    net::send(&kernel, &request.concat(), SendFlags::empty()).ok()?;
+    let mut response = [0; 1024];
+    net::recv(&kernel, &mut response, RecvFlags::DONTWAIT).ok()?;
+    // Without such a connection, the kernel may respond with a listener on the local port.
+    let is_found = response[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()
+        && response[22..24] == remote.port().to_be_bytes();
+    let inode = u32::from_ne_bytes(*response[INODE_AT..].first_chunk()?);
+    is_found.then_some(inode.into())
+}
+
+/// Returns the server index for each socket that a server has open.
+fn owners_by_inode(pids: &BTreeMap<usize, u32>) -> HashMap<u64, usize> {
     let mut by_inode = HashMap::new();
     for (server, pid) in pids {
         // The process may have exited.
@@ -53,6 +103,11 @@ fn read_owners(pids: &BTreeMap<usize, u32>) -> Option<Owners> {
             }
         }
     }
+    by_inode
+}
+
+fn read_owners(pids: &BTreeMap<usize, u32>) -> Option<Owners> {
+    let by_inode = owners_by_inode(pids);
     // gRPC connects to IPv4 addresses through IPv6 sockets if the machine has IPv6.
     let sockets = procfs::net::tcp().ok()?.into_iter();
     let sockets = sockets.chain(procfs::net::tcp6().unwrap_or_default());
@@ -79,9 +134,14 @@ mod tests {
         let plain = TcpStream::connect(proxy).unwrap();
         // Connect as gRPC does. This fails on a machine without IPv6.
         let mapped = TcpStream::connect((Ipv4Addr::LOCALHOST.to_ipv6_mapped(), proxy.port()));
-        for _open in [plain].iter().chain(&mapped) {
+        for stream in [plain].iter().chain(&mapped) {
             let (_accepted, from) = listener.accept().unwrap();
             assert_eq!(callers.owner(from, proxy).await, Some(1));
+            let inode = rustix::fs::fstat(stream).unwrap().st_ino;
+            assert_eq!(socket_inode(from, proxy), Some(inode));
+            let pids = callers.pids.lock().clone();
+            assert_eq!(read_owners(&pids).unwrap().get(&(from, proxy)), Some(&1));
         }
+        assert_eq!(socket_inode(proxy, proxy), None);
     }
 }
