@@ -9,7 +9,8 @@
 //! `server.graceful-shutdown-timeout` bounds the wait for the leader transfers and then the wait
 //! for requests.
 
-use std::net::SocketAddr;
+mod services;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,17 +21,17 @@ use cluster_control::{Floors, GrpcControl};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
-use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use futures::channel::mpsc::unbounded;
 use futures::future::select;
 use kv::OnFatal;
 use kvproto::metapb::Store;
 use lock_manager::Detector;
 use pd_client::{PdClient, RpcClient};
 use pd_group::Host as _;
-use raft_transport::{SnapshotLimits, liveness_service};
+use raft_transport::SnapshotLimits;
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use security::{ClientCertificate, HttpVersions, Security};
-use service::{ForwardTargets, HealthService, Service, ServiceIdentity, SlowLog};
+use service::SlowLog;
 use yatp::Pool;
 
 use super::admission::{self, Admission};
@@ -40,28 +41,23 @@ use super::pd_link::{PdLink, patiently};
 use super::peer_port::PeerPort;
 use super::{Addrs, NodeBuilder};
 use crate::bootstrap::{Identity, bootstrap, highest_id, read_ident};
-use crate::builder::ServiceFactory;
 use crate::config::Config;
-use crate::consistency::Checker;
-use crate::control::Control;
 use crate::data_dir::DataDir;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
-use crate::forwarding::ClusterStores;
 use crate::gc::{GarbageCollection, load_safe_point};
 use crate::grpc_threads::GrpcThreads;
 use crate::heartbeat::{Heartbeats, Intervals, first_max_ts_limit, store_description};
 use crate::load_split;
 use crate::net::{self, Reservation};
-use crate::node_engine::{EngineContext, NodeEngine, RegionEvent};
+use crate::node_engine::{EngineContext, NodeEngine};
 use crate::node_state::NodeState;
 use crate::readiness::Readiness;
-use crate::region_watch::RegionWatch;
 use crate::resolved_ts::ResolvedTs;
-use crate::server::{Server, ServerOptions};
+use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, debug, pessimistic, sys};
+use crate::{Error, Result, pessimistic};
 
 /// How long startup waits for the regions that need no other store.
 const OPEN_MAX: Duration = Duration::from_secs(10);
@@ -584,156 +580,6 @@ impl Components {
             .map_err(|error| Error::Thread(std::io::Error::other(error)))?;
         self.pools.push(pool.clone());
         Ok(pool)
-    }
-
-    fn serve<N: NodeEngine, F: KvFormat>(
-        &mut self,
-        config: &Config,
-        mut services: Vec<ServiceFactory>,
-        identity: &Identity,
-        (storage_builder, event_rx): (StorageBuilder<N>, UnboundedReceiver<RegionEvent>),
-        addr: SocketAddr,
-    ) -> Result<()> {
-        let settings = config.storage();
-        let reads = self.pool("unified-read", config.readpool.threads())?;
-        let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
-        let detector = storage_builder.detector.clone();
-        services.push(self.debug_service(config, &storage_builder));
-        self.collect_garbage::<N, F>(config, &storage_builder)?;
-        let regions = storage_builder.regions.clone();
-        let pd = storage_builder.pd.clone();
-        let targets = self.forward_targets(config, addr, pd.clone());
-        let storage = storage_builder.storage::<F>(reads, commands, &settings, &self.runtime)?;
-        let shutdown = self.heartbeat_shutdown();
-        RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
-        let changed = storage.clone();
-        self.state
-            .config()
-            .register_prefix("storage.", move |config| {
-                let bounds = config.local_engine();
-                let regions = changed.engine();
-                regions.set_write_limits(bounds.max_write_bytes, bounds.max_pending_bytes);
-                changed.reconfigure(&config.storage());
-            });
-        for part in ["coprocessor.", "raftstore."] {
-            let changed = storage.clone();
-            self.state.config().register_prefix(part, move |config| {
-                changed.engine().set_split_config(config.split());
-            });
-        }
-        pessimistic::apply(&config.pessimistic_txn(), &storage, &detector);
-        let changed = storage.clone();
-        let (online, served_detector) = (self.state.config(), detector.clone());
-        online.register_prefix("pessimistic-txn.", move |config| {
-            pessimistic::apply(&config.pessimistic_txn(), &changed, &detector);
-        });
-        let identity = ServiceIdentity {
-            cluster_id: identity.cluster_id,
-            store_id: identity.store_id,
-        };
-        let mut control = Control::of(&storage, &self.runtime, self.leaving.1.clone());
-        control.disk = Some((self.data_dir.path().to_owned(), config.raftstore.capacity.0));
-        control.cluster_file = Some(Arc::clone(&self.state.cluster_file));
-        let control = control.into_handler();
-        let service = Service::new(storage, identity, self.runtime.clock.clone());
-        let service = self.attach_inboxes(&regions, service.with_forwarding(targets))?;
-        service.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
-        let changed = service.clone();
-        let keys = &["server.concurrent-recv-snap-limit"];
-        self.state.config().register(keys, move |config| {
-            changed.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
-        });
-        let listen = |addr, mut more: Vec<ServiceFactory>, threads: &GrpcThreads| -> Result<_> {
-            more.push(pessimistic::service(&served_detector));
-            let control = Arc::clone(&control);
-            more.push(Box::new(move || {
-                let control = Arc::clone(&control);
-                cluster_control::service((identity.cluster_id, identity.store_id), move |it| {
-                    control(it)
-                })
-            }));
-            if let Some(liveness) = regions.liveness() {
-                let clock = self.runtime.clock.clone();
-                more.push(Box::new(move || {
-                    liveness_service(liveness.clone(), identity, clock.clone())
-                }));
-            }
-            let options = ServerOptions {
-                config: config.server.clone(),
-                memory_quota: config.memory_plan().grpc,
-                addr,
-                security: self.security.clone(),
-                more,
-                slow_log: self.slow_log.clone(),
-            };
-            let (health, env) = (HealthService::new(), threads.env());
-            let mut server =
-                Server::with_service(options, service.clone(), health, env, &self.runtime)?;
-            server.start();
-            Ok(Some(server))
-        };
-        self.server = listen(addr, services, &self.threads)?;
-        if let Some(port) = &mut self.peer_port {
-            port.server = listen(port.reserved.addr(), Vec::new(), &port.threads)?;
-        }
-        Ok(())
-    }
-
-    fn forward_targets(
-        &self,
-        config: &Config,
-        addr: SocketAddr,
-        pd: Arc<dyn PdClient>,
-    ) -> Arc<dyn ForwardTargets> {
-        let stores = ClusterStores {
-            own_address: net::advertised(config.server.advertised(), addr),
-            pd,
-            security: self.security.clone(),
-            env: Arc::downgrade(&self.threads.env()),
-            config: config.server.clone(),
-            runtime: self.runtime.clone(),
-        };
-        stores.into_targets()
-    }
-
-    /// Starts the periodic consistency checks, and returns the service for those on request.
-    fn debug_service<N: NodeEngine>(
-        &mut self,
-        config: &Config,
-        storage_builder: &StorageBuilder<N>,
-    ) -> ServiceFactory {
-        let checker = Checker {
-            regions: storage_builder.regions.clone(),
-            pd: storage_builder.pd.clone(),
-        };
-        let interval = config.raftstore.consistency_check_interval.0;
-        if !interval.is_zero() {
-            let stop = self.heartbeat_shutdown();
-            let checks = checker.clone().run(interval, self.runtime.clone(), stop);
-            drop(self.runtime.spawner.spawn(checks));
-        }
-        debug::service(checker, &self.runtime)
-    }
-
-    /// Connects incoming Raft messages and snapshots to the engine's inboxes, if it has any.
-    fn attach_inboxes<N: NodeEngine, F: KvFormat>(
-        &self,
-        regions: &N,
-        mut service: Service<N, Detector, F>,
-    ) -> Result<Service<N, Detector, F>> {
-        if let Some(inbox) = regions.raft_inbox() {
-            service = service.with_raft_inbox(inbox);
-        }
-        let Some(inbox) = regions.snapshot_inbox() else {
-            return Ok(service);
-        };
-        let path = self.data_dir.snapshots();
-        service
-            .with_snapshot_inbox(inbox, path.clone(), &self.runtime)
-            .map_err(|error| Error::DataDir {
-                path,
-                reason: format!("cannot be emptied: {error}"),
-            })
     }
 
     fn collect_garbage<N: NodeEngine, F: KvFormat>(

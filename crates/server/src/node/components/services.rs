@@ -1,0 +1,178 @@
+//! Builds a node's gRPC services on its storage, and starts the servers for them.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use api_version::KvFormat;
+use futures::channel::mpsc::UnboundedReceiver;
+use lock_manager::Detector;
+use pd_client::PdClient;
+use raft_transport::liveness_service;
+use service::{ForwardTargets, HealthService, Service, ServiceIdentity};
+
+use super::Components;
+use crate::bootstrap::Identity;
+use crate::builder::ServiceFactory;
+use crate::config::Config;
+use crate::consistency::Checker;
+use crate::control::Control;
+use crate::forwarding::ClusterStores;
+use crate::grpc_threads::GrpcThreads;
+use crate::node_engine::{NodeEngine, RegionEvent};
+use crate::region_watch::RegionWatch;
+use crate::server::{Server, ServerOptions};
+use crate::storage_builder::StorageBuilder;
+use crate::{Error, Result, debug, net, pessimistic, sys};
+
+impl Components {
+    /// Opens the storage, and serves it at `addr` and on the peer port.
+    pub(super) fn serve<N: NodeEngine, F: KvFormat>(
+        &mut self,
+        config: &Config,
+        mut services: Vec<ServiceFactory>,
+        identity: &Identity,
+        (storage_builder, event_rx): (StorageBuilder<N>, UnboundedReceiver<RegionEvent>),
+        addr: SocketAddr,
+    ) -> Result<()> {
+        let settings = config.storage();
+        let reads = self.pool("unified-read", config.readpool.threads())?;
+        let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
+        let detector = storage_builder.detector.clone();
+        services.push(self.debug_service(config, &storage_builder));
+        self.collect_garbage::<N, F>(config, &storage_builder)?;
+        let regions = storage_builder.regions.clone();
+        let pd = storage_builder.pd.clone();
+        let targets = self.forward_targets(config, addr, pd.clone());
+        let storage = storage_builder.storage::<F>(reads, commands, &settings, &self.runtime)?;
+        let shutdown = self.heartbeat_shutdown();
+        RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
+        let changed = storage.clone();
+        self.state
+            .config()
+            .register_prefix("storage.", move |config| {
+                let bounds = config.local_engine();
+                let regions = changed.engine();
+                regions.set_write_limits(bounds.max_write_bytes, bounds.max_pending_bytes);
+                changed.reconfigure(&config.storage());
+            });
+        for part in ["coprocessor.", "raftstore."] {
+            let changed = storage.clone();
+            self.state.config().register_prefix(part, move |config| {
+                changed.engine().set_split_config(config.split());
+            });
+        }
+        pessimistic::apply(&config.pessimistic_txn(), &storage, &detector);
+        let changed = storage.clone();
+        let (online, served_detector) = (self.state.config(), detector.clone());
+        online.register_prefix("pessimistic-txn.", move |config| {
+            pessimistic::apply(&config.pessimistic_txn(), &changed, &detector);
+        });
+        let identity = ServiceIdentity {
+            cluster_id: identity.cluster_id,
+            store_id: identity.store_id,
+        };
+        let mut control = Control::of(&storage, &self.runtime, self.leaving.1.clone());
+        control.disk = Some((self.data_dir.path().to_owned(), config.raftstore.capacity.0));
+        control.cluster_file = Some(Arc::clone(&self.state.cluster_file));
+        let control = control.into_handler();
+        let service = Service::new(storage, identity, self.runtime.clock.clone());
+        let service = self.attach_inboxes(&regions, service.with_forwarding(targets))?;
+        service.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
+        let changed = service.clone();
+        let keys = &["server.concurrent-recv-snap-limit"];
+        self.state.config().register(keys, move |config| {
+            changed.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
+        });
+        let listen = |addr, mut more: Vec<ServiceFactory>, threads: &GrpcThreads| -> Result<_> {
+            more.push(pessimistic::service(&served_detector));
+            let control = Arc::clone(&control);
+            more.push(Box::new(move || {
+                let control = Arc::clone(&control);
+                cluster_control::service((identity.cluster_id, identity.store_id), move |it| {
+                    control(it)
+                })
+            }));
+            if let Some(liveness) = regions.liveness() {
+                let clock = self.runtime.clock.clone();
+                more.push(Box::new(move || {
+                    liveness_service(liveness.clone(), identity, clock.clone())
+                }));
+            }
+            let options = ServerOptions {
+                config: config.server.clone(),
+                memory_quota: config.memory_plan().grpc,
+                addr,
+                security: self.security.clone(),
+                more,
+                slow_log: self.slow_log.clone(),
+            };
+            let (health, env) = (HealthService::new(), threads.env());
+            let mut server =
+                Server::with_service(options, service.clone(), health, env, &self.runtime)?;
+            server.start();
+            Ok(Some(server))
+        };
+        self.server = listen(addr, services, &self.threads)?;
+        if let Some(port) = &mut self.peer_port {
+            port.server = listen(port.reserved.addr(), Vec::new(), &port.threads)?;
+        }
+        Ok(())
+    }
+
+    fn forward_targets(
+        &self,
+        config: &Config,
+        addr: SocketAddr,
+        pd: Arc<dyn PdClient>,
+    ) -> Arc<dyn ForwardTargets> {
+        let stores = ClusterStores {
+            own_address: net::advertised(config.server.advertised(), addr),
+            pd,
+            security: self.security.clone(),
+            env: Arc::downgrade(&self.threads.env()),
+            config: config.server.clone(),
+            runtime: self.runtime.clone(),
+        };
+        stores.into_targets()
+    }
+
+    /// Starts the periodic consistency checks, and returns the service for those on request.
+    fn debug_service<N: NodeEngine>(
+        &mut self,
+        config: &Config,
+        storage_builder: &StorageBuilder<N>,
+    ) -> ServiceFactory {
+        let checker = Checker {
+            regions: storage_builder.regions.clone(),
+            pd: storage_builder.pd.clone(),
+        };
+        let interval = config.raftstore.consistency_check_interval.0;
+        if !interval.is_zero() {
+            let stop = self.heartbeat_shutdown();
+            let checks = checker.clone().run(interval, self.runtime.clone(), stop);
+            drop(self.runtime.spawner.spawn(checks));
+        }
+        debug::service(checker, &self.runtime)
+    }
+
+    /// Connects incoming Raft messages and snapshots to the engine's inboxes, if it has any.
+    fn attach_inboxes<N: NodeEngine, F: KvFormat>(
+        &self,
+        regions: &N,
+        mut service: Service<N, Detector, F>,
+    ) -> Result<Service<N, Detector, F>> {
+        if let Some(inbox) = regions.raft_inbox() {
+            service = service.with_raft_inbox(inbox);
+        }
+        let Some(inbox) = regions.snapshot_inbox() else {
+            return Ok(service);
+        };
+        let path = self.data_dir.snapshots();
+        service
+            .with_snapshot_inbox(inbox, path.clone(), &self.runtime)
+            .map_err(|error| Error::DataDir {
+                path,
+                reason: format!("cannot be emptied: {error}"),
+            })
+    }
+}
