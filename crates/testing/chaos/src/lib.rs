@@ -53,6 +53,9 @@ const ROUND: Duration = Duration::from_secs(30);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between progress messages while the cluster recovers.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// A run lasts until more operations of each kind than this have succeeded. On a busy machine that
+/// takes more rounds, and each round adds at least one.
+const DONE_MIN: u64 = 10;
 /// Split keys, chosen so that transactions span several regions.
 const SPLIT_KEYS: [&str; 3] = ["e", "k", "r"];
 
@@ -62,7 +65,8 @@ pub struct Plan {
     /// Seed for faults and workload. Servers and clients are multi-threaded, so a seed does not
     /// reproduce a run exactly.
     pub seed: u64,
-    /// No round starts after this time, provided that every fault has been injected.
+    /// No round starts after this time, provided that every fault has been injected and every kind
+    /// of operation has succeeded more than 10 times.
     pub length: Duration,
     /// Inject faults into one server at a time. Otherwise two may be faulty, which loses the
     /// quorum.
@@ -279,7 +283,8 @@ async fn run_in(
     }
     for number in 0.. {
         let has_seen_all = run.faults.all_have_happened(&run.cluster);
-        if run.began.elapsed() >= plan.length && has_seen_all {
+        let has_done_enough = run.report.least_done() > DONE_MIN;
+        if run.began.elapsed() >= plan.length && has_seen_all && has_done_enough {
             break;
         }
         run.round(number).await?;
