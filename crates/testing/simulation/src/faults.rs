@@ -213,11 +213,16 @@ pub(crate) fn any_region(cluster: &Cluster) -> Option<(Route, Arc<Running>, Cont
     }
     let route = routes.swap_remove(cluster.rng.below(routes.len() as u64) as usize);
     let store = cluster.running(route.leader.get_store_id())?;
+    let ctx = context(&route);
+    Some((route, store, ctx))
+}
+
+fn context(route: &Route) -> Context {
     let mut ctx = Context::default();
     ctx.set_region_id(route.region.get_id());
     ctx.set_region_epoch(route.region.get_region_epoch().clone());
     ctx.set_peer(route.leader.clone());
-    Some((route, store, ctx))
+    ctx
 }
 
 /// Awaits an admin operation with a timeout and logs the outcome. Failure is allowed.
@@ -237,34 +242,24 @@ pub(crate) async fn attempt<T>(
 }
 
 pub(crate) async fn split(cluster: &Cluster) {
-    let Some((route, store, ctx)) = any_region(cluster) else {
-        return;
-    };
-    let key = vec![b'a' + cluster.rng.below(26) as u8];
-    let what = format!("split region {} at {key:?}", route.region.get_id());
-    let split = store
-        .storage
-        .engine()
-        .split_region(ctx, vec![Key::from_encoded(key)]);
-    attempt(cluster, what, split).await;
+    if let Some((route, ..)) = any_region(cluster) {
+        split_at(cluster, &route, vec![b'a' + cluster.rng.below(26) as u8]).await;
+    }
 }
 
 /// Splits a region at the first letter after its start key.
 pub(crate) async fn split_inside(cluster: &Cluster, route: &Route) {
-    let Some(store) = cluster.running(route.leader.get_store_id()) else {
-        return;
-    };
-    let mut ctx = Context::default();
-    ctx.set_region_id(route.region.get_id());
-    ctx.set_region_epoch(route.region.get_region_epoch().clone());
-    ctx.set_peer(route.leader.clone());
     let mut letters = (b'a'..=b'z').map(|it| vec![it]);
     if let Some(key) = letters.find(|key| **key > *route.region.get_start_key()) {
+        split_at(cluster, route, key).await;
+    }
+}
+
+async fn split_at(cluster: &Cluster, route: &Route, key: Vec<u8>) {
+    if let Some(store) = cluster.running(route.leader.get_store_id()) {
         let what = format!("split region {} at {key:?}", route.region.get_id());
-        let split = store
-            .storage
-            .engine()
-            .split_region(ctx, vec![Key::from_encoded(key)]);
+        let engine = store.storage.engine();
+        let split = engine.split_region(context(route), vec![Key::from_encoded(key)]);
         attempt(cluster, what, split).await;
     }
 }
