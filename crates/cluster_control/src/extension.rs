@@ -3,6 +3,7 @@
 //! Protobuf decoders skip the field, so clients are unaffected. PD stores it with the message.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kvproto::{metapb, pdpb};
 use protobuf::Message;
@@ -59,6 +60,45 @@ pub struct UnreachableStores {
 
 impl Extension for UnreachableStores {
     type Of = pdpb::StoreStats;
+}
+
+/// What the response to a store heartbeat says about the stores that should win an election.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct LeaderPreferences {
+    /// The distinct preferences. Each has groups of store ids, and the best group is first.
+    pub orders: Vec<Vec<BTreeSet<u64>>>,
+    /// The first key of each range, in hexadecimal and in key order, with an index into `orders`.
+    pub ranges: Vec<(String, usize)>,
+}
+
+impl LeaderPreferences {
+    /// Adds the range from `start` on, which must follow all earlier ones.
+    pub fn push(&mut self, start: &[u8], order: Vec<BTreeSet<u64>>) {
+        let last = self.ranges.last().map(|(_, at)| &self.orders[*at][..]);
+        if last.unwrap_or_default() == order {
+            return;
+        }
+        let at = self.orders.iter().position(|it| *it == order);
+        let at = at.unwrap_or_else(|| {
+            self.orders.push(order);
+            self.orders.len() - 1
+        });
+        self.ranges.push((hex::encode(start), at));
+    }
+
+    /// Returns the order of each range by its first key. Malformed ranges are left out.
+    pub fn into_ranges(self) -> BTreeMap<Vec<u8>, Arc<[BTreeSet<u64>]>> {
+        let orders: Vec<Arc<[_]>> = self.orders.into_iter().map(Arc::from).collect();
+        let decode = |(start, at): (String, usize)| {
+            Some((hex::decode(start).ok()?, orders.get(at)?.clone()))
+        };
+        self.ranges.into_iter().filter_map(decode).collect()
+    }
+}
+
+impl Extension for LeaderPreferences {
+    type Of = pdpb::StoreHeartbeatResponse;
 }
 
 /// The server that embeds a PD member.

@@ -295,10 +295,18 @@ impl PdInstance {
 
     /// Handles a store heartbeat.
     pub async fn store_heartbeat(&self, stats: StoreStats) -> Result<()> {
+        self.respond_to_store_heartbeat(stats).await.map(drop)
+    }
+
+    /// Handles a store heartbeat, and returns the response.
+    pub async fn respond_to_store_heartbeat(
+        &self,
+        stats: StoreStats,
+    ) -> Result<kvproto::pdpb::StoreHeartbeatResponse> {
         let mut request = StoreHeartbeatRequest::default();
         request.set_header(self.header());
         request.set_stats(stats);
-        self.service.store_report(request).await.map(drop)
+        self.service.store_report(request).await
     }
 
     /// Opens a stream on which a store sends region heartbeats and receives operator steps.

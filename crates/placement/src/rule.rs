@@ -2,6 +2,7 @@
 //!
 //! The cluster view has no keys, so the caller finds the rules of each region's range.
 
+use std::collections::BTreeSet;
 use std::fmt::{Display, Formatter, Result as FmtResult};
 
 use crate::cluster::{Settings, Store, is_exclusive};
@@ -73,6 +74,32 @@ pub struct Policy {
     /// Other rules apply to a later part of the range. Until the region is split, only its lost
     /// replicas are replaced.
     pub spans_rules: bool,
+}
+
+impl Policy {
+    /// Returns the stores that a `leader` rule accepts, and the others that a `voter` rule accepts.
+    /// Returns nothing if the rules let any voter lead.
+    pub fn leader_order<'a>(&self, stores: impl Iterator<Item = &'a Store>) -> Vec<BTreeSet<u64>> {
+        let restricts = |it: &Rule| matches!(it.role, RuleRole::Leader | RuleRole::Follower);
+        if !self.rules.iter().any(restricts) {
+            return Vec::new();
+        }
+        let mut order = vec![BTreeSet::new(); 2];
+        for store in stores {
+            let accepts = |role| {
+                self.rules
+                    .iter()
+                    .any(|it| it.role == role && it.accepts(store))
+            };
+            if let Some(at) = [RuleRole::Leader, RuleRole::Voter]
+                .into_iter()
+                .position(accepts)
+            {
+                order[at].insert(store.id);
+            }
+        }
+        order
+    }
 }
 
 impl LabelConstraint {

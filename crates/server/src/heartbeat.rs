@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_control::extension::{Extension as _, UnreachableStores};
+use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
@@ -182,6 +182,9 @@ impl<N: NodeEngine> Heartbeats<N> {
         match (result, self.regions.store_meta()) {
             (Ok(response), Some(meta)) => {
                 meta.set_cluster_version(response.get_cluster_version());
+                if let Some(preferences) = LeaderPreferences::of(&response) {
+                    meta.set_leader_preferences(preferences.into_ranges());
+                }
                 if meta.needs_stores() && self.registered.is_some() {
                     // Without the list, the features stay off until the next heartbeat.
                     meta.set_stores(&self.pd.get_all_stores(true).await.unwrap_or_default());

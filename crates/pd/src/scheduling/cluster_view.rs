@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::extension::Extension as _;
 use kvproto::metapb::{self, NodeState, PeerRole, StoreState};
+use kvproto::pdpb::StoreHeartbeatResponse;
 use parking_lot::MutexGuard;
 use pd_core::Cluster;
 use pd_core::regions::RegionInfo;
@@ -22,6 +24,8 @@ use crate::http::{placement_settings, schedulers};
 
 /// Regions that are read under one lock.
 const PAGE: usize = 4096;
+/// Interval at which the leader preferences are derived from the rules and the store labels.
+const PREFERENCES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The cluster view, and the position in the journal up to which it has all changes.
 #[derive(Default)]
@@ -33,6 +37,7 @@ pub(super) struct CurrentView {
     pub(super) layout: Layout,
     /// The regions that span a boundary of `layout`.
     pub(super) unsplit: BTreeSet<u64>,
+    preferences_due: Duration,
 }
 
 /// What the layout means for one region.
@@ -164,7 +169,24 @@ impl Scheduler {
         current.indexed.update(view);
         current.update_layout(cluster, self);
         current.catch_up(cluster);
+        self.update_leader_preferences(&mut current);
         current
+    }
+
+    fn update_leader_preferences(&self, current: &mut CurrentView) {
+        let view = current.indexed.view();
+        if view.now >= current.preferences_due {
+            let preferences = current.layout.leader_preferences(&view.stores);
+            *self.shared.leader_preferences.lock() = Some(preferences);
+            current.preferences_due = view.now + PREFERENCES_INTERVAL;
+        }
+    }
+
+    /// Tells a store which stores should win elections, once this PD leader has read the rules.
+    pub(crate) fn attach_leader_preferences(&self, response: &mut StoreHeartbeatResponse) {
+        if let Some(preferences) = &*self.shared.leader_preferences.lock() {
+            preferences.attach(response);
+        }
     }
 
     fn without_regions(&self, state: &PdState, unix_nanos: i64) -> ClusterView {

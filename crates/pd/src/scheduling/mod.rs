@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use cluster_control::extension::LeaderPreferences;
 use kvproto::pdpb::{RegionHeartbeatResponse, StoreStats};
 use parking_lot::{Mutex, MutexGuard};
 use pd_core::Cluster;
@@ -68,6 +69,8 @@ struct Shared {
     merges: Mutex<Merges>,
     reachability: Mutex<Reachability>,
     traffic: Mutex<Traffic>,
+    /// Apart from the view, so that a store heartbeat does not wait for a plan.
+    leader_preferences: Mutex<Option<LeaderPreferences>>,
     /// The PD members, which a store must not embed when it becomes a tombstone.
     members: OnceLock<Weak<dyn Group>>,
     /// Whether an unsafe recovery is running, during which no region may change.
@@ -94,6 +97,7 @@ impl Scheduler {
                 merges: Mutex::default(),
                 reachability: Mutex::default(),
                 traffic: Mutex::default(),
+                leader_preferences: Mutex::default(),
                 members: OnceLock::new(),
                 is_suspended: AtomicBool::new(false),
                 asked: Notify::new(),

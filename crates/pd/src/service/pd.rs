@@ -370,6 +370,8 @@ impl Service {
         response.set_replication_status(ReplicationStatus::default());
         response.set_cluster_version(version);
         response.set_state(node_state.unwrap_or_default());
+        let scheduler = &self.shared.scheduler;
+        scheduler.attach_leader_preferences(&mut response);
         Ok(response)
     }
 

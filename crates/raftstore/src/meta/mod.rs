@@ -17,6 +17,7 @@ mod merges;
 mod ranges;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
@@ -35,6 +36,9 @@ use disks::Disks;
 pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
 use ranges::RangeIndex;
+
+/// Groups of store ids, the best first.
+type StoreOrder = Arc<[BTreeSet<u64>]>;
 
 /// Returns the shard that runs a region, on a store with `shards` of them.
 #[must_use]
@@ -61,6 +65,7 @@ pub struct StoreMeta {
     shards: Vec<Mutex<Shard>>,
     features: Features,
     disks: Disks,
+    leader_preferences: Mutex<BTreeMap<Vec<u8>, StoreOrder>>,
     pub(crate) liveness: OnceLock<Arc<Liveness>>,
     /// Serializes the updates of the heartbeat targets and the distribution of support changes.
     liveness_updates: Mutex<()>,
@@ -119,6 +124,7 @@ impl StoreMeta {
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             features: Features::default(),
             disks: Disks::default(),
+            leader_preferences: Mutex::default(),
             liveness: OnceLock::new(),
             liveness_updates: Mutex::default(),
             guard_marker: Mutex::default(),
@@ -147,6 +153,19 @@ impl StoreMeta {
     /// Returns whether every store of the cluster supports `feature`.
     pub fn supports(&self, feature: Feature) -> bool {
         self.features.has(feature)
+    }
+
+    /// Sets the order in which the stores campaign after a failure: for the range from each key on,
+    /// groups of store ids. The best group is first, and unlisted stores are last.
+    pub fn set_leader_preferences(&self, ranges: BTreeMap<Vec<u8>, Arc<[BTreeSet<u64>]>>) {
+        *self.leader_preferences.lock() = ranges;
+    }
+
+    pub(crate) fn leader_preference(&self, region: &Region) -> StoreOrder {
+        let ranges = self.leader_preferences.lock();
+        let up_to_start = (Bound::Unbounded, Bound::Included(region.get_start_key()));
+        let found = ranges.range::<[u8], _>(up_to_start).next_back();
+        found.map(|(_, it)| it.clone()).unwrap_or_default()
     }
 
     /// Installs the apply observer. Returns `false` if the store has one already.

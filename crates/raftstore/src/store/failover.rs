@@ -3,7 +3,8 @@
 //! When a store loses its support, all regions that it led need a new leader, and all their
 //! followers notice at the same time. If they all campaigned, they would split the vote. So they
 //! campaign one after another, in an order that each can compute and that differs between regions.
-//! They start only when a quorum has withdrawn its support, because no candidate could win earlier.
+//! The stores that the placement rules prefer as leaders come first. They start only when a quorum
+//! has withdrawn its support, because no candidate could win earlier.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -299,11 +300,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Some(liveness) = self.failover.liveness.clone() else {
             return;
         };
-        let own = self.context.store_id;
+        let (own, meta) = (self.context.store_id, self.meta.clone());
         let Some(peer) = self.wake(region_id) else {
             return;
         };
-        let rank = rank(peer.region(), own, store_id);
+        let preference = meta.leader_preference(peer.region());
+        let rank = rank(peer.region(), &preference, own, store_id);
         let turn = from + (TURN + network_time(peer.region(), &liveness)) * rank;
         let election = PendingElection {
             former_leader,
@@ -503,8 +505,11 @@ fn jitter(store_id: u64, region_id: u64, now: Instant, max: Duration) -> Duratio
 
 /// Returns how many peers campaign before the one on `store_id`, after the leader on store `left`
 /// is gone.
-fn rank(region: &Region, store_id: u64, left: u64) -> u32 {
-    let place = |store_id: u64| mix(region.get_id() ^ mix(store_id));
+fn rank(region: &Region, preference: &[BTreeSet<u64>], store_id: u64, left: u64) -> u32 {
+    let place = |store_id: u64| {
+        let better = preference.iter().take_while(|it| !it.contains(&store_id));
+        (better.count(), mix(region.get_id() ^ mix(store_id)))
+    };
     let voters = members::voters(region).into_iter().flatten();
     let stores = voters.filter_map(|id| members::by_id(region, id));
     let stores: BTreeSet<_> = stores.map(|it| it.get_store_id()).collect();

@@ -243,6 +243,22 @@ fn failover_time(env: &mut LivenessCluster, mut each_step: impl FnMut(&mut Clust
 }
 
 #[test]
+fn preferred_store_wins_the_election_unless_it_is_down() {
+    for (preferred, winner) in [(&[2][..], 2), (&[3], 3), (&[1, 2], 2), (&[1, 3], 3)] {
+        let mut env = LivenessCluster::partitioned(&[]);
+        let order: Vec<_> = preferred.iter().map(|id| [*id].into()).collect();
+        for store_id in 1..=3 {
+            let ranges = [(Vec::new(), order.clone().into())].into();
+            let store = env.cluster.store(store_id);
+            store.meta().set_leader_preferences(ranges);
+        }
+        let time = failover_time(&mut env, |_| ());
+        assert_eq!(env.cluster.leader(1), Some(winner));
+        assert!(time.as_secs() < 1, "{time:?}");
+    }
+}
+
+#[test]
 fn election_completes_when_messages_take_longer_than_the_retry_interval() {
     for (millis, seconds_max) in [(150, 4), (300, 8), (600, 20)] {
         let mut env = LivenessCluster::partitioned(&[]);

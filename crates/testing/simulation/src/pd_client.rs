@@ -180,8 +180,7 @@ impl PdClient for SimulatedPdClient {
 
     fn store_heartbeat(&self, stats: StoreStats) -> BoxFuture<Result<StoreHeartbeatResponse>> {
         self.call(async move |cluster, pd| {
-            pd.store_heartbeat(stats).await?;
-            let mut response = StoreHeartbeatResponse::default();
+            let mut response = pd.respond_to_store_heartbeat(stats).await?;
             response.set_cluster_version(cluster.sizes.cluster_version());
             Ok(response)
         })

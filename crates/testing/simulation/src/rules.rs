@@ -17,8 +17,16 @@ const FAULTS: Duration = Duration::from_secs(6);
 /// The zone of each store, from store 1 on.
 const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
 
+/// Longer than the interval of store heartbeats, which carry the leader preferences.
+const UNTIL_STORES_KNOW: Duration = Duration::from_secs(12);
+const UNTIL_ELECTED: Duration = Duration::from_secs(4);
+
+fn zone(store_id: u64) -> &'static str {
+    ZONES[store_id as usize - 1]
+}
+
 pub(crate) fn with_zone(mut store: Store) -> Store {
-    let zone = ZONES[store.get_id() as usize - 1];
+    let zone = zone(store.get_id());
     let label = store.mut_labels().push_default();
     label.set_key("zone".to_owned());
     label.set_value(zone.to_owned());
@@ -75,6 +83,45 @@ fn meets_last_rules(route: &Route) -> bool {
             ]
 }
 
+/// Crashes the store of the `leader` rule while PD moves no leader. The peer of the `voter` rule
+/// must win every election, and not that of the `follower` rule.
+async fn check_failover(client: &Client, admin: &Admin) {
+    let (cluster, timer) = (&client.cluster, &client.cluster.runtime.timer);
+    if cluster
+        .stores()
+        .iter()
+        .any(|id| cluster.lacks_liveness(*id))
+    {
+        return;
+    }
+    let rules = [("leader", 1, "c"), ("voter", 1, "b"), ("follower", 1, "a")];
+    set_rules(admin, ["", ""], &rules).await;
+    let is_placed = |route: &Route| {
+        let peers = route.region.get_peers().iter();
+        let voters = peers.filter(|it| it.get_role() == PeerRole::Voter);
+        let mut zones: Vec<_> = voters.map(|it| zone(it.get_store_id())).collect();
+        zones.sort_unstable();
+        zones == ["a", "b", "c"] && zone(route.leader.get_store_id()) == "c"
+    };
+    let placed = async {
+        while !cluster.pd.routes().iter().all(is_placed) {
+            admin.pause(500).await;
+        }
+    };
+    admin.in_time("the leaders are not placed", placed).await;
+    cluster.pd.halt_scheduling(true).await;
+    timer.sleep(UNTIL_STORES_KNOW).await;
+    cluster.crash(5);
+    timer.sleep(UNTIL_ELECTED).await;
+    for route in cluster.pd.routes() {
+        let (region_id, store_id) = (route.region.get_id(), route.leader.get_store_id());
+        assert_eq!(zone(store_id), "b", "the leader of region {region_id}");
+        cluster.count("preferred voter elected");
+    }
+    cluster.start(5);
+    cluster.pd.halt_scheduling(false).await;
+}
+
 /// Ends with three voters and a learner in every region.
 pub(crate) async fn run(client: &Client) {
     let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
@@ -101,6 +148,7 @@ pub(crate) async fn run(client: &Client) {
         ended.expect("a simulation task failed");
     }
     merges::set_checker(cluster, false).await;
+    check_failover(client, &admin).await;
     set_rules(&admin, ["", ""], LAST_RULES).await;
     let checks = async {
         work.registers.check(client).await;

@@ -1,13 +1,14 @@
 //! The key space as placement rules and region labels divide it: the policy of each range, and the
 //! keys at which regions must end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use cluster_control::extension::LeaderPreferences;
 use pd_core::regions::before_end;
 use pd_etcd::EtcdState;
-use placement::Policy;
+use placement::{Policy, Store};
 
 use super::bundle::is_encoded;
 use super::set::{self, RuleSet};
@@ -103,6 +104,16 @@ impl Layout {
     /// Returns whether some range has other rules than the replication settings.
     pub(crate) fn has_rules(&self) -> bool {
         self.has_rules
+    }
+
+    /// Returns which of `stores` should win the elections in each range.
+    pub(crate) fn leader_preferences(&self, stores: &BTreeMap<u64, Store>) -> LeaderPreferences {
+        let mut preferences = LeaderPreferences::default();
+        for (start, policy) in &self.pieces {
+            let order = policy.as_ref().map(|it| it.leader_order(stores.values()));
+            preferences.push(start, order.unwrap_or_default());
+        }
+        preferences
     }
 
     pub(crate) fn is_boundary(&self, key: &[u8]) -> bool {

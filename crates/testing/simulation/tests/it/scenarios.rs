@@ -58,6 +58,7 @@ fn regions_meet_changing_rules_and_survive_their_races() {
         "leader read after a follower read",
         "merge rejected for a lagging learner",
         "merge with a lagging source",
+        "preferred voter elected",
         "rules changed",
         "stores restarted during a merge",
     ];
