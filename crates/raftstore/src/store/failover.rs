@@ -47,6 +47,9 @@ struct PendingElection {
     former_leader: Option<(u64, u64)>,
     /// The earliest time at which the local peer campaigns.
     turn: Instant,
+    /// For a peer behind a preferred one: its turn, counted from the withdrawal of a quorum. Stores
+    /// notice a failure at different times, and none can win before that withdrawal.
+    wait_after_quorum: Option<Duration>,
     /// The time of the next check.
     next: Instant,
     backoff: Backoff,
@@ -305,11 +308,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return;
         };
         let preference = meta.leader_preference(peer.region());
-        let rank = rank(peer.region(), &preference, own, store_id);
-        let turn = from + (TURN + network_time(peer.region(), &liveness)) * rank;
+        let (rank, is_best) = rank(peer.region(), &preference, own, store_id);
+        let wait = (TURN + network_time(peer.region(), &liveness)) * rank;
+        let turn = if is_best { from + wait } else { from };
         let election = PendingElection {
             former_leader,
             turn,
+            wait_after_quorum: (!is_best).then_some(wait),
             next: turn,
             backoff: Backoff::new(peer.term()),
         };
@@ -415,6 +420,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         if !sets.all(|set| set.iter().filter(|id| has_withdrawn(id)).count() * 2 > set.len()) {
             return Some(now + RECHECK_INTERVAL);
         }
+        if let Some(wait) = election.wait_after_quorum.take() {
+            election.turn = now + wait;
+            return Some(election.turn);
+        }
         if peer.can_lead() {
             peer.campaign();
             self.awake.insert(region_id);
@@ -504,8 +513,8 @@ fn jitter(store_id: u64, region_id: u64, now: Instant, max: Duration) -> Duratio
 }
 
 /// Returns how many peers campaign before the one on `store_id`, after the leader on store `left`
-/// is gone.
-fn rank(region: &Region, preference: &[BTreeSet<u64>], store_id: u64, left: u64) -> u32 {
+/// is gone, and whether none of them is on a preferred store.
+fn rank(region: &Region, preference: &[BTreeSet<u64>], store_id: u64, left: u64) -> (u32, bool) {
     let place = |store_id: u64| {
         let better = preference.iter().take_while(|it| !it.contains(&store_id));
         (better.count(), mix(region.get_id() ^ mix(store_id)))
@@ -516,5 +525,7 @@ fn rank(region: &Region, preference: &[BTreeSet<u64>], store_id: u64, left: u64)
     let before = stores
         .into_iter()
         .filter(|it| *it != left && place(*it) < place(store_id));
-    u32::try_from(before.count()).unwrap_or(u32::MAX)
+    let groups: Vec<usize> = before.map(|it| place(it).0).collect();
+    let is_best = groups.iter().all(|it| *it == place(store_id).0);
+    (u32::try_from(groups.len()).unwrap_or(u32::MAX), is_best)
 }

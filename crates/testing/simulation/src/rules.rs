@@ -18,7 +18,7 @@ const FAULTS: Duration = Duration::from_secs(6);
 const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
 
 /// Longer than the interval of store heartbeats, which carry the leader preferences.
-const UNTIL_STORES_KNOW: Duration = Duration::from_secs(12);
+const UNTIL_STORES_KNOW: Duration = Duration::from_secs(5);
 const UNTIL_ELECTED: Duration = Duration::from_secs(4);
 
 fn zone(store_id: u64) -> &'static str {
