@@ -156,10 +156,7 @@ impl Transport for StoreTransport {
             let sent = messages
                 .iter()
                 .filter(|it| it.get_to_peer().get_store_id() == to);
-            let entries = sent.flat_map(|it| it.get_message().get_entries());
-            let sizes = entries.map(|entry| entry.data.len() as u64);
-            let (bytes, largest) = sizes.fold((0, 0), |(sum, max), it| (sum + it, it.max(max)));
-            cluster.sizes.check_burst(bytes, largest);
+            cluster.sizes.check_burst(sent);
         }
         self.costs.send(messages.len());
         match &self.client {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kvproto::eraftpb::MessageType;
+use kvproto::raft_serverpb::RaftMessage;
 use raftkv::Pools;
 use raftstore::{Config, store_version};
 use runtime::Rng;
@@ -92,12 +94,26 @@ impl Sizes {
         }
     }
 
-    /// Checks the entries that a store sends to another at once. `largest` is the largest of them,
-    /// which may exceed each window.
-    pub(crate) fn check_burst(self, bytes: u64, largest: u64) {
+    /// Checks the entries that a store sends to another at once. The largest of them may exceed
+    /// each window.
+    pub(crate) fn check_burst<'a>(self, sent: impl Iterator<Item = &'a RaftMessage> + Clone) {
+        // The entry of a read index message is its id, and not part of the log.
+        let sent = sent.filter(|it| it.get_message().get_msg_type() == MessageType::MsgAppend);
+        let entries = sent.clone().flat_map(|it| it.get_message().get_entries());
+        let sizes = entries.map(|entry| entry.data.len() as u64);
+        let (bytes, largest) = sizes.fold((0, 0), |(sum, max), it| (sum + it, it.max(max)));
+        let describe = |it: &RaftMessage| {
+            let (region_id, it) = (it.get_region_id(), it.get_message());
+            format!(
+                "{} after {} in region {region_id}",
+                it.entries.len(),
+                it.index
+            )
+        };
         assert!(
             !self.has_small_limits || bytes <= 2 * (SMALL_WINDOW + largest),
-            "a store sends {bytes} bytes of entries to another at once"
+            "a store sends {bytes} bytes of entries to another at once: {:?}",
+            sent.map(describe).collect::<Vec<_>>()
         );
     }
 }
