@@ -63,6 +63,7 @@ pub(crate) struct Database {
     pub(crate) sst_indexes: SstIndexes,
     pub(crate) sst_totals: SstTotals,
     disk_usage: DiskUsage,
+    disk_full: disk_full::DiskFull,
 }
 
 /// The block cache of an engine. Clones share the cache.
@@ -128,6 +129,7 @@ impl Database {
             sst_indexes: SstIndexes::default(),
             sst_totals: SstTotals::default(),
             disk_usage: DiskUsage::default(),
+            disk_full: Default::default(),
         })
     }
 
@@ -203,7 +205,7 @@ impl Database {
         let write = || {
             self.db
                 .write_opt(WriteBatch::from_data(rep), &options)
-                .map_err(|error| disk_full::write_error(&self.path, &error))
+                .map_err(|error| self.write_error(&error))
         };
         match sync {
             true => self.live_log.synced(write, || self.wal_state())?,
@@ -213,12 +215,22 @@ impl Database {
         Ok(())
     }
 
+    fn write_error(&self, error: &rocksdb::Error) -> Error {
+        // RocksDB waits for the space of its largest memtable, and then flushes all of them.
+        let largest = Cf::ALL.map(|cf| self.config.cf(cf).write_buffer_size.0);
+        let used =
+            Cf::ALL.map(|cf| self.property(cf, rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES));
+        let needed = largest.into_iter().chain([used.iter().sum()]).max();
+        let needed = needed.unwrap_or_default();
+        self.disk_full.write_error(&self.path, needed, error)
+    }
+
     /// Makes every earlier write to the WAL durable.
     pub(crate) fn sync_wal(&self) -> Result<()> {
         let sync = || {
             self.db
                 .flush_wal(true)
-                .map_err(|error| disk_full::write_error(&self.path, &error))
+                .map_err(|error| self.write_error(&error))
         };
         self.live_log.synced(sync, || self.wal_state())
     }

@@ -1,15 +1,19 @@
 //! Detects disk-full errors from which RocksDB does not recover.
 //!
 //! RocksDB checks every few seconds whether a full disk has free space again, and then resumes by
-//! itself. It does not after failing to create the next WAL file: it then rejects every write until
-//! it is reopened. While the disk is still full, reopening would fail too, so the error stays
-//! `NoSpace` and reads continue. Once there is free space, it becomes an ordinary I/O error.
+//! itself. It does not after failing to create the next WAL file, or after an attempt to resume
+//! that has met the full disk again. It then rejects every write until it is reopened. While the
+//! disk is still full, reopening would fail too, so the error stays `NoSpace` and reads continue.
+//! Once there is free space, it becomes an ordinary I/O error.
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
+use std::time::Duration;
 
 use engine_traits::Error;
+use parking_lot::Mutex;
+use runtime::{Clock, Instant};
 
 use crate::error::from_rocks;
 
@@ -18,15 +22,51 @@ const PROBE: &str = "000000.dbtmp";
 /// Bytes that must fit.
 const PROBE_BYTES: usize = 64 << 10;
 
-/// Converts the error of a write to the engine in `directory`.
-pub(crate) fn write_error(directory: &Path, error: &rocksdb::Error) -> Error {
-    match from_rocks(error) {
-        Error::NoSpace(text) if is_permanent(&text) && has_free_space(directory) => {
-            Error::Io(format!(
+/// RocksDB tries to resume every 5 s. If it has had the space for this long, it has given up.
+const RESUME_MAX: Duration = Duration::from_secs(15);
+/// A write that has found the disk full is retried much sooner than this.
+const RETRY_GAP_MAX: Duration = Duration::from_secs(5);
+
+/// Watches the writes of one engine that find the disk full.
+#[derive(Default)]
+pub(crate) struct DiskFull {
+    /// The first and the last of the consecutive failures although there was space to resume.
+    stuck: Mutex<Option<(Instant, Instant)>>,
+}
+
+impl DiskFull {
+    /// Converts the error of a write to the engine in `directory`, which needs `resume_bytes` of
+    /// free space to resume.
+    pub(crate) fn write_error(
+        &self,
+        directory: &Path,
+        resume_bytes: u64,
+        error: &rocksdb::Error,
+    ) -> Error {
+        let text = match from_rocks(error) {
+            Error::NoSpace(text) => text,
+            error => return error,
+        };
+        let could_resume = rustix::fs::statvfs(directory).is_ok_and(|it| {
+            let has_inodes = it.f_files == 0 || it.f_favail > 0;
+            has_inodes && it.f_bavail.saturating_mul(it.f_frsize) >= resume_bytes
+        });
+        let has_given_up = self.has_given_up(could_resume, Clock::system().now());
+        if (has_given_up || is_permanent(&text)) && has_free_space(directory) {
+            return Error::Io(format!(
                 "the disk has free space again, but the engine must be reopened to accept writes: {text}"
-            ))
+            ));
         }
-        error => error,
+        Error::NoSpace(text)
+    }
+
+    /// Records a failed write.
+    fn has_given_up(&self, could_resume: bool, now: Instant) -> bool {
+        let mut stuck = self.stuck.lock();
+        let continued = stuck.filter(|(_, last)| now <= *last + RETRY_GAP_MAX);
+        let first = continued.map_or(now, |(first, _)| first);
+        *stuck = could_resume.then_some((first, now));
+        could_resume && now >= first + RESUME_MAX
     }
 }
 
@@ -49,6 +89,20 @@ fn has_free_space(directory: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn engine_has_given_up_when_writes_keep_failing_beside_free_space() {
+        let (watch, start) = (DiskFull::default(), Clock::system().now());
+        let first_verdict = |mut seconds: std::ops::Range<u64>, could_resume| {
+            seconds.find(|it| watch.has_given_up(could_resume, start + Duration::from_secs(*it)))
+        };
+        assert_eq!(first_verdict(0..60, false), None);
+        assert_eq!(first_verdict(60..70, true), None);
+        // The engine has resumed in between.
+        assert_eq!(first_verdict(90..100, true), None);
+        assert_eq!(first_verdict(100..101, false), None);
+        assert_eq!(first_verdict(101..200, true), Some(116));
+    }
 
     #[test]
     fn only_failure_to_create_a_wal_file_is_permanent() {
