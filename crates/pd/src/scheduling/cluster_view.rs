@@ -24,8 +24,6 @@ use crate::http::{placement_settings, schedulers};
 
 /// Regions that are read under one lock.
 const PAGE: usize = 4096;
-/// Interval at which the leader preferences are derived from the rules and the store labels.
-const PREFERENCES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The cluster view, and the position in the journal up to which it has all changes.
 #[derive(Default)]
@@ -37,7 +35,8 @@ pub(super) struct CurrentView {
     pub(super) layout: Layout,
     /// The regions that span a boundary of `layout`.
     pub(super) unsplit: BTreeSet<u64>,
-    preferences_due: Duration,
+    /// The stores from which the leader preferences were derived. `None` after `layout` changed.
+    ranked_stores: Option<BTreeMap<u64, Store>>,
 }
 
 /// What the layout means for one region.
@@ -110,6 +109,7 @@ impl CurrentView {
             Ok(Some(newer)) => {
                 let old = std::mem::replace(&mut self.layout, newer);
                 self.place_changed(cluster, &old);
+                self.ranked_stores = None;
             }
             Ok(None) => {}
             Err(error) => tracing::warn!(%error, "failed to read the placement rules"),
@@ -174,11 +174,15 @@ impl Scheduler {
     }
 
     fn update_leader_preferences(&self, current: &mut CurrentView) {
-        let view = current.indexed.view();
-        if view.now >= current.preferences_due {
-            let preferences = current.layout.leader_preferences(&view.stores);
+        fn labels(store: &Store) -> (u64, &BTreeMap<String, String>) {
+            (store.id, &store.labels)
+        }
+        let stores = &current.indexed.view().stores;
+        let ranked = current.ranked_stores.as_ref();
+        if !ranked.is_some_and(|it| it.values().map(labels).eq(stores.values().map(labels))) {
+            let preferences = current.layout.leader_preferences(stores);
             *self.shared.leader_preferences.lock() = Some(preferences);
-            current.preferences_due = view.now + PREFERENCES_INTERVAL;
+            current.ranked_stores = Some(stores.clone());
         }
     }
 
