@@ -219,13 +219,8 @@ impl Liveness {
         sent_at: Instant,
         response: HeartbeatResponse,
     ) {
+        let until = self.supported_until(store_id, number, sent_at);
         let mut state = self.state.lock();
-        // No heartbeat requests less than the configured duration.
-        let requested = state.received.requested(store_id, number);
-        let until = sent_at
-            + self
-                .settings
-                .lease_duration_of(requested.unwrap_or(self.settings.promise));
         let is_new = state
             .received
             .handle_response(store_id, number, response, until);
@@ -236,6 +231,29 @@ impl Liveness {
         if is_new {
             self.notify();
         }
+    }
+
+    /// Like [`handle_response`](Self::handle_response), for a response that arrived at `now`.
+    /// Support that has expired in transit is ignored: reported as new, it would give a
+    /// partitioned leader more time before it steps down.
+    pub fn handle_response_at(
+        &self,
+        store_id: u64,
+        number: u64,
+        (sent_at, now): (Instant, Instant),
+        mut response: HeartbeatResponse,
+    ) {
+        if self.supported_until(store_id, number, sent_at) <= now {
+            response.generation = 0;
+        }
+        self.handle_response(store_id, number, sent_at, response);
+    }
+
+    fn supported_until(&self, store_id: u64, number: u64, sent_at: Instant) -> Instant {
+        // No heartbeat requests less than the configured duration.
+        let requested = self.state.lock().received.requested(store_id, number);
+        let requested = requested.unwrap_or(self.settings.promise);
+        sent_at + self.settings.lease_duration_of(requested)
     }
 
     /// Records that a store does not implement store liveness.

@@ -62,6 +62,18 @@ fn expired_support_is_never_revived() {
     assert!(supports_at(&two, second, start + MS * 449));
 }
 
+#[test]
+fn support_that_expired_in_transit_is_not_reported_as_new() {
+    let (one, two, start) = (store(1), store(2), VirtualClock::new().now());
+    for (sent_at, delay, is_new) in [(start, MS * 450, false), (start + MS * 500, MS * 400, true)] {
+        let heartbeat = one.next_heartbeat(2);
+        let support = two.handle_heartbeat(&heartbeat, sent_at);
+        one.handle_response_at(2, heartbeat.number, (sent_at, sent_at + delay), support);
+        assert_eq!(one.supporter(2, support).is_some(), is_new);
+        assert_eq!(one.take_changes().changed.contains(&2), is_new);
+    }
+}
+
 /// Two stores may stop sharing regions and later share some again.
 #[test]
 fn support_resumes_when_heartbeats_resume() {
