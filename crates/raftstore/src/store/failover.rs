@@ -50,6 +50,8 @@ struct PendingElection {
     /// For a peer behind a preferred one: its turn, counted from the withdrawal of a quorum. Stores
     /// notice a failure at different times, and none can win before that withdrawal.
     wait_after_quorum: Option<Duration>,
+    /// Until then the election timeout of such a peer does not make it campaign out of turn.
+    defers_until: Option<Instant>,
     /// The time of the next check.
     next: Instant,
     backoff: Backoff,
@@ -98,6 +100,12 @@ impl Failover {
             known_stores: BTreeSet::new(),
             has_new_store: false,
         }
+    }
+
+    /// Returns whether the local peer still leaves the election to a peer on a preferred store.
+    pub(super) fn defers(&self, region_id: u64, now: Instant) -> bool {
+        let election = self.pending_elections.get(&region_id);
+        election.is_some_and(|it| it.defers_until.is_some_and(|end| now < end))
     }
 
     /// Records that a region was added to this store, or that its peers may have changed.
@@ -315,6 +323,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             former_leader,
             turn,
             wait_after_quorum: (!is_best).then_some(wait),
+            defers_until: (!is_best).then_some(from + RECHECK_INTERVAL + wait),
             next: turn,
             backoff: Backoff::new(peer.term()),
         };

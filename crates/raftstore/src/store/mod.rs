@@ -200,7 +200,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             let Some(peer) = self.peers.get_mut(&region_id) else {
                 continue;
             };
-            peer.tick_on_store(now, may_campaign);
+            peer.tick_on_store(now, may_campaign && !self.failover.defers(region_id, now));
             self.output.messages.extend(peer.stale_peer_checks());
             if !can_hibernate || !peer.tick_hibernation() {
                 self.ticking.insert(region_id);
