@@ -32,16 +32,20 @@ pub(crate) async fn check(client: &Client) {
                 let (pair, tracker) = ((KEY.to_vec(), b"cut".to_vec()), TrackerHandle::default());
                 store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
             });
-            if matches!(written.await, Reply::Lost) {
-                return false;
+            match written.await {
+                Reply::Lost => return false,
+                Reply::Response(result) => cluster.log_event(format!("the write gets {result:?}")),
+                Reply::Unreachable => {}
             }
         }
         true
     };
     let responded = cluster.runtime.timer.timeout(soon, twice).await;
-    assert!(
-        responded.unwrap_or(false),
-        "store {store_id} still blocks a client {soon:?} after it was partitioned"
-    );
+    if !responded.unwrap_or(false) {
+        let missing = cluster.liveness(store_id).map(|it| it.missing_supporters());
+        cluster.log_event(format!("store {store_id} lacks the support of {missing:?}"));
+        cluster.log_regions().await;
+        panic!("store {store_id} still blocks a client {soon:?} after it was partitioned");
+    }
     cluster.network.heal();
 }

@@ -103,14 +103,28 @@ async fn check_failover(client: &Client, admin: &Admin) {
         zones.sort_unstable();
         zones == ["a", "b", "c"] && zone(route.leader.get_store_id()) == "c"
     };
+    let all_placed = || {
+        let routes = cluster.pd.routes();
+        let starts = routes.iter().map(|it| it.region.get_start_key());
+        let ends = routes.iter().map(|it| it.region.get_end_key());
+        let edge: [&[u8]; 1] = [b""];
+        starts.chain(edge).eq(edge.into_iter().chain(ends)) && routes.iter().all(is_placed)
+    };
+    // PD may not know every region yet, and an operator may still be running.
     let placed = async {
-        while !cluster.pd.routes().iter().all(is_placed) {
-            admin.pause(500).await;
+        loop {
+            while !all_placed() {
+                admin.pause(500).await;
+            }
+            cluster.pd.halt_scheduling(true).await;
+            timer.sleep(UNTIL_STORES_KNOW).await;
+            if all_placed() {
+                break;
+            }
+            cluster.pd.halt_scheduling(false).await;
         }
     };
     admin.in_time("the leaders are not placed", placed).await;
-    cluster.pd.halt_scheduling(true).await;
-    timer.sleep(UNTIL_STORES_KNOW).await;
     cluster.crash(5);
     timer.sleep(UNTIL_ELECTED).await;
     for route in cluster.pd.routes() {
