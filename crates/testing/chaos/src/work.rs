@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use integration_tests::history::Timestamps;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -32,7 +32,7 @@ const CLEAN_EVERY: Duration = Duration::from_secs(3);
 const FAILURES_MAX: u32 = 5;
 /// Maximum number of lock resolution passes before leftover locks count as a failure.
 const CLEAN_ATTEMPTS: usize = 20;
-/// The final check is attempted this often if its requests fail.
+/// The first write and the final check are attempted this often if their requests fail.
 const CHECK_ATTEMPTS: usize = 5;
 /// Pause between two operations: the checkers' cost is quadratic in the number of transactions.
 const PAUSE_MS: std::ops::Range<u64> = 10..60;
@@ -206,7 +206,8 @@ impl Workload {
         rng: &mut StdRng,
     ) -> anyhow::Result<JoinSet<()>> {
         let clients = self.connect().await?;
-        self.accounts.open(&clients.transactional).await?;
+        let opened = self.open_accounts(&clients.transactional).await;
+        opened.context("open the accounts")?;
         let mut tasks = JoinSet::new();
         for (kind, count) in KINDS {
             let counted = Counted {
@@ -222,6 +223,19 @@ impl Workload {
         }
         tasks.spawn(self.clone().clean(clients));
         Ok(tasks)
+    }
+
+    /// The client does not retry every region error, and regions may split and merge meanwhile.
+    async fn open_accounts(&self, client: &TransactionClient) -> tikv_client::Result<()> {
+        for _ in 1..CHECK_ATTEMPTS {
+            if self.accounts.open(client).await.is_ok() {
+                return Ok(());
+            }
+            // Locks that stay make the next attempt fail.
+            let now = client.current_timestamp().await?;
+            drop(self.cleaner.clean(client, &now).await);
+        }
+        self.accounts.open(client).await
     }
 
     /// Cleans up the locks of clients that gave up. When `tikv-client` 0.4 meets a pessimistic lock
