@@ -170,8 +170,10 @@ impl FaultInjector {
                 continue;
             };
             let log = process.log_tail();
+            // The second text is that of a server that starts on a full disk.
+            let blames_disk = log.contains("disk") || log.contains("No space left on device");
             ensure!(
-                log.contains("disk") && self.counts.contains_key(&Fault::DiskFull),
+                blames_disk && self.counts.contains_key(&Fault::DiskFull),
                 "server {number} exited with {status}:\n{log}"
             );
             if fault != Some(Fault::DiskFull) {
