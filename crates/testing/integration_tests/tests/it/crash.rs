@@ -149,10 +149,11 @@ impl Crashes {
         clients.shutdown_timeout(Duration::from_secs(10));
     }
 
-    /// Runs one round with one kill. Fails with the violation found afterwards.
-    fn round(&mut self, round: u32) -> anyhow::Result<()> {
+    /// Runs one round with one kill, and `stretch` times the usual load. Fails with the violation
+    /// found afterwards.
+    fn round(&mut self, round: u32, stretch: u32) -> anyhow::Result<()> {
         self.model.with(|model| model.round = round);
-        let length = Duration::from_millis(self.rng.random_range(0..LOAD_MS_MAX));
+        let length = Duration::from_millis(self.rng.random_range(0..LOAD_MS_MAX)) * stretch;
         self.load(length, End::Kill);
         self.runtime
             .block_on(self.server.restart())
@@ -309,14 +310,15 @@ fn nothing_is_lost_in_a_hundred_kills() {
     let kills = environment("CRASH_KILLS").or_else(|| environment("CRASH_KILLS_STANDALONE"));
     let kills = kills.map_or(KILLS, |kills| kills.try_into().unwrap());
     let mut crashes = Crashes::start(seed());
-    // On a busy machine the clients get less done per round, so more rounds may be needed.
+    // On a busy machine the clients get less done per round, so more rounds may be needed. These
+    // are longer, because the clients may need all of a short one to connect.
     let (mut round, mut least) = (0, 0);
     while round < kills || least < u64::from(kills) {
         assert!(
             round < 3 * kills,
             "{least} operations of one kind is no load"
         );
-        if let Err(error) = crashes.round(round) {
+        if let Err(error) = crashes.round(round, if round < kills { 1 } else { 5 }) {
             panic!("kill {round}: {error:?}");
         }
         round += 1;

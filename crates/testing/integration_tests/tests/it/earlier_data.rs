@@ -249,19 +249,17 @@ async fn join(server: &TikvServer, count: usize) -> PdServer {
     let other = PdServer::start_with(arguments.map(str::to_owned).to_vec()).await;
     let other = other.unwrap();
     let client = pd_client_at(&other.address().to_string());
-    // A member resets its connections until it has joined.
+    // A member resets its connections until it has joined, and may then still lag behind.
     let begun = tokio::time::Instant::now();
     let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
-    let members = loop {
+    loop {
         let call = client.get_members_async(&GetMembersRequest::default());
         match call.unwrap().await {
-            Ok(members) => break members,
-            Err(error) => assert!(begun.elapsed().as_secs() < 60, "{error}"),
+            Ok(members) if members.get_members().len() == count => return other,
+            response => assert!(begun.elapsed().as_secs() < 60, "{response:?}"),
         }
         ticks.tick().await;
-    };
-    assert_eq!(members.get_members().len(), count);
-    other
+    }
 }
 
 fn testdata() -> PathBuf {
