@@ -156,7 +156,7 @@ impl Transport for StoreTransport {
             let sent = messages
                 .iter()
                 .filter(|it| it.get_to_peer().get_store_id() == to);
-            cluster.sizes.check_burst(sent);
+            cluster.sizes.check_burst(&sent.collect::<Vec<_>>());
         }
         self.costs.send(messages.len());
         match &self.client {

@@ -96,9 +96,12 @@ impl Sizes {
 
     /// Checks the entries that a store sends to another at once. The largest of them may exceed
     /// each window.
-    pub(crate) fn check_burst<'a>(self, sent: impl Iterator<Item = &'a RaftMessage> + Clone) {
+    pub(crate) fn check_burst(self, sent: &[&RaftMessage]) {
         // The entry of a read index message is its id, and not part of the log.
-        let sent = sent.filter(|it| it.get_message().get_msg_type() == MessageType::MsgAppend);
+        let sent = sent
+            .iter()
+            .copied()
+            .filter(|it| it.get_message().get_msg_type() == MessageType::MsgAppend);
         let entries = sent.clone().flat_map(|it| it.get_message().get_entries());
         let sizes = entries.map(|entry| entry.data.len() as u64);
         let (bytes, largest) = sizes.fold((0, 0), |(sum, max), it| (sum + it, it.max(max)));

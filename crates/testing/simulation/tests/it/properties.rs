@@ -19,9 +19,8 @@ fn names_in_the_properties_table_exist() {
             } else if failpoints::mutants().any(|(_, point, _)| point == name) {
                 mutants += 1;
             } else {
-                let is_defined = |next| file.contains(&format!("fn {name}{next}"));
-                let exists = is_defined('(') || is_defined('<');
-                assert!(exists, "{name} does not exist: {row}");
+                let function = format!("fn {name}(");
+                assert!(file.contains(&function), "{name} does not exist: {row}");
             }
         }
     }

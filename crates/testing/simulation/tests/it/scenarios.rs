@@ -62,5 +62,5 @@ fn regions_meet_changing_rules_and_survive_their_races() {
         "rules changed",
         "stores restarted during a merge",
     ];
-    check(Scenario::Regions, 5..=7, &events);
+    check(Scenario::Regions, 1..=7, &events);
 }
