@@ -93,21 +93,28 @@ impl Database {
         wal_recovery::prepare(path, live_log::check(path)?)?;
         let cache_capacity = config.block_cache_size.0;
         let cache = Cache::new_lru_cache(usize::try_from(cache_capacity).unwrap_or(usize::MAX));
-        let options = db_options(config)?;
+        let mut options = db_options(config)?;
         let filters = Cf::ALL.map(|_| Slot::default());
-        let cfs = Cf::ALL.map(|cf| {
-            let mut options = cf_options(cf, config.cf(cf), &cache)?;
-            if Cf::DATA.contains(&cf) {
-                options.set_compaction_filter_factory(SlotFactory(filters[cf.index()].clone()));
+        let cfs = || {
+            let cfs = Cf::ALL.map(|cf| {
+                let mut options = cf_options(cf, config.cf(cf), &cache)?;
+                if Cf::DATA.contains(&cf) {
+                    options.set_compaction_filter_factory(SlotFactory(filters[cf.index()].clone()));
+                }
+                Ok(ColumnFamilyDescriptor::new(cf.name(), options))
+            });
+            let fence = (fence || is_fenced)
+                .then(|| Ok(ColumnFamilyDescriptor::new(FENCE, Options::default())));
+            cfs.into_iter().chain(fence).collect::<Result<Vec<_>>>()
+        };
+        let db = match Db::open_cf_descriptors(&options, path, cfs()?) {
+            Err(error) if wal_recovery::is_interrupted_resume(path, &error) => {
+                options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
+                Db::open_cf_descriptors(&options, path, cfs()?)
             }
-            Ok(ColumnFamilyDescriptor::new(cf.name(), options))
-        });
-        let mut cfs = cfs.into_iter().collect::<Result<Vec<_>>>()?;
-        if fence || is_fenced {
-            cfs.push(ColumnFamilyDescriptor::new(FENCE, Options::default()));
-        }
-        let db = Db::open_cf_descriptors(&options, path, cfs)
-            .map_err(|error| from_open(path, &error))?;
+            opened => opened,
+        };
+        let db = db.map_err(|error| from_open(path, &error))?;
         let mut cf_ids = CfIds::default();
         for cf in Cf::ALL {
             cf_ids[cf.index()] = cf_id(&db, cf)?;
@@ -203,9 +210,9 @@ impl Database {
         options.set_sync(sync);
         options.disable_wal(disable_wal);
         let write = || {
-            self.db
-                .write_opt(WriteBatch::from_data(rep), &options)
-                .map_err(|error| self.write_error(&error))
+            let written = self.db.write_opt(WriteBatch::from_data(rep), &options);
+            self.live_log.set_last_write_failed(written.is_err());
+            written.map_err(|error| self.write_error(&error))
         };
         match sync {
             true => self.live_log.synced(write, || self.wal_state())?,

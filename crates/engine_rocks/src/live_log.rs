@@ -8,7 +8,7 @@
 //!    and their directory are synced first, and the marker afterwards.
 //! 2. Later synced writes update the length without syncing the marker. After a power loss the
 //!    length may thus be too small, but never too large. It is updated only if no other write
-//!    overlapped, so it is always the end of a record.
+//!    overlapped and the last one has succeeded, so it is always the end of a record.
 //! 3. When the engine opens, the recorded file must exist, or the manifest must show that all its
 //!    data is in SSTs. A process may therefore crash between creating a WAL file and recording it,
 //!    or never record one. [`wal_recovery`](crate::wal_recovery) checks the synced part.
@@ -22,7 +22,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use engine_traits::{Cf, Error, Result};
 use parking_lot::Mutex;
@@ -62,6 +62,8 @@ pub(crate) struct LiveLog {
     /// The number of writes that have started, and of those that have returned.
     started: AtomicU64,
     finished: AtomicU64,
+    /// Whether the active WAL file may end with part of a record.
+    last_write_failed: AtomicBool,
     /// The recorded WAL file, and the engine's state number when it was last the newest one.
     recorded: Mutex<Option<(u64, u64)>>,
 }
@@ -75,7 +77,16 @@ impl LiveLog {
             directory: directory.to_owned(),
             started: AtomicU64::new(0),
             finished: AtomicU64::new(0),
+            last_write_failed: AtomicBool::new(false),
             recorded: Mutex::new(None),
+        }
+    }
+
+    /// Records the result of a write, before it returns.
+    pub(crate) fn set_last_write_failed(&self, failed: bool) {
+        // Writers share this cache line, so it is written only if it changes.
+        if self.last_write_failed.load(Ordering::SeqCst) != failed {
+            self.last_write_failed.store(failed, Ordering::SeqCst);
         }
     }
 
@@ -96,13 +107,16 @@ impl LiveLog {
     ) -> Result<()> {
         let finished = self.finished.load(Ordering::SeqCst);
         self.unsynced(write)?;
-        let is_alone = || self.started.load(Ordering::SeqCst) == finished + 1;
+        let ends_with_record = || {
+            self.started.load(Ordering::SeqCst) == finished + 1
+                && !self.last_write_failed.load(Ordering::SeqCst)
+        };
         // After a failure the next synced write retries.
-        let _ = self.record(state(), is_alone);
+        let _ = self.record(state(), ends_with_record);
         Ok(())
     }
 
-    fn record(&self, state: u64, is_alone: impl Fn() -> bool) -> io::Result<()> {
+    fn record(&self, state: u64, ends_with_record: impl Fn() -> bool) -> io::Result<()> {
         let mut recorded = self.recorded.lock();
         let number = match *recorded {
             Some((number, newest_at)) if state <= newest_at => number,
@@ -112,7 +126,7 @@ impl LiveLog {
         };
         let name = name_of(number);
         let length = self.directory.join(&name).metadata()?.len();
-        let bytes = is_alone().then_some(length);
+        let bytes = ends_with_record().then_some(length);
         if recorded.is_none_or(|(before, _)| before != number) {
             sync_wal_files(&self.directory)?;
             let text = format!("{name} {}", bytes.unwrap_or(0));
@@ -219,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn length_is_not_recorded_if_another_write_overlaps_the_sync() {
+    fn length_is_not_recorded_if_another_write_overlaps_the_sync_or_has_failed() {
         let directory = tempfile::tempdir().unwrap();
         let log = LiveLog::opened(directory.path());
         let grow = |bytes: usize| {
@@ -234,5 +248,11 @@ mod tests {
         assert_eq!(recorded(), Some(10));
         log.synced(|| grow(40), || 1).unwrap();
         assert_eq!(recorded(), Some(40));
+        log.set_last_write_failed(true);
+        log.synced(|| grow(45), || 1).unwrap();
+        assert_eq!(recorded(), Some(40));
+        log.set_last_write_failed(false);
+        log.synced(|| grow(50), || 1).unwrap();
+        assert_eq!(recorded(), Some(50));
     }
 }

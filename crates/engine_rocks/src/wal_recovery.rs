@@ -12,6 +12,12 @@
 //! 4. `PointInTime` would also drop synced writes silently, and delete the evidence. So this module
 //!    reads the files first, and fails if a record is corrupt where [`live_log`] says that it was
 //!    synced. It changes nothing in that case.
+//! 5. A write that fails on a full disk leaves part of a record, or a WAL file that is shorter than
+//!    its successor says. RocksDB then resumes by flushing one column family after another. If the
+//!    process dies in between, `PointInTime` refuses to open, because an SST is newer than the
+//!    defect. Nothing is missing: the failed write never reached a memtable, no write follows it,
+//!    and the manifest has the synced length of the file. [`is_interrupted_resume`] detects this,
+//!    and the engine then recovers without stopping at the defect.
 //!
 //! A WAL file is a sequence of 32 KiB blocks. A record never crosses a block; its header has a
 //! masked CRC32C of type and payload (4 bytes), the payload length (2) and the type (1).
@@ -30,6 +36,9 @@ const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 /// The offset of the type in a header. The checksum covers the record from here on.
 const TYPE_OFFSET: usize = 6;
+/// The length of a WAL file without writes: a record with the number, the length and the last
+/// sequence number of its predecessor.
+const NO_WRITES_BYTES: u64 = HEADER_BYTES as u64 + 3 * 8;
 
 /// Why a record cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +89,30 @@ pub(crate) fn prepare(directory: &Path, synced: Option<Synced>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns whether opening `directory` has failed with `error` only because the last write of the
+/// WAL is incomplete, and some column families were flushed after it.
+pub(crate) fn is_interrupted_resume(directory: &Path, error: &rocksdb::Error) -> bool {
+    // Only the message shows this. After an I/O error, the caller reports RocksDB's error.
+    let message = "SST file contains data beyond the point of corruption";
+    error.as_ref().contains(message) && has_no_write_after_a_defect(directory).unwrap_or(false)
+}
+
+fn has_no_write_after_a_defect(directory: &Path) -> io::Result<bool> {
+    let mut is_complete = true;
+    for number in live_log::wal_numbers(directory)? {
+        let file = File::open(directory.join(live_log::name_of(number)))?;
+        if file.metadata()?.len() <= NO_WRITES_BYTES {
+            continue;
+        }
+        match first_defect(&file)? {
+            None if is_complete => {}
+            Some((_, Defect::Incomplete)) if is_complete => is_complete = false,
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 /// Returns whether a defect at `offset` of WAL file `number`, which has `length` bytes, destroys

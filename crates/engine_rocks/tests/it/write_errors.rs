@@ -1,16 +1,22 @@
 //! Disk write errors: the affected write and every later one fail, and earlier acknowledged writes
 //! survive a restart.
 
-use std::path::Path;
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use engine_rocks::{Config, RocksEngine};
 use engine_traits::{Cf, Error, KvEngine, Peekable, WriteBatch, WriteOptions};
 
-use crate::fixture::Directories;
+use crate::fixture::{Directories, copy_directory, files};
 
 /// Set in the child process, which runs with a file size limit.
 const DIRECTORY_OF_PARENT: &str = "ENGINE_ROCKS_TEST_LIMITED_DIRECTORY";
+
+/// The size of one [`write`] in the WAL: the headers of record and batch, and the two puts.
+const RECORD_BYTES: u64 = 7 + 12 + 4104 + 8;
 
 fn write(engine: &RocksEngine, n: u32) -> engine_traits::Result<()> {
     let mut batch = engine.write_batch();
@@ -66,7 +72,12 @@ fn failed_write_fails_every_later_write() {
     let acknowledged = std::fs::read_to_string(directory.join("acknowledged")).unwrap();
     let acknowledged: u32 = acknowledged.parse().unwrap();
     assert!(acknowledged > 100, "{acknowledged}");
-    let engine = RocksEngine::open(directory.join("db"), &Config::default()).unwrap();
+    assert_recovers(&directory.join("db"), acknowledged);
+}
+
+/// Opens the engine, which must have both halves of the first writes.
+fn assert_recovers(path: &Path, acknowledged: u32) {
+    let engine = RocksEngine::open(path, &Config::default()).unwrap();
     for n in 0..acknowledged {
         let key = n.to_be_bytes();
         assert_eq!(
@@ -79,4 +90,61 @@ fn failed_write_fails_every_later_write() {
             "half of write {n}"
         );
     }
+}
+
+/// Returns the directory of a process that was killed after it had flushed only the default column
+/// family of 10 writes and had made `later` more, and the older of its two WAL files.
+fn killed_between_flushes(directories: &Directories, later: u32) -> (PathBuf, PathBuf) {
+    let engine = RocksEngine::open(directories.fresh(), &Config::default()).unwrap();
+    (0..10).for_each(|n| write(&engine, n).unwrap());
+    engine.flush(&[Cf::Default]).unwrap();
+    (10..10 + later).for_each(|n| write(&engine, n).unwrap());
+    let path = directories.fresh();
+    copy_directory(engine.path(), &path);
+    let [older, _] = files(&path, ".log").try_into().unwrap();
+    (path, older)
+}
+
+/// Appends the first bytes of a record, as a write does that finds the disk full.
+fn append_torn_record(wal: &Path, bytes: usize) {
+    let record = &std::fs::read(wal).unwrap()[..bytes];
+    let mut file = OpenOptions::new().append(true).open(wal).unwrap();
+    file.write_all(record).unwrap();
+}
+
+/// RocksDB resumes from a full disk by flushing one column family after another.
+#[test]
+fn engine_opens_after_a_kill_while_it_resumes_from_a_full_disk() {
+    let directories = Directories::new();
+    // Part of a header, and part of a payload.
+    for torn_bytes in [3, 1000] {
+        let (path, older) = killed_between_flushes(&directories, 0);
+        append_torn_record(&older, torn_bytes);
+        assert_recovers(&path, 10);
+        assert_recovers(&path, 10);
+    }
+}
+
+#[test]
+fn wal_that_lacks_synced_writes_after_a_partial_flush_is_corruption() {
+    let directories = Directories::new();
+    let (path, older) = killed_between_flushes(&directories, 0);
+    let wal = OpenOptions::new().write(true).open(older).unwrap();
+    wal.set_len(wal.metadata().unwrap().len() - 100).unwrap();
+    let opened = RocksEngine::open(path, &Config::default()).map(drop);
+    assert!(matches!(opened, Err(Error::Corruption(_))), "{opened:?}");
+}
+
+/// The incomplete record may be a write with a corrupt length, so skipping it could leave a hole.
+#[test]
+fn writes_after_an_incomplete_record_are_not_recovered_over_a_hole() {
+    let directories = Directories::new();
+    let (path, older) = killed_between_flushes(&directories, 3);
+    let length = older.metadata().unwrap().len();
+    // The last write is one record. Its length now reaches beyond the end of the file.
+    let wal = OpenOptions::new().write(true).open(older).unwrap();
+    wal.write_all_at(&[0x20], length - RECORD_BYTES + 5)
+        .unwrap();
+    let opened = RocksEngine::open(path, &Config::default()).map(drop);
+    assert!(matches!(opened, Err(Error::Corruption(_))), "{opened:?}");
 }

@@ -172,8 +172,11 @@ impl FaultInjector {
             let log = process.log_tail();
             // The second text is that of a server that starts on a full disk.
             let blames_disk = log.contains("disk") || log.contains("No space left on device");
+            let last_error = process.complaints().pop().unwrap_or_default();
             ensure!(
-                blames_disk && self.counts.contains_key(&Fault::DiskFull),
+                blames_disk
+                    && !last_error.to_lowercase().contains("corrupt")
+                    && self.counts.contains_key(&Fault::DiskFull),
                 "server {number} exited with {status}:\n{log}"
             );
             if fault != Some(Fault::DiskFull) {
