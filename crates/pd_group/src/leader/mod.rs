@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, MemberHost};
 use engine_traits::KvEngine;
-use futures::future::{BoxFuture, FutureExt as _};
+use futures::future::{BoxFuture, Either, FutureExt as _, select};
 use futures::lock::Mutex;
 use grpcio::{CallOption, RpcStatus, RpcStatusCode};
 use kvproto::etcdserverpb::{ClusterClient, MemberRemoveRequest};
@@ -28,6 +28,9 @@ use crate::{metadata, records};
 const ADD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of a leader transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between the attempts of a leader transfer. A failed one and the election after it take
+/// less.
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between checks for a new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -206,8 +209,26 @@ impl<E: KvEngine> Leader<E> {
                 .await
                 .map_err(too_late)??;
         }
-        self.member.transfer_leader(next).await?;
-        self.other_leader().await.map(drop)
+        self.transfer_with_retries(next).await
+    }
+
+    /// One attempt is not enough: a transferee ignores `MsgTimeoutNow` until it has applied its own
+    /// promotion, and a slow one misses the few ticks that a transfer lasts.
+    async fn transfer_with_retries(&self, next: u64) -> Result<()> {
+        let mut started = Ok(());
+        let attempts = async {
+            loop {
+                started = self.member.transfer_leader(next).await;
+                self.timer().sleep(TRANSFER_RETRY_INTERVAL).await;
+            }
+        };
+        let leader = match select(Box::pin(attempts), Box::pin(self.other_leader())).await {
+            Either::Left((never, _)) => never,
+            Either::Right((leader, _)) => leader,
+        };
+        leader
+            .map(drop)
+            .or_else(|timeout| started.and(Err(timeout)))
     }
 
     /// Transfers the leadership to another voter before this member stops, if one is running.

@@ -244,12 +244,12 @@ async fn a_pd_member_is_removed_by_name() {
             .map(|member| member["name"].as_str().unwrap())
             .collect()
     };
-    // A member that has just joined may not be listed yet.
+    // A member that has just joined may not be listed yet, or may not vote yet.
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let members = ctl.run(&["--json", "members"]).await.stdout;
         let members = serde_json::from_slice(&members).unwrap_or_else(|_| Value::Array(vec![]));
-        if names(&members, "answers") == "abc" {
+        if names(&members, "answers") == "abc" && names(&members, "is-learner").is_empty() {
             break;
         }
         assert!(Instant::now() < deadline, "{members}");
