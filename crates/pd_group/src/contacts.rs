@@ -35,6 +35,14 @@ pub(crate) struct Contacts {
 impl Contacts {
     /// Records the `Hello` of another member of this cluster.
     pub(crate) fn record(&mut self, hello: &Hello, now: Instant) {
+        self.record_urls(hello, now);
+        if self.last.len() < ENTRIES_MAX || self.last.contains_key(&hello.member_id) {
+            self.last.insert(hello.member_id, (now, hello.clone()));
+        }
+    }
+
+    /// Records only the URLs that a server of this cluster names.
+    pub(crate) fn record_urls(&mut self, hello: &Hello, now: Instant) {
         self.hints.retain(|_, at| now < *at + REMEMBERED);
         let free = ENTRIES_MAX.saturating_sub(self.hints.len());
         let urls = hello
@@ -43,9 +51,6 @@ impl Contacts {
             .chain(&hello.member_urls)
             .take(free);
         self.hints.extend(urls.map(|url| (url.clone(), now)));
-        if self.last.len() < ENTRIES_MAX || self.last.contains_key(&hello.member_id) {
-            self.last.insert(hello.member_id, (now, hello.clone()));
-        }
     }
 
     /// Forgets the members for which `is_member` does not hold.

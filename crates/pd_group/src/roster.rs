@@ -178,6 +178,10 @@ impl<E: KvEngine> Roster<E> {
         let (id, me) = (hello.member_id, self.identity.member_id);
         if me == 0 && hello.leads_in.is_some() {
             self.contacts.lock().record(hello, self.clock.now());
+        } else if me == 0 {
+            // After the loss of all PD data, the sender may be made the only member. It greets no
+            // server then, and this one may not have saved its address.
+            self.contacts.lock().record_urls(hello, self.clock.now());
         }
         let Some(record) = self.record_of(id).filter(|_| id != me && me != 0) else {
             return;

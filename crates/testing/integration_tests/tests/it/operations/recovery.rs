@@ -156,6 +156,10 @@ fn all_data_of_the_embedded_pd_is_lost() {
     site.start_joined(3);
     let before = marks(&site);
     (0..3).for_each(|it| site.kill(it));
+    // The first two servers were killed before they had saved the address of the third.
+    for machine in &site.machines[..2] {
+        std::fs::remove_file(machine.dir.join("cluster.json")).unwrap();
+    }
     for number in 0..3 {
         for part in ["pd", "pd-member"] {
             std::fs::remove_dir_all(site.machines[number].dir.join(part)).unwrap();
