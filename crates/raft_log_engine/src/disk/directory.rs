@@ -85,10 +85,23 @@ pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
         write_format(directory).map_err(|error| io_error(directory, &error))?;
     }
     let synced = Synced::open(directory).map_err(|error| io_error(directory, &error))?;
-    let mut ends = Vec::new();
+    let (mut ends, mut abandoned) = (Vec::new(), Vec::new());
     for (queue, files) in Queue::ALL.into_iter().zip(&queues) {
         let place = synced.place(queue);
         check_sequence(directory, queue, files, place)?;
+        let files = match &files[..] {
+            // A rotation on a full disk leaves a file without a header, while writes continue in
+            // the previous file. That one may therefore have the torn tail.
+            [earlier @ .., (number, last)]
+                if !earlier.is_empty()
+                    && *number > place.file
+                    && check_header(last, true)? == 0 =>
+            {
+                abandoned.push(last.clone());
+                earlier
+            }
+            files => files,
+        };
         for (at, (number, path)) in files.iter().enumerate() {
             let is_last = at + 1 == files.len();
             let header = check_header(path, is_last)?;
@@ -103,11 +116,15 @@ pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
             }
         }
     }
+    for path in &abandoned {
+        let removed = fs::remove_file(path).and_then(|()| sync(directory));
+        removed.map_err(|error| io_error(path, &error))?;
+    }
     for (path, known) in ends {
         tail::settle(path, known).map_err(|error| io_error(path, &error))?;
     }
     let files = queues.into_iter().flatten().map(|(_, path)| path);
-    Ok((files.collect(), synced))
+    Ok((files.filter(|it| !abandoned.contains(it)).collect(), synced))
 }
 
 fn io_error(path: &Path, error: &io::Error) -> Error {

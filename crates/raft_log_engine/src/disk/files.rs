@@ -82,8 +82,8 @@ type PlainFile = <DefaultFileSystem as FileSystem>::Handle;
 pub(super) struct Files {
     plain: DefaultFileSystem,
     disk: Arc<DiskState>,
-    /// The active file of the append queue. Earlier files were synced when they were closed.
-    appended: Mutex<Option<Arc<File>>>,
+    /// The last two files of the append queue: see [`Files::active`].
+    appended: Mutex<Vec<Arc<File>>>,
 }
 
 impl Files {
@@ -91,8 +91,15 @@ impl Files {
         Files {
             plain: DefaultFileSystem,
             disk,
-            appended: Mutex::new(None),
+            appended: Mutex::default(),
         }
+    }
+
+    /// Returns the active file of the append queue. Earlier files were synced when they were
+    /// closed. A later one is left without a header by a rotation on a full disk.
+    fn active(&self) -> Option<Arc<File>> {
+        let is_written = |file: &&Arc<File>| file.end.load(Ordering::Acquire) > 0;
+        self.appended.lock().iter().rfind(is_written).cloned()
     }
 
     fn file(&self, path: &Path, plain: PlainFile, permission: Permission) -> File {
@@ -147,8 +154,7 @@ impl FileSystem for Files {
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
-        let appended = self.appended.lock().clone();
-        appended.map_or(Ok(()), |file| file.sync())?;
+        self.active().map_or(Ok(()), |file| file.sync())?;
         self.disk.check()?;
         self.plain.delete(&path)?;
         if let Some((Queue::Appended, _)) = Queue::of(path.as_ref()) {
@@ -169,7 +175,8 @@ impl FileSystem for Files {
     fn new_writer(&self, file: Arc<File>) -> io::Result<FileWriter> {
         let plain = self.plain.new_writer(Arc::clone(&file.plain))?;
         if let Some((Queue::Appended, _)) = file.number {
-            *self.appended.lock() = Some(Arc::clone(&file));
+            let files = self.active().into_iter().chain([Arc::clone(&file)]);
+            *self.appended.lock() = files.collect();
         }
         Ok(FileWriter { plain, file })
     }

@@ -173,6 +173,29 @@ fn missing_data_is_reported() {
     assert!((10..19).contains(&last), "{last}");
 }
 
+/// The disk was full when the next file should get its header. Writes continued in the old file,
+/// and a crash left its preallocated space or a torn record.
+#[test]
+fn log_opens_after_a_failed_rotation_and_a_crash() {
+    let homes = Homes::new();
+    for (next, tail) in [(0, 0), (0, 0x5a), (4096, 0)] {
+        let config = written(&homes);
+        let files = files(&config.dir, "raftlog");
+        let last = files.last().unwrap();
+        overwrite(last, *record_ends(last).last().unwrap(), &[tail; 100]);
+        let name = format!("{:016}.raftlog", files.len() + 1);
+        fs::write(config.dir.join(name), vec![0; next]).unwrap();
+
+        let log = DiskLog::open(&config).unwrap();
+        assert_eq!(log.indexes(1), Some(1..=19));
+        for index in 20..30 {
+            write(&log, 1, entries(index..index + 1, 1000)).unwrap();
+        }
+        drop(log);
+        assert_eq!(DiskLog::open(&config).unwrap().indexes(1), Some(1..=29));
+    }
+}
+
 #[test]
 fn copy_of_a_log_file_is_rejected() {
     let homes = Homes::new();
