@@ -4,6 +4,7 @@
 
 mod check;
 mod command_kind;
+mod dynamic;
 mod format;
 mod raw_value;
 mod version;

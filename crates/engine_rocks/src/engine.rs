@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine_traits::{
-    Cf, CfStats, CompactionFilterFactory, EngineIterator, EngineStats, Error, IterOptions,
-    Iterable, KvEngine, Peekable, ReadOptions, Result, Snapshot, WriteBatch, WriteOptions,
-    WritePressure,
+    Cf, CfStats, CompactionFilterFactory, Compression, EngineIterator, EngineStats, EntryVisitor,
+    Error, FileWriter, IterOptions, Iterable, KvEngine, Peekable, ReadOptions, Result, Snapshot,
+    WriteBatch, WriteOptions, WritePressure,
 };
 use rocksdb::properties;
 use rocksdb::statistics::Ticker;
@@ -247,6 +247,19 @@ impl KvEngine for RocksEngine {
         max_bytes: u64,
     ) -> Result<()> {
         external::write(&self.database, cf, path, entries, max_bytes)
+    }
+
+    fn create_file(
+        &self,
+        cf: Cf,
+        path: &Path,
+        compression: Compression,
+    ) -> Result<Box<dyn FileWriter>> {
+        external::create(&self.database, cf, path, compression)
+    }
+
+    fn read_file(&self, path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
+        external::read(path, start, visit)
     }
 
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {

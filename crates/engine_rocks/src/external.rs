@@ -1,4 +1,4 @@
-//! Writes and ingests external SSTs, which carry a region's data to another store.
+//! Writes, reads and ingests external SSTs: those of snapshots, imports and backups.
 //!
 //! TiKV stores read these files and write theirs in the same way, so the format is one that TiKV's
 //! RocksDB supports.
@@ -7,16 +7,21 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use engine_traits::{Cf, EngineIterator, Error, Result};
+use engine_traits::{Cf, Compression, EngineIterator, EntryVisitor, Error, FileWriter, Result};
 use rocksdb::{
-    ColumnFamily, DEFAULT_COLUMN_FAMILY_NAME, IngestExternalFileOptions, Options, SstFileWriter,
+    ColumnFamily, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, IngestExternalFileOptions,
+    Options, ReadOptions, SstFileWriter,
 };
 
 use crate::database::{Database, Db};
 use crate::error::from_rocks;
+use crate::owned::OwnedFileWriter;
 
 /// The newest SST format version that every release that may receive the files can read.
 pub(crate) const FORMAT: i32 = 5;
+
+/// RocksDB's default, which the setter of the compression level needs too.
+const DEFAULT_WINDOW_BITS: i32 = -14;
 
 pub(crate) fn write(
     database: &Database,
@@ -43,19 +48,66 @@ pub(crate) fn ingest(database: &Database, cf: Cf, files: &[PathBuf]) -> Result<(
     take(database.db(), database.cf(cf)?, files)
 }
 
-/// RocksDB exposes the first and last key only of ingested SSTs, so an empty temporary database
-/// ingests hard links to the files.
+pub(crate) fn create(
+    database: &Database,
+    cf: Cf,
+    path: &Path,
+    compression: Compression,
+) -> Result<Box<dyn FileWriter>> {
+    let mut options = database.file_options(cf)?;
+    // The writer would prefer the compression of the last level.
+    options.set_compression_per_level(&[]);
+    options.set_compression_type(match compression {
+        Compression::Lz4 => DBCompressionType::Lz4,
+        Compression::Snappy => DBCompressionType::Snappy,
+        Compression::Zstd(_) => DBCompressionType::Zstd,
+    });
+    if let Compression::Zstd(level) = compression
+        && level != 0
+    {
+        options.set_compression_options(DEFAULT_WINDOW_BITS, level, 0, 0);
+    }
+    let writer = OwnedFileWriter::open(options, path).map_err(|error| from_rocks(&error))?;
+    Ok(Box::new(writer))
+}
+
+pub(crate) fn read(path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
+    in_scratch_database(&[path.to_owned()], |db| {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let mut entries = db.raw_iterator_opt(options);
+        entries.seek(start);
+        while entries.item().is_some_and(|(key, value)| visit(key, value)) {
+            entries.next();
+        }
+        entries.status()
+    })
+}
+
 pub(crate) fn lie_within(files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool> {
-    let Some(first) = files.first() else {
+    if files.is_empty() {
         return Ok(true);
-    };
-    let dir = with_suffix(first, ".range");
+    }
+    let taken = in_scratch_database(files, Db::live_files)?;
+    Ok(taken.iter().all(|file| {
+        let (first, last) = (file.start_key.as_deref(), file.end_key.as_deref());
+        first.is_some_and(|first| start <= first) && last.is_some_and(|last| last < end)
+    }))
+}
+
+/// The C API of RocksDB cannot read a single SST, so an empty temporary database ingests hard links
+/// to the files.
+fn in_scratch_database<T>(
+    files: &[PathBuf],
+    read: impl FnOnce(&Db) -> std::result::Result<T, rocksdb::Error>,
+) -> Result<T> {
+    let dir = with_suffix(&files[0], ".range");
     let failed = |error| Error::Io(format!("{}: {error}", dir.display()));
     remove_dir_if_exists(&dir).map_err(failed)?;
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_disable_auto_compactions(true);
-    let within = Db::open_cf(&options, &dir, [DEFAULT_COLUMN_FAMILY_NAME])
+    let result = Db::open_cf(&options, &dir, [DEFAULT_COLUMN_FAMILY_NAME])
         .map_err(|error| from_rocks(&error))
         .and_then(|db| {
             let handle = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
@@ -64,14 +116,10 @@ pub(crate) fn lie_within(files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<
             for file in files {
                 take(&db, handle, std::slice::from_ref(file))?;
             }
-            let taken = db.live_files().map_err(|error| from_rocks(&error))?;
-            Ok(taken.iter().all(|file| {
-                let (first, last) = (file.start_key.as_deref(), file.end_key.as_deref());
-                first.is_some_and(|first| start <= first) && last.is_some_and(|last| last < end)
-            }))
+            read(&db).map_err(|error| from_rocks(&error))
         });
     remove_dir_if_exists(&dir).map_err(failed)?;
-    within
+    result
 }
 
 fn remove_dir_if_exists(dir: &Path) -> std::io::Result<()> {
@@ -102,7 +150,13 @@ fn take(db: &Db, cf: &ColumnFamily, files: &[PathBuf]) -> Result<()> {
         }
     });
     let ingested = linked
-        .map_err(|error| Error::Io(format!("{}: {error}", files[0].display())))
+        .map_err(|error| {
+            let text = format!("{}: {error}", files[0].display());
+            match error.kind() {
+                ErrorKind::StorageFull => Error::NoSpace(text),
+                _ => Error::Io(text),
+            }
+        })
         .and_then(|()| {
             let mut options = IngestExternalFileOptions::default();
             options.set_move_files(true);

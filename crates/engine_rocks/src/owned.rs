@@ -1,4 +1,5 @@
-//! Snapshots and iterators that own their database. This is the only unsafe lifetime code.
+//! Snapshots and iterators that own their database, and an SST writer that owns its options. This
+//! is the only unsafe lifetime code.
 //!
 //! The binding's snapshots and iterators borrow the database. Ours must outlive the call that
 //! creates them, so they hold the database in an [`Arc`] next to a borrow with an extended
@@ -21,14 +22,19 @@
 
 #![allow(
     unsafe_code,
-    reason = "extends the lifetime of two borrows; argued above"
+    reason = "extends the lifetime of borrows; argued above and at the writer"
 )]
 
+use std::path::Path;
 use std::sync::Arc;
 
-use rocksdb::{DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithThreadMode};
+use engine_traits::FileWriter;
+use rocksdb::{
+    DBRawIteratorWithThreadMode, Options, ReadOptions, SnapshotWithThreadMode, SstFileWriter,
+};
 
 use crate::database::{Database, Db};
+use crate::error::from_rocks;
 
 /// A registered sequence of an open database.
 pub(crate) struct OwnedSnapshot {
@@ -99,6 +105,44 @@ impl OwnedIterator {
     /// The cursor, for as long as this is borrowed.
     pub(crate) fn get_mut(&mut self) -> &mut DBRawIteratorWithThreadMode<'static, Db> {
         &mut self.iter
+    }
+}
+
+/// An SST that is being written.
+pub(crate) struct OwnedFileWriter {
+    writer: SstFileWriter<'static>,
+    /// Declared after `writer`, so that it is dropped last.
+    _options: Arc<Options>,
+}
+
+impl OwnedFileWriter {
+    pub(crate) fn open(options: Options, path: &Path) -> Result<Self, rocksdb::Error> {
+        let options = Arc::new(options);
+        // SAFETY: the options do not move, and are dropped after the writer, which never leaves the
+        // struct.
+        let borrowed = unsafe { &*Arc::as_ptr(&options) };
+        let owned = OwnedFileWriter {
+            writer: SstFileWriter::create(borrowed),
+            _options: options,
+        };
+        owned.writer.open(path)?;
+        Ok(owned)
+    }
+}
+
+impl FileWriter for OwnedFileWriter {
+    fn put(&mut self, key: &[u8], value: &[u8]) -> engine_traits::Result<()> {
+        self.writer
+            .put(key, value)
+            .map_err(|error| from_rocks(&error))
+    }
+
+    fn delete(&mut self, key: &[u8]) -> engine_traits::Result<()> {
+        self.writer.delete(key).map_err(|error| from_rocks(&error))
+    }
+
+    fn finish(mut self: Box<Self>) -> engine_traits::Result<()> {
+        self.writer.finish().map_err(|error| from_rocks(&error))
     }
 }
 

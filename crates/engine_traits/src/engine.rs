@@ -6,8 +6,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use crate::{
-    Cf, CompactionFilterFactory, EngineStats, Error, IterOptions, ReadOptions, Result, WriteBatch,
-    WriteOptions, WritePressure, plain_file,
+    Cf, CompactionFilterFactory, Compression, EngineStats, EntryVisitor, Error, FileWriter,
+    IterOptions, ReadOptions, Result, WriteBatch, WriteOptions, WritePressure, plain_file,
 };
 
 /// Point reads.
@@ -206,6 +206,34 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
         self.sync_file(&file)
     }
 
+    /// Creates a file for [`ingest`](Self::ingest) into `cf`, in a format that TiKV reads if the
+    /// engine is RocksDB.
+    ///
+    /// # Errors
+    /// [`Error::Io`] or [`Error::NoSpace`] if the file cannot be created.
+    fn create_file(
+        &self,
+        _cf: Cf,
+        path: &Path,
+        _compression: Compression,
+    ) -> Result<Box<dyn FileWriter>> {
+        Ok(plain_file::Writer::new(path))
+    }
+
+    /// Passes the entries of a file to `visit` in key order, from `start` on. Deletions are left
+    /// out. The file's directory must be writable.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the file cannot be read; [`Error::Corruption`] if it is malformed.
+    fn read_file(&self, path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
+        let mut goes_on = true;
+        plain_file::read(path, |key, value| {
+            if let Some(value) = value.filter(|_| goes_on && key >= start) {
+                goes_on = visit(key, value);
+            }
+        })
+    }
+
     /// Ingests the entries of `files` into `cf` durably, as if they were written now. The files
     /// must not overlap, and are left in place.
     ///
@@ -215,7 +243,10 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
         let mut batch = self.write_batch();
         for path in files {
-            plain_file::read(path, |key, value| batch.put(cf, key, value))?;
+            plain_file::read(path, |key, value| match value {
+                Some(value) => batch.put(cf, key, value),
+                None => batch.delete(cf, key),
+            })?;
         }
         self.write(batch, &WriteOptions::SYNCED)
     }

@@ -14,8 +14,8 @@ use kvproto::kvrpcpb::LeaderInfo;
 use kvproto::pdpb::RegionHeartbeatRequest;
 use kvproto::raft_serverpb::RaftMessage;
 use raftstore::{
-    AdminCommand, ConsistencyReply, FollowerRead, LeaderProgress, PeerStatus, ReadCommand,
-    RecoveryStep, Rejection, ReplicaReport, SnapshotFiles, WriteCommand,
+    AdminCommand, ConsistencyReply, FollowerRead, IngestCommand, LeaderProgress, PeerStatus,
+    ReadCommand, RecoveryStep, Rejection, ReplicaReport, SnapshotFiles, WriteCommand,
 };
 use runtime::{ByteQueue, PushError, QueueClosed};
 
@@ -27,6 +27,7 @@ const COMMAND_BYTES: usize = 256;
 pub(crate) enum Command {
     Write(u64, WriteCommand),
     Administer(u64, Box<AdminCommand>),
+    Ingest(u64, Box<IngestCommand>),
     Read(u64, ReadCommand),
     FollowerRead(u64, Box<FollowerRead>),
     /// The leader of `term` has applied the entry at `index`.
@@ -127,6 +128,7 @@ impl Command {
         match self {
             Command::Write(region_id, _)
             | Command::Administer(region_id, _)
+            | Command::Ingest(region_id, _)
             | Command::Read(region_id, _)
             | Command::FollowerRead(region_id, _)
             | Command::Committed { region_id, .. }
@@ -154,6 +156,7 @@ impl Command {
         match self {
             Command::Write(_, command) => command.reply.finish(Err(error)),
             Command::Administer(_, command) => command.reply.finish(Err(error)),
+            Command::Ingest(_, command) => command.reply.finish(Err(error)),
             Command::Read(_, command) => (command.reply)(Err(error)),
             Command::FollowerRead(_, command) => (command.read.reply)(Err(error)),
             Command::Flashback(_, command) => command.reject(error),

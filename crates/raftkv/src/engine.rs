@@ -26,7 +26,7 @@ use raftstore::{
     AdminCommand, Done, ReadCommand, ReadView, Rejection, Reply, RequestContext, StoreMeta,
     WriteCommand,
 };
-use runtime::{Clock, ShutdownTrigger, Timer};
+use runtime::{Clock, Instant, ShutdownTrigger, Timer};
 use txn_types::{Key, TimeStamp};
 
 use crate::commands::{Command, CommandQueue, queue_full};
@@ -154,6 +154,7 @@ pub(crate) struct Inner<E> {
     /// Completes when all threads have stopped.
     pub(crate) stopped: Shared<oneshot::Receiver<()>>,
     pub(crate) split: Arc<Mutex<SplitConfig>>,
+    pub(crate) splits_paused_until: Mutex<Option<Instant>>,
     pub(crate) halve: mpsc::UnboundedSender<Halve>,
     pub(crate) liveness: Option<Arc<Liveness>>,
     /// Stops the split checker and the liveness heartbeats when triggered or dropped.

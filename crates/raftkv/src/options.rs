@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
-use raftstore::{ApplyObserver, MergeHook, RegionHasher};
+use raftstore::{ApplyObserver, MergeHook, RegionHasher, StagedSsts};
 
 /// The threads of a store besides its Raft threads, of which there is one per shard of the
 /// [`Inbox`](crate::Inbox).
@@ -47,6 +47,8 @@ pub struct Options<E: KvEngine> {
     pub concurrency: Option<ConcurrencyManager>,
     /// Runs before the store writes the state of a merge.
     pub merge_hook: Option<MergeHook>,
+    /// The directory of the SSTs that clients stage. Without it the store cannot ingest.
+    pub staged_ssts: Option<Arc<StagedSsts>>,
     /// Checks all invariants after every round, which is too slow for anything but tests.
     pub checks_invariants: bool,
 }
@@ -59,6 +61,7 @@ impl<E: KvEngine> Default for Options<E> {
             observer: None,
             concurrency: None,
             merge_hook: None,
+            staged_ssts: None,
             checks_invariants: false,
         }
     }

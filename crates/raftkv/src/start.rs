@@ -144,6 +144,7 @@ impl<E: KvEngine> RaftEngine<E> {
             renew_ahead: shared.config.tick_interval * 2,
             stopped: stopped.shared(),
             split: Arc::new(Mutex::new(start.split)),
+            splits_paused_until: Mutex::default(),
             halve,
             liveness,
             stop,
@@ -192,6 +193,9 @@ fn open_shards<E: KvEngine, L: RaftLog>(
     }
     if let Some(hook) = &options.merge_hook {
         meta.set_merge_hook(hook.clone());
+    }
+    if let Some(staged) = &options.staged_ssts {
+        meta.set_staged_ssts(staged.clone());
     }
     if let Some(observer) = observer {
         meta.set_observer(observer);

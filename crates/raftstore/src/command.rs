@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use kvproto::import_sstpb::SSTMeta;
 use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{AdminRequest, Request};
 use kvproto::{errorpb, kvrpcpb};
@@ -64,6 +65,16 @@ pub struct WriteCommand {
     pub requests: Vec<Request>,
     /// Whether this is a one-phase commit (1PC), with no locks written before it.
     pub one_pc: bool,
+    /// The callback that receives the result.
+    pub reply: Box<dyn Reply>,
+}
+
+/// The ingest of SSTs that are staged on every replica of a region.
+pub struct IngestCommand {
+    /// The request context.
+    pub envelope: RequestContext,
+    /// The files. Of those with the same key, the last one wins.
+    pub ssts: Vec<SSTMeta>,
     /// The callback that receives the result.
     pub reply: Box<dyn Reply>,
 }

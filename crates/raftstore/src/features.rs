@@ -13,7 +13,7 @@ use kvproto::metapb::Store;
 use parking_lot::RwLock;
 
 /// The revision of this implementation: that of its newest [`Feature`].
-const REVISION: u32 = 2;
+const REVISION: u32 = 3;
 
 /// Separates the revision from the version. Semantic versioning treats it as build metadata.
 const SEPARATOR: &str = "+raft.";
@@ -32,6 +32,8 @@ pub enum Feature {
     Merge,
     /// Stores send each other safe timestamps.
     SafeTs,
+    /// Replicas apply `IngestSST`.
+    Ingest,
 }
 
 impl Feature {
@@ -40,11 +42,15 @@ impl Feature {
         match self {
             Feature::SnapshotPrecheck | Feature::ConsistencyCheck => 1,
             Feature::ReplicaRead | Feature::Merge | Feature::SafeTs => 2,
+            Feature::Ingest => 3,
         }
     }
 
     fn is_in_tikv(self) -> bool {
-        matches!(self, Feature::ReplicaRead | Feature::Merge)
+        matches!(
+            self,
+            Feature::ReplicaRead | Feature::Merge | Feature::Ingest
+        )
     }
 }
 

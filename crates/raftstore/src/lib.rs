@@ -20,6 +20,7 @@ mod raft_logger;
 mod rejections;
 pub mod round;
 mod snapshot;
+mod staged;
 pub mod states;
 mod store;
 mod tasks;
@@ -27,8 +28,8 @@ mod tasks;
 pub use applied_index::SharedAppliedIndex;
 pub use apply::{Applied, ApplyTask, Applying};
 pub use command::{
-    AdminCommand, Done, FollowerRead, ReadCommand, ReadReply, ReadView, Rejection, Reply,
-    RequestContext, WriteCommand,
+    AdminCommand, Done, FollowerRead, IngestCommand, ReadCommand, ReadReply, ReadView, Rejection,
+    Reply, RequestContext, WriteCommand,
 };
 pub use config::Config;
 pub use deprecated::*;
@@ -43,5 +44,6 @@ pub use peer::{
     ReplicaProgress, ReplicaReport, StoreContext, TakeLocks,
 };
 pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
+pub use staged::{SstId, StagedSsts, TempFile};
 pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work};
 pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};

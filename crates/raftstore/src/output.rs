@@ -19,8 +19,8 @@ pub enum Event {
     },
     /// The region's range, peers or state changed.
     RegionChanged(Box<Region>),
-    /// A pending peer has caught up with the log, or a down peer has responded. PD should be sent a
-    /// new region heartbeat.
+    /// A pending peer has caught up with the log, a down peer has responded, or an ingest has
+    /// changed the size. PD should be sent a new region heartbeat.
     CaughtUp {
         /// The id of the region, whose leader is on this store.
         region_id: u64,

@@ -4,6 +4,7 @@
 
 mod error;
 mod key;
+mod key_range;
 mod last_change;
 mod lock;
 mod lock_value;
@@ -13,6 +14,7 @@ mod write;
 
 pub use error::{Error, Result};
 pub use key::{Key, TS_LEN};
+pub use key_range::KeyRange;
 pub use last_change::LastChange;
 pub use lock::{Lock, LockType};
 pub use lock_value::{LockValue, SharedLocks};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{Entry, put_all, scan_all, write};
-use crate::{Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _};
+use crate::{Cf, Compression, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _};
 
 /// A temporary directory, removed on drop.
 struct TempDir(PathBuf);
@@ -34,6 +34,37 @@ pub(super) fn run<E: KvEngine>(make: &impl Fn() -> E) {
         entries_move(make, cf);
     }
     invalid_files_are_rejected(&make());
+    for compression in [Compression::Lz4, Compression::Snappy, Compression::Zstd(0)] {
+        file_is_written_and_read_by_entry(&make(), compression);
+    }
+}
+
+fn file_is_written_and_read_by_entry<E: KvEngine>(engine: &E, compression: Compression) {
+    let dir = TempDir::new("entries");
+    let path = dir.0.join("file");
+    let mut writer = engine.create_file(Cf::Default, &path, compression).unwrap();
+    writer.put(b"a", b"1").unwrap();
+    writer.delete(b"b").unwrap();
+    writer.put(b"c", b"").unwrap();
+    writer.put(b"d", b"4").unwrap();
+    writer.finish().unwrap();
+    let read = |start: &[u8], last: &[u8]| {
+        let mut found: Vec<Entry> = Vec::new();
+        let mut visit = |key: &[u8], value: &[u8]| {
+            found.push((key.to_vec(), value.to_vec()));
+            key != last
+        };
+        engine.read_file(&path, start, &mut visit).unwrap();
+        found
+    };
+    let all = read(b"", b"");
+    let expected = [("a", "1"), ("c", ""), ("d", "4")];
+    assert_eq!(all, expected.map(|(key, value)| (key.into(), value.into())));
+    assert_eq!(read(b"b", b"c"), all[1..2]);
+
+    put_all(engine, Cf::Default, &["b"]);
+    engine.ingest(Cf::Default, &[path]).unwrap();
+    assert_eq!(scan_all(engine, Cf::Default), all);
 }
 
 /// Writes all of `cf` to files of so many bytes.
@@ -101,6 +132,7 @@ fn invalid_files_are_rejected<E: KvEngine>(engine: &E) {
     engine.ingest(Cf::Default, &[missing]).unwrap_err();
     let path = dir.0.join("broken");
     fs::write(&path, b"these are no entries").unwrap();
+    engine.read_file(&path, b"", &mut |_, _| true).unwrap_err();
     let broken = [path];
     engine.files_lie_within(&broken, b"", b"z").unwrap_err();
     engine.ingest(Cf::Default, &broken).unwrap_err();

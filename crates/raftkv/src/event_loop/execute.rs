@@ -24,6 +24,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 self.store.write(region_id, command, now);
             }
             Command::Administer(region_id, command) => self.administer(region_id, *command, now)?,
+            Command::Ingest(region_id, command) => self.store.ingest(region_id, *command, now),
             Command::Read(region_id, command) => {
                 metrics::READS.inc();
                 self.store.read(region_id, command, now);

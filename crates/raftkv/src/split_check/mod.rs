@@ -9,7 +9,7 @@
 //!    request.
 //!
 //! It checks one region at a time on a dedicated thread. Scanning a region of the usual size takes
-//! about 1 s.
+//! about 1 s. The same thread deletes the staged SSTs that clients have abandoned.
 
 mod split_keys;
 
@@ -103,6 +103,15 @@ impl SizeDiff {
         SizeDiff(Arc::new(AtomicU64::new(u64::MAX / 2)))
     }
 
+    /// Records a growth of unknown size, which forces a check.
+    pub(crate) fn invalidate(&self) {
+        // A running check subtracts what it has seen, which must leave this much.
+        let add = |bytes: u64| bytes.checked_add(1 << 40);
+        let _ = self
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+    }
+
     pub(crate) fn add(&self, bytes: usize) {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -158,7 +167,10 @@ impl<E: KvEngine> SplitCheck<E> {
                         // The caller may have dropped its receiver.
                         let _ = responder.send(self.halve(&engine, region_id).await);
                     }
-                    None => self.check_all(&engine).await,
+                    None => {
+                        engine.sweep_staged_ssts();
+                        self.check_all(&engine).await;
+                    }
                 }
             });
             // PD may be unavailable, and waiting for it must not block shutdown.
@@ -170,6 +182,9 @@ impl<E: KvEngine> SplitCheck<E> {
 
     async fn check_all(&self, engine: &RaftEngine<E>) {
         let config = *self.config.lock();
+        if *engine.inner.splits_paused_until.lock() > Some(engine.inner.clock.now()) {
+            return;
+        }
         let has_grown = |it: &RegionView| it.leads && it.size_diff.bytes() >= config.diff_bytes;
         for view in engine.inner.regions.matching(has_grown) {
             let size_diff = view.size_diff.bytes();

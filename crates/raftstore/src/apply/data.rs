@@ -10,7 +10,7 @@ use protobuf::Message as _;
 type Rejected = Box<errorpb::Error>;
 
 /// The field number of `Request.cmd_type`.
-const CMD_TYPE_FIELD: u32 = 1;
+pub(super) const CMD_TYPE_FIELD: u32 = 1;
 
 /// Describes the part of a committed command that this version cannot apply, if there is one.
 ///
@@ -22,6 +22,9 @@ pub(super) fn unsupported(command: &RaftCmdRequest) -> Option<String> {
     }
     if let Some((field, _)) = command.get_unknown_fields().iter().next() {
         return Some(format!("command field {field}"));
+    }
+    if super::ingest::is_ingest(command) {
+        return None;
     }
     command.get_requests().iter().find_map(|request| {
         let cf = match request.get_cmd_type() {
@@ -100,7 +103,7 @@ pub(crate) fn check(region: &Region, request: &Request) -> Result<(), Rejected> 
 }
 
 /// Checks that a key is in the region.
-fn check_key(region: &Region, key: &[u8]) -> Result<(), Rejected> {
+pub(super) fn check_key(region: &Region, key: &[u8]) -> Result<(), Rejected> {
     let end = region.get_end_key();
     if key >= region.get_start_key() && (end.is_empty() || key < end) {
         return Ok(());

@@ -12,6 +12,7 @@
 mod async_apply;
 mod conf_change;
 mod data;
+mod ingest;
 mod merge;
 mod split;
 
@@ -33,12 +34,13 @@ pub use async_apply::{Applied, ApplyTask, Applying};
 pub(crate) use async_apply::{ApplyResult, writes_data};
 pub(crate) use conf_change::{changed, changes_of};
 pub(crate) use data::check as check_write_request;
+pub(crate) use ingest::{IngestStall, check_sst, is_ingest_entry};
 pub(crate) use merge::precedes;
 pub(crate) use split::split_region;
 
 use crate::epoch::{self, EpochCheck};
 use crate::log::Position;
-use crate::{Result, StoreMeta, states};
+use crate::{Result, SstId, StoreMeta, states};
 
 /// Flags in the header of a command.
 pub(crate) mod flags {
@@ -70,6 +72,10 @@ pub(crate) enum Outcome {
     AwaitsMergeSource(Box<CommitMergeRequest>),
     /// The region has taken over the range and the data of another.
     Merged { source_id: u64 },
+    /// These staged files were ingested.
+    Ingested(Vec<SstId>),
+    /// The next entry is an `IngestSST` that this replica cannot apply now.
+    IngestStalled(IngestStall),
     /// The log is no longer needed up to this entry.
     Compacted(Position),
     /// The region entered or left the flashback state.
@@ -80,6 +86,16 @@ pub(crate) enum Outcome {
     ComputeHash(Vec<u8>),
     /// A majority of the voters had this hash at this index.
     VerifyHash(u64, u32),
+}
+
+impl Outcome {
+    /// Returns whether the entry was not applied, and is still the next one.
+    fn is_pending(&self) -> bool {
+        matches!(
+            self,
+            Outcome::AwaitsMergeSource(_) | Outcome::IngestStalled(_)
+        )
+    }
 }
 
 /// Starts the context of a consistency check. TiKV's checks lack it, and hash differently.
@@ -113,9 +129,10 @@ impl AppliedEntry {
     /// - After a conf change, the other peers count on the new quorum. A peer that fell back to its
     ///   old configuration in a power loss could elect itself beside their leader.
     /// - After a merge, the log of the source is deleted.
+    /// - After an ingest, its files are deleted.
     pub(crate) fn needs_sync(&self) -> bool {
         match self.outcome {
-            Outcome::Split { .. } | Outcome::Merged { .. } => true,
+            Outcome::Split { .. } | Outcome::Merged { .. } | Outcome::Ingested(_) => true,
             Outcome::ConfChange(_) => persists_conf_changes(),
             _ => false,
         }
@@ -198,7 +215,8 @@ impl Apply {
 
     /// Applies the next entries, and adds their changes and the new apply state to `batch`. The
     /// entries after a `ComputeHash` are left in `committed`, so that the hash can be computed on
-    /// an engine snapshot at its index. So are those after a merge, and one that must wait.
+    /// an engine snapshot at its index. So are those after a merge, one that must wait, and an
+    /// ingest that is not the first.
     pub(crate) fn apply_all<E: KvEngine>(
         &mut self,
         committed: &mut Committed,
@@ -214,13 +232,19 @@ impl Apply {
             });
         }
         let mut entries = std::mem::take(&mut committed.entries).into_iter();
+        let first = self.progress.get_applied_index() + 1;
         // A removed peer applies no further entries.
         while !self.is_removed()
             && let Some(entry) = entries.next()
         {
+            if entry.index > first && is_ingest_entry(&entry) {
+                committed.entries.push(entry);
+                committed.entries.extend(entries);
+                break;
+            }
             let done = self.apply(&entry, engine, batch)?;
-            match done.outcome {
-                Outcome::AwaitsMergeSource(_) => {
+            match &done.outcome {
+                outcome if outcome.is_pending() => {
                     committed.entries.push(entry);
                     committed.entries.extend(entries.by_ref());
                 }
@@ -256,7 +280,7 @@ impl Apply {
             EntryType::EntryNormal => {
                 let command: RaftCmdRequest = self.parse(&entry.data)?;
                 let outcome = self.apply_command(entry.index, &command, engine, batch)?;
-                if let Outcome::AwaitsMergeSource(_) = outcome {
+                if outcome.is_pending() {
                     let (at, command) = (self.applied(), None);
                     return Ok(AppliedEntry {
                         at,
@@ -328,6 +352,9 @@ impl Apply {
         }
         if admin {
             return self.apply_admin(index, command.get_admin_request(), engine, batch);
+        }
+        if ingest::is_ingest(command) {
+            return self.ingest(command, engine);
         }
         let written = data::write(self.region(), command.get_requests(), batch);
         Ok(match written {

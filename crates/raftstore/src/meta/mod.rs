@@ -32,6 +32,7 @@ use runtime::Instant;
 use crate::features::{Feature, Features};
 use crate::observer::ApplyObserver;
 use crate::peer::mix;
+use crate::staged::StagedSsts;
 use disks::Disks;
 pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
@@ -73,6 +74,7 @@ pub struct StoreMeta {
     pub(crate) observer: OnceLock<Arc<dyn ApplyObserver>>,
     pub(crate) lock_checker: OnceLock<Arc<dyn ReadLockChecker>>,
     merge_hook: OnceLock<MergeHook>,
+    staged_ssts: OnceLock<Arc<StagedSsts>>,
 }
 
 #[derive(Default)]
@@ -131,6 +133,7 @@ impl StoreMeta {
             observer: OnceLock::new(),
             lock_checker: OnceLock::new(),
             merge_hook: OnceLock::new(),
+            staged_ssts: OnceLock::new(),
         }
     }
 
@@ -177,6 +180,16 @@ impl StoreMeta {
     /// transactions needs one. Returns `false` if the store has one already.
     pub fn set_lock_checker(&self, checker: Arc<dyn ReadLockChecker>) -> bool {
         self.lock_checker.set(checker).is_ok()
+    }
+
+    /// Enables SST ingest, before the first round. Returns `false` if it is enabled already.
+    pub fn set_staged_ssts(&self, staged: Arc<StagedSsts>) -> bool {
+        self.staged_ssts.set(staged).is_ok()
+    }
+
+    /// Returns the store's staged SSTs, if ingest is enabled.
+    pub fn staged_ssts(&self) -> Option<&Arc<StagedSsts>> {
+        self.staged_ssts.get()
     }
 
     /// Adds the quarantined replicas and the snapshot counts to a store heartbeat.

@@ -25,7 +25,7 @@ impl<L: RaftLog> Peer<L> {
             self.region_changed(output);
         }
         for entry in std::mem::take(&mut self.unapplied.applied) {
-            self.entry_applied(entry, output);
+            self.entry_applied(entry, now, output);
         }
         if !self.is_restoring()
             && let Some(what) = self.raft.mut_store().take_damage()
@@ -75,7 +75,7 @@ impl<L: RaftLog> Peer<L> {
         }
     }
 
-    fn entry_applied(&mut self, entry: AppliedEntry, output: &mut Output) {
+    fn entry_applied(&mut self, entry: AppliedEntry, now: Instant, output: &mut Output) {
         let AppliedEntry {
             at,
             outcome,
@@ -95,7 +95,7 @@ impl<L: RaftLog> Peer<L> {
         if self.is_quarantined() && !affects_others {
             return;
         }
-        let result = self.take_effect(at, outcome, output);
+        let result = self.take_effect(at, outcome, now, output);
         if let Some(proposal) = self.proposals.applied(at) {
             if at.term == self.term() && self.is_leader() {
                 self.lease.renew(proposal.began);
@@ -108,6 +108,7 @@ impl<L: RaftLog> Peer<L> {
         &mut self,
         at: Position,
         outcome: Outcome,
+        now: Instant,
         output: &mut Output,
     ) -> Result<Done, Rejection> {
         let region_id = self.region().get_id();
@@ -139,6 +140,8 @@ impl<L: RaftLog> Peer<L> {
                 self.merged(source_id, output);
                 return Ok(Done::Regions(vec![self.region().clone()]));
             }
+            Outcome::Ingested(ids) => self.ingested(&ids, output),
+            Outcome::IngestStalled(stall) => self.stall_ingest(stall, now),
             Outcome::Flashback => {
                 self.region_changed(output);
                 return Ok(Done::Regions(vec![self.region().clone()]));

@@ -11,7 +11,9 @@ use raft_log_engine::RaftLog;
 
 use super::Peer;
 use crate::Result;
-use crate::apply::{AppliedEntry, ApplyResult, ApplyTask, Committed, writes_data};
+use crate::apply::{
+    AppliedEntry, ApplyResult, ApplyTask, Committed, IngestStall, is_ingest_entry, writes_data,
+};
 use crate::log::Position;
 
 /// The apply tasks that regions submit in one round.
@@ -34,6 +36,8 @@ pub(super) struct Unapplied {
     is_applying: bool,
     /// The entries that have been applied, until their changes are in the engine.
     pub(super) applied: Vec<AppliedEntry>,
+    /// Why the next entry, an ingest, is not applied.
+    pub(super) ingest_stall: Option<Box<IngestStall>>,
 }
 
 impl Unapplied {
@@ -76,7 +80,9 @@ impl<L: RaftLog> Peer<L> {
 
     /// Returns whether a round can apply or submit entries.
     pub(crate) fn can_apply(&self) -> bool {
-        let is_stopped = self.is_quarantined() || self.is_apply_stopped_by_merge();
+        let is_stopped = self.is_quarantined()
+            || self.is_apply_stopped_by_merge()
+            || self.unapplied.ingest_stall.is_some();
         self.unapplied.has_waiting() && !self.unapplied.is_applying && !is_stopped
     }
 
@@ -103,7 +109,16 @@ impl<L: RaftLog> Peer<L> {
         let mut committed = std::mem::take(&mut self.unapplied.waiting);
         let bytes = std::mem::take(&mut self.unapplied.bytes);
         let is_large = async_tasks.min_bytes.is_some_and(|least| bytes >= least);
-        if async_tasks.takes_all || (is_large && committed.entries.iter().all(writes_data)) {
+        // An ingest waits for the disk several times, so it gets a task of its own.
+        let is_ingest = async_tasks.min_bytes.is_some()
+            && committed.entries.first().is_some_and(is_ingest_entry);
+        if is_ingest {
+            self.unapplied.extend(committed.entries.split_off(1));
+        }
+        if async_tasks.takes_all
+            || is_ingest
+            || (is_large && committed.entries.iter().all(writes_data))
+        {
             self.unapplied.is_applying = true;
             let apply = self.apply.clone();
             async_tasks.tasks.push(ApplyTask { apply, committed });

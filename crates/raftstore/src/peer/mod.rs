@@ -23,6 +23,7 @@ mod early_send;
 mod flow;
 mod follower_read;
 mod hibernate;
+mod ingest;
 mod invariants;
 mod liveness_tag;
 mod load;
@@ -221,6 +222,11 @@ impl<L: RaftLog> Peer<L> {
     /// applied everything that earlier leaders committed.
     fn has_own_entry_applied(&self) -> bool {
         self.is_leader() && self.apply.applied().term == self.term()
+    }
+
+    /// Returns whether this peer cannot apply its log, and waits for a snapshot.
+    fn has_given_up_log(&self) -> bool {
+        self.has_lost_merge_source() || self.lacks_sst()
     }
 
     /// Returns whether this peer was elected but cannot serve yet.

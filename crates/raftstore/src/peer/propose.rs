@@ -152,12 +152,18 @@ impl<L: RaftLog> Peer<L> {
         }
     }
 
-    fn header(&self, command: &WriteCommand) -> RaftRequestHeader {
+    /// Returns the header of a command that changes data.
+    pub(super) fn data_header(&self) -> RaftRequestHeader {
         let mut header = RaftRequestHeader::default();
         header.set_region_id(self.region().get_id());
         header.set_peer(self.me.clone());
         header.set_region_epoch(self.region().get_region_epoch().clone());
         header.set_term(self.term());
+        header
+    }
+
+    fn header(&self, command: &WriteCommand) -> RaftRequestHeader {
+        let mut header = self.data_header();
         let mut header_flags = 0;
         if command.one_pc {
             header_flags |= flags::ONE_PC;
@@ -178,7 +184,7 @@ impl<L: RaftLog> Peer<L> {
         self.propose(&command, Vec::new(), now)
     }
 
-    fn propose(
+    pub(super) fn propose(
         &mut self,
         command: &RaftCmdRequest,
         replies: Vec<Box<dyn Reply>>,
@@ -291,7 +297,7 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// Runs the checks that reads and writes have in common.
-    fn check_request_context(&self, context: &RequestContext, now: Instant) -> Checked {
+    pub(super) fn check_request_context(&self, context: &RequestContext, now: Instant) -> Checked {
         check_deadline(context, now)?;
         let state = self.state();
         state.check_context(&context.ctx).map_err(rejections::of)?;
@@ -359,7 +365,7 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// The source of a merge serves nothing: its target may already own the range elsewhere.
-    fn check_not_merging(&self) -> Checked {
+    pub(super) fn check_not_merging(&self) -> Checked {
         match self.is_merging() {
             true => Err(region_error::proposal_in_merging_mode(self.region().get_id()).into()),
             false => Ok(()),

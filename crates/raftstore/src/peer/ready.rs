@@ -119,7 +119,7 @@ impl<L: RaftLog> Peer<L> {
         for entry in &committed {
             self.proposals.committed(Position::from(entry));
         }
-        if !self.has_lost_merge_source() {
+        if !self.has_given_up_log() {
             self.unapplied.extend(committed);
         }
         if !ready.snapshot().is_empty() {

@@ -41,7 +41,7 @@ impl<L: RaftLog> Peer<L> {
             is_fenced: self.is_fenced(),
             has_unapplied: self.is_fenced()
                 && !self.is_quarantined()
-                && !self.has_lost_merge_source()
+                && !self.has_given_up_log()
                 && self.last_recoverable() > self.applied().0,
         }
     }

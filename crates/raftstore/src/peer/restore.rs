@@ -112,6 +112,7 @@ impl<L: RaftLog> Peer<L> {
         log.push(region_id, LogChange::State(raft_state.clone()));
         self.log_size = LogSize::default();
         (self.consistency, self.merge) = (None, None);
+        self.unapplied.ingest_stall = None;
         self.reads.applied.revoke();
         let error = self.not_ready("the replica is restoring a snapshot");
         self.reads.on_follower.reject_all(&error);

@@ -63,7 +63,7 @@ impl<L: RaftLog> Peer<L> {
         !self.is_quarantined()
             && !self.role.is_fenced
             && !self.is_frozen()
-            && !self.has_lost_merge_source()
+            && !self.has_given_up_log()
             && !self.is_apply_blocked()
             && (log.persisted == log.last_index() || !wins_alone())
     }
@@ -80,6 +80,7 @@ impl<L: RaftLog> Peer<L> {
             return self.tick_quarantine();
         }
         self.tick_follower_reads();
+        self.tick_ingest();
         if self.is_restoring() || self.role.is_fenced || self.is_frozen() {
             return;
         }

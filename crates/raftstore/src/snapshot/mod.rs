@@ -67,7 +67,7 @@ pub(crate) fn check(data: &RaftSnapshotData, files: &SnapshotFiles) -> Result<()
 /// Deletes snapshot files that no region needs. Leftovers are harmless.
 pub(crate) fn remove_unused(dir: &Path) {
     if let Err(error) = files::remove(dir) {
-        tracing::warn!(dir = %dir.display(), %error, "failed to remove old snapshots");
+        tracing::warn!(dir = %dir.display(), %error, "failed to remove unused files");
     }
 }
 

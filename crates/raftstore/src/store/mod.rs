@@ -34,7 +34,7 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use crate::command::{
-    AdminCommand, FollowerRead, ReadCommand, Rejection, RequestContext, WriteCommand,
+    AdminCommand, FollowerRead, IngestCommand, ReadCommand, Rejection, RequestContext, WriteCommand,
 };
 use crate::output::Output;
 use crate::peer::{Peer, StoreContext};
@@ -129,6 +129,17 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn administer(&mut self, region_id: u64, command: AdminCommand, now: Instant) {
         match self.serving(region_id) {
             Some(peer) => peer.administer(command, now),
+            None => {
+                let error = self.missing(&command.envelope);
+                command.reply.finish(Err(error));
+            }
+        }
+    }
+
+    /// Submits the ingest of staged SSTs to a region.
+    pub fn ingest(&mut self, region_id: u64, command: IngestCommand, now: Instant) {
+        match self.serving(region_id) {
+            Some(peer) => peer.ingest(command, now),
             None => {
                 let error = self.missing(&command.envelope);
                 command.reply.finish(Err(error));

@@ -13,6 +13,7 @@ mod follower_reads;
 mod full_disk;
 mod growth;
 mod healing;
+mod ingest;
 mod input;
 mod leases;
 mod membership;

@@ -21,7 +21,8 @@ use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use raft_log_engine::MemoryLog;
 use raftstore::{
-    Applied, ApplyTask, Applying, Config, Event, Output, SnapshotFiles, Store, StoreContext, states,
+    Applied, ApplyTask, Applying, Config, Event, Output, SnapshotFiles, StagedSsts, Store,
+    StoreContext, states,
 };
 use runtime::{Instant, VirtualClock};
 use tempfile::TempDir;
@@ -223,6 +224,8 @@ impl Cluster {
             store.enable_workers();
         }
         store.meta().set_cluster_version(&self.cluster_version);
+        let staged = self.dir.path().join(format!("import-{store_id}"));
+        store.meta().set_staged_ssts(StagedSsts::open(staged));
         node.store = Some(store);
         self.run(store_id);
     }

@@ -29,7 +29,7 @@ impl Cluster {
         }
     }
 
-    fn waiting(&self, name: String) -> (Box<dyn Reply>, Arc<Mutex<Outcome>>) {
+    pub(crate) fn waiting(&self, name: String) -> (Box<dyn Reply>, Arc<Mutex<Outcome>>) {
         let outcome = Arc::new(Mutex::new(Outcome::Waiting));
         let waiting = Waiting {
             name,

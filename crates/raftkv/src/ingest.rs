@@ -1,0 +1,110 @@
+//! What bulk imports and backups need of a store: SST ingest, and its replicas in key order.
+
+use std::sync::Arc;
+
+use engine_traits::KvEngine;
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use kv::{Result, region_error};
+use kvproto::import_sstpb::SSTMeta;
+use kvproto::kvrpcpb::Context;
+use kvproto::metapb::Region;
+use raftstore::{Done, IngestCommand, Rejection, Reply, RequestContext};
+use runtime::Instant;
+
+use crate::commands::Command;
+use crate::engine::RaftEngine;
+use crate::regions::Regions;
+
+/// A replica of this store.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Replica {
+    /// The region, as the replica knows it.
+    pub region: Region,
+    /// The context for a request to the replica.
+    pub ctx: Context,
+    /// Whether the replica is the leader.
+    pub is_leader: bool,
+}
+
+struct IngestReply {
+    regions: Arc<Regions>,
+    region_id: u64,
+    responder: oneshot::Sender<Result<()>>,
+}
+
+impl Reply for IngestReply {
+    fn finish(self: Box<Self>, outcome: std::result::Result<Done, Rejection>) {
+        if let Some(view) = self.regions.get(self.region_id).filter(|_| outcome.is_ok()) {
+            view.size_diff.invalidate();
+            view.size_estimate.invalidate();
+        }
+        // The caller may have given up.
+        let _ = self.responder.send(outcome.map(drop).map_err(Into::into));
+    }
+}
+
+impl<E: KvEngine> RaftEngine<E> {
+    /// Ingests SSTs that are staged on every replica of a region that this store leads. The store
+    /// needs [`Options::staged_ssts`](crate::Options::staged_ssts).
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`kv::Error::Region`]. `StaleCommand` means that a file is not staged here, which
+    /// it no longer is after a successful ingest. After `UndeterminedResult` the ingest may still
+    /// take effect.
+    pub fn ingest(
+        &self,
+        ctx: Context,
+        ssts: Vec<SSTMeta>,
+    ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
+        let ((responder, response), region_id) = (oneshot::channel(), ctx.get_region_id());
+        let command = IngestCommand {
+            envelope: RequestContext {
+                ctx,
+                ..RequestContext::default()
+            },
+            ssts,
+            reply: Box::new(IngestReply {
+                regions: self.inner.regions.clone(),
+                region_id,
+                responder,
+            }),
+        };
+        let commands = &self.inner.commands;
+        commands.submit(Command::Ingest(region_id, Box::new(command)), 0);
+        let undetermined = |_| region_error::undetermined_result("the ingest has no result").into();
+        response.map(move |result| result.map_err(undetermined).flatten())
+    }
+
+    pub(crate) fn sweep_staged_ssts(&self) {
+        let epoch_of = |region_id| match self.region(region_id) {
+            Some(mut region) => Some(region.take_region_epoch()),
+            // A store that stops hides its regions, but keeps them.
+            None => self.inner.commands.is_closed().then(Default::default),
+        };
+        if let Some(staged) = self.inner.meta.staged_ssts() {
+            staged.sweep(self.inner.clock.now(), epoch_of);
+        }
+    }
+
+    /// Stops the splits by size until `time`, or resumes them.
+    pub fn pause_split_checks(&self, time: Option<Instant>) {
+        *self.inner.splits_paused_until.lock() = time;
+    }
+
+    /// Returns the replicas of this store that have data, in key order.
+    #[must_use]
+    pub fn replicas(&self) -> Vec<Replica> {
+        let regions = &self.inner.regions;
+        let mut views = regions.matching(|view| !view.region().get_peers().is_empty());
+        views.sort_by(|a, b| a.region().start_key.cmp(&b.region().start_key));
+        let replicas = views.iter().map(|view| Replica {
+            region: view.region().clone(),
+            ctx: view.context(),
+            is_leader: view.leads,
+        });
+        replicas.collect()
+    }
+}
