@@ -232,6 +232,15 @@ groups:
           summary: '{{ $labels.instance }}: the PD member has no leader.'
           description: 'The member is partitioned, or PD has lost its quorum. Check the other members and the network to their peer ports.'
           runbook: docs/failures.md#a-server-is-unreachable
+      - alert: TikvBackupOld
+        expr: 'time() - (max by (cluster, type) (pd_backup_last_success_timestamp_seconds) > 0) > 26 * 3600'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The last {{ $labels.type }} backup is {{ $value | humanizeDuration }} old.'
+          description: 'Check the job that runs `tikv-ctl backup`, and its output.'
+          runbook: docs/backup.md
       - alert: TikvPdSlowDisk
         expr: 'histogram_quantile(0.99, sum by (cluster, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[2m]))) > 0.5'
         for: 5m

@@ -2,11 +2,13 @@
 #![doc = include_str!("../README.md")]
 
 pub mod extension;
+pub mod last_backup;
 mod probe;
 mod recovery;
 pub mod rpc;
 pub mod settings;
 mod store;
+pub mod transfer;
 
 pub use probe::{Floors, LockWait, Probe, ProbeRequest, RegionGroup, Traffic, id_digest};
 pub use recovery::{Replica, Replicas, Step, WireRegion};

@@ -43,6 +43,11 @@ pub(crate) static VERDICT: LazyLock<GaugeVec> = LazyLock::new(|| {
     by_type("pd_cluster_verdict", help)
 });
 
+pub(crate) static LAST_BACKUP: LazyLock<GaugeVec> = LazyLock::new(|| {
+    let help = "Unix time at which `tikv-ctl backup` last succeeded, or 0 if it never has";
+    by_type("pd_backup_last_success_timestamp_seconds", help)
+});
+
 static IS_LEADER: LazyLock<IntGauge> = LazyLock::new(|| {
     registered(IntGauge::new(
         "etcd_server_is_leader",
@@ -91,7 +96,13 @@ pub(crate) fn count_as_leader(runtime: &Runtime, stop: Shutdown) {
         stop.wait().await;
         IS_LEADER.dec();
         if IS_LEADER.get() == 0 {
-            for gauges in [&CLUSTER_STATUS, &REGIONS_STATUS, &PROBLEMS, &VERDICT] {
+            for gauges in [
+                &CLUSTER_STATUS,
+                &REGIONS_STATUS,
+                &PROBLEMS,
+                &VERDICT,
+                &LAST_BACKUP,
+            ] {
                 gauges.reset();
             }
         }
@@ -100,12 +111,13 @@ pub(crate) fn count_as_leader(runtime: &Runtime, stop: Shutdown) {
 
 /// Returns every PD metric.
 pub fn all() -> Vec<&'static dyn Collector> {
-    let own: [&'static dyn Collector; 9] = [
+    let own: [&'static dyn Collector; 10] = [
         &*REGION_HEARTBEATS,
         &*CLUSTER_STATUS,
         &*REGIONS_STATUS,
         &*PROBLEMS,
         &*VERDICT,
+        &*LAST_BACKUP,
         &*IS_LEADER,
         &*HAS_LEADER,
         &*WAL_FSYNC_SECONDS,

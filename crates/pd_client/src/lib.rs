@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 
 mod bell;
+mod bulk;
 mod calls;
 mod client;
 mod config;

@@ -26,7 +26,8 @@ const NAME: &str = "FORMAT";
 const FIRST: u64 = 1;
 /// The format of a directory with Raft logs.
 const WITH_RAFT: u64 = 2;
-/// The highest format that this server supports: a directory whose regions have begun to merge.
+/// The highest format that this server supports: a directory whose regions have begun to merge or
+/// to ingest SSTs.
 const KNOWN: u64 = 3;
 /// The subdirectory of the Raft logs.
 pub(crate) const RAFT: &str = "raft";
@@ -84,13 +85,13 @@ pub(crate) fn raise(directory: &Path) -> Result<(), String> {
     raise_to(directory, WITH_RAFT, "Raft logs")
 }
 
-/// Returns the hook that upgrades the directory before its first region merge.
+/// Returns the hook that upgrades the directory before its first region merge or staged SST.
 pub(crate) fn merge_hook(directory: &Path) -> MergeHook {
     let (directory, is_raised) = (directory.to_owned(), Mutex::new(false));
     Arc::new(move || {
         let mut is_raised = is_raised.lock();
         if !*is_raised {
-            raise_to(&directory, KNOWN, "region merges")?;
+            raise_to(&directory, KNOWN, "region merges and SST ingest")?;
             *is_raised = true;
         }
         Ok(())

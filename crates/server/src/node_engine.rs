@@ -29,7 +29,7 @@ use kvproto::{metapb, pdpb};
 use liveness::Liveness;
 use pd_client::PdClient;
 use raft_transport::{ConnectionSettings, Links, RaftClient, RaftReports, SnapshotLimits};
-use raftkv::{LoadThresholds, PeerStatus, SplitConfig};
+use raftkv::{LoadThresholds, PeerStatus, RaftEngine, SplitConfig};
 use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
 use runtime::{Runtime, Shutdown};
 use security::Security;
@@ -185,6 +185,11 @@ pub trait NodeEngine: Engine {
 
     /// Returns the handler for liveness heartbeats from other stores, if store liveness is enabled.
     fn liveness(&self) -> Option<Arc<Liveness>> {
+        None
+    }
+
+    /// Returns the replicated engine, if this is one. Only it serves imports and backups.
+    fn raft_engine(&self) -> Option<&RaftEngine<Self::Kv>> {
         None
     }
 

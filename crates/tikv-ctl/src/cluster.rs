@@ -55,6 +55,10 @@ impl Cluster {
         })
     }
 
+    pub(crate) fn pd(&self) -> &RpcClient {
+        &self.pd
+    }
+
     /// Returns the stores that are not tombstones, ordered by id.
     pub(crate) async fn stores(&self) -> anyhow::Result<Vec<metapb::Store>> {
         let mut stores = self.pd.get_all_stores(true).await?;
@@ -124,7 +128,7 @@ impl Cluster {
 
     /// Opens a gRPC channel to a store.
     pub(crate) fn channel(&self, store: &metapb::Store) -> Channel {
-        let builder = ChannelBuilder::new(self.env.clone());
+        let builder = ChannelBuilder::new(self.env.clone()).max_receive_message_len(i32::MAX);
         self.security.channel(builder, store.get_address())
     }
 

@@ -2,6 +2,9 @@
 //!
 //! Must never: use another module of this crate. The `ctl_reference` example includes this file.
 
+#[path = "flags/bulk.rs"]
+pub(crate) mod bulk;
+
 use std::borrow::Cow;
 use std::path::PathBuf;
 
@@ -147,6 +150,8 @@ pub(crate) enum Command {
     /// Reads lines from standard input. Without a terminal it stops at the first line that fails.
     /// Quote arguments that contain a backslash or a space: get 'a\x00b'.
     Shell,
+    #[command(flatten)]
+    Bulk(bulk::BulkCommand),
     /// Show the MVCC data of a key: lock, write records and values
     Mvcc {
         /// User key

@@ -5,6 +5,7 @@
 #![doc = include_str!("../README.md")]
 
 mod boundaries;
+mod bulk;
 mod cluster;
 mod collector;
 mod consistency;
@@ -111,6 +112,9 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         manual::write(Flags::command(), directory)
             .with_context(|| format!("failed to write to {}", directory.display()))?;
         return Ok(ExitCode::SUCCESS);
+    }
+    if let Command::Bulk(command) = command {
+        return bulk::run(command, style, &target);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -254,6 +258,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         Command::Metrics { pattern } => status(&target).await?.metrics(&pattern),
         Command::Key { key } => Ok(Output::of(&KeyReport::of(&bytes(&key)?))?),
         Command::Shell
+        | Command::Bulk(_)
         | Command::Regions(_)
         | Command::Playground(_)
         | Command::Decommission(_)

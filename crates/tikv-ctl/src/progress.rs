@@ -1,4 +1,4 @@
-//! Progress output for long operations that PD runs in the background: a single updated line on a
+//! Progress output for long operations: a single updated line on a
 //! terminal, a periodic line elsewhere, and periodic documents with `--json`.
 
 use std::io::{IsTerminal as _, Write as _};
@@ -100,8 +100,17 @@ impl Progress {
         self.stop.load(Ordering::Relaxed)
     }
 
+    /// Returns the flag that Ctrl-C sets, for other threads.
+    pub(crate) fn interrupt_flag(&self) -> Arc<AtomicBool> {
+        self.stop.clone()
+    }
+
     /// Clears the progress line for the final message.
     pub(crate) fn end(self) {
+        self.clear();
+    }
+
+    pub(crate) fn clear(&self) {
         if self.is_terminal && !self.json {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }

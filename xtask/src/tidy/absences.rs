@@ -19,6 +19,7 @@ const RESERVED: &[Reserved] = &[
     Reserved {
         library: "grpcio",
         users: &[
+            "backup",
             "bench",
             "cluster_control",
             "kvproto",
@@ -30,6 +31,7 @@ const RESERVED: &[Reserved] = &[
             "raft_transport",
             "service",
             "server",
+            "sst_importer",
             "test_support",
             "tikv-ctl",
         ],

@@ -1,10 +1,13 @@
 //! Publishes a health check as metrics, under PD's names where it has the same series.
 
+use cluster_control::last_backup;
 use kvproto::metapb::StoreState;
+use pd_etcd::EtcdState;
 use prometheus::GaugeVec;
 
 use super::{Condition, Reach, Report, StoreHealth, Survey, Verdict};
-use crate::metrics::{CLUSTER_STATUS, PROBLEMS, REGIONS_STATUS, VERDICT};
+use crate::metrics::{CLUSTER_STATUS, LAST_BACKUP, PROBLEMS, REGIONS_STATUS, VERDICT};
+use crate::service::global_config::value_of;
 
 /// An unreachable store counts as unhealthy after this time without a heartbeat.
 const UNHEALTHY_MS: u64 = 10 * 60 * 1000;
@@ -70,6 +73,17 @@ pub(super) fn publish(survey: &Survey, report: &Report) {
                 survey.count_led(|it| !it.learners.is_empty()),
             ),
         ],
+    );
+}
+
+pub(super) fn publish_backups(etcd: &EtcdState) {
+    let seconds = |kind| {
+        let value = value_of(etcd, &last_backup::config_name(kind))?;
+        String::from_utf8(value).ok()?.parse().ok()
+    };
+    set(
+        &LAST_BACKUP,
+        last_backup::KINDS.map(|kind| (kind, seconds(kind).unwrap_or(0))),
     );
 }
 

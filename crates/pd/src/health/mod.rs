@@ -60,6 +60,9 @@ async fn run(shared: &Shared, scope: Scope) -> Result<Check> {
     let report = verdict::evaluate(&survey);
     if !shared.stop.is_triggered() {
         gauges::publish(&survey, &report);
+        shared
+            .cluster
+            .read(|state| gauges::publish_backups(state.etcd()));
     }
     shared.monitor.history.lock().record(began, &survey);
     Ok(Check { survey, report })

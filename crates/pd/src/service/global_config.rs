@@ -188,6 +188,12 @@ fn path_of(path: &str) -> String {
     or_default(path).trim_end_matches('/').to_owned()
 }
 
+/// Returns the value of a name under the default path.
+pub(crate) fn value_of(etcd: &EtcdState, name: &str) -> Option<Vec<u8>> {
+    let pair = etcd.get(&key_of(&path_of(""), name))?;
+    Some(pair.get_value().to_vec())
+}
+
 fn key_of(path: &str, name: &str) -> Vec<u8> {
     format!("{path}/{}", name.trim_start_matches('/')).into_bytes()
 }

@@ -8,7 +8,7 @@ mod decommission;
 mod etcd;
 mod events;
 mod gc;
-mod global_config;
+pub(crate) mod global_config;
 mod health;
 mod keyspace;
 mod meta_storage;

@@ -4,6 +4,7 @@
 //! field's doc comment is its entry in `docs/config.md`, which the example `config_reference`
 //! prints. [`Config::validate`] returns all problems at once.
 
+mod backup;
 mod file;
 mod info;
 mod load;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize, Serializer};
 
+pub use self::backup::BackupConfig;
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;
 pub(crate) use self::load::nearest_key;
@@ -78,6 +80,8 @@ pub struct Config {
     pub split: LoadSplitConfig,
     /// The resolved timestamp, for stale reads.
     pub resolved_ts: ResolvedTsConfig,
+    /// Backups and restores.
+    pub backup: BackupConfig,
     /// The placement driver (PD).
     pub pd: PdConfig,
     /// The first replication settings of a new cluster, for the embedded PD: `max-replicas`,
@@ -111,6 +115,7 @@ impl Default for Config {
             coprocessor: CoprocessorConfig::default(),
             split: LoadSplitConfig::default(),
             resolved_ts: ResolvedTsConfig::default(),
+            backup: BackupConfig::default(),
             pd: PdConfig::default(),
             replication: toml::Table::new(),
             schedule: toml::Table::new(),
@@ -257,6 +262,7 @@ impl Config {
         self.raft_engine.validate(&mut problems);
         self.coprocessor.validate(&mut problems);
         self.resolved_ts.validate(&mut problems);
+        self.backup.validate(&mut problems);
         self.pd.validate(&mut problems);
         self.pd_settings(&mut Vec::new(), &mut problems);
         self.security.validate(&mut problems);

@@ -21,6 +21,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("", include_str!("regions.rs")),
     ("", include_str!("load_split.rs")),
     ("", include_str!("resolved_ts.rs")),
+    ("", include_str!("backup.rs")),
     ("", include_str!("sizing.rs")),
     ("storage::", include_str!("../../../storage/src/config.rs")),
     (
@@ -56,6 +57,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("coprocessor", &["CoprocessorConfig"]),
     ("split", &["LoadSplitConfig"]),
     ("resolved-ts", &["ResolvedTsConfig"]),
+    ("backup", &["BackupConfig"]),
     ("pd", &["PdConfig"]),
     ("pd.embedded", &["EmbeddedPdConfig"]),
     ("pd.embedded.etcd", &["EmbeddedEtcdConfig"]),

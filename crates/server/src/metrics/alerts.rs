@@ -278,6 +278,19 @@ fn pd_alerts() -> Vec<Alert> {
             runbook: UNREACHABLE,
         },
         Alert {
+            name: "TikvBackupOld".into(),
+            // A day, and time for the backup itself. A kind that was never backed up is ignored.
+            expr: "time() - (max by (cluster, type) (pd_backup_last_success_timestamp_seconds) \
+                   > 0) > 26 * 3600"
+                .into(),
+            pending: "5m",
+            impact: Verdict::Degraded,
+            summary: "The last {{ $labels.type }} backup is {{ $value | humanizeDuration }} old."
+                .into(),
+            action: "Check the job that runs `tikv-ctl backup`, and its output.",
+            runbook: "backup.md",
+        },
+        Alert {
             name: "TikvPdSlowDisk".into(),
             expr: p99("etcd_disk_wal_fsync_duration_seconds", &[]) + " > 0.5",
             pending: "5m",

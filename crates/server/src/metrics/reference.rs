@@ -31,6 +31,11 @@ const NOTES: &[(&str, &str, Upstream)] = &[
     ("etcd_server_has_leader", "0 or 1", Upstream::Pd),
     ("etcd_server_is_leader", "0 or 1", Upstream::Pd),
     (
+        "pd_backup_last_success_timestamp_seconds",
+        "seconds",
+        Upstream::None,
+    ),
+    (
         "pd_cluster_problems",
         "stores, members, regions",
         Upstream::None,

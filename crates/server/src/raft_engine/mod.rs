@@ -13,7 +13,9 @@ use kvproto::{metapb, pdpb};
 use liveness::Liveness;
 use raft_log_engine::{CachedLog, DiskLog, RaftLog, TimedLog};
 use raftkv::{Inbox, Options, PeerStatus, RaftEngine, SplitConfig, Start};
-use raftstore::{ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StoreMeta};
+use raftstore::{
+    ConsistencyReport, LeaderProgress, RecoveryStep, ReplicaReport, StagedSsts, StoreMeta,
+};
 use service::{RaftInbox, SnapshotInbox};
 use txn_types::TimeStamp;
 
@@ -72,6 +74,7 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
     options.pools = pools;
     options.concurrency = Some(context.concurrency.clone());
     options.merge_hook = Some(crate::format_mark::merge_hook(&context.data_dir));
+    options.staged_ssts = Some(StagedSsts::open(context.data_dir.join("import")));
     options.hasher = Some(consistency::hasher(&context));
     let config = raftstore::Config {
         log_gc_bytes: log_sizes(&context).purge_threshold.0 / 8,
@@ -141,6 +144,10 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
 
     fn snapshot_inbox(&self) -> Option<Arc<dyn SnapshotInbox>> {
         Some(Arc::new(self.inbox()))
+    }
+
+    fn raft_engine(&self) -> Option<&RaftEngine<E>> {
+        Some(self)
     }
 
     fn kv_engine(&self) -> &E {

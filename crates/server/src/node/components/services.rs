@@ -4,11 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use api_version::KvFormat;
+use backup::{BackupParts, BackupService};
+use external_storage::Policy;
 use futures::channel::mpsc::UnboundedReceiver;
 use lock_manager::Detector;
 use pd_client::PdClient;
 use raft_transport::liveness_service;
 use service::{ForwardTargets, HealthService, Service, ServiceIdentity};
+use sst_importer::{Importer, ImporterParts};
 
 use super::Components;
 use crate::bootstrap::Identity;
@@ -22,7 +25,7 @@ use crate::node_engine::{NodeEngine, RegionEvent};
 use crate::region_watch::RegionWatch;
 use crate::server::{Server, ServerOptions};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, debug, net, pessimistic, sys};
+use crate::{Error, Result, debug, format_mark, net, pessimistic, sys};
 
 impl Components {
     /// Opens the storage, and serves it at `addr` and on the peer port.
@@ -39,6 +42,11 @@ impl Components {
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
         services.push(self.debug_service(config, &storage_builder));
+        services.extend(
+            self.bulk_services(config, &storage_builder)
+                .into_iter()
+                .flatten(),
+        );
         self.collect_garbage::<N, F>(config, &storage_builder)?;
         let regions = storage_builder.regions.clone();
         let pd = storage_builder.pd.clone();
@@ -117,6 +125,46 @@ impl Components {
             port.server = listen(port.reserved.addr(), Vec::new(), &port.threads)?;
         }
         Ok(())
+    }
+
+    /// Returns the services for imports and backups, if the regions are replicated.
+    fn bulk_services<N: NodeEngine>(
+        &self,
+        config: &Config,
+        storage_builder: &StorageBuilder<N>,
+    ) -> Option<[ServiceFactory; 4]> {
+        let engine = storage_builder.regions.raft_engine()?;
+        let (staged, data_dir) = (engine.meta().staged_ssts()?, self.data_dir.path());
+        let policy = Policy {
+            allowed: config.backup.allowed_storage.clone(),
+            data_dir: Some(data_dir.to_owned()),
+        };
+        let importer = Importer::new(ImporterParts {
+            engine: engine.clone(),
+            staged: staged.clone(),
+            api_version: config.storage.format(),
+            policy: policy.clone(),
+            before_staging: format_mark::merge_hook(data_dir),
+            runtime: self.runtime.clone(),
+        });
+        let backup = BackupService::new(BackupParts {
+            engine: engine.clone(),
+            concurrency: storage_builder.concurrency.clone(),
+            pd: self.pd_client.clone()?,
+            temp: staged.clone(),
+            api_version: config.storage.format(),
+            policy,
+            threads: config.backup.num_threads,
+            part_bytes: config.backup.sst_max_size.0,
+            runtime: self.runtime.clone(),
+        });
+        let (push, pull) = (importer.clone(), backup.clone());
+        Some([
+            Box::new(move || importer.service()),
+            Box::new(move || push.push_service()),
+            Box::new(move || backup.service()),
+            Box::new(move || pull.pull_service()),
+        ])
     }
 
     fn forward_targets(

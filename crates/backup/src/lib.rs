@@ -1,0 +1,11 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod error;
+mod job;
+mod output;
+mod part;
+mod scan;
+mod service;
+
+pub use service::{BackupParts, BackupService};

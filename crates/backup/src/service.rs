@@ -1,0 +1,124 @@
+//! The gRPC handlers. The RPCs for backups by volume snapshot return `UNIMPLEMENTED`.
+
+use std::sync::Arc;
+
+use api_version::ApiVersion;
+use cluster_control::transfer::{Frame, PULL};
+use concurrency_manager::ConcurrencyManager;
+use engine_traits::KvEngine;
+use external_storage::Policy;
+use grpcio::{RpcContext, ServerStreamingSink, Service, ServiceBuilder};
+use kvproto::brpb::{Backup, BackupRequest, BackupResponse, create_backup};
+use pd_client::RpcClient;
+use raftkv::RaftEngine;
+use raftstore::StagedSsts;
+use runtime::Runtime;
+use tokio::sync::Semaphore;
+
+use crate::error::{Error, Result};
+use crate::job::Job;
+use crate::output::Responses;
+
+/// BR gives up only when a store has sent this many errors in one round. It repeats for ever
+/// otherwise, also after a gRPC error.
+const ERROR_REPEATS: usize = 11;
+
+/// The arguments of [`BackupService::new`].
+pub struct BackupParts<E: KvEngine> {
+    /// The store's regions.
+    pub engine: RaftEngine<E>,
+    /// The `max_ts`, the memory locks and the GC safe point of the store.
+    pub concurrency: ConcurrencyManager,
+    /// Takes the GC barriers.
+    pub pd: RpcClient,
+    /// The directory for temporary files.
+    pub temp: Arc<StagedSsts>,
+    /// The API version of the store.
+    pub api_version: ApiVersion,
+    /// The storages to which the store may write.
+    pub policy: Policy,
+    /// The number of requests that run at once, each on a thread of its own. Further ones wait.
+    pub threads: usize,
+    /// A part ends at this many bytes of keys and values.
+    pub part_bytes: u64,
+    /// Threads and timers.
+    pub runtime: Runtime,
+}
+
+/// The backup side of a store. Clones share their state.
+#[derive(Clone)]
+pub struct BackupService<E: KvEngine> {
+    parts: Arc<BackupParts<E>>,
+    threads: Arc<Semaphore>,
+}
+
+impl<E: KvEngine> BackupService<E> {
+    /// Creates a service, which starts no thread until it is called.
+    pub fn new(parts: BackupParts<E>) -> Self {
+        BackupService {
+            threads: Arc::new(Semaphore::new(parts.threads)),
+            parts: Arc::new(parts),
+        }
+    }
+
+    /// Returns the service `Backup`.
+    pub fn service(&self) -> Service {
+        create_backup(self.clone())
+    }
+
+    /// Returns the service for [`PULL`].
+    pub fn pull_service(&self) -> Service {
+        let this = self.clone();
+        let handler = move |ctx: RpcContext<'_>, request, sink| {
+            this.start(&ctx, request, Responses::Framed(sink))
+        };
+        ServiceBuilder::new()
+            .add_server_streaming_handler(&PULL, handler)
+            .build()
+    }
+
+    fn start(&self, ctx: &RpcContext<'_>, request: BackupRequest, responses: Responses) {
+        let this = self.clone();
+        ctx.spawn(async move {
+            let _permit = this.threads.acquire().await;
+            let work = serve(this.parts.clone(), request, responses);
+            // The client has disconnected, or the store is stopping.
+            let _ = this
+                .parts
+                .runtime
+                .spawner
+                .spawn_dedicated("backup", work)
+                .await;
+        });
+    }
+}
+
+async fn serve<E: KvEngine>(
+    parts: Arc<BackupParts<E>>,
+    request: BackupRequest,
+    mut responses: Responses,
+) -> Result<()> {
+    let done = async { Job::new(&parts, &request, &mut responses)?.run().await };
+    match done.await {
+        Ok(()) => {}
+        Err(error @ Error::Disconnected(_)) => return Err(error),
+        Err(error) => {
+            tracing::warn!(%error, "backup request failed");
+            for _ in 0..ERROR_REPEATS {
+                responses.send(Frame::Message(error.response())).await?;
+            }
+        }
+    }
+    responses.close().await
+}
+
+impl<E: KvEngine> Backup for BackupService<E> {
+    fn backup(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: BackupRequest,
+        sink: ServerStreamingSink<BackupResponse>,
+    ) {
+        self.start(&ctx, request, Responses::Plain(sink));
+    }
+}

@@ -1,0 +1,19 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod backend;
+mod cipher;
+mod error;
+mod local;
+mod rate_limiter;
+mod s3;
+mod storage;
+mod url;
+
+pub use backend::{Policy, open};
+pub use cipher::{Cipher, IV_BYTES};
+pub use error::{Error, Result};
+pub use openssl::sha::{Sha256, sha256};
+pub use rate_limiter::RateLimiter;
+pub use storage::{CHUNK_BYTES, ExternalStorage, ObjectReader, ObjectWriter, read_chunk};
+pub use url::{describe, parse_url};

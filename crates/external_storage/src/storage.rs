@@ -1,0 +1,73 @@
+//! The interface of a storage: named objects that are written and read in chunks.
+
+use std::io::{self, Read};
+
+use crate::{Error, Result};
+
+/// The size of the chunks in which objects are copied.
+pub const CHUNK_BYTES: usize = 1 << 20;
+
+/// A directory or a prefix in a bucket. Object names are relative paths with `/` as the separator.
+pub trait ExternalStorage: Send + Sync {
+    /// Starts to write an object, which replaces any of that name when it is finished.
+    fn create(&self, name: &str) -> Result<Box<dyn ObjectWriter>>;
+
+    /// Opens an object. Fails with [`Error::NotFound`] if it does not exist.
+    fn open(&self, name: &str) -> Result<Box<dyn ObjectReader>>;
+
+    /// Deletes an object if it exists.
+    fn delete(&self, name: &str) -> Result<()>;
+
+    /// Writes a small object.
+    fn write_all(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let mut writer = self.create(name)?;
+        writer.write(bytes)?;
+        writer.finish()
+    }
+
+    /// Reads a small object. Returns `None` if it does not exist.
+    fn read_all(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let mut reader = match self.open(name) {
+            Err(Error::NotFound(_)) => return Ok(None),
+            reader => reader?,
+        };
+        let mut bytes = Vec::new();
+        while let Some(chunk) = reader.next_chunk()? {
+            bytes.extend(chunk);
+        }
+        Ok(Some(bytes))
+    }
+}
+
+/// An object that is being written. Dropping it discards the object.
+pub trait ObjectWriter: Send {
+    /// Appends bytes.
+    fn write(&mut self, bytes: &[u8]) -> Result<()>;
+
+    /// Makes the object durable and visible.
+    fn finish(self: Box<Self>) -> Result<()>;
+}
+
+/// An object that is being read.
+pub trait ObjectReader: Send {
+    /// Returns the next bytes, at most [`CHUNK_BYTES`], or `None` at the end.
+    fn next_chunk(&mut self) -> Result<Option<Vec<u8>>>;
+}
+
+/// Reads up to [`CHUNK_BYTES`] bytes. Returns `None` at the end.
+pub fn read_chunk(source: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+    source.take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+    Ok(Some(chunk).filter(|it| !it.is_empty()))
+}
+
+/// Fails if an object of this name could lie outside the storage.
+pub(crate) fn check_name(name: &str) -> Result<()> {
+    let is_plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(['\\', '\0']);
+    match name.split('/').all(is_plain) {
+        true => Ok(()),
+        false => Err(Error::Invalid(format!(
+            "the file name {name:?} is not a relative path inside the backup"
+        ))),
+    }
+}

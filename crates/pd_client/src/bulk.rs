@@ -1,0 +1,83 @@
+//! The calls that backups and imports make to PD, beyond those of a store.
+
+use std::time::Duration;
+
+use grpcio::CallOption;
+use kvproto::pdpb;
+use protobuf::Message as _;
+use txn_types::TimeStamp;
+
+use crate::connection::Connection;
+use crate::{Error, Result, RpcClient};
+
+/// PD waits up to 10 s for the splits.
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl RpcClient {
+    /// Keeps the GC safe point at or below `ts` for `ttl`, or removes the barrier if `ttl` is zero.
+    /// Returns `false` if GC may have passed `ts` already.
+    pub async fn set_gc_barrier(&self, id: &str, ts: TimeStamp, ttl: Duration) -> Result<bool> {
+        let mut request = pdpb::UpdateServiceGCSafePointRequest::default();
+        request.set_header(self.inner.header());
+        request.set_service_id(id.into());
+        request.set_safe_point(ts.into_inner());
+        request.set_TTL(i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
+        let send = |to: &Connection, options| {
+            to.pd
+                .update_service_gc_safe_point_async_opt(&request, options)
+        };
+        let response = self
+            .inner
+            .call("UpdateServiceGCSafePoint", send, |it| it.get_header());
+        Ok(response.await?.get_min_safe_point() <= ts.into_inner())
+    }
+
+    /// Splits regions at `keys`, and spreads the new regions over the stores. Both are best effort.
+    pub async fn split_and_scatter(&self, keys: Vec<Vec<u8>>) -> Result<()> {
+        let mut request = pdpb::SplitAndScatterRegionsRequest::default();
+        request.set_header(self.inner.header());
+        request.set_split_keys(keys.into());
+        let send = |to: &Connection, options: CallOption| {
+            to.pd
+                .split_and_scatter_regions_async_opt(&request, options.timeout(SPLIT_TIMEOUT))
+        };
+        let response = self
+            .inner
+            .call("SplitAndScatterRegions", send, |it| it.get_header());
+        response.await.map(drop)
+    }
+
+    /// Returns the value of a name in PD's global configuration.
+    pub async fn global_config(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let mut request = pdpb::LoadGlobalConfigRequest::default();
+        request.mut_names().push(name.to_owned());
+        let send = |to: &Connection, options| to.pd.load_global_config_async_opt(&request, options);
+        let response = self.inner.call("LoadGlobalConfig", send, |_| no_header());
+        let item = response.await?.take_items().pop();
+        Ok(item.filter(|it| !it.has_error()).map(|it| it.payload))
+    }
+
+    /// Sets a name in PD's global configuration, or deletes it.
+    pub async fn set_global_config(&self, name: &str, value: Option<Vec<u8>>) -> Result<()> {
+        const METHOD: &str = "StoreGlobalConfig";
+        let mut item = pdpb::GlobalConfigItem::default();
+        item.set_name(name.to_owned());
+        match value {
+            Some(value) => item.set_payload(value),
+            None => item.set_kind(pdpb::EventType::DELETE),
+        }
+        let mut request = pdpb::StoreGlobalConfigRequest::default();
+        request.mut_changes().push(item);
+        let send =
+            |to: &Connection, options| to.pd.store_global_config_async_opt(&request, options);
+        let response = self.inner.call(METHOD, send, |_| no_header()).await?;
+        match response.has_error() {
+            true => Err(Error::from_header(METHOD, response.get_error())),
+            false => Ok(()),
+        }
+    }
+}
+
+fn no_header() -> &'static pdpb::ResponseHeader {
+    pdpb::ResponseHeader::default_instance()
+}

@@ -1,0 +1,13 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod download;
+mod duplicates;
+mod error;
+mod importer;
+mod rewrite;
+mod service;
+mod sst_builder;
+mod write;
+
+pub use importer::{Importer, ImporterParts};

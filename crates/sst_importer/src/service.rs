@@ -1,0 +1,312 @@
+//! The gRPC handlers. The RPCs of log restore, the batch downloads and the compaction hints return
+//! `UNIMPLEMENTED`.
+
+use std::time::Duration;
+
+use cluster_control::transfer::{Frame, PUSH};
+use engine_traits::{Cf, KvEngine};
+use futures::SinkExt as _;
+use grpcio::{
+    ClientStreamingSink, RequestStream, RpcContext, ServerStreamingSink, Service, ServiceBuilder,
+    UnarySink, WriteFlags,
+};
+use kv::{Engine as _, SnapshotContext};
+use kvproto::import_sstpb::{self as pb, ImportSst, create_import_sst};
+use kvproto::kvrpcpb::Context;
+
+use crate::download;
+use crate::duplicates::Duplicates;
+use crate::error::{Error, Result};
+use crate::importer::{Importer, SETTING_TIME_MAX};
+
+impl<E: KvEngine> Importer<E> {
+    /// Returns the service `ImportSST`.
+    pub fn service(&self) -> Service {
+        create_import_sst(self.clone())
+    }
+
+    /// Returns the service for [`PUSH`].
+    pub fn push_service(&self) -> Service {
+        let importer = self.clone();
+        let handler = move |ctx: RpcContext<'_>, frames, sink| importer.push(&ctx, frames, sink);
+        ServiceBuilder::new()
+            .add_client_streaming_handler(&PUSH, handler)
+            .build()
+    }
+
+    fn push(
+        &self,
+        ctx: &RpcContext<'_>,
+        mut frames: RequestStream<Frame<pb::DownloadRequest>>,
+        sink: ClientStreamingSink<pb::DownloadResponse>,
+    ) {
+        let (importer, this) = (self.clone(), self.clone());
+        let work = async move {
+            let response = download::response(this.stage_push(&mut frames).await);
+            Ok(sink.success(response).await?)
+        };
+        ctx.spawn(async move {
+            let _permit = importer.0.downloads.acquire().await;
+            // The caller may have disconnected.
+            let _ = importer.on_thread(work).await;
+        });
+    }
+
+    /// Serves a client stream on a thread of its own. Dropping the stream would cancel the call, so
+    /// `work` returns it, and it outlives the response.
+    fn serve_stream<Q, R, F>(
+        &self,
+        ctx: &RpcContext<'_>,
+        (stream, sink): (RequestStream<Q>, ClientStreamingSink<R>),
+        work: impl FnOnce(Self, RequestStream<Q>) -> F + Send + 'static,
+    ) where
+        Q: Send + 'static,
+        R: Send + 'static,
+        F: Future<Output = (Result<R>, RequestStream<Q>)> + Send + 'static,
+    {
+        let importer = self.clone();
+        ctx.spawn(async move {
+            let served = match importer.0.streams.try_acquire() {
+                Ok(_permit) => {
+                    let work = work(importer.clone(), stream);
+                    importer.on_thread(async { Ok(work.await) }).await
+                }
+                Err(_) => Ok((Err(Error::Busy), stream)),
+            };
+            // The caller may have disconnected.
+            let _ = match served {
+                Ok((Ok(response), _stream)) => sink.success(response).await,
+                Ok((Err(error), _stream)) => sink.fail(error.into()).await,
+                Err(error) => sink.fail(error.into()).await,
+            };
+        });
+    }
+
+    fn serve_ingest(
+        &self,
+        ctx: &RpcContext<'_>,
+        context: Context,
+        ssts: Vec<pb::SSTMeta>,
+        sink: UnarySink<pb::IngestResponse>,
+    ) {
+        let importer = self.clone();
+        respond(ctx, sink, async move {
+            let mut response = pb::IngestResponse::default();
+            response.error = importer.propose_ingest(context, ssts).await?.into();
+            Ok(response)
+        });
+    }
+
+    async fn send_duplicates(
+        &self,
+        request: pb::DuplicateDetectRequest,
+        sink: &mut ServerStreamingSink<pb::DuplicateDetectResponse>,
+    ) -> Result<()> {
+        let context = SnapshotContext::new(request.get_context().clone());
+        let mut response = pb::DuplicateDetectResponse::default();
+        let snapshot = match self.0.parts.engine.async_snapshot(context).await {
+            Ok(snapshot) => snapshot,
+            Err(error) => {
+                let region_error = error.region_error().cloned();
+                response.set_region_error(region_error.ok_or(Error::Ended(error.to_string()))?);
+                return Ok(sink.send((response, WriteFlags::default())).await?);
+            }
+        };
+        let mut duplicates = Duplicates::new(snapshot, &request)?;
+        loop {
+            response.set_pairs(duplicates.next_batch()?.into());
+            if response.get_pairs().is_empty() {
+                return Ok(());
+            }
+            sink.send((std::mem::take(&mut response), WriteFlags::default()))
+                .await?;
+        }
+    }
+}
+
+fn respond<R: Send + 'static>(
+    ctx: &RpcContext<'_>,
+    sink: UnarySink<R>,
+    result: impl Future<Output = Result<R>> + Send + 'static,
+) {
+    ctx.spawn(async move {
+        // The caller may have disconnected.
+        let _ = match result.await {
+            Ok(response) => sink.success(response).await,
+            Err(error) => sink.fail(error.into()).await,
+        };
+    });
+}
+
+impl<E: KvEngine> ImportSst for Importer<E> {
+    fn switch_mode(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::SwitchModeRequest,
+        sink: UnarySink<pb::SwitchModeResponse>,
+    ) {
+        self.set_import_mode(request.get_mode() == pb::SwitchMode::Import);
+        respond(&ctx, sink, async { Ok(Default::default()) });
+    }
+
+    fn upload(
+        &mut self,
+        ctx: RpcContext<'_>,
+        stream: RequestStream<pb::UploadRequest>,
+        sink: ClientStreamingSink<pb::UploadResponse>,
+    ) {
+        self.serve_stream(&ctx, (stream, sink), |this, mut stream| async move {
+            let staged = this.stage_upload(&mut stream).await;
+            (staged.map(|()| Default::default()), stream)
+        });
+    }
+
+    fn write(
+        &mut self,
+        ctx: RpcContext<'_>,
+        stream: RequestStream<pb::WriteRequest>,
+        sink: ClientStreamingSink<pb::WriteResponse>,
+    ) {
+        self.serve_stream(&ctx, (stream, sink), |this, mut stream| async move {
+            let response = this.stage_txn(&mut stream).await.map(|metas| {
+                let mut response = pb::WriteResponse::default();
+                response.set_metas(metas.into());
+                response
+            });
+            (response, stream)
+        });
+    }
+
+    fn raw_write(
+        &mut self,
+        ctx: RpcContext<'_>,
+        stream: RequestStream<pb::RawWriteRequest>,
+        sink: ClientStreamingSink<pb::RawWriteResponse>,
+    ) {
+        self.serve_stream(&ctx, (stream, sink), |this, mut stream| async move {
+            let response = this.stage_raw(&mut stream).await.map(|metas| {
+                let mut response = pb::RawWriteResponse::default();
+                response.set_metas(metas.into());
+                response
+            });
+            (response, stream)
+        });
+    }
+
+    fn download(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::DownloadRequest,
+        sink: UnarySink<pb::DownloadResponse>,
+    ) {
+        let importer = self.clone();
+        respond(&ctx, sink, async move {
+            let _permit = importer.0.downloads.acquire().await;
+            let work = importer.clone().stage_download(request);
+            Ok(download::response(importer.on_thread(work).await))
+        });
+    }
+
+    fn ingest(
+        &mut self,
+        ctx: RpcContext<'_>,
+        mut request: pb::IngestRequest,
+        sink: UnarySink<pb::IngestResponse>,
+    ) {
+        self.serve_ingest(&ctx, request.take_context(), vec![request.take_sst()], sink);
+    }
+
+    fn multi_ingest(
+        &mut self,
+        ctx: RpcContext<'_>,
+        mut request: pb::MultiIngestRequest,
+        sink: UnarySink<pb::IngestResponse>,
+    ) {
+        self.serve_ingest(
+            &ctx,
+            request.take_context(),
+            request.take_ssts().into(),
+            sink,
+        );
+    }
+
+    fn set_download_speed_limit(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::SetDownloadSpeedLimitRequest,
+        sink: UnarySink<pb::SetDownloadSpeedLimitResponse>,
+    ) {
+        self.set_speed_limit(request);
+        respond(&ctx, sink, async { Ok(Default::default()) });
+    }
+
+    fn suspend_import_rpc(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::SuspendImportRPCRequest,
+        sink: UnarySink<pb::SuspendImportRPCResponse>,
+    ) {
+        let importer = self.clone();
+        respond(&ctx, sink, async move {
+            let time = match request.get_should_suspend_imports() {
+                true => Duration::from_secs(request.get_duration_in_secs()),
+                false => Duration::ZERO,
+            };
+            if time > SETTING_TIME_MAX {
+                return Err(Error::invalid(
+                    "imports can be suspended for at most 6 hours",
+                ));
+            }
+            tracing::info!(?time, caller = request.get_caller(), "suspending imports");
+            let mut response = pb::SuspendImportRPCResponse::default();
+            response.set_already_suspended(importer.suspend(time));
+            Ok(response)
+        });
+    }
+
+    fn compact(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::CompactRequest,
+        sink: UnarySink<pb::CompactResponse>,
+    ) {
+        let (importer, engine) = (self.clone(), self.0.parts.engine.kv_engine().clone());
+        let work = async move {
+            let range = request.get_range();
+            let (start, end) = (
+                keys::data_key(range.get_start()),
+                keys::data_end_key(range.get_end()),
+            );
+            for cf in [Cf::Default, Cf::Write] {
+                engine.compact_range(cf, Some(&start), Some(&end))?;
+            }
+            Ok(Default::default())
+        };
+        respond(&ctx, sink, async move {
+            let _permit = importer.0.streams.try_acquire().map_err(|_| Error::Busy)?;
+            importer.on_thread(work).await
+        });
+    }
+
+    fn duplicate_detect(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::DuplicateDetectRequest,
+        mut sink: ServerStreamingSink<pb::DuplicateDetectResponse>,
+    ) {
+        let (importer, this) = (self.clone(), self.clone());
+        let work = async move {
+            if let Err(error) = this.send_duplicates(request, &mut sink).await {
+                let mut response = pb::DuplicateDetectResponse::default();
+                response.mut_key_error().set_message(error.to_string());
+                sink.send((response, WriteFlags::default())).await?;
+            }
+            Ok(sink.close().await?)
+        };
+        ctx.spawn(async move {
+            let _permit = importer.0.downloads.acquire().await;
+            // The caller may have disconnected.
+            let _ = importer.on_thread(work).await;
+        });
+    }
+}

@@ -1,0 +1,78 @@
+//! Key-value pairs as JSON Lines. Bytes that are not UTF-8 are in `key_hex` or `value_hex`.
+
+use std::io::BufRead;
+
+use anyhow::{Context as _, anyhow, bail};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::pairs::{Pair, Take};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    key: Option<String>,
+    key_hex: Option<String>,
+    value: Option<String>,
+    value_hex: Option<String>,
+}
+
+fn field(name: &str, text: Option<String>, digits: Option<String>) -> anyhow::Result<Vec<u8>> {
+    match (text, digits) {
+        (Some(text), None) => Ok(text.into_bytes()),
+        (None, Some(digits)) => {
+            hex::decode(digits).with_context(|| format!("{name}_hex is not hexadecimal"))
+        }
+        _ => bail!("exactly one of {name} and {name}_hex must be a string"),
+    }
+}
+
+fn parse(line: &[u8]) -> anyhow::Result<Pair> {
+    // Serde would take an array for the fields in their order.
+    if !line.trim_ascii().starts_with(b"{") {
+        bail!("expected one JSON object per line");
+    }
+    let line: Line = serde_json::from_slice(line)
+        .map_err(|error| anyhow!(error.to_string().replace("line 1 ", "")))?;
+    Ok((
+        field("key", line.key, line.key_hex)?,
+        field("value", line.value, line.value_hex)?,
+    ))
+}
+
+pub(super) fn read(input: impl BufRead, take: &mut Take<'_>) -> anyhow::Result<()> {
+    for (line, number) in input.split(b'\n').zip(1_u64..) {
+        let line = line?;
+        if !line.trim_ascii().is_empty() {
+            parse(&line)
+                .and_then(&mut *take)
+                .with_context(|| format!("line {number}"))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn line(key: &[u8], value: &[u8]) -> String {
+    let field = |name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
+        Ok(text) => format!("\"{name}\":{}", json!(text)),
+        Err(_) => format!("\"{name}_hex\":\"{}\"", hex::encode(bytes)),
+    };
+    format!("{{{},{}}}", field("key", key), field("value", value))
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use crate::bulk::pairs::tests::parse;
+    use crate::flags::bulk::PairFormat;
+
+    #[test_case("\u{feff}{\"key\":\"a\",\"value\":\"1\"}\r\n\r\n{\"value\":\"\",\"key_hex\":\"62\"}", "a=1|b="; "as saved on Windows")]
+    #[test_case("\n{\"key\":\"a\",\"value\":1}", "line 2: invalid type: integer `1`, expected a string at column 20"; "number")]
+    #[test_case("{\"key\":\"a\",\"value\":null}", "line 1: exactly one of value and value_hex must be a string"; "null")]
+    #[test_case("{\"key\":\"\",\"value\":\"\"}", "line 1: the key is empty"; "empty key")]
+    #[test_case("[\"a\",null,\"1\",null]", "line 1: expected one JSON object per line"; "array")]
+    fn lines_give_pairs_or_an_error_with_their_number(text: &str, expected: &str) {
+        assert_eq!(parse(PairFormat::Jsonl, text.as_bytes()), expected);
+    }
+}

@@ -1,0 +1,54 @@
+//! The commands that move data in bulk: `backup`, `restore`, `import` and `export`.
+//!
+//! They block, and run outside tokio, because the S3 client has a runtime of its own.
+
+mod archive;
+mod backup;
+mod csv;
+mod export;
+mod import;
+mod jsonl;
+mod load;
+mod locks;
+mod pairs;
+mod restore;
+mod scan;
+mod scope;
+mod session;
+mod sort;
+mod totals;
+mod workers;
+
+use std::process::ExitCode;
+
+use self::archive::Archive;
+use self::session::{Interrupted, Session};
+use crate::flags::bulk::{BackupArgs, BackupOp, BulkCommand};
+use crate::flags::{Style, Target};
+use crate::print;
+use crate::progress::INTERRUPTED;
+
+pub(crate) fn run(command: BulkCommand, style: Style, target: &Target) -> anyhow::Result<ExitCode> {
+    let connect = || Session::connect(target, style);
+    let output = match command {
+        BulkCommand::Backup(BackupArgs {
+            op: Some(BackupOp::Verify { source, key }),
+            ..
+        }) => Archive::open(&source, &key)?.verify().map(Some),
+        BulkCommand::Backup(args) => backup::run(&connect()?, &args).map(Some),
+        BulkCommand::Restore(args) => restore::run(&connect()?, &args).map(Some),
+        BulkCommand::Import(args) => import::run(&connect()?, &args).map(Some),
+        BulkCommand::Export(args) => export::run(&connect()?, &args),
+    };
+    match output {
+        Ok(output) => {
+            output.inspect(|it| print(&it.show(style.json)));
+            Ok(ExitCode::SUCCESS)
+        }
+        Err(error) if error.is::<Interrupted>() => {
+            session::tell(&format!("tikv-ctl: {error:#}"));
+            Ok(INTERRUPTED.into())
+        }
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,170 @@
+//! The command line of `backup`, `restore`, `import` and `export`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use online_config::{ReadableDuration, ReadableSize};
+
+/// The commands that move data in bulk.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BulkCommand {
+    /// Back up a running cluster, a keyspace or a key range
+    ///
+    /// Transactional data is backed up at one timestamp. Raw data has no snapshot: each region is
+    /// read at its own moment. After an interruption, the same command resumes.
+    #[command(after_help = BACKUP_EXAMPLES, subcommand_negates_reqs = true)]
+    Backup(BackupArgs),
+    /// Restore a backup, and the incremental backups on top of it
+    ///
+    /// No client may use the restored range meanwhile. After an interruption, the same command
+    /// resumes.
+    #[command(after_help = RESTORE_EXAMPLES)]
+    Restore(RestoreArgs),
+    /// Load key-value pairs from a JSON Lines or CSV file by SST ingest
+    ///
+    /// The file is checked and sorted before anything is written, which needs twice its size in
+    /// TMPDIR. Of several values for one key, the last is kept.
+    Import(ImportArgs),
+    /// Write the key-value pairs of a range to a JSON Lines or CSV file
+    Export(ExportArgs),
+}
+
+const BACKUP_EXAMPLES: &str = "Examples:
+  tikv-ctl backup monday --keep-barrier 25h     into a directory of this machine
+  tikv-ctl backup tuesday --since monday        only the changes since then
+  tikv-ctl backup 's3://bucket/monday?region=eu-west-1'
+  tikv-ctl backup verify monday                 check the files, without a cluster";
+
+const RESTORE_EXAMPLES: &str = "Examples:
+  tikv-ctl restore monday tuesday               a full backup and an incremental one";
+
+/// The keys that a command reads.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ScopeArgs {
+    /// Use raw keys instead of transactional ones
+    #[arg(long)]
+    pub(crate) raw: bool,
+    /// Only keys with this prefix
+    #[arg(long, conflicts_with_all = ["from", "to"])]
+    pub(crate) prefix: Option<String>,
+    /// Start key (inclusive)
+    #[arg(long, value_name = "KEY")]
+    pub(crate) from: Option<String>,
+    /// End key (exclusive)
+    #[arg(long, value_name = "KEY")]
+    pub(crate) to: Option<String>,
+}
+
+/// The key of an encrypted backup.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct KeyArgs {
+    /// File with the backup's AES key, as 32, 48 or 64 hexadecimal digits
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
+}
+
+/// The arguments of `backup`.
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    pub(crate) op: Option<BackupOp>,
+    /// Directory on this machine, or s3://BUCKET/PREFIX
+    #[arg(required = true)]
+    pub(crate) destination: Option<String>,
+    #[command(flatten)]
+    pub(crate) scope: ScopeArgs,
+    /// Back up only the changes since this earlier backup of the same keys
+    #[arg(long, value_name = "BACKUP", conflicts_with = "raw")]
+    pub(crate) since: Option<String>,
+    /// Keep old versions for this long, so that a later backup can use --since
+    #[arg(long, value_name = "TIME", conflicts_with = "raw")]
+    pub(crate) keep_barrier: Option<ReadableDuration>,
+    /// Limit on the bytes of files per second, for example 50MiB
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) rate_limit: Option<ReadableSize>,
+    /// Compression of the files
+    #[arg(long, value_enum, default_value_t = Compression::Zstd)]
+    pub(crate) compression: Compression,
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
+}
+
+/// The subcommands of `backup`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupOp {
+    /// Check that a backup is complete and unaltered, and describe it; needs no cluster
+    Verify {
+        /// Directory on this machine, or s3://BUCKET/PREFIX
+        source: String,
+        #[command(flatten)]
+        key: KeyArgs,
+    },
+}
+
+/// The compression of backup files.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Compression {
+    /// Smallest files
+    Zstd,
+    /// Least CPU time
+    Lz4,
+    /// Like lz4
+    Snappy,
+}
+
+/// The arguments of `restore`.
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// A full backup, followed by its incremental backups in order
+    #[arg(required = true, value_name = "BACKUP")]
+    pub(crate) sources: Vec<String>,
+    /// Restore although the range has data; keys that are not in the backup stay
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
+}
+
+/// A file of key-value pairs.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct PairsArgs {
+    /// Path of the file, or - for standard input or output
+    pub(crate) file: PathBuf,
+    /// Format of the file [default: by its extension]
+    #[arg(long, value_enum)]
+    pub(crate) format: Option<PairFormat>,
+}
+
+/// The format of a file of key-value pairs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PairFormat {
+    /// One object per line, with key or key_hex, and value or value_hex
+    Jsonl,
+    /// The columns key and value, with or without a header
+    Csv,
+}
+
+/// The arguments of `import`.
+#[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    #[command(flatten)]
+    pub(crate) pairs: PairsArgs,
+    /// Write raw keys instead of transactional ones
+    #[arg(long)]
+    pub(crate) raw: bool,
+    /// Import although there is data between the first and the last key
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+}
+
+/// The arguments of `export`.
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    pub(crate) pairs: PairsArgs,
+    #[command(flatten)]
+    pub(crate) scope: ScopeArgs,
+    /// Replace the file if it exists
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+}
