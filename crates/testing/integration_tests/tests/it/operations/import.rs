@@ -1,0 +1,82 @@
+//! `tikv-ctl import` and `export`, and the durability of ingested SSTs.
+
+use test_case::test_case;
+
+use super::backup::{
+    Pairs, V1_TTL, V2, assert_fails, cluster, directory, pairs, raw_client, read, read_raw,
+    region_of, split,
+};
+
+fn csv(pairs: &Pairs) -> String {
+    let lines = pairs.iter().rev().map(|(k, v)| format!("{k},{v}\n"));
+    lines.collect()
+}
+
+#[test]
+fn imported_pairs_are_on_every_replica_after_all_servers_are_killed() {
+    let (mut site, (_dir, dir), expected) = (cluster(3, ""), directory(), pairs(2000, 1));
+    split(&site, "key1000");
+    std::fs::write(format!("{dir}/a.csv"), csv(&expected)).unwrap();
+    let output = site.run(&format!("import {dir}/a.csv"));
+    assert!(output.contains("the checksum matches"), "{output}");
+    (0..3).for_each(|it| site.kill(it));
+    (0..3).for_each(|it| site.restart(it));
+    (0..3).for_each(|it| site.until_serving(it));
+    for number in 0..3 {
+        site.until_healthy();
+        for key in ["key0000", "key1000"] {
+            let (region, store) = (region_of(&site, key).unwrap(), site.store_id(number));
+            site.until("the store leads", || {
+                site.ctl(&format!("transfer-leader {region} {store}")).0 == 0
+            });
+        }
+        assert_eq!(read(&site), expected);
+    }
+    for machine in &site.machines {
+        let format = std::fs::read_to_string(machine.dir.join("FORMAT")).unwrap();
+        assert!(format.starts_with("format = 3\n"), "{format}");
+        site.until("the staged files are deleted", || {
+            let mut files = std::fs::read_dir(machine.dir.join("import")).unwrap();
+            !files.any(|it| it.unwrap().path().is_file())
+        });
+    }
+}
+
+#[test_case(""; "v1")]
+#[test_case(V1_TTL; "v1 with ttl")]
+#[test_case(V2; "v2")]
+fn raw_pairs_are_imported_and_exported(config: &str) {
+    let (site, (_dir, dir), expected) = (cluster(1, config), directory(), pairs(100, 2));
+    let keyspace = if config == V2 {
+        "--keyspace DEFAULT "
+    } else {
+        ""
+    };
+    std::fs::write(format!("{dir}/a.csv"), csv(&expected)).unwrap();
+    site.run(&format!("{keyspace}import {dir}/a.csv --raw"));
+    assert_eq!(read_raw(&site, config), expected);
+
+    site.run(&format!("{keyspace}export {dir}/b.jsonl --raw"));
+    let client = raw_client(&site, config);
+    let put = client.put("key0001".to_owned(), "new");
+    site.runtime.block_on(put).unwrap();
+    assert_eq!(read_raw(&site, config)["key0001"], "new");
+    site.run(&format!("{keyspace}import {dir}/b.jsonl --raw --overwrite"));
+    assert_eq!(read_raw(&site, config), expected);
+}
+
+#[test]
+fn a_bad_line_or_existing_data_changes_nothing() {
+    let (site, (_dir, dir)) = (cluster(1, ""), directory());
+    let (file, import) = (format!("{dir}/a.csv"), format!("import {dir}/a.csv"));
+    std::fs::write(&file, "a,1\n\nb,2,3\n").unwrap();
+    assert_fails(&site, &import, "line 3");
+    assert_eq!(read(&site), Pairs::new());
+
+    site.run("txn put b mine");
+    std::fs::write(&file, "a,1\nc,2\n").unwrap();
+    assert_fails(&site, &import, "is not empty");
+    assert_fails(&site, &format!("export {file}"), "exists");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "a,1\nc,2\n");
+    assert_eq!(Vec::from_iter(read(&site).values()), ["mine"]);
+}
