@@ -22,6 +22,7 @@ mod commit;
 mod deprecated;
 mod disk;
 mod faults;
+mod imports;
 mod ledger;
 mod links;
 mod lists;

@@ -5,8 +5,8 @@
 //! 1. It grows, in one of two ways that alternate. Either power fails at random moments while the
 //!    servers join under load, or the cluster grows while idle and the first server then loses all
 //!    unsynced writes, which hold the conf changes unless their apply was synced.
-//! 2. One server or all servers lose power at random moments, also during recovery and splits.
-//!    A server is only ever started again with its first command line.
+//! 2. One server or all servers lose power at random moments, also during recovery, splits and
+//!    SST ingests. A server is only ever started again with its first command line.
 //! 3. The cluster must become healthy. Every acknowledged write of the [`Ledger`] is read with each
 //!    store as the leader, and the checks of the [`Workload`] run.
 
@@ -24,6 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, timeout};
 
 use crate::cluster::{Cluster, Rig, SERVERS};
+use crate::imports::Imports;
 use crate::ledger::Ledger;
 use crate::work::Workload;
 use crate::{POLL_INTERVAL, RECOVERY_TIMEOUT, SPLIT_KEYS, in_temporary_directory};
@@ -66,6 +67,8 @@ pub struct PowerLossReport {
     pub bytes_lost: u64,
     /// Acknowledged writes that were read back from each of the three replicas.
     pub writes_verified: u64,
+    /// Successful imports that were read back from each of the three replicas.
+    pub imports_verified: u64,
     /// Successful operations of the register, list, bank and timestamp workloads.
     pub operations_checked: u64,
 }
@@ -90,6 +93,7 @@ impl fmt::Display for PowerLossReport {
                 self.writes_verified,
                 "acknowledged writes found on all three replicas",
             ),
+            (self.imports_verified, "imports found on all three replicas"),
             (self.operations_checked, "other operations checked"),
         ];
         let rows = rows.map(|(count, what)| format!("{count:>8}  {what}"));
@@ -117,7 +121,7 @@ pub async fn run_power_losses(
         let target = plan.count * number / clusters;
         in_temporary_directory(log, async |home| {
             let trial = Trial::start(home.path(), &mut rng, &mut report, log).await?;
-            trial.run(growth, target).await
+            trial.run(home.path(), growth, target).await
         })
         .await?;
     }
@@ -134,6 +138,7 @@ enum Growth {
 struct Trial<'a> {
     cluster: Cluster,
     ledger: Arc<Ledger>,
+    imports: Imports,
     writers: JoinSet<()>,
     rng: &'a mut StdRng,
     report: &'a mut PowerLossReport,
@@ -154,6 +159,7 @@ impl<'a> Trial<'a> {
         Ok(Trial {
             cluster,
             ledger: Arc::default(),
+            imports: Imports::default(),
             writers: JoinSet::new(),
             rng,
             report,
@@ -162,7 +168,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Injects power losses until the campaign has had `target` of them.
-    async fn run(mut self, growth: Growth, target: u64) -> anyhow::Result<()> {
+    async fn run(mut self, home: &Path, growth: Growth, target: u64) -> anyhow::Result<()> {
         let before = self.report.losses();
         match growth {
             Growth::Idle => self.grow_idle().await?,
@@ -177,6 +183,9 @@ impl<'a> Trial<'a> {
             Arc::default(),
         ));
         let tasks = work.start(self.rng).await?;
+        self.imports
+            .start((&self.cluster, home), &mut self.writers)?;
+        self.until_imported().await?;
         while self.report.losses() < target {
             // One in five hits a cluster that may still be recovering.
             if self.rng.random_ratio(4, 5) {
@@ -192,6 +201,7 @@ impl<'a> Trial<'a> {
             }
         }
         self.until_healthy().await?;
+        self.until_imported().await?;
         self.writers.shutdown().await;
         if let Some(violation) = work.end(tasks).await.context("run the consistency check")? {
             bail!(violation);
@@ -292,6 +302,19 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
+    async fn until_imported(&mut self) -> anyhow::Result<()> {
+        let (before, deadline) = (self.imports.succeeded(), Instant::now() + RECOVERY_TIMEOUT);
+        let mut ticks = interval(POLL_INTERVAL);
+        while self.imports.succeeded() == before {
+            ensure!(
+                Instant::now() < deadline,
+                "no import succeeded within {RECOVERY_TIMEOUT:?}"
+            );
+            ticks.tick().await;
+        }
+        Ok(())
+    }
+
     /// Waits for new acknowledged writes. A server that has exited is the better explanation of a
     /// failure.
     async fn until_writes_succeed(&mut self) -> anyhow::Result<()> {
@@ -324,9 +347,11 @@ impl<'a> Trial<'a> {
                 self.wait(TRANSFER_MS).await;
             }
             let verified = self.ledger.verify(&self.cluster.pd_endpoints()).await;
+            let verified = verified.and_then(|()| self.imports.verify(&self.cluster));
             verified.with_context(|| format!("with store {store} as the leader"))?;
         }
         self.report.writes_verified += self.ledger.acknowledged();
+        self.report.imports_verified += self.imports.succeeded();
         self.cluster.check_running()
     }
 
