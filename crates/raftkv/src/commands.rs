@@ -17,7 +17,7 @@ use raftstore::{
     AdminCommand, ConsistencyReply, FollowerRead, IngestCommand, LeaderProgress, PeerStatus,
     ReadCommand, RecoveryStep, Rejection, ReplicaReport, SnapshotFiles, WriteCommand,
 };
-use runtime::{ByteQueue, PushError, QueueClosed};
+use runtime::{ByteQueue, Instant, PushError, QueueClosed};
 
 use crate::flashback::FlashbackCommand;
 
@@ -48,6 +48,8 @@ pub(crate) enum Command {
     LocksWritten {
         region_id: u64,
         peer_id: u64,
+        /// When the lock table was closed.
+        closed_at: Instant,
     },
     Receive(RaftMessage),
     ReceiveSnapshot {
@@ -301,7 +303,11 @@ mod tests {
                 peer_id,
                 arrived: false,
             },
-            Command::LocksWritten { region_id, peer_id },
+            Command::LocksWritten {
+                region_id,
+                peer_id,
+                closed_at: runtime::VirtualClock::new().now(),
+            },
             Command::RenewLease(region_id),
             Command::Liveness,
         ];

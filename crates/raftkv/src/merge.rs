@@ -74,7 +74,7 @@ struct PrepareReply {
 impl Reply for PrepareReply {
     fn finish(self: Box<Self>, outcome: Result<Done, Rejection>) {
         if outcome.is_err() && self.taken.load(Ordering::Relaxed) {
-            self.table.thaw();
+            self.table.end_merge();
         }
         self.reply.finish(outcome);
     }

@@ -7,7 +7,7 @@
 //! 1. *Leader transfer.* [`RegionLocks::begin_transfer`] stops new locks and returns the existing
 //!    ones, to be proposed as writes before the transfer itself. It omits a lock while a write that
 //!    removes or replaces it (such as a prewrite) is in flight: that write was proposed earlier,
-//!    and the lock would undo it. A failed transfer is reverted with [`RegionLocks::thaw`]; a
+//!    and the lock would undo it. A failed transfer ends with [`RegionLocks::end_transfer`]; a
 //!    successful one ends with [`RegionLocks::step_down`].
 //! 2. *Merge.* [`RegionLocks::begin_merge`] returns all locks, including those with a removal in
 //!    flight: the source region may no longer apply these removals, and the proposer waits for them
@@ -267,8 +267,13 @@ impl RegionLocks {
     pub fn begin_transfer(&self) -> Vec<(Key, Lock)> {
         fail::fail_point!("kv_locks_left_at_transfer", |_| Vec::new());
         let mut table = self.table.write();
-        table.set_status(LockTableStatus::TransferringLeader);
+        table.is_transferring = true;
         table.collect(|_, deleted| !deleted)
+    }
+
+    /// Accepts locks again after a failed transfer, unless a merge or flashback is in progress.
+    pub fn end_transfer(&self) {
+        self.table.write().is_transferring = false;
     }
 
     /// Stops new locks and returns those that must be written before the region is merged.
@@ -277,6 +282,14 @@ impl RegionLocks {
         let mut table = self.table.write();
         table.set_status(LockTableStatus::MergingRegion);
         table.collect(|_, _| true)
+    }
+
+    /// Accepts locks again after a failed merge, unless a transfer is in progress.
+    pub fn end_merge(&self) {
+        let mut table = self.table.write();
+        if table.status() == LockTableStatus::MergingRegion {
+            table.set_status(LockTableStatus::Normal);
+        }
     }
 
     /// Stops new locks for a flashback. Existing locks stay: the flashback finds them like
@@ -291,6 +304,7 @@ impl RegionLocks {
     /// leader.
     pub fn thaw(&self) {
         let mut table = self.table.write();
+        table.is_transferring = false;
         if table.status() != LockTableStatus::NotLeader {
             table.set_status(LockTableStatus::Normal);
         }
@@ -312,6 +326,7 @@ impl RegionLocks {
         let mut table = self.table.write();
         table.set_stamp(stamp);
         table.set_status(LockTableStatus::Normal);
+        table.is_transferring = false;
     }
 
     fn reset(&self, stamp: RegionStamp, status: LockTableStatus) {
@@ -319,6 +334,7 @@ impl RegionLocks {
         table.clear();
         table.set_stamp(stamp);
         table.set_status(status);
+        table.is_transferring = false;
     }
 
     /// Splits the table at the ascending `starts`, the start keys of the new regions. This table

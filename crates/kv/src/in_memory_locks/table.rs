@@ -22,6 +22,8 @@ const ENTRY_BYTES: usize = (size_of::<Key>() + size_of::<Entry>()) * 3 / 2;
 #[derive(Debug)]
 pub(super) struct LockTable {
     status: LockTableStatus,
+    /// Apart from `status`, because a leader transfer may overlap a merge or a flashback.
+    pub(super) is_transferring: bool,
     stamp: RegionStamp,
     locks: BTreeMap<Key, Entry>,
     bytes: usize,
@@ -42,6 +44,7 @@ impl LockTable {
     pub(super) fn new(stamp: RegionStamp, quota: LockTableQuota) -> Self {
         LockTable {
             status: LockTableStatus::Normal,
+            is_transferring: false,
             stamp,
             locks: BTreeMap::new(),
             bytes: 0,
@@ -50,7 +53,10 @@ impl LockTable {
     }
 
     pub(super) fn status(&self) -> LockTableStatus {
-        self.status
+        match self.status {
+            LockTableStatus::Normal if self.is_transferring => LockTableStatus::TransferringLeader,
+            status => status,
+        }
     }
 
     pub(super) fn set_status(&mut self, status: LockTableStatus) {
@@ -193,6 +199,7 @@ impl LockTable {
                 self.bytes -= bytes;
                 LockTable {
                     status: self.status,
+                    is_transferring: self.is_transferring,
                     stamp: self.stamp,
                     locks,
                     bytes,

@@ -176,6 +176,19 @@ fn merge_includes_locks_with_a_removal_in_flight() {
 }
 
 #[test]
+fn overlapping_transfer_and_merge_keep_the_table_closed_until_both_end() {
+    let ends = [RegionLocks::end_transfer, RegionLocks::end_merge];
+    for (first, last) in [(ends[0], ends[1]), (ends[1], ends[0])] {
+        let (table, _) = with(&["a"]);
+        assert_eq!(table.begin_merge(), table.begin_transfer());
+        first(&table);
+        assert!(!table.at(STAMP).insert(&locks(&["b"])));
+        last(&table);
+        assert!(table.at(STAMP).insert(&locks(&["b"])));
+    }
+}
+
+#[test]
 fn a_split_gives_each_region_its_part() {
     let (table, quota) = with(&["a", "b", "c", "d"]);
     let before = quota.used();

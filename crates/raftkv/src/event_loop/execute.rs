@@ -1,19 +1,18 @@
 //! Executes the commands of an event loop on its regions.
 
-use engine_traits::{Cf, KvEngine};
+use engine_traits::KvEngine;
 use kv::region_check::missing_region;
-use kv::{Modify, region_error};
+use kv::region_error;
 use kvproto::kvrpcpb::LeaderInfo;
 use kvproto::raft_cmdpb::AdminCmdType;
 use kvproto::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
-use raftstore::{AdminCommand, Done, Peer, Rejection, Reply, RequestContext, WriteCommand};
+use raftstore::{AdminCommand, Peer, RequestContext};
 use runtime::Instant;
 
 use super::EventLoop;
-use crate::commands::{Command, CommandQueue, Query};
+use crate::commands::{Command, Query};
 use crate::flashback::{self, FlashbackCommand};
-use crate::write::requests;
 use crate::{disk_state, drain, merge, metrics, resolved_ts};
 
 impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
@@ -60,10 +59,11 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 metrics::TRANSFERS.inc();
                 drop(responder.send(self.transfer_leader(region_id, peer_id, now)));
             }
-            Command::LocksWritten { region_id, peer_id } => {
-                // The transfer was possible a moment ago. If it no longer is, the leader stays.
-                let _ = self.start_transfer(region_id, peer_id);
-            }
+            Command::LocksWritten {
+                region_id,
+                peer_id,
+                closed_at,
+            } => self.locks_written(region_id, peer_id, closed_at, now),
             Command::Receive(message) => self.receive(message, now)?,
             Command::ReceiveSnapshot {
                 message,
@@ -227,81 +227,6 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 };
                 self.store.administer(region_id, command, now);
             }
-        }
-    }
-
-    /// Starts a leader transfer. In-memory pessimistic locks are proposed first, so that the next
-    /// leader finds them in the lock column family.
-    fn transfer_leader(
-        &mut self,
-        region_id: u64,
-        peer_id: u64,
-        now: Instant,
-    ) -> Result<(), Rejection> {
-        let view = self.shared.regions.get(region_id);
-        let locks = view.map(|view| view.locks.begin_transfer());
-        let locks = locks.unwrap_or_default();
-        let config = &self.shared.config;
-        let ticks = u32::try_from(config.election_ticks * 2).unwrap_or(u32::MAX);
-        self.transferring
-            .insert(region_id, now + config.tick_interval * ticks);
-        if locks.is_empty() {
-            return self.start_transfer(region_id, peer_id);
-        }
-        let Some(peer) = self.store.peer(region_id) else {
-            return Err(region_error::region_not_found(region_id).into());
-        };
-        let request_ctx = RequestContext {
-            ctx: peer.request_context(),
-            ..RequestContext::default()
-        };
-        let locks = locks.into_iter();
-        let locks = locks.map(|(key, lock)| Modify::Put(Cf::Lock, key, lock.to_bytes()));
-        let command = WriteCommand {
-            envelope: request_ctx,
-            requests: requests(locks.collect()),
-            one_pc: false,
-            reply: Box::new(LocksWrittenReply {
-                commands: self.shared.commands.clone(),
-                region_id,
-                peer_id,
-            }),
-        };
-        self.store.write(region_id, command, now);
-        Ok(())
-    }
-
-    fn start_transfer(&mut self, region_id: u64, peer_id: u64) -> Result<(), Rejection> {
-        let Some(peer) = self.store.wake(region_id) else {
-            return Err(region_error::region_not_found(region_id).into());
-        };
-        let started = peer.transfer_leader(peer_id);
-        if started.is_err() {
-            self.transferring.remove(&region_id);
-            if let Some(view) = self.shared.regions.get(region_id) {
-                view.locks.thaw();
-            }
-        }
-        started
-    }
-}
-
-/// Waits for the in-memory locks to be written. The leader transfer continues only if they are.
-struct LocksWrittenReply {
-    commands: CommandQueue,
-    region_id: u64,
-    peer_id: u64,
-}
-
-impl Reply for LocksWrittenReply {
-    fn finish(self: Box<Self>, outcome: Result<Done, Rejection>) {
-        let LocksWrittenReply {
-            commands,
-            region_id,
-            peer_id,
-        } = *self;
-        if outcome.is_ok() {
-            commands.submit(Command::LocksWritten { region_id, peer_id }, 0);
         }
     }
 }

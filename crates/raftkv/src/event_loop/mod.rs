@@ -10,6 +10,7 @@
 //! switches for each. It passes them to the workers too for as long as its disk is slow.
 
 mod execute;
+mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -63,8 +64,8 @@ pub(crate) struct EventLoop<E: KvEngine, L: RaftLog> {
     timer: Timer,
     ticks: u64,
     next_tick: Instant,
-    /// Regions with a pending leader transfer, and the deadline after which it counts as failed.
-    transferring: BTreeMap<u64, Instant>,
+    /// Regions with a pending leader transfer.
+    transferring: BTreeMap<u64, transfer::Transfers>,
     /// The tick of a request to shrink the logs, and the callers that wait for that.
     shrinking: Option<(u64, Vec<oneshot::Sender<()>>)>,
     /// Results that wait for a stalled round.
@@ -215,12 +216,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
         if is_due || self.store.needs_log_gc() {
             self.collect_logs(now, is_due);
         }
-        let failed = self.transferring.extract_if(.., |_, until| *until <= now);
-        for (region_id, _) in failed {
-            if let Some(view) = self.shared.regions.get(region_id) {
-                view.locks.thaw();
-            }
-        }
+        self.expire_transfers(now);
     }
 
     fn collect_logs(&mut self, now: Instant, is_regular: bool) {

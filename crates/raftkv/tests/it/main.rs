@@ -8,4 +8,5 @@ mod panics;
 mod splits;
 mod status;
 mod stores;
+mod transfers;
 mod write_stalls;

@@ -1,0 +1,51 @@
+//! Leader transfers with in-memory pessimistic locks.
+
+use std::time::Duration;
+
+use engine_traits::Cf;
+use futures::future::join_all;
+use kv::in_memory_locks::PessimisticLock;
+use kv::{Engine as _, Snapshot as _, SnapshotContext};
+use txn_types::{Key, LastChange};
+
+use crate::splits::{context, lead, three};
+
+#[test]
+fn rejected_transfer_does_not_reopen_the_lock_table_for_a_pending_one() {
+    let (stepper, network) = three();
+    let region = lead(&stepper, &network, 1, "a");
+    let snapshot = |store_id| {
+        let engine = network.stores.lock()[&store_id].engine.clone();
+        let snapshot = engine.async_snapshot(SnapshotContext::new(context(&region, store_id)));
+        stepper.block_on(snapshot)
+    };
+    let engine = network.stores.lock()[&1].engine.clone();
+    let old = snapshot(1).unwrap();
+    let key = |number: u32| Key::from_raw(&number.to_be_bytes());
+    let lock = |number| {
+        let lock = PessimisticLock {
+            primary: b"p".as_slice().into(),
+            start_ts: 10.into(),
+            ttl: 3000,
+            for_update_ts: 10.into(),
+            min_commit_ts: 0.into(),
+            last_change: LastChange::NotExist,
+            is_locked_with_conflict: false,
+        };
+        old.memory_locks().unwrap().insert(&[(key(number), lock)])
+    };
+    assert!(lock(0));
+    let peers = [u64::MAX, context(&region, 2).get_peer().get_id()];
+    let transfers = peers.map(|peer_id| engine.transfer_leader(region.get_id(), peer_id));
+    stepper.block_on(join_all(transfers));
+    // A client tries to take a lock after every step of the cluster.
+    let mut accepted = vec![0];
+    for number in 1..1_000 {
+        accepted.extend(lock(number).then_some(number));
+        stepper.step();
+    }
+    stepper.advance(Duration::from_secs(1));
+    let new = snapshot(2).unwrap();
+    accepted.retain(|number| new.get(Cf::Lock, &key(*number)).unwrap().is_none());
+    assert_eq!(accepted, [0; 0], "these locks are lost");
+}
