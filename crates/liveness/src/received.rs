@@ -13,6 +13,8 @@ use crate::settings::Settings;
 
 /// The number of recent heartbeats whose support durations are remembered.
 const REQUESTS_MAX: usize = 16;
+/// The heartbeat intervals that a store has for its first support, which takes several round trips.
+const FIRST_SUPPORT_INTERVALS: u32 = 20;
 
 /// One generation of another store's support, across its renewals. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +58,8 @@ struct RemoteStore {
     supporter: Option<Supporter>,
     /// It has reported that it does not implement store liveness.
     lacks_liveness: bool,
+    /// The heartbeat intervals left in which it may grant its first support.
+    grace: u32,
     pacing: Pacing,
     /// The support durations of the last heartbeats, newest first.
     requested: VecDeque<Duration>,
@@ -94,6 +98,7 @@ impl ReceivedSupport {
         self.by.entry(store_id).or_insert_with(|| RemoteStore {
             sent: used,
             acked: used,
+            grace: FIRST_SUPPORT_INTERVALS,
             ..RemoteStore::default()
         })
     }
@@ -104,6 +109,9 @@ impl ReceivedSupport {
 
     /// Counts a heartbeat interval, and returns the stores whose heartbeat is due.
     pub(crate) fn due_targets(&mut self, settings: &Settings) -> Vec<u64> {
+        for remote in self.by.values_mut() {
+            remote.grace = remote.grace.saturating_sub(1);
+        }
         let all = self.by.iter_mut();
         let due = all.filter_map(|(id, remote)| remote.pacing.tick(settings).then_some(*id));
         due.collect()
@@ -173,7 +181,7 @@ impl ReceivedSupport {
         if let Some(before) = &remote.supporter {
             before.end();
         }
-        remote.response = response;
+        (remote.response, remote.grace) = (response, 0);
         let supporter = Supporter::default();
         supporter.0.until.store(until.as_nanos(), Ordering::SeqCst);
         remote.supporter = Some(supporter);
@@ -206,6 +214,12 @@ impl ReceivedSupport {
         missing.map(|(store_id, _)| *store_id).collect()
     }
 
+    pub(crate) fn unreachable_stores(&self) -> BTreeSet<u64> {
+        let mut missing = self.missing_supporters();
+        missing.retain(|store_id| self.by[store_id].grace == 0);
+        missing
+    }
+
     pub(crate) fn mark_lacks_liveness(&mut self, store_id: u64) {
         if let Some(remote) = self.by.get_mut(&store_id) {
             remote.lacks_liveness = true;
@@ -214,5 +228,30 @@ impl ReceivedSupport {
 
     pub(crate) fn lacks_liveness(&self, store_id: u64) -> bool {
         self.by.get(&store_id).is_some_and(|it| it.lacks_liveness)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::VirtualClock;
+
+    use super::*;
+
+    #[test]
+    fn store_is_unreachable_once_its_support_expires_or_its_first_support_is_overdue() {
+        let (mut received, now) = (ReceivedSupport::default(), VirtualClock::new().now());
+        received.request_support_from(&[2, 3]);
+        assert_eq!(received.unreachable_stores(), [].into());
+        let response = HeartbeatResponse {
+            life: 1,
+            generation: 1,
+        };
+        received.handle_response(2, 1, response, now);
+        received.expire(now);
+        for _ in 0..FIRST_SUPPORT_INTERVALS {
+            assert_eq!(received.unreachable_stores(), [2].into());
+            received.due_targets(&Settings::default());
+        }
+        assert_eq!(received.unreachable_stores(), [2, 3].into());
     }
 }

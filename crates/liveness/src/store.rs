@@ -288,6 +288,13 @@ impl Liveness {
         self.state.lock().received.missing_supporters()
     }
 
+    /// Returns the [`missing_supporters`](Self::missing_supporters), except those that have only
+    /// just begun to get heartbeats. PD removes a new replica from a store that is reported as
+    /// unreachable, which on a long link would happen before its first support, again and again.
+    pub fn unreachable_stores(&self) -> BTreeSet<u64> {
+        self.state.lock().received.unreachable_stores()
+    }
+
     /// Returns whether this store still honours `support` for a store.
     pub fn still_supports(&self, store_id: u64, support: HeartbeatResponse) -> bool {
         let granted = self.state.lock().granted.support_for(store_id);

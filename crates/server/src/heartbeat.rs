@@ -200,10 +200,10 @@ impl<N: NodeEngine> Heartbeats<N> {
         let Some(liveness) = self.regions.liveness() else {
             return pending().await;
         };
-        let mut earlier = liveness.missing_supporters();
+        let mut earlier = liveness.unreachable_stores();
         loop {
             self.runtime.timer.sleep(LIVENESS_CHECK_INTERVAL).await;
-            let missing = liveness.missing_supporters();
+            let missing = liveness.unreachable_stores();
             let confirmed = &missing & &earlier;
             if confirmed != *reported {
                 *reported = confirmed;
