@@ -9,7 +9,7 @@ use kv::{Result, region_error};
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::kvrpcpb::Context;
 use kvproto::metapb::Region;
-use raftstore::{Done, IngestCommand, Rejection, Reply, RequestContext};
+use raftstore::{Done, IngestCommand, Rejection, Reply, RequestContext, states};
 use runtime::Instant;
 
 use crate::commands::Command;
@@ -79,10 +79,10 @@ impl<E: KvEngine> RaftEngine<E> {
     }
 
     pub(crate) fn sweep_staged_ssts(&self) {
-        let epoch_of = |region_id| match self.region(region_id) {
-            Some(mut region) => Some(region.take_region_epoch()),
-            // A store that stops hides its regions, but keeps them.
-            None => self.inner.commands.is_closed().then(Default::default),
+        // A store that starts or stops has no views of its regions, so this reads the engine.
+        let epoch_of = |region_id| {
+            let mut state = states::region_state(&self.inner.engine, region_id).ok()??;
+            Some(state.take_region().take_region_epoch())
         };
         if let Some(staged) = self.inner.meta.staged_ssts() {
             staged.sweep(self.inner.clock.now(), epoch_of);

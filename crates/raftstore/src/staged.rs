@@ -4,7 +4,7 @@
 //! and synced. It is deleted in one of these cases:
 //!
 //! - Its entry is applied, and the apply state is synced.
-//! - The region has left the file's epoch or this store. No entry that names it can take effect.
+//! - The store's replica has left the file's epoch. No entry that names it can take effect.
 //! - No client has asked to ingest it for [`KEPT_FOR`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,12 +174,13 @@ impl StagedSsts {
     }
 
     /// Deletes the files that clients have abandoned. `epoch_of` returns the epoch of this store's
-    /// replica of a region.
+    /// replica of a region, also of a removed one. Without a replica the file is kept: the store
+    /// may lag behind the split that creates the region.
     pub fn sweep(&self, now: Instant, epoch_of: impl Fn(u64) -> Option<RegionEpoch>) {
         let mut kept = BTreeSet::new();
         for id in self.list() {
             let is_past = |it: RegionEpoch| it.conf_ver > id.conf_ver || it.version > id.version;
-            let is_obsolete = epoch_of(id.region_id).is_none_or(is_past);
+            let is_obsolete = epoch_of(id.region_id).is_some_and(is_past);
             let mut state = self.state.lock();
             let is_expired = now >= *state.unused_since.entry(id).or_insert(now) + KEPT_FOR;
             if (is_obsolete || is_expired) && !state.proposed.contains(&id) {
@@ -261,7 +262,7 @@ mod tests {
             VirtualClock::new(),
         );
         let [_behind, current, ahead] = [4, 5, 6].map(|version| stage(&staged, 1, version));
-        stage(&staged, 2, 5);
+        let unborn = stage(&staged, 2, 5);
         let sweep = || {
             let mut epoch = RegionEpoch::default();
             (epoch.conf_ver, epoch.version) = (1, 5);
@@ -270,7 +271,7 @@ mod tests {
             });
             BTreeSet::from_iter(staged.list())
         };
-        assert_eq!(sweep(), [current, ahead].into());
+        assert_eq!(sweep(), [current, ahead, unborn].into());
 
         clock.advance(KEPT_FOR);
         // The proposal's outcome may be undetermined, so the file's time starts again.
