@@ -91,6 +91,11 @@ impl<L: RaftLog> Peer<L> {
         let timed_out =
             self.raft.raft.election_elapsed + 1 >= self.raft.raft.randomized_election_timeout();
         if timed_out && !self.is_leader() && !(may_campaign && self.can_campaign()) {
+            if self.has_given_up_log() {
+                // raft-rs ignores vote requests until the minimum timeout has elapsed.
+                let raft = &mut self.raft.raft;
+                raft.election_elapsed = raft.election_elapsed.max(raft.election_timeout());
+            }
             return;
         }
         if self.raft.tick() && timed_out && !self.is_leader() {
