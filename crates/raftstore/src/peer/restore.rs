@@ -3,6 +3,7 @@
 //! The peer only requests the restore and takes its result. The files are read on another thread,
 //! see [`crate::snapshot`]. While a snapshot is restored, the peer ignores all messages and ticks.
 
+use fail::fail_point;
 use kvproto::eraftpb::{Entry, Snapshot};
 use kvproto::metapb::Region;
 use kvproto::raft_serverpb::{PeerState, RaftLocalState, RaftSnapshotData, RegionLocalState};
@@ -37,6 +38,12 @@ struct Restoring {
     /// The `Ready` with the snapshot, and the entries that followed the snapshot in it.
     ready: Ready,
     entries: Vec<Entry>,
+}
+
+/// Always `true`, except under the fail point.
+fn stops_stale_reads() -> bool {
+    fail_point!("raftstore_stale_read_during_restore", |_| false);
+    true
 }
 
 impl<L: RaftLog> Peer<L> {
@@ -113,7 +120,9 @@ impl<L: RaftLog> Peer<L> {
         self.log_size = LogSize::default();
         (self.consistency, self.merge) = (None, None);
         self.unapplied.ingest_stall = None;
-        self.reads.applied.revoke();
+        if stops_stale_reads() {
+            self.reads.applied.revoke();
+        }
         let error = self.not_ready("the replica is restoring a snapshot");
         self.reads.on_follower.reject_all(&error);
         let entries = ready.take_entries();

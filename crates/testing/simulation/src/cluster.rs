@@ -20,7 +20,7 @@ use online_config::ReadableDuration;
 use parking_lot::Mutex;
 use raft_log_engine::{CachedLog, Durability, LogBatch, LogChange, MemoryLog, RaftLog as _};
 use raftkv::{Inbox, Options, Pools, RaftEngine, SplitConfig, Start};
-use raftstore::states;
+use raftstore::{StagedSsts, states};
 use runtime::{Rng, Runtime, ShutdownTrigger, Stepper, shutdown_pair};
 use server::{ControlHandler, PdSplitIds, PdWiring};
 use storage::Storage;
@@ -62,6 +62,7 @@ pub(crate) struct Running {
     pub(crate) storage: StoreStorage,
     pub(crate) detector: Detector,
     pub(crate) inbox: Inbox,
+    pub(crate) staged: Arc<StagedSsts>,
     pub(crate) pd: Arc<SimulatedPdClient>,
     pub(crate) control: ControlHandler,
     pub(crate) incarnation: Incarnation,
@@ -99,8 +100,8 @@ pub(crate) enum Disk {
 struct Disks {
     engine: MemEngine,
     log: MemoryLog,
-    /// Snapshots in transit, stored in real files.
-    snapshots: TempDir,
+    /// Snapshots in transit and staged SSTs, stored in real files.
+    files: TempDir,
 }
 
 impl Default for Disks {
@@ -108,7 +109,7 @@ impl Default for Disks {
         Disks {
             engine: MemEngine::default(),
             log: MemoryLog::default(),
-            snapshots: TempDir::new().unwrap(),
+            files: TempDir::new().unwrap(),
         }
     }
 }
@@ -364,11 +365,12 @@ impl Cluster {
                 diff_bytes: 1,
                 ..SplitConfig::default()
             },
-            snapshots: node.disks.snapshots.path().to_owned(),
+            snapshots: node.disks.files.path().join("snapshots"),
             on_fatal: self.on_fatal(store_id, &incarnation),
         };
         let concurrency = ConcurrencyManager::new(TimeStamp::zero());
-        let engine = Cluster::start_engine(start, (pools, &concurrency), &runtime);
+        let staged = StagedSsts::open(node.disks.files.path().join("import"));
+        let engine = Cluster::start_engine(start, (pools, &concurrency, &staged), &runtime);
         let pool = |name: &str| yatp::Builder::new(name).build_stepped(&process);
         let detector = detectors::start(self, store_id, &incarnation, &runtime);
         let gc_shutdown = garbage::remove(
@@ -400,6 +402,7 @@ impl Cluster {
             storage,
             detector,
             inbox,
+            staged,
             pd,
             control,
             incarnation,
@@ -411,12 +414,13 @@ impl Cluster {
 
     fn start_engine(
         start: Start<MemEngine, CachedLog<TimedLog>>,
-        (pools, concurrency): (Pools, &ConcurrencyManager),
+        (pools, concurrency, staged): (Pools, &ConcurrencyManager, &Arc<StagedSsts>),
         runtime: &Runtime,
     ) -> RaftEngine<MemEngine> {
         let mut options = Options::default();
         (options.pools, options.hasher) = (pools, Some(healing::hasher()));
         options.concurrency = Some(concurrency.clone());
+        options.staged_ssts = Some(staged.clone());
         options.checks_invariants = true;
         RaftEngine::start_with(start, options, runtime).unwrap()
     }
@@ -564,7 +568,7 @@ impl Cluster {
                 engine: node.disks.engine.crash_torn(self.rng.u64()),
                 log: node.disks.log.crash_torn(self.rng.u64()),
                 // Later writes of the old process must not be visible.
-                snapshots: copy_of(&node.disks.snapshots),
+                files: copy_of(&node.disks.files),
             };
             running
         };

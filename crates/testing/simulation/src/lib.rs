@@ -22,6 +22,7 @@ mod garbage;
 mod ground_truth;
 mod growth;
 mod healing;
+mod ingest;
 mod leases;
 mod ledger;
 mod lists;

@@ -24,7 +24,7 @@ use crate::replicas;
 use crate::slow_disks;
 use crate::stalled_split;
 use crate::workloads::Workloads;
-use crate::{admin, operations, races, rules, unsafe_recovery};
+use crate::{admin, ingest, operations, races, rules, unsafe_recovery};
 
 /// Duration of the fault phase.
 const FAULTS: Duration = Duration::from_secs(10);
@@ -50,6 +50,8 @@ pub enum Scenario {
     UnsafeRecovery,
     /// Placement rules change under faults; then merges and follower reads meet their races.
     Regions,
+    /// Clients ingest SSTs under faults.
+    Ingest,
 }
 
 impl Scenario {
@@ -61,6 +63,7 @@ impl Scenario {
             Scenario::Operations => "SCENARIO=operations ",
             Scenario::UnsafeRecovery => "SCENARIO=unsafe-recovery ",
             Scenario::Regions => "SCENARIO=regions ",
+            Scenario::Ingest => "SCENARIO=ingest ",
         };
         format!("{variable}cargo xtask sim --seed {seed}")
     }
@@ -150,6 +153,7 @@ async fn run(scenario: Scenario, cluster: Arc<Cluster>) {
             rules::run(&client).await;
             races::run(&client).await;
         }
+        Scenario::Ingest => ingest::run(&client).await,
     }
 }
 

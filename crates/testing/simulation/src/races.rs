@@ -1,8 +1,9 @@
-//! Schedules for merges and follower reads that random faults rarely produce. Each runs on two new
+//! Schedules for merges and replica reads that random faults rarely produce. Each runs on two new
 //! adjacent regions, which have three voters and a learner.
 
 use std::time::Duration;
 
+use engine_traits::{Cf, Peekable as _};
 use futures::{FutureExt as _, TryFutureExt as _, join};
 use kv::Engine as _;
 use kvproto::metapb::{Peer, PeerRole};
@@ -15,6 +16,7 @@ use crate::cluster::STORES;
 use crate::faults::APPLIERS;
 use crate::pd_cluster::Route;
 use crate::play;
+use crate::transactions::{TxnOutcome, Writes};
 
 struct Pair<'a> {
     client: &'a Client,
@@ -25,14 +27,15 @@ struct Pair<'a> {
 pub(crate) async fn run(client: &Client) {
     let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
     cluster.pd.halt_scheduling(true).await;
-    for number in 0..4 {
+    for number in 0..5 {
         let race = async {
             let pair = Pair::split_off(client, number).await;
             match number {
                 0 => pair.follower_applies_before_its_leader().await,
                 1 => pair.source_lags_on_one_store().await,
                 2 => pair.learner_lags().await,
-                _ => pair.stores_restart_during_a_merge().await,
+                3 => pair.stores_restart_during_a_merge().await,
+                _ => pair.stale_read_during_a_restore().await,
             }
         };
         admin.in_time("a race did not end", race).await;
@@ -217,5 +220,60 @@ impl Pair<'_> {
             );
         }
         cluster.count("stores restarted during a merge");
+    }
+
+    /// A replica has deleted its data for a snapshot, and a full log disk stalls the restore.
+    async fn stale_read_during_a_restore(&self) {
+        let (client, cluster) = (self.client, &self.client.cluster);
+        let Some(follower) = self.follower(PeerRole::Learner) else {
+            return;
+        };
+        let (store_id, raw) = (follower.get_store_id(), [&*self.keys[0], b"txn"].concat());
+        let (_, _guard) = cluster.pd.begin().await;
+        let writes = Writes::from([(raw.clone(), b"value".to_vec())]);
+        while client.write(cluster.pd.begin().await.0, &writes).await != TxnOutcome::Committed {
+            self.sleep(50).await;
+        }
+        let (ts, _) = cluster.pd.begin().await;
+        let expected = client.get(&raw, ts).await;
+        let stale_read = async || {
+            let (leader, key) = (follower.clone(), Key::from_raw(&raw));
+            let route = self.route(0);
+            let reply = client.send_to(Route { leader, ..route }, |store, mut ctx| {
+                ctx.set_stale_read(true);
+                let tracker = TrackerHandle::default();
+                store.get(ctx, key, ts, false, tracker).boxed()
+            });
+            let Reply::Response(Ok(found)) = reply.await else {
+                return false;
+            };
+            let found = found.map(|it| it.value);
+            assert_eq!(found, expected, "a stale read during a restore");
+            true
+        };
+        self.sleep(2_000).await;
+        if !stale_read().await {
+            return;
+        }
+        self.block(0, store_id);
+        for value in 0..=u8::MAX {
+            self.put(0, value).await;
+        }
+        self.sleep(2_000).await;
+        cluster.network.heal();
+        let (restorers, length) = ("snapshot-take", Duration::from_secs(3));
+        cluster.hang(store_id, restorers, length).await;
+        cluster.raft_log(store_id).fill_disk(true);
+        self.sleep(200).await;
+        let key = keys::data_key(&self.keys[0]);
+        let is_deleted = cluster
+            .disk(store_id)
+            .get(Cf::Default, &key)
+            .unwrap()
+            .is_none();
+        if !stale_read().await && is_deleted {
+            cluster.count("stale read rejected during a restore");
+        }
+        cluster.raft_log(store_id).fill_disk(false);
     }
 }

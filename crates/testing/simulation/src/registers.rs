@@ -24,15 +24,26 @@ impl Registers {
     }
 
     pub(crate) async fn put(&self, client: &Client) {
+        let put = |key: &'static [u8], value: u64| {
+            let pair = (key.to_vec(), value.to_string().into_bytes());
+            client.send(key, |store, ctx| {
+                let tracker = TrackerHandle::default();
+                store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
+            })
+        };
+        self.write(client, put).await;
+    }
+
+    /// Writes a new value to a random register by means of `send`.
+    pub(crate) async fn write<F: Future<Output = Reply<()>>>(
+        &self,
+        client: &Client,
+        send: impl FnOnce(&'static [u8], u64) -> F,
+    ) {
         let which = client.cluster.rng.below(KEYS.len() as u64) as usize;
-        let key = KEYS[which].as_bytes().to_vec();
         let began = self.now();
         let value = self.registers.lock()[which].begin(began);
-        let pair = (key.clone(), value.to_string().into_bytes());
-        let reply = client.send(&key, |store, ctx| {
-            let tracker = TrackerHandle::default();
-            store.raw_put(ctx, String::new(), pair, 0, tracker).boxed()
-        });
+        let reply = send(KEYS[which].as_bytes(), value);
         if self.record_write(which, value, &reply.await) {
             client.cluster.count("raw write acknowledged");
             // Read right after the acknowledgement, possibly from a former leader.

@@ -166,7 +166,7 @@ const REGION_MUTANTS: [(&str, &str); 5] = [
     ),
 ];
 
-const RACE_MUTANTS: [(&str, &str); 5] = [
+const RACE_MUTANTS: [(&str, &str); 6] = [
     (
         "raftstore_follower_ahead_of_leader",
         "a follower serves a write that its leader has not applied",
@@ -186,6 +186,21 @@ const RACE_MUTANTS: [(&str, &str); 5] = [
     (
         "raftstore_merge_without_learners",
         "a merge starts without waiting for the log of a learner",
+    ),
+    (
+        "raftstore_stale_read_during_restore",
+        "a replica keeps its safe timestamp while a snapshot replaces its data",
+    ),
+];
+
+const INGEST_MUTANTS: [(&str, &str); 2] = [
+    (
+        "raftstore_ingest_overtakes_writes",
+        "an ingest takes effect before the earlier writes of its apply batch",
+    ),
+    (
+        "raftstore_missing_sst_skipped",
+        "a replica skips an ingest whose file it lacks",
     ),
 ];
 
@@ -233,6 +248,7 @@ pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'stati
         (Scenario::Faults, &FAULT_MUTANTS[..]),
         (Scenario::Faults, &REGION_MUTANTS),
         (Scenario::Regions, &RACE_MUTANTS),
+        (Scenario::Ingest, &INGEST_MUTANTS),
         (Scenario::Operations, &OPERATIONS_MUTANTS),
         (Scenario::UnsafeRecovery, &RECOVERY_MUTANTS),
     ];

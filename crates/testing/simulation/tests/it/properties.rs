@@ -10,7 +10,8 @@ fn names_in_the_properties_table_exist() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let table = fs::read_to_string(crates.join("testing/simulation/PROPERTIES.md")).unwrap();
     let mut mutants = 0;
-    for row in table.lines().filter(|line| line.starts_with("| T")) {
+    let is_property = |line: &&str| line.starts_with("| T") || line.starts_with("| I");
+    for row in table.lines().filter(is_property) {
         let mut file = String::new();
         for name in row.split('`').skip(1).step_by(2) {
             if name.contains('/') {

@@ -60,7 +60,18 @@ fn regions_meet_changing_rules_and_survive_their_races() {
         "merge with a lagging source",
         "preferred voter elected",
         "rules changed",
+        "stale read rejected during a restore",
         "stores restarted during a merge",
     ];
     check(Scenario::Regions, 1..=7, &events);
+}
+
+#[test]
+fn ingests_are_ordered_with_writes_under_faults() {
+    let events = [
+        "SST not staged on a replica",
+        "ingest acknowledged",
+        "repeated ingest rejected",
+    ];
+    check(Scenario::Ingest, 1..=4, &events);
 }
