@@ -384,6 +384,11 @@ fn an_incremental_backup_needs_the_versions_that_its_barrier_keeps() {
     site.run(&format!("backup {dir}/kept --keep-barrier 1h"));
     site.run("txn delete a");
     let kept = site.json(&format!("backup verify {dir}/kept"))["end-ts"].as_u64();
+    // The store's own barriers would expire in five minutes.
+    for name in ["unkept", "kept"] {
+        let ts = &site.json(&format!("backup verify {dir}/{name}"))["end-ts"];
+        site.api(&format!("DELETE /gc/safepoint/backup-{ts}"), &json!({}));
+    }
     site.stop(0);
     site.machines[0].config += "[pd.embedded]\ngc-life-time = \"10s\"\ngc-run-interval = \"10s\"\n";
     site.restart(0);
