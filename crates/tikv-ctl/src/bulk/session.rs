@@ -223,7 +223,7 @@ impl Session {
     /// Sets or renews a GC barrier. Fails if GC may have passed `ts`.
     pub(super) fn hold_gc(&self, id: &str, ts: TimeStamp, ttl: Duration) -> anyhow::Result<()> {
         let is_held = self.retry(|| Ok(block_on(self.pd().set_gc_barrier(id, ts, ttl))?))?;
-        // A client that runs GC itself may ignore the barriers.
+        // TiKV's PD lets a client move the GC safe point past the barriers.
         let safe_point = self.retry(|| Ok(block_on(self.pd().get_gc_safe_point())?))?;
         match is_held && safe_point <= ts {
             true => Ok(()),

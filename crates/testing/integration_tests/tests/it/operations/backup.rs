@@ -403,12 +403,11 @@ fn an_incremental_backup_needs_the_versions_that_its_barrier_keeps() {
         "backup {dir}/c --since {dir}/kept --keep-barrier 1h"
     ));
 
-    // This client ignores barriers.
+    // This client ignores barriers, but PD stops its safe point at them.
     let client = client(&site);
     let now = site.runtime.block_on(client.current_timestamp()).unwrap();
-    site.runtime.block_on(client.gc(now)).unwrap();
-    let words = format!("backup {dir}/d --since {dir}/c");
-    assert_fails(&site, &words, "take a full backup");
+    assert!(!site.runtime.block_on(client.gc(now)).unwrap());
+    site.run(&format!("backup {dir}/d --since {dir}/c"));
 }
 
 #[test]
