@@ -25,8 +25,8 @@ use crate::sst_builder::Target;
 /// Calls beyond this many are rejected. They cannot wait: a client writes to all replicas in turn,
 /// so two clients could wait for each other.
 const STREAMS_MAX: usize = 128;
-/// Downloads and scans for duplicates beyond this many wait.
-const DOWNLOADS_MAX: usize = 4;
+/// The threads of [`Importer::new`] for downloads and scans for duplicates.
+pub const DEFAULT_THREADS: usize = 4;
 /// Import mode ends this long after the last request for it.
 const IMPORT_MODE_TIME: Duration = Duration::from_secs(600);
 /// The longest suspension or speed limit that a request can ask for.
@@ -70,11 +70,16 @@ pub(crate) struct Shared<E: KvEngine> {
 impl<E: KvEngine> Importer<E> {
     /// Creates an importer, which starts no thread until it is called.
     pub fn new(parts: ImporterParts<E>) -> Self {
+        Importer::with_threads(parts, DEFAULT_THREADS)
+    }
+
+    /// Like [`Importer::new`]. Downloads and scans for duplicates beyond `threads` wait.
+    pub fn with_threads(parts: ImporterParts<E>, threads: usize) -> Self {
         Importer(Arc::new(Shared {
             limiter: RateLimiter::new(&parts.runtime),
             parts,
             streams: Semaphore::new(STREAMS_MAX),
-            downloads: Semaphore::new(DOWNLOADS_MAX),
+            downloads: Semaphore::new(threads),
             speed_limits: Mutex::default(),
             suspended_until: Mutex::default(),
             ingesting: AtomicU64::new(0),

@@ -10,4 +10,4 @@ mod service;
 mod sst_builder;
 mod write;
 
-pub use importer::{Importer, ImporterParts};
+pub use importer::{DEFAULT_THREADS, Importer, ImporterParts};

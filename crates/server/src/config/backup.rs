@@ -50,3 +50,26 @@ impl BackupConfig {
         }
     }
 }
+
+/// `[import]`
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct ImportConfig {
+    /// Number of backup files that the store downloads and rewrites at once, each on one thread. BR
+    /// derives its own concurrency from it. Raise it for faster restores on a large machine.
+    pub num_threads: usize,
+}
+
+impl Default for ImportConfig {
+    fn default() -> Self {
+        ImportConfig {
+            num_threads: sst_importer::DEFAULT_THREADS,
+        }
+    }
+}
+
+impl ImportConfig {
+    pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
+        within(problems, "import.num-threads", &self.num_threads, &1, &256);
+    }
+}

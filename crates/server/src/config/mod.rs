@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize, Serializer};
 
-pub use self::backup::BackupConfig;
+pub use self::backup::{BackupConfig, ImportConfig};
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;
 pub(crate) use self::load::nearest_key;
@@ -82,6 +82,8 @@ pub struct Config {
     pub resolved_ts: ResolvedTsConfig,
     /// Backups and restores.
     pub backup: BackupConfig,
+    /// Restores and imports by SST ingest.
+    pub import: ImportConfig,
     /// The placement driver (PD).
     pub pd: PdConfig,
     /// The first replication settings of a new cluster, for the embedded PD: `max-replicas`,
@@ -116,6 +118,7 @@ impl Default for Config {
             split: LoadSplitConfig::default(),
             resolved_ts: ResolvedTsConfig::default(),
             backup: BackupConfig::default(),
+            import: ImportConfig::default(),
             pd: PdConfig::default(),
             replication: toml::Table::new(),
             schedule: toml::Table::new(),
@@ -263,6 +266,7 @@ impl Config {
         self.coprocessor.validate(&mut problems);
         self.resolved_ts.validate(&mut problems);
         self.backup.validate(&mut problems);
+        self.import.validate(&mut problems);
         self.pd.validate(&mut problems);
         self.pd_settings(&mut Vec::new(), &mut problems);
         self.security.validate(&mut problems);

@@ -58,6 +58,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("split", &["LoadSplitConfig"]),
     ("resolved-ts", &["ResolvedTsConfig"]),
     ("backup", &["BackupConfig"]),
+    ("import", &["ImportConfig"]),
     ("pd", &["PdConfig"]),
     ("pd.embedded", &["EmbeddedPdConfig"]),
     ("pd.embedded.etcd", &["EmbeddedEtcdConfig"]),

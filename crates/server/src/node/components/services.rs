@@ -139,14 +139,15 @@ impl Components {
             allowed: config.backup.allowed_storage.clone(),
             data_dir: Some(data_dir.to_owned()),
         };
-        let importer = Importer::new(ImporterParts {
+        let parts = ImporterParts {
             engine: engine.clone(),
             staged: staged.clone(),
             api_version: config.storage.format(),
             policy: policy.clone(),
             before_staging: format_mark::merge_hook(data_dir),
             runtime: self.runtime.clone(),
-        });
+        };
+        let importer = Importer::with_threads(parts, config.import.num_threads);
         let backup = BackupService::new(BackupParts {
             engine: engine.clone(),
             concurrency: storage_builder.concurrency.clone(),
