@@ -198,6 +198,7 @@ impl<'a, E: KvEngine> Job<'a, E> {
                 self.compression(),
                 store.part_bytes,
             );
+            part.is_throttled = self.request.get_rate_limit() > 0;
             let next = self.scan.fill(&snapshot, &rest, &mut part);
             // GC may be the cause of a failed scan, too.
             self.check_safe_point(&rest)?;

@@ -7,6 +7,10 @@ use raftstore::{StagedSsts, TempFile};
 use crate::error::Result;
 use crate::scan::Entries;
 
+/// A throttled part yields its core after this many bytes, about 100 µs of work. A request would
+/// otherwise wait for the end of the thread's time slice.
+const YIELD_BYTES: u64 = 16 << 10;
+
 #[derive(Default)]
 struct CfFile {
     has_entries: bool,
@@ -21,6 +25,7 @@ pub(crate) struct Part<'a, E> {
     /// `None` if only the checksums are wanted.
     compression: Option<Compression>,
     bytes_left: u64,
+    pub(crate) is_throttled: bool,
     files: [CfFile; Cf::ALL.len()],
     data_key: Vec<u8>,
 }
@@ -37,6 +42,7 @@ impl<'a, E: KvEngine> Part<'a, E> {
             temp,
             compression,
             bytes_left: max_bytes.max(1),
+            is_throttled: false,
             files: Default::default(),
             data_key: vec![keys::DATA_PREFIX],
         }
@@ -63,9 +69,11 @@ impl<E: KvEngine> Entries for Part<'_, E> {
     fn add(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> Result<()> {
         let file = &mut self.files[cf.index()];
         file.has_entries = true;
-        self.bytes_left = self
-            .bytes_left
-            .saturating_sub((key.len() + value.len()) as u64);
+        let bytes = (key.len() + value.len()) as u64;
+        if self.is_throttled && self.bytes_left % YIELD_BYTES < bytes {
+            std::thread::yield_now();
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
         let (writer, _) = match (&mut file.sst, self.compression) {
             (_, None) => return Ok(()),
             (Some(sst), _) => sst,
