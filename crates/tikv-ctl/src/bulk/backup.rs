@@ -20,6 +20,9 @@ use crate::output::Output;
 /// The metadata of an unfinished backup. Its `ranges` are the finished parts.
 const CHECKPOINT: &str = "backup.checkpoint";
 
+/// Compression takes most of the time of a backup.
+const ZSTD_LEVEL: i32 = 1;
+
 /// The barrier of a running backup.
 fn barrier_of(meta: &BackupMeta) -> String {
     format!("tikv-ctl-backup-{}", meta.get_end_version())
@@ -215,6 +218,7 @@ fn copy(
         Compression::Lz4 => CompressionType::LZ4,
         Compression::Snappy => CompressionType::SNAPPY,
     });
+    request.set_compression_level(ZSTD_LEVEL);
     let rate = args.rate_limit.map_or(0, |it| it.0);
     request.set_rate_limit(rate.div_ceil(session.worker_count() as u64));
     if archive.local().is_none() {

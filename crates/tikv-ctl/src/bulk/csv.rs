@@ -104,10 +104,7 @@ impl<R> Lines<R> {
 impl<R: BufRead> Read for Lines<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let rest = self.input.fill_buf()?;
-        let mut line = rest
-            .split_inclusive(|it| *it == b'\n')
-            .next()
-            .unwrap_or_default();
+        let mut line = &rest[..(&*rest).skip_until(b'\n')?];
         let length = line.read(buffer)?;
         self.line += u64::from(self.is_at_start);
         self.is_at_start = buffer[..length].ends_with(b"\n");
@@ -178,8 +175,6 @@ pub(super) fn read(mut input: impl BufRead, take: &mut Take<'_>) -> anyhow::Resu
     let mut reader = reader(separator).from_reader(Lines::new(sample.chain(input).chain(END_MARK)));
     let (mut record, mut header, mut has_pairs) = (ByteRecord::new(), None, false);
     while reader.read_byte_record(&mut record)? && record.as_slice() != END_MARK.trim_ascii() {
-        let breaks = record.as_slice().iter().filter(|it| **it == b'\n').count() as u64;
-        let number = reader.get_ref().line - breaks;
         let mut row = || {
             ensure!(
                 !record.as_slice().ends_with(END_MARK),
@@ -206,7 +201,10 @@ pub(super) fn read(mut input: impl BufRead, take: &mut Take<'_>) -> anyhow::Resu
                     .pair(&record)?,
             )
         };
-        row().with_context(|| format!("line {number}"))?;
+        row().with_context(|| {
+            let breaks = record.as_slice().iter().filter(|it| **it == b'\n').count() as u64;
+            format!("line {}", reader.get_ref().line - breaks)
+        })?;
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ fn sort(session: &Session, args: &ImportArgs, prefix: &[u8]) -> anyhow::Result<(
     let (format, path) = (pairs::format_of(&args.pairs)?, &args.pairs.file);
     let input: Box<dyn BufRead> = match path.as_os_str() == "-" {
         true => Box::new(std::io::stdin().lock()),
-        false => Box::new(BufReader::new(File::open(path)?)),
+        false => Box::new(BufReader::with_capacity(BATCH_BYTES, File::open(path)?)),
     };
     let temp_failed = "failed to write a temporary file; set TMPDIR to a directory with more space";
     let (mut sorter, mut rows) = (
@@ -88,7 +88,7 @@ pub(super) fn run(session: &Session, args: &ImportArgs) -> anyhow::Result<Output
             session.load(&range, &|channel, sst, piece| {
                 import.stage(channel, sst, run, piece)
             })?;
-            bytes.fetch_add(run.bytes, Ordering::Relaxed);
+            bytes.fetch_add(run.totals.bytes, Ordering::Relaxed);
             Ok(())
         })?;
         let comparison = Comparison {

@@ -25,11 +25,19 @@ impl Totals {
         self.bytes += (key.len() + value.len()) as u64;
     }
 
+    pub(super) fn add(&mut self, other: Totals) {
+        self.checksum ^= other.checksum;
+        self.pairs = self.pairs.saturating_add(other.pairs);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+
     pub(super) fn add_files(&mut self, files: &[File]) {
         for file in files {
-            self.checksum ^= file.crc64xor;
-            self.pairs = self.pairs.saturating_add(file.total_kvs);
-            self.bytes = self.bytes.saturating_add(file.total_bytes);
+            self.add(Totals {
+                pairs: file.total_kvs,
+                bytes: file.total_bytes,
+                checksum: file.crc64xor,
+            });
         }
     }
 
