@@ -255,3 +255,56 @@ impl ObjectReader for Reader {
         Ok(self.chunks.pop())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    const SECRET: &str = "secret-of-this-test";
+
+    /// Writes an empty object to a server that responds with each status in turn, and quotes the
+    /// secret. For a status of 0 it closes the connection.
+    fn write_with_responses(statuses: &[u16]) -> Result<()> {
+        let (listener, mut config) = (
+            TcpListener::bind("127.0.0.1:0").unwrap(),
+            brpb::S3::default(),
+        );
+        config.set_endpoint(format!("http://{}", listener.local_addr().unwrap()));
+        (config.bucket, config.force_path_style) = ("bucket".into(), true);
+        (config.access_key, config.secret_access_key) = ("user".into(), SECRET.into());
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for (status, stream) in statuses.iter().zip(listener.incoming()) {
+                    let (mut stream, length) = (stream.unwrap(), SECRET.len());
+                    let mut lines = BufReader::new(&stream).lines();
+                    while !lines.next().unwrap().unwrap().is_empty() {}
+                    let headers =
+                        format!("ETag: x\r\nConnection: close\r\nContent-Length: {length}");
+                    if *status != 0 {
+                        let response = format!("HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{SECRET}");
+                        stream.write_all(response.as_bytes()).unwrap();
+                    }
+                }
+            });
+            S3::open(&config)?.write_all("name", b"")
+        })
+    }
+
+    #[test]
+    fn throttled_and_failed_requests_are_retried() {
+        assert_eq!(write_with_responses(&[503, 429, 500, 0, 200]), Ok(()));
+    }
+
+    #[test]
+    fn rejected_request_fails_without_the_secret() {
+        let error = write_with_responses(&[403]).unwrap_err().to_string();
+        assert!(
+            error.starts_with("PermissionDenied") && error.ends_with('?'),
+            "{error}"
+        );
+        assert!(!error.contains(SECRET), "{error}");
+    }
+}

@@ -9,6 +9,7 @@
 
 mod bad_input;
 mod broken_snapshot;
+mod bulk;
 mod catch_up;
 mod clients;
 mod corrupt_log;

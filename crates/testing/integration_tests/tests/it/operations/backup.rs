@@ -444,6 +444,12 @@ fn a_backup_passes_through_s3_and_no_log_has_the_secret() {
     output += &source.run(&format!("backup verify {}", url(SECRET)));
     output += &target.run(&format!("restore {}", url(SECRET)));
     assert_eq!(read(&target), expected);
+
+    // An object of more than 8 MiB moves in several requests.
+    let storage = external_storage::open(&external_storage::parse_url(&url(SECRET)).unwrap());
+    let (storage, large) = (storage.unwrap(), b"prime length.".repeat(1_400_000));
+    storage.write_all("large", &large).unwrap();
+    assert!(storage.read_all("large").unwrap() == Some(large));
     let machines = source.machines.iter().chain(&target.machines);
     output.extend(machines.map(|it| it.log()));
     assert!(!output.contains(SECRET));

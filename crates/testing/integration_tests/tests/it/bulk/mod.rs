@@ -1,0 +1,6 @@
+//! The `ImportSST` and `Backup` services, called as BR, TiDB and the Java client call them.
+
+mod backup;
+mod ingest;
+mod staging;
+mod store;

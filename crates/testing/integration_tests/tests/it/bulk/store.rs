@@ -1,0 +1,196 @@
+//! A server that starts with one region, and hand-built import and backup requests for it.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::{SinkExt as _, TryStreamExt as _};
+use grpcio::{ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
+use integration_tests::{TikvServer, get};
+use kvproto::brpb::{BackupClient, BackupRequest, BackupResponse, File};
+use kvproto::errorpb;
+use kvproto::import_sstpb::{
+    DownloadRequest, ImportSstClient, MultiIngestRequest, Pair, SSTMeta, WriteRequest,
+};
+use serde_json::Value;
+use tempfile::TempDir;
+use tikv_client::TransactionClient;
+use tokio::time::{interval, timeout};
+
+use crate::clients;
+use crate::wire::{Wire, channel};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) struct Store {
+    pub(super) server: TikvServer,
+    pub(super) wire: Wire,
+    pub(super) client: TransactionClient,
+    pub(super) importer: ImportSstClient,
+    /// The destination of backups.
+    pub(super) storage: TempDir,
+    last_uuid: AtomicU64,
+}
+
+/// Waits until a condition holds.
+pub(super) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let mut ticks = interval(Duration::from_millis(50));
+    let poll = async {
+        while !holds().await {
+            ticks.tick().await;
+        }
+    };
+    timeout(TIMEOUT, poll).await.expect(what);
+}
+
+/// Sends the messages of a client stream, and returns its response or the text of its error.
+pub(super) async fn send_all<Q, R: Unpin>(
+    (mut sink, response): (ClientCStreamSender<Q>, ClientCStreamReceiver<R>),
+    messages: impl IntoIterator<Item = Q>,
+) -> Result<R, String> {
+    let send = async {
+        for message in messages {
+            sink.send((message, WriteFlags::default())).await?;
+        }
+        sink.close().await
+    };
+    // If the server ends the call early, its response says why.
+    let _ = send.await;
+    response.await.map_err(|error| error.to_string())
+}
+
+pub(super) fn pair(key: &str, value: &str) -> Pair {
+    let mut pair = Pair::default();
+    (pair.key, pair.value) = (key.into(), value.into());
+    pair
+}
+
+/// Returns the two messages of a Write.
+pub(super) fn write_messages(meta: SSTMeta, commit_ts: u64, pairs: Vec<Pair>) -> [WriteRequest; 2] {
+    let [mut first, mut second] = <[WriteRequest; 2]>::default();
+    first.set_meta(meta);
+    second.mut_batch().set_commit_ts(commit_ts);
+    second.mut_batch().set_pairs(pairs.into());
+    [first, second]
+}
+
+/// Returns the files in a directory and its subdirectories.
+pub(super) fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let below = |path: PathBuf| match path.is_dir() {
+        true => files_below(&path),
+        false => vec![path],
+    };
+    entries.flat_map(|entry| below(entry.path())).collect()
+}
+
+impl Store {
+    pub(super) async fn start(config: &str) -> Store {
+        Store::start_in(config, TempDir::new().unwrap()).await
+    }
+
+    pub(super) async fn start_in(config: &str, home: TempDir) -> Store {
+        let builder = TikvServer::builder().one_region().config(config);
+        let server = builder.start_in(home).await.unwrap();
+        Store {
+            wire: Wire::connect(&server).await,
+            client: clients::transactional(&server).await,
+            importer: ImportSstClient::new(channel(&server.client_address().to_string())),
+            server,
+            storage: TempDir::new().unwrap(),
+            last_uuid: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) async fn now(&self) -> u64 {
+        clients::timestamp(&self.client).await
+    }
+
+    pub(super) async fn read(&self, key: &str) -> Option<String> {
+        clients::read(&self.client, key).await
+    }
+
+    /// Returns a document of PD's API.
+    pub(super) async fn pd(&self, path: &str) -> Value {
+        let address = self.server.pd_endpoints()[0].parse().unwrap();
+        let response = get(address, &format!("/pd/api/v1{path}")).await.unwrap();
+        serde_json::from_str(&response.body).unwrap()
+    }
+
+    /// Returns the staged and the unfinished files.
+    pub(super) fn import_files(&self) -> Vec<PathBuf> {
+        files_below(&self.server.data_dir().join("import"))
+    }
+
+    /// Returns a new identity in the first epoch of the region.
+    pub(super) fn meta(&self) -> SSTMeta {
+        let (mut meta, mut ctx) = (SSTMeta::default(), self.wire.ctx());
+        let uuid = u128::from(self.last_uuid.fetch_add(1, Ordering::Relaxed));
+        meta.set_uuid(uuid.to_be_bytes().to_vec());
+        meta.set_region_id(ctx.get_region_id());
+        meta.set_region_epoch(ctx.take_region_epoch());
+        meta
+    }
+
+    pub(super) async fn stage(&self, ts: u64, pairs: Vec<Pair>) -> Result<Vec<SSTMeta>, String> {
+        let messages = write_messages(self.meta(), ts, pairs);
+        let response = send_all(self.importer.write().unwrap(), messages).await?;
+        Ok(response.metas.into())
+    }
+
+    pub(super) async fn try_ingest(&self, ssts: &[SSTMeta]) -> Option<errorpb::Error> {
+        let mut request = MultiIngestRequest::default();
+        request.set_context(self.wire.ctx());
+        request.set_ssts(ssts.into());
+        let response = self.importer.multi_ingest_async(&request).unwrap();
+        response.await.unwrap().error.into_option()
+    }
+
+    /// Ingests files, and repeats that while the store is busy.
+    pub(super) async fn ingest(&self, ssts: &[SSTMeta]) {
+        until("the files are ingested", async || {
+            let error = self.try_ingest(ssts).await;
+            assert!(error.iter().all(|it| it.has_server_is_busy()), "{error:?}");
+            error.is_none()
+        })
+        .await;
+    }
+
+    /// Stages and ingests pairs at a new timestamp, and returns it.
+    pub(super) async fn import(&self, pairs: Vec<Pair>) -> u64 {
+        let ts = self.now().await;
+        self.ingest(&self.stage(ts, pairs).await.unwrap()).await;
+        ts
+    }
+
+    /// Returns the request for a backup of all transactional keys.
+    pub(super) async fn backup_request(&self) -> BackupRequest {
+        let mut request = BackupRequest::default();
+        request.set_end_version(self.now().await);
+        let path = self.storage.path().display().to_string();
+        request.mut_storage_backend().mut_local().set_path(path);
+        request
+    }
+
+    pub(super) async fn back_up(&self, request: &BackupRequest) -> Vec<BackupResponse> {
+        let client = BackupClient::new(channel(&self.server.client_address().to_string()));
+        let responses = client.backup(request).unwrap();
+        responses.try_collect().await.unwrap()
+    }
+
+    /// Writes the key `old/k` and backs it up. Returns the file, and the request that stages it
+    /// with the key `new/k`.
+    pub(super) async fn backup_file(&self) -> (File, DownloadRequest) {
+        clients::write(&self.client, &[("old/k", "backed up")]).await;
+        let mut backup = self.backup_request().await;
+        let file = self.back_up(&backup).await.remove(0).files.remove(0);
+        let mut request = DownloadRequest::default();
+        request.set_name(file.name.clone());
+        request.set_storage_backend(backup.take_storage_backend());
+        request.set_sst(self.meta());
+        request.mut_sst().set_cf_name(file.cf.clone());
+        let rule = request.mut_rewrite_rule();
+        (rule.old_key_prefix, rule.new_key_prefix) = ("old/".into(), "new/".into());
+        (file, request)
+    }
+}
