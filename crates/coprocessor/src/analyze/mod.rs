@@ -1,0 +1,80 @@
+//! ANALYZE: the statistics of the rows of a table, of its keys, or of both.
+
+mod columns;
+mod index;
+mod sketches;
+
+use columns::ColumnStatistics;
+use index::IndexStatistics;
+use sql_types::{Context, Error, Result};
+use tipb::{AnalyzeMixedResp, AnalyzeReq, AnalyzeType};
+
+use crate::batch::Pairs;
+use crate::job::{Progress, ScanPlan, Task, encode};
+use crate::scan::{handle_of, index_datums_of};
+
+pub(crate) struct Analyze {
+    columns: Option<ColumnStatistics>,
+    index: Option<IndexStatistics>,
+}
+
+impl Analyze {
+    pub(crate) fn new(cx: &mut Context, request: &AnalyzeReq) -> Result<Analyze> {
+        let (kind, index) = (request.get_tp(), request.get_idx_req());
+        Ok(Analyze {
+            index: match kind {
+                AnalyzeType::TypeIndex => Some(IndexStatistics::new(cx, index, index_datums_of)?),
+                AnalyzeType::TypeCommonHandle | AnalyzeType::TypeMixed => {
+                    Some(IndexStatistics::new(cx, index, handle_of)?)
+                }
+                AnalyzeType::TypeColumn | AnalyzeType::TypeFullSampling => None,
+                AnalyzeType::TypeSampleIndex => {
+                    return Err(Error::plan("the sampling of an index is not supported"));
+                }
+            },
+            columns: match kind {
+                AnalyzeType::TypeIndex | AnalyzeType::TypeCommonHandle => None,
+                _ => Some(ColumnStatistics::new(cx, request)?),
+            },
+        })
+    }
+}
+
+impl Task for Analyze {
+    fn scan_plan(&self) -> ScanPlan {
+        ScanPlan {
+            is_key_only: self.columns.is_none(),
+            ..ScanPlan::default()
+        }
+    }
+
+    fn process(&mut self, cx: &mut Context, pairs: &Pairs) -> Result<Progress> {
+        if let Some(columns) = &mut self.columns {
+            columns.add(cx, pairs)?;
+        }
+        if let Some(index) = &mut self.index {
+            pairs.iter().try_for_each(|it| index.add(it.key))?;
+        }
+        Ok(Progress::More)
+    }
+
+    fn memory(&self) -> usize {
+        self.columns.as_ref().map_or(0, ColumnStatistics::memory)
+            + self.index.as_ref().map_or(0, IndexStatistics::memory)
+    }
+
+    fn finish(self: Box<Self>, _: &mut Context) -> Result<Vec<u8>> {
+        match (
+            self.columns.map(ColumnStatistics::finish),
+            self.index.map(IndexStatistics::finish),
+        ) {
+            (Some(columns), None) => encode(&columns),
+            (None, Some(index)) => encode(&index),
+            (columns, index) => {
+                let mut both = AnalyzeMixedResp::default();
+                (both.columns_resp, both.index_resp) = (columns.into(), index.into());
+                encode(&both)
+            }
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! Crate root: the modules and what they export.
+#![doc = include_str!("../README.md")]
+
+mod analyze;
+mod batch;
+mod checksum;
+mod dag;
+mod job;
+mod operators;
+mod scan;
+
+pub use job::{ANALYZE, CHECKSUM, DAG, Job, JobOptions, Progress, ScanPlan};
+pub use sql_types::{Error, Result};

@@ -1,0 +1,154 @@
+//! Table scans and index scans: they decode scanned pairs into columns.
+
+mod index;
+mod row;
+mod table;
+
+use codec::number::decode_i64;
+use index::IndexDecoder;
+use sql_expr::all_rows;
+use sql_types::{Context, Error, EvalType, FieldType, Result};
+use table::TableDecoder;
+use tipb::{ColumnInfo, ExecType, Executor};
+
+use crate::batch::{Batch, Pairs};
+use crate::job::ScanPlan;
+
+/// Twice the columns that a table of TiDB can have.
+pub(crate) const COLUMNS_MAX: usize = 8192;
+/// The ids of columns that are not stored.
+const PARTITION_ID: i64 = -2;
+const PHYSICAL_TABLE_ID: i64 = -3;
+const COMMIT_TS: i64 = -5;
+
+/// Returns what follows `t`, the table id and `_r`.
+#[inline]
+pub(crate) fn handle_of(key: &[u8]) -> Result<&[u8]> {
+    match key.split_at_checked(11) {
+        Some(([b't', .., b'_', b'r'], handle)) => Ok(handle),
+        _ => Err(Error::corrupt("a key is not that of a table row")),
+    }
+}
+
+/// Returns what follows `t`, the table id, `_i` and the index id.
+pub(crate) fn index_datums_of(key: &[u8]) -> Result<&[u8]> {
+    match (key.get(..11), key.get(19..)) {
+        (Some([b't', .., b'_', b'i']), Some(datums)) => Ok(datums),
+        _ => Err(Error::corrupt("a key is not that of an index entry")),
+    }
+}
+
+fn table_id_of(key: &[u8]) -> Result<i64> {
+    Ok(decode_i64(&mut key.get(1..).unwrap_or_default())?)
+}
+
+fn schema_of(columns: &[ColumnInfo]) -> Result<Vec<FieldType>> {
+    if columns.len() > COLUMNS_MAX {
+        return Err(Error::plan(format!(
+            "a scan has more than {COLUMNS_MAX} columns"
+        )));
+    }
+    let check = |column: &ColumnInfo| {
+        let (field_type, id) = (FieldType::of_column(column)?, column.get_column_id());
+        let is_number =
+            column.get_pk_handle() || matches!(id, PARTITION_ID | PHYSICAL_TABLE_ID | COMMIT_TS);
+        match is_number && field_type.eval_type != EvalType::Int {
+            true => Err(Error::plan(format!("the column {id} must be an integer"))),
+            false => Ok(field_type),
+        }
+    };
+    columns.iter().map(check).collect()
+}
+
+enum Decoder {
+    /// The second decodes the columns that a filter does not read.
+    Table(TableDecoder, TableDecoder),
+    Index(IndexDecoder),
+}
+
+pub(crate) struct Scan {
+    pub(crate) schema: Vec<FieldType>,
+    pub(crate) plan: ScanPlan,
+    decoder: Decoder,
+}
+
+impl Scan {
+    pub(crate) fn new(executor: &Executor) -> Result<Scan> {
+        match (
+            executor.get_tp(),
+            executor.tbl_scan.as_ref(),
+            executor.idx_scan.as_ref(),
+        ) {
+            (ExecType::TypeTableScan, Some(table), _) => {
+                let mut scan = Scan::of_table(table.get_columns(), table.get_primary_column_ids())?;
+                scan.plan.is_reversed = table.get_desc();
+                Ok(scan)
+            }
+            (ExecType::TypeIndexScan, _, Some(index)) => Ok(Scan {
+                schema: schema_of(index.get_columns())?,
+                plan: ScanPlan {
+                    is_reversed: index.get_desc(),
+                    has_point_ranges: index.get_unique(),
+                    ..ScanPlan::default()
+                },
+                decoder: Decoder::Index(IndexDecoder::new(index)?),
+            }),
+            _ => Err(Error::plan(
+                "the first executor must be a table scan or an index scan",
+            )),
+        }
+    }
+
+    /// `primary_ids` are the columns of a common handle.
+    pub(crate) fn of_table(columns: &[ColumnInfo], primary_ids: &[i64]) -> Result<Scan> {
+        let schema = schema_of(columns)?;
+        let decoder = TableDecoder::new(columns, primary_ids);
+        let plan = ScanPlan {
+            is_reversed: false,
+            is_key_only: !decoder.reads_values(),
+            needs_commit_ts: columns.iter().any(|it| it.get_column_id() == COMMIT_TS),
+            has_point_ranges: primary_ids.is_empty(),
+        };
+        Ok(Scan {
+            schema,
+            plan,
+            decoder: Decoder::Table(decoder, TableDecoder::default()),
+        })
+    }
+
+    /// Leaves the columns of a table that are not marked to [`Scan::decode_rest`].
+    pub(crate) fn decode_first(&mut self, is_marked: &[bool]) {
+        if let Decoder::Table(first, rest) = &mut self.decoder {
+            *rest = first.split_off(is_marked);
+        }
+    }
+
+    pub(crate) fn decode(&mut self, cx: &mut Context, pairs: &Pairs) -> Result<Batch> {
+        let mut batch = Batch::new(&self.schema, pairs.len());
+        match &mut self.decoder {
+            Decoder::Table(first, _) => first.decode(
+                cx,
+                (pairs, all_rows(pairs.len())),
+                &self.schema,
+                &mut batch.columns,
+            )?,
+            Decoder::Index(index) => index.decode(cx, pairs, &self.schema, &mut batch.columns)?,
+        }
+        Ok(batch)
+    }
+
+    pub(crate) fn decode_rest(
+        &mut self,
+        cx: &mut Context,
+        pairs: &Pairs,
+        rows: &[u16],
+        batch: &mut Batch,
+    ) -> Result<()> {
+        match &mut self.decoder {
+            Decoder::Table(_, rest) => {
+                rest.decode(cx, (pairs, rows), &self.schema, &mut batch.columns)
+            }
+            Decoder::Index(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The chunk encoding of a response, which is TiDB's layout of a column in memory.
+//!
+//! A column has its numbers of rows and of NULLs, a validity bitmap if it has a NULL, the offsets
+//! of its values if their width varies, and the values. All numbers are little endian.
+
+use crate::field_type::tp;
+use crate::{Column, EvalType, FieldType};
+
+fn write_words(words: &[u64], out: &mut Vec<u8>) {
+    out.extend(words.iter().flat_map(|it| it.to_le_bytes()));
+}
+
+fn write_strings(ends: &[u64], bytes: &[u8], out: &mut Vec<u8>) {
+    write_words(&[0], out);
+    write_words(ends, out);
+    out.extend_from_slice(bytes);
+}
+
+/// Appends a column of the type `field_type`.
+pub fn encode(column: &Column, field_type: &FieldType, out: &mut Vec<u8>) {
+    let nulls = column.nulls.iter().filter(|it| **it).count();
+    out.extend((column.rows() as u32).to_le_bytes());
+    out.extend((nulls as u32).to_le_bytes());
+    if nulls > 0 {
+        let byte = |nulls: &[bool]| nulls.iter().rfold(0, |bits, it| bits << 1 | u8::from(!it));
+        out.extend(column.nulls.chunks(8).map(byte));
+    }
+    match field_type.eval_type {
+        EvalType::Int if field_type.is_hybrid() => {
+            let (mut ends, mut bytes) = (Vec::new(), Vec::new());
+            for (number, is_null) in column.words.iter().zip(&column.nulls) {
+                if !is_null {
+                    if field_type.tp != tp::BIT {
+                        bytes.extend(number.to_le_bytes());
+                    }
+                    bytes.extend(field_type.hybrid_text(*number));
+                }
+                ends.push(bytes.len() as u64);
+            }
+            write_strings(&ends, &bytes, out);
+        }
+        EvalType::Real if field_type.tp == tp::FLOAT => {
+            let floats = column.words.iter().map(|it| f64::from_bits(*it) as f32);
+            out.extend(floats.flat_map(f32::to_le_bytes));
+        }
+        EvalType::Int | EvalType::Real | EvalType::Time | EvalType::Duration => {
+            write_words(&column.words, out)
+        }
+        EvalType::Decimal => column.decimals.iter().for_each(|it| it.write_words(out)),
+        EvalType::String | EvalType::Json | EvalType::Vector => {
+            write_strings(&column.words, &column.bytes, out)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+    use crate::Value;
+
+    #[test_case(tp::LONG, Value::Int(1), "01000000000000000000000000000000")]
+    #[test_case(tp::FLOAT, Value::Real(1.0), "0000803f00000000")]
+    #[test_case(tp::VARCHAR, Value::String(b"ab".into()), "0000000000000000020000000000000002000000000000006162")]
+    fn value_and_null_follow_the_counts_and_the_bitmap(tp: u8, value: Value<'_>, expected: &str) {
+        let field_type = FieldType::new(tp.into()).unwrap();
+        let (mut column, mut out) = (Column::new(&field_type, 0), Vec::new());
+        column.push(&value);
+        column.push_null();
+        encode(&column, &field_type, &mut out);
+        assert_eq!(hex::encode(out), format!("020000000100000001{expected}"));
+    }
+}

@@ -1,0 +1,237 @@
+//! Stored values: datums, which are a flag and a payload, and the cells of row format 2.
+//!
+//! Keys, row format 1, default values and statistics hold datums. A stored TIMESTAMP is in UTC, and
+//! one in a [`Column`] is in the session's zone.
+
+use codec::bytes::{decode_bytes, decode_compact_bytes, encode_compact_bytes, encoded_prefix_len};
+use codec::number::{
+    decode_f64, decode_i64, decode_u64, decode_var_i64, decode_var_u64, encode_f64, encode_i64,
+    encode_u64, encode_var_i64, encode_var_u64,
+};
+
+use crate::field_type::tp;
+use crate::time::{Kind, Zone};
+use crate::{Column, Decimal, Error, EvalType, FieldType, Json, Result, Time, Value};
+
+const NULL: u8 = 0;
+const BYTES: u8 = 1;
+const COMPACT_BYTES: u8 = 2;
+const INT: u8 = 3;
+const UINT: u8 = 4;
+const FLOAT: u8 = 5;
+const DECIMAL: u8 = 6;
+const DURATION: u8 = 7;
+const VAR_INT: u8 = 8;
+const VAR_UINT: u8 = 9;
+const JSON: u8 = 10;
+const VECTOR: u8 = 20;
+
+/// Takes `length` bytes from the start of `input`.
+#[inline]
+pub fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
+    input
+        .split_off(..length)
+        .ok_or_else(|| Error::corrupt("a value is truncated"))
+}
+
+/// Takes an unsigned little-endian number of up to 8 bytes.
+#[inline]
+pub fn take_number(input: &mut &[u8], length: usize) -> Result<u64> {
+    Ok(take(input, length)?
+        .iter()
+        .rfold(0, |sum, it| sum << 8 | u64::from(*it)))
+}
+
+fn vector_length(mut payload: &[u8]) -> Result<usize> {
+    Ok(4 + 4 * take_number(&mut payload, 4)? as usize)
+}
+
+/// Takes one datum without decoding it.
+pub fn split<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
+    let mut rest = *input;
+    let unread = match take(&mut rest, 1)?[0] {
+        NULL => 0,
+        BYTES => encoded_prefix_len(rest)?,
+        COMPACT_BYTES => decode_compact_bytes(&mut rest).map(|_| 0)?,
+        INT | UINT | FLOAT | DURATION => 8,
+        DECIMAL => Decimal::decode(&mut rest).map(|_| 0)?,
+        VAR_INT | VAR_UINT => decode_var_u64(&mut rest).map(|_| 0)?,
+        JSON => Json::encoded_length(rest)?,
+        VECTOR => vector_length(rest)?,
+        flag => return Err(Error::corrupt(format!("unknown datum flag {flag}"))),
+    };
+    take(input, input.len() - rest.len() + unread)
+}
+
+/// Returns whether a datum is NULL.
+pub fn is_null(datum: &[u8]) -> bool {
+    datum == [NULL]
+}
+
+/// Returns the bits of an integer datum.
+#[inline]
+pub fn integer(mut datum: &[u8]) -> Result<u64> {
+    Ok(match take(&mut datum, 1)?[0] {
+        INT | DURATION => decode_i64(&mut datum)? as u64,
+        UINT => decode_u64(&mut datum)?,
+        VAR_INT => decode_var_i64(&mut datum)? as u64,
+        VAR_UINT => decode_var_u64(&mut datum)?,
+        _ => return Err(wrong_type()),
+    })
+}
+
+fn wrong_type() -> Error {
+    Error::corrupt("a value does not have the type of its column")
+}
+
+/// Decodes a packed time.
+#[inline]
+pub fn time(packed: u64, field_type: &FieldType, zone: &Zone) -> Time {
+    let time = Time::from_packed(packed).with_type(field_type.time_kind(), field_type.fsp());
+    if field_type.tp == tp::TIMESTAMP {
+        zone.utc_to_local(time)
+    } else {
+        time
+    }
+}
+
+/// Decodes one datum into a column.
+pub fn decode(datum: &[u8], field_type: &FieldType, zone: &Zone, to: &mut Column) -> Result<()> {
+    let mut payload = datum;
+    match (take(&mut payload, 1)?[0], field_type.eval_type) {
+        (NULL, _) => to.push_null(),
+        (_, EvalType::Int | EvalType::Duration) => to.push_word(integer(datum)?),
+        (_, EvalType::Time) => to.push_word(time(integer(datum)?, field_type, zone).bits()),
+        (BYTES, EvalType::String) => to.push_bytes(&decode_bytes(&mut payload)?),
+        (COMPACT_BYTES, EvalType::String) => to.push_bytes(decode_compact_bytes(&mut payload)?),
+        (FLOAT, EvalType::Real)
+        | (DECIMAL, EvalType::Decimal)
+        | (JSON, EvalType::Json)
+        | (VECTOR, EvalType::Vector) => decode_cell(payload, field_type, zone, to)?,
+        _ => return Err(wrong_type()),
+    }
+    Ok(())
+}
+
+/// Returns the integer in a cell, extended with zeros.
+#[inline(always)]
+pub fn unsigned_cell(cell: &[u8]) -> Result<u64> {
+    Ok(match *cell {
+        [a] => a.into(),
+        [a, b] => u16::from_le_bytes([a, b]).into(),
+        [a, b, c, d] => u32::from_le_bytes([a, b, c, d]).into(),
+        _ => u64::from_le_bytes(cell.try_into().map_err(|_| wrong_type())?),
+    })
+}
+
+/// Decodes a cell of row format 2 into a column.
+#[inline(always)]
+pub fn decode_cell(
+    mut cell: &[u8],
+    field_type: &FieldType,
+    zone: &Zone,
+    to: &mut Column,
+) -> Result<()> {
+    match field_type.eval_type {
+        EvalType::Int if field_type.is_stored_unsigned() => to.push_word(unsigned_cell(cell)?),
+        EvalType::Int | EvalType::Duration => {
+            let (bits, spare) = (unsigned_cell(cell)?, 64 - 8 * cell.len());
+            to.push_word(((bits << spare) as i64 >> spare) as u64);
+        }
+        EvalType::Time => to.push_word(time(unsigned_cell(cell)?, field_type, zone).bits()),
+        EvalType::Real if field_type.tp == tp::FLOAT => {
+            to.push_word(f64::from(decode_f64(&mut cell)? as f32).to_bits())
+        }
+        EvalType::Real => to.push_word(decode_f64(&mut cell)?.to_bits()),
+        EvalType::Decimal => to.push_decimal(Decimal::decode(&mut cell)?),
+        EvalType::Json if Json::encoded_length(cell)? != cell.len() => return Err(wrong_type()),
+        EvalType::Vector if vector_length(cell)? != cell.len() => return Err(wrong_type()),
+        EvalType::String | EvalType::Json | EvalType::Vector => to.push_bytes(cell),
+    }
+    Ok(())
+}
+
+/// The encoding of the integers in a datum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Integers {
+    /// 8 bytes, as in keys.
+    Fixed,
+    /// Variable length, as in row format 1.
+    Compact,
+}
+
+/// Appends a value as a datum.
+pub fn encode(
+    value: &Value<'_>,
+    field_type: &FieldType,
+    (zone, integers): (&Zone, Integers),
+    out: &mut Vec<u8>,
+) {
+    let mut integer = |flag: u8, bits: u64| match (integers, flag) {
+        (Integers::Fixed, UINT) => encode_u64(flagged(out, flag), bits),
+        (Integers::Fixed, _) => encode_i64(flagged(out, flag), bits as i64),
+        (Integers::Compact, UINT) => encode_var_u64(flagged(out, VAR_UINT), bits),
+        (Integers::Compact, _) => encode_var_i64(flagged(out, VAR_INT), bits as i64),
+    };
+    match value {
+        Value::Null => out.push(NULL),
+        Value::Int(it) if field_type.is_stored_unsigned() => integer(UINT, *it as u64),
+        Value::Int(it) => integer(INT, *it as u64),
+        Value::Duration(it) => integer(DURATION, it.nanos() as u64),
+        Value::Time(it) if field_type.time_kind() == Kind::Timestamp => {
+            integer(UINT, zone.local_to_utc(*it).packed())
+        }
+        Value::Time(it) => integer(UINT, it.packed()),
+        Value::Real(it) => encode_f64(flagged(out, FLOAT), *it),
+        Value::Decimal(it) => it.encode(field_type.length.unwrap_or(0), flagged(out, DECIMAL)),
+        Value::String(it) => encode_compact_bytes(flagged(out, COMPACT_BYTES), it),
+        Value::Json(it) => flagged(out, JSON).extend_from_slice(it),
+        Value::Vector(it) => flagged(out, VECTOR).extend_from_slice(it),
+    }
+}
+
+fn flagged(out: &mut Vec<u8>, flag: u8) -> &mut Vec<u8> {
+    out.push(flag);
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+    use crate::Duration;
+
+    #[test_case(tp::LONG, "00", Value::Null)]
+    #[test_case(tp::LONG, "038000000000000001", Value::Int(1))]
+    #[test_case(tp::LONG, "08d704", Value::Int(-300))]
+    #[test_case(tp::ENUM, "09ac02", Value::Int(300))]
+    #[test_case(tp::DOUBLE, "05bff8000000000000", Value::Real(1.5))]
+    #[test_case(tp::VARCHAR, "02046162", Value::String(b"ab".into()))]
+    #[test_case(tp::DECIMAL, "0604028c22", Value::Decimal(Decimal::new(1234, 2)))]
+    #[test_case(tp::DURATION, "077ffffc9d2be85200", Value::Duration(Duration::from_micros(-3_723_000_000)))]
+    #[test_case(
+        tp::DATE,
+        "0419b2ba0000000000",
+        Value::Time(Time::from_bits(0x1fa0_ba00_0000_000e))
+    )]
+    #[test_case(tp::JSON, "0a0401", Value::Json(b"\x04\x01".into()))]
+    fn datum_round_trips_and_its_prefixes_are_rejected(tp: u8, text: &str, value: Value<'_>) {
+        let (field_type, bytes) = (
+            FieldType::new(tp.into()).unwrap(),
+            hex::decode(text).unwrap(),
+        );
+        let (mut column, mut encoded) = (Column::new(&field_type, 0), Vec::new());
+        assert_eq!(split(&mut &bytes.repeat(2)[..]).unwrap(), bytes);
+        decode(&bytes, &field_type, &Zone::UTC, &mut column).unwrap();
+        assert_eq!(column.value(0), value);
+        let integers = if bytes.len() == 9 {
+            Integers::Fixed
+        } else {
+            Integers::Compact
+        };
+        encode(&value, &field_type, (&Zone::UTC, integers), &mut encoded);
+        assert_eq!(encoded, bytes);
+        assert!((0..bytes.len()).all(|end| split(&mut &bytes[..end]).is_err()));
+    }
+}

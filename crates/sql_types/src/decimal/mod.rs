@@ -1,0 +1,330 @@
+//! MySQL's decimals and their arithmetic.
+//!
+//! A value is a coefficient and two scales. The display scale is smaller than the stored one after
+//! a division, which keeps hidden digits. A value has at most nine groups of nine digits, counted
+//! separately before and after the point. Arithmetic runs on `i128`, and on big integers only if
+//! that overflows.
+
+mod encoding;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::cmp::Ordering;
+
+use num_bigint::{BigInt, Sign};
+pub use text::{Parsed, split_digits, split_sign};
+
+const GROUP: usize = 9;
+const DIGITS_MAX: usize = 9 * GROUP;
+/// The largest scale of a column.
+const SCALE_MAX: u8 = 30;
+
+static POWERS: [i128; 39] = {
+    let (mut powers, mut exponent) = ([1; 39], 1);
+    while exponent < powers.len() {
+        powers[exponent] = powers[exponent - 1] * 10;
+        exponent += 1;
+    }
+    powers
+};
+
+fn power(exponent: usize) -> BigInt {
+    BigInt::from(10).pow(exponent as u32)
+}
+
+/// Multiplies without the slow overflow check of `i128` if both factors are short.
+#[inline]
+fn product(a: i128, b: i128) -> Option<i128> {
+    match (i64::try_from(a), i64::try_from(b)) {
+        (Ok(a), Ok(b)) => Some(i128::from(a) * i128::from(b)),
+        _ => a.checked_mul(b),
+    }
+}
+
+/// The direction in which digits are dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rounding {
+    /// To the nearest value, and away from zero at a tie.
+    Nearest,
+    /// Towards zero.
+    Truncate,
+    /// Upwards.
+    Ceiling,
+    /// Downwards.
+    Floor,
+}
+
+/// An exact number. Comparisons ignore the scales.
+#[derive(Clone, Debug, Default)]
+pub struct Decimal {
+    /// The coefficient, or its sign if it is `wide`.
+    narrow: i128,
+    /// The coefficient, if it does not fit `narrow`.
+    wide: Option<Box<BigInt>>,
+    scale: u8,
+    display_scale: u8,
+}
+
+impl Decimal {
+    /// Returns `coefficient` divided by 10 to the power of `scale`, which is at most 81.
+    #[inline]
+    pub fn new(coefficient: i128, scale: u8) -> Decimal {
+        Decimal {
+            narrow: coefficient,
+            wide: None,
+            scale,
+            display_scale: scale,
+        }
+    }
+
+    /// Drops the fraction digits that do not fit. Returns `None` if the integer part does not fit.
+    fn from_big(mut coefficient: BigInt, scale: usize) -> Option<Decimal> {
+        let integer_digits = coefficient
+            .magnitude()
+            .to_string()
+            .len()
+            .saturating_sub(scale);
+        let kept = DIGITS_MAX
+            .checked_sub(integer_digits.next_multiple_of(GROUP))?
+            .min(scale);
+        if kept < scale {
+            coefficient /= power(scale - kept);
+        }
+        let sign = if coefficient.sign() == Sign::Minus {
+            -1
+        } else {
+            1
+        };
+        Some(match i128::try_from(&coefficient) {
+            Ok(narrow) => Decimal::new(narrow, kept as u8),
+            Err(_) => Decimal {
+                wide: Some(Box::new(coefficient)),
+                ..Decimal::new(sign, kept as u8)
+            },
+        })
+    }
+
+    /// Returns the largest value of a type.
+    pub fn largest(precision: usize, scale: u8) -> Decimal {
+        Decimal::from_big(power(precision.min(DIGITS_MAX)) - 1, scale.into()).unwrap_or_default()
+    }
+
+    /// Returns the coefficient at a scale that is not below its own, if it fits.
+    #[inline]
+    fn narrow_at(&self, scale: u8) -> Option<i128> {
+        match scale - self.scale {
+            _ if self.wide.is_some() => None,
+            0 => Some(self.narrow),
+            more => product(self.narrow, *POWERS.get(usize::from(more))?),
+        }
+    }
+
+    fn big_at(&self, scale: impl Into<usize>) -> BigInt {
+        let own = self
+            .wide
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(|| self.narrow.into());
+        own * power(scale.into() - usize::from(self.scale))
+    }
+
+    #[inline]
+    fn displayed_at(mut self, scale: u8) -> Decimal {
+        self.display_scale = scale;
+        self
+    }
+
+    /// Returns the stored scale.
+    pub fn scale(&self) -> u8 {
+        self.scale
+    }
+
+    /// Returns whether it is zero.
+    #[inline]
+    pub fn is_zero(&self) -> bool {
+        self.narrow == 0
+    }
+
+    /// Returns whether it is below zero.
+    #[inline]
+    pub fn is_negative(&self) -> bool {
+        self.narrow < 0
+    }
+
+    /// Returns the number of digits before the point, which is 0 below 1.
+    pub fn integer_digits(&self) -> usize {
+        let digits = match &self.wide {
+            Some(wide) => wide.magnitude().to_string().len(),
+            None => self
+                .narrow
+                .unsigned_abs()
+                .checked_ilog10()
+                .map_or(0, |it| it as usize + 1),
+        };
+        digits.saturating_sub(self.scale.into())
+    }
+
+    /// Combines the coefficients at the larger scale.
+    #[inline(always)]
+    fn aligned(
+        &self,
+        other: &Decimal,
+        narrow: impl Fn(i128, i128) -> Option<i128>,
+        wide: fn(BigInt, BigInt) -> BigInt,
+    ) -> Option<Decimal> {
+        let scale = self.scale.max(other.scale);
+        let both = self.narrow_at(scale).zip(other.narrow_at(scale));
+        let result = match both.and_then(|(a, b)| narrow(a, b)) {
+            Some(coefficient) => Decimal::new(coefficient, scale),
+            None => Decimal::from_big(wide(self.big_at(scale), other.big_at(scale)), scale.into())?,
+        };
+        Some(result.displayed_at(self.display_scale.max(other.display_scale)))
+    }
+
+    /// Returns the sum, or `None` if it overflows.
+    #[inline]
+    pub fn checked_add(&self, other: &Decimal) -> Option<Decimal> {
+        self.aligned(other, i128::checked_add, |a, b| a + b)
+    }
+
+    /// Adds in place. Returns `None` if the sum overflows.
+    #[inline(always)]
+    pub fn accumulate(&mut self, other: &Decimal) -> Option<()> {
+        let is_alike = (self.scale, self.display_scale) == (other.scale, other.display_scale);
+        match self.narrow.checked_add(other.narrow) {
+            Some(sum) if is_alike && self.wide.is_none() && other.wide.is_none() => {
+                self.narrow = sum
+            }
+            _ => *self = self.checked_add(other)?,
+        }
+        Some(())
+    }
+
+    /// Returns the difference, or `None` if it overflows.
+    #[inline]
+    pub fn checked_sub(&self, other: &Decimal) -> Option<Decimal> {
+        self.aligned(other, i128::checked_sub, |a, b| a - b)
+    }
+
+    /// Returns the remainder with the sign of `self`, or `None` if `other` is zero.
+    pub fn checked_rem(&self, other: &Decimal) -> Option<Decimal> {
+        (!other.is_zero()).then(|| self.aligned(other, i128::checked_rem, |a, b| a % b))?
+    }
+
+    /// Returns the value with the other sign.
+    pub fn negated(&self) -> Decimal {
+        Decimal::default()
+            .checked_sub(self)
+            .expect("the digits stay the same")
+    }
+
+    /// Returns the product, or `None` if it overflows.
+    #[inline]
+    pub fn checked_mul(&self, other: &Decimal) -> Option<Decimal> {
+        let scale = self.scale + other.scale;
+        let both = self.narrow_at(self.scale).zip(other.narrow_at(other.scale));
+        let result = match both.and_then(|(a, b)| product(a, b)) {
+            Some(coefficient) if scale <= SCALE_MAX => Decimal::new(coefficient, scale),
+            _ => {
+                let (exact, kept) = (
+                    self.big_at(self.scale) * other.big_at(other.scale),
+                    scale.min(SCALE_MAX + 1),
+                );
+                Decimal::from_big(exact / power((scale - kept).into()), kept.into())?
+            }
+        };
+        Some(result.displayed_at((self.display_scale + other.display_scale).min(SCALE_MAX)))
+    }
+
+    /// Returns the quotient, displayed with `increment` more digits than `self`. Returns `None` if
+    /// it overflows or `other` is zero.
+    pub fn checked_div(&self, other: &Decimal, increment: u8) -> Option<Decimal> {
+        let display_scale = self.display_scale.saturating_add(increment).min(SCALE_MAX);
+        if self.is_zero() || other.is_zero() {
+            return (!other.is_zero()).then(|| Decimal::new(0, display_scale));
+        }
+        let (own, others) = (usize::from(self.scale), usize::from(other.scale));
+        let whole = |digits: usize| digits.next_multiple_of(GROUP);
+        let scale = (whole(own) + whole(others)).max(whole(own + others + usize::from(increment)));
+        let narrow = || {
+            let dividend = self.narrow_at(
+                (scale + others)
+                    .try_into()
+                    .ok()
+                    .filter(|_| scale <= DIGITS_MAX)?,
+            )?;
+            Some(Decimal::new(
+                dividend.checked_div(other.narrow_at(other.scale)?)?,
+                scale as u8,
+            ))
+        };
+        let wide = || Decimal::from_big(self.big_at(scale + others) / other.big_at(others), scale);
+        Some(narrow().or_else(wide)?.displayed_at(display_scale))
+    }
+
+    /// Returns the value with `scale` fraction digits, as far as they fit.
+    pub fn round(&self, scale: u8, rounding: Rounding) -> Decimal {
+        if scale >= self.scale {
+            let padded = self.checked_add(&Decimal::new(0, scale));
+            return padded
+                .expect("the integer part stays the same")
+                .displayed_at(scale);
+        }
+        let dropped = usize::from(self.scale - scale);
+        let carry = |is_exact: bool, reaches_half: bool| match rounding {
+            Rounding::Nearest if reaches_half => self.narrow.signum(),
+            Rounding::Ceiling if !is_exact && !self.is_negative() => 1,
+            Rounding::Floor if !is_exact && self.is_negative() => -1,
+            _ => 0,
+        };
+        if let (None, Some(unit)) = (&self.wide, POWERS.get(dropped)) {
+            let rest = (self.narrow % unit).abs();
+            return Decimal::new(
+                self.narrow / unit + carry(rest == 0, rest >= unit / 2),
+                scale,
+            );
+        }
+        let (coefficient, unit) = (self.big_at(self.scale), power(dropped));
+        let rest: BigInt = &coefficient % &unit * 2;
+        let carry = carry(
+            rest.sign() == Sign::NoSign,
+            rest.magnitude() >= unit.magnitude(),
+        );
+        Decimal::from_big(coefficient / unit + carry, scale.into())
+            .expect("a fraction group is free")
+    }
+
+    /// Returns the value in units of 10 to the power of `-scale`, clamped to `i128`.
+    pub fn to_units(&self, scale: u8, rounding: Rounding) -> i128 {
+        let rounded = self.round(scale, rounding);
+        rounded
+            .narrow_at(scale)
+            .unwrap_or(self.narrow.signum() * i128::MAX)
+    }
+}
+
+impl Ord for Decimal {
+    #[inline]
+    fn cmp(&self, other: &Decimal) -> Ordering {
+        let scale = self.scale.max(other.scale);
+        match (self.narrow_at(scale), other.narrow_at(scale)) {
+            (Some(a), Some(b)) => a.cmp(&b),
+            _ => self.big_at(scale).cmp(&other.big_at(scale)),
+        }
+    }
+}
+
+impl PartialOrd for Decimal {
+    fn partial_cmp(&self, other: &Decimal) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Decimal {
+    fn eq(&self, other: &Decimal) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Decimal {}

@@ -1,0 +1,75 @@
+//! The time zone of a session. Named zones follow the system's zone files, as in TiDB.
+
+use jiff::Timestamp;
+use jiff::tz::{Offset, TimeZone};
+
+use super::{DAY, FSP_MAX, Kind, SECOND, Time};
+use crate::{Error, Result};
+
+/// [`Time::total_micros`] of 1970-01-01.
+pub(super) const UNIX_EPOCH: i64 = 719_528 * DAY;
+
+/// A time zone; `None` is UTC.
+#[derive(Clone, Debug)]
+pub struct Zone(Option<TimeZone>);
+
+impl Zone {
+    /// UTC.
+    pub const UTC: Zone = Zone(None);
+
+    /// Returns the zone with this name, or without a name the one at this offset east of UTC.
+    pub fn of(name: &str, offset_seconds: i64) -> Result<Zone> {
+        let zone = match (name, offset_seconds) {
+            ("", 0) | ("UTC" | "Etc/UTC", _) => return Ok(Zone::UTC),
+            ("", _) => Offset::from_seconds(offset_seconds.try_into().unwrap_or(i32::MAX))
+                .map(TimeZone::fixed),
+            _ if name.eq_ignore_ascii_case("system") => Ok(TimeZone::system()),
+            _ => TimeZone::get(name),
+        };
+        let unknown = |error| {
+            Error::plan(format!(
+                "unknown time zone; is tzdata installed on the store? {error}"
+            ))
+        };
+        Ok(Zone(Some(zone.map_err(unknown)?)))
+    }
+
+    fn offset_micros_at(&self, unix_micros: i64) -> i64 {
+        let instant =
+            Timestamp::from_second(unix_micros.div_euclid(SECOND)).unwrap_or(Timestamp::MAX);
+        self.0.as_ref().map_or(0, |zone| {
+            i64::from(zone.to_offset(instant).seconds()) * SECOND
+        })
+    }
+
+    /// Returns the wall-clock time of an instant, or the zero date outside the years 0 to 9999.
+    pub fn wall_clock(&self, unix_micros: i64) -> Time {
+        let total = UNIX_EPOCH + unix_micros + self.offset_micros_at(unix_micros);
+        Time::from_total_micros(total)
+            .unwrap_or_default()
+            .with_type(Kind::DateTime, FSP_MAX)
+    }
+
+    /// Returns the instant of a wall-clock time. Of a repeated hour it takes the first in zones
+    /// behind UTC and the second elsewhere, as TiDB does.
+    pub fn unix_micros(&self, time: Time) -> i64 {
+        let wall = time.total_micros() - UNIX_EPOCH;
+        wall - self.offset_micros_at(wall - self.offset_micros_at(wall))
+    }
+
+    pub(crate) fn utc_to_local(&self, time: Time) -> Time {
+        match self.0.is_some() && time.exists() {
+            true => self
+                .wall_clock(time.total_micros() - UNIX_EPOCH)
+                .with_type(time.kind(), time.fsp()),
+            false => time,
+        }
+    }
+
+    pub(crate) fn local_to_utc(&self, time: Time) -> Time {
+        match self.0.is_some() && time.exists() {
+            true => Zone::UTC.wall_clock(self.unix_micros(time)),
+            false => time,
+        }
+    }
+}
