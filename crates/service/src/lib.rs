@@ -16,6 +16,7 @@ mod message;
 pub mod metrics;
 mod pessimistic;
 mod pipelined;
+mod pushdown;
 mod raw;
 mod replicas;
 pub mod rpc_table;

@@ -30,6 +30,7 @@ use kvproto::kvrpcpb::{
 };
 
 use crate::errors;
+use crate::rpcs::messages::CoprocessorRequest;
 
 /// A request with the context that all requests for a region share.
 pub(crate) trait Request: Send + 'static {
@@ -174,6 +175,10 @@ requests! {
     SplitRegionRequest @ |req| first(req.get_split_keys());
     ReadIndexRequest, get_start_ts @ |req| req.get_ranges().first().map_or(&[], |range| range.get_start_key());
     GetHealthFeedbackRequest;
+    CoprocessorRequest, get_start_ts @ |req| req.get_ranges().first().map_or(&[], |range| range.get_start()) => |req| {
+        let unset = storage::Error::InvalidTimestamp { field: "start_ts", ts: 0.into() };
+        (req.get_start_ts() > 0).then_some(()).ok_or(unset)
+    };
 }
 
 /// This request covers many regions and has no request context.

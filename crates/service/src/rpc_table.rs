@@ -151,7 +151,7 @@ const fn no_stream(
 
 const RAW: &str = "API V1, V1TTL and V2";
 const TIFLASH: &str = "served by TiFlash nodes only";
-const COPROCESSOR: &str = "needs the coprocessor";
+const COPROCESSOR: &str = "TiDB 8.5 does not call it";
 const STORES: &str =
     "Raft traffic between stores; `UNIMPLEMENTED` on a node whose regions are not replicated";
 const REPLICATION: &str = "between stores";
@@ -265,7 +265,11 @@ pub const RPCS: &[Rpc] = &[
     no("CheckLockObserver", "check_lock_observer", LOCK_OBSERVER),
     no("RemoveLockObserver", "remove_lock_observer", LOCK_OBSERVER),
     no("PhysicalScanLock", "physical_scan_lock", LOCK_OBSERVER),
-    no("Coprocessor", "coprocessor", COPROCESSOR),
+    live_unary(
+        "Coprocessor",
+        "coprocessor",
+        "DAG, analyze and checksum requests of [TiDB](tidb.md)",
+    ),
     no_stream(
         Shape::ServerStream,
         "CoprocessorStream",

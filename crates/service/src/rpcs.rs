@@ -5,6 +5,15 @@
 //! RPC needs one entry here and its row in [`crate::rpc_table`]. This file must contain only the
 //! list.
 
+/// The messages that the list names.
+pub(crate) mod messages {
+    pub(crate) use kvproto::coprocessor::{
+        Request as CoprocessorRequest, Response as CoprocessorResponse,
+    };
+    #[allow(clippy::wildcard_imports, reason = "the list names them")]
+    pub(crate) use kvproto::kvrpcpb::*;
+}
+
 /// Passes the list to the macro `each`.
 macro_rules! live_rpcs {
     ($each:ident) => {
@@ -65,6 +74,8 @@ macro_rules! live_rpcs {
             raw_compare_and_swap = raw::future_compare_and_swap: RawCASRequest => RawCASResponse;
             unsafe_destroy_range = raw::future_unsafe_destroy_range:
                 UnsafeDestroyRangeRequest => UnsafeDestroyRangeResponse;
+            coprocessor = pushdown::future_coprocessor:
+                CoprocessorRequest => CoprocessorResponse, batch Coprocessor;
             split_region = split::future_split: SplitRegionRequest => SplitRegionResponse;
             read_index = replicas::future_read_index: ReadIndexRequest => ReadIndexResponse;
             check_leader = replicas::future_check_leader: CheckLeaderRequest => CheckLeaderResponse;

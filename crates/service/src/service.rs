@@ -16,7 +16,6 @@ use grpcio::{
     ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, UnarySink,
 };
 use kv::Engine;
-use kvproto::kvrpcpb;
 use kvproto::raft_serverpb::{
     Done, RaftMessage, SnapshotChunk, TabletSnapshotRequest, TabletSnapshotResponse,
 };
@@ -34,11 +33,11 @@ use crate::forward::{Forward, ForwardTargets};
 use crate::in_flight::InFlight;
 use crate::message::{self, Request, Response};
 use crate::rpc_table::{self, RpcId};
-use crate::rpcs::live_rpcs;
+use crate::rpcs::{live_rpcs, messages};
 use crate::slow_log::SlowLog;
 use crate::{
     RaftInbox, ServiceIdentity, SnapshotInbox, batch, feedback, flashback, metrics, pessimistic,
-    pipelined, raw, replicas, split, txn,
+    pipelined, pushdown, raw, replicas, split, txn,
 };
 
 /// The maximum size of an outgoing message, unless `with_message_bytes_max` overrides it.
@@ -235,8 +234,8 @@ macro_rules! handle_requests {
         fn $handler(
             &mut self,
             ctx: RpcContext<'_>,
-            request: kvrpcpb::$request,
-            sink: UnarySink<kvrpcpb::$response>,
+            request: messages::$request,
+            sink: UnarySink<messages::$response>,
         ) {
             const RPC: RpcId = rpc_table::live(stringify!($handler));
             self.serve(RPC, ctx, request, sink, $future);

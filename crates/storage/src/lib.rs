@@ -17,6 +17,7 @@ mod memory_locks;
 pub mod metrics;
 mod mvcc_debug;
 mod pipelined;
+mod range_reads;
 pub mod raw;
 mod read_index;
 mod read_pool;
@@ -33,6 +34,7 @@ pub use get_runs::{GetCommand, RawGetCommand, Readiness, RunConsumer};
 pub use limits::Limits;
 pub use memory::{Delivery, MemoryQuota};
 pub use mvcc::{KvPair, Row, ValueEntry};
+pub use range_reads::{RangeConsumer, RangeOptions};
 pub use raw::{
     CasRequest, CasResult, CausalTs, Checksum, RawKvPair, RawScanRequest, TsoSource, expiry_filter,
 };

@@ -137,6 +137,7 @@ pub struct Storage<E, L, F> {
     pub(crate) reads: ReadPool,
     memory: MemoryQuota,
     flow: FlowControl,
+    runtime: Arc<Runtime>,
     format: PhantomData<F>,
 }
 
@@ -150,6 +151,7 @@ impl<E: Clone, L, F> Clone for Storage<E, L, F> {
             reads: self.reads.clone(),
             memory: self.memory.clone(),
             flow: self.flow.clone(),
+            runtime: Arc::clone(&self.runtime),
             format: PhantomData,
         }
     }
@@ -189,6 +191,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             reads: ReadPool::new(read_pool, config, runtime, memory.clone()),
             memory,
             flow,
+            runtime: Arc::new(runtime.clone()),
             format: PhantomData,
         }
     }
@@ -256,6 +259,16 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// Returns the memory quota for in-flight requests.
     pub fn memory_quota(&self) -> &MemoryQuota {
         &self.memory
+    }
+
+    /// Returns the memory that the result of one read may take.
+    pub fn max_read_size(&self) -> usize {
+        self.limits.max_read_size()
+    }
+
+    /// Returns the runtime that it was created with.
+    pub fn runtime(&self) -> &Runtime {
+        &self.runtime
     }
 
     /// Runs a transaction command, such as [`Prewrite`](crate::Prewrite) or

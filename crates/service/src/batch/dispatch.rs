@@ -10,7 +10,7 @@ use api_version::KvFormat;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either, ready};
 use kv::Engine;
-use kvproto::kvrpcpb::{self, Context};
+use kvproto::kvrpcpb::Context;
 use kvproto::tikvpb::{
     BatchCommandsEmptyRequest, BatchCommandsEmptyResponse,
     BatchCommandsRequest_Request_oneof_cmd as Request,
@@ -26,9 +26,9 @@ use super::deadline::{self, Late};
 use super::replies::Reply;
 use crate::call::{Call, broken};
 use crate::rpc_table::{self, RpcId};
-use crate::rpcs::live_rpcs;
+use crate::rpcs::{live_rpcs, messages};
 use crate::service::Service;
-use crate::{feedback, flashback, message, pessimistic, pipelined, raw, txn};
+use crate::{feedback, flashback, message, pessimistic, pipelined, pushdown, raw, txn};
 
 /// Upper bound of the bytes that a response's id, tags and lengths add to the message.
 const FRAME_BYTES: usize = 32;
@@ -44,7 +44,8 @@ pub(super) enum Kind {
     Begin,
     /// Finishes a transaction, or resolves the locks of others.
     End,
-    /// Everything else; returns at most one value.
+    /// Everything else. A coprocessor request is no bulk read: it must not queue behind long scans,
+    /// and TiDB limits its size and their number.
     Ordinary,
 }
 
@@ -221,7 +222,7 @@ macro_rules! dispatch {
                 match cmd {
                     $($(Request::$case(request) => {
                         const RPC: RpcId = rpc_table::live(stringify!($handler));
-                        let case: fn(kvrpcpb::$response) -> Response = Response::$case;
+                        let case: fn(messages::$response) -> Response = Response::$case;
                         Some(self.serve_batched((RPC, slot, peer), request, $future, case))
                     })?)*
                     _ => None,

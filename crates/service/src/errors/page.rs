@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use kvproto::kvrpcpb;
 use protobuf::Message;
 use protobuf::reflect::{ReflectFieldRef, ReflectValueRef};
 
@@ -17,7 +16,7 @@ use super::tests::{REGION, errors, name};
 use super::{Error, failure};
 use crate::message::Response;
 use crate::rpc_table;
-use crate::rpcs::live_rpcs;
+use crate::rpcs::{live_rpcs, messages};
 
 const CLIENTS: [&str; 3] = ["Go", "Java", "Rust"];
 const KEY: &str = "`region_error`, `error`";
@@ -57,6 +56,14 @@ const READ: &[(&str, [&str; 3])] = &[
     ("KvFlashbackToVersion", [KEY, "", ""]),
     ("MvccGetByKey", [KEY, "", ""]),
     ("MvccGetByStartTs", [KEY, "", ""]),
+    (
+        "Coprocessor",
+        [
+            "`region_error`, `locked`, `other_error`",
+            "`region_error`, `locked`, `other_error`",
+            "",
+        ],
+    ),
     ("RawGet", [KEY, KEY, KEY]),
     ("RawBatchGet", [REGION_ONLY, REGION_ONLY, PAIRS]),
     ("RawPut", [KEY, KEY, KEY]),
@@ -148,7 +155,7 @@ macro_rules! error_fields_by_rpc {
         fn fields_by_rpc(error: &Error) -> Vec<(&'static str, Vec<String>)> {
             vec![$((
                 rpc_table::live(stringify!($handler)).rpc().name,
-                error_fields::<kvrpcpb::$response>(error),
+                error_fields::<messages::$response>(error),
             ),)*]
         }
     };

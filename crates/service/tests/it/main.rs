@@ -13,6 +13,7 @@ mod deadlock;
 mod fixture;
 mod health;
 mod properties;
+mod pushdown;
 mod raw;
 mod raw_formats;
 mod recorded;

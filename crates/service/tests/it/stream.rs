@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use futures::StreamExt as _;
 use futures::executor::block_on;
 use grpcio::{ClientDuplexReceiver, ClientDuplexSender, RpcStatus};
-use kvproto::coprocessor;
 use kvproto::kvrpcpb::*;
 use kvproto::tikvpb::{
     BatchCommandsEmptyRequest, BatchCommandsRequest, BatchCommandsRequest_Request,
@@ -167,6 +166,16 @@ fn of_transactions(context: &Context, all: &mut Vec<Cmd>) {
         req.set_limit(1);
         req.set_version(9);
     });
+    cmd!(
+        all,
+        context,
+        Coprocessor,
+        kvproto::coprocessor::Request,
+        |req| {
+            req.set_tp(coprocessor::CHECKSUM);
+            req.set_start_ts(9);
+        }
+    );
     cmd!(all, context, Prewrite, PrewriteRequest, |req| {
         let mut mutation = Mutation::default();
         mutation.set_key(key());
@@ -337,7 +346,6 @@ pub(crate) fn unserved() -> Vec<Option<Cmd>> {
         None,
         Some(Cmd::Import(ImportRequest::default())),
         Some(Cmd::GC(GCRequest::default())),
-        Some(Cmd::Coprocessor(coprocessor::Request::default())),
         Some(Cmd::RawCoprocessor(RawCoprocessorRequest::default())),
     ]
 }

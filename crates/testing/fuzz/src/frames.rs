@@ -81,6 +81,8 @@ requests! {
         BatchRaftMessage;
     etcdserverpb:
         MemberRemoveRequest, MoveLeaderRequest;
+    coprocessor:
+        Request;
 }
 
 /// Fuzzes the protobuf decoder with the index of a message type followed by the message.

@@ -17,8 +17,13 @@ const OF_THE_STORE: [&str; 4] = [
     "BroadcastTxnStatus",
 ];
 
-/// The region error of any response: it is the first field of all of them.
+/// The region error of any response: it is the first field of all but the coprocessor's.
 fn region_error(rpc: &str, response: &[u8]) -> kvproto::errorpb::Error {
+    if rpc == "Coprocessor" {
+        let mut response = kvproto::coprocessor::Response::parse_from_bytes(response).unwrap();
+        assert_eq!(response.other_error, "");
+        return response.take_region_error();
+    }
     let response =
         RawPutResponse::parse_from_bytes(response).unwrap_or_else(|error| panic!("{rpc}: {error}"));
     assert!(response.has_region_error(), "{rpc}: {response:?}");

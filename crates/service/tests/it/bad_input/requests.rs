@@ -25,6 +25,8 @@ pub(crate) fn requests(context: &Context) -> Vec<(&'static str, Vec<u8>)> {
     of_transactions(context, &mut all);
     of_their_ends(context, &mut all);
     of_raw_data(context, &mut all);
+    let scan = crate::pushdown::request(context.clone(), &[(0, 9)], false, 5);
+    all.push(("Coprocessor", scan.write_to_bytes().unwrap()));
     let expected = live_unary().count() - WITHOUT_CONTEXT;
     assert_eq!(all.len(), expected, "a live RPC is missing");
     all

@@ -50,13 +50,18 @@ impl Live {
 const KEY: &[u8] = b"wire-sample";
 const TS: u64 = 400_000_000_000_000_000;
 
+mod messages {
+    pub(super) use kvproto::coprocessor::{Request, Response};
+    pub(super) use kvproto::kvrpcpb::*;
+}
+
 macro_rules! rpcs {
     ($($name:literal $request:ident -> $response:ident by $errors:ident
        |$sample:ident| $fill:block)*) => {
         $(
-            impl Rpc for kvrpcpb::$request {
+            impl Rpc for messages::$request {
                 const PATH: &'static str = concat!("/tikvpb.Tikv/", $name);
-                type Response = kvrpcpb::$response;
+                type Response = messages::$response;
                 fn context_mut(&mut self) -> &mut Context {
                     self.mut_context()
                 }
@@ -81,9 +86,9 @@ macro_rules! rpcs {
         pub(crate) const LIVE: &[Live] = &[$(
             Live {
                 name: $name,
-                path: kvrpcpb::$request::PATH,
+                path: messages::$request::PATH,
                 send: |wire, context| Box::pin(async move {
-                    let mut request = kvrpcpb::$request::sample();
+                    let mut request = messages::$request::sample();
                     *request.context_mut() = context;
                     wire.ask(&request).await
                 }),
@@ -110,6 +115,9 @@ macro_rules! rpcs {
         of_key($response.error.as_ref()).chain(of_pairs($response.get_pairs())).collect()
     };
     (@only_pairs $response:ident) => { of_pairs($response.get_pairs()).collect() };
+    (@other $response:ident) => {
+        Some($response.other_error.clone()).into_iter().filter(|text| !text.is_empty()).collect()
+    };
     (@nowhere $response:ident) => { Vec::new() };
     (@kvs $response:ident) => { of_pairs($response.get_kvs()).collect() };
 }
@@ -125,6 +133,8 @@ fn of_pairs(pairs: &[kvrpcpb::KvPair]) -> impl Iterator<Item = String> {
 rpcs! {
     "KvGet" GetRequest -> GetResponse by one |r| { r.set_key(KEY.into()); r.set_version(TS); }
     "KvScan" ScanRequest -> ScanResponse by pairs |r| { r.set_limit(1); r.set_version(TS); }
+    // A checksum.
+    "Coprocessor" Request -> Response by other |r| { r.set_tp(105); r.set_start_ts(TS); }
     "KvPrewrite" PrewriteRequest -> PrewriteResponse by list |r| {
         r.mut_mutations().push(put(KEY, b"value"));
         r.set_primary_lock(KEY.into());
