@@ -33,6 +33,7 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("test_support", "simulation"),
     ("integration_tests", "chaos"),
     ("test_support", "chaos"),
+    ("integration_tests", "tidb_tests"),
 ];
 
 /// The build tool belongs to no layer.

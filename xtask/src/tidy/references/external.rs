@@ -7,6 +7,16 @@ pub(super) const EXTERNAL: &[&str] = &[
     "pdClient.UpdateServiceGCSafePoint",
     // The Rust client of TiKV.
     "UndeterminedError",
+    // The variables, tables and functions of TiDB.
+    "CLUSTER_HARDWARE",
+    "CLUSTER_LOAD",
+    "CLUSTER_LOG",
+    "CLUSTER_SYSTEMINFO",
+    "TIKV_REGION_STATUS",
+    "WEIGHT_STRING",
+    "default_week_format",
+    "tidb_gc_enable",
+    "tidb_gc_life_time",
     // gRPC's C core.
     "grpc_server_add_channel_from_fd",
     // The schema of pprof.

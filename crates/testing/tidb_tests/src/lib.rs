@@ -1,0 +1,2 @@
+//! The tests are in `tests/it`.
+#![doc = include_str!("../README.md")]
