@@ -403,6 +403,10 @@ pub(crate) struct PlaygroundArgs {
     /// Directory that contains tikv-server and pd-server [default: the directory of tikv-ctl]
     #[arg(long, value_name = "DIR")]
     pub(crate) programs: Option<PathBuf>,
+
+    /// Also run this tidb-server on the cluster, and print the mysql command for it
+    #[arg(long, value_name = "PATH")]
+    pub(crate) tidb: Option<PathBuf>,
 }
 
 /// The arguments of `decommission`.

@@ -9,6 +9,8 @@
 //! 4. Terminal signals reach only this program, which stops the servers in order and waits for
 //!    them.
 
+mod tidb;
+
 use std::fs::File;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
@@ -91,6 +93,14 @@ impl PlaygroundArgs {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Tidb,
+    Store,
+    /// A `pd-server`, which is ready as soon as it responds.
+    StandalonePd,
+}
+
 /// The command line of one server.
 struct Plan {
     name: String,
@@ -99,8 +109,7 @@ struct Plan {
     log: PathBuf,
     /// Address and path of its readiness probe.
     ready: (String, &'static str),
-    /// Whether it is a standalone `pd-server`, which is ready as soon as it responds.
-    is_standalone_pd: bool,
+    role: Role,
 }
 
 impl Plan {
@@ -208,15 +217,30 @@ pub(crate) async fn run(
         runtime: Runtime::system("playground", 1).context("failed to start a thread")?,
         stop,
     };
+    let tidb = args.tidb_plan(&playground.target.pd, &dir)?;
     playground.start(args, count, &dir)?;
+    if let Some(tidb) = tidb
+        && playground.until_ready().await?
+    {
+        notify("starting TiDB");
+        playground.add(tidb)?;
+    }
     if playground.until_ready().await? {
         match style.json {
-            true => print(&playground.document(&dir).to_string()),
+            true => print(&playground.document(args, &dir).to_string()),
             false => print(&playground.welcome(args, &dir)),
         }
         playground.watch().await?;
     }
     playground.end().await
+}
+
+fn ensure_free(address: &str) -> anyhow::Result<()> {
+    ensure!(
+        TcpListener::bind(address).is_ok(),
+        "{address} is in use: stop the process that uses it, or choose other ports with --first-port"
+    );
+    Ok(())
 }
 
 fn addr(port: u16) -> String {
@@ -236,27 +260,32 @@ fn servers(args: &PlaygroundArgs, dir: &Path) -> u16 {
 
 impl Playground {
     fn start(&mut self, args: &PlaygroundArgs, count: u16, dir: &Path) -> anyhow::Result<()> {
-        let plan =
-            |name: String, program: &Path, flags: Vec<(&str, String)>, ready, is_standalone_pd| {
-                let data_dir = dir.join(&name).display().to_string();
-                let flags = flags.into_iter().chain([("--data-dir", data_dir)]);
-                Plan {
-                    program: program.to_owned(),
-                    arguments: flags
-                        .flat_map(|(flag, value)| [flag.to_owned(), value])
-                        .collect(),
-                    log: dir.join(format!("{name}.log")),
-                    ready,
-                    is_standalone_pd,
-                    name,
-                }
-            };
+        let plan = |name: String, program: &Path, flags: Vec<(&str, String)>, ready, role| {
+            let data_dir = dir.join(&name).display().to_string();
+            let flags = flags.into_iter().chain([("--data-dir", data_dir)]);
+            Plan {
+                program: program.to_owned(),
+                arguments: flags
+                    .flat_map(|(flag, value)| [flag.to_owned(), value])
+                    .collect(),
+                log: dir.join(format!("{name}.log")),
+                ready,
+                role,
+                name,
+            }
+        };
         let mut plans = Vec::new();
         if has_standalone_pd(dir) {
             let at = self.target.pd[0].clone();
             let ready = (at.clone(), "/pd/api/v1/version");
             let (program, flags) = (args.program("pd-server")?, vec![("--addr", at)]);
-            plans.push(plan("pd".to_owned(), &program, flags, ready, true));
+            plans.push(plan(
+                "pd".to_owned(),
+                &program,
+                flags,
+                ready,
+                Role::StandalonePd,
+            ));
         }
         let program = args.program("tikv-server")?;
         for number in 0..count {
@@ -284,7 +313,7 @@ impl Playground {
                 flags.push(("--pd-peer-addr", addr(ports.pd_peers)));
             }
             let name = format!("tikv-{}", number + 1);
-            plans.push(plan(name, &program, flags, (status, "/ready"), false));
+            plans.push(plan(name, &program, flags, (status, "/ready"), Role::Store));
         }
         let own = |plan: &Plan| {
             let pairs = plan.arguments.chunks(2).filter(|pair| pair[0] != "--join");
@@ -293,19 +322,17 @@ impl Playground {
         };
         let words: Vec<String> = plans.iter().flat_map(own).collect();
         for address in words.iter().filter(|word| word.starts_with("127.0.0.1:")) {
-            ensure!(
-                TcpListener::bind(address).is_ok(),
-                "{address} is in use: stop the process that uses it, or choose other ports with --first-port"
-            );
+            ensure_free(address)?;
         }
-        for plan in plans {
-            let child = plan.spawn()?;
-            self.servers.push(Server {
-                plan,
-                child,
-                ended: None,
-            });
-        }
+        plans.into_iter().try_for_each(|plan| self.add(plan))
+    }
+
+    fn add(&mut self, plan: Plan) -> anyhow::Result<()> {
+        self.servers.push(Server {
+            child: plan.spawn()?,
+            plan,
+            ended: None,
+        });
         Ok(())
     }
 
@@ -331,7 +358,7 @@ impl Playground {
             let stores = self
                 .servers
                 .iter()
-                .filter(|it| !it.plan.is_standalone_pd)
+                .filter(|it| it.plan.role == Role::Store)
                 .count();
             let missing = match waiting {
                 Some(server) => format!("{} is not ready", server.plan.name),
@@ -353,11 +380,11 @@ impl Playground {
         format!("http://{}/dashboard/", self.target.pd[0])
     }
 
-    fn document(&self, dir: &Path) -> Value {
+    fn document(&self, args: &PlaygroundArgs, dir: &Path) -> Value {
         let servers = self
             .servers
             .iter()
-            .filter(|server| !server.plan.is_standalone_pd);
+            .filter(|server| server.plan.role == Role::Store);
         let servers = servers.map(|server| {
             json!({
                 "name": server.plan.name,
@@ -370,6 +397,7 @@ impl Playground {
             "pd": self.target.pd[0],
             "pds": self.target.pd,
             "dashboard": self.dashboard(),
+            "tidb": args.tidb.as_ref().map(|_| addr(args.tidb_ports()[0])),
             "data_dir": dir,
             "servers": servers.collect::<Vec<_>>(),
         })
@@ -379,11 +407,11 @@ impl Playground {
         // Use the path this program was started with, because it may not be on `PATH`.
         let own = std::env::args().next().unwrap_or_default();
         let call = self.target.call().replacen("tikv-ctl", &own, 1);
-        let pd = self.target.pd.join(",");
+        let (pd, sql) = (self.target.pd.join(","), args.tidb_welcome());
         let servers = self
             .servers
             .iter()
-            .filter(|server| !server.plan.is_standalone_pd);
+            .filter(|server| server.plan.role == Role::Store);
         let servers = servers.map(|server| {
             let (name, status) = (&server.plan.name, &server.plan.ready.0);
             let pid = server.child.id();
@@ -399,6 +427,7 @@ impl Playground {
         };
         format!(
             "The cluster is ready. Clients connect to {pd}\n\n{servers}\n\
+             {sql}\
              Dashboard:        {dashboard}\n\
              Write and read:   {call} txn put hello world; {call} txn get hello\n\
              Look around:      {call} status; {call} regions\n\
@@ -433,15 +462,14 @@ impl Playground {
         Ok(())
     }
 
-    /// Stops the servers, and then the standalone PD if there is one.
+    /// Stops each process before those that it depends on.
     async fn end(&mut self) -> anyhow::Result<()> {
         notify("stopping");
-        let began = self.runtime.clock.now();
-        for is_standalone_pd in [false, true] {
+        for role in [Role::Tidb, Role::Store, Role::StandalonePd] {
+            let began = self.runtime.clock.now();
             let all = self.servers.iter_mut();
-            let mut group: Vec<&mut Server> = all
-                .filter(|server| server.plan.is_standalone_pd == is_standalone_pd)
-                .collect();
+            let mut group: Vec<&mut Server> =
+                all.filter(|server| server.plan.role == role).collect();
             let running = group.iter_mut().filter(|server| server.ended.is_none());
             for server in running {
                 // The process may have exited meanwhile.
