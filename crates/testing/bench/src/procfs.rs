@@ -45,7 +45,12 @@ fn duration_of(ticks: u64) -> Duration {
 
 /// Waits until the RocksDB threads of these processes have been idle for a moment.
 pub(crate) fn until_compactions_end(pids: &[u32]) -> anyhow::Result<()> {
-    let of = |pid: &u32| cpu_time_of(*pid, |name| name.starts_with("rocksdb"));
+    until_idle(pids, "rocksdb")
+}
+
+/// Waits until the threads whose names start with `prefix` have been idle for a moment.
+pub(crate) fn until_idle(pids: &[u32], prefix: &str) -> anyhow::Result<()> {
+    let of = |pid: &u32| cpu_time_of(*pid, |name| name.starts_with(prefix));
     let used = || pids.iter().map(of).sum::<anyhow::Result<Duration>>();
     let (began, mut before) = (Instant::now(), used()?);
     loop {
@@ -55,7 +60,10 @@ pub(crate) fn until_compactions_end(pids: &[u32]) -> anyhow::Result<()> {
         if std::mem::replace(&mut before, now) == now {
             return Ok(());
         }
-        ensure!(began.elapsed() < COMPACTIONS_MAX, "compactions do not end");
+        ensure!(
+            began.elapsed() < COMPACTIONS_MAX,
+            "the {prefix} threads stay busy"
+        );
     }
 }
 

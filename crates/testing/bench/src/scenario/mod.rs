@@ -3,6 +3,7 @@
 //! Goals are ratios within one run on one machine, or absolute sizes, durations and rates. A
 //! scenario that needs a program that is not installed reports this in its line.
 
+mod backup;
 mod bulk_load;
 mod cluster;
 mod experiment;
@@ -18,6 +19,7 @@ mod modes;
 mod overload;
 mod pd_scale;
 mod pipeline;
+mod pushdown;
 mod reads;
 mod region_layer;
 mod regions;
@@ -83,6 +85,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "kv-scan",
         about: "KvScan of 1,000 rows against a bare RocksDB iterator",
         run: reads::kv_scan,
+    },
+    Scenario {
+        name: "coprocessor",
+        about: "pushed-down scans and aggregations against a bare RocksDB iterator",
+        run: pushdown::coprocessor,
     },
     Scenario {
         name: "tso",
@@ -238,6 +245,16 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "bulk-load",
         about: "whether bulk loads of different keys wait for each other",
         run: bulk_load::bulk_load,
+    },
+    Scenario {
+        name: "backup",
+        about: "speed and memory of backup, restore and import of 2 GB, and latency during a backup",
+        run: backup::backup,
+    },
+    Scenario {
+        name: "large-backup",
+        about: "memory of import, backup and restore of 20 GB; needs 35 GB of disk space",
+        run: backup::large_backup,
     },
     Scenario {
         name: "one-phase",

@@ -14,6 +14,7 @@ use engine_traits::{
 use kvproto::eraftpb::Entry;
 use raft_engine::{Engine, LogBatch, MessageExt};
 use tempfile::TempDir;
+use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use super::keyspace::{KEYS, SCAN_ROWS, VALUE_BYTES, key};
 use crate::random::Random;
@@ -55,6 +56,40 @@ impl Rocks {
             engine,
             _home: home,
         })
+    }
+
+    /// Adds committed rows, as a server stores them.
+    pub(crate) fn load(
+        &self,
+        rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
+    ) -> anyhow::Result<()> {
+        let ts = TimeStamp::new(1 << 58);
+        for (key, value) in rows {
+            let (mut batch, key) = (self.engine.write_batch(), Key::from_raw(&key).append_ts(ts));
+            let record = Write::new(WriteType::Put, ts, Some(value)).to_bytes();
+            batch.put(Cf::Write, &[b"z", key.as_encoded()].concat(), &record);
+            self.engine.write(batch, &WriteOptions::default())?;
+        }
+        Ok(self.engine.flush(&[Cf::Write])?)
+    }
+
+    /// Iterates over `count` rows of [`Rocks::load`], and copies nothing.
+    pub(crate) fn iterate(&self, start: &[u8], count: u64) -> anyhow::Result<u64> {
+        let mut iterator = self.engine.iter(Cf::Write, IterOptions::default())?;
+        iterator.seek(
+            &[
+                b"z",
+                Key::from_raw(start)
+                    .append_ts(TimeStamp::max())
+                    .as_encoded(),
+            ]
+            .concat(),
+        )?;
+        for _ in 1..count {
+            std::hint::black_box((iterator.key(), iterator.value()));
+            anyhow::ensure!(iterator.next()?, "a row is missing");
+        }
+        Ok(count)
     }
 
     /// Reads a value.

@@ -2,8 +2,10 @@
 //! libraries.
 
 mod alone;
+mod bulk;
 mod etcd;
 mod keyspace;
+pub(crate) mod lineitem;
 mod local;
 mod modes;
 mod ready;
@@ -15,6 +17,7 @@ mod tikv;
 mod trio;
 
 pub use alone::Alone;
+pub(crate) use bulk::{BULK_PREFIX, BULK_ROW_BYTES, Usage, write_bulk_csv};
 pub(crate) use etcd::{Etcd, put as etcd_put};
 pub(crate) use keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
 pub(crate) use local::{PlainFile, RaftLog, Rocks};

@@ -25,13 +25,13 @@ use crate::client::{CONNECTIONS, Connections, connect};
 use crate::random::Random;
 
 /// Keys of one request while loading.
-const LOAD_BATCH: u64 = 1000;
+pub(super) const LOAD_BATCH: u64 = 1000;
 /// How long a new cluster may take to get its regions.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// All that differs from the default configuration.
 pub(super) const CONFIG: &str = "[pd.embedded]\ngc-life-time = \"1d\"";
 /// The value size of every other key in [`Tikv::write_version`]: too long for a short value.
-const LONG_VALUE_BYTES: usize = 1024;
+pub(super) const LONG_VALUE_BYTES: usize = 1024;
 
 /// The total seconds spent in prewrites and commits since the server started.
 #[derive(Clone, Copy, Debug)]
@@ -133,6 +133,21 @@ impl Tikv {
             }
             write(&client, &self.keyspace, &prewrite, keys)?;
         }
+        Ok(())
+    }
+
+    /// Writes rows into the region of the keyspace.
+    pub(crate) fn write_rows(
+        &self,
+        mut rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
+    ) -> anyhow::Result<()> {
+        let client = TikvClient::new(self.connections.channel(0));
+        while write_batch(
+            &client,
+            &self.keyspace,
+            rows.by_ref().take(LOAD_BATCH as usize),
+        )? > 0
+        {}
         Ok(())
     }
 
@@ -326,6 +341,25 @@ pub(super) fn load(client: &TikvClient, keyspace: &Keyspace) -> anyhow::Result<(
         write(client, keyspace, &prewrite, keys)?;
     }
     Ok(())
+}
+
+/// Writes rows in one transaction, and returns their number.
+pub(super) fn write_batch(
+    client: &TikvClient,
+    keyspace: &Keyspace,
+    rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
+) -> anyhow::Result<usize> {
+    let (keys, values): (Vec<_>, Vec<_>) = rows.unzip();
+    let mut prewrite = keyspace.prewrite(keys.clone(), keyspace.timestamp());
+    prewrite
+        .mutations
+        .iter_mut()
+        .zip(values)
+        .for_each(|(it, value)| it.set_value(value));
+    if !keys.is_empty() {
+        write(client, keyspace, &prewrite, keys)?;
+    }
+    Ok(prewrite.mutations.len())
 }
 
 /// Prewrites and commits a transaction.
