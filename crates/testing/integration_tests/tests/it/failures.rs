@@ -308,8 +308,9 @@ async fn documented_commands_replace_a_lost_server() {
         if cluster.servers.len() == 3 {
             cluster.start_another();
             eventually("a new PD member", || cluster.members().0.len() == 3).await;
+            // The lost store may already be a tombstone, so the number of stores proves nothing.
             eventually("a fourth store", || {
-                text(&cluster.ctl("store")).matches("store ").count() == 4
+                text(&cluster.ctl("store")).contains(&cluster.servers[3].address)
             })
             .await;
         }
