@@ -1,8 +1,6 @@
 //! Resource usage of a server, when idle and under very large requests. The limits hold for debug
 //! builds too.
 
-use std::time::Duration;
-
 use futures::TryStreamExt as _;
 use grpcio::{ChannelBuilder, EnvBuilder, RpcStatusCode};
 use integration_tests::{TikvServer, allocated_bytes, anonymous_bytes};
@@ -17,10 +15,6 @@ use crate::wire::{Outcome, Wire};
 /// of a release build.
 const RESIDENT: u64 = 24 << 20;
 const DISK: u64 = 20 << 20;
-const READY: Duration = Duration::from_millis(700);
-/// Other tests share the CPUs. One start within the limit shows what the server needs; slower ones
-/// only reflect the machine's load.
-const STARTS: usize = 10;
 
 #[tokio::test]
 async fn an_idle_server_is_small() {
@@ -54,19 +48,24 @@ async fn an_idle_server_is_small() {
     server.stop().await.unwrap();
 }
 
+/// The harness gives up on a start before any interval has passed. The benchmark `idle-server`
+/// measures how long a start takes.
 #[tokio::test]
-async fn a_server_is_ready_in_time() {
-    let mut best = Duration::MAX;
-    for _ in 0..STARTS {
-        let mut server = TikvServer::builder().one_region().start().await.unwrap();
-        best = best.min(server.ready_after());
-        server.stop().await.unwrap();
-        if best < READY {
-            break;
-        }
-    }
-    println!("ready after {best:?}");
-    assert!(best < READY, "the fastest of {STARTS} starts took {best:?}");
+async fn start_waits_for_no_raft_tick_and_no_heartbeat_interval() {
+    let config = "[raftstore]\nraft-base-tick-interval = '1m'\n\
+        pd-heartbeat-tick-interval = '10m'\npd-store-heartbeat-tick-interval = '10m'";
+    let mut server = TikvServer::builder()
+        .one_region()
+        .config(config)
+        .start()
+        .await
+        .unwrap();
+    let read = Wire::connect(&server)
+        .await
+        .try_with::<RawGetRequest>(|_| {})
+        .await;
+    assert!(matches!(read, Outcome::Done(_)), "{read:?}");
+    server.stop().await.unwrap();
 }
 
 /// Maximum memory growth, whatever one connection requests.
