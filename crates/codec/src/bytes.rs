@@ -72,6 +72,18 @@ pub fn decode_bytes_in_place(data: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
+/// Decodes the encoding at the start of `input` into `out`, whose contents it replaces.
+#[inline]
+pub fn decode_bytes_into(input: &[u8], out: &mut Vec<u8>) -> Result<()> {
+    let extent = measure(input, 0)?;
+    out.clear();
+    for group in input[..extent.encoded_len].as_chunks::<ENCODED_GROUP>().0 {
+        out.extend_from_slice(&group[..GROUP]);
+    }
+    out.truncate(extent.raw_len);
+    Ok(())
+}
+
 /// Returns the length of the ascending memcomparable encoding at the start of `input`.
 pub fn encoded_prefix_len(input: &[u8]) -> Result<usize> {
     measure(input, 0).map(|extent| extent.encoded_len)
@@ -105,6 +117,7 @@ struct Extent {
 
 /// Validates and measures the groups at the start of `input`. `mask` is 0 for ascending, 0xff for
 /// descending.
+#[inline]
 fn measure(input: &[u8], mask: u8) -> Result<Extent> {
     let (groups, tail) = input.as_chunks::<ENCODED_GROUP>();
     for (i, group) in groups.iter().enumerate() {

@@ -65,7 +65,12 @@ impl<I: EngineIterator> Cursor<I> {
     /// Moves forward to the first entry at or after `target`: step by step while that may be
     /// near, then by a seek. Entries behind the current position are not looked for.
     pub(crate) fn near_seek(&mut self, target: &[u8]) -> Result<bool> {
-        for _ in 0..SEEK_BOUND {
+        self.near_seek_within(SEEK_BOUND, target)
+    }
+
+    /// Like [`near_seek`](Self::near_seek), with at most `steps` steps.
+    pub(crate) fn near_seek_within(&mut self, steps: u64, target: &[u8]) -> Result<bool> {
+        for _ in 0..steps {
             if !self.valid() {
                 return Ok(false);
             }
@@ -116,12 +121,14 @@ impl<I: EngineIterator> Cursor<I> {
 /// Entries of the write column family.
 impl<I: EngineIterator> Cursor<I> {
     /// User key and commit timestamp of the current entry.
+    #[inline]
     pub(crate) fn version(&self) -> Result<(&[u8], TimeStamp)> {
         Key::split_on_ts_for(self.key())
             .map_err(|error| Error::corruption(Cf::Write, self.key(), error))
     }
 
     /// The record of the current entry.
+    #[inline]
     pub(crate) fn write(&self) -> Result<WriteRef<'_>> {
         WriteRef::parse(self.value())
             .map_err(|error| Error::corruption(Cf::Write, self.key(), error))

@@ -14,6 +14,8 @@ pub struct PointGetter<S: Snapshot> {
     view: ReadView,
     versions: VersionCursor<S>,
     statistics: Statistics,
+    /// `None` if it does not look for them.
+    met_newer_version: Option<bool>,
 }
 
 impl<S: Snapshot> PointGetter<S> {
@@ -25,6 +27,7 @@ impl<S: Snapshot> PointGetter<S> {
             snapshot,
             view,
             statistics: Statistics::default(),
+            met_newer_version: None,
         }
     }
 
@@ -39,6 +42,17 @@ impl<S: Snapshot> PointGetter<S> {
             self.statistics.processed_size += (key.len() + entry.value.len()) as u64;
         }
         Ok(found)
+    }
+
+    /// Makes it look for versions above its timestamp, which may cost a second seek.
+    pub fn detect_newer_versions(&mut self) {
+        self.met_newer_version.get_or_insert(false);
+    }
+
+    /// Returns whether an unlocked key that it has read may have a version above its timestamp.
+    /// That is always so without [`detect_newer_versions`](Self::detect_newer_versions).
+    pub fn met_newer_version(&self) -> bool {
+        self.met_newer_version != Some(false)
     }
 
     fn check_lock_and_load(&mut self, key: &Key) -> Result<Option<ValueEntry>> {
@@ -64,6 +78,7 @@ impl<S: Snapshot> PointGetter<S> {
     fn load(&mut self, key: &Key) -> Result<Option<ValueEntry>> {
         // The timestamp check needs the newest record; when it passes, that is the one to read.
         let seek_ts = match self.view.isolation {
+            _ if self.met_newer_version == Some(false) => TimeStamp::max(),
             IsolationLevel::RcCheckTs => TimeStamp::max(),
             IsolationLevel::Si | IsolationLevel::Rc => self.view.ts,
         };
@@ -71,6 +86,10 @@ impl<S: Snapshot> PointGetter<S> {
             return Ok(None);
         };
         self.view.check_newest(cursor)?;
+        if self.met_newer_version == Some(false) && cursor.version()?.1 > self.view.ts {
+            self.met_newer_version = Some(true);
+            return self.load(key);
+        }
         let options = self.view.read_options();
         let user_key = key.as_encoded();
         match newest_data(&self.snapshot, cursor, user_key, self.view.ts, &options)? {

@@ -228,6 +228,7 @@ pub struct WriteRef<'a> {
 
 impl<'a> WriteRef<'a> {
     /// Decodes a write record.
+    #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self> {
         let (first, mut input) = bytes.split_first().ok_or(Error::Write("empty value"))?;
         let write_type = WriteType::from_u8(*first)?;

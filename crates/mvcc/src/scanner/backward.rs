@@ -44,6 +44,7 @@ fn step_versions<S: Snapshot>(cursors: &mut Cursors<S>) -> Result<Stepped> {
             return Ok(Stepped::ToTheEnd(newest));
         };
         if commit_ts > view.ts {
+            cursors.met_newer_version = true;
             // The check is about the newest version of all, which is further up.
             if view.isolation == IsolationLevel::RcCheckTs {
                 return Ok(Stepped::TooFar);
@@ -69,6 +70,8 @@ fn seek_version<S: Snapshot>(cursors: &mut Cursors<S>) -> Result<Option<(TimeSta
         IsolationLevel::RcCheckTs => TimeStamp::max(),
         IsolationLevel::Si | IsolationLevel::Rc => cursors.view.ts,
     };
+    // The seek may skip one.
+    cursors.met_newer_version = true;
     cursors.set_seek_key(seek_ts);
     let Cursors {
         snapshot,

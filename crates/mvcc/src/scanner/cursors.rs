@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 
 use engine_traits::{Cf, IterOptions};
 use kv::Snapshot;
-use txn_types::{Key, TimeStamp, Write, WriteType};
+use txn_types::{Key, TimeStamp, Write};
 
+use super::long_values::LongValues;
 use super::{Direction, Row};
 use crate::cursor::Cursor;
 use crate::{Error, IsolationLevel, ReadView, Result, Statistics, ValueEntry};
@@ -25,7 +26,10 @@ pub(super) struct Cursors<S: Snapshot> {
     /// The seek target; reused to save allocations.
     pub(super) seek_key: Vec<u8>,
     /// The raw key of the row that is lent; reused to save allocations.
-    raw_key: Vec<u8>,
+    pub(super) raw_key: Vec<u8>,
+    pub(super) long_values: LongValues<S>,
+    /// Whether a key that was read may have a version above the read's timestamp.
+    pub(super) met_newer_version: bool,
 }
 
 /// The effect of a lock on the read of its key.
@@ -64,6 +68,8 @@ impl<S: Snapshot> Cursors<S> {
         };
         Ok(Self {
             lock,
+            long_values: LongValues::new(options.upper.clone()),
+            met_newer_version: false,
             write: Cursor::new(snapshot.iter(Cf::Write, options)?),
             snapshot,
             view,
@@ -163,28 +169,6 @@ impl<S: Snapshot> Cursors<S> {
         }
     }
 
-    /// Lends the current key with the record at the write cursor, which is its newest. Returns
-    /// `None` unless that is a visible put with a short value.
-    pub(super) fn lend_newest<T>(&mut self, visit: impl FnOnce(Row<'_>) -> T) -> Result<Option<T>> {
-        let (_, commit_ts) = self.write.version()?;
-        if commit_ts > self.view.ts {
-            return Ok(None);
-        }
-        let write = self.write.write()?;
-        let is_put = write.write_type == WriteType::Put && write.is_valid_at(self.view.ts);
-        let Some(value) = write.short_value.filter(|_| is_put) else {
-            return Ok(None);
-        };
-        let value = if self.view.key_only { &[] } else { value };
-        self.statistics.write.processed_keys += 1;
-        self.statistics.processed_size += (self.user_key.len() + value.len()) as u64;
-        Ok(Some(visit(Row {
-            key: decode(&self.user_key, &mut self.raw_key)?,
-            value,
-            commit_ts: Some(commit_ts),
-        })))
-    }
-
     /// Lends the current key with `entry`.
     pub(super) fn lend_entry<T>(
         &mut self,
@@ -203,15 +187,18 @@ impl<S: Snapshot> Cursors<S> {
         if let Some(cursor) = &mut self.lock {
             self.statistics.lock.add(&cursor.take_statistics());
         }
+        self.statistics
+            .data
+            .add(&self.long_values.take_statistics());
         self.statistics.write.add(&self.write.take_statistics());
         std::mem::take(&mut self.statistics)
     }
 }
 
 /// Decodes a user key into `buffer`.
-fn decode<'a>(encoded: &[u8], buffer: &'a mut Vec<u8>) -> Result<&'a [u8]> {
-    buffer.clear();
-    buffer.extend_from_slice(encoded);
-    codec::bytes::decode_bytes_in_place(buffer).map_err(|error| Error::InvalidKey(error.into()))?;
+#[inline]
+pub(super) fn decode<'a>(encoded: &[u8], buffer: &'a mut Vec<u8>) -> Result<&'a [u8]> {
+    codec::bytes::decode_bytes_into(encoded, buffer)
+        .map_err(|error| Error::InvalidKey(error.into()))?;
     Ok(buffer)
 }

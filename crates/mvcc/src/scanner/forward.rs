@@ -3,19 +3,81 @@
 //! Versions of a key come newest first, so the visible one is the first with data at or below the
 //! read's timestamp.
 
-use kv::Snapshot;
-use txn_types::{TimeStamp, Write};
+use std::ops::ControlFlow;
 
-use super::{Cursors, Present};
+use kv::Snapshot;
+use txn_types::{Key, TimeStamp, Write, WriteType};
+
+use super::cursors::decode;
+use super::{Cursors, Present, Row};
 use crate::cursor::append_after_versions;
 use crate::view::newest_data;
-use crate::{IsolationLevel, Result};
+use crate::{IsolationLevel, Result, SEEK_BOUND};
+
+/// Lends the next keys for as long as they have no lock and their newest record is a visible put.
+/// This is the hot loop of large scans.
+pub(super) fn lend_newest<S: Snapshot, B>(
+    cursors: &mut Cursors<S>,
+    keys: &mut usize,
+    visit: &mut impl FnMut(Row<'_>) -> ControlFlow<B>,
+) -> Result<ControlFlow<B>> {
+    let Cursors {
+        view,
+        write: cursor,
+        user_key,
+        statistics,
+        ..
+    } = cursors;
+    let next_lock = cursors
+        .lock
+        .as_ref()
+        .filter(|it| it.valid())
+        .map(|it| it.key());
+    let mut is_valid = cursor.valid();
+    while is_valid && *keys > 0 {
+        let (key, commit_ts) = cursor.version()?;
+        if commit_ts > view.ts || next_lock.is_some_and(|it| it <= key) {
+            break;
+        }
+        let write = cursor.write()?;
+        if write.write_type != WriteType::Put || !write.is_valid_at(view.ts) {
+            break;
+        }
+        let value = match write.short_value {
+            _ if view.key_only => &[],
+            Some(value) => value,
+            None => cursors
+                .long_values
+                .get(&cursors.snapshot, view, key, write.start_ts)?,
+        };
+        *keys -= 1;
+        statistics.write.processed_keys += 1;
+        statistics.processed_size += (key.len() + value.len()) as u64;
+        user_key.clear();
+        user_key.extend_from_slice(key);
+        let flow = visit(Row {
+            key: decode(key, &mut cursors.raw_key)?,
+            value,
+            commit_ts: Some(commit_ts),
+        });
+        is_valid = cursor.next()?;
+        if is_valid && Key::is_user_key_eq(cursor.key(), user_key) {
+            append_after_versions(user_key);
+            is_valid = cursor.near_seek_within(SEEK_BOUND - 1, user_key)?;
+        }
+        if flow.is_break() {
+            return Ok(flow);
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
 
 /// Returns the visible data version of the current key. The write cursor is on its newest version.
 pub(super) fn find_version<S: Snapshot>(
     cursors: &mut Cursors<S>,
 ) -> Result<Option<(TimeStamp, Write)>> {
     let ts = cursors.view.ts;
+    cursors.met_newer_version |= cursors.write.version()?.1 > ts;
     if cursors.view.isolation == IsolationLevel::RcCheckTs {
         cursors.view.check_newest(&cursors.write)?;
     } else {

@@ -9,6 +9,7 @@
 mod backward;
 mod cursors;
 mod forward;
+mod long_values;
 
 use std::ops::ControlFlow;
 
@@ -128,7 +129,16 @@ impl<S: Snapshot> Scanner<S> {
         mut visit: impl FnMut(Row<'_>) -> ControlFlow<B>,
     ) -> Result<Stop<B>> {
         self.cursors.start(self.direction)?;
-        while *keys > 0 {
+        loop {
+            if self.direction == Direction::Forward
+                && let ControlFlow::Break(value) =
+                    forward::lend_newest(&mut self.cursors, keys, &mut visit)?
+            {
+                return Ok(Stop::Break(value));
+            }
+            if *keys == 0 {
+                return Ok(Stop::Pause);
+            }
             let Some(present) = self.cursors.take_next_key(self.direction)? else {
                 return Ok(Stop::End);
             };
@@ -143,7 +153,6 @@ impl<S: Snapshot> Scanner<S> {
                 return Ok(Stop::Break(value));
             }
         }
-        Ok(Stop::Pause)
     }
 
     fn lend_key<B>(
@@ -151,12 +160,6 @@ impl<S: Snapshot> Scanner<S> {
         present: Present,
         visit: &mut impl FnMut(Row<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>> {
-        if self.direction == Direction::Forward
-            && !present.lock
-            && let Some(flow) = self.cursors.lend_newest(&mut *visit)?
-        {
-            return Ok(flow);
-        }
         match self.read_key(present)? {
             Some(entry) => self.cursors.lend_entry(&entry, visit),
             None => Ok(ControlFlow::Continue(())),
@@ -201,6 +204,11 @@ impl<S: Snapshot> Scanner<S> {
             }
         }
         Ok(pairs)
+    }
+
+    /// Returns whether an unlocked key that it has read may have a version above its timestamp.
+    pub fn met_newer_version(&self) -> bool {
+        self.cursors.met_newer_version
     }
 
     /// Returns the statistics since the last call, and resets them.
