@@ -17,7 +17,7 @@
 //!    runs stop. A collector that is gone cannot be distinguished from one that keeps old versions
 //!    on purpose, so the claim does not expire; a warning is logged if the client is idle for long.
 //!    `PdConfig::gc_reclaim` takes GC back at startup, and `DELETE /pd/api/v1/gc/collector` at any
-//!    time.
+//!    time. A TiDB server that is registered when a run is due claims GC too.
 //!
 //! A run has three steps, as with every collector:
 //!

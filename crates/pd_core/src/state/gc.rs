@@ -14,6 +14,8 @@ use crate::keyspaces::has_own_gc;
 /// The prefix under which SQL servers publish the `start_ts` of their oldest transaction, as
 /// decimal text.
 const MIN_START_TS: &str = "/tidb/server/minstartts/";
+/// The prefix under which SQL servers register, unless they run in a keyspace.
+const SERVER_INFO: &str = "/tidb/server/info/";
 /// Clients poll it: the txn safe point as decimal text.
 const SAVED_SAFE_POINT: &str = "/tidb/store/gcworker/saved_safe_point";
 /// Ids of keyspaces have 24 bits. Above, a number means the null keyspace.
@@ -103,6 +105,10 @@ impl PdState {
         if self.gc.is_claimed() || !self.is_bootstrapped() {
             return Ok((Vec::new(), None));
         }
+        // TiDB owns GC even if its GC worker makes no call, as with `tidb_gc_enable` off.
+        if self.etcd.range(&below(SERVER_INFO))?.count > 0 {
+            return Ok((vec![Change::GcClaimed(true)], None));
+        }
         let mut changes = Vec::new();
         let mut reached = points.txn;
         if target > points.txn {
@@ -131,15 +137,7 @@ impl PdState {
     /// The start of the oldest transaction of SQL servers. One that cannot be read holds everything
     /// back, because it may be any.
     fn min_start_ts(&self, scope: u32) -> Option<Limit> {
-        let prefix = scoped_path(scope, MIN_START_TS).into_bytes();
-        let mut request = RangeRequest::default();
-        let mut end = prefix.clone();
-        // The prefix ends with a slash, so its successor is one more.
-        if let Some(last) = end.last_mut() {
-            *last += 1;
-        }
-        request.set_key(prefix);
-        request.set_range_end(end);
+        let request = below(&scoped_path(scope, MIN_START_TS));
         let Ok(found) = self.etcd.range(&request) else {
             let owner = format!("unreadable keys below {MIN_START_TS:?}");
             return Some(Limit { ts: 0, owner });
@@ -192,4 +190,13 @@ fn scoped_path(scope: u32, path: &str) -> String {
         NULL_KEYSPACE => path.to_owned(),
         _ => format!("/keyspaces/tidb/{scope}{path}"),
     }
+}
+
+/// Returns a request for the keys below a path that ends with a slash.
+fn below(path: &str) -> RangeRequest {
+    let mut request = RangeRequest::default();
+    request.set_key(path.into());
+    // '0' follows '/'.
+    request.set_range_end(format!("{}0", path.trim_end_matches('/')).into());
+    request
 }

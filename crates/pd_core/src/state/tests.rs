@@ -512,6 +512,28 @@ fn the_own_run_stays_within_every_limit_and_stops_when_claimed() {
 }
 
 #[test]
+fn registered_tidb_claims_gc_unless_it_runs_in_a_keyspace() {
+    let mut disk = Disk::bootstrapped();
+    for (key, value, target) in [
+        (
+            "/keyspaces/tidb/1/tidb/server/info/a",
+            Some("{}"),
+            Some(100),
+        ),
+        ("/tidb/server/info/a", Some("{}"), None),
+        ("/tidb/server/info/a", None, None),
+    ] {
+        etcd_put(&mut disk, key, value);
+        let (changes, planned) = disk.state.plan_gc_begin(100, NOW).unwrap();
+        disk.commit(changes);
+        assert_eq!(
+            (planned, disk.state.gc().is_claimed()),
+            (target, target.is_none())
+        );
+    }
+}
+
+#[test]
 fn aborted_gc_run_resumes_where_it_stopped() {
     let mut disk = Disk::bootstrapped();
     let (changes, aim) = disk.state.plan_gc_begin(100, NOW).unwrap();
