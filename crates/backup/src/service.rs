@@ -12,6 +12,7 @@ use kvproto::brpb::{Backup, BackupRequest, BackupResponse, create_backup};
 use pd_client::RpcClient;
 use raftkv::RaftEngine;
 use raftstore::StagedSsts;
+use resource_control::BackgroundLimits;
 use runtime::Runtime;
 use tokio::sync::Semaphore;
 
@@ -50,6 +51,7 @@ pub struct BackupParts<E: KvEngine> {
 pub struct BackupService<E: KvEngine> {
     parts: Arc<BackupParts<E>>,
     threads: Arc<Semaphore>,
+    background: Option<BackgroundLimits>,
 }
 
 impl<E: KvEngine> BackupService<E> {
@@ -58,7 +60,15 @@ impl<E: KvEngine> BackupService<E> {
         BackupService {
             threads: Arc::new(Semaphore::new(parts.threads)),
             parts: Arc::new(parts),
+            background: None,
         }
+    }
+
+    /// Runs the requests of background jobs within `limits`.
+    #[must_use]
+    pub fn with_background_limits(mut self, limits: BackgroundLimits) -> Self {
+        self.background = Some(limits);
+        self
     }
 
     /// Returns the service `Backup`.
@@ -81,7 +91,14 @@ impl<E: KvEngine> BackupService<E> {
         let this = self.clone();
         ctx.spawn(async move {
             let _permit = this.threads.acquire().await;
-            let work = serve(this.parts.clone(), request, responses);
+            let throttle = this
+                .background
+                .as_ref()
+                .map(|it| it.throttle(request.get_context()));
+            let work =
+                throttle
+                    .unwrap_or_default()
+                    .run(serve(this.parts.clone(), request, responses));
             // The client has disconnected, or the store is stopping.
             let _ = this
                 .parts

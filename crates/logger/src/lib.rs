@@ -19,7 +19,9 @@ pub use redact::{
     InvalidRedactMode, RedactMode, Redacted, RedactedKey, redact_mode, set_redact_mode,
 };
 pub use rotate::Rotation;
-pub use setup::{Error, Guard, Result, UnixMillis, init, log_panics, scoped};
+pub use setup::{
+    Error, Guard, Result, UnixMillis, init, log_files, log_panics, scoped, slow_log_files,
+};
 
 /// The target of events about slow requests: `tracing::info!(target: logger::SLOW_LOG, …)`. They
 /// are written at every level of the log, to a file of their own where there is one.

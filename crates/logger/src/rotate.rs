@@ -111,42 +111,15 @@ impl RotatingFile {
 
     /// Returns the backup name: `tikv.log` becomes `tikv-2026-11-22T16-40-00.123.log`.
     fn backup(&self, now: u64) -> PathBuf {
-        let (stem, extension) = self.name_parts();
+        let (stem, extension) = name_parts(&self.path);
         let name = format!("{stem}-{}{extension}", FileStamp(now));
         self.path.with_file_name(name)
-    }
-
-    /// Returns the parts of a backup name before and after the time.
-    fn name_parts(&self) -> (String, String) {
-        let lossy = |part: &std::ffi::OsStr| part.to_string_lossy().into_owned();
-        let stem = self.path.file_stem().map(lossy).unwrap_or_default();
-        let extension = self.path.extension().map(lossy);
-        (
-            stem,
-            extension.map(|text| format!(".{text}")).unwrap_or_default(),
-        )
     }
 
     /// Removes backups that are too old or too many. Errors are ignored, because the logger has
     /// nowhere to report them.
     fn remove_old(&self) {
-        let directory = match self.path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        let Ok(entries) = fs::read_dir(directory) else {
-            return;
-        };
-        let (stem, extension) = self.name_parts();
-        let mut backups: Vec<(String, PathBuf)> = entries
-            .flatten()
-            .filter_map(|entry| {
-                let name = entry.file_name();
-                let stamp = stamp_of(name.to_str()?, &stem, &extension)?;
-                Some((stamp.to_owned(), entry.path()))
-            })
-            .collect();
-        backups.sort();
+        let backups = backups(&self.path);
         let too_many = match self.rotation.max_backups {
             0 => 0,
             kept => backups.len().saturating_sub(kept),
@@ -164,6 +137,39 @@ impl RotatingFile {
             }
         }
     }
+}
+
+/// Returns the parts of a backup name before and after the time.
+fn name_parts(path: &Path) -> (String, String) {
+    let lossy = |part: &std::ffi::OsStr| part.to_string_lossy().into_owned();
+    let stem = path.file_stem().map(lossy).unwrap_or_default();
+    let extension = path.extension().map(lossy);
+    (
+        stem,
+        extension.map(|text| format!(".{text}")).unwrap_or_default(),
+    )
+}
+
+/// Returns the backups of a log file with the times in their names, the oldest first.
+pub(crate) fn backups(path: &Path) -> Vec<(String, PathBuf)> {
+    let directory = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    let Ok(entries) = fs::read_dir(directory) else {
+        return Vec::new();
+    };
+    let (stem, extension) = name_parts(path);
+    let mut backups: Vec<(String, PathBuf)> = entries
+        .flatten()
+        .filter_map(|entry| {
+            let name = entry.file_name();
+            let stamp = stamp_of(name.to_str()?, &stem, &extension)?;
+            Some((stamp.to_owned(), entry.path()))
+        })
+        .collect();
+    backups.sort();
+    backups
 }
 
 /// Returns the time in a file name, if it is a backup name.

@@ -5,7 +5,7 @@ use std::{
     io::{self, Write},
     panic,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use crate::{
     config::{Config, Level},
     layer::{Gate, LineLayer},
     redact::set_redact_mode,
-    rotate::{RotatingFile, Rotation},
+    rotate::{RotatingFile, Rotation, backups},
     sink::Sink,
 };
 
@@ -94,7 +94,30 @@ pub fn init(config: Config) -> Result<Guard> {
     let (dispatch, guard) = scoped_with(&config, output, slow, clock.clone());
     tracing::dispatcher::set_global_default(dispatch).map_err(|_| Error::AlreadySet)?;
     set_redact_mode(config.redact);
+    INSTALLED.get_or_init(|| config);
     Ok(guard)
+}
+
+/// The configuration of the global logger.
+static INSTALLED: OnceLock<Config> = OnceLock::new();
+
+/// Returns the rotated files of the global logger, the oldest first, and then its active file. It
+/// has none if it writes to a terminal or a pipe.
+#[must_use]
+pub fn log_files() -> Vec<PathBuf> {
+    with_backups(INSTALLED.get().and_then(|it| it.file.as_deref()))
+}
+
+/// Like [`log_files`], for the slow log if it has a file of its own.
+#[must_use]
+pub fn slow_log_files() -> Vec<PathBuf> {
+    with_backups(INSTALLED.get().and_then(|it| it.slow_file.as_deref()))
+}
+
+fn with_backups(active: Option<&Path>) -> Vec<PathBuf> {
+    let active = active.filter(|it| it.is_file());
+    let older = active.into_iter().flat_map(backups).map(|(_, path)| path);
+    older.chain(active.map(Path::to_owned)).collect()
 }
 
 fn open(path: &Path, rotation: Rotation, clock: &UnixMillis) -> Result<Output> {

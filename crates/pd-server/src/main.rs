@@ -92,6 +92,8 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     }
     let mut pd_config = settings.pd_config(Security::new(settings.security())?);
     pd_config.validate()?;
+    // TiDB finds restarts in the log by these words.
+    tracing::info!("Welcome to pd-server");
     let its_log = Arc::clone(&log);
     pd_config.on_log_level = Some(Arc::new(move |level| its_log.set_level(level)));
     // Registered before anything is opened, so that no signal is missed.

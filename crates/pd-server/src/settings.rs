@@ -290,6 +290,7 @@ impl Settings {
             client_urls: self.client_urls.clone(),
             advertise_client_urls: self.advertise_client_urls.clone(),
             peer_urls: self.members.advertised.clone(),
+            git_hash: diagnostics::REVISION.to_owned(),
             gc_life_time: self.gc_life_time.0,
             gc_run_interval: self.gc_run_interval.0,
             gc_reclaim: self.gc_reclaim,

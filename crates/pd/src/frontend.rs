@@ -82,6 +82,7 @@ impl Frontend {
             .register_service(etcdserverpb::create_cluster(service.clone()))
             .register_service(etcdserverpb::create_maintenance(service.clone()))
             .register_service(meta_storagepb::create_meta_storage(service.clone()))
+            .register_service(diagnostics::service(&shared.runtime))
             .register_service(healthpb::create_health(service.clone()));
         for service in more {
             builder = builder.register_service(service);

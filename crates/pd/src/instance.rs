@@ -99,6 +99,7 @@ impl PdInstance {
             control: OnceLock::new(),
             monitor: Default::default(),
             recovery: Default::default(),
+            request_units: Default::default(),
             separate_keyspaces: config.separate_keyspaces,
             runtime: runtime.clone(),
             stop: stopped,

@@ -27,7 +27,7 @@ mod service;
 pub use config::{GC_TIME_MAX, GC_TIME_MIN, LogLevelHandler, PdConfig};
 pub use deprecated::*;
 pub use frontend::{Frontend, MESSAGE_BYTES_MAX, grpc_server, member_info};
-pub use http::{FileSettings, HttpRoute, ROUTES as HTTP_ROUTES, local_routes};
+pub use http::{FileSettings, HttpRoute, ROUTES as HTTP_ROUTES, local_routes, profile_route};
 pub use instance::{PdInstance, RegionHeartbeats};
 pub use members::{Group, MemberHealth};
 pub use online::OnlineSettings;

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use pd_core::metrics::registered;
 use prometheus::core::Collector;
 use prometheus::{
-    GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts,
+    CounterVec, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts,
     exponential_buckets,
 };
 use runtime::{Runtime, Shutdown};
@@ -46,6 +46,24 @@ pub(crate) static VERDICT: LazyLock<GaugeVec> = LazyLock::new(|| {
 pub(crate) static LAST_BACKUP: LazyLock<GaugeVec> = LazyLock::new(|| {
     let help = "Unix time at which `tikv-ctl backup` last succeeded, or 0 if it never has";
     by_type("pd_backup_last_success_timestamp_seconds", help)
+});
+
+fn request_units(name: &str, kind: &str) -> CounterVec {
+    let help = format!("Request units that the {kind}s of each resource group have consumed");
+    registered(CounterVec::new(Opts::new(name, help), &["name", "type"]))
+}
+
+pub(crate) static READ_UNITS: LazyLock<CounterVec> = LazyLock::new(|| {
+    request_units(
+        "resource_manager_resource_unit_read_request_unit_sum",
+        "read",
+    )
+});
+pub(crate) static WRITE_UNITS: LazyLock<CounterVec> = LazyLock::new(|| {
+    request_units(
+        "resource_manager_resource_unit_write_request_unit_sum",
+        "write",
+    )
 });
 
 static IS_LEADER: LazyLock<IntGauge> = LazyLock::new(|| {
@@ -111,7 +129,9 @@ pub(crate) fn count_as_leader(runtime: &Runtime, stop: Shutdown) {
 
 /// Returns every PD metric.
 pub fn all() -> Vec<&'static dyn Collector> {
-    let own: [&'static dyn Collector; 10] = [
+    let own: [&'static dyn Collector; 12] = [
+        &*READ_UNITS,
+        &*WRITE_UNITS,
         &*REGION_HEARTBEATS,
         &*CLUSTER_STATUS,
         &*REGIONS_STATUS,

@@ -118,7 +118,7 @@ const REMARKS: &[(&str, &str, &str)] = &[
     (
         "ResourceManager",
         "AcquireTokenBuckets",
-        "grants more than is asked for",
+        "shares the rate of each [resource group](tidb.md#resource-groups)",
     ),
 ];
 
@@ -167,7 +167,8 @@ fn row(service: &str, method: &MethodDescriptorProto) -> Row {
 pub fn coverage() -> String {
     let mut text = "\n# Placement driver (PD)\n\n\
         Generated from `crates/pd/src/rpc_table.rs`. These services share PD's port with its HTTP \
-        paths.\n"
+        paths.\nEach member, like each store, also serves `diagnosticspb.Diagnostics` for its own \
+        process.\n"
         .to_owned();
     for service in services() {
         let live = service.rpcs.iter().filter(|rpc| rpc.live).count();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use grpcio::CallOption;
 use kvproto::pdpb;
+use kvproto::resource_manager::{ListResourceGroupsRequest, ResourceGroup};
 use protobuf::Message as _;
 use txn_types::TimeStamp;
 
@@ -45,6 +46,24 @@ impl RpcClient {
             .inner
             .call("SplitAndScatterRegions", send, |it| it.get_header());
         response.await.map(drop)
+    }
+
+    /// Returns the resource groups, whose settings limit backups and other background jobs.
+    pub async fn resource_groups(&self) -> Result<Vec<ResourceGroup>> {
+        const METHOD: &str = "ListResourceGroups";
+        let request = ListResourceGroupsRequest::default();
+        let send = |to: &Connection, options| {
+            to.resources
+                .list_resource_groups_async_opt(&request, options)
+        };
+        let mut response = self.inner.call(METHOD, send, |_| no_header()).await?;
+        if response.has_error() {
+            let mut error = pdpb::Error::default();
+            error.set_field_type(pdpb::ErrorType::UNKNOWN);
+            error.set_message(response.take_error().message);
+            return Err(Error::from_header(METHOD, &error));
+        }
+        Ok(response.groups.into())
     }
 
     /// Returns the value of a name in PD's global configuration.

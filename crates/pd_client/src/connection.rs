@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use grpcio::{CallOption, Channel, ChannelBuilder, Environment, RpcStatus, RpcStatusCode};
-use kvproto::{keyspacepb, pdpb};
+use kvproto::{keyspacepb, pdpb, resource_manager};
 use parking_lot::Mutex;
 use runtime::{Shutdown, ShutdownTrigger, Timer, shutdown_pair};
 use security::Security;
@@ -32,6 +32,8 @@ pub(crate) struct Connection {
     pub(crate) generation: u64,
     /// The stub of the PD service.
     pub(crate) pd: pdpb::PdClient,
+    /// The stub of the service for resource groups.
+    pub(crate) resources: resource_manager::ResourceManagerClient,
     /// The stub of the keyspace service.
     pub(crate) keyspace: keyspacepb::KeyspaceClient,
     /// The leader's last `GetMembers` response.
@@ -46,6 +48,7 @@ impl Connection {
         Connection {
             generation,
             pd: pdpb::PdClient::new(channel.clone()),
+            resources: resource_manager::ResourceManagerClient::new(channel.clone()),
             keyspace: keyspacepb::KeyspaceClient::new(channel),
             members: Mutex::new(members),
             deposed: Arc::new(shutdown_pair()),

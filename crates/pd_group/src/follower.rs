@@ -24,7 +24,7 @@ use grpcio::{
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use pd::{Backend, PdConfig, Result, rpc_table};
-use runtime::Timer;
+use runtime::{Runtime, Timer};
 use tokio::net::TcpStream;
 
 use crate::channels::{AnyMethod, Channels, address, any_method, bytes_of, request_of};
@@ -63,7 +63,12 @@ pub(crate) struct Follower<E: KvEngine> {
 
 impl<E: KvEngine> Follower<E> {
     /// Builds the follower's gRPC and HTTP handlers.
-    pub(crate) fn open(self, config: &PdConfig, env: Arc<Environment>) -> Result<Backend> {
+    pub(crate) fn open(
+        self,
+        config: &PdConfig,
+        env: Arc<Environment>,
+        runtime: Runtime,
+    ) -> Result<Backend> {
         let this = Arc::new(self);
         let mut service = ServiceBuilder::new();
         for method in METHODS.iter() {
@@ -75,12 +80,15 @@ impl<E: KvEngine> Follower<E> {
         let grpc =
             pd::grpc_server(config, pd::MESSAGE_BYTES_MAX, env).register_service(service.build());
         let grpc = grpc.register_service(local_api::hello_service(&this.roster));
+        let grpc = grpc.register_service(diagnostics::service(&runtime));
         let grpc = grpc.build().map_err(|error| pd::Error::Listen {
             address: config.client_urls.join(", "),
             detail: error.to_string(),
         })?;
         let forward = move |request: Request| Arc::clone(&this).forward_http(request);
-        let router: Router = pd::local_routes().fallback(forward);
+        let router: Router = pd::local_routes()
+            .merge(pd::profile_route(runtime))
+            .fallback(forward);
         Ok(Backend::new(grpc, router))
     }
 

@@ -400,6 +400,7 @@ pub(crate) fn store_description(
     store.set_address(addrs.advertised.clone());
     store.set_peer_address(addrs.advertised.clone());
     store.set_status_address(addrs.advertised_status.clone());
+    store.set_git_hash(diagnostics::REVISION.to_owned());
     store.set_version(raftstore::store_version(crate::COMPATIBLE_VERSION));
     store.set_start_timestamp(i64::try_from(started).unwrap_or(i64::MAX));
     if let Ok(program) = std::env::current_exe()

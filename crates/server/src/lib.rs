@@ -33,6 +33,7 @@ mod readiness;
 mod region_watch;
 mod rejected_steps;
 mod resolved_ts;
+mod resource_groups;
 mod server;
 pub mod signal;
 mod status;

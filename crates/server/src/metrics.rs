@@ -70,6 +70,15 @@ pub(crate) static SAFE_TS_GAP: LazyLock<IntGauge> = LazyLock::new(|| {
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
 });
 
+/// TiDB reads it for `CALIBRATE RESOURCE`.
+static CPU_CORES: LazyLock<IntGauge> = LazyLock::new(|| {
+    register_int_gauge!(
+        "tikv_server_cpu_cores_quota",
+        "CPU cores that the process may use"
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
 fn histogram(name: &str, help: &str, first_bucket: f64) -> Histogram {
     let buckets = exponential_buckets(first_bucket, 2.0, 20).unwrap_or_default();
     register_histogram!(name, help, buckets)
@@ -122,6 +131,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*APPEND_SECONDS,
         &*HEARTBEAT_TICK,
         &*SAFE_TS_GAP,
+        &*CPU_CORES,
     ];
     [
         own,
@@ -155,6 +165,7 @@ pub(crate) fn refresh() {
     // Serialized so that two concurrent scrapes do not add the same increment twice.
     static REFRESH_LOCK: Mutex<()> = Mutex::new(());
     let _guard = REFRESH_LOCK.lock();
+    CPU_CORES.set(crate::sys::cpu_count() as i64);
     // Create the series at zero: `rate()` ignores the first sample of a series.
     let counter = CRITICAL_ERRORS.with_label_values(&["log"]);
     counter.inc_by(logger::error_count().saturating_sub(counter.get()));

@@ -1,14 +1,15 @@
 //! The node state that the status server reports: configuration, identity and readiness. Startup
 //! and shutdown write it; it makes no decisions.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use kvproto::metapb;
 use parking_lot::Mutex;
 use pd_group::Host as _;
 use raftkv::PeerStatus;
+use resource_control::BackgroundLimits;
 use serde_json::{Value, json};
 
 use crate::bootstrap::Identity;
@@ -31,6 +32,8 @@ pub(crate) struct NodeState {
     /// Set while the node serves.
     pub(crate) standing: Mutex<Option<Arc<Readiness>>>,
     pub(crate) cluster_file: Arc<ClusterFile>,
+    /// Set when the node starts to serve.
+    pub(crate) background_limits: OnceLock<BackgroundLimits>,
     /// The engine is open.
     pub(crate) engine: AtomicBool,
     /// PD is connected.
@@ -48,6 +51,7 @@ impl NodeState {
             regions: Mutex::default(),
             standing: Mutex::default(),
             cluster_file: Arc::new(cluster_file),
+            background_limits: OnceLock::new(),
             engine: AtomicBool::default(),
             pd: AtomicBool::default(),
             serving: AtomicBool::default(),

@@ -15,6 +15,7 @@ use kvproto::kvrpcpb::Context;
 use parking_lot::Mutex;
 use raftkv::RaftEngine;
 use raftstore::StagedSsts;
+use resource_control::{BackgroundLimits, Throttle};
 use runtime::{Instant, Runtime};
 use tokio::sync::Semaphore;
 use txn_types::KeyRange;
@@ -60,6 +61,7 @@ pub(crate) struct Shared<E: KvEngine> {
     pub(crate) streams: Semaphore,
     pub(crate) downloads: Semaphore,
     limiter: RateLimiter,
+    background: Mutex<Option<BackgroundLimits>>,
     /// The download speed limit of each task, and when it ends.
     speed_limits: Mutex<BTreeMap<String, (u64, Option<Instant>)>>,
     suspended_until: Mutex<Option<Instant>>,
@@ -77,6 +79,7 @@ impl<E: KvEngine> Importer<E> {
     pub fn with_threads(parts: ImporterParts<E>, threads: usize) -> Self {
         Importer(Arc::new(Shared {
             limiter: RateLimiter::new(&parts.runtime),
+            background: Mutex::default(),
             parts,
             streams: Semaphore::new(STREAMS_MAX),
             downloads: Semaphore::new(threads),
@@ -84,6 +87,22 @@ impl<E: KvEngine> Importer<E> {
             suspended_until: Mutex::default(),
             ingesting: AtomicU64::new(0),
         }))
+    }
+
+    /// Runs the writes and downloads of background jobs within `limits`.
+    #[must_use]
+    pub fn with_background_limits(self, limits: BackgroundLimits) -> Self {
+        *self.0.background.lock() = Some(limits);
+        self
+    }
+
+    pub(crate) fn throttle(&self, ctx: &Context) -> Throttle {
+        self.0
+            .background
+            .lock()
+            .as_ref()
+            .map(|it| it.throttle(ctx))
+            .unwrap_or_default()
     }
 
     /// Runs blocking work on a thread of its own.

@@ -202,7 +202,8 @@ impl<E: KvEngine> ImportSst for Importer<E> {
         let importer = self.clone();
         respond(&ctx, sink, async move {
             let _permit = importer.0.downloads.acquire().await;
-            let work = importer.clone().stage_download(request);
+            let throttle = importer.throttle(request.get_context());
+            let work = throttle.run(importer.clone().stage_download(request));
             Ok(download::response(importer.on_thread(work).await))
         });
     }

@@ -134,7 +134,9 @@ impl<E: KvEngine> Importer<E> {
         while let Some(request) = stream.try_next().await? {
             expect_chunk(request.has_batch())?;
             self.check_disk()?;
-            encoder.add_txn(request.get_batch(), first.get_context().get_txn_source())?;
+            let ctx = first.get_context();
+            let add = async { encoder.add_txn(request.get_batch(), ctx.get_txn_source()) };
+            self.throttle(ctx).run(add).await?;
         }
         encoder.finish()
     }

@@ -22,10 +22,11 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use kvproto::kvrpcpb::Context;
+use resource_control::{BackgroundLimits, Throttle};
 use runtime::{Clock, Runtime, Timer};
 use tracker::TrackerHandle;
 use txn_types::TimeStamp;
-use yatp::{MeanTime, Pool, TaskOptions};
+use yatp::{MeanTime, Pool, Priority, TaskOptions};
 
 use crate::deadline::Deadline;
 use crate::memory::{MemoryLease, MemoryQuota, REQUEST_OVERHEAD};
@@ -43,6 +44,7 @@ pub(crate) struct ReadPool {
     memory: MemoryQuota,
     /// Mean service time of reads.
     service: Arc<MeanTime>,
+    pub(crate) background: Option<BackgroundLimits>,
 }
 
 /// An admitted read: its kind, deadline, task options and memory lease.
@@ -51,6 +53,7 @@ pub(crate) struct ReadTicket {
     deadline: Deadline,
     options: TaskOptions,
     memory: MemoryLease,
+    throttle: Throttle,
 }
 
 impl ReadTicket {
@@ -74,6 +77,7 @@ impl ReadPool {
             timer: runtime.timer.clone(),
             memory,
             service: Arc::default(),
+            background: None,
         };
         this.reconfigure(config);
         this
@@ -96,10 +100,18 @@ impl ReadPool {
         (bytes, keys): (usize, usize),
     ) -> Result<ReadTicket> {
         metrics::COMMAND_TOTAL.with_label_values(&[kind]).inc();
-        let options = TaskOptions {
+        let mut options = TaskOptions {
             is_long: keys > SCAN_YIELD_KEYS,
             ..task_options(ctx, ts.into_inner())
         };
+        let throttle = self
+            .background
+            .as_ref()
+            .map(|it| it.throttle(ctx))
+            .unwrap_or_default();
+        if throttle.is_background() {
+            options.priority = Priority::Low;
+        }
         let deadline = Deadline::of(ctx, &self.clock);
         let admitted = self
             .check_load(ctx, options, &deadline)
@@ -110,6 +122,7 @@ impl ReadPool {
                 deadline,
                 options,
                 memory,
+                throttle,
             }),
             Err(error) => {
                 metrics::TOO_BUSY_TOTAL.with_label_values(&[kind]).inc();
@@ -187,6 +200,7 @@ impl ReadPool {
             deadline,
             options,
             memory,
+            throttle,
         } = ticket;
         let (sender, receiver) = oneshot::channel();
         let (clock, timer) = (self.clock.clone(), self.timer.clone());
@@ -198,18 +212,29 @@ impl ReadPool {
             }
             let begun = clock.now();
             let (waited, usual) = (begun - submitted, service.mean());
+            let mut running = Duration::ZERO;
             let result = if waited > usual && deadline.passes_within(usual, &clock) {
                 Err(Error::DeadlineExceeded)
             } else {
-                let result = in_time(deadline, (&clock, &timer), work).await;
-                let ended = clock.now();
-                service.record(ended, ended - begun);
+                let (mut work, is_background) = (pin!(work), throttle.is_background());
+                let timed = poll_fn(|cx| {
+                    let (resumed, polled) = (clock.now(), work.as_mut().poll(cx));
+                    running += clock.now() - resumed;
+                    polled
+                });
+                let result = in_time(deadline, (&clock, &timer), throttle.run(timed)).await;
+                if !is_background {
+                    let ended = clock.now();
+                    service.record(ended, ended - begun);
+                }
                 result
             };
             if let Err(error) = &result {
                 error.log_corruption(kind);
             }
-            statistics::record_read(&tracker, submitted, begun, clock.now());
+            // TiDB charges a resource group for the process time, so that must include no waits.
+            statistics::record_read(&tracker, submitted, begun, begun + running);
+            statistics::record_suspended(&tracker, (clock.now() - begun).saturating_sub(running));
             drop(memory);
             let _ = sender.send(result);
         };

@@ -66,6 +66,11 @@ pub(crate) fn record_read(
     });
 }
 
+/// Adds the time for which a read that had begun did not run.
+pub(crate) fn record_suspended(tracker: &TrackerHandle, time: std::time::Duration) {
+    tracker.with(|details| details.time.suspend_ns += nanos(time));
+}
+
 /// Records the snapshot time and the processing time of a write command.
 pub(crate) fn record_stages(
     tracker: &TrackerHandle,

@@ -204,6 +204,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         self
     }
 
+    /// Runs the reads of background jobs at low priority, and within `limits`.
+    #[must_use]
+    pub fn with_background_limits(mut self, limits: resource_control::BackgroundLimits) -> Self {
+        self.reads.background = Some(limits);
+        self
+    }
+
     /// Applies a validated `[pessimistic-txn]` configuration. It may be called at any time.
     pub fn set_pessimistic_txn(&self, config: &lock_manager::Config) {
         self.scheduler.reconfigure_waits(config);

@@ -172,6 +172,8 @@ fn serve(
     let stop_within = config.server.graceful_shutdown_timeout.0 * 2 + Duration::from_secs(1);
     let data_dir = config.storage.data_dir.clone();
     server::raise_open_file_limit();
+    // TiDB finds restarts in the log by these words.
+    tracing::info!("Welcome to tikv-server");
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         compatible_version = server::COMPATIBLE_VERSION,

@@ -22,6 +22,7 @@ const RESERVED: &[Reserved] = &[
             "backup",
             "bench",
             "cluster_control",
+            "diagnostics",
             "kvproto",
             "security",
             "pd_client",

@@ -85,6 +85,7 @@ impl Http {
 /// Everything under `/`.
 pub(crate) fn router(service: Service, config: PdConfig) -> Router {
     let timer = service.shared.runtime.timer.clone();
+    let profile = profile_route(service.shared.runtime.clone());
     let unix_millis = service.shared.runtime.clock.unix_millis();
     let http = Http {
         service,
@@ -115,6 +116,14 @@ pub(crate) fn router(service: Service, config: PdConfig) -> Router {
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn(limited))
         .with_state(http)
+        .merge(profile)
+}
+
+/// Returns the route of this member's CPU profile, which may take longer than other requests.
+#[doc(hidden)]
+pub fn profile_route(runtime: runtime::Runtime) -> Router {
+    let profile = move |uri, headers| diagnostics::cpu_profile(runtime, uri, headers);
+    Router::new().route("/pd/api/v1/debug/pprof/profile", get(profile))
 }
 
 fn claimed_length(request: &Request) -> Option<u64> {

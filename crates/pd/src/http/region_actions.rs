@@ -5,7 +5,7 @@ use pd_core::change::Change;
 use pd_core::regions::before_end;
 use pd_core::state::PdState;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::format::hex_key;
 use super::{Body, Http, HttpResult, Json, bad_request, number};
@@ -141,6 +141,31 @@ pub(super) async fn scatter(
     Ok(Json(
         json!({ "processed-percentage": percentage.unwrap_or(100) }),
     ))
+}
+
+/// Responds to a request for the scheduler `scatter-range`, which TiDB's status port sends for a
+/// table. The range is scattered once.
+pub(super) async fn scatter_range(
+    http: Http,
+    body: &Map<String, Value>,
+) -> HttpResult<Json<String>> {
+    let text = |name: &str| {
+        body.get(name)
+            .and_then(Value::as_str)
+            .ok_or_else(|| bad_request(format!("missing {name}")))
+    };
+    let key = |name| text(name).map(|it| Some(hex::encode(super::regions::unescape(it))));
+    let wanted = Scatter {
+        start_key: key("start_key")?,
+        end_key: key("end_key")?,
+        regions_id: None,
+        group: text("range_name")?.to_owned(),
+    };
+    let Json(outcome) = scatter(State(http), Body(wanted)).await?;
+    let percentage = &outcome["processed-percentage"];
+    Ok(Json(format!(
+        "{percentage}% of the range's regions are scattered once. No scheduler remains."
+    )))
 }
 
 fn check_known(state: &PdState, id: u64) -> crate::Result<()> {

@@ -115,12 +115,12 @@ impl Arguments {
         found.map_or(b"", |(_, value)| value)
     }
 
-    /// How many regions are wanted.
+    /// Returns the number of regions that are wanted. A limit of 0 or less asks for all.
     pub(super) fn limit(&self) -> HttpResult<usize> {
         let limit = match String::from_utf8_lossy(self.get("limit")).as_ref() {
             "" => LIMIT_DEFAULT,
             text => match number::<i64>("limit", text)? {
-                limit if limit <= 0 => LIMIT_DEFAULT,
+                limit if limit <= 0 => i64::MAX,
                 limit => limit.min(LIMIT_MAX),
             },
         };
@@ -133,7 +133,7 @@ impl Arguments {
 }
 
 /// Decodes percent escapes, and `+` as a space.
-fn unescape(text: &str) -> Vec<u8> {
+pub(super) fn unescape(text: &str) -> Vec<u8> {
     percent_encoding::percent_decode_str(&text.replace('+', " ")).collect()
 }
 

@@ -182,6 +182,9 @@ pub(super) async fn add(
     match name.as_str() {
         evictions::NAME => evictions::begin(&http, &body, &ttl).await?,
         GRANT_LEADER => grant_to(&http, &body).await?,
+        "scatter-range" | "scatter-range-scheduler" => {
+            return super::region_actions::scatter_range(http, &body).await;
+        }
         _ => {
             let name = name.clone();
             change(&http, move |_, all| {

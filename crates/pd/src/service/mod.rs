@@ -15,6 +15,7 @@ mod meta_storage;
 mod pd;
 mod regions;
 mod reply;
+mod request_units;
 mod resource;
 mod split_regions;
 mod streams;
@@ -55,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) control: OnceLock<Arc<dyn StoreControl>>,
     pub(crate) monitor: Monitor,
     pub(crate) recovery: Recovery,
+    pub(crate) request_units: request_units::RequestUnits,
     pub(crate) separate_keyspaces: bool,
     pub(crate) runtime: Runtime,
     /// Set off when the server stops: streams end then.

@@ -1,5 +1,4 @@
-//! `resource_manager.ResourceManager`: resource groups, and the token stream that stores open when
-//! they connect. Nothing is metered yet, so every request is granted more tokens than it asks for.
+//! `resource_manager.ResourceManager`: resource groups, and the token stream of their clients.
 //! The messages carry no header, so no cluster id is checked; errors are returned in the responses.
 
 use futures::future::{Either, select};
@@ -7,10 +6,9 @@ use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{DuplexSink, RequestStream, RpcContext, UnarySink, WriteFlags};
 use kvproto::resource_manager::{
     DeleteResourceGroupRequest, DeleteResourceGroupResponse, Error as GroupError,
-    GetResourceGroupRequest, GetResourceGroupResponse, GrantedRUTokenBucket, KeyspaceIDValue,
-    ListResourceGroupsRequest, ListResourceGroupsResponse, PutResourceGroupRequest,
-    PutResourceGroupResponse, RequestUnitType, ResourceManager, TokenBucketRequest,
-    TokenBucketResponse, TokenBucketsRequest, TokenBucketsResponse,
+    GetResourceGroupRequest, GetResourceGroupResponse, KeyspaceIDValue, ListResourceGroupsRequest,
+    ListResourceGroupsResponse, PutResourceGroupRequest, PutResourceGroupResponse, ResourceManager,
+    TokenBucketsRequest, TokenBucketsResponse,
 };
 use pd_core::change::Change;
 use pd_core::gc::NULL_KEYSPACE;
@@ -27,8 +25,6 @@ use crate::{Error, Result};
 const DONE: &str = "Success!";
 /// Ids of keyspaces have 24 bits. Above, a number means the null keyspace.
 const KEYSPACE_ID_MAX: u32 = (1 << 24) - 1;
-/// Tokens granted beyond what was asked for.
-const SPARE_TOKENS: f64 = 1_000_000.0;
 
 /// A response with an error field.
 trait GroupReply: Default + Send + 'static {
@@ -65,6 +61,9 @@ impl ResourceManager for Service {
             let look = |state: &PdState| resource_groups::list(state.etcd(), keyspace_id);
             let mut response = ListResourceGroupsResponse::default();
             response.set_groups(service.read_groups(look).await?.into());
+            for group in response.groups.iter_mut().filter(|_| req.with_ru_stats) {
+                service.shared.request_units.fill_stats(keyspace_id, group);
+            }
             Ok(response)
         });
     }
@@ -82,6 +81,12 @@ impl ResourceManager for Service {
             let look = |state: &PdState| resource_groups::get(state.etcd(), keyspace_id, name);
             let mut response = GetResourceGroupResponse::default();
             response.set_group(service.read_groups(look).await?);
+            if req.with_ru_stats {
+                service
+                    .shared
+                    .request_units
+                    .fill_stats(keyspace_id, response.mut_group());
+            }
             Ok(response)
         });
     }
@@ -127,6 +132,10 @@ impl ResourceManager for Service {
                 resource_groups::plan_delete(state.etcd(), keyspace_id, &name)
             };
             service.change_groups(bytes, plan).await?;
+            service
+                .shared
+                .request_units
+                .forget(keyspace_id, req.resource_group_name);
             let mut response = DeleteResourceGroupResponse::default();
             response.set_body(DONE.to_owned());
             Ok(response)
@@ -139,7 +148,7 @@ impl ResourceManager for Service {
         mut stream: RequestStream<TokenBucketsRequest>,
         mut sink: DuplexSink<TokenBucketsResponse>,
     ) {
-        let stop = self.shared.stop.clone();
+        let (shared, stop) = (self.shared.clone(), self.shared.stop.clone());
         ctx.spawn(async move {
             let sent = loop {
                 let next = select(stream.next(), stop.wait()).await;
@@ -156,7 +165,7 @@ impl ResourceManager for Service {
                         None => return,
                     },
                 };
-                let resp = (grant(request), WriteFlags::default());
+                let resp = (shared.grant_tokens(request), WriteFlags::default());
                 if sink.send(resp).await.is_err() {
                     return;
                 }
@@ -175,16 +184,9 @@ impl Service {
         let bytes = req.compute_size();
         let group = req.take_group();
         let keyspace_id = keyspace_of(group.get_keyspace_id())?;
-        let limited = resource_groups::has_limit(&group).then(|| group.get_name().to_owned());
         let plan =
             move |state: &PdState| resource_groups::plan_put(state.etcd(), keyspace_id, group, put);
         self.change_groups(bytes, plan).await?;
-        if let Some(group) = limited {
-            tracing::warn!(
-                group,
-                "resource group limit is not enforced: nothing is metered"
-            );
-        }
         let mut response = PutResourceGroupResponse::default();
         response.set_body(DONE.to_owned());
         Ok(response)
@@ -233,7 +235,7 @@ impl Service {
     }
 }
 
-fn keyspace_of(value: &KeyspaceIDValue) -> Result<u32> {
+pub(super) fn keyspace_of(value: &KeyspaceIDValue) -> Result<u32> {
     if value.has_keyspace_identity() {
         let text = "keyspace identities are not supported: name the keyspace by its id";
         return Err(Error::Refused(text.to_owned()));
@@ -242,31 +244,4 @@ fn keyspace_of(value: &KeyspaceIDValue) -> Result<u32> {
         id if value.has_value() && id <= KEYSPACE_ID_MAX => id,
         _ => NULL_KEYSPACE,
     })
-}
-
-fn grant(mut request: TokenBucketsRequest) -> TokenBucketsResponse {
-    let mut response = TokenBucketsResponse::default();
-    let granted = request.take_requests().into_iter().map(grant_group);
-    response.set_responses(granted.collect());
-    response
-}
-
-fn grant_group(mut request: TokenBucketRequest) -> TokenBucketResponse {
-    let items = request.get_ru_items().get_request_r_u();
-    let asked: f64 = items.iter().map(|item| item.get_value().max(0.0)).sum();
-    let mut granted = GrantedRUTokenBucket::default();
-    granted.set_field_type(RequestUnitType::RU);
-    granted
-        .mut_granted_tokens()
-        .set_tokens(asked + SPARE_TOKENS);
-    let settings = granted.mut_granted_tokens().mut_settings();
-    settings.set_fill_rate(u64::from(i32::MAX.unsigned_abs()));
-    settings.set_burst_limit(-1);
-    let mut response = TokenBucketResponse::default();
-    response.set_resource_group_name(request.take_resource_group_name());
-    if request.has_keyspace_id() {
-        response.set_keyspace_id(request.take_keyspace_id());
-    }
-    response.mut_granted_r_u_tokens().push(granted);
-    response
 }

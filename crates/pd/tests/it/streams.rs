@@ -258,6 +258,58 @@ fn tokens_are_plenty() {
 }
 
 #[test]
+fn limited_group_gets_a_loan_and_its_consumption_is_summed() {
+    let world = World::new();
+    let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
+    let client = resource_manager::ResourceManagerClient::new(channel);
+    let mut put = resource_manager::PutResourceGroupRequest::default();
+    let group = put.mut_group();
+    (group.name, group.mode) = ("a".to_owned(), resource_manager::GroupMode::RUMode);
+    let settings = group.mut_r_u_settings().mut_r_u().mut_settings();
+    (settings.fill_rate, settings.burst_limit) = (100, 100);
+    client.add_resource_group(&put).unwrap();
+    let mut request = resource_manager::TokenBucketsRequest::default();
+    for (name, is_background, read) in [
+        ("a", false, 3.0),
+        ("a", true, 4.0),
+        ("a", true, f64::NAN),
+        ("unknown", false, 5.0),
+    ] {
+        let group = request.requests.push_default();
+        (group.resource_group_name, group.is_background) = (name.to_owned(), is_background);
+        group.mut_ru_items().request_r_u.push_default().value = 1e6;
+        group.mut_consumption_since_last_request().r_r_u = read;
+    }
+    let (mut sink, mut responses) = client.acquire_token_buckets().unwrap();
+    block_on(sink.send((request, WriteFlags::default()))).unwrap();
+    let response = block_on(responses.next()).unwrap().unwrap();
+    let grants = response
+        .responses
+        .iter()
+        .flat_map(|it| it.get_granted_r_u_tokens())
+        .map(|it| {
+            let (bucket, settings) = (
+                it.get_granted_tokens(),
+                it.get_granted_tokens().get_settings(),
+            );
+            (
+                bucket.tokens,
+                it.trickle_time_ms,
+                settings.fill_rate,
+                settings.burst_limit,
+            )
+        });
+    assert_eq!(Vec::from_iter(grants), [(600.0, 5000, 0, 100)]);
+    let mut list = resource_manager::ListResourceGroupsRequest::default();
+    list.with_ru_stats = true;
+    let groups = client.list_resource_groups(&list).unwrap().groups;
+    assert_eq!(
+        Vec::from_iter(groups.iter().map(|it| it.get_RUStats().r_r_u)),
+        [7.0, 0.0]
+    );
+}
+
+#[test]
 fn a_stop_ends_live_streams_within_seconds() {
     let mut world = World::bootstrapped();
     let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);

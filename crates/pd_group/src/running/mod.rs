@@ -345,7 +345,11 @@ impl<E: KvEngine> Running<E> {
         };
         if self.port.is_some() {
             self.install(
-                follower.open(&self.options.config, Arc::clone(&self.env))?,
+                follower.open(
+                    &self.options.config,
+                    Arc::clone(&self.env),
+                    self.runtime.clone(),
+                )?,
                 roster,
             );
         }

@@ -54,6 +54,16 @@ const NOTES: &[(&str, &str, Upstream)] = &[
     ("pd_regions_status", "regions", Upstream::Pd),
     ("pd_tso_events", "events", Upstream::Pd),
     ("pd_tso_timestamps_total", "timestamps", Upstream::None),
+    (
+        "resource_manager_resource_unit_read_request_unit_sum",
+        "request units",
+        Upstream::Pd,
+    ),
+    (
+        "resource_manager_resource_unit_write_request_unit_sum",
+        "request units",
+        Upstream::Pd,
+    ),
     ("tikv_critical_error_total", "errors", Upstream::Tikv),
     ("tikv_engine_wal_file_synced", "syncs", Upstream::Tikv),
     ("tikv_engine_write_stall", "microseconds", Upstream::Tikv),
@@ -174,6 +184,7 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::Tikv,
     ),
     ("tikv_scheduler_writing_bytes", "bytes", Upstream::Tikv),
+    ("tikv_server_cpu_cores_quota", "cores", Upstream::Tikv),
     (
         "tikv_server_grpc_req_batch_size",
         "requests",
@@ -341,7 +352,7 @@ mod tests {
         let literals = SOURCES.iter().flat_map(|source| source.split('"'));
         literals
             .filter(|text| {
-                ["tikv_", "pd_", "etcd_"]
+                ["tikv_", "pd_", "etcd_", "resource_manager_"]
                     .iter()
                     .any(|of| text.starts_with(of))
             })

@@ -67,6 +67,7 @@ impl EmbeddedPd<'_> {
                 advertise_client_urls: vec![advertised],
                 peer_urls: advertised_peer.map(|it| self.url(it)).into_iter().collect(),
                 version: crate::COMPATIBLE_VERSION.to_owned(),
+                git_hash: diagnostics::REVISION.to_owned(),
                 gc_life_time: embedded.gc_life_time.0,
                 gc_run_interval: embedded.gc_run_interval.0,
                 gc_reclaim: embedded.gc_reclaim,

@@ -12,11 +12,8 @@
 
 mod config;
 mod connection;
-mod flame_graph;
 mod heap;
 mod pages;
-mod pprof_format;
-mod profile;
 mod region;
 mod symbols;
 
@@ -145,7 +142,7 @@ fn router(shared: Shared) -> Router {
         .route("/log-level", put(config::log_level).post(config::log_level))
         .route("/region/{id}", get(region::region))
         .route("/debug/pprof/cmdline", get(pages::cmdline))
-        .route("/debug/pprof/profile", get(profile::cpu))
+        .route("/debug/pprof/profile", get(pages::cpu_profile))
         .route(
             "/debug/pprof/symbol",
             get(symbols::count).post(symbols::resolve),

@@ -94,7 +94,7 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
 }
 
 /// Compresses `bytes`, favouring speed over size.
-pub(super) fn gzip(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
+fn gzip(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut packer = GzEncoder::new(Vec::new(), Compression::fast());
     packer.write_all(bytes)?;
     packer.finish()
@@ -105,9 +105,26 @@ pub(super) async fn engine_type() -> &'static str {
     "raft-kv"
 }
 
-/// `/resource_groups`: always empty, because this store enforces no resource groups.
-pub(super) async fn resource_groups() -> Response {
-    json(StatusCode::OK, &serde_json::Value::Array(Vec::new()))
+/// `/resource_groups`: the groups whose background jobs this store limits.
+pub(super) async fn resource_groups(State(shared): Node) -> Response {
+    let limits = shared.node.background_limits.get().map(|it| it.groups());
+    let groups = limits.into_iter().flatten().map(|(name, it)| {
+        let settings = serde_json::json!({
+            "job_types": it.get_job_types(),
+            "utilization_limit": it.utilization_limit,
+        });
+        serde_json::json!({ "name": name, "background_settings": settings })
+    });
+    json(StatusCode::OK, &groups.collect())
+}
+
+/// `/debug/pprof/profile`
+pub(super) async fn cpu_profile(
+    State(shared): Node,
+    uri: axum::http::Uri,
+    headers: HeaderMap,
+) -> Response {
+    diagnostics::cpu_profile(shared.runtime, uri, headers).await
 }
 
 /// `/debug/pprof/cmdline`: the arguments, separated by NUL bytes.

@@ -473,7 +473,12 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 pub(crate) fn task_options(ctx: &Context, task_id: u64) -> TaskOptions {
     let priority = match ctx.get_priority() {
         CommandPri::High => Priority::High,
-        CommandPri::Normal => Priority::Normal,
+        // TiDB sends 1, 8 or 16 for a resource group of low, medium or high priority.
+        CommandPri::Normal => match ctx.get_resource_control_context().override_priority {
+            1..=6 => Priority::Low,
+            0 | 7..=10 => Priority::Normal,
+            _ => Priority::High,
+        },
         CommandPri::Low => Priority::Low,
     };
     let task_id = if ctx.get_task_id() == 0 {

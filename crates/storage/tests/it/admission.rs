@@ -414,6 +414,29 @@ fn requests_in_progress_share_their_memory() {
 }
 
 #[test]
+fn read_queues_only_behind_resource_groups_of_at_least_its_priority() {
+    let scene = Scene::new(
+        1,
+        &Config {
+            max_read_tasks_per_worker: 1,
+            ..Config::default()
+        },
+    );
+    let get = |priority| {
+        scene.get(move |ctx| ctx.mut_resource_control_context().override_priority = priority)
+    };
+    let admitted = [1, 8, 16].map(|priority| {
+        let (first, second) = (get(priority), scene.rejected(get(priority)));
+        assert!(matches!(second, Some(Error::SchedTooBusy)), "{second:?}");
+        first
+    });
+    scene
+        .stepper
+        .block_on(futures::future::try_join_all(admitted))
+        .unwrap();
+}
+
+#[test]
 fn priorities_of_requests_reach_the_pools() {
     use CommandPri::{High, Low, Normal};
     let arrivals = [Low, Normal, High];

@@ -10,6 +10,7 @@ use futures::channel::mpsc::UnboundedReceiver;
 use lock_manager::Detector;
 use pd_client::PdClient;
 use raft_transport::liveness_service;
+use resource_control::BackgroundLimits;
 use service::{ForwardTargets, HealthService, Service, ServiceIdentity};
 use sst_importer::{Importer, ImporterParts};
 
@@ -25,7 +26,7 @@ use crate::node_engine::{NodeEngine, RegionEvent};
 use crate::region_watch::RegionWatch;
 use crate::server::{Server, ServerOptions};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, debug, format_mark, net, pessimistic, sys};
+use crate::{Error, Result, debug, format_mark, net, pessimistic, resource_groups, sys};
 
 impl Components {
     /// Opens the storage, and serves it at `addr` and on the peer port.
@@ -42,8 +43,10 @@ impl Components {
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
         services.push(self.debug_service(config, &storage_builder));
+        let (runtime, background) = (self.runtime.clone(), self.background_limits());
+        services.push(Box::new(move || diagnostics::service(&runtime)));
         services.extend(
-            self.bulk_services(config, &storage_builder)
+            self.bulk_services(config, &storage_builder, &background)
                 .into_iter()
                 .flatten(),
         );
@@ -52,6 +55,7 @@ impl Components {
         let pd = storage_builder.pd.clone();
         let targets = self.forward_targets(config, addr, pd.clone());
         let storage = storage_builder.storage::<F>(reads, commands, &settings, &self.runtime)?;
+        let storage = storage.with_background_limits(background);
         let shutdown = self.heartbeat_shutdown();
         RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
         let changed = storage.clone();
@@ -127,11 +131,27 @@ impl Components {
         Ok(())
     }
 
+    /// Returns the limits of background jobs, which follow the resource groups in PD.
+    fn background_limits(&mut self) -> BackgroundLimits {
+        let limits = BackgroundLimits::new(&self.runtime, sys::cpu_count());
+        if let Some(pd) = self.pd_client.clone() {
+            let (timer, stop) = (self.runtime.timer.clone(), self.heartbeat_shutdown());
+            drop(self.runtime.spawner.spawn(resource_groups::follow(
+                pd,
+                limits.clone(),
+                timer,
+                stop,
+            )));
+        }
+        self.state.background_limits.get_or_init(|| limits).clone()
+    }
+
     /// Returns the services for imports and backups, if the regions are replicated.
     fn bulk_services<N: NodeEngine>(
         &self,
         config: &Config,
         storage_builder: &StorageBuilder<N>,
+        background: &BackgroundLimits,
     ) -> Option<[ServiceFactory; 4]> {
         let engine = storage_builder.regions.raft_engine()?;
         let (staged, data_dir) = (engine.meta().staged_ssts()?, self.data_dir.path());
@@ -147,7 +167,8 @@ impl Components {
             before_staging: format_mark::merge_hook(data_dir),
             runtime: self.runtime.clone(),
         };
-        let importer = Importer::with_threads(parts, config.import.num_threads);
+        let importer = Importer::with_threads(parts, config.import.num_threads)
+            .with_background_limits(background.clone());
         let backup = BackupService::new(BackupParts {
             engine: engine.clone(),
             concurrency: storage_builder.concurrency.clone(),
@@ -158,7 +179,8 @@ impl Components {
             threads: config.backup.num_threads,
             part_bytes: config.backup.sst_max_size.0,
             runtime: self.runtime.clone(),
-        });
+        })
+        .with_background_limits(background.clone());
         let (push, pull) = (importer.clone(), backup.clone());
         Some([
             Box::new(move || importer.service()),

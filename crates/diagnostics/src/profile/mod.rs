@@ -5,18 +5,26 @@
 //! afterwards on a dedicated thread. There is no cost until a profile is requested, but the first
 //! one allocates about 250 MiB for its sample tables, of which the `pprof` crate retains 100 MiB.
 
+#![allow(
+    clippy::result_large_err,
+    reason = "both variants are responses, moved once on the way to the client"
+)]
+
+mod flame_graph;
+mod pprof_format;
+
+use std::io::Write as _;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::Query;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use flate2::{Compression, write::GzEncoder};
 use parking_lot::Mutex;
 use pprof::{ProfilerGuard, ProfilerGuardBuilder};
+use pprof_format::{Frame, Profile, Stack};
+use runtime::Runtime;
 use serde::Deserialize;
-
-use super::pages::gzip;
-use super::pprof_format::{Frame, Profile, Stack};
-use super::{Node, error_response, flame_graph, parameters, pprof_format};
 
 /// Longer profiles add no information and fill the sample table.
 const SECONDS_MAX: u64 = 300;
@@ -56,11 +64,15 @@ enum Form {
     Svg,
 }
 
-/// `/debug/pprof/profile?seconds=10&frequency=99&type=svg`
-pub(super) async fn cpu(State(shared): Node, uri: Uri, headers: HeaderMap) -> Response {
-    let parameters: Parameters = match parameters(&uri) {
-        Ok(parameters) => parameters,
-        Err(error_response) => return error_response,
+fn error_response(status: StatusCode, text: impl Into<String>) -> Response {
+    (status, text.into() + "\n").into_response()
+}
+
+/// Responds to a request for a CPU profile, with a query like `seconds=10&frequency=99&type=svg`.
+pub async fn cpu_profile(runtime: Runtime, uri: Uri, headers: HeaderMap) -> Response {
+    let parameters: Parameters = match Query::try_from_uri(&uri) {
+        Ok(Query(parameters)) => parameters,
+        Err(error) => return error_response(StatusCode::BAD_REQUEST, error.body_text()),
     };
     let form = match form(&parameters.kind, &headers) {
         Ok(form) => form,
@@ -88,21 +100,18 @@ pub(super) async fn cpu(State(shared): Node, uri: Uri, headers: HeaderMap) -> Re
             }
         }
     };
-    let began = shared.runtime.clock.unix_nanos();
+    let began = runtime.clock.unix_nanos();
     let duration = Duration::from_secs(seconds);
-    shared.runtime.timer.sleep(duration).await;
-    let rendering = shared
-        .runtime
-        .spawner
-        .spawn_dedicated("profile", async move {
-            let profile = Profile {
-                stacks: stacks(&guard)?,
-                unix_nanos: began,
-                duration,
-                frequency,
-            };
-            render(&profile, form)
-        });
+    runtime.timer.sleep(duration).await;
+    let rendering = runtime.spawner.spawn_dedicated("profile", async move {
+        let profile = Profile {
+            stacks: stacks(&guard)?,
+            unix_nanos: began,
+            duration,
+            frequency,
+        };
+        render(&profile, form)
+    });
     match rendering.await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => error_response(StatusCode::INTERNAL_SERVER_ERROR, error),
@@ -168,7 +177,11 @@ fn render(profile: &Profile, form: Form) -> Result<Response, String> {
             Ok(([(header::CONTENT_TYPE, "image/svg+xml")], graph).into_response())
         }
         Form::Pprof => {
-            let packed = gzip(&pprof_format::encode(profile)).map_err(|error| error.to_string())?;
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+            let written = encoder.write_all(&pprof_format::encode(profile));
+            let packed = written
+                .and_then(|()| encoder.finish())
+                .map_err(|error| error.to_string())?;
             let headers = [
                 (header::CONTENT_TYPE, "application/octet-stream"),
                 (
