@@ -7,7 +7,11 @@ use crate::field_type::tp;
 use crate::{Column, EvalType, FieldType};
 
 fn write_words(words: &[u64], out: &mut Vec<u8>) {
-    out.extend(words.iter().flat_map(|it| it.to_le_bytes()));
+    let start = out.len();
+    out.resize(start + size_of_val(words), 0);
+    for (to, word) in out[start..].as_chunks_mut().0.iter_mut().zip(words) {
+        *to = word.to_le_bytes();
+    }
 }
 
 fn write_strings(ends: &[u64], bytes: &[u8], out: &mut Vec<u8>) {

@@ -2,6 +2,8 @@
 //!
 //! TiDB does not send its SQL mode, so its default mode is assumed.
 
+use std::cell::Cell;
+
 use runtime::{Clock, Rng};
 
 use crate::time::Zone;
@@ -34,6 +36,8 @@ pub struct Context {
     pub clock: Clock,
     /// The source of samples and UUIDs.
     pub rng: Rng,
+    /// Whether an expression has read the clock or drawn a random number.
+    pub is_volatile: Cell<bool>,
 }
 
 impl Context {
@@ -49,6 +53,7 @@ impl Context {
             bytes_left: usize::MAX,
             clock,
             rng,
+            is_volatile: Cell::new(false),
         }
     }
 
@@ -115,6 +120,7 @@ impl Context {
 
     /// Returns the time in the session's zone.
     pub fn now(&self) -> Time {
+        self.is_volatile.set(true);
         self.zone.wall_clock(self.clock.unix_millis() as i64 * 1000)
     }
 }

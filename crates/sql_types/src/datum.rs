@@ -9,6 +9,7 @@ use codec::number::{
     encode_u64, encode_var_i64, encode_var_u64,
 };
 
+use crate::decimal::ShortLayout;
 use crate::field_type::tp;
 use crate::time::{Kind, Zone};
 use crate::{Column, Decimal, Error, EvalType, FieldType, Json, Result, Time, Value};
@@ -125,30 +126,80 @@ pub fn unsigned_cell(cell: &[u8]) -> Result<u64> {
 }
 
 /// Decodes a cell of row format 2 into a column.
-#[inline(always)]
 pub fn decode_cell(
-    mut cell: &[u8],
+    cell: &[u8],
     field_type: &FieldType,
     zone: &Zone,
     to: &mut Column,
 ) -> Result<()> {
-    match field_type.eval_type {
-        EvalType::Int if field_type.is_stored_unsigned() => to.push_word(unsigned_cell(cell)?),
-        EvalType::Int | EvalType::Duration => {
-            let (bits, spare) = (unsigned_cell(cell)?, 64 - 8 * cell.len());
-            to.push_word(((bits << spare) as i64 >> spare) as u64);
-        }
-        EvalType::Time => to.push_word(time(unsigned_cell(cell)?, field_type, zone).bits()),
-        EvalType::Real if field_type.tp == tp::FLOAT => {
-            to.push_word(f64::from(decode_f64(&mut cell)? as f32).to_bits())
-        }
-        EvalType::Real => to.push_word(decode_f64(&mut cell)?.to_bits()),
-        EvalType::Decimal => to.push_decimal(Decimal::decode(&mut cell)?),
-        EvalType::Json if Json::encoded_length(cell)? != cell.len() => return Err(wrong_type()),
-        EvalType::Vector if vector_length(cell)? != cell.len() => return Err(wrong_type()),
-        EvalType::String | EvalType::Json | EvalType::Vector => to.push_bytes(cell),
+    decode_cells([Ok(cell)].into_iter(), field_type, zone, to)
+}
+
+#[inline(always)]
+fn append<'a, T>(
+    to: &mut Vec<T>,
+    cells: impl Iterator<Item = Result<&'a [u8]>>,
+    mut decode: impl FnMut(&[u8]) -> Result<T>,
+) -> Result<()> {
+    for cell in cells {
+        to.push(decode(cell?)?);
     }
     Ok(())
+}
+
+/// Like [`decode_cell`] for many cells, with one loop for each type. After an error the column must
+/// not be read.
+pub fn decode_cells<'a>(
+    cells: impl ExactSizeIterator<Item = Result<&'a [u8]>>,
+    field_type: &FieldType,
+    zone: &Zone,
+    to: &mut Column,
+) -> Result<()> {
+    to.nulls.resize(to.rows() + cells.len(), false);
+    let words = &mut to.words;
+    match field_type.eval_type {
+        EvalType::Int if field_type.is_stored_unsigned() => append(words, cells, unsigned_cell),
+        EvalType::Int | EvalType::Duration => append(words, cells, |cell| {
+            let (bits, spare) = (unsigned_cell(cell)?, 64 - 8 * cell.len());
+            Ok(((bits << spare) as i64 >> spare) as u64)
+        }),
+        EvalType::Time => append(words, cells, |cell| {
+            Ok(time(unsigned_cell(cell)?, field_type, zone).bits())
+        }),
+        EvalType::Real if field_type.tp == tp::FLOAT => append(words, cells, |mut cell| {
+            Ok(f64::from(decode_f64(&mut cell)? as f32).to_bits())
+        }),
+        EvalType::Real => append(
+            words,
+            cells,
+            |mut cell| Ok(decode_f64(&mut cell)?.to_bits()),
+        ),
+        EvalType::Decimal => {
+            let mut layout = ShortLayout::default();
+            for cell in cells {
+                let mut cell = cell?;
+                match layout.coefficient(cell) {
+                    Some(it) => to.decimals.push(Decimal::new(it.into(), cell[1])),
+                    None => to.decimals.push(Decimal::decode(&mut cell)?),
+                }
+            }
+            Ok(())
+        }
+        kind @ (EvalType::String | EvalType::Json | EvalType::Vector) => {
+            append(words, cells, |cell| {
+                match kind {
+                    EvalType::Json if Json::encoded_length(cell)? != cell.len() => {
+                        return Err(wrong_type());
+                    }
+                    EvalType::Vector if vector_length(cell)? != cell.len() => {
+                        return Err(wrong_type());
+                    }
+                    _ => to.bytes.extend_from_slice(cell),
+                }
+                Ok(to.bytes.len() as u64)
+            })
+        }
+    }
 }
 
 /// The encoding of the integers in a datum.

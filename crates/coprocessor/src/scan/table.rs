@@ -11,6 +11,9 @@ use super::row::{MARKER, Row, Slot};
 use super::{COMMIT_TS, PARTITION_ID, PHYSICAL_TABLE_ID, handle_of, table_id_of};
 use crate::batch::{Pair, Pairs};
 
+/// This many rows of a usual size fit the L1 cache.
+const RUN_ROWS_MAX: usize = 64;
+
 /// Returns a column that is not in the value of a row.
 type Derive = fn(Pair<'_>) -> Result<i64>;
 
@@ -109,44 +112,62 @@ impl TableDecoder {
         schema: &[FieldType],
         to: &mut [Column],
     ) -> Result<()> {
+        let mut run = Vec::with_capacity(rows.len().min(RUN_ROWS_MAX));
         for pair in rows.iter().map(|row| pairs.get((*row).into())) {
             for (offset, derive) in &self.derived {
                 to[*offset].push_word(derive(pair)? as u64);
             }
             match pair.value {
                 _ if self.stored.is_empty() => {}
-                [MARKER, ..] => self.decode_format_2(cx, pair, schema, to)?,
-                _ => self.decode_format_1(cx, pair, schema, to)?,
+                [MARKER, ..] => {
+                    let row = Row::parse(pair.value)?;
+                    if row.header != self.last_header {
+                        self.decode_run(cx, &mut run, schema, to)?;
+                        row.header.clone_into(&mut self.last_header);
+                        self.stored
+                            .iter_mut()
+                            .for_each(|it| it.slot = row.find(it.id));
+                    } else if run.len() == RUN_ROWS_MAX {
+                        self.decode_run(cx, &mut run, schema, to)?;
+                    }
+                    run.push((pair.key, row));
+                }
+                _ => {
+                    self.decode_run(cx, &mut run, schema, to)?;
+                    self.decode_format_1(cx, pair, schema, to)?;
+                }
             }
         }
-        Ok(())
+        self.decode_run(cx, &mut run, schema, to)
     }
 
-    #[inline]
-    fn decode_format_2(
-        &mut self,
+    /// Takes keys with rows of format 2 that have the last header, and decodes them by column.
+    fn decode_run(
+        &self,
         cx: &mut Context,
-        pair: Pair<'_>,
+        run: &mut Vec<(&[u8], Row<'_>)>,
         schema: &[FieldType],
         to: &mut [Column],
     ) -> Result<()> {
-        let row = Row::parse(pair.value)?;
-        if row.header != self.last_header {
-            row.header.clone_into(&mut self.last_header);
-            self.stored
-                .iter_mut()
-                .for_each(|it| it.slot = row.find(it.id));
+        if run.is_empty() {
+            return Ok(());
         }
         for column in &self.stored {
             let (field_type, to) = (&schema[column.offset], &mut to[column.offset]);
             match column.slot {
-                Slot::Value(index) => {
-                    datum::decode_cell(row.cell(index)?, field_type, &cx.zone, to)?
-                }
-                Slot::Null => to.push_null(),
-                Slot::Absent => column.decode_absent(cx, pair.key, field_type, to)?,
+                Slot::Value(index) => datum::decode_cells(
+                    run.iter().map(|(_, row)| row.cell(index)),
+                    field_type,
+                    &cx.zone,
+                    to,
+                )?,
+                Slot::Null => run.iter().for_each(|_| to.push_null()),
+                Slot::Absent => run
+                    .iter()
+                    .try_for_each(|(key, _)| column.decode_absent(cx, key, field_type, to))?,
             }
         }
+        run.clear();
         Ok(())
     }
 

@@ -43,10 +43,14 @@ fn decimal(result: Option<Decimal>, operation: Operation<&Decimal>) -> Result<De
 }
 
 fn quotient(cx: &mut Context, a: &Decimal, b: &Decimal) -> Result<Option<Decimal>> {
-    match b.is_zero() {
-        true => cx.divide_by_zero(),
-        false => decimal(a.checked_div(b, cx.div_precision_increment), (a, "/", b)).map(Some),
+    if b.is_zero() {
+        return cx.divide_by_zero();
     }
+    let result = decimal(a.checked_div(b, cx.div_precision_increment), (a, "/", b))?;
+    if a.is_quotient_truncated(b, cx.div_precision_increment) {
+        cx.tolerate(Error::truncated("DECIMAL", result.to_string()), ())?;
+    }
+    Ok(Some(result))
 }
 
 pub(super) fn build(call: Call) -> Result<Expr> {
@@ -60,6 +64,10 @@ pub(super) fn build(call: Call) -> Result<Expr> {
         Sig::PlusInt => call.binary(ints, move |_, a, b| integer(a + b, unsigned, (a, "+", b))),
         // Under NO_UNSIGNED_SUBTRACTION the result is signed.
         Sig::MinusInt => call.binary(ints, move |_, a, b| {
+            // TiDB misses this one overflow.
+            if a == 0 && b == i128::from(i64::MIN) && !unsigned {
+                return Ok(i64::MIN);
+            }
             integer(a - b, has_unsigned_result, (a, "-", b))
         }),
         Sig::MultiplyInt => call.binary((Int, Int), |_, a, b| {

@@ -125,9 +125,14 @@ impl Cast {
             // TiDB rounds neither the zero date nor the times and durations in JSON.
             Value::Time(it) if it.is_zero() => return Ok(it.with_type(kind, it.fsp())),
             Value::Time(it) if self.from.tp == tp::JSON => *it,
+            // TiDB validates only a time whose type changes.
+            Value::Time(it) if it.kind() == kind => return it.round(fsp),
             Value::Time(it) => it.with_type(kind, FSP_MAX).round(fsp)?,
             Value::Duration(it) => on_today(cx, *it)?.with_type(kind, FSP_MAX).round(fsp)?,
-            Value::Json(it) => self.time(cx, &json_temporal(it, "datetime")?)?,
+            Value::Json(it) => match json_temporal(it, "datetime")? {
+                Value::Time(it) if it.kind() == Kind::Date => return Ok(it.with_type(kind, 0)),
+                other => self.time(cx, &other)?,
+            },
             Value::Null | Value::Vector(_) => return Err(vector_cast()),
         };
         let is_zero_number = time.is_zero() && self.from.tp != tp::JSON;

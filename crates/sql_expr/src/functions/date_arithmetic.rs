@@ -165,12 +165,17 @@ impl Unit {
             }
             Value::String(it) => Time::parse(cx, it, Kind::DateTime, FSP_MAX)?,
             Value::Int(it) => Time::from_number(cx, *it as i64)?,
-            Value::Real(it) => Time::from_fractional(cx, &it.to_string(), FSP_MAX)?,
-            Value::Decimal(it) => Time::from_fractional(cx, &it.to_string(), FSP_MAX)?,
+            // Unlike a cast, this takes the exact value of a double, and truncates a decimal.
+            Value::Real(it) => Time::from_fractional(cx, &format!("{it:.30}"), FSP_MAX)?,
+            Value::Decimal(it) => Time::from_fractional(
+                cx,
+                &it.round(FSP_MAX, Rounding::Truncate).to_string(),
+                FSP_MAX,
+            )?,
             _ => return Err(Error::wrong_time("")),
         };
         match time.kind() {
-            _ if time.is_zero() && matches!(value, Value::String(_)) => {
+            _ if time.fields()[..3].contains(&0) && matches!(value, Value::String(_)) => {
                 Err(Error::wrong_time(time))
             }
             Kind::Date if !self.has_clock() => Ok(time),

@@ -39,6 +39,7 @@ fn uncompressed_length(cx: &mut Context, bytes: &[u8]) -> Result<i64> {
 
 /// Returns a UUID of version 1, with a random clock sequence and node.
 fn new_uuid(cx: &Context) -> String {
+    cx.is_volatile.set(true);
     let (time, random) = (
         cx.clock.unix_millis() * 10_000 + UUID_UNIX_EPOCH,
         cx.rng.u64(),
@@ -95,5 +96,29 @@ pub(super) fn build(call: Call) -> Result<Expr> {
         sig => Err(Error::plan(format!(
             "the function {sig:?} is not supported; add its name to mysql.expr_pushdown_blacklist"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::{Rng, Stepper};
+
+    use super::*;
+
+    /// The examples of RFC 9562, appendix A.
+    #[test]
+    fn uuids_have_their_versions_and_times() {
+        let mut cx = Context::new(Stepper::new(0).clock(), Rng::from_seed(0));
+        let time = Some(Decimal::new(1_645_557_742, 0));
+        for (text, version, time) in [
+            ("C232AB00-9414-11EC-B3C8-9F6BDECED846", 1, time.clone()),
+            ("{1EC9414C-232A-6B00-B3C8-9F6BDECED846}", 6, time.clone()),
+            ("017F22E279B07CC398C4DC0C0C07398F", 7, time),
+            ("919108f7-52d1-4320-9bac-f847db4148a8", 4, None),
+        ] {
+            assert_eq!(parse_uuid(text.as_bytes()).unwrap().0, version);
+            assert_eq!(uuid_timestamp(&mut cx, text.as_bytes()), Ok(time));
+            assert!(parse_uuid(&text.as_bytes()[1..]).is_err());
+        }
     }
 }

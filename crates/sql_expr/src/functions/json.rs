@@ -192,7 +192,7 @@ pub(super) fn build(call: Call) -> Result<Expr> {
         }),
         Sig::JsonValidJsonSig => call.map(Any, |_| true),
         Sig::JsonValidOthersSig => call.map(Any, |_| false),
-        Sig::JsonValidStringSig => call.map(Str, |it| Json::parse(it).is_ok()),
+        Sig::JsonValidStringSig => call.unary(Str, |_, it| Ok(Json::is_valid(it))),
         Sig::JsonContainsSig => call
             .takes(2.., &[doc, doc, text], &[])?
             .variadic(move |_, row| {

@@ -1,4 +1,7 @@
 //! Conversions of any value to an integer, a double or a decimal.
+//!
+//! TiDB reports some overflows as a truncation if they are warnings, and as out of range if they
+//! fail a strict statement.
 
 use sql_types::decimal::{Parsed, Rounding, split_digits, split_sign};
 use sql_types::field_type::flag;
@@ -96,6 +99,14 @@ fn string_to_int(cx: &mut Context, text: &[u8], is_unsigned: bool) -> Result<i64
         !is_negative,
         truncated,
     )
+    .map_err(|_| {
+        let name = if is_negative {
+            "BIGINT"
+        } else {
+            "BIGINT UNSIGNED"
+        };
+        Error::out_of_range(name, text.trim_ascii().escape_ascii())
+    })
 }
 
 fn overflows(value: impl std::fmt::Display) -> Error {
@@ -119,7 +130,8 @@ pub(super) fn to_int(cx: &mut Context, value: &Value<'_>, is_unsigned: bool) -> 
         },
         Value::Decimal(it) => clamp(cx, it.to_units(0, Rounding::Nearest), is_unsigned, || {
             Error::truncated("DECIMAL", it.to_string())
-        }),
+        })
+        .map_err(|_| Error::out_of_range("BIGINT", it)),
         Value::String(it) => string_to_int(cx, it, is_unsigned),
         Value::Time(it) => Ok(it.round(0)?.to_decimal().to_units(0, Rounding::Truncate) as i64),
         Value::Duration(it) => Ok(it.round(0).to_decimal(0).to_units(0, Rounding::Truncate) as i64),
@@ -163,9 +175,9 @@ pub(super) fn to_decimal(cx: &mut Context, value: &Value<'_>, fsp: u8) -> Result
     match value {
         Value::Int(it) => Ok(Decimal::new(*it, 0)),
         Value::Real(it) => match Decimal::from_f64(*it) {
-            (largest, Parsed::Overflow) => {
-                cx.tolerate(Error::truncated("DECIMAL", format!("{it:e}")), largest)
-            }
+            (largest, Parsed::Overflow) => cx
+                .tolerate(Error::truncated("DECIMAL", format!("{it:e}")), largest)
+                .map_err(|_| Error::out_of_range("DECIMAL", format!("{it:e}"))),
             (value, _) => Ok(value),
         },
         Value::Decimal(it) => Ok(it.clone()),

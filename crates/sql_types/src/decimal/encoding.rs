@@ -49,6 +49,74 @@ impl GroupReader<'_> {
     }
 }
 
+/// Decodes stored decimals of at most 8 bytes in one register. It keeps the groups of the last
+/// precision and scale, which the values of a column share.
+#[derive(Default)]
+pub(crate) struct ShortLayout {
+    header: [u8; 2],
+    /// The bytes of all groups, or 0 if the header is not that of a short decimal.
+    bytes: usize,
+    /// The bits of each group, and the power of 10 that it stays below.
+    groups: [(u32, u64); 3],
+}
+
+impl ShortLayout {
+    fn of(header: [u8; 2]) -> Option<ShortLayout> {
+        let (integer, scale) = (
+            usize::from(header[0].checked_sub(header[1])?),
+            usize::from(header[1]),
+        );
+        let digits = [
+            integer % GROUP,
+            (integer / GROUP + scale / GROUP) * GROUP,
+            scale % GROUP,
+        ];
+        let bytes = digits
+            .iter()
+            .map(|it| GROUP_BYTES.get(*it))
+            .sum::<Option<usize>>()?;
+        let groups = digits.map(|it| (8 * GROUP_BYTES[it] as u32, POWERS[it] as u64));
+        (bytes <= 8).then_some(ShortLayout {
+            header,
+            bytes,
+            groups,
+        })
+    }
+
+    /// Returns the coefficient, or `None` if the decimal is long or malformed.
+    #[inline(always)]
+    pub(crate) fn coefficient(&mut self, stored: &[u8]) -> Option<i64> {
+        let (&header, body) = stored.split_first_chunk()?;
+        if header != self.header {
+            *self = ShortLayout::of(header).unwrap_or(ShortLayout {
+                header,
+                ..ShortLayout::default()
+            });
+        }
+        if body.is_empty() || body.len() != self.bytes {
+            return None;
+        }
+        let last = match stored.last_chunk() {
+            Some(last) => u64::from_be_bytes(*last),
+            None => body.iter().fold(0, |bits, it| bits << 8 | u64::from(*it)),
+        };
+        let signed = (last << (64 - 8 * body.len())) as i64 ^ i64::MIN;
+        let (mut bits, mut sum) = (if signed < 0 { !signed } else { signed } as u64, 0);
+        for (width, limit) in self.groups {
+            let group = bits >> 32 >> (32 - width);
+            if group >= limit {
+                return None;
+            }
+            (bits, sum) = (bits << width, sum * limit + group);
+        }
+        Some(if signed < 0 {
+            -(sum as i64)
+        } else {
+            sum as i64
+        })
+    }
+}
+
 impl Decimal {
     /// Takes a decimal in the stored form.
     #[inline(always)]

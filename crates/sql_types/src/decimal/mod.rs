@@ -12,6 +12,7 @@ mod text;
 
 use std::cmp::Ordering;
 
+pub(crate) use encoding::ShortLayout;
 use num_bigint::{BigInt, Sign};
 pub use text::{Parsed, split_digits, split_sign};
 
@@ -237,6 +238,33 @@ impl Decimal {
         Some(result.displayed_at((self.display_scale + other.display_scale).min(SCALE_MAX)))
     }
 
+    fn quotient_scale(&self, other: &Decimal, increment: u8) -> usize {
+        let (own, others) = (usize::from(self.scale), usize::from(other.scale));
+        let whole = |digits: usize| digits.next_multiple_of(GROUP);
+        (whole(own) + whole(others)).max(whole(own + others + usize::from(increment)))
+    }
+
+    /// Returns whether MySQL finds no space for all fraction digits of a quotient. It estimates the
+    /// integer digits from the exponents and the leading groups of the operands.
+    pub fn is_quotient_truncated(&self, other: &Decimal, increment: u8) -> bool {
+        let scale = self.quotient_scale(other, increment);
+        if self.is_zero() || (self.wide.is_none() && scale <= 2 * GROUP) {
+            return false;
+        }
+        let [own, others] = [self, other].map(|it| {
+            let fraction = usize::from(it.scale).next_multiple_of(GROUP);
+            let digits = it.big_at(fraction).magnitude().to_string();
+            let leading = digits
+                .as_bytes()
+                .rchunks(GROUP)
+                .next_back()
+                .map(crate::time::number);
+            (digits.len() as isize - fraction as isize, leading)
+        });
+        let integer = (own.0 - others.0 + isize::from(own.1 >= others.1)).max(0) as usize;
+        integer + scale > DIGITS_MAX
+    }
+
     /// Returns the quotient, displayed with `increment` more digits than `self`. Returns `None` if
     /// it overflows or `other` is zero.
     pub fn checked_div(&self, other: &Decimal, increment: u8) -> Option<Decimal> {
@@ -244,9 +272,10 @@ impl Decimal {
         if self.is_zero() || other.is_zero() {
             return (!other.is_zero()).then(|| Decimal::new(0, display_scale));
         }
-        let (own, others) = (usize::from(self.scale), usize::from(other.scale));
-        let whole = |digits: usize| digits.next_multiple_of(GROUP);
-        let scale = (whole(own) + whole(others)).max(whole(own + others + usize::from(increment)));
+        let (others, scale) = (
+            usize::from(other.scale),
+            self.quotient_scale(other, increment),
+        );
         let narrow = || {
             let dividend = self.narrow_at(
                 (scale + others)

@@ -87,3 +87,22 @@ proptest! {
         prop_assert_eq!(Decimal::decode(&mut &stored[..]).unwrap().to_string(), a.to_string());
     }
 }
+
+proptest! {
+    #[test]
+    fn short_layout_agrees_with_the_general_decoder(
+        values in prop::collection::vec((any::<i64>(), 0..64_u32, 0..19_u8, 0..20_usize, any::<u8>()), 50),
+    ) {
+        let mut layout = ShortLayout::default();
+        for (bits, shift, scale, precision, damage) in values {
+            let mut stored = Vec::new();
+            Decimal::new((bits >> shift).into(), scale).encode(precision, &mut stored);
+            prop_assert!(stored.len() > 9 || layout.coefficient(&stored) == Some(bits >> shift));
+            let at = precision % stored.len();
+            stored[at] ^= damage;
+            if let Some(found) = layout.coefficient(&stored) {
+                prop_assert_eq!(Decimal::decode(&mut &stored[..]), Ok(Decimal::new(found.into(), stored[1])));
+            }
+        }
+    }
+}

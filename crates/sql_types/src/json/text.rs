@@ -34,6 +34,11 @@ fn convert(value: Value) -> Json {
 }
 
 impl Json {
+    /// Returns whether a text has the syntax of a document, however large its numbers are.
+    pub fn is_valid(text: &[u8]) -> bool {
+        serde_json::from_str::<serde::de::IgnoredAny>(&to_utf8(text)).is_ok()
+    }
+
     /// Parses a document.
     pub fn parse(text: &[u8]) -> Result<Json> {
         let reason = match serde_json::from_str(&to_utf8(text)) {

@@ -18,6 +18,8 @@ select id, s from t where n > 1 and r order by id desc
 select id from t where sn and j and tm and d and e
 select id, j->'$.a' from t where id in (2, 3, 8) or id > 300
 select id from t order by id limit 35
+select id from t where dn = 20201231235959 and microsecond(date_add(dn + 0.008e0, interval 1 second)) = 7813
+select id from t where dn = 20201231235959 and microsecond(date_add(dn + 0.0000019, interval 1 second)) = 1
 select * from c
 select n, s2, s, ci, id from c use index (kn) where n > 1
 select d, id, s, ci from c use index (ku) order by d desc, id desc

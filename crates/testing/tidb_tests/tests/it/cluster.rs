@@ -38,6 +38,7 @@ impl Cluster {
             "--advertise-addr={}",
             listener.local_addr().unwrap()
         ));
+        let builder = builder.argument(format!("--log-file={}/tikv.log", home.path().display()));
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();

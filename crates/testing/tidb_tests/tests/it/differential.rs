@@ -8,6 +8,11 @@ use crate::mysql::{Connection, Rows};
 use crate::recording::Recording;
 
 const ROWS: u64 = 200;
+/// The table gets new rows after this many queries.
+const ROUND_QUERIES: u64 = 20_000;
+const BATCH_ROWS: u64 = 12;
+/// Makes a query a part of a strict statement, which turns most warnings into errors.
+const STRICT: &str = "replace into sink ";
 
 type Outcome = Result<(Rows, BTreeSet<u16>), (u16, String)>;
 
@@ -62,6 +67,8 @@ struct Sessions {
     stored: Connection,
     reference: Connection,
     differences: usize,
+    /// The queries that agree only with TiDB's evaluation row by row.
+    agreed_by_row: usize,
 }
 
 impl Sessions {
@@ -80,6 +87,8 @@ impl Sessions {
             .iter()
             .map(|it| it.split_once(" = ").unwrap());
         let (definitions, values): (Vec<_>, Vec<_>) = columns.unzip();
+        self.reference.run("drop temporary table if exists t");
+        self.stored.run("drop table if exists t");
         self.run(&format!(
             "create table t (id int primary key, {})",
             definitions.join(", ")
@@ -108,7 +117,16 @@ impl Sessions {
             outcome(&mut self.stored, sql),
             outcome(&mut self.reference, sql),
         );
-        let is_equal = agree(sql, &stored, &reference);
+        let mut is_equal = agree(sql, &stored, &reference);
+        // TiDB has two evaluators, which disagree at some edge values. Its plan selects one.
+        if !is_equal {
+            self.reference
+                .run("set tidb_enable_vectorized_expression = off");
+            is_equal = agree(sql, &stored, &outcome(&mut self.reference, sql));
+            self.reference
+                .run("set tidb_enable_vectorized_expression = on");
+            self.agreed_by_row += usize::from(is_equal);
+        }
         if !is_equal {
             self.differences += 1;
             println!(
@@ -120,12 +138,33 @@ impl Sessions {
         is_equal
     }
 
-    /// Evaluates an expression for one row. With the count and the range, TiDB pushes it down.
+    /// Evaluates a random expression, mostly for one row, whose warnings no other row can hide.
     fn compare_expression(&mut self, grammar: &Grammar) -> bool {
         let (expression, id) = (grammar.expression(), 2 * grammar.rng.below(ROWS));
+        if grammar.rng.chance(3, 4) {
+            let start = if grammar.rng.chance(1, 4) { STRICT } else { "" };
+            return self.compare_row(grammar, start, &expression, id);
+        }
+        let end = id + 2 * BATCH_ROWS;
+        let is_equal = self.compare(&format!(
+            "select /*+ agg_to_cop() */ min(id), max({expression}) from t \
+             where id >= {id} and id < {end} group by id + 1"
+        ));
+        if !is_equal {
+            // This prints the first row that differs.
+            (id..end)
+                .step_by(2)
+                .all(|id| self.compare_row(grammar, "", &expression, id));
+        }
+        is_equal
+    }
+
+    /// With the count and the range, TiDB pushes the expression down.
+    fn compare_row(&mut self, grammar: &Grammar, start: &str, expression: &str, id: u64) -> bool {
         let from = format!("from t where id between {id} and {}", id + 1);
+        let result = if start == STRICT { " is null" } else { "" };
         if !self.compare(&format!(
-            "select /*+ agg_to_cop() */ max({expression}), count(*) {from}"
+            "{start}select /*+ agg_to_cop() */ max({expression}){result}, count(*) {from}"
         )) {
             let is_column = |word: &&str| {
                 grammar
@@ -163,7 +202,14 @@ fn pushed_down_queries_have_tidbs_own_results() {
         stored: cluster.connect(),
         reference: cluster.connect(),
         differences: 0,
+        agreed_by_row: 0,
     };
+    // These only cost time for so few rows.
+    sessions.run("set tidb_executor_concurrency = 1, tidb_max_chunk_size = 32");
+    sessions
+        .stored
+        .run("set global tidb_enable_stmt_summary = off");
+    sessions.run("create temporary table sink (is_null int primary key, n int)");
     sessions.create_tables(&grammar);
     let id = sessions
         .stored
@@ -191,7 +237,11 @@ fn pushed_down_queries_have_tidbs_own_results() {
         );
     }
     for number in 0..count {
-        if number == count * 3 / 4 {
+        if number > 0 && number % ROUND_QUERIES == 0 {
+            println!("{number} queries, {} differences", sessions.differences);
+            sessions.create_tables(&grammar);
+        }
+        if number % ROUND_QUERIES == count.min(ROUND_QUERIES) * 3 / 4 {
             sessions.run("set time_zone = 'America/New_York'");
         }
         if !sessions.compare_expression(&grammar) {
@@ -203,6 +253,10 @@ fn pushed_down_queries_have_tidbs_own_results() {
         "{count} queries pushed {} signatures: {:?}",
         recording.signatures.len(),
         recording.signatures
+    );
+    println!(
+        "{} differences; {} agreed only row by row",
+        sessions.differences, sessions.agreed_by_row
     );
     if std::env::var_os("BLESS").is_some() {
         recording.save();

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod differential;
+mod features;
 mod grammar;
 mod mysql;
 mod recording;
