@@ -7,10 +7,10 @@ use sql_expr::all_rows;
 use sql_types::datum::{self, Integers};
 use sql_types::time::Zone;
 use sql_types::{Context, Error, FieldType, Result, chunk};
-use tipb::{DAGRequest, EncodeType, ExecType, SelectResponse};
+use tipb::{Chunk, DAGRequest, EncodeType, ExecType, SelectResponse, StreamResponse};
 
 use crate::batch::{Batch, Pairs};
-use crate::job::{Progress, ScanPlan, Task, encode};
+use crate::job::{JobOptions, Progress, ScanPlan, Task, encode};
 use crate::operators::{self, Operator, Selection};
 use crate::scan::{COLUMNS_MAX, Scan};
 
@@ -38,13 +38,14 @@ pub(crate) struct Dag {
     response_rows: usize,
     response_bytes: usize,
     paging_size: usize,
+    is_streamed: bool,
     /// One for each executor, or none if they are not wanted.
     summaries: Vec<Summary>,
     timed_until: Instant,
 }
 
 impl Dag {
-    pub(crate) fn new(cx: &mut Context, request: &DAGRequest, paging_size: u64) -> Result<Dag> {
+    pub(crate) fn new(cx: &mut Context, request: &DAGRequest, options: &JobOptions) -> Result<Dag> {
         cx.flags = request.get_flags();
         cx.zone = Zone::of(request.get_time_zone_name(), request.get_time_zone_offset())?;
         if request.has_div_precision_increment() {
@@ -79,7 +80,7 @@ impl Dag {
         };
         let mut response = SelectResponse::default();
         response.set_encode_type(match request.get_encode_type() {
-            EncodeType::TypeChunk => EncodeType::TypeChunk,
+            EncodeType::TypeChunk if !options.is_streamed => EncodeType::TypeChunk,
             _ => EncodeType::TypeDefault,
         });
         let summaries = if request.get_collect_execution_summaries() {
@@ -95,7 +96,8 @@ impl Dag {
             response,
             response_rows: 0,
             response_bytes: 0,
-            paging_size: paging_size as usize,
+            paging_size: options.paging_size as usize,
+            is_streamed: options.is_streamed,
             summaries: vec![Summary::default(); summaries],
             timed_until: cx.clock.now(),
         })
@@ -179,7 +181,26 @@ impl Dag {
         Ok(())
     }
 
-    fn fail(&mut self, error: Error) {
+    /// Moves the rows, the warnings and the error so far into a `StreamResponse`.
+    fn stream_message(&mut self, cx: &mut Context) -> Result<Vec<u8>> {
+        let (mut message, mut rows) = (StreamResponse::default(), Chunk::default());
+        for chunk in self.response.take_chunks() {
+            rows.mut_rows_data().extend(chunk.get_rows_data());
+        }
+        if rows.has_rows_data() {
+            message.set_data(encode(&rows)?);
+        }
+        if cx.warning_count > 0 {
+            message.set_warning_count(std::mem::take(&mut cx.warning_count) as i64);
+            message.set_warnings(cx.warnings.drain(..).map(Into::into).collect());
+        }
+        (message.error, self.response_bytes) = (self.response.error.clone(), 0);
+        encode(&message)
+    }
+
+    fn fail(&mut self, cx: &Context, error: Error) {
+        // The memory limit may be raised.
+        cx.is_volatile.set(true);
         self.operators.clear();
         self.response.clear_chunks();
         self.response.set_error(error.into());
@@ -197,7 +218,8 @@ impl Task for Dag {
     }
 
     fn process(&mut self, cx: &mut Context, pairs: &Pairs) -> Result<Progress> {
-        self.run(cx, pairs).unwrap_or_else(|error| self.fail(error));
+        self.run(cx, pairs)
+            .unwrap_or_else(|error| self.fail(cx, error));
         if self.response.has_error() || self.operators.iter().any(|it| it.rows_wanted() == 0) {
             return Ok(Progress::Done);
         }
@@ -218,8 +240,19 @@ impl Task for Dag {
         self.response_bytes + self.operators.iter().map(|it| it.memory()).sum::<usize>()
     }
 
+    fn take_rows(&mut self, cx: &mut Context) -> Result<Option<Vec<u8>>> {
+        let has_rows = self.is_streamed && !self.response.chunks.is_empty();
+        let is_complete = self.operators.iter().all(|it| it.rows_held() == 0);
+        (has_rows && is_complete)
+            .then(|| self.stream_message(cx))
+            .transpose()
+    }
+
     fn finish(mut self: Box<Self>, cx: &mut Context) -> Result<Vec<u8>> {
-        self.flush(cx).unwrap_or_else(|error| self.fail(error));
+        self.flush(cx).unwrap_or_else(|error| self.fail(cx, error));
+        if self.is_streamed {
+            return self.stream_message(cx);
+        }
         let (mut response, mut time) = (self.response, Duration::ZERO);
         response.set_warnings(cx.warnings.drain(..).map(Into::into).collect());
         response.set_warning_count(cx.warning_count as i64);

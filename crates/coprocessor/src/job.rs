@@ -27,6 +27,9 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 pub struct JobOptions {
     /// The number of output rows after which a DAG request may stop, or 0.
     pub paging_size: u64,
+    /// Whether the rows of a DAG request go out as `StreamResponse` messages: see
+    /// [`Job::take_rows`].
+    pub is_streamed: bool,
     /// The length of the keyspace prefix of each key.
     pub key_prefix_bytes: usize,
     /// The limit for the plan, and for the results of its expressions on one batch.
@@ -62,6 +65,14 @@ pub enum Progress {
     Done,
 }
 
+/// The result of a job.
+pub struct Output {
+    /// The `data` of the response. It is empty if a stream needs no further message.
+    pub data: Vec<u8>,
+    /// Whether the same plan always has this result on the same rows.
+    pub is_deterministic: bool,
+}
+
 /// The part of a job that depends on the type of its request.
 pub(crate) trait Task: Send {
     fn scan_plan(&self) -> ScanPlan {
@@ -76,6 +87,10 @@ pub(crate) trait Task: Send {
     fn process(&mut self, cx: &mut Context, pairs: &Pairs) -> Result<Progress>;
 
     fn memory(&self) -> usize;
+
+    fn take_rows(&mut self, _: &mut Context) -> Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
 
     fn finish(self: Box<Self>, cx: &mut Context) -> Result<Vec<u8>>;
 }
@@ -104,14 +119,18 @@ impl Job {
     ///
     /// Fails if the plan is malformed or not supported.
     pub fn new(kind: i64, plan: &Bytes, options: JobOptions) -> Result<Job> {
-        let mut cx = Context::new(options.clock, options.rng);
+        let mut cx = Context::new(options.clock.clone(), options.rng.clone());
+        cx.is_volatile.set(kind == ANALYZE);
         cx.bytes_left = options.memory_max;
         let task: Box<dyn Task> = match kind {
             DAG => Box::new(Dag::new(
                 &mut cx,
                 &tipb::parse(plan).map_err(Error::Plan)?,
-                options.paging_size,
+                &options,
             )?),
+            ANALYZE | CHECKSUM if options.is_streamed => {
+                return Err(Error::plan("only a DAG request can be streamed"));
+            }
             ANALYZE => Box::new(Analyze::new(
                 &mut cx,
                 &tipb::parse(plan).map_err(Error::Plan)?,
@@ -171,6 +190,12 @@ impl Job {
         progress
     }
 
+    /// Returns the next message of a streamed job, if it has one. The messages so far then have all
+    /// results of the rows up to [`Job::last_key`].
+    pub fn take_rows(&mut self) -> Result<Option<Vec<u8>>> {
+        self.task.take_rows(&mut self.cx)
+    }
+
     /// Returns the key of the last processed row.
     pub fn last_key(&self) -> &[u8] {
         &self.last_key
@@ -181,11 +206,13 @@ impl Job {
         self.plan_memory + self.task.memory()
     }
 
-    /// Processes the last rows, and returns the `data` of the response. Fails like
-    /// [`Job::process`].
-    pub fn finish(mut self) -> Result<Vec<u8>> {
+    /// Processes the last rows. Fails like [`Job::process`].
+    pub fn finish(mut self) -> Result<Output> {
         self.process()?;
         self.cx.bytes_left = self.memory_max;
-        self.task.finish(&mut self.cx)
+        Ok(Output {
+            data: self.task.finish(&mut self.cx)?,
+            is_deterministic: !self.cx.is_volatile.get(),
+        })
     }
 }

@@ -9,5 +9,5 @@ mod job;
 mod operators;
 mod scan;
 
-pub use job::{ANALYZE, CHECKSUM, DAG, Job, JobOptions, Progress, ScanPlan};
+pub use job::{ANALYZE, CHECKSUM, DAG, Job, JobOptions, Output, Progress, ScanPlan};
 pub use sql_types::{Error, Result};

@@ -199,6 +199,15 @@ pub trait Snapshot: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Returns a number that changes with every replicated write to the region, or `None` if the
+    /// engine has none.
+    ///
+    /// # Errors
+    /// [`Error::Engine`](crate::Error::Engine) if the read fails.
+    fn data_version(&self) -> Result<Option<NonZeroU64>> {
+        Ok(None)
+    }
+
     /// Returns the receiver of the region's client reads, if the engine counts them.
     fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {
         None

@@ -50,6 +50,17 @@ impl MeteredRead {
         }
     }
 
+    /// Like [`add`](Self::add), for keys that come in order. The span of a long scan may end up to
+    /// 63 keys early.
+    #[inline]
+    pub fn add_scanned(&mut self, bytes: usize, key: impl FnOnce() -> Key) {
+        if self.keys < 64 || self.keys.is_multiple_of(64) {
+            return self.add(bytes, key);
+        }
+        self.keys += 1;
+        self.bytes += bytes as u64;
+    }
+
     fn widen(&mut self, key: Key) {
         match &mut self.span {
             None => self.span = Some((key.clone(), key)),

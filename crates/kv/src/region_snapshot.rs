@@ -12,6 +12,8 @@ use std::sync::Arc;
 use engine_traits::{Cf, EngineIterator, Error, IterOptions, Iterable, Peekable, ReadOptions};
 use keys::{DATA_PREFIX, DATA_PREFIX_KEY};
 use kvproto::metapb;
+use kvproto::raft_serverpb::RaftApplyState;
+use protobuf::Message as _;
 use txn_types::{Key, TimeStamp};
 
 use crate::in_memory_locks::SnapshotLocks;
@@ -38,6 +40,7 @@ pub struct RegionBounds {
     lower: Vec<u8>,
     upper: Vec<u8>,
     meter: Option<Arc<dyn ReadMeter>>,
+    is_replicated: bool,
 }
 
 impl RegionBounds {
@@ -49,6 +52,7 @@ impl RegionBounds {
             upper: keys::data_end_key(region.get_end_key()),
             region,
             meter: None,
+            is_replicated: false,
         }
     }
 
@@ -56,6 +60,16 @@ impl RegionBounds {
     #[must_use]
     pub fn with_read_meter(self, meter: Option<Arc<dyn ReadMeter>>) -> Self {
         RegionBounds { meter, ..self }
+    }
+
+    /// Declares that every write to the region updates its Raft apply state, which gives its
+    /// snapshots a [`Snapshot::data_version`].
+    #[must_use]
+    pub fn replicated(self) -> Self {
+        RegionBounds {
+            is_replicated: true,
+            ..self
+        }
     }
 
     /// Returns the region.
@@ -200,6 +214,27 @@ impl<S: engine_traits::Snapshot> Snapshot for RegionSnapshot<S> {
 
     fn memory_locks(&self) -> Option<&SnapshotLocks> {
         Some(&self.memory_locks)
+    }
+
+    /// The apply state is written atomically with the data. Its term is included, because unsafe
+    /// recovery may use an index again.
+    fn data_version(&self) -> Result<Option<NonZeroU64>> {
+        if !self.bounds.is_replicated {
+            return Ok(None);
+        }
+        let key = keys::apply_state_key(self.bounds.region.get_id());
+        let version = |bytes: &[u8]| {
+            let state = RaftApplyState::parse_from_bytes(bytes).ok()?;
+            NonZeroU64::new(state.applied_index ^ state.commit_term << 44)
+        };
+        Ok(Peekable::get_with(
+            &self.snapshot,
+            Cf::Raft,
+            &key,
+            &ReadOptions::default(),
+            version,
+        )?
+        .flatten())
     }
 
     fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {

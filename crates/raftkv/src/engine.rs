@@ -439,7 +439,11 @@ impl<E: KvEngine> Inner<E> {
             Some(view) => (view.locks.at(stamp), view.max_ts_synced()),
             None => (self.regions.no_locks(stamp), false),
         };
-        let bounds = Arc::new(RegionBounds::new(region).with_read_meter(meter));
+        let bounds = Arc::new(
+            RegionBounds::new(region)
+                .replicated()
+                .with_read_meter(meter),
+        );
         RegionSnapshot::new(snapshot, bounds, NonZeroU64::new(term), locks)
             .with_max_ts_synced(max_ts_synced)
     }

@@ -264,7 +264,9 @@ impl Regions {
         }
         let view = RegionView {
             bounds: Arc::new(
-                RegionBounds::new(region.clone()).with_read_meter(Some(meter.clone())),
+                RegionBounds::new(region.clone())
+                    .replicated()
+                    .with_read_meter(Some(meter.clone())),
             ),
             meter,
             locks,

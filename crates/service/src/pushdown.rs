@@ -1,18 +1,18 @@
-//! The `Coprocessor` RPC: runs a job of the coprocessor over a read of the storage.
-//!
-//! A response never sets `can_be_cached`, so TiDB's coprocessor cache stays empty.
+//! `Coprocessor` and `CoprocessorStream`: run a job of the coprocessor over a read of the storage.
 
 use std::future::Future;
 use std::ops::ControlFlow;
+use std::task::{self, Poll};
 
 use api_version::KvFormat;
 use coprocessor::{Job, JobOptions, Progress};
+use futures::channel::mpsc::Sender;
 use futures::future::{join, join_all};
 use kv::Engine;
 use kvproto::coprocessor::{self as pb, Request, Response, StoreBatchTaskResponse};
 use kvproto::kvrpcpb::{APIVersion, Context, ExecDetailsV2};
 use lock_manager::LockManager;
-use storage::{RangeConsumer, RangeOptions, Storage};
+use storage::{Caching, RangeConsumer, RangeOptions, Storage};
 use tipb::Bytes;
 use tracker::TrackerHandle;
 use txn_types::{KeyRange, TimeStamp};
@@ -49,9 +49,43 @@ struct Consumer {
     /// The type, the plan and the options, until the job is built.
     request: Option<(i64, Bytes, JobOptions)>,
     job: coprocessor::Result<Job>,
-    /// From the start of the first range to the end of the last.
+    /// The span of the ranges that no response has covered yet.
     range: pb::KeyRange,
     progress: Progress,
+    cached_version: Option<u64>,
+    /// Takes all messages of a stream but the last.
+    stream: Option<Sender<Response>>,
+}
+
+/// Removes the keys that a job has processed from `rest`, and returns them.
+fn take_scanned(job: &Job, rest: &mut pb::KeyRange) -> pb::KeyRange {
+    let mut scanned = rest.clone();
+    if job.scan_plan().is_reversed {
+        rest.end = job.last_key().to_vec();
+        scanned.start.clone_from(&rest.end);
+    } else {
+        rest.start = [job.last_key(), &[0]].concat();
+        scanned.end.clone_from(&rest.start);
+    }
+    scanned
+}
+
+impl Consumer {
+    fn process_batch(&mut self) -> coprocessor::Result<usize> {
+        let job = self.job.as_mut().map_err(|error| error.clone())?;
+        self.progress = job.process()?;
+        if let Some(stream) = &mut self.stream
+            && let Some(data) = job.take_rows()?
+        {
+            let mut response = Response::default();
+            response.set_data(data);
+            response.set_range(take_scanned(job, &mut self.range));
+            stream
+                .start_send(response)
+                .map_err(|error| coprocessor::Error::plan(error.to_string()))?;
+        }
+        Ok(job.memory())
+    }
 }
 
 impl RangeConsumer for Consumer {
@@ -69,6 +103,7 @@ impl RangeConsumer for Consumer {
                 key_only: plan.is_key_only,
                 need_commit_ts: plan.needs_commit_ts,
                 point_ranges: plan.has_point_ranges,
+                cached_version: self.cached_version,
             })
     }
 
@@ -80,27 +115,40 @@ impl RangeConsumer for Consumer {
     }
 
     fn process(&mut self) -> ControlFlow<(), usize> {
-        if let Ok(job) = &mut self.job {
-            match job.process() {
-                Ok(Progress::More) => return ControlFlow::Continue(job.memory()),
-                Ok(progress) => self.progress = progress,
-                Err(error) => self.job = Err(error),
-            }
+        match self.process_batch() {
+            Ok(memory) if self.progress == Progress::More => return ControlFlow::Continue(memory),
+            Ok(_) => {}
+            Err(error) => self.job = Err(error),
         }
         ControlFlow::Break(())
     }
 
-    fn finish(mut self) -> Response {
+    /// A closed stream fails the next batch.
+    fn poll_ready(&mut self, cx: &mut task::Context<'_>) -> Poll<()> {
+        self.stream
+            .as_mut()
+            .map_or(Poll::Ready(()), |it| it.poll_ready(cx).map(drop))
+    }
+
+    fn finish(mut self, caching: Caching) -> Response {
         let mut response = Response::default();
+        if let Caching::Hit(version) = caching {
+            (response.is_cache_hit, response.cache_last_version) = (true, version.get());
+            return response;
+        }
         if let (Ok(job), Progress::PageFull) = (&self.job, self.progress) {
-            match job.scan_plan().is_reversed {
-                true => self.range.start = job.last_key().to_vec(),
-                false => self.range.end = [job.last_key(), &[0]].concat(),
-            }
-            response.set_range(self.range);
+            response.set_range(take_scanned(job, &mut self.range));
         }
         match self.job.and_then(Job::finish) {
-            Ok(data) => response.set_data(data),
+            Ok(output) => {
+                if let (Caching::Allowed(version), true) = (caching, output.is_deterministic) {
+                    (response.can_be_cached, response.cache_last_version) = (true, version.get());
+                }
+                if self.stream.is_some() && !output.data.is_empty() {
+                    response.set_range(self.range);
+                }
+                response.set_data(output.data);
+            }
             Err(error) => response.set_other_error(error.to_string()),
         }
         response
@@ -110,24 +158,39 @@ impl RangeConsumer for Consumer {
 /// Runs the plan on the request's region, and on that of each further task.
 pub(crate) fn future_coprocessor<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
-    mut request: Request,
+    request: Request,
     tracker: TrackerHandle,
 ) -> impl Future<Output = Response> + Send + 'static + use<E, L, F> {
+    run(storage, request, None, tracker)
+}
+
+/// Returns the only response, or the last one of a stream. A stream has no pages, no store batch
+/// and no cache.
+pub(crate) fn run<E: Engine, L: LockManager, F: KvFormat>(
+    storage: &Storage<E, L, F>,
+    mut request: Request,
+    stream: Option<Sender<Response>>,
+    tracker: TrackerHandle,
+) -> impl Future<Output = Response> + Send + 'static + use<E, L, F> {
+    if stream.is_some() {
+        (request.paging_size, request.tasks, request.is_cache_enabled) = Default::default();
+    }
     let (mut ctx, plan) = (request.take_context(), Bytes::from(request.take_data()));
     if ctx.max_execution_duration_ms == 0 {
         ctx.max_execution_duration_ms = DEADLINE_MS;
     }
-    let start = |ctx: Context, ranges: Vec<pb::KeyRange>, paging_size| {
+    let start = |ctx: Context, ranges: Vec<pb::KeyRange>, paging_size, cached_version| {
         let (mut range, region_id) = (pb::KeyRange::default(), ctx.region_id);
         if let Some((first, last)) = ranges
             .first()
             .zip(ranges.last())
-            .filter(|_| paging_size > 0)
+            .filter(|_| paging_size > 0 || stream.is_some())
         {
             (range.start, range.end) = (first.start.clone(), last.end.clone());
         }
         let options = JobOptions {
             paging_size,
+            is_streamed: stream.is_some(),
             key_prefix_bytes: if ctx.api_version == APIVersion::V2 {
                 KEYSPACE_PREFIX_BYTES
             } else {
@@ -142,6 +205,8 @@ pub(crate) fn future_coprocessor<E: Engine, L: LockManager, F: KvFormat>(
             job: Err(coprocessor::Error::Plan(String::new())),
             range,
             progress: Progress::More,
+            cached_version,
+            stream: stream.clone(),
         };
         let ranges = ranges
             .into_iter()
@@ -167,7 +232,7 @@ pub(crate) fn future_coprocessor<E: Engine, L: LockManager, F: KvFormat>(
         let mut ctx = ctx.clone();
         (ctx.region_id, ctx.region_epoch, ctx.peer, ctx.term) =
             (task.region_id, task.region_epoch, task.peer, 0);
-        let result = start(ctx, task.ranges.into(), 0);
+        let result = start(ctx, task.ranges.into(), 0, None);
         async move {
             let (result, mut response) = (result.await, StoreBatchTaskResponse::default());
             (response.task_id, response.data, response.locked) =
@@ -177,7 +242,15 @@ pub(crate) fn future_coprocessor<E: Engine, L: LockManager, F: KvFormat>(
             response
         }
     }));
-    let own = start(ctx, request.ranges.into(), request.paging_size);
+    let cached_version = request
+        .is_cache_enabled
+        .then_some(request.cache_if_match_version);
+    let own = start(
+        ctx,
+        request.ranges.into(),
+        request.paging_size,
+        cached_version,
+    );
     async move {
         let (mut response, tasks) = join(own, tasks).await;
         // After this error TiDB sends all tasks to another replica.

@@ -270,11 +270,11 @@ pub const RPCS: &[Rpc] = &[
         "coprocessor",
         "DAG, analyze and checksum requests of [TiDB](tidb.md)",
     ),
-    no_stream(
+    live_stream(
         Shape::ServerStream,
         "CoprocessorStream",
         "coprocessor_stream",
-        COPROCESSOR,
+        "DAG requests; not forwarded",
     ),
     no_stream(
         Shape::ServerStream,
@@ -500,7 +500,8 @@ mod tests {
                 .iter()
                 .find(|(_, of_case)| **of_case == types)
                 .map(|(name, _)| *name);
-            let live = rpc.state == State::Live;
+            // CoprocessorStream has the messages of Coprocessor.
+            let live = rpc.state == State::Live && rpc.shape == Shape::Unary;
             assert_eq!(rpc.batch_case(), case.filter(|_| live), "{}", rpc.name);
             carried += usize::from(rpc.batch_case().is_some());
         }

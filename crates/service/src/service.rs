@@ -11,9 +11,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_version::KvFormat;
-use futures::FutureExt as _;
+use futures::channel::mpsc;
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{
-    ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, UnarySink,
+    ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
+    ServerStreamingSink, UnarySink, WriteFlags,
 };
 use kv::Engine;
 use kvproto::raft_serverpb::{
@@ -248,6 +250,52 @@ macro_rules! handle_requests {
 /// other stores go to [`RaftService`].
 impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
     live_rpcs!(handle_requests);
+
+    fn coprocessor_stream(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: messages::CoprocessorRequest,
+        mut sink: ServerStreamingSink<messages::CoprocessorResponse>,
+    ) {
+        const RPC: RpcId = rpc_table::live("coprocessor_stream");
+        let call = self.begin(RPC, &request, self.clock.now(), ctx.peer());
+        let forwarded = Forward::of(&ctx, self.forward_targets.as_ref()).map(|_| {
+            let reason = "CoprocessorStream is not forwarded".to_owned();
+            RpcStatus::with_message(RpcStatusCode::UNIMPLEMENTED, reason)
+        });
+        if let Some(status) = forwarded
+            .or(self.stopping())
+            .or(self.wrong_cluster(request.context()))
+        {
+            metrics::failed(RPC);
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+        let (sender, mut parts) = mpsc::channel(1);
+        let last = self.start(
+            &call,
+            request,
+            |storage: &Storage<E, L, F>, request, tracker| {
+                pushdown::run(storage, request, Some(sender), tracker)
+            },
+        );
+        ctx.spawn(async move {
+            let sent = async {
+                while let Some(part) = parts.next().await {
+                    sink.send((part, WriteFlags::default())).await?;
+                }
+                let mut last = last.await;
+                let (is_empty, elapsed) = (message::size(&last) == 0, call.finish(&mut last));
+                if !is_empty {
+                    sink.send((last, WriteFlags::default())).await?;
+                }
+                sink.close().await.map(|()| elapsed)
+            };
+            match sent.await {
+                Ok(elapsed) => call.completed(elapsed),
+                Err(error) => call.failed(&error),
+            }
+        });
+    }
 
     fn batch_commands(
         &mut self,

@@ -34,7 +34,7 @@ pub use get_runs::{GetCommand, RawGetCommand, Readiness, RunConsumer};
 pub use limits::Limits;
 pub use memory::{Delivery, MemoryQuota};
 pub use mvcc::{KvPair, Row, ValueEntry};
-pub use range_reads::{RangeConsumer, RangeOptions};
+pub use range_reads::{Caching, RangeConsumer, RangeOptions};
 pub use raw::{
     CasRequest, CasResult, CausalTs, Checksum, RawKvPair, RawScanRequest, TsoSource, expiry_filter,
 };

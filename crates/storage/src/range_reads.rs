@@ -1,15 +1,17 @@
 //! Reads many ranges of one region from one snapshot, and lends the rows to a consumer such as the
 //! coprocessor. It takes the same steps as the reads in [`crate::reads`].
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::num::NonZeroU64;
 use std::ops::ControlFlow;
+use std::task::{self, Poll};
 
 use api_version::{CommandKind, KvFormat, check_api_version_ranges};
 use concurrency_manager::KeySpan;
 use kv::{Engine, MeteredRead, Snapshot};
 use kvproto::kvrpcpb::Context;
 use lock_manager::LockManager;
-use mvcc::{Direction, PointGetter, ReadView, Scanner, Statistics, Stop};
+use mvcc::{Direction, IsolationLevel, PointGetter, ReadView, Scanner, Statistics, Stop};
 use tracker::TrackerHandle;
 use txn_types::{Key, KeyRange, TimeStamp};
 
@@ -34,6 +36,21 @@ pub struct RangeOptions {
     pub need_commit_ts: bool,
     /// Whether a range that covers one prefix has no other key than that prefix.
     pub point_ranges: bool,
+    /// The data version of the result in the client's cache, or 0 if it has no result. `None` if
+    /// the client has no cache.
+    pub cached_version: Option<u64>,
+}
+
+/// What a client's cache may do with the result of [`Storage::read_ranges`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caching {
+    /// The result holds only at its own timestamp.
+    Never,
+    /// The read met no lock and no newer version. Its result holds at every later timestamp while
+    /// the region has this data version.
+    Allowed(NonZeroU64),
+    /// The region still has the version of the cached result, so no row was read.
+    Hit(NonZeroU64),
 }
 
 /// Takes the rows of [`Storage::read_ranges`] in batches, on a thread of the read pool.
@@ -50,8 +67,13 @@ pub trait RangeConsumer: Send + 'static {
     /// Processes a batch. Continues with the memory that it holds, or ends the read.
     fn process(&mut self) -> ControlFlow<(), usize>;
 
+    /// Waits until it can take another batch.
+    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+
     /// Processes the last rows.
-    fn finish(self) -> Self::Output;
+    fn finish(self, caching: Caching) -> Self::Output;
 }
 
 struct RangeRead<S: Snapshot, C> {
@@ -67,6 +89,8 @@ struct RangeRead<S: Snapshot, C> {
     charged: usize,
     /// The keys until the next yield.
     turn: usize,
+    /// The data version, while the result may be cached.
+    version: Option<NonZeroU64>,
 }
 
 /// Returns whether the end of a range is its start plus one, as a number of the same length.
@@ -97,7 +121,11 @@ impl<S: Snapshot, C: RangeConsumer> RangeRead<S, C> {
         let getter = self
             .getter
             .get_or_insert_with(|| PointGetter::new(self.snapshot.clone(), self.view.clone()));
+        if self.version.is_some() {
+            getter.detect_newer_versions();
+        }
         let found = getter.get(key);
+        self.version.take_if(|_| getter.met_newer_version());
         self.cost.add(&getter.take_statistics());
         let Some(entry) = found? else { return Ok(true) };
         self.metered
@@ -120,13 +148,14 @@ impl<S: Snapshot, C: RangeConsumer> RangeRead<S, C> {
         loop {
             let stop = scanner.lend(&mut self.turn, |row| {
                 self.metered
-                    .add(row.key.len() + row.value.len(), || Key::from_raw(row.key));
+                    .add_scanned(row.key.len() + row.value.len(), || Key::from_raw(row.key));
                 match self.consumer.push(row.key, row.value, row.commit_ts) {
                     true => ControlFlow::Break(()),
                     false => ControlFlow::Continue(()),
                 }
             });
             self.cost.add(&scanner.take_statistics());
+            self.version.take_if(|_| scanner.met_newer_version());
             match stop? {
                 Stop::End => return Ok(true),
                 Stop::Break(()) if !self.process()? => return Ok(false),
@@ -137,6 +166,7 @@ impl<S: Snapshot, C: RangeConsumer> RangeRead<S, C> {
     }
 
     async fn spend(&mut self, keys: usize) {
+        poll_fn(|cx| self.consumer.poll_ready(cx)).await;
         self.turn = self.turn.saturating_sub(keys);
         if self.turn == 0 {
             yield_now().await;
@@ -187,7 +217,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let ticket = self.admit_read(KIND, &ctx, ts, bytes + request_bytes(sizes));
         self.spawn_read(ticket, &tracker.clone(), async move {
             let Some(options) = consumer.begin() else {
-                return Ok(consumer.finish());
+                return Ok(consumer.finish(Caching::Never));
             };
             let raw = ranges.iter().map(|it| (&it.start[..], &it.end[..]));
             check_api_version_ranges(F::TAG, ctx.get_api_version().into(), CommandKind::Scan, raw)?;
@@ -229,7 +259,16 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             let snapshot = this
                 .read_snapshot(ctx, ts, Vec::from_iter(declared), &tracker)
                 .await?;
+            let version = match (options.cached_version, view.isolation) {
+                (Some(_), IsolationLevel::Si) => snapshot.data_version()?,
+                _ => None,
+            };
+            if let Some(version) = version.filter(|it| Some(it.get()) == options.cached_version) {
+                this.end_reading_at(span, ts)?;
+                return Ok(consumer.finish(Caching::Hit(version)));
+            }
             let mut read = RangeRead {
+                version,
                 metered: MeteredRead::begin(&snapshot),
                 snapshot,
                 view,
@@ -245,7 +284,10 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             statistics::record(KIND, &read.cost, &tracker);
             this.end_reading_at(span, ts).and(result)?;
             read.metered.finish();
-            Ok(read.consumer.finish())
+            let version = read.version.filter(|_| read.cost.lock.processed_keys == 0);
+            Ok(read
+                .consumer
+                .finish(version.map_or(Caching::Never, Caching::Allowed)))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Plans that are malformed, too deep or too costly, and corrupt rows.
+//! Plans that TiDB does not send: rare, malformed, too deep or too costly ones, and corrupt rows.
 
 use coprocessor::{CHECKSUM, DAG};
 use protobuf::Message as _;
@@ -19,6 +19,7 @@ fn leaf(kind: ExprType, field_type: u8, value: &[u8]) -> Expr {
     expr.set_tp(kind);
     expr.set_val(value.to_vec().into());
     expr.mut_field_type().set_tp(field_type.into());
+    expr.mut_field_type().set_flen(-1);
     expr
 }
 
@@ -56,7 +57,7 @@ fn select(condition: Expr, row: &[u8]) -> Result<usize, String> {
     selection.mut_selection().conditions.push(condition);
     let mut job = job(DAG, &plan.write_to_bytes().unwrap(), 0).map_err(|it| it.to_string())?;
     job.push(KEY, row, 1);
-    let response = SelectResponse::parse_from_bytes(&job.finish().unwrap()).unwrap();
+    let response = SelectResponse::parse_from_bytes(&job.finish().unwrap().data).unwrap();
     response
         .error
         .into_option()
@@ -100,6 +101,41 @@ fn bad_condition_fails_with_its_cause() {
     }
 }
 
+/// TiDB 8.5 may push these down, but no SQL makes it build them or keeps it from folding them.
+#[test]
+fn signatures_that_no_recording_has_are_evaluated() {
+    let int = |value| number(ExprType::Int64, value);
+    let equals = |expr: Expr, expected| {
+        let found = call(Sig::CastIntAsString, tp::VARCHAR, &[expr]);
+        let found = call(Sig::IfNullString, tp::VARCHAR, &[found, text("NULL")]);
+        assert_eq!(
+            select(call(Sig::EQString, tp::LONG, &[found, text(expected)]), ROW),
+            Ok(1),
+            "{expected}"
+        );
+    };
+    equals(call(Sig::PI, tp::DOUBLE, &[]), "3.141592653589793");
+    equals(call(Sig::CeilIntToDec, tp::DECIMAL, &[int(-7)]), "-7");
+    equals(call(Sig::FloorIntToDec, tp::DECIMAL, &[int(7)]), "7");
+    for (sig, cast, to) in [
+        (Sig::IntIsFalseWithNull, Sig::CastIntAsInt, tp::LONG),
+        (Sig::RealIsFalseWithNull, Sig::CastIntAsReal, tp::DOUBLE),
+        (
+            Sig::DecimalIsFalseWithNull,
+            Sig::CastIntAsDecimal,
+            tp::DECIMAL,
+        ),
+    ] {
+        for (arg, expected) in [
+            (int(0), "1"),
+            (int(2), "0"),
+            (leaf(ExprType::Null, tp::LONG, b""), "NULL"),
+        ] {
+            equals(call(sig, tp::LONG, &[call(cast, to, &[arg])]), expected);
+        }
+    }
+}
+
 #[test]
 fn truncated_row_is_an_error() {
     assert_eq!(select(number(ExprType::ColumnRef, 0), ROW), Ok(1));
@@ -139,7 +175,7 @@ fn plan_of_empty_executors_is_rejected_before_it_is_decoded() {
 fn checksum_covers_the_key_and_the_value() {
     let mut job = job(CHECKSUM, b"", 0).unwrap();
     job.push(KEY, ROW, 1);
-    let sums = ChecksumResponse::parse_from_bytes(&job.finish().unwrap()).unwrap();
+    let sums = ChecksumResponse::parse_from_bytes(&job.finish().unwrap().data).unwrap();
     assert_eq!(
         (
             sums.get_checksum(),

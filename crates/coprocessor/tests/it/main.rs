@@ -12,6 +12,7 @@ fn job(kind: i64, plan: &[u8], paging_size: u64) -> Result<Job> {
     let (clock, rng) = (Stepper::new(0).runtime().clock, Rng::from_seed(0));
     let options = JobOptions {
         paging_size,
+        is_streamed: false,
         key_prefix_bytes: 0,
         memory_max: 8 << 20,
         clock,

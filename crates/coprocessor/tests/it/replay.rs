@@ -62,7 +62,7 @@ fn run(mut job: Job, rows: &mut &[Pair]) -> Result<Vec<u8>> {
             break;
         }
     }
-    job.finish()
+    Ok(job.finish()?.data)
 }
 
 #[test]

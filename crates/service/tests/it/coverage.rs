@@ -43,7 +43,7 @@ fn every_rpc_is_what_the_table_says() {
         let outcome = fixture.call_bytes(rpc.name, &[]);
         match (rpc.state, outcome) {
             (State::Live, Ok(_)) => {
-                let shapes = [Shape::Unary, Shape::ClientStream];
+                let shapes = [Shape::Unary, Shape::ClientStream, Shape::ServerStream];
                 assert!(shapes.contains(&rpc.shape), "{}", rpc.name);
             }
             // The empty message addresses no store and starts no snapshot.

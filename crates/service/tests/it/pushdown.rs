@@ -3,7 +3,7 @@
 use kvproto::coprocessor::{KeyRange, Request, Response};
 use kvproto::kvrpcpb::Context;
 use protobuf::Message as _;
-use tipb::{DAGRequest, ExecType, SelectResponse};
+use tipb::{Chunk, DAGRequest, ExecType, SelectResponse, StreamResponse};
 
 use crate::fixture::{Fixture, REGION};
 
@@ -96,6 +96,49 @@ fn pages_cover_the_snapshot_once_in_both_directions() {
             )
         );
     }
+}
+
+#[test]
+fn stream_has_adjacent_ranges_and_ends_at_the_limit_or_a_lock() {
+    let fixture = table();
+    fixture.prewrite(&key(98), &[0], 15);
+    let stream = |range, is_reversed, limit| {
+        let request = request(fixture.context(), &[range], is_reversed, limit);
+        let responses = futures::executor::block_on_stream(
+            fixture.client.coprocessor_stream(&request).unwrap(),
+        );
+        Vec::from_iter(responses.map(Result::unwrap).map(|it| {
+            let chunk = StreamResponse::parse_from_bytes(&it.data)
+                .unwrap()
+                .take_data();
+            let rows = Chunk::parse_from_bytes(&chunk)
+                .unwrap()
+                .get_rows_data()
+                .len()
+                / 9;
+            let range = it.get_range().clone();
+            (rows, range.start, range.end, it.has_locked())
+        }))
+    };
+    let after = |handle| [key(handle), vec![0]].concat();
+    let first = (32, key(0), after(31), false);
+    assert_eq!(
+        stream((0, 99), false, 40),
+        [first.clone(), (8, after(31), after(39), false)]
+    );
+    assert_eq!(
+        stream((0, 99), false, 999),
+        [
+            first,
+            (64, after(31), after(95), false),
+            (0, vec![], vec![], true)
+        ]
+    );
+    assert_eq!(
+        stream((0, 40), true, 999),
+        [(32, key(8), key(40), false), (8, key(0), key(8), false)]
+    );
+    assert_eq!(stream((200, 210), false, 999), []);
 }
 
 #[test]

@@ -279,7 +279,13 @@ rpcs! {
 }
 
 /// The implemented streaming RPCs; [`LIVE`] has the unary ones.
-pub(crate) const LIVE_STREAMS: &[&str] = &["Raft", "BatchRaft", "Snapshot", "BatchCommands"];
+pub(crate) const LIVE_STREAMS: &[&str] = &[
+    "Raft",
+    "BatchRaft",
+    "Snapshot",
+    "BatchCommands",
+    "CoprocessorStream",
+];
 
 /// The implemented unary RPCs that have no request context.
 pub(crate) const LIVE_WITHOUT_CONTEXT: &[&str] = &["CheckLeader", "GetStoreSafeTS"];
