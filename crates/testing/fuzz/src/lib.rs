@@ -9,6 +9,7 @@ mod input;
 mod keys;
 mod raw_values;
 mod records;
+mod sql;
 
 pub use config::config;
 pub use etcd::etcd;
@@ -16,6 +17,7 @@ pub use frames::{frame_types, frames};
 pub use keys::keys;
 pub use raw_values::raw_values;
 pub use records::{lock, write};
+pub use sql::{sql_json, sql_plan, sql_row};
 
 /// A fuzz target, run by libFuzzer and by the corpus replay test.
 pub struct Target {
@@ -50,6 +52,18 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "raw_values",
         run: raw_values,
+    },
+    Target {
+        name: "sql_json",
+        run: sql_json,
+    },
+    Target {
+        name: "sql_plan",
+        run: sql_plan,
+    },
+    Target {
+        name: "sql_row",
+        run: sql_row,
     },
     Target {
         name: "write",

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod seeds;
+mod sql_seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

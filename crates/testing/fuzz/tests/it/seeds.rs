@@ -24,6 +24,9 @@ pub(crate) fn all() -> Vec<(&'static str, Seeds)> {
         ("keys", keys()),
         ("lock", lock()),
         ("raw_values", raw_values()),
+        ("sql_json", with_torn(named(crate::sql_seeds::json()))),
+        ("sql_plan", with_torn(named(crate::sql_seeds::plan()))),
+        ("sql_row", with_torn(named(crate::sql_seeds::row()))),
         ("write", write()),
     ]
 }
