@@ -1,11 +1,12 @@
-//! Admission control and priorities under overload.
+//! Admission control under overload.
 //!
 //! Each read takes 1 ms of virtual time, and the pools run one task at a time like a single thread.
 //! So queue lengths translate into time, and twice the capacity is an exact load.
 
+mod priorities;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
 use std::time::Duration;
 
 use api_version::ApiV1;
@@ -22,10 +23,7 @@ use kvproto::kvrpcpb::{CommandPri, CommitRequest, Context, Mutation, Op, Prewrit
 use lock_manager::NoDetector;
 use online_config::ReadableSize;
 use runtime::{Instant, Stepper, VirtualClock};
-use storage::{
-    CasRequest, Commit, Config, Error, Prewrite, RawGetCommand, RawScanRequest, Readiness,
-    RunConsumer, ScanOptions, Storage,
-};
+use storage::{Commit, Config, Error, Prewrite, RawScanRequest, ScanOptions, Storage};
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use crate::harness::{World, local_region, tracker};
@@ -411,98 +409,6 @@ fn requests_in_progress_share_their_memory() {
     scene.stepper.run_until_stalled();
     assert_eq!(used(), 0);
     assert!(scene.served.lock().unwrap().is_empty());
-}
-
-#[test]
-fn read_queues_only_behind_resource_groups_of_at_least_its_priority() {
-    let scene = Scene::new(
-        1,
-        &Config {
-            max_read_tasks_per_worker: 1,
-            ..Config::default()
-        },
-    );
-    let get = |priority| {
-        scene.get(move |ctx| ctx.mut_resource_control_context().override_priority = priority)
-    };
-    let admitted = [1, 8, 16].map(|priority| {
-        let (first, second) = (get(priority), scene.rejected(get(priority)));
-        assert!(matches!(second, Some(Error::SchedTooBusy)), "{second:?}");
-        first
-    });
-    scene
-        .stepper
-        .block_on(futures::future::try_join_all(admitted))
-        .unwrap();
-}
-
-#[test]
-fn priorities_of_requests_reach_the_pools() {
-    use CommandPri::{High, Low, Normal};
-    let arrivals = [Low, Normal, High];
-    for seed in 0..10 {
-        let scene = Scene::new(seed, &Config::default());
-        let with = |priority| move |ctx: &mut Context| ctx.set_priority(priority);
-        let reads: Vec<_> = arrivals.map(|priority| scene.get(with(priority))).into();
-        let ended = futures::future::try_join_all(reads);
-        scene.stepper.block_on(ended).unwrap();
-        let served = scene.served.lock().unwrap().clone();
-        let order: Vec<_> = served.iter().map(|read| read.priority).collect();
-        assert_eq!(order, [High, Normal, Low]);
-
-        // Commands that set one key unless it exists: the first in its turn sets it.
-        let writes = arrivals.map(|priority| {
-            let request = CasRequest {
-                key: b"k".to_vec(),
-                expected: None,
-                value: format!("{priority:?}").into_bytes(),
-                ttl: 0,
-                delete: false,
-            };
-            let ctx = scene.context(with(priority));
-            let cf = String::new();
-            scene
-                .storage
-                .raw_compare_and_swap(ctx, cf, request, tracker())
-        });
-        let ended = futures::future::try_join_all(writes);
-        scene.stepper.block_on(ended).unwrap();
-        let first = scene.stepper.block_on(scene.get(|_| {})).unwrap();
-        assert_eq!(first.unwrap(), b"High", "seed {seed}");
-    }
-}
-
-/// A consumer that accepts every result.
-struct Anything;
-
-impl RunConsumer<Option<Vec<u8>>> for Anything {
-    fn poll_room(&mut self, _: &mut std::task::Context<'_>) -> Poll<Readiness> {
-        Poll::Ready(Readiness::Free)
-    }
-
-    fn consume(&mut self, result: storage::Result<Option<Vec<u8>>>) {
-        result.unwrap();
-    }
-}
-
-#[test]
-fn a_run_is_as_urgent_as_the_most_urgent_of_its_gets() {
-    use CommandPri::{High, Low, Normal};
-    let scene = Scene::new(1, &Config::default());
-    let before = scene.get(|_| {});
-    let gets = [Low, High].map(|priority| RawGetCommand {
-        ctx: scene.context(|ctx| ctx.set_priority(priority)),
-        cf: String::new(),
-        key: b"k".to_vec(),
-        tracker: tracker(),
-    });
-    scene.storage.raw_get_run(gets.into(), Anything);
-    scene.stepper.block_on(before).unwrap();
-    scene.stepper.run_until_stalled();
-    // One snapshot for the run, taken for its first get.
-    let served = scene.served.lock().unwrap();
-    let order: Vec<_> = served.iter().map(|read| read.priority).collect();
-    assert_eq!(order, [Low, Normal]);
 }
 
 /// Offers reads at twice the capacity for 2 s. Returns the fraction of the capacity that completed
