@@ -8,7 +8,7 @@ use futures::{FutureExt as _, TryFutureExt as _, join};
 use kv::Engine as _;
 use kvproto::metapb::{Peer, PeerRole};
 use tracker::TrackerHandle;
-use txn_types::Key;
+use txn_types::{Key, TimeStamp};
 
 use crate::admin::Admin;
 use crate::client::{Client, Reply};
@@ -17,6 +17,8 @@ use crate::faults::APPLIERS;
 use crate::pd_cluster::Route;
 use crate::play;
 use crate::transactions::{TxnOutcome, Writes};
+
+const TXN_VALUE: &[u8] = b"value";
 
 struct Pair<'a> {
     client: &'a Client,
@@ -27,7 +29,7 @@ struct Pair<'a> {
 pub(crate) async fn run(client: &Client) {
     let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
     cluster.pd.halt_scheduling(true).await;
-    for number in 0..5 {
+    for number in 0..6 {
         let race = async {
             let pair = Pair::split_off(client, number).await;
             match number {
@@ -35,7 +37,8 @@ pub(crate) async fn run(client: &Client) {
                 1 => pair.source_lags_on_one_store().await,
                 2 => pair.learner_lags().await,
                 3 => pair.stores_restart_during_a_merge().await,
-                _ => pair.stale_read_during_a_restore().await,
+                4 => pair.stale_read_during_a_restore().await,
+                _ => pair.stale_read_on_a_lagging_replica().await,
             }
         };
         admin.in_time("a race did not end", race).await;
@@ -131,6 +134,48 @@ impl Pair<'_> {
         }
     }
 
+    fn txn_key(&self) -> Vec<u8> {
+        [&*self.keys[0], b"txn"].concat()
+    }
+
+    /// Commits a transaction in the source. Returns a later timestamp.
+    async fn commit(&self) -> TimeStamp {
+        let (client, pd) = (self.client, &self.client.cluster.pd);
+        let writes = Writes::from([(self.txn_key(), TXN_VALUE.to_vec())]);
+        while client.write(pd.begin().await.0, &writes).await != TxnOutcome::Committed {
+            self.sleep(50).await;
+        }
+        let (ts, _) = pd.begin().await;
+        // The read resolves a lock that would hold back the safe timestamp.
+        client.get(&self.txn_key(), ts).await;
+        ts
+    }
+
+    /// Returns whether a replica serves a stale read, which must see [`Pair::commit`].
+    async fn stale_read(&self, replica: &Peer, ts: TimeStamp) -> bool {
+        let (leader, key, route) = (
+            replica.clone(),
+            Key::from_raw(&self.txn_key()),
+            self.route(0),
+        );
+        let reply = self
+            .client
+            .send_to(Route { leader, ..route }, |store, mut ctx| {
+                ctx.set_stale_read(true);
+                store
+                    .get(ctx, key, ts, false, TrackerHandle::default())
+                    .boxed()
+            });
+        let Reply::Response(Ok(found)) = reply.await else {
+            return false;
+        };
+        assert!(
+            found.is_some_and(|it| it.value == TXN_VALUE),
+            "a stale read misses a committed write"
+        );
+        true
+    }
+
     /// Returns whether the merge was prepared.
     async fn merge(&self) -> bool {
         let target = self.route(1).region;
@@ -222,37 +267,31 @@ impl Pair<'_> {
         cluster.count("stores restarted during a merge");
     }
 
+    /// A replica gets a new safe timestamp, but not the log entries that it depends on.
+    async fn stale_read_on_a_lagging_replica(&self) {
+        let cluster = &self.client.cluster;
+        let Some(learner) = self.follower(PeerRole::Learner) else {
+            return;
+        };
+        let (_, _guard) = cluster.pd.begin().await;
+        self.block(0, learner.get_store_id());
+        let ts = self.commit().await;
+        self.sleep(2_000).await;
+        if !self.stale_read(&learner, ts).await {
+            cluster.count("stale read rejected by a lagging replica");
+        }
+    }
+
     /// A replica has deleted its data for a snapshot, and a full log disk stalls the restore.
     async fn stale_read_during_a_restore(&self) {
-        let (client, cluster) = (self.client, &self.client.cluster);
+        let cluster = &self.client.cluster;
         let Some(follower) = self.follower(PeerRole::Learner) else {
             return;
         };
-        let (store_id, raw) = (follower.get_store_id(), [&*self.keys[0], b"txn"].concat());
-        let (_, _guard) = cluster.pd.begin().await;
-        let writes = Writes::from([(raw.clone(), b"value".to_vec())]);
-        while client.write(cluster.pd.begin().await.0, &writes).await != TxnOutcome::Committed {
-            self.sleep(50).await;
-        }
-        let (ts, _) = cluster.pd.begin().await;
-        let expected = client.get(&raw, ts).await;
-        let stale_read = async || {
-            let (leader, key) = (follower.clone(), Key::from_raw(&raw));
-            let route = self.route(0);
-            let reply = client.send_to(Route { leader, ..route }, |store, mut ctx| {
-                ctx.set_stale_read(true);
-                let tracker = TrackerHandle::default();
-                store.get(ctx, key, ts, false, tracker).boxed()
-            });
-            let Reply::Response(Ok(found)) = reply.await else {
-                return false;
-            };
-            let found = found.map(|it| it.value);
-            assert_eq!(found, expected, "a stale read during a restore");
-            true
-        };
+        let (store_id, (_, _guard)) = (follower.get_store_id(), cluster.pd.begin().await);
+        let ts = self.commit().await;
         self.sleep(2_000).await;
-        if !stale_read().await {
+        if !self.stale_read(&follower, ts).await {
             return;
         }
         self.block(0, store_id);
@@ -271,7 +310,7 @@ impl Pair<'_> {
             .get(Cf::Default, &key)
             .unwrap()
             .is_none();
-        if !stale_read().await && is_deleted {
+        if !self.stale_read(&follower, ts).await && is_deleted {
             cluster.count("stale read rejected during a restore");
         }
         cluster.raft_log(store_id).fill_disk(false);

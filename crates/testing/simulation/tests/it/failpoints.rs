@@ -143,14 +143,10 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
 ];
 
 /// The same for region merges and replica reads.
-const REGION_MUTANTS: [(&str, &str); 5] = [
+const REGION_MUTANTS: [(&str, &str); 4] = [
     (
         "raftkv_locks_left_at_merge",
         "a merge drops the in-memory locks of its source",
-    ),
-    (
-        "raftkv_safe_ts_ahead_of_apply",
-        "a replica uses a safe timestamp before it has applied its index",
     ),
     (
         "raftstore_follower_read_ignores_locks",
@@ -166,7 +162,11 @@ const REGION_MUTANTS: [(&str, &str); 5] = [
     ),
 ];
 
-const RACE_MUTANTS: [(&str, &str); 6] = [
+const RACE_MUTANTS: [(&str, &str); 7] = [
+    (
+        "raftkv_safe_ts_ahead_of_apply",
+        "a replica uses a safe timestamp before it has applied its index",
+    ),
     (
         "raftstore_follower_ahead_of_leader",
         "a follower serves a write that its leader has not applied",

@@ -60,6 +60,7 @@ fn regions_meet_changing_rules_and_survive_their_races() {
         "merge with a lagging source",
         "preferred voter elected",
         "rules changed",
+        "stale read rejected by a lagging replica",
         "stale read rejected during a restore",
         "stores restarted during a merge",
     ];
