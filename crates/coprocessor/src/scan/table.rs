@@ -152,15 +152,17 @@ impl TableDecoder {
         if run.is_empty() {
             return Ok(());
         }
+        let cells = &mut [&[][..]; RUN_ROWS_MAX][..run.len()];
         for column in &self.stored {
             let (field_type, to) = (&schema[column.offset], &mut to[column.offset]);
             match column.slot {
-                Slot::Value(index) => datum::decode_cells(
-                    run.iter().map(|(_, row)| row.cell(index)),
-                    field_type,
-                    &cx.zone,
-                    to,
-                )?,
+                Slot::Value(index) => {
+                    // A lazy iterator over the cells would cost a call for each.
+                    for (cell, (_, row)) in cells.iter_mut().zip(&*run) {
+                        *cell = row.cell(index)?;
+                    }
+                    datum::decode_cells(cells.iter().copied().map(Ok), field_type, &cx.zone, to)?
+                }
                 Slot::Null => run.iter().for_each(|_| to.push_null()),
                 Slot::Absent => run
                     .iter()
