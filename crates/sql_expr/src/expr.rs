@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use sql_types::{Column, Context, EvalType, FieldType, Json, Result, Value, vector_elements};
 
-use crate::functions::to_real;
+use crate::functions::read_as_real;
 use crate::lazy::Lazy;
 
 /// The largest number of rows in a batch.
@@ -174,7 +174,7 @@ pub(crate) fn is_true(cx: &mut Context, value: &Value<'_>) -> Result<bool> {
     Ok(match value {
         Value::Null => false,
         Value::Int(it) => *it != 0,
-        Value::Real(_) | Value::String(_) => to_real(cx, value, 0)? != 0.0,
+        Value::Real(_) | Value::String(_) => read_as_real(cx, value)? != 0.0,
         Value::Decimal(it) => !it.is_zero(),
         Value::Time(it) => !it.is_zero(),
         Value::Duration(it) => it.nanos() != 0,

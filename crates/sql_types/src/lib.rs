@@ -10,6 +10,7 @@ pub mod decimal;
 mod error;
 pub mod field_type;
 pub mod json;
+mod real;
 pub mod time;
 mod value;
 
@@ -20,5 +21,6 @@ pub use decimal::Decimal;
 pub use error::{Error, Result, code};
 pub use field_type::{EvalType, FieldType};
 pub use json::Json;
+pub use real::real_text;
 pub use time::{Duration, Time};
 pub use value::{Value, vector_elements};

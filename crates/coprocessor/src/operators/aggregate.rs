@@ -103,6 +103,8 @@ impl Aggregate {
         numbers: &[usize],
         count: usize,
     ) -> Result<()> {
+        // TiDB adds up a FLOAT expression after it has stored its values in single precision.
+        let is_float = self.arg.field_type.tp == tp::FLOAT;
         let values = self.arg.eval(cx, &batch.columns, all_rows(batch.rows))?;
         let (column, all) = (
             &*values.column,
@@ -131,7 +133,12 @@ impl Aggregate {
             States::RealSum(sums) => {
                 sums.resize(count, None);
                 present.for_each(|(group, row)| {
-                    *sums[group].get_or_insert(0.0) += f64::from_bits(column.word(row))
+                    let value = f64::from_bits(column.word(row));
+                    *sums[group].get_or_insert(0.0) += if is_float {
+                        f64::from(value as f32)
+                    } else {
+                        value
+                    };
                 });
             }
             States::IntSum(sums) => {

@@ -4,7 +4,8 @@ use sql_types::collation::Charset;
 use sql_types::field_type::{flag, tp};
 use sql_types::time::{DAY, FSP_MAX, Kind};
 use sql_types::{
-    Context, Duration, Error, EvalType, FieldType, Json, Result, Time, Value, code, vector_elements,
+    Collation, Context, Duration, Error, EvalType, FieldType, Json, Result, Time, Value, code,
+    real_text, vector_elements,
 };
 
 use super::number_cast::{fit_decimal, to_decimal, to_int, to_real, vector_cast};
@@ -57,8 +58,8 @@ impl Cast {
             }
             Value::Int(it) if self.from.tp == tp::YEAR => format!("{it:04}"),
             Value::Int(it) => it.to_string(),
-            Value::Real(it) if self.from.tp == tp::FLOAT => (*it as f32).to_string(),
-            Value::Real(it) => it.to_string(),
+            Value::Real(it) if self.from.tp == tp::FLOAT => real_text(*it as f32),
+            Value::Real(it) => real_text(*it),
             Value::Decimal(it) => it.to_string(),
             Value::Time(it) => it.to_string(),
             Value::Duration(it) => it.text(self.from.fsp()),
@@ -113,8 +114,8 @@ impl Cast {
                 return Ok(Time::new([*it as i64, 0, 0, 0, 0, 0]).unwrap_or_default());
             }
             Value::Int(it) => Time::from_number(cx, *it as i64)?,
-            Value::Real(0.0) => return Ok(Time::default()),
-            Value::Real(it) => Time::from_fractional(cx, &it.to_string(), fsp)?,
+            Value::Real(it) if it.to_bits() == 0 => return Ok(Time::default()),
+            Value::Real(it) => Time::from_fractional(cx, &real_text(*it), fsp)?,
             Value::Decimal(it) => Time::from_fractional(cx, &it.to_string(), fsp)?,
             Value::String(it) => match Time::parse(cx, it, Kind::DateTime, fsp)? {
                 time if time.is_zero() && self.from.tp != tp::JSON => {
@@ -172,7 +173,7 @@ impl Cast {
                 }
             },
             Value::Real(it) => {
-                Duration::parse(cx, it.to_string().as_bytes(), fsp).map_err(|it| it.0)
+                Duration::parse(cx, real_text(*it).as_bytes(), fsp).map_err(|it| it.0)
             }
             _ => Duration::parse(cx, &self.text(value)?, fsp).map_err(|it| it.0),
         };
@@ -203,6 +204,10 @@ impl Cast {
 }
 
 pub(crate) fn cast(mut call: Call, is_in_union: bool) -> Result<Expr> {
+    // TiDB sends the collation of the connection, even for a cast to a binary string.
+    if call.field_type.charset == Charset::Binary {
+        call.field_type.collation = Collation::BINARY;
+    }
     let (to, is_named) = (
         call.field_type.clone(),
         matches!(call.arg_type(0)?.tp, tp::ENUM | tp::SET),

@@ -3,7 +3,9 @@
 use sql_types::decimal::{Parsed, Rounding, split_digits, split_sign};
 use sql_types::time::calendar::{day_number, days_in_month};
 use sql_types::time::{DAY, FSP_MAX, Kind, SECOND, is_date_only, number};
-use sql_types::{Context, Decimal, Duration, Error, EvalType, Result, Time, Value, code};
+use sql_types::{
+    Context, Decimal, Duration, Error, EvalType, Result, Time, Value, code, real_text,
+};
 
 use super::cast::on_today;
 use crate::call::{Call, Row};
@@ -125,7 +127,7 @@ impl Unit {
             }
             (Value::Int(it), ..) => (*it as i64).to_string().into(),
             (Value::Real(it), _, Some(scale)) => format!("{it:.*}", scale.into()).into(),
-            (Value::Real(it), ..) => it.to_string().into(),
+            (Value::Real(it), ..) => real_text(*it).into(),
             (Value::Decimal(it), ..) => it.to_string().into(),
             (Value::String(it), ..) => it.to_vec(),
             _ => return Err(Error::plan("an interval must be a number or a string")),
@@ -166,7 +168,8 @@ impl Unit {
             Value::String(it) => Time::parse(cx, it, Kind::DateTime, FSP_MAX)?,
             Value::Int(it) => Time::from_number(cx, *it as i64)?,
             // Unlike a cast, this takes the exact value of a double, and truncates a decimal.
-            Value::Real(it) => Time::from_fractional(cx, &format!("{it:.30}"), FSP_MAX)?,
+            Value::Real(it) => Time::from_fractional(cx, &format!("{it:.30}"), FSP_MAX)
+                .map_err(|_| Error::wrong_time(it))?,
             Value::Decimal(it) => Time::from_fractional(
                 cx,
                 &it.round(FSP_MAX, Rounding::Truncate).to_string(),
@@ -237,7 +240,9 @@ pub(super) fn build(call: Call, sign: i64) -> Result<Expr> {
             let (Some(duration), Some(amount)) = (row.get(0, Dur), amount(cx, row)?) else {
                 return Ok(None);
             };
-            let is_too_long = amount.value.abs() > Duration::MAX.micros() || unit.is_months;
+            // TiDB's limit for MICROSECOND is the number of milliseconds in the longest duration.
+            let limit = Duration::MAX.micros() / if unit.fields == [1] { 1000 } else { 1 };
+            let is_too_long = amount.value.abs() > limit || unit.is_months;
             match is_too_long.then(|| overflow("time")).or(amount.error) {
                 Some(error) => cx.tolerate(error, None),
                 None => Ok(Some(Duration::from_micros(

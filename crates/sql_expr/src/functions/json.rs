@@ -19,6 +19,28 @@ impl Paths {
         self.0[arg].get([row.at(arg, Str), b""], || Path::parse(row.at(arg, Str)))
     }
 
+    /// Returns whether the document or a path is NULL. Every `step`-th further argument is a path.
+    /// Like TiDB, it first parses the paths before a NULL one, and passes them to `check`.
+    fn has_null(
+        &mut self,
+        row: Row<'_>,
+        step: usize,
+        check: impl Fn(&Path) -> Result<()>,
+    ) -> Result<bool> {
+        let paths = (1..row.len()).step_by(step);
+        let Some(null) = [0]
+            .into_iter()
+            .chain(paths)
+            .find(|arg| row.at(*arg, Any).is_null())
+        else {
+            return Ok(false);
+        };
+        (1..null)
+            .step_by(step)
+            .try_for_each(|arg| check(self.get(row, arg)?))?;
+        Ok(true)
+    }
+
     /// Returns the value at the path in an optional argument.
     fn narrow<'a>(
         &mut self,
@@ -33,6 +55,9 @@ impl Paths {
     }
 
     fn extract(&mut self, cx: &Context, row: Row<'_>) -> Result<Option<Json>> {
+        if self.has_null(row, 1, |_| Ok(()))? {
+            return Ok(None);
+        }
         cx.check_size(row.at(0, Any).memory() * row.len())?;
         let (document, mut found) = (row.at(0, Doc)?, Vec::new());
         for arg in 1..row.len() {
@@ -55,16 +80,15 @@ fn edit(call: Call, edit: Edit) -> Result<Expr> {
     let mut paths = Paths(Vec::new());
     call.takes(3.., &[Doc::TYPE], &[Str::TYPE, Doc::TYPE])?
         .nullable(move |_, row| {
-            let args = (1..row.len()).step_by(2);
-            if args
-                .clone()
-                .chain([0])
-                .any(|arg| row.at(arg, Any).is_null())
-            {
+            let check = |path: &Path| match edit {
+                Edit::Append => path.single().map(drop),
+                _ => Ok(()),
+            };
+            if paths.has_null(row, 2, check)? {
                 return Ok(None);
             }
             let mut document = row.at(0, Doc)?;
-            for arg in args {
+            for arg in (1..row.len()).step_by(2) {
                 paths
                     .get(row, arg)?
                     .edit(&mut document, edit, value(row, arg + 1)?)?;
@@ -163,17 +187,20 @@ pub(super) fn build(call: Call) -> Result<Expr> {
     match call.sig {
         Sig::JsonExtractSig => call
             .takes(2.., &[doc], &[text])?
-            .variadic(move |cx, row| paths.extract(cx, row)),
+            .nullable(move |cx, row| paths.extract(cx, row)),
         Sig::JsonUnquoteSig => call.unary(Str, unquote),
         Sig::JsonTypeSig => call.unary(Doc, |_, it| Ok(it?.rank_and_name().1)),
         Sig::JsonSetSig => edit(call, Edit::Set),
         Sig::JsonInsertSig => edit(call, Edit::Insert),
         Sig::JsonReplaceSig => edit(call, Edit::Replace),
         Sig::JsonArrayAppendSig => edit(call, Edit::Append),
-        Sig::JsonRemoveSig => call.takes(2.., &[doc], &[text])?.variadic(move |_, row| {
+        Sig::JsonRemoveSig => call.takes(2.., &[doc], &[text])?.nullable(move |_, row| {
+            if paths.has_null(row, 1, |_| Ok(()))? {
+                return Ok(None);
+            }
             let mut document = row.at(0, Doc)?;
             (1..row.len()).try_for_each(|arg| paths.get(row, arg)?.remove(&mut document))?;
-            Ok(document)
+            Ok(Some(document))
         }),
         Sig::JsonMergeSig => call.takes(2.., &[], &[doc])?.variadic(|cx, row| {
             cx.warn(Error::sql(

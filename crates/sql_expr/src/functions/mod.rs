@@ -21,7 +21,7 @@ mod vector;
 
 pub(crate) use cast::cast;
 use families::Family;
-pub(crate) use number_cast::to_real;
+pub(crate) use number_cast::read_as_real;
 use sql_types::{EvalType, Result};
 use tipb::ScalarFuncSig as Sig;
 

@@ -5,7 +5,7 @@
 
 use sql_types::decimal::{Parsed, Rounding, split_digits, split_sign};
 use sql_types::field_type::flag;
-use sql_types::{Context, Decimal, Error, FieldType, Json, Result, Value, code};
+use sql_types::{Context, Decimal, Error, FieldType, Json, Result, Value, code, real_text};
 
 pub(super) fn vector_cast() -> Error {
     Error::sql(
@@ -48,7 +48,7 @@ fn float_prefix<'a>(cx: &mut Context, text: &'a [u8]) -> Result<&'a str> {
     } else {
         text.len() - rest.len()
     });
-    if !(rest.is_empty() || digits > 0 && matches!(rest, [b'e' | b'E'] | [0, ..])) {
+    if !(rest.is_empty() || digits > 0 && rest[0] == 0) {
         cx.tolerate(Error::truncated("DOUBLE", text), ())?;
     }
     Ok(std::str::from_utf8(prefix).unwrap_or_default())
@@ -152,7 +152,7 @@ pub(super) fn to_int(cx: &mut Context, value: &Value<'_>, is_unsigned: bool) -> 
 }
 
 /// `fsp` is that of a duration.
-pub(crate) fn to_real(cx: &mut Context, value: &Value<'_>, fsp: u8) -> Result<f64> {
+pub(super) fn to_real(cx: &mut Context, value: &Value<'_>, fsp: u8) -> Result<f64> {
     match value {
         Value::Int(it) => Ok(*it as f64),
         Value::Real(it) => Ok(*it),
@@ -160,13 +160,18 @@ pub(crate) fn to_real(cx: &mut Context, value: &Value<'_>, fsp: u8) -> Result<f6
             it if it.is_finite() => Ok(it),
             it => cx.tolerate(Error::truncated("DOUBLE", text), f64::MAX.copysign(it)),
         },
-        Value::Json(it) => match json_scalar(cx, it, "FLOAT")? {
-            Value::String(text) if text.trim_ascii().is_empty() => {
-                cx.tolerate(Error::truncated("DOUBLE", ""), 0.0)
-            }
-            scalar => to_real(cx, &scalar, fsp),
-        },
+        Value::Json(it) => json_scalar(cx, it, "FLOAT").and_then(|it| read_as_real(cx, &it)),
         _ => Ok(to_decimal(cx, value, fsp)?.to_f64()),
+    }
+}
+
+/// Converts a condition or the scalar in a document. Unlike a cast, this reports a blank string.
+pub(crate) fn read_as_real(cx: &mut Context, value: &Value<'_>) -> Result<f64> {
+    match value {
+        Value::String(it) if it.trim_ascii().is_empty() => {
+            cx.tolerate(Error::truncated("DOUBLE", ""), 0.0)
+        }
+        _ => to_real(cx, value, 0),
     }
 }
 
@@ -194,7 +199,11 @@ pub(super) fn to_decimal(cx: &mut Context, value: &Value<'_>, fsp: u8) -> Result
         },
         Value::Time(it) => Ok(it.to_decimal()),
         Value::Duration(it) => Ok(it.to_decimal(fsp)),
-        Value::Json(it) => json_scalar(cx, it, "DECIMAL").and_then(|it| to_decimal(cx, &it, fsp)),
+        Value::Json(it) => match json_scalar(cx, it, "DECIMAL")? {
+            // A double in a document has the warnings of its text.
+            Value::Real(it) => to_decimal(cx, &Value::String(real_text(it).as_bytes().into()), fsp),
+            scalar => to_decimal(cx, &scalar, fsp),
+        },
         Value::Null | Value::Vector(_) => Err(vector_cast()),
     }
 }

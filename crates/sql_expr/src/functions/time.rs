@@ -132,10 +132,11 @@ fn make_time(hours: i128, minutes: i64, seconds: f64, fsp: u8) -> Option<Duratio
     })
 }
 
-fn unix_micros(cx: &Context, time: Time) -> i64 {
+/// `skipped` gives the result for a time that the clocks jumped over, from the instant of the jump.
+fn unix_micros(cx: &Context, time: Time, skipped: fn(i64) -> i64) -> i64 {
     Some(cx.zone.unix_micros(time))
         .filter(|it| time.exists() && (SECOND..UNIX_MICROS_END).contains(it))
-        .unwrap_or(0)
+        .map_or(0, |it| cx.zone.jump_over(time).map_or(it, skipped))
 }
 
 fn from_unix_time(cx: &Context, seconds: &Decimal, fsp: u8) -> Option<Time> {
@@ -213,10 +214,12 @@ pub(super) fn build(call: Call) -> Result<Expr> {
                     .round(row.get(0, Int).unwrap_or(0).clamp(0, FSP_MAX.into()) as u8)
             })
         }
-        Sig::UnixTimestampInt => call.unary(Date, |cx, it| Ok(unix_micros(cx, it) / SECOND)),
+        Sig::UnixTimestampInt => {
+            call.unary(Date, |cx, it| Ok(unix_micros(cx, it, |jump| jump) / SECOND))
+        }
         Sig::UnixTimestampDec => call.unary(Date, move |cx, it| {
             Ok(Decimal::new(
-                (unix_micros(cx, it) / unit_of(fsp)).into(),
+                (unix_micros(cx, it, |_| 0) / unit_of(fsp)).into(),
                 fsp,
             ))
         }),

@@ -1,6 +1,6 @@
 //! The vector functions. Sums run in single precision and in index order, as in TiDB.
 
-use sql_types::{Error, Result, code, vector_elements};
+use sql_types::{Error, Result, code, real_text, vector_elements};
 use tipb::ScalarFuncSig as Sig;
 
 use crate::call::Call;
@@ -10,7 +10,7 @@ use crate::types::Vector;
 pub(super) fn text(vector: &[u8]) -> String {
     format!(
         "[{}]",
-        Vec::from_iter(vector_elements(vector).map(|it| it.to_string())).join(",")
+        Vec::from_iter(vector_elements(vector).map(real_text)).join(",")
     )
 }
 

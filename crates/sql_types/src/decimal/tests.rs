@@ -38,6 +38,7 @@ fn chunk_form_has_left_aligned_fractions(text: &str, expected: &str) {
 #[test_case(" -001.50 ", "-1.50", Parsed::Exact)]
 #[test_case("1.50e1", "15", Parsed::Exact)]
 #[test_case(".5e-2x", "0.005", Parsed::Truncated)]
+#[test_case("2e 3", "2000", Parsed::Exact)]
 #[test_case("1e", "1", Parsed::Truncated)]
 #[test_case("1e-99999999999999999999", "0", Parsed::Truncated)]
 #[test_case("x", "0", Parsed::Invalid)]

@@ -47,7 +47,7 @@ impl Decimal {
         }
         digits.drain(..digits.iter().take_while(|it| **it == b'0').count());
         if let [b'e' | b'E', rest @ ..] = text {
-            let mut rest = rest;
+            let mut rest = rest.trim_ascii_start();
             let (is_down, exponent) = (split_sign(&mut rest), split_digits(&mut rest));
             text = if exponent.is_empty() { text } else { rest };
             let exponent = crate::time::number(exponent).min(1 << 40);
@@ -92,7 +92,7 @@ impl Decimal {
 
     /// Converts a double through its shortest text.
     pub fn from_f64(value: f64) -> (Decimal, Parsed) {
-        Decimal::parse(format!("{value:e}").as_bytes())
+        Decimal::parse(crate::real_text(value).as_bytes())
     }
 
     /// Returns the double that is nearest to the displayed value.

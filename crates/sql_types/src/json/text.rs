@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Json, too_deep};
 use crate::collation::{chars, to_utf8};
 use crate::time::FSP_MAX;
-use crate::{Error, Result, code};
+use crate::{Error, Result, code, real_text};
 
 fn convert(value: Value) -> Json {
     match value {
@@ -74,7 +74,9 @@ impl fmt::Display for Json {
             Json::Boolean(it) => write!(f, "{it}"),
             Json::Integer(it) => write!(f, "{it}"),
             Json::Unsigned(it) => write!(f, "{it}"),
-            Json::Double(it) if *it == 0.0 || (1e-6..1e21).contains(&it.abs()) => write!(f, "{it}"),
+            Json::Double(it) if *it == 0.0 || (1e-6..1e21).contains(&it.abs()) => {
+                f.write_str(&real_text(*it))
+            }
             Json::Double(it) if it.abs() < 1.0 => write!(f, "{it:e}"),
             Json::Double(it) => f.write_str(&format!("{it:e}").replace('e', "e+")),
             Json::String(it) => write_string(it, f),

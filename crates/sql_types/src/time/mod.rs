@@ -187,7 +187,14 @@ impl Time {
     /// Rounds half up to `fsp` digits. Fails if the carry has no valid result.
     pub fn round(self, fsp: u8) -> Result<Time> {
         let unit = unit_of(fsp);
-        let rounded = self.with_micros((self.micros() + unit / 2) / unit * unit);
+        let rounded = self
+            .with_micros((self.micros() + unit / 2) / unit * unit)
+            .or_else(|| {
+                // A date that does not exist can still carry within its day.
+                let [year, month, day, ..] = self.fields();
+                let [hour, minute, second, _] = self.time_of_day().round(fsp).fields();
+                Time::new([year, month, day, hour, minute, second])
+            });
         Ok(rounded
             .ok_or_else(|| Error::wrong_time(self))?
             .with_type(self.kind(), fsp))

@@ -112,7 +112,8 @@ impl<'a> Pieces<'a> {
             fraction = split_digits(&mut surplus);
             text = without_final_punctuation(&text[..point]);
         }
-        let mut fields = split_fields(text)?;
+        // After a malformed start, TiDB reads the fraction alone as the date.
+        let mut fields = split_fields(text).unwrap_or_default();
         // In `2020.01.02` and `2020-01-02`, the last field only looks like a fraction or a zone.
         let is_complete = |it: &[&[u8]]| it.len() > 5 || (it.len() == 1 && it[0].len() > 4);
         if !fraction.is_empty() && !is_complete(&fields) {

@@ -57,6 +57,16 @@ impl Zone {
         wall - self.offset_micros_at(wall - self.offset_micros_at(wall))
     }
 
+    /// Returns the instant at which the clocks jumped over a wall-clock time, if they did.
+    pub fn jump_over(&self, time: Time) -> Option<i64> {
+        let (zone, near) = (self.0.as_ref()?, self.unix_micros(time));
+        let error = (self.wall_clock(near).total_micros() - time.total_micros()).abs();
+        let before = Timestamp::from_microsecond(near - error)
+            .ok()
+            .filter(|_| error > 0)?;
+        Some(zone.following(before).next()?.timestamp().as_microsecond())
+    }
+
     pub(crate) fn utc_to_local(&self, time: Time) -> Time {
         match self.0.is_some() && time.exists() {
             true => self
@@ -71,5 +81,25 @@ impl Zone {
             true => Zone::UTC.wall_clock(self.unix_micros(time)),
             false => time,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+
+    #[test_case("EST5EDT,M3.2.0,M11.1.0", 10, 1_710_054_000; "behind_utc")]
+    #[test_case("CET-1CEST,M3.5.0,M10.5.0/3", 31, 1_711_846_800; "ahead_of_utc")]
+    fn only_the_skipped_hour_has_a_jump(rule: &str, day: i64, seconds: i64) {
+        let (zone, jump) = (
+            Zone(Some(TimeZone::posix(rule).unwrap())),
+            Some(seconds * SECOND),
+        );
+        let found = [(1, 59), (2, 0), (2, 59), (3, 0)].map(|(hour, minute)| {
+            zone.jump_over(Time::new([2024, 3, day, hour, minute, 0]).unwrap())
+        });
+        assert_eq!(found, [None, jump, jump, None]);
     }
 }

@@ -20,6 +20,13 @@ select id, j->'$.a' from t where id in (2, 3, 8) or id > 300
 select id from t order by id limit 35
 select id from t where dn = 20201231235959 and microsecond(date_add(dn + 0.008e0, interval 1 second)) = 7813
 select id from t where dn = 20201231235959 and microsecond(date_add(dn + 0.0000019, interval 1 second)) = 1
+select id from t where id < 60 and concat(space(n), if(n > 0, '', '1'))
+select id from t where cast(f as char) = '7443.9062'
+select id from t where cast(cast(concat('2024-05-00 01:02:03.', id) as datetime(3)) as signed) = 20240500010204
+select id from t where id < 20 and date_add(tm, interval id + 4000000000 microsecond) is null
+select /*+ limit_to_cop() */ id from t order by binary space(id < 10), id limit 3
+select /*+ agg_to_cop() */ min(id), count(*) from t group by binary s
+select /*+ agg_to_cop() */ min(id), sum(cast(d as float)) from t group by id + 1
 select * from c
 select n, s2, s, ci, id from c use index (kn) where n > 1
 select d, id, s, ci from c use index (ku) order by d desc, id desc

@@ -138,9 +138,16 @@ impl Sessions {
         is_equal
     }
 
+    /// Filters, groups, sorts or aggregates some rows.
+    fn compare_statement(&mut self, grammar: &Grammar) -> bool {
+        let id = 2 * grammar.rng.below(ROWS);
+        let range = format!("id >= {id} and id < {}", id + 2 * BATCH_ROWS);
+        self.compare(&grammar.comparable("@statement").replace("RANGE", &range))
+    }
+
     /// Evaluates a random expression, mostly for one row, whose warnings no other row can hide.
     fn compare_expression(&mut self, grammar: &Grammar) -> bool {
-        let (expression, id) = (grammar.expression(), 2 * grammar.rng.below(ROWS));
+        let (expression, id) = (grammar.comparable("@query"), 2 * grammar.rng.below(ROWS));
         if grammar.rng.chance(3, 4) {
             let start = if grammar.rng.chance(1, 4) { STRICT } else { "" };
             return self.compare_row(grammar, start, &expression, id);
@@ -222,10 +229,12 @@ fn pushed_down_queries_have_tidbs_own_results() {
         cluster.requests.lock().clear();
         match sql.split(' ').next().unwrap() {
             "" | "--" => {}
-            "select" => assert!(
-                sessions.compare(sql) && !sessions.reference.run(sql).is_empty(),
-                "{sql}"
-            ),
+            "select" => {
+                assert!(!sessions.reference.run(sql).is_empty(), "{sql}");
+                if !sessions.compare(sql) {
+                    continue;
+                }
+            }
             "admin" | "alter" | "analyze" => drop(sessions.stored.run(sql)),
             _ => sessions.run(sql),
         }
@@ -244,7 +253,11 @@ fn pushed_down_queries_have_tidbs_own_results() {
         if number % ROUND_QUERIES == count.min(ROUND_QUERIES) * 3 / 4 {
             sessions.run("set time_zone = 'America/New_York'");
         }
-        if !sessions.compare_expression(&grammar) {
+        let is_equal = match grammar.rng.chance(1, 10) {
+            true => sessions.compare_statement(&grammar),
+            false => sessions.compare_expression(&grammar),
+        };
+        if !is_equal {
             cluster.requests.lock().clear();
         }
         recording.take(&cluster, false);

@@ -38,14 +38,14 @@ impl Grammar {
         self.rules.get(rule).expect(rule)
     }
 
-    /// Returns a random expression that has no known difference.
-    pub(crate) fn expression(&self) -> String {
+    /// Returns a random expansion that has no known difference.
+    pub(crate) fn comparable(&self, text: &str) -> String {
         let is_known = |text: &str| {
             self.alternatives("known")
                 .iter()
                 .any(|it| it.split(" & ").all(|it| text.contains(it)))
         };
-        std::iter::repeat_with(|| self.expand("@query"))
+        std::iter::repeat_with(|| self.expand(text))
             .find(|it| !is_known(it))
             .unwrap()
     }
