@@ -21,7 +21,7 @@ use crate::cluster::{ClusterView, Peer, Region};
 use crate::limits::StoreLimits;
 use crate::operator::{Kind, Operator, Reason};
 use crate::plan::charge;
-use crate::step::{Progress, Step};
+use crate::step::{PeerRef, Progress, Step};
 
 /// How long the outcome of an operator is kept.
 const OUTCOME_RETENTION: Duration = Duration::from_secs(600);
@@ -326,11 +326,16 @@ impl Running {
                 && view.may_lead(peer.store_id)
                 && !view.is_leaving(peer.store_id)
         };
+        let is_corrupt = |peer: &PeerRef| view.is_corrupt(region, *peer);
         match operator.steps.get(self.next)? {
             Step::AddLearner(new) if is_away(new.store_id) => Some("the new store is unreachable"),
-            Step::TransferLeader(next) if view.is_corrupt(region, *next) => {
-                Some("the next leader is corrupt")
+            Step::AddLearner(new) | Step::Promote(new) if is_corrupt(new) => {
+                Some("the learner is corrupt")
             }
+            Step::EnterJoint { promote, .. } if promote.iter().any(is_corrupt) => {
+                Some("the learner is corrupt")
+            }
+            Step::TransferLeader(next) if is_corrupt(next) => Some("the next leader is corrupt"),
             // The region cannot leave its joint state in any other way.
             Step::TransferLeader(_) if operator.reason == Reason::LeaveJointState => None,
             Step::TransferLeader(next) if is_away(next.store_id) => {
