@@ -147,7 +147,8 @@ impl Pair<'_> {
         }
         let (ts, _) = pd.begin().await;
         // The read resolves a lock that would hold back the safe timestamp.
-        client.get(&self.txn_key(), ts).await;
+        let found = client.get(&self.txn_key(), ts).await;
+        assert_eq!(found.as_deref(), Some(TXN_VALUE), "the leader's read");
         ts
     }
 
