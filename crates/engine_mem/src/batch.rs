@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, Error, Result, WriteBatch};
 
 use crate::versions::Bytes;
@@ -21,6 +22,13 @@ impl Op {
     pub(crate) fn cf(&self) -> Cf {
         match self {
             Op::Put(cf, ..) | Op::Delete(cf, _) | Op::DeleteRange(cf, ..) => *cf,
+        }
+    }
+
+    pub(crate) fn deleted_range(&self) -> Option<EngineRange> {
+        match self {
+            Op::DeleteRange(_, start, end) => Some(start.to_vec()..end.to_vec()),
+            Op::Put(..) | Op::Delete(..) => None,
         }
     }
 

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use engine_traits::internal::RangeLatches;
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, EngineStats, Error, IterOptions, Iterable, KvEngine,
     Peekable, ReadOptions, Result, Snapshot, Verdict, WriteBatch, WriteOptions, WritePressure,
@@ -54,6 +55,7 @@ pub(crate) struct Shared {
     memory_reads: AtomicU64,
     /// By column family.
     filters: [OnceLock<CompactionFilterFactory>; Cf::ALL.len()],
+    range_latches: RangeLatches,
 }
 
 /// An in-memory engine that can simulate crashes and disk faults. Clones share the engine.
@@ -91,6 +93,7 @@ impl MemEngine {
             miss_every: AtomicU64::new(0),
             memory_reads: AtomicU64::new(0),
             filters: Default::default(),
+            range_latches: RangeLatches::default(),
         };
         // A crash falls back to the contents at the WAL's base, so the base is registered as a
         // reader.
@@ -335,7 +338,11 @@ impl KvEngine for MemEngine {
             ));
         }
         self.check_disk()?;
+
         let shared = &self.shared;
+        let deleted: Vec<_> = batch.ops.iter().filter_map(Op::deleted_range).collect();
+        let _latch = (!deleted.is_empty()).then(|| shared.range_latches.latch(&deleted));
+
         let mut state = shared.state.write();
         if !batch.is_empty() {
             let seq = state.store.apply(&batch.ops, &shared.horizon);
@@ -414,6 +421,10 @@ impl KvEngine for MemEngine {
 
     fn write_pressure(&self) -> Option<WritePressure> {
         self.shared.pressure.read().clone()
+    }
+
+    fn range_latches(&self) -> &RangeLatches {
+        &self.shared.range_latches
     }
 
     fn disk_usage(&self) -> Result<u64> {

@@ -19,6 +19,10 @@ pub enum Verdict {
 
 /// Filters the entries of one compaction, in key order. It sees only the newest value of a key, and
 /// not necessarily all keys of the compacted range. It runs on an engine thread and must not panic.
+///
+/// It may see entries that are already deleted. It may still remove a version because of the newer
+/// version that it has last kept, if their keys differ only in the last 8 bytes: the engine checks
+/// that the newer one is live, and otherwise continues the compaction with a new filter.
 pub type CompactionFilter = Box<dyn FnMut(&[u8], &[u8]) -> Verdict + Send>;
 
 /// Creates a filter for each compaction.

@@ -4,7 +4,9 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
+use crate::internal::{CompactionEstimate, CorruptFile, RangeLatches};
 use crate::{
     Cf, CompactionFilterFactory, Compression, EngineStats, EntryVisitor, Error, FileWriter,
     IterOptions, ReadOptions, Result, WriteBatch, WriteOptions, WritePressure, plain_file,
@@ -170,6 +172,7 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// Compacts a range, dropping tombstones and overwritten entries. A `None` bound is unbounded.
     ///
     /// # Errors
+    /// [`Error::Corruption`] if a corrupt file is known to overlap the range;
     /// [`Error::Engine`] if the engine reports a background error during the compaction.
     fn compact_range(&self, cf: Cf, start: Option<&[u8]>, end: Option<&[u8]>) -> Result<()>;
 
@@ -235,7 +238,7 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     }
 
     /// Ingests the entries of `files` into `cf` durably, as if they were written now. The files
-    /// must not overlap, and are left in place.
+    /// must not overlap, and are left in place. Their checksums are verified first.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read, [`Error::Corruption`] if it is malformed, and the
@@ -251,7 +254,8 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
         self.write(batch, &WriteOptions::SYNCED)
     }
 
-    /// Returns whether all entries of `files` lie in `[start, end)`, without ingesting them.
+    /// Returns whether all entries of `files` lie in `[start, end)`, without ingesting them. It
+    /// also verifies their checksums.
     ///
     /// # Errors
     /// [`Error::Io`] if a file cannot be read; [`Error::Corruption`] if it is malformed.
@@ -273,11 +277,21 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
         synced.map_err(|error| Error::Io(format!("cannot sync a file: {error}")))
     }
 
-    /// Returns the approximate size of the range in bytes, in memtables and SSTs.
+    /// Returns the approximate size of the range in bytes, in memtables and SSTs. SSTs count with
+    /// their compressed size.
     ///
     /// # Errors
     /// [`Error::Io`] or [`Error::Corruption`] if a file cannot be read.
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64>;
+
+    /// Returns the approximate bytes of the keys and values in the range, before compression.
+    ///
+    /// # Errors
+    /// [`Error::Io`] or [`Error::Corruption`] if a file cannot be read.
+    #[doc(hidden)]
+    fn approximate_data_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
+        self.approximate_size(cf, start, end)
+    }
 
     /// Returns the approximate number of entries in the range.
     ///
@@ -308,5 +322,47 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// work.
     fn write_pressure(&self) -> Option<WritePressure> {
         None
+    }
+
+    /// Returns the latches that order this engine's local writers. The engine latches the range
+    /// deletions of a batch itself. The caller latches an ingest, a deletion of files, and any
+    /// replacement that takes several calls.
+    #[doc(hidden)]
+    fn range_latches(&self) -> &RangeLatches {
+        // Engines that share latches only see more conflicts than they have.
+        static SHARED: LazyLock<RangeLatches> = LazyLock::new(RangeLatches::default);
+        &SHARED
+    }
+
+    /// Estimates the gain and the cost of compacting a deleted range.
+    ///
+    /// # Errors
+    /// [`Error::Engine`] if the engine cannot list its files.
+    #[doc(hidden)]
+    fn estimate_compaction(
+        &self,
+        _cf: Cf,
+        _start: &[u8],
+        _end: &[u8],
+    ) -> Result<CompactionEstimate> {
+        Ok(CompactionEstimate::default())
+    }
+
+    /// Returns the live files in which any read or compaction has found corruption. It is cheap
+    /// while there are none.
+    #[doc(hidden)]
+    fn corrupt_files(&self) -> Vec<CorruptFile> {
+        Vec::new()
+    }
+
+    /// Tries to delete a corrupt file; the caller retries while the file is listed. Like
+    /// [`delete_files_in_range`](Self::delete_files_in_range), it may lose any flushed entry in the
+    /// file's range, and expose older ones.
+    ///
+    /// # Errors
+    /// [`Error::NoSpace`] or [`Error::Io`] if the engine cannot record the deletion.
+    #[doc(hidden)]
+    fn delete_corrupt_file(&self, file: &CorruptFile) -> Result<()> {
+        self.delete_files_in_range(file.cf, &file.range.start, &file.range.end)
     }
 }

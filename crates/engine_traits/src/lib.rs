@@ -9,6 +9,8 @@ mod deprecated;
 mod engine;
 mod error;
 mod file;
+#[doc(hidden)]
+pub mod internal;
 mod options;
 mod plain_file;
 mod pressure;

@@ -1,0 +1,36 @@
+//! Items that only the workspace needs. They are not part of the public API.
+
+mod range_latch;
+
+use std::ops::Range;
+
+use crate::Cf;
+pub use range_latch::{RangeLatch, RangeLatches, ReplacedRanges, ReplacementWatch};
+
+/// A range of engine keys.
+pub type EngineRange = Range<Vec<u8>>;
+
+/// Returns whether two ranges have a key in common.
+pub fn overlap(left: &EngineRange, right: &EngineRange) -> bool {
+    left.start < right.end && right.start < left.end
+}
+
+/// A live SST in which a read or a compaction has found corruption.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CorruptFile {
+    /// The name of the file in the engine's directory.
+    pub name: String,
+    /// The column family of the file.
+    pub cf: Cf,
+    /// The range that contains all keys of the file.
+    pub range: EngineRange,
+}
+
+/// What the compaction of a deleted range would gain and cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompactionEstimate {
+    /// The bytes that the range takes in memtables and SSTs, including deleted entries.
+    pub range_bytes: u64,
+    /// The bytes of the memtables and of the SSTs that overlap the range.
+    pub input_bytes: u64,
+}
