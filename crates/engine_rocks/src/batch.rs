@@ -9,6 +9,7 @@
 //!
 //! A test compares the result with batches that RocksDB builds.
 
+use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, Error, Result, WriteBatch};
 
 const HEADER_LEN: usize = 12;
@@ -47,6 +48,8 @@ pub struct RocksWriteBatch {
     cf_ids: CfIds,
     /// Set if a key or value was too large for the format. The entire batch is then rejected.
     oversized: bool,
+    /// The ranges that the write latches. Those of rolled back deletions stay, which is harmless.
+    pub(crate) deleted_ranges: Vec<EngineRange>,
 }
 
 impl RocksWriteBatch {
@@ -58,6 +61,7 @@ impl RocksWriteBatch {
             save_points: Vec::new(),
             cf_ids,
             oversized: false,
+            deleted_ranges: Vec::new(),
         }
     }
 
@@ -140,6 +144,7 @@ impl WriteBatch for RocksWriteBatch {
     fn delete_range(&mut self, cf: Cf, start: &[u8], end: &[u8]) {
         if start < end {
             self.push(DELETE_RANGE, cf, &[start, end]);
+            self.deleted_ranges.push(start.to_vec()..end.to_vec());
         }
     }
 
@@ -160,6 +165,7 @@ impl WriteBatch for RocksWriteBatch {
         self.rep.extend_from_slice(&other.rep[HEADER_LEN..]);
         self.count += other.count;
         self.oversized |= other.oversized;
+        self.deleted_ranges.extend(other.deleted_ranges);
     }
 
     fn set_save_point(&mut self) {

@@ -4,50 +4,57 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use engine_traits::{Cf, Error, Result};
+use engine_traits::internal::RangeLatches;
+use engine_traits::{Cf, CompactionFilterFactory, Error, Result};
 use rocksdb::properties::{CURRENT_SUPER_VERSION_NUMBER, TOTAL_SST_FILES_SIZE};
 use rocksdb::statistics::{StatsLevel, Ticker};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DBCompressionType,
-    DBRecoveryMode, DBWithThreadMode, Options, SingleThreaded, WriteBatch,
+    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    DBWithThreadMode, LiveFile, MultiThreaded, Options, WriteBatch,
 };
 
 use crate::batch::{CfIds, cf_id_of_probe};
 use crate::config::{CfConfig, Config};
+use crate::corruption::CorruptSsts;
 use crate::directory::{self, FENCE};
 use crate::disk_full;
 use crate::disk_usage::DiskUsage;
 use crate::error::{from_open, from_rocks};
 use crate::external;
-use crate::filter::{Slot, SlotFactory};
+use crate::ffi;
+use crate::filter::{FilterSource, Slot, SlotFactory};
 use crate::live_log::{self, LiveLog};
+use crate::owned::{CfHandle, OpenDb};
 use crate::prefix;
 use crate::pressure::{self, StallLimits};
 use crate::sst_index::SstIndexes;
 use crate::sst_totals::SstTotals;
 use crate::wal_recovery;
 
-/// Column families are opened once and never created or dropped afterwards.
-pub(crate) type Db = DBWithThreadMode<SingleThreaded>;
+/// The only mode for which the binding exposes the pointer that `ffi` needs.
+pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
 
 /// Files are synced incrementally while they are written, so that the final sync is short.
 const BYTES_PER_SYNC: u64 = 1 << 20;
 
 /// Compression by level: none or fast for levels that are rewritten soon, strong for the bulk of
-/// the data.
-const COMPRESSION: [DBCompressionType; 7] = [
-    DBCompressionType::None,
-    DBCompressionType::None,
-    DBCompressionType::Lz4,
-    DBCompressionType::Lz4,
-    DBCompressionType::Lz4,
-    DBCompressionType::Zstd,
-    DBCompressionType::Zstd,
+/// the data. Each type comes with its name in RocksDB's option strings.
+pub(crate) const COMPRESSION: [(DBCompressionType, &str); LAST_LEVEL as usize + 1] = [
+    (DBCompressionType::None, "kNoCompression"),
+    (DBCompressionType::None, "kNoCompression"),
+    (DBCompressionType::Lz4, "kLZ4Compression"),
+    (DBCompressionType::Lz4, "kLZ4Compression"),
+    (DBCompressionType::Lz4, "kLZ4Compression"),
+    (DBCompressionType::Zstd, "kZSTD"),
+    (DBCompressionType::Zstd, "kZSTD"),
 ];
+
+/// RocksDB has seven levels by default.
+pub(crate) const LAST_LEVEL: i32 = 6;
 
 /// An open RocksDB database and the state that its handles share.
 pub(crate) struct Database {
-    db: Db,
+    db: Arc<OpenDb>,
     cf_ids: CfIds,
     path: PathBuf,
     cache: BlockCache,
@@ -64,6 +71,19 @@ pub(crate) struct Database {
     pub(crate) sst_totals: SstTotals,
     disk_usage: DiskUsage,
     disk_full: disk_full::DiskFull,
+    pub(crate) range_latches: RangeLatches,
+    /// `None` unless the database was opened with the fence, for replicated regions. Other data has
+    /// no replica to be repaired from, so a corrupt SST stops all writes at its next compaction.
+    pub(crate) corrupt_ssts: Option<Arc<CorruptSsts>>,
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // A compaction filter may share `db`. Once the compactions have ended, this thread is the
+        // last owner, and closes the database.
+        let wait = true;
+        self.db().cancel_all_background_work(wait);
+    }
 }
 
 /// The block cache of an engine. Clones share the cache.
@@ -94,6 +114,12 @@ impl Database {
         let cache_capacity = config.block_cache_size.0;
         let cache = Cache::new_lru_cache(usize::try_from(cache_capacity).unwrap_or(usize::MAX));
         let mut options = db_options(config)?;
+
+        let corrupt_ssts = fence.then(|| Arc::new(CorruptSsts::load(path)));
+        if let Some(corrupt_ssts) = &corrupt_ssts {
+            ffi::listen_to_compactions(&mut options, corrupt_ssts.clone());
+        }
+
         let filters = Cf::ALL.map(|_| Slot::default());
         let cfs = || {
             let cfs = Cf::ALL.map(|cf| {
@@ -115,6 +141,7 @@ impl Database {
             opened => opened,
         };
         let db = db.map_err(|error| from_open(path, &error))?;
+        let db = Arc::new(OpenDb::new(db)?);
         let mut cf_ids = CfIds::default();
         for cf in Cf::ALL {
             cf_ids[cf.index()] = cf_id(&db, cf)?;
@@ -137,11 +164,13 @@ impl Database {
             sst_totals: SstTotals::default(),
             disk_usage: DiskUsage::default(),
             disk_full: Default::default(),
+            range_latches: RangeLatches::default(),
+            corrupt_ssts,
         })
     }
 
     pub(crate) fn db(&self) -> &Db {
-        &self.db
+        self.db.db()
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -152,24 +181,66 @@ impl Database {
         self.cf_ids
     }
 
-    pub(crate) fn cf(&self, cf: Cf) -> Result<&ColumnFamily> {
-        cf_handle(&self.db, cf)
+    pub(crate) fn cf(&self, cf: Cf) -> &CfHandle<'_> {
+        self.db.cf(cf)
+    }
+
+    pub(crate) fn cf_config(&self, cf: Cf) -> &CfConfig {
+        self.config.cf(cf)
+    }
+
+    /// Converts the error of a read, and records the SST that it reports as corrupt.
+    pub(crate) fn read_error(&self, error: &rocksdb::Error) -> Error {
+        let error = from_rocks(error);
+        self.record_corruption(&error);
+        error
+    }
+
+    pub(crate) fn record_corruption(&self, error: &Error) {
+        if let Some(corrupt_ssts) = &self.corrupt_ssts {
+            corrupt_ssts.record(error);
+        }
+    }
+
+    /// Lists the SSTs of `cf` by level, and within level 0 from the newest to the oldest.
+    pub(crate) fn live_files(&self, cf: Cf) -> Result<Vec<LiveFile>> {
+        let mut files = self.db().live_files().map_err(|error| from_rocks(&error))?;
+        files.retain(|file| file.column_family_name == cf.name());
+        Ok(files)
+    }
+
+    /// Deletes the SSTs below level 0 that lie within `[start, end)`.
+    pub(crate) fn delete_files(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()> {
+        // RocksDB treats the end key as inclusive, so pass a slightly smaller key. An SST that ends
+        // between the two stays, which the trait allows.
+        let Some(last) = below(end).filter(|last| &last[..] >= start) else {
+            return Ok(());
+        };
+
+        let deleted = self
+            .db()
+            .delete_file_in_range_cf(self.cf(cf), start, &last[..]);
+        deleted.map_err(|error| from_rocks(&error))
     }
 
     /// Returns the options for writing an SST that another engine will ingest.
-    pub(crate) fn file_options(&self, cf: Cf) -> Result<Options> {
+    pub(crate) fn file_options(&self, cf: Cf, block_bytes: u64) -> Result<Options> {
         let config = self.config.cf(cf);
         let mut options = cf_options(cf, config, &self.cache.cache)?;
         let mut table = table_options(cf, config, &self.cache.cache);
+        table.set_block_size(size(block_bytes));
         table.set_format_version(external::FORMAT);
         options.set_block_based_table_factory(&table);
         options.set_bytes_per_sync(BYTES_PER_SYNC);
         Ok(options)
     }
 
-    /// Where the filters of a column family come from.
-    pub(crate) fn filter_slot(&self, cf: Cf) -> &Slot {
-        &self.filters[cf.index()]
+    /// Installs the compaction filter factory of a column family.
+    pub(crate) fn set_filter(&self, cf: Cf, factory: CompactionFilterFactory) -> Result<()> {
+        let db = Arc::downgrade(&self.db);
+        self.filters[cf.index()]
+            .set(FilterSource { factory, db, cf })
+            .map_err(|_| Error::InvalidArgument(format!("{cf} has a filter already")))
     }
 
     /// Returns the write stall limits of a column family.
@@ -196,9 +267,8 @@ impl Database {
 
     /// An integer property of a column family; 0 when the engine does not know it.
     pub(crate) fn property(&self, cf: Cf, name: &rocksdb::properties::PropName) -> u64 {
-        let Ok(handle) = self.cf(cf) else { return 0 };
-        self.db
-            .property_int_value_cf(handle, name)
+        self.db()
+            .property_int_value_cf(self.cf(cf), name)
             .ok()
             .flatten()
             .unwrap_or(0)
@@ -210,7 +280,7 @@ impl Database {
         options.set_sync(sync);
         options.disable_wal(disable_wal);
         let write = || {
-            let written = self.db.write_opt(WriteBatch::from_data(rep), &options);
+            let written = self.db().write_opt(WriteBatch::from_data(rep), &options);
             self.live_log.set_last_write_failed(written.is_err());
             written.map_err(|error| self.write_error(&error))
         };
@@ -235,7 +305,7 @@ impl Database {
     /// Makes every earlier write to the WAL durable.
     pub(crate) fn sync_wal(&self) -> Result<()> {
         let sync = || {
-            self.db
+            self.db()
                 .flush_wal(true)
                 .map_err(|error| self.write_error(&error))
         };
@@ -258,15 +328,10 @@ impl Database {
     }
 }
 
-fn cf_handle(db: &Db, cf: Cf) -> Result<&ColumnFamily> {
-    db.cf_handle(cf.name())
-        .ok_or_else(|| Error::Engine(format!("the column family {cf} is not open")))
-}
-
 /// The binding does not expose the id, but a batch contains it.
-fn cf_id(db: &Db, cf: Cf) -> Result<u32> {
+fn cf_id(db: &OpenDb, cf: Cf) -> Result<u32> {
     let mut probe = WriteBatch::default();
-    probe.put_cf(&cf_handle(db, cf)?, b"", b"");
+    probe.put_cf(db.cf(cf), b"", b"");
     cf_id_of_probe(probe.data())
         .ok_or_else(|| Error::Engine(format!("the column family {cf} has no id")))
 }
@@ -373,7 +438,31 @@ fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Options> {
     options.set_target_file_size_multiplier(2);
     options.set_max_bytes_for_level_base(config.max_bytes_for_level_base.0);
     options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_compression_per_level(&COMPRESSION);
+    options.set_compression_per_level(&COMPRESSION.map(|(compression, _)| compression));
     pressure::set_stall_triggers(&mut options);
     Ok(options)
+}
+
+/// A key below `end` with few keys between: `end` without its last byte when that is zero, or
+/// with that byte one less and some of the greatest bytes after it.
+fn below(end: &[u8]) -> Option<Vec<u8>> {
+    let (last, head) = end.split_last()?;
+    let mut key = head.to_vec();
+    if let Some(less) = last.checked_sub(1) {
+        key.extend([less, 0xff, 0xff, 0xff, 0xff]);
+    }
+    Some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::below;
+
+    #[test]
+    fn the_end_is_outside() {
+        assert_eq!(below(b""), None);
+        assert_eq!(below(b"a\0").unwrap(), b"a");
+        assert!(below(b"b").unwrap() < b"b".to_vec());
+        assert!(below(b"b").unwrap() > b"azzz".to_vec());
+    }
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use engine_traits::internal::{CompactionEstimate, CorruptFile, RangeLatches};
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, Compression, EngineIterator, EngineStats, EntryVisitor,
     Error, FileWriter, IterOptions, Iterable, KvEngine, Peekable, ReadOptions, Result, Snapshot,
@@ -44,6 +45,9 @@ impl RocksEngine {
 
     /// Like [`RocksEngine::open`], but also fences the directory permanently against versions
     /// without Raft log support. Those would ignore writes that exist only in the Raft log.
+    ///
+    /// Such an engine keeps accepting writes after a compaction has found a corrupt SST, because
+    /// its store replaces the affected replicas.
     pub fn open_fenced(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
         let database = Arc::new(Database::open(path.as_ref(), config, true)?);
         Ok(RocksEngine { database })
@@ -75,9 +79,9 @@ fn get_with<R>(
 ) -> Result<Option<R>> {
     let found = database
         .db()
-        .get_pinned_cf_opt(database.cf(cf)?, key, options);
+        .get_pinned_cf_opt(database.cf(cf), key, options);
     Ok(found
-        .map_err(|error| from_rocks(&error))?
+        .map_err(|error| database.read_error(&error))?
         .map(|value| f(&value)))
 }
 
@@ -167,6 +171,9 @@ impl KvEngine for RocksEngine {
         if batch.is_empty() {
             return if opts.sync { self.sync_wal() } else { Ok(()) };
         }
+
+        let deleted = &batch.deleted_ranges;
+        let _latch = (!deleted.is_empty()).then(|| self.range_latches().latch(deleted));
         self.database
             .write(batch.finish()?, opts.sync, opts.disable_wal)
     }
@@ -182,8 +189,8 @@ impl KvEngine for RocksEngine {
         let mut options = rocksdb::FlushOptions::default();
         options.set_wait(true);
         for cf in cfs {
-            let handle = self.database.cf(*cf)?;
-            let flushed = self.database.db().flush_cf_opt(&handle, &options);
+            let handle = self.database.cf(*cf);
+            let flushed = self.database.db().flush_cf_opt(handle, &options);
             flushed.map_err(|error| from_rocks(&error))?;
         }
         Ok(())
@@ -199,13 +206,30 @@ impl KvEngine for RocksEngine {
         // Let other compactions run concurrently, and rewrite the bottommost level too.
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::ForceOptimized);
-        let handle = self.database.cf(cf)?;
-        let errors = self.database.property(cf, properties::BACKGROUND_ERRORS);
+
+        // The call has no result. RocksDB counts the errors of all column families in the default
+        // one.
+        let error_count = || {
+            self.database
+                .property(Cf::Default, properties::BACKGROUND_ERRORS)
+        };
+        let errors_before = error_count();
         self.database
             .db()
-            .compact_range_cf_opt(&handle, start, end, &options);
-        // The call itself has no result.
-        if self.database.property(cf, properties::BACKGROUND_ERRORS) > errors {
+            .compact_range_cf_opt(self.database.cf(cf), start, end, &options);
+
+        let is_in_range = |file: &CorruptFile| {
+            file.cf == cf
+                && start.is_none_or(|start| start < file.range.end.as_slice())
+                && end.is_none_or(|end| file.range.start.as_slice() < end)
+        };
+        if let Some(file) = self.corrupt_files().into_iter().find(is_in_range) {
+            return Err(Error::Corruption(format!(
+                "failed to compact column family {cf}: {} is corrupt",
+                file.name
+            )));
+        }
+        if error_count() > errors_before {
             return Err(Error::Engine(format!(
                 "failed to compact column family {cf}, see the RocksDB log"
             )));
@@ -217,26 +241,11 @@ impl KvEngine for RocksEngine {
         if !Cf::DATA.contains(&cf) {
             return Err(Error::InvalidArgument(format!("{cf} holds no data")));
         }
-        let slot = self.database.filter_slot(cf);
-        slot.set(factory)
-            .map_err(|_| Error::InvalidArgument(format!("{cf} has a filter already")))
+        self.database.set_filter(cf, factory)
     }
 
     fn delete_files_in_range(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()> {
-        if start >= end {
-            return Ok(());
-        }
-        // RocksDB treats the end key as inclusive, so pass a slightly smaller key. An SST that ends
-        // between the two stays, which the trait allows.
-        let Some(last) = below(end).filter(|last| &last[..] >= start) else {
-            return Ok(());
-        };
-        let handle = self.database.cf(cf)?;
-        let deleted = self
-            .database
-            .db()
-            .delete_file_in_range_cf(&handle, start, &last[..]);
-        deleted.map_err(|error| from_rocks(&error))
+        self.database.delete_files(cf, start, end)
     }
 
     fn write_file(
@@ -272,6 +281,10 @@ impl KvEngine for RocksEngine {
 
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
         estimate::range_bytes(&self.database, cf, start, end)
+    }
+
+    fn approximate_data_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
+        estimate::range_data_bytes(&self.database, cf, start, end)
     }
 
     fn approximate_keys(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
@@ -327,28 +340,30 @@ impl KvEngine for RocksEngine {
     fn write_pressure(&self) -> Option<WritePressure> {
         Some(pressure::of(&self.database))
     }
-}
 
-/// A key below `end` with few keys between: `end` without its last byte when that is zero, or
-/// with that byte one less and some of the greatest bytes after it.
-fn below(end: &[u8]) -> Option<Vec<u8>> {
-    let (last, head) = end.split_last()?;
-    let mut key = head.to_vec();
-    if let Some(less) = last.checked_sub(1) {
-        key.extend([less, 0xff, 0xff, 0xff, 0xff]);
+    fn range_latches(&self) -> &RangeLatches {
+        &self.database.range_latches
     }
-    Some(key)
-}
 
-#[cfg(test)]
-mod tests {
-    use super::below;
+    fn estimate_compaction(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<CompactionEstimate> {
+        estimate::compaction(&self.database, cf, start, end)
+    }
 
-    #[test]
-    fn the_end_is_outside() {
-        assert_eq!(below(b""), None);
-        assert_eq!(below(b"a\0").unwrap(), b"a");
-        assert!(below(b"b").unwrap() < b"b".to_vec());
-        assert!(below(b"b").unwrap() > b"azzz".to_vec());
+    fn corrupt_files(&self) -> Vec<CorruptFile> {
+        match &self.database.corrupt_ssts {
+            // After an error the files stay recorded, and the next call lists them.
+            Some(corrupt_ssts) => corrupt_ssts.list(&self.database).unwrap_or_default(),
+            None => Vec::new(),
+        }
+    }
+
+    fn delete_corrupt_file(&self, file: &CorruptFile) -> Result<()> {
+        match &self.database.corrupt_ssts {
+            Some(corrupt_ssts) => corrupt_ssts.delete(&self.database, file),
+            None => Err(Error::InvalidArgument(format!(
+                "{} is not known to be corrupt",
+                file.name
+            ))),
+        }
     }
 }

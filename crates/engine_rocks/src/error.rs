@@ -3,20 +3,24 @@
 use std::path::Path;
 
 use engine_traits::Error;
-use rocksdb::ErrorKind;
 
 /// Converts the error of a read, a write or a maintenance operation.
 pub(crate) fn from_rocks(error: &rocksdb::Error) -> Error {
-    let text = error.to_string();
-    match error.kind() {
-        ErrorKind::Corruption => Error::Corruption(text),
-        // The binding does not expose the status subcode, but the message starts with its name.
-        ErrorKind::IOError if text.contains("No space left on device") => Error::NoSpace(text),
-        ErrorKind::IOError => Error::Io(text),
-        ErrorKind::InvalidArgument => Error::InvalidArgument(text),
+    from_message(error.to_string())
+}
+
+/// Converts the text of a RocksDB status, which begins with the name of its code.
+pub(crate) fn from_message(text: String) -> Error {
+    let code = text.split(':').next().unwrap_or_default();
+    match code {
+        "Corruption" => Error::Corruption(text),
+        // The C API does not expose the status subcode, but the message has its name.
+        "IO error" if text.contains("No space left on device") => Error::NoSpace(text),
+        "IO error" => Error::Io(text),
+        "Invalid argument" => Error::InvalidArgument(text),
         // RocksDB returns `Incomplete` only when it hits one of the caller's two limits.
-        ErrorKind::Incomplete if text.contains("internal keys skipped") => Error::TooManySkipped,
-        ErrorKind::Incomplete => Error::NotCached,
+        "Result incomplete" if text.contains("internal keys skipped") => Error::TooManySkipped,
+        "Result incomplete" => Error::NotCached,
         _ => Error::Engine(text),
     }
 }

@@ -1,19 +1,26 @@
 //! Estimates of the size of a range.
 //!
-//! SSTs know their key ranges. The binding does not expose how much of a range is in the memtables,
-//! so the range is assigned the same share of them as it has of the SSTs, or all of them while
-//! there are no SSTs. Memtables are bounded, so the error is too.
+//! RocksDB estimates the bytes that a range takes in all SSTs together, to within a block per SST.
+//! The uncompressed bytes and the keys come from the table properties of each SST, which counts in
+//! proportion to its part in the range.
 
 use std::sync::Arc;
 
+use engine_traits::internal::CompactionEstimate;
 use engine_traits::{Cf, EngineIterator, IterOptions, Result};
 use rocksdb::{Range, properties};
 
 use crate::database::Database;
+use crate::ffi;
 use crate::iterator::RocksIterator;
 use crate::sst_index::Sst;
+use crate::sst_properties::SstProperties;
 
-/// Estimates the bytes of `[start, end)` in memtables and SSTs.
+/// An end key above the keys of a store.
+const MAX_KEY: &[u8] = &[0xff; 16];
+
+/// Estimates the space of `[start, end)` in memtables and SSTs. The range is assigned the same
+/// share of the memtables as it has of the SSTs, or all of them while there are no SSTs.
 pub(crate) fn range_bytes(
     database: &Arc<Database>,
     cf: Cf,
@@ -23,14 +30,32 @@ pub(crate) fn range_bytes(
     if is_empty(database, cf, start, end)? {
         return Ok(0);
     }
-    let in_files = file_bytes(database, cf, start, end)?;
+    let in_files = file_bytes(database, cf, start, end);
     let total = database.live_file_bytes(cf);
     let buffered = database.property(cf, properties::CUR_SIZE_ALL_MEM_TABLES);
     Ok(in_files + share(buffered, in_files, total))
 }
 
-/// Estimates the entries of `[start, end)`. Each SST contributes in proportion to its bytes in the
-/// range.
+/// Estimates the bytes of the keys and values in `[start, end)`, before compression.
+pub(crate) fn range_data_bytes(
+    database: &Arc<Database>,
+    cf: Cf,
+    start: &[u8],
+    end: &[u8],
+) -> Result<u64> {
+    if is_empty(database, cf, start, end)? {
+        return Ok(0);
+    }
+
+    // Only the bytes that compression has saved are apportioned. That is imprecise for the wide
+    // SSTs of the upper levels, but those are not compressed.
+    let saved = sum_over_ssts(database, cf, start, end, |sst, properties| {
+        properties.data_bytes.saturating_sub(sst.bytes)
+    })?;
+    Ok(stored_bytes(database, cf, start, end)? + saved)
+}
+
+/// Estimates the entries of `[start, end)`.
 pub(crate) fn range_keys(
     database: &Arc<Database>,
     cf: Cf,
@@ -40,38 +65,77 @@ pub(crate) fn range_keys(
     if is_empty(database, cf, start, end)? {
         return Ok(0);
     }
-    let index = database.sst_indexes.get(database, cf)?;
-    let mut inside = 0;
-    for sst in index.overlapping(start, end) {
-        inside += keys_of_sst(database, cf, sst, start, end)?;
-    }
+    let in_files = sum_over_ssts(database, cf, start, end, |_, properties| properties.keys)?;
+
     let buffered = database.property(cf, properties::NUM_ENTRIES_ACTIVE_MEM_TABLE)
         + database.property(cf, properties::NUM_ENTRIES_IMM_MEM_TABLES);
-    Ok(inside + share(buffered, inside, index.keys))
+    let bytes_in_range = memtable_bytes(database, cf, start, end)?;
+    let all_bytes = memtable_bytes(database, cf, b"", MAX_KEY)?;
+    Ok(in_files + share(buffered, bytes_in_range, all_bytes))
 }
 
-fn keys_of_sst(database: &Database, cf: Cf, sst: &Sst, start: &[u8], end: &[u8]) -> Result<u64> {
-    let (first, last) = (&sst.first[..], &sst.last[..]);
-    if first >= start && last < end {
-        return Ok(sst.keys);
+/// Estimates the gain and the cost of compacting the deleted range `[start, end)`.
+pub(crate) fn compaction(
+    database: &Database,
+    cf: Cf,
+    start: &[u8],
+    end: &[u8],
+) -> Result<CompactionEstimate> {
+    if start >= end {
+        return Ok(CompactionEstimate::default());
     }
-    // The SST overlaps the range partly. Other SSTs with the same keys only make the share less
-    // precise.
-    let (from, to) = (start.max(first), end.min(last));
-    let bytes = if from < to {
-        file_bytes(database, cf, from, to)?
-    } else {
-        0
-    };
-    Ok(share(sst.keys, bytes, sst.bytes.max(1)))
+
+    let index = database.sst_indexes.get(database, cf)?;
+    let sst_bytes: u64 = index.overlapping(start, end).map(|sst| sst.bytes).sum();
+    Ok(CompactionEstimate {
+        range_bytes: stored_bytes(database, cf, start, end)?,
+        input_bytes: sst_bytes + database.property(cf, properties::CUR_SIZE_ALL_MEM_TABLES),
+    })
 }
 
-fn file_bytes(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
-    let handle = database.cf(cf)?;
+/// Sums an `amount` of each SST, in proportion to the part of the SST that is in `[start, end)`.
+fn sum_over_ssts(
+    database: &Database,
+    cf: Cf,
+    start: &[u8],
+    end: &[u8],
+    amount: impl Fn(&Sst, SstProperties) -> u64,
+) -> Result<u64> {
+    let index = database.sst_indexes.get(database, cf)?;
+    let mut sum = 0;
+    for sst in index.overlapping(start, end) {
+        let properties = sst.properties(database);
+        let whole = properties.map_or(0, |properties| amount(sst, properties));
+
+        let span = sst.range();
+        let from = start.max(&span.start);
+        let to = end.min(&span.end);
+        if whole == 0 || (from == span.start && to == span.end) {
+            sum += whole;
+            continue;
+        }
+
+        // RocksDB cannot measure one SST. Assume that its keys are spread like those of all levels.
+        let bytes_in_range = file_bytes(database, cf, from, to);
+        let bytes_in_span = file_bytes(database, cf, &span.start, &span.end);
+        sum += share(whole, bytes_in_range, bytes_in_span);
+    }
+    Ok(sum)
+}
+
+fn stored_bytes(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
+    Ok(file_bytes(database, cf, start, end) + memtable_bytes(database, cf, start, end)?)
+}
+
+fn memtable_bytes(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
+    ffi::memtable_bytes(database.db(), database.cf(cf), start, end)
+}
+
+fn file_bytes(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> u64 {
     let sizes = database
         .db()
-        .get_approximate_sizes_cf(&handle, &[Range::new(start, end)]);
-    Ok(sizes.first().copied().unwrap_or(0))
+        .get_approximate_sizes_cf(database.cf(cf), &[Range::new(start, end)]);
+    sizes.first().copied().unwrap_or(0)
 }
 
 fn is_empty(database: &Arc<Database>, cf: Cf, start: &[u8], end: &[u8]) -> Result<bool> {

@@ -8,20 +8,22 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use engine_traits::{Cf, Compression, EngineIterator, EntryVisitor, Error, FileWriter, Result};
-use rocksdb::{
-    ColumnFamily, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, IngestExternalFileOptions,
-    Options, ReadOptions, SstFileWriter,
-};
+use rocksdb::{DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, Options, ReadOptions, SstFileWriter};
 
 use crate::database::{Database, Db};
 use crate::error::from_rocks;
-use crate::owned::OwnedFileWriter;
+use crate::ffi::{self, Verify};
+use crate::owned::{CfHandle, OwnedFileWriter};
 
 /// The newest SST format version that every release that may receive the files can read.
 pub(crate) const FORMAT: i32 = 5;
 
 /// RocksDB's default, which the setter of the compression level needs too.
 const DEFAULT_WINDOW_BITS: i32 = -14;
+
+/// The smallest block size of a file with Zstandard compression, which backups use. Each block is
+/// compressed on its own, so small blocks cannot exploit what large rows have in common.
+const ZSTD_BLOCK_BYTES_MIN: u64 = 64 << 10;
 
 pub(crate) fn write(
     database: &Database,
@@ -30,7 +32,7 @@ pub(crate) fn write(
     entries: &mut impl EngineIterator,
     max_bytes: u64,
 ) -> Result<()> {
-    let options = database.file_options(cf)?;
+    let options = database.file_options(cf, database.cf_config(cf).block_size.0)?;
     let mut writer = SstFileWriter::create(&options);
     writer.open(path).map_err(|error| from_rocks(&error))?;
     let mut copied = 0;
@@ -45,7 +47,9 @@ pub(crate) fn write(
 }
 
 pub(crate) fn ingest(database: &Database, cf: Cf, files: &[PathBuf]) -> Result<()> {
-    take(database.db(), database.cf(cf)?, files)
+    // RocksDB also reads its own SSTs, to find the level for the new ones.
+    take(database.db(), database.cf(cf), files, Verify::BeforeIngest)
+        .inspect_err(|error| database.record_corruption(error))
 }
 
 pub(crate) fn create(
@@ -54,7 +58,13 @@ pub(crate) fn create(
     path: &Path,
     compression: Compression,
 ) -> Result<Box<dyn FileWriter>> {
-    let mut options = database.file_options(cf)?;
+    let configured = database.cf_config(cf).block_size.0;
+    let block_bytes = match compression {
+        Compression::Lz4 | Compression::Snappy => configured,
+        Compression::Zstd(_) => configured.max(ZSTD_BLOCK_BYTES_MIN),
+    };
+    let mut options = database.file_options(cf, block_bytes)?;
+
     // The writer would prefer the compression of the last level.
     options.set_compression_per_level(&[]);
     options.set_compression_type(match compression {
@@ -72,7 +82,7 @@ pub(crate) fn create(
 }
 
 pub(crate) fn read(path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
-    in_scratch_database(&[path.to_owned()], |db| {
+    in_scratch_database(&[path.to_owned()], Verify::OnRead, |db| {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let mut entries = db.raw_iterator_opt(options);
@@ -88,7 +98,7 @@ pub(crate) fn lie_within(files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<
     if files.is_empty() {
         return Ok(true);
     }
-    let taken = in_scratch_database(files, Db::live_files)?;
+    let taken = in_scratch_database(files, Verify::BeforeIngest, Db::live_files)?;
     Ok(taken.iter().all(|file| {
         let (first, last) = (file.start_key.as_deref(), file.end_key.as_deref());
         first.is_some_and(|first| start <= first) && last.is_some_and(|last| last < end)
@@ -99,6 +109,7 @@ pub(crate) fn lie_within(files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<
 /// to the files.
 fn in_scratch_database<T>(
     files: &[PathBuf],
+    verify: Verify,
     read: impl FnOnce(&Db) -> std::result::Result<T, rocksdb::Error>,
 ) -> Result<T> {
     let dir = with_suffix(&files[0], ".range");
@@ -114,7 +125,7 @@ fn in_scratch_database<T>(
             let handle = handle.expect("opened with it");
             // Files of different column families may overlap, so they cannot be ingested together.
             for file in files {
-                take(&db, handle, std::slice::from_ref(file))?;
+                take(&db, &handle, std::slice::from_ref(file), verify)?;
             }
             read(&db).map_err(|error| from_rocks(&error))
         });
@@ -129,7 +140,7 @@ fn remove_dir_if_exists(dir: &Path) -> std::io::Result<()> {
     }
 }
 
-fn take(db: &Db, cf: &ColumnFamily, files: &[PathBuf]) -> Result<()> {
+fn take(db: &Db, cf: &CfHandle<'_>, files: &[PathBuf], verify: Verify) -> Result<()> {
     if files.is_empty() {
         return Ok(());
     }
@@ -157,11 +168,11 @@ fn take(db: &Db, cf: &ColumnFamily, files: &[PathBuf]) -> Result<()> {
                 _ => Error::Io(text),
             }
         })
-        .and_then(|()| {
-            let mut options = IngestExternalFileOptions::default();
-            options.set_move_files(true);
-            db.ingest_external_file_cf_opts(cf, &options, links.clone())
-                .map_err(|error| from_rocks(&error))
+        .and_then(|()| ffi::ingest(db, cf, &links, verify))
+        .map_err(|error| match error {
+            // The footer has no checksum, so a damaged one looks like an unsupported format.
+            Error::Engine(text) if text.starts_with("Not implemented") => Error::Corruption(text),
+            error => error,
         });
     // The links were moved, unless the ingestion failed.
     links.iter().for_each(|link| drop(fs::remove_file(link)));

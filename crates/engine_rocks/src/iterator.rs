@@ -8,7 +8,6 @@ use rocksdb::ReadOptions;
 
 use crate::database::Database;
 use crate::engine::read_tier;
-use crate::error::from_rocks;
 use crate::owned::{OwnedIterator, OwnedSnapshot};
 
 /// An iterator over a [`RocksEngine`](crate::RocksEngine).
@@ -46,7 +45,7 @@ impl RocksIterator {
                 options.set_iterate_upper_bound(upper);
             }
         }
-        let iter = OwnedIterator::new(database.clone(), snapshot.cloned(), cf, options)?;
+        let iter = OwnedIterator::new(database.clone(), snapshot.cloned(), cf, options);
         Ok(RocksIterator {
             iter,
             empty,
@@ -69,7 +68,7 @@ impl RocksIterator {
         self.iter
             .get()
             .status()
-            .map_err(|error| from_rocks(&error))?;
+            .map_err(|error| self.iter.database().read_error(&error))?;
         Ok(false)
     }
 }

@@ -3,6 +3,7 @@
 
 mod batch;
 mod config;
+mod corruption;
 mod database;
 mod directory;
 mod disk_full;
@@ -11,6 +12,7 @@ mod engine;
 mod error;
 mod estimate;
 mod external;
+mod ffi;
 mod filter;
 mod iterator;
 mod live_log;
@@ -18,6 +20,7 @@ mod owned;
 mod prefix;
 mod pressure;
 mod sst_index;
+mod sst_properties;
 mod sst_totals;
 mod wal_recovery;
 

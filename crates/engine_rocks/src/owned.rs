@@ -1,9 +1,9 @@
-//! Snapshots and iterators that own their database, and an SST writer that owns its options. This
-//! is the only unsafe lifetime code.
+//! Column family handles, snapshots and iterators that own their database, and an SST writer that
+//! owns its options. This is the only unsafe lifetime code.
 //!
 //! The binding's snapshots and iterators borrow the database. Ours must outlive the call that
 //! creates them, so they hold the database in an [`Arc`] next to a borrow with an extended
-//! lifetime. The safety argument, for both types:
+//! lifetime. The safety argument, for all of them:
 //!
 //! 1. The borrow points into the `Arc`'s allocation, which does not move and stays alive as long as
 //!    the `Arc` in the same struct, wherever the struct itself moves. Nothing takes the database
@@ -28,13 +28,73 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use engine_traits::FileWriter;
+use engine_traits::{Cf, Error, FileWriter};
 use rocksdb::{
-    DBRawIteratorWithThreadMode, Options, ReadOptions, SnapshotWithThreadMode, SstFileWriter,
+    BoundColumnFamily, DBRawIteratorWithThreadMode, Options, ReadOptions, SnapshotWithThreadMode,
+    SstFileWriter,
 };
 
 use crate::database::{Database, Db};
 use crate::error::from_rocks;
+
+/// The handle of a column family.
+pub(crate) type CfHandle<'db> = Arc<BoundColumnFamily<'db>>;
+
+/// A database with its column family handles, which the binding would look up under a lock.
+pub(crate) struct OpenDb {
+    /// In the order of [`Cf::ALL`].
+    handles: Vec<CfHandle<'static>>,
+    /// Declared after `handles`, so that it is dropped last (step 2 of the safety argument).
+    db: Arc<Db>,
+}
+
+impl OpenDb {
+    pub(crate) fn new(db: Db) -> engine_traits::Result<Self> {
+        let db = Arc::new(db);
+        // SAFETY: the database outlives the handles, which leave only with the lifetime of a borrow
+        // of their owner, see 1 to 3 of the module.
+        let borrowed = unsafe { extend_lifetime(&db) };
+
+        let mut handles = Vec::new();
+        for cf in Cf::ALL {
+            let missing = || Error::Engine(format!("the column family {cf} is not open"));
+            handles.push(borrowed.cf_handle(cf.name()).ok_or_else(missing)?);
+        }
+        Ok(OpenDb { handles, db })
+    }
+
+    pub(crate) fn db(&self) -> &Db {
+        &self.db
+    }
+
+    pub(crate) fn cf(&self, cf: Cf) -> &CfHandle<'_> {
+        &self.handles[cf.index()]
+    }
+}
+
+/// A cursor for a compaction thread. It does not hold the [`Database`]: as its last owner, the
+/// thread would close the database and wait for itself.
+pub(crate) struct CompactionCursor {
+    iter: DBRawIteratorWithThreadMode<'static, Db>,
+    /// Declared after `iter`, so that it is dropped last (step 2 of the safety argument).
+    _db: Arc<OpenDb>,
+}
+
+impl CompactionCursor {
+    pub(crate) fn new(db: Arc<OpenDb>, cf: Cf, options: ReadOptions) -> Self {
+        // SAFETY: the database outlives the iterator, which does not leave here, see 1 to 3 of the
+        // module.
+        let borrowed = unsafe { extend_lifetime(db.db()) };
+        let iter = borrowed.raw_iterator_cf_opt(db.cf(cf), options);
+        CompactionCursor { iter, _db: db }
+    }
+
+    /// Returns whether `key` can be read and has `value`.
+    pub(crate) fn finds(&mut self, key: &[u8], value: &[u8]) -> bool {
+        self.iter.seek(key);
+        self.iter.item() == Some((key, value))
+    }
+}
 
 /// A registered sequence of an open database.
 pub(crate) struct OwnedSnapshot {
@@ -72,7 +132,7 @@ pub(crate) struct OwnedIterator {
     /// options.
     _snapshot: Option<Arc<OwnedSnapshot>>,
     /// Declared after `iter`, so that it is dropped last (step 2 of the safety argument).
-    _database: Arc<Database>,
+    database: Arc<Database>,
 }
 
 impl OwnedIterator {
@@ -80,21 +140,25 @@ impl OwnedIterator {
     pub(crate) fn new(
         database: Arc<Database>,
         snapshot: Option<Arc<OwnedSnapshot>>,
-        cf: engine_traits::Cf,
+        cf: Cf,
         mut options: ReadOptions,
-    ) -> engine_traits::Result<Self> {
+    ) -> Self {
         if let Some(snapshot) = &snapshot {
             snapshot.apply_to(&mut options);
         }
         // SAFETY: the database outlives the iterator, which does not leave here, see 1 to 3 of the
         // module.
         let db = unsafe { extend_lifetime(database.db()) };
-        let iter = db.raw_iterator_cf_opt(database.cf(cf)?, options);
-        Ok(OwnedIterator {
+        let iter = db.raw_iterator_cf_opt(database.cf(cf), options);
+        OwnedIterator {
             iter,
             _snapshot: snapshot,
-            _database: database,
-        })
+            database,
+        }
+    }
+
+    pub(crate) fn database(&self) -> &Database {
+        &self.database
     }
 
     /// The cursor, for as long as this is borrowed.

@@ -4,24 +4,62 @@
 //! With this index, an estimate for one range costs time for the SSTs in that range, and the list
 //! is copied once per flush or compaction at most.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
 
+use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, Result};
 use parking_lot::Mutex;
+use rocksdb::LiveFile;
 use rocksdb::properties::CURRENT_SUPER_VERSION_NUMBER;
 
 use crate::database::Database;
-use crate::error::from_rocks;
+use crate::sst_properties::SstProperties;
 
-/// What an estimate needs to know of an SST.
-#[derive(Debug, PartialEq, Eq)]
+/// Returns the name of an SST without the slash that RocksDB puts before it.
+pub(crate) fn file_name(file: &LiveFile) -> &str {
+    file.name.trim_start_matches('/')
+}
+
+/// A live SST.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Sst {
+    pub(crate) name: String,
     pub(crate) first: Vec<u8>,
     /// Inclusive.
     pub(crate) last: Vec<u8>,
+    /// The size of the file.
     pub(crate) bytes: u64,
-    /// The estimated number of live keys.
-    pub(crate) keys: u64,
+    /// Read when an estimate first needs them.
+    properties: OnceLock<SstProperties>,
+}
+
+impl Sst {
+    fn new(file: LiveFile) -> Self {
+        Sst {
+            name: file_name(&file).to_owned(),
+            first: file.start_key.unwrap_or_default(),
+            last: file.end_key.unwrap_or_default(),
+            bytes: file.size as u64,
+            properties: OnceLock::new(),
+        }
+    }
+
+    /// Returns the smallest range that contains all keys of the SST.
+    pub(crate) fn range(&self) -> EngineRange {
+        let after_last = [self.last.as_slice(), &[0]].concat();
+        self.first.clone()..after_last
+    }
+
+    /// Returns `None` if the file cannot be read, usually because a compaction has just deleted it.
+    pub(crate) fn properties(&self, database: &Database) -> Option<SstProperties> {
+        if let Some(properties) = self.properties.get() {
+            return Some(*properties);
+        }
+
+        let properties = SstProperties::read(&database.path().join(&self.name))?;
+        Some(*self.properties.get_or_init(|| properties))
+    }
 }
 
 /// The SSTs of one column family.
@@ -29,8 +67,6 @@ pub(crate) struct Sst {
 pub(crate) struct SstIndex {
     /// Each run is sorted, and its SSTs do not overlap: a level, or one SST of level 0.
     runs: Vec<Vec<Sst>>,
-    /// The live keys of all SSTs.
-    pub(crate) keys: u64,
 }
 
 impl SstIndex {
@@ -43,7 +79,6 @@ impl SstIndex {
         let mut index = SstIndex::default();
         let mut current_level = 0;
         for (level, sst) in ssts {
-            index.keys += sst.keys;
             match index.runs.last_mut() {
                 Some(run) if level == current_level && level > 0 => run.push(sst),
                 _ => index.runs.push(vec![sst]),
@@ -51,6 +86,10 @@ impl SstIndex {
             current_level = level;
         }
         index
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Sst> {
+        self.runs.iter().flatten()
     }
 
     /// Returns the SSTs that overlap `[start, end)`.
@@ -79,20 +118,16 @@ impl SstIndexes {
         if let Some((_, index)) = cached.as_ref().filter(|it| it.0 >= version) {
             return Ok(index.clone());
         }
-        let files = database.db().live_files();
-        let files = files.map_err(|error| from_rocks(&error))?.into_iter();
-        let files = files.filter(|file| file.column_family_name == cf.name());
-        let ssts = files.map(|file| {
-            // A deletion is an entry, and hides another one.
-            let hidden = file.num_deletions.saturating_mul(2);
-            let sst = Sst {
-                first: file.start_key.unwrap_or_default(),
-                last: file.end_key.unwrap_or_default(),
-                bytes: file.size as u64,
-                keys: file.num_entries.saturating_sub(hidden),
-            };
-            (file.level, sst)
+
+        // An SST that is still live keeps the properties that were read for it.
+        let previous = cached.iter().flat_map(|(_, index)| index.all());
+        let known: HashMap<_, _> = previous.map(|sst| (sst.name.as_str(), sst)).collect();
+        let files = database.live_files(cf)?.into_iter();
+        let ssts = files.map(|file| match known.get(file_name(&file)) {
+            Some(sst) => (file.level, Sst::clone(sst)),
+            None => (file.level, Sst::new(file)),
         });
+
         let index = Arc::new(SstIndex::new(ssts.collect()));
         *cached = Some((version, index.clone()));
         Ok(index)
@@ -122,13 +157,12 @@ mod tests {
             let sst = Sst {
                 first: vec![first],
                 last: vec![last],
-                bytes: 1,
-                keys: 1,
+                ..Sst::default()
             };
             (level, sst)
         });
         let index = SstIndex::new(ssts.into());
-        assert_eq!(index.keys, 7);
+        assert_eq!(index.all().count(), 7);
         for (start, end) in (0..11).flat_map(|start| (start + 1..11).map(move |end| (start, end))) {
             let range = ([start], [end]);
             let found = index.overlapping(&range.0, &range.1);
@@ -145,13 +179,13 @@ mod tests {
     fn files_are_listed_again_only_after_they_have_changed() {
         let directory = tempfile::tempdir().unwrap();
         let database = Database::open(directory.path(), &Config::default(), false).unwrap();
-        let (indexes, cf) = (SstIndexes::default(), database.cf(Cf::Write).unwrap());
+        let (indexes, cf) = (SstIndexes::default(), database.cf(Cf::Write));
         let get = || indexes.get(&database, Cf::Write).unwrap();
         let empty = get();
-        database.db().put_cf(&cf, b"k", b"v").unwrap();
+        database.db().put_cf(cf, b"k", b"v").unwrap();
         assert!(Arc::ptr_eq(&empty, &get()));
         let options = FlushOptions::default();
-        database.db().flush_cf_opt(&cf, &options).unwrap();
-        assert_eq!((empty.keys, get().keys), (0, 1));
+        database.db().flush_cf_opt(cf, &options).unwrap();
+        assert_eq!((empty.all().count(), get().all().count()), (0, 1));
     }
 }

@@ -30,7 +30,7 @@ fn with_log(directories: &Directories) -> (std::path::PathBuf, Vec<u64>) {
     (copy, lengths)
 }
 
-fn flip(path: &Path, at: u64) {
+pub(crate) fn flip(path: &Path, at: u64) {
     let file = OpenOptions::new()
         .read(true)
         .write(true)

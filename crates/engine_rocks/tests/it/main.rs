@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "test code")]
 
+mod corrupt_sst;
 mod corruption;
+mod estimates;
 mod fixture;
 mod lock_tombstones;
 mod lost_log;

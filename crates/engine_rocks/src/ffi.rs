@@ -1,0 +1,241 @@
+//! The calls of RocksDB's C API that the binding does not wrap.
+//!
+//! Every function borrows the database and the column family, so their pointers are valid during
+//! the call. RocksDB keeps no pointer to an argument, unless a comment says so.
+
+#![allow(unsafe_code, reason = "calls the C API; argued at each call")]
+
+use std::ffi::{CStr, CString, c_char, c_void};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::ptr;
+use std::sync::Arc;
+
+use engine_traits::{Error, Result};
+use librocksdb_sys as sys;
+use rocksdb::{AsColumnFamilyRef, AsRawPtr as _, Options};
+
+use crate::corruption::CorruptSsts;
+use crate::database::Db;
+use crate::error::from_message;
+
+/// The flag of a size approximation that selects the memtables.
+const INCLUDE_MEMTABLES: u8 = 1;
+
+/// The reason of a background error that a compaction has caused.
+const REASON_COMPACTION: u32 = 1;
+
+/// The index of the database's only data directory.
+const DATA_PATH_ID: i32 = 0;
+
+fn raw(db: &Db) -> *mut sys::rocksdb_t {
+    // SAFETY: the callers use the pointer only while they borrow `db`, and do not close it.
+    unsafe { db.as_raw_ptr() }
+}
+
+/// Runs a call that reports its error through an out parameter.
+fn checked(call: impl FnOnce(*mut *mut c_char)) -> Result<()> {
+    let mut message = ptr::null_mut();
+    call(&raw mut message);
+    if message.is_null() {
+        return Ok(());
+    }
+
+    // SAFETY: RocksDB has stored a C string, which the caller owns.
+    let text = unsafe { CStr::from_ptr(message) };
+    let error = from_message(text.to_string_lossy().into_owned());
+    // SAFETY: the string is not used again.
+    unsafe { sys::rocksdb_free(message.cast()) };
+    Err(error)
+}
+
+fn c_strings(paths: &[impl AsRef<Path>]) -> Result<Vec<CString>> {
+    paths
+        .iter()
+        .map(|path| CString::new(path.as_ref().as_os_str().as_bytes()))
+        .map(|string| string.map_err(|error| Error::InvalidArgument(error.to_string())))
+        .collect()
+}
+
+/// Estimates the bytes of `[start, end)` in the memtables.
+pub(crate) fn memtable_bytes(
+    db: &Db,
+    cf: &impl AsColumnFamilyRef,
+    start: &[u8],
+    end: &[u8],
+) -> Result<u64> {
+    let range_count = 1;
+    let mut bytes = 0;
+
+    // SAFETY: each array has `range_count` elements, and each key has the given length.
+    checked(|error| unsafe {
+        sys::rocksdb_approximate_sizes_cf_with_flags(
+            raw(db),
+            cf.inner(),
+            range_count,
+            &start.as_ptr().cast(),
+            &start.len(),
+            &end.as_ptr().cast(),
+            &end.len(),
+            INCLUDE_MEMTABLES,
+            &raw mut bytes,
+            error,
+        );
+    })?;
+    Ok(bytes)
+}
+
+/// When RocksDB verifies the block checksums of an external SST.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verify {
+    /// It reads the whole file first, and rejects a corrupt one.
+    BeforeIngest,
+    /// It verifies a block when a reader needs it.
+    OnRead,
+}
+
+/// Moves external SSTs into a column family.
+pub(crate) fn ingest(
+    db: &Db,
+    cf: &impl AsColumnFamilyRef,
+    files: &[impl AsRef<Path>],
+    verify: Verify,
+) -> Result<()> {
+    let paths = c_strings(files)?;
+    let pointers: Vec<_> = paths.iter().map(|path| path.as_ptr()).collect();
+    let verifies = u8::from(verify == Verify::BeforeIngest);
+
+    // SAFETY: the call has no precondition.
+    let options = unsafe { sys::rocksdb_ingestexternalfileoptions_create() };
+    // SAFETY: `options` is valid until it is destroyed below.
+    unsafe { sys::rocksdb_ingestexternalfileoptions_set_move_files(options, u8::from(true)) };
+    // SAFETY: as above.
+    unsafe {
+        sys::rocksdb_ingestexternalfileoptions_set_verify_checksums_before_ingest(
+            options, verifies,
+        );
+    }
+
+    // SAFETY: `pointers` has the given length, and `paths` keeps its strings alive.
+    let ingested = checked(|error| unsafe {
+        sys::rocksdb_ingest_external_file_cf(
+            raw(db),
+            cf.inner(),
+            pointers.as_ptr(),
+            pointers.len(),
+            options,
+            error,
+        );
+    });
+
+    // SAFETY: `options` is not used again.
+    unsafe { sys::rocksdb_ingestexternalfileoptions_destroy(options) };
+    ingested
+}
+
+/// Compacts the named SSTs, and the older ones that they overlap, into `output_level`.
+pub(crate) fn compact_files(
+    db: &Db,
+    cf: &impl AsColumnFamilyRef,
+    names: &[impl AsRef<Path>],
+    output_level: i32,
+    output_file_bytes: u64,
+) -> Result<()> {
+    let names = c_strings(names)?;
+    let pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+
+    // SAFETY: the call has no precondition.
+    let options = unsafe { sys::rocksdb_compaction_options_create() };
+    // SAFETY: `options` is valid until it is destroyed below.
+    unsafe {
+        sys::rocksdb_compaction_options_set_output_file_size_limit(options, output_file_bytes)
+    };
+
+    // SAFETY: `pointers` has the given length, and `names` keeps its strings alive. The three out
+    // parameters that describe the output are optional.
+    let compacted = checked(|error| unsafe {
+        sys::rocksdb_compact_files_cf(
+            raw(db),
+            cf.inner(),
+            options,
+            pointers.as_ptr(),
+            pointers.len(),
+            output_level,
+            DATA_PATH_ID,
+            ptr::null_mut(),
+            ptr::null_mut(),
+            ptr::null_mut(),
+            error,
+        );
+    });
+
+    // SAFETY: `options` is not used again.
+    unsafe { sys::rocksdb_compaction_options_destroy(options) };
+    compacted
+}
+
+/// Adds an event listener that reports the outcome of compactions to `corrupt_ssts`.
+pub(crate) fn listen_to_compactions(options: &mut Options, corrupt_ssts: Arc<CorruptSsts>) {
+    let state = Arc::into_raw(corrupt_ssts).cast_mut().cast();
+
+    // SAFETY: the listener owns `state` until it calls `drop_state`. It calls every callback
+    // without a null check, so all are given.
+    let listener = unsafe {
+        sys::rocksdb_eventlistener_create(
+            state,
+            Some(drop_state),
+            Some(ignore_db_event), // flush begins
+            Some(ignore_db_event), // flush completed
+            Some(ignore_db_event), // compaction begins
+            Some(on_compaction_completed),
+            Some(ignore_event),    // subcompaction begins
+            Some(ignore_event),    // subcompaction completed
+            Some(ignore_db_event), // file ingested
+            Some(on_background_error),
+            Some(ignore_event), // write stall changed
+            Some(ignore_event), // memtable sealed
+        )
+    };
+
+    // SAFETY: the pointer is used only while `options` is borrowed.
+    let raw_options = unsafe { options.as_raw_ptr() };
+    // SAFETY: the options take ownership of the listener, which is not used again.
+    unsafe { sys::rocksdb_options_add_eventlistener(raw_options, listener) };
+}
+
+extern "C" fn ignore_event<Info>(_: *mut c_void, _: *const Info) {}
+
+extern "C" fn ignore_db_event<Info>(_: *mut c_void, _: *mut sys::rocksdb_t, _: *const Info) {}
+
+unsafe extern "C" fn drop_state(state: *mut c_void) {
+    // SAFETY: `state` comes from `Arc::into_raw`, and the listener is destroyed once.
+    drop(unsafe { Arc::from_raw(state.cast::<CorruptSsts>()) });
+}
+
+unsafe extern "C" fn on_compaction_completed(
+    state: *mut c_void,
+    _: *mut sys::rocksdb_t,
+    _: *const sys::rocksdb_compactionjobinfo_t,
+) {
+    // SAFETY: the listener keeps `state` alive.
+    let corrupt_ssts = unsafe { &*state.cast::<CorruptSsts>() };
+    corrupt_ssts.notify_compaction_completed();
+}
+
+unsafe extern "C" fn on_background_error(
+    state: *mut c_void,
+    reason: u32,
+    status: *mut sys::rocksdb_status_ptr_t,
+) {
+    // SAFETY: the listener keeps `state` alive.
+    let corrupt_ssts = unsafe { &*state.cast::<CorruptSsts>() };
+    // SAFETY: `status` is valid during the callback.
+    let outcome = checked(|error| unsafe { sys::rocksdb_status_ptr_get_error(status, error) });
+
+    // RocksDB would reject all writes from now on. A failed compaction has changed nothing, so the
+    // engine can go on, and RocksDB retries the compaction after a second.
+    if reason == REASON_COMPACTION && outcome.is_err_and(|error| corrupt_ssts.record(&error)) {
+        // SAFETY: as above.
+        unsafe { sys::rocksdb_reset_status(status) };
+    }
+}
