@@ -7,6 +7,10 @@
 //! process crashed in between. Both are left to [`crate::Pass`]. Versioned raw values are stored
 //! inline, so for them only the tombstone is left.
 //!
+//! A compaction also sees versions that are already deleted. A version that these filters drop as
+//! hidden is always hidden by the last one that they kept, and the engine checks that this one is
+//! live ([`CompactionFilter`]).
+//!
 //! A filter must never remove a record that the pass would keep.
 
 use std::sync::Arc;

@@ -6,6 +6,10 @@
 //! versions for one step is continued in the next. Its tombstone is deleted in the same batch as
 //! its oldest version, so no intermediate state, even after a crash, exposes an older version.
 //!
+//! A snapshot restore, an ingest or a range deletion may replace a key between the read and the
+//! deletion. The pass then deletes no further version of that key, and leaves it to the next pass
+//! (ADR 0017).
+//!
 //! Deletions are written to the WAL but not synced: garbage that a crash restores is found again.
 //!
 //! A pass must never remove a record that a read at or above the safe point needs, or one that it
@@ -15,6 +19,7 @@ use std::ops::Range;
 
 use api_version::{ApiV2, KvFormat};
 use concurrency_manager::SafePoints;
+use engine_traits::internal::{EngineRange, ReplacedRanges, ReplacementWatch};
 use engine_traits::{Cf, EngineIterator, IterOptions, KvEngine, WriteBatch, WriteOptions};
 use txn_types::{Key, TimeStamp, WriteRef, WriteType};
 
@@ -93,13 +98,34 @@ struct Current {
     /// The keyspace prefix, if the keyspace has its own safe point.
     prefix: Option<u32>,
     judge: Judge,
-    /// Records to delete once all versions of the key are processed.
-    tombstone: Vec<(Cf, Vec<u8>)>,
+    /// The version to delete once all versions of the key are processed.
+    tombstone: Option<Garbage>,
     /// The oldest data version above the safe point. Older versions become garbage once the safe
     /// point reaches it.
     hides_from: Option<TimeStamp>,
     /// An entry could not be parsed, so no further version of this key is removed.
     unreadable: bool,
+    /// The key was replaced after the pass began to read it, so `judge` is outdated.
+    is_replaced: bool,
+}
+
+/// The engine keys of an obsolete version.
+struct Garbage {
+    /// The write record, or the raw value.
+    record: Vec<u8>,
+    /// The value of a write record that has no short value. It is in the default column family.
+    long_value: Option<Vec<u8>>,
+}
+
+impl Garbage {
+    fn key_bytes(&self) -> usize {
+        self.record.len() + self.long_value.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Returns the range of all versions of the same user key.
+    fn all_versions(&self) -> EngineRange {
+        versions_of(user_of(&self.record).unwrap_or_default())
+    }
 }
 
 /// The range scanned since the last one was closed.
@@ -120,6 +146,7 @@ pub struct Pass<E> {
     next: Vec<u8>,
     end: Vec<u8>,
     current: Option<Current>,
+    replacements: ReplacementWatch,
     open_range: OpenRange,
     /// Entries after which a range is closed.
     range_entries: u64,
@@ -142,6 +169,7 @@ impl<E: KvEngine> Pass<E> {
             Data::RawVersions => (RAW_LOWER, RAW_UPPER),
         };
         Pass {
+            replacements: engine.range_latches().watch(),
             engine,
             data,
             safe_points,
@@ -197,10 +225,15 @@ impl<E: KvEngine> Pass<E> {
             Data::Transactions => Cf::Write,
             Data::RawVersions => Cf::Default,
         };
+
+        // Of the reads before the pause, only those of the current key still matter.
+        let replaced = self.replacements.take_replaced();
+        self.abandon_current_if_in(&replaced);
+
         let mut opts = IterOptions::between(self.next.clone(), self.end.clone());
         opts.fill_cache = false;
         let mut iter = self.engine.iter(cf, opts)?;
-        let mut gone: Vec<(Cf, Vec<u8>)> = Vec::new();
+        let mut gone: Vec<Garbage> = Vec::new();
         let keys = keys.max(1);
         let versions = keys.saturating_mul(VERSIONS_PER_KEY);
         let (mut bytes, mut begun, mut met) = (0, 0, 0);
@@ -218,10 +251,7 @@ impl<E: KvEngine> Pass<E> {
             }
             let before = gone.len();
             self.judge(iter.key(), iter.value(), &mut gone);
-            bytes += gone[before..]
-                .iter()
-                .map(|(_, key)| key.len())
-                .sum::<usize>();
+            bytes += gone[before..].iter().map(Garbage::key_bytes).sum::<usize>();
             self.open_range.entries += 1;
             valid = iter.next()?;
         }
@@ -236,7 +266,7 @@ impl<E: KvEngine> Pass<E> {
             may_end.then(|| bound_before(&self.next)).flatten()
         };
         drop(iter);
-        let written_bytes = self.delete(gone)?;
+        let written_bytes = self.delete(cf, gone)?;
         Ok(Step {
             is_done,
             written_bytes,
@@ -266,28 +296,27 @@ impl<E: KvEngine> Pass<E> {
             user: user.to_vec(),
             prefix,
             judge,
-            tombstone: Vec::new(),
+            tombstone: None,
             hides_from: None,
             unreadable,
+            is_replaced: false,
         });
     }
 
     /// Queues the tombstone for deletion. No older version of the key is left when it is deleted.
-    fn end_key(&mut self, gone: &mut Vec<(Cf, Vec<u8>)>) {
+    fn end_key(&mut self, gone: &mut Vec<Garbage>) {
         if let Some(current) = self.current.take()
             && !current.unreadable
-            && !current.tombstone.is_empty()
+            && !current.is_replaced
         {
-            self.totals.removed += 1;
-            self.open_range.removed += 1;
             gone.extend(current.tombstone);
         }
     }
 
     /// Judges one record of the current key.
-    fn judge(&mut self, engine_key: &[u8], value: &[u8], gone: &mut Vec<(Cf, Vec<u8>)>) {
+    fn judge(&mut self, engine_key: &[u8], value: &[u8], gone: &mut Vec<Garbage>) {
         self.totals.versions += 1;
-        let Some(current) = &mut self.current else {
+        let Some(current) = self.current.as_mut().filter(|current| !current.is_replaced) else {
             return;
         };
         let judged = match &mut current.judge {
@@ -301,12 +330,8 @@ impl<E: KvEngine> Pass<E> {
             return;
         };
         match judged.action {
-            VersionAction::Drop => {
-                self.totals.removed += 1;
-                self.open_range.removed += 1;
-                gone.extend(judged.entries);
-            }
-            VersionAction::Tombstone => current.tombstone = judged.entries,
+            VersionAction::Drop => gone.extend(judged.garbage),
+            VersionAction::Tombstone => current.tombstone = judged.garbage,
             VersionAction::Keep => {
                 // This version is kept, and becomes garbage when the safe point reaches the version
                 // that hides it.
@@ -323,17 +348,42 @@ impl<E: KvEngine> Pass<E> {
         }
     }
 
-    fn delete(&mut self, gone: Vec<(Cf, Vec<u8>)>) -> engine_traits::Result<u64> {
-        if gone.is_empty() {
+    fn abandon_current_if_in(&mut self, replaced: &ReplacedRanges) {
+        if let Some(current) = &mut self.current {
+            current.is_replaced |= replaced.overlaps(&versions_of(&current.user));
+        }
+    }
+
+    /// Deletes versions from `cf`, except those of keys that were replaced since the step began.
+    /// The versions are ordered by user key. Returns the bytes of the deleted keys.
+    fn delete(&mut self, cf: Cf, mut versions: Vec<Garbage>) -> engine_traits::Result<u64> {
+        let Some((first, last)) = versions.first().zip(versions.last()) else {
+            return Ok(0);
+        };
+        let range = first.all_versions().start..last.all_versions().end;
+
+        let (_latch, replaced) = self.replacements.latch(range);
+        if !replaced.is_empty() {
+            self.abandon_current_if_in(&replaced);
+            versions.retain(|version| !replaced.overlaps(&version.all_versions()));
+        }
+        if versions.is_empty() {
             return Ok(0);
         }
+
         let mut batch = self.engine.write_batch();
         let mut bytes = 0;
-        for (cf, key) in &gone {
-            batch.delete(*cf, key);
-            bytes += key.len() as u64;
+        for version in &versions {
+            batch.delete(cf, &version.record);
+            if let Some(long_value) = &version.long_value {
+                batch.delete(Cf::Default, long_value);
+            }
+            bytes += version.key_bytes() as u64;
         }
         self.engine.write(batch, &WriteOptions::default())?;
+
+        self.open_range.removed += versions.len() as u64;
+        self.totals.removed += versions.len() as u64;
         self.totals.batches += 1;
         self.totals.written_bytes += bytes;
         Ok(bytes)
@@ -360,8 +410,8 @@ impl<E: KvEngine> Pass<E> {
 struct Judged {
     action: VersionAction,
     ts: TimeStamp,
-    /// The entries to delete with the record.
-    entries: Vec<(Cf, Vec<u8>)>,
+    /// `None` if the record is kept.
+    garbage: Option<Garbage>,
     /// Whether it hides older versions once the safe point has reached it.
     hides: bool,
     /// When it becomes garbage itself, without anything newer.
@@ -376,19 +426,21 @@ fn judge_write(decision: &mut Decision, engine_key: &[u8], value: &[u8]) -> Opti
     let (user, commit_ts) = Key::split_on_ts_for(key).ok()?;
     let write = WriteRef::parse(value).ok()?;
     let action = decision.next(commit_ts, &write);
-    let is_put = write.write_type == WriteType::Put;
-    let mut entries = Vec::new();
-    if action != VersionAction::Keep {
-        entries.push((Cf::Write, engine_key.to_vec()));
-        if is_put && write.short_value.is_none() {
-            let stored = Key::from_encoded_slice(user).append_ts(write.start_ts);
-            entries.push((Cf::Default, keys::data_key(stored.as_encoded())));
-        }
-    }
+
+    let has_long_value = write.write_type == WriteType::Put && write.short_value.is_none();
+    let long_value_key = || {
+        let key = Key::from_encoded_slice(user).append_ts(write.start_ts);
+        keys::data_key(key.as_encoded())
+    };
+    let garbage = (action != VersionAction::Keep).then(|| Garbage {
+        record: engine_key.to_vec(),
+        long_value: has_long_value.then(long_value_key),
+    });
+
     Some(Judged {
         action,
         ts: commit_ts,
-        entries,
+        garbage,
         hides: write.write_type.is_data(),
         due: decision::due(commit_ts, &write),
         expiry: None,
@@ -405,11 +457,23 @@ fn judge_raw(decision: &mut RawDecision, engine_key: &[u8], value: &[u8]) -> Opt
     Some(Judged {
         action,
         ts: passed,
-        entries: vec![(Cf::Default, engine_key.to_vec())],
+        garbage: (action != VersionAction::Keep).then(|| Garbage {
+            record: engine_key.to_vec(),
+            long_value: None,
+        }),
         hides: true,
         due: value.is_delete.then_some(passed),
         expiry: value.expire_ts,
     })
+}
+
+/// Returns the range of engine keys that holds all versions of an encoded user key.
+fn versions_of(user: &[u8]) -> EngineRange {
+    let oldest = Key::from_encoded_slice(user).append_ts(TimeStamp::zero());
+    let mut after_oldest = keys::data_key(oldest.as_encoded());
+    after_oldest.push(0);
+
+    keys::data_key(user)..after_oldest
 }
 
 /// The encoded user key of an engine key.

@@ -8,4 +8,5 @@ mod golden;
 mod histories;
 mod keyspaces;
 mod raw_histories;
+mod replaced_ranges;
 mod store;

@@ -32,7 +32,7 @@ impl Record {
     }
 }
 
-fn versioned(key: &[u8], ts: u64) -> Vec<u8> {
+pub(crate) fn versioned(key: &[u8], ts: u64) -> Vec<u8> {
     let key = Key::from_raw(key).append_ts(TimeStamp::new(ts));
     keys::data_key(key.as_encoded())
 }

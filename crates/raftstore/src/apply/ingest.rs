@@ -22,7 +22,7 @@ use protobuf::{CodedInputStream, ProtobufResult};
 
 use super::data::{CMD_TYPE_FIELD, check_key};
 use super::{Apply, Outcome};
-use crate::{Rejection, Result, SstId, rejections};
+use crate::{Rejection, Result, SstId, rejections, snapshot};
 
 /// The field number of `RaftCmdRequest.requests`.
 const REQUESTS_FIELD: u32 = 2;
@@ -103,6 +103,11 @@ impl Apply {
         if let Some(id) = ids.iter().find(|id| !staged.path(id).exists()) {
             return Ok(missing(format!("{id} does not exist")));
         }
+
+        // One latch covers all files, so that no local writer separates a record from its value.
+        let range = snapshot::data_range(self.region());
+        let _latch = engine.range_latches().latch(&[range]);
+
         // The files may overlap, so each needs a call of its own.
         let ingest = |id: &SstId| engine.ingest(id.cf(), &[staged.path(id)]);
         match engine

@@ -15,6 +15,7 @@ mod restore;
 
 use std::path::Path;
 
+use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, WriteBatch};
 use fail::fail_point;
 use kvproto::eraftpb::Snapshot;
@@ -71,13 +72,17 @@ pub(crate) fn remove_unused(dir: &Path) {
     }
 }
 
+/// Returns the engine keys of a region's data.
+pub(crate) fn data_range(region: &Region) -> EngineRange {
+    keys::data_key(region.get_start_key())..keys::data_end_key(region.get_end_key())
+}
+
 /// Adds the deletion of all of a region's data to `batch`.
 pub(crate) fn clear(region: &Region, batch: &mut impl WriteBatch) {
     fail_point!("raftstore_old_data_left", |_| ());
-    let start = keys::data_key(region.get_start_key());
-    let end = keys::data_end_key(region.get_end_key());
+    let range = data_range(region);
     for cf in Cf::DATA {
-        batch.delete_range(cf, &start, &end);
+        batch.delete_range(cf, &range.start, &range.end);
     }
 }
 

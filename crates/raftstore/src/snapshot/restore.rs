@@ -10,6 +10,8 @@
 //! 4. The engine ingests the files.
 //! 5. One synced batch sets the region state to `Normal`. The files are deleted.
 //!
+//! The restore holds the range latch of the old and the new range from step 2 on (ADR 0017).
+//!
 //! A restart that finds a region in between repeats steps 3 to 5. The peer does not respond to the
 //! leader before the end.
 
@@ -84,13 +86,21 @@ impl Restore {
         let mut state = self.state.clone();
         state.set_state(PeerState::Applying);
         // A retry after step 2 must keep the files: they are all that a restart has of the region.
-        if states::region_state(engine, region_id)?.as_ref() != Some(&state) {
+        let has_begun = states::region_state(engine, region_id)?.as_ref() == Some(&state);
+        if !has_begun {
             match self.persist_files(engine) {
                 Err(Error::Corrupt { what, .. }) => return ended(Err(Unusable::Rejected(what))),
                 persisted => persisted?,
             }
+        }
+
+        let regions = self.before.iter().chain([state.get_region()]);
+        let ranges: Vec<_> = regions.map(super::data_range).collect();
+        let _latch = engine.range_latches().latch(&ranges);
+        if !has_begun {
             self.begin(engine, &state)?;
         }
+
         let paths = kept_paths(&self.dir, &self.data);
         log.write(self.log.clone(), Durability::Synced)?;
         match ingest_files(engine, self.state.get_region(), &self.data, &paths) {
@@ -339,7 +349,16 @@ pub(crate) fn resume(
         let data: RaftSnapshotData = states::parse(region_id, &bytes)?;
         let paths = kept_paths(dir, &data);
         verify(engine, &data, &paths)?;
-        ingest_files(engine, state.get_region(), &data, &paths)?;
+
+        let range = super::data_range(state.get_region());
+        let _latch = engine.range_latches().latch(&[range]);
+        match ingest_files(engine, state.get_region(), &data, &paths) {
+            // A corrupt SST in the range costs this replica, and must not keep the store down.
+            Err(Error::Engine(engine_traits::Error::Corruption(what))) => {
+                return Err(Error::corrupt(region_id, what));
+            }
+            ingested => ingested?,
+        }
     }
     finish(engine, state.clone(), dir)?;
     Ok(normal(state))
