@@ -5,6 +5,7 @@ mod appliers;
 mod commands;
 mod consistency;
 mod deprecated;
+mod destroy_range;
 mod disk_state;
 mod drain;
 mod engine;

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use engine_traits::{Cf, CompactionFilterFactory, KvEngine, WriteBatch as _, WriteOptions};
+use engine_traits::{Cf, CompactionFilterFactory, KvEngine};
 use futures::Future;
 use futures::channel::oneshot;
-use futures::future::{FutureExt as _, join_all, ready};
-use kv::in_memory_locks::{LockTableLimits, LocksInWrite};
-use kv::space::{self, DeleteAll};
-use kv::{DiskStatus, Modify, Result};
+use futures::future::{FutureExt as _, join_all};
+use kv::in_memory_locks::LockTableLimits;
+use kv::space;
+use kv::{DiskStatus, Result};
 use kvproto::metapb::Region;
 use kvproto::pdpb::RegionHeartbeatRequest;
 use raftstore::StoreMeta;
-use txn_types::Key;
 
 use crate::commands::{Command, CommandQueue, Query};
 use crate::engine::RaftEngine;
@@ -175,7 +174,7 @@ fn measure(engine: &impl KvEngine, regions: &Regions, heartbeat: &mut RegionHear
 }
 
 /// Frees the space that the Raft logs do not need. The caller need not wait for the future.
-fn shrink_logs(commands: &CommandQueue) -> impl Future<Output = ()> + use<> {
+pub(crate) fn shrink_logs(commands: &CommandQueue) -> impl Future<Output = ()> + use<> {
     let mut responses = Vec::new();
     commands.broadcast(|| {
         let (responder, response) = oneshot::channel();
@@ -183,44 +182,6 @@ fn shrink_logs(commands: &CommandQueue) -> impl Future<Output = ()> + use<> {
         Command::ShrinkLogs(responder)
     });
     join_all(responses).map(drop)
-}
-
-/// Returns a function that deletes a key range and its in-memory locks from this store, regardless
-/// of region boundaries.
-pub(crate) fn delete_all(
-    engine: impl KvEngine,
-    regions: Arc<Regions>,
-    commands: CommandQueue,
-) -> DeleteAll {
-    Box::new(
-        move |start, end| match delete(&engine, &regions, &start, &end) {
-            // The Raft entries that wrote the range take as much space as the range did.
-            Ok(()) => shrink_logs(&commands).map(Ok).boxed(),
-            Err(error) => ready(Err(error)).boxed(),
-        },
-    )
-}
-
-fn delete(engine: &impl KvEngine, regions: &Regions, start: &Key, end: &Key) -> Result<()> {
-    let lower = keys::data_key(start.as_encoded());
-    let upper = keys::data_end_key(end.as_encoded());
-    let mut batch = engine.write_batch();
-    for cf in Cf::DATA {
-        batch.delete_range(cf, &lower, &upper);
-    }
-    let locks = [Modify::DeleteRange(Cf::Lock, start.clone(), end.clone())];
-    let views = regions.all();
-    let locks: Vec<_> = views
-        .iter()
-        .filter_map(|view| view.locks.write_begins(&locks))
-        .collect();
-    engine.write(batch, &WriteOptions::SYNCED)?;
-    locks.into_iter().for_each(LocksInWrite::applied);
-    regions.lock_trackers.clear();
-    views
-        .iter()
-        .for_each(|view| view.size_estimate.invalidate());
-    Ok(())
 }
 
 #[cfg(test)]

@@ -13,11 +13,11 @@ use raft_log_engine::RaftLog;
 use raftstore::{Config, Offload, Store, StoreContext};
 use runtime::{Runtime, shutdown_pair};
 
+use crate::destroy_range::delete_all;
 use crate::engine::{Inner, RaftEngine};
 use crate::environment::{SplitIds, Transport};
 use crate::event_loop::{EventLoop, Shared};
 use crate::inbox::Inbox;
-use crate::maintenance::delete_all;
 use crate::options::Options;
 use crate::regions::Regions;
 use crate::replica_read::MemoryLocks;

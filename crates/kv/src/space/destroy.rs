@@ -3,11 +3,11 @@
 //! 1. SSTs that lie entirely inside the range are deleted, which frees most of the space at no
 //!    cost. This may expose older entries that the deleted files covered. The caller has given up
 //!    all readers of the range, so this cheap step comes first.
-//! 2. Range deletions, synced by the engine's writer, remove the rest: data in memtables, in SSTs
+//! 2. Deletions, synced by the engine's writer, remove the rest: data in memtables, in SSTs
 //!    that extend beyond the range, and the entries that step 1 exposed. From here on the range is
 //!    empty, even after a crash.
-//! 3. The memtables of all column families are flushed, because they share the WAL, and the range
-//!    is compacted. The deleted data stops taking space before the request completes.
+//! 3. If the deleted data still takes much space, the range is compacted before the request
+//!    completes (`reclaim`).
 //!
 //! A crash before the end of step 2 may leave part of the range; the caller got no response and
 //! retries. Ranges are destroyed one at a time, on a thread that may block, and the queue is
@@ -17,8 +17,8 @@
 //! readers may still see that data, so no SSTs are deleted: the range is compacted if it was large
 //! enough. The thread also flushes the memtables on request, when the disk is running out of space.
 
-use std::mem;
 use std::sync::Arc;
+use std::{mem, slice};
 
 use engine_traits::{Cf, KvEngine};
 use futures::StreamExt;
@@ -27,6 +27,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use txn_types::Key;
 
+use super::reclaim::Reclaimer;
 use crate::{Error, Modify, Result, WriteOutcome, region_error};
 
 /// Deletes all keys in a range, from every column family and from the in-memory locks. The future
@@ -144,8 +145,8 @@ impl DestroyQueue {
         mem::take(&mut self.0.lock().deleted)
     }
 
-    /// Queues a range for destruction. The receiver completes when the range is empty and its space
-    /// is freed.
+    /// Queues a range for destruction. The receiver completes when the range is empty and, unless
+    /// it was small, its space is freed.
     pub fn push(&self, start: Key, end: Key) -> Result<oneshot::Receiver<Result<()>>> {
         let (result_tx, result_rx) = oneshot::channel();
         let request = DestroyRequest {
@@ -180,6 +181,7 @@ impl DestroyQueue {
 pub struct Destroyer<E> {
     engine: E,
     delete_all: DeleteAll,
+    reclaimer: Reclaimer,
     waiting: Arc<DestroyQueue>,
     tasks: mpsc::Receiver<Task>,
     /// Dropped with the destroyer, after its engine, to signal that the destroyer has stopped.
@@ -204,6 +206,7 @@ impl<E: KvEngine> Destroyer<E> {
         let destroyer = Destroyer {
             engine,
             delete_all,
+            reclaimer: Reclaimer::default(),
             waiting: waiting.clone(),
             tasks,
             _stopped: stopped,
@@ -247,25 +250,26 @@ impl<E: KvEngine> Destroyer<E> {
         }
     }
 
-    async fn destroy(&self, start: Key, end: Key) -> Result<()> {
-        let lower = keys::data_key(start.as_encoded());
-        let upper = keys::data_end_key(end.as_encoded());
-        for cf in FILES_OF {
-            self.engine.delete_files_in_range(cf, &lower, &upper)?;
-        }
-        (self.delete_all)(start, end).await.map_err(half_done)?;
-        if let Err(error) = self.free_space(&lower, &upper) {
+    async fn destroy(&mut self, start: Key, end: Key) -> Result<()> {
+        let range = keys::data_key(start.as_encoded())..keys::data_end_key(end.as_encoded());
+
+        // Without the latch, a restore or an ingest could lose its values and keep its write
+        // records. A replicated store deletes within the call of `delete_all`.
+        let deletion = {
+            let _latch = self.engine.range_latches().latch(slice::from_ref(&range));
+            for cf in FILES_OF {
+                self.engine
+                    .delete_files_in_range(cf, &range.start, &range.end)?;
+            }
+            (self.delete_all)(start, end)
+        };
+        deletion.await.map_err(half_done)?;
+
+        if let Err(error) = self.reclaimer.reclaim(&self.engine, range) {
             // The range is empty, as requested. The engine's own compactions will free the space.
             tracing::warn!(%error, "failed to free the space of a destroyed range");
         }
         Ok(())
-    }
-
-    fn free_space(&self, lower: &[u8], upper: &[u8]) -> engine_traits::Result<()> {
-        self.engine.flush(&Cf::ALL)?;
-        Cf::DATA
-            .into_iter()
-            .try_for_each(|cf| self.engine.compact_range(cf, Some(lower), Some(upper)))
     }
 }
 

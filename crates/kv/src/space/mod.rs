@@ -3,6 +3,7 @@
 
 mod destroy;
 mod gate;
+mod reclaim;
 
 use std::sync::Arc;
 
