@@ -45,7 +45,7 @@ impl SizeEstimate {
         self.written.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns the approximate bytes and keys of the region.
+    /// Returns the approximate bytes, before compression, and keys of the region.
     pub(crate) fn get(&self, engine: &impl KvEngine, region: &Region) -> (u64, u64) {
         let mut cached = self.cached.lock();
         let is_outdated = self.written.load(Ordering::Relaxed) > cached.bytes / WRITTEN_FRACTION;
@@ -55,7 +55,9 @@ impl SizeEstimate {
             let upper = keys::data_end_key(region.get_end_key());
             *cached = Cached::default();
             for cf in Cf::DATA {
-                cached.bytes += engine.approximate_size(cf, &lower, &upper).unwrap_or(0);
+                cached.bytes += engine
+                    .approximate_data_size(cf, &lower, &upper)
+                    .unwrap_or(0);
             }
             // As in TiKV, only MVCC versions count. TiDB takes the number for a row count.
             cached.keys = engine

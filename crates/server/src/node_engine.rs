@@ -362,7 +362,7 @@ impl<E: KvEngine> NodeEngine for LocalEngine<E> {
         for cf in Cf::DATA {
             let (start, end) = (keys::DATA_MIN_KEY, keys::DATA_MAX_KEY);
             let engine = self.kv_engine();
-            size += engine.approximate_size(cf, start, end).unwrap_or(0);
+            size += engine.approximate_data_size(cf, start, end).unwrap_or(0);
             keys += engine.approximate_keys(cf, start, end).unwrap_or(0);
         }
         report.set_approximate_size(size);

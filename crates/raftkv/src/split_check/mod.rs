@@ -251,7 +251,9 @@ fn estimate(engine: &impl KvEngine, region: &Region) -> Amount {
     let upper = keys::data_end_key(region.get_end_key());
     let mut amount = Amount::default();
     for cf in [Cf::Default, Cf::Write] {
-        amount.bytes += engine.approximate_size(cf, &lower, &upper).unwrap_or(0);
+        amount.bytes += engine
+            .approximate_data_size(cf, &lower, &upper)
+            .unwrap_or(0);
     }
     amount.keys = engine
         .approximate_keys(Cf::Write, &lower, &upper)
