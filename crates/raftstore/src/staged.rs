@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use engine_traits::Cf;
+use engine_traits::{Cf, KvEngine};
 use kv::region_error;
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::metapb::RegionEpoch;
@@ -164,6 +164,42 @@ impl StagedSsts {
     pub fn stage(&self, file: TempFile, id: &SstId) -> io::Result<()> {
         fs::rename(file.path(), self.path(id))?;
         File::open(&self.dir)?.sync_all()
+    }
+
+    /// Verifies the checksums of staged files, which reads them whole. A missing file is left to
+    /// the proposal, which tells the client that its request is stale.
+    ///
+    /// # Errors
+    /// [`engine_traits::Error::Corruption`] if a file is corrupt, or the error of reading it.
+    #[doc(hidden)]
+    pub fn verify(&self, engine: &impl KvEngine, ids: &[SstId]) -> engine_traits::Result<()> {
+        let failed = |error: io::Error| engine_traits::Error::Io(format!("staged SST: {error}"));
+
+        // The engine reads links, because a repeated request may ingest and delete a file.
+        let mut links = Vec::new();
+        for id in ids {
+            let path = self.path(id);
+            let link = self.temp_file().map_err(failed)?;
+            // The file system may not support hard links.
+            let copy = |_| fs::copy(&path, link.path()).map(drop);
+            match fs::hard_link(&path, link.path()).or_else(copy) {
+                Ok(()) => links.push(link),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(failed(error)),
+            }
+        }
+
+        let paths: Vec<_> = links.iter().map(|link| link.path().to_owned()).collect();
+        let problem = match engine.files_lie_within(&paths, keys::DATA_MIN_KEY, keys::DATA_MAX_KEY)
+        {
+            Ok(true) => return Ok(()),
+            Ok(false) => "it has keys without the data prefix".to_owned(),
+            Err(engine_traits::Error::Corruption(problem)) => problem,
+            Err(error) => return Err(error),
+        };
+        Err(engine_traits::Error::Corruption(format!(
+            "a staged SST is corrupt and must be staged again: {problem}"
+        )))
     }
 
     /// Returns the staged files.

@@ -14,7 +14,7 @@ use kvproto::import_sstpb::{SSTMeta, SetDownloadSpeedLimitRequest};
 use kvproto::kvrpcpb::Context;
 use parking_lot::Mutex;
 use raftkv::RaftEngine;
-use raftstore::StagedSsts;
+use raftstore::{SstId, StagedSsts};
 use resource_control::{BackgroundLimits, Throttle};
 use runtime::{Instant, Runtime};
 use tokio::sync::Semaphore;
@@ -60,6 +60,7 @@ pub(crate) struct Shared<E: KvEngine> {
     pub(crate) parts: ImporterParts<E>,
     pub(crate) streams: Semaphore,
     pub(crate) downloads: Semaphore,
+    verifications: Semaphore,
     limiter: RateLimiter,
     background: Mutex<Option<BackgroundLimits>>,
     /// The download speed limit of each task, and when it ends.
@@ -83,6 +84,7 @@ impl<E: KvEngine> Importer<E> {
             parts,
             streams: Semaphore::new(STREAMS_MAX),
             downloads: Semaphore::new(threads),
+            verifications: Semaphore::new(threads),
             speed_limits: Mutex::default(),
             suspended_until: Mutex::default(),
             ingesting: AtomicU64::new(0),
@@ -216,6 +218,22 @@ impl<E: KvEngine> Importer<E> {
             .then(|| region_error::server_is_busy(reason))
     }
 
+    /// Fails if this store's copy of a file is corrupt. Once the entry is committed, some replica
+    /// must be able to apply it.
+    async fn verify_staged(&self, ssts: &[SSTMeta]) -> Result<()> {
+        // The proposal rejects a malformed description.
+        let ids: Vec<_> = ssts.iter().filter_map(|sst| SstId::of(sst).ok()).collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+
+        let staged = self.0.parts.staged.clone();
+        let engine = self.0.parts.engine.kv_engine().clone();
+        let _permit = self.0.verifications.acquire().await;
+        self.on_thread(async move { Ok(staged.verify(&engine, &ids)?) })
+            .await
+    }
+
     /// Ingests staged files. Returns the region error, if there is one.
     pub(crate) async fn propose_ingest(
         &self,
@@ -225,6 +243,13 @@ impl<E: KvEngine> Importer<E> {
         let parts = &self.0.parts;
         ssts.iter()
             .try_for_each(|sst| check_api_version(parts.api_version, sst))?;
+
+        // A client that meets backpressure repeats its request, which should stay cheap.
+        if let Some(error) = self.backpressure(self.0.ingesting.load(Ordering::Relaxed)) {
+            return Ok(Some(error));
+        }
+        self.verify_staged(&ssts).await?;
+
         // Clients probe for backpressure with an empty request, which has no context.
         let rejected = self.backpressure(self.0.ingesting.fetch_add(1, Ordering::Relaxed));
         let ingested = match rejected {

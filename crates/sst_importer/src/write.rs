@@ -184,7 +184,7 @@ impl<E: KvEngine> Importer<E> {
             return Err(Error::invalid("the SST does not match its CRC32"));
         }
         engine.sync_file(&file)?;
-        // Reading verifies the checksums of the blocks.
+        // Reading also finds a malformed block that has a valid checksum.
         engine.read_file(temp.path(), b"", &mut |_, _| true)?;
         let (start, end) = (
             keys::data_key(&region.start),
