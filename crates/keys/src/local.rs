@@ -13,6 +13,9 @@ pub const LOCAL_MIN_KEY: &[u8] = &[LOCAL_PREFIX];
 pub const LOCAL_MAX_KEY: &[u8] = &[LOCAL_PREFIX + 1];
 
 /// Identity of the store.
+///
+/// It is the only lasting local key in the default column family. A store preserves no other one
+/// there when it deletes a corrupt SST.
 pub const STORE_IDENT_KEY: &[u8] = &[LOCAL_PREFIX, 0x01];
 /// The first region while the cluster is being bootstrapped. Used in the KV engine only: in the
 /// Raft log engine the same bytes are the prefix of region keys.

@@ -71,7 +71,8 @@ impl<E: KvEngine> Workers<E> {
     pub(crate) fn submit(&self, shard: usize, task: Task<E>) {
         match task.kind() {
             TaskKind::Fetch => self.log_readers.send(shard, (shard, task)),
-            TaskKind::Hash => self.hashers.send(shard, (shard, task)),
+            // Both are rare, and neither may delay log GC.
+            TaskKind::Hash | TaskKind::Heal => self.hashers.send(shard, (shard, task)),
             _ => self.cleaner.send(shard, Chore::Task(shard, task)),
         }
     }

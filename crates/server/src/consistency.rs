@@ -113,7 +113,9 @@ fn verdict(report: &ConsistencyReport) -> Result<(), RpcStatus> {
         (false, _) if silent.is_empty() => return Ok(()),
         (false, _) => (
             RpcStatusCode::UNAVAILABLE,
-            format!("no hash from store {silent}; check again when it has caught up"),
+            format!(
+                "no hash from store {silent}; check again when it has caught up, or see tikv-ctl status"
+            ),
         ),
     };
     Err(RpcStatus::with_message(code, text))

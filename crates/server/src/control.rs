@@ -87,8 +87,10 @@ impl<N: NodeEngine> Control<N> {
         let timeout = Duration::from_millis(request.catch_up_ms).min(CATCH_UP_MAX);
         let (led, groups) = self.led_regions(timeout).await;
         let mut stats = StoreStats::default();
+        let mut corrupt_replicas = 0;
         if let Some(meta) = self.regions.store_meta() {
             meta.fill_store_stats(&mut stats);
+            corrupt_replicas = meta.corrupt_replica_count();
         }
         if let Some((dir, capacity)) = &self.disk {
             fill_space(&self.regions, Some(dir), *capacity, &mut stats);
@@ -99,7 +101,7 @@ impl<N: NodeEngine> Control<N> {
             capacity: stats.get_capacity(),
             available: stats.get_available(),
             replicas: self.regions.region_count() as u64,
-            quarantined: stats.get_damaged_regions_id().len() as u64,
+            quarantined: corrupt_replicas as u64,
             groups: groups
                 .into_iter()
                 .map(|(group, count)| RegionGroup { count, ..group })

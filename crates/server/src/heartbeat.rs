@@ -144,7 +144,7 @@ impl<N: NodeEngine> Heartbeats<N> {
             let now = self.runtime.clock.unix_millis() / 1000;
             let mut stats = self.store_stats(started, last, now);
             let is_leaving = self.leaving.is_triggered();
-            stats.set_is_busy(is_leaving);
+            stats.set_is_busy(is_leaving || stats.get_is_busy());
             UnreachableStores {
                 ids: unreachable.clone(),
             }

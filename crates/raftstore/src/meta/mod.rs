@@ -12,6 +12,7 @@
 //!
 //! No lock here is held during IO, except for the rare writes of the vote guard marker.
 
+mod corrupt_files;
 mod disks;
 mod merges;
 mod ranges;
@@ -21,6 +22,7 @@ use std::ops::Bound;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use engine_traits::internal::CorruptFile;
 use fail::fail_point;
 use kvproto::kvrpcpb::LockInfo;
 use kvproto::metapb::{Region, Store};
@@ -63,6 +65,7 @@ pub trait ReadLockChecker: Send + Sync {
 pub struct StoreMeta {
     store_id: u64,
     regions: Mutex<Regions>,
+    corrupt_files: Mutex<Vec<CorruptFile>>,
     shards: Vec<Mutex<Shard>>,
     features: Features,
     disks: Disks,
@@ -123,6 +126,7 @@ impl StoreMeta {
         StoreMeta {
             store_id,
             regions: Mutex::default(),
+            corrupt_files: Mutex::default(),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             features: Features::default(),
             disks: Disks::default(),
@@ -194,6 +198,10 @@ impl StoreMeta {
 
     /// Adds the quarantined replicas and the snapshot counts to a store heartbeat.
     pub fn fill_store_stats(&self, stats: &mut StoreStats) {
+        // PD adds no replicas to a busy store. They would wait for the file's deletion, and use up
+        // the operators that have to remove the old replicas first.
+        stats.set_is_busy(!self.corrupt_files.lock().is_empty());
+
         let quarantined = self.regions.lock().quarantined.clone();
         stats.set_damaged_regions_id(quarantined.into_iter().collect());
         let counts = self.shards.iter().map(|shard| shard.lock().snapshots);

@@ -174,6 +174,7 @@ impl<L: RaftLog> Peer<L> {
             support: Default::default(),
             idle: Default::default(),
             consistency: None,
+            corrupt_data: None,
             merge: None,
             quarantine: None,
         };

@@ -19,6 +19,7 @@ mod async_apply;
 mod compaction;
 mod conf_change;
 mod consistency;
+mod corrupt_data;
 mod early_send;
 mod flow;
 mod follower_read;
@@ -64,6 +65,7 @@ use async_apply::Unapplied;
 use compaction::LogSize;
 use consistency::Consistency;
 pub use consistency::{ConsistencyReply, ConsistencyReport};
+use corrupt_data::CorruptData;
 use flow::Flow;
 use hibernate::IdleState;
 pub(crate) use liveness_tag::LivenessTag;
@@ -129,6 +131,8 @@ pub struct Peer<L: RaftLog> {
     idle: IdleState,
     /// `None` until the first consistency check.
     consistency: Option<Box<Consistency>>,
+    /// `None` until a replica of the region reports a corrupt SST.
+    corrupt_data: Option<Box<CorruptData>>,
     /// `None` until the first merge.
     merge: Option<Box<Merge>>,
     quarantine: Option<Box<Quarantine>>,

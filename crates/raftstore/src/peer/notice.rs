@@ -10,6 +10,9 @@ use runtime::Instant;
 
 use super::{Peer, extra_message};
 
+const CORRUPT_DATA: u8 = 40;
+const QUARANTINE_GRANTED: u8 = 41;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
     /// The sender is quarantined and must be replaced.
@@ -18,6 +21,10 @@ pub(crate) enum Notice {
     HashRequest(u64),
     /// The sender's hash at this index, if it has one that can be compared.
     Hash(u64, Option<u32>),
+    /// The sender's replica overlaps a corrupt SST.
+    CorruptData,
+    /// The leader's region can do without the receiver, which has reported corrupt data.
+    QuarantineGranted,
 }
 
 impl Notice {
@@ -30,6 +37,8 @@ impl Notice {
                 bytes.extend(hash.into_iter().flat_map(u32::to_be_bytes));
                 bytes
             }
+            Notice::CorruptData => vec![CORRUPT_DATA],
+            Notice::QuarantineGranted => vec![QUARANTINE_GRANTED],
         }
     }
 
@@ -42,10 +51,12 @@ impl Notice {
                 .copied()
                 .map(u32::from_be_bytes)
         };
-        match kind {
+        match *kind {
             16 => Some(Notice::Quarantined),
             17 => Some(Notice::HashRequest(index()?)),
             18 => Some(Notice::Hash(index()?, hash())),
+            CORRUPT_DATA => Some(Notice::CorruptData),
+            QUARANTINE_GRANTED => Some(Notice::QuarantineGranted),
             _ => None,
         }
     }
@@ -64,6 +75,8 @@ impl<L: RaftLog> Peer<L> {
             Notice::Quarantined => self.mark_down(from.get_id()),
             Notice::HashRequest(index) => self.send_hash(from, index),
             Notice::Hash(index, hash) => self.record_hash(from.get_id(), index, hash, now),
+            Notice::CorruptData => self.receive_corruption_report(from, now),
+            Notice::QuarantineGranted => self.receive_quarantine_grant(from, now),
         }
     }
 }
@@ -80,6 +93,8 @@ mod tests {
             Notice::HashRequest(u64::MAX),
             Notice::Hash(7, None),
             Notice::Hash(7, Some(0)),
+            Notice::CorruptData,
+            Notice::QuarantineGranted,
         ];
         for notice in notices {
             assert_eq!(Notice::from_bytes(&notice.to_bytes()), Some(notice));

@@ -102,6 +102,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Ok(data) = crate::snapshot::describe(region_id, snapshot) else {
             return Ok(false);
         };
+        if self.snapshot_waits_for_healing(region_id, &KeyRange::of(data.get_region())) {
+            return Ok(false);
+        }
+
         let to = message.get_to_peer().get_id();
         let peer = self.peers.get_mut(&region_id);
         let Some(peer) = peer.filter(|peer| peer.me().get_id() == to && peer.takes_snapshot())

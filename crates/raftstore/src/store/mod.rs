@@ -7,6 +7,7 @@
 mod async_apply;
 mod catch_up;
 mod consistency;
+mod corrupt_files;
 mod election_backoff;
 mod failover;
 mod held_requests;
@@ -40,6 +41,7 @@ use crate::output::Output;
 use crate::peer::{Peer, StoreContext};
 use crate::{RegionHasher, StoreMeta};
 use catch_up::CatchUpQueues;
+use corrupt_files::FileHealing;
 use failover::{Failover, TURN};
 use held_requests::Held;
 use hibernate_checks::HibernateChecks;
@@ -76,6 +78,7 @@ pub struct Store<E: KvEngine, L: RaftLog> {
     log_gc: LogGc,
     snapshot_slots: SnapshotSlots,
     admissions: Admissions,
+    file_healing: FileHealing,
     hasher: RegionHasher<E::Snapshot>,
     output: Output,
 }
@@ -194,6 +197,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub fn tick(&mut self, now: Instant) {
         self.ticks += 1;
         self.update_heartbeat_targets(now);
+        self.tick_corrupt_files(now);
         self.retry_removals();
         self.expire_admissions();
         let period = self.hibernate_checks.period();

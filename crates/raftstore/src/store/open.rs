@@ -8,7 +8,7 @@ use kvproto::raft_serverpb::{PeerState, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::{Failover, HibernateChecks, Store};
+use super::{Failover, FileHealing, HibernateChecks, Store};
 use crate::meta::KeyRange;
 use crate::output::Event;
 use crate::peer::{Peer, StoreContext};
@@ -37,6 +37,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     ) -> Result<Vec<Self>> {
         let meta = Arc::new(StoreMeta::new(context.store_id, count));
         let mut logs: BTreeSet<u64> = context.log.regions().into_iter().collect();
+        let file_healing = FileHealing::new(&engine)?;
         let new_shard = |shard| Store {
             failover: Failover::new(&context.config, !logs.is_empty(), now),
             context: context.clone(),
@@ -55,6 +56,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             log_gc: Default::default(),
             snapshot_slots: Default::default(),
             admissions: Default::default(),
+            file_healing: file_healing.clone(),
             hasher: Arc::new(|view, region, _| hash_all_data(view, region).map(Some)),
             output: Default::default(),
         };

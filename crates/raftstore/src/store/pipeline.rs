@@ -173,6 +173,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             }
             JobResult::EntriesDeleted { firsts, is_done } => self.entries_deleted(firsts, is_done),
             JobResult::Destroyed { replicas, is_done } => self.destroyed(replicas, is_done, now)?,
+            JobResult::CorruptFilesDeleted => self.file_healing.is_deleting = false,
             JobResult::Hashed {
                 region_id,
                 index,

@@ -94,6 +94,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
     fn can_take_snapshot(&self, request: &RaftMessage) -> bool {
         let region_id = request.get_region_id();
+        if range_of(request).is_some_and(|range| self.snapshot_waits_for_healing(region_id, &range))
+        {
+            return false;
+        }
+
         let peer = self.peers.get(&region_id);
         let Some(peer) = peer.filter(|it| it.me().get_id() == request.get_to_peer().get_id())
         else {

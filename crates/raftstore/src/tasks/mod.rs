@@ -3,6 +3,7 @@
 //! A store with [workers](crate::Store::enable_workers) passes them to its caller. Otherwise it
 //! runs the same tasks itself.
 
+mod corrupt_files;
 mod destroy;
 mod hash;
 mod log_write;
@@ -17,6 +18,7 @@ use kvproto::metapb::Region;
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog};
 
 use crate::Result;
+pub(crate) use corrupt_files::DeleteCorruptFiles;
 pub(crate) use destroy::{Destroy, destroy_all};
 pub(crate) use hash::ComputeHash;
 pub use hash::{RegionHasher, hash_all_data};
@@ -33,6 +35,8 @@ pub enum TaskKind {
     Delete,
     /// Reads a whole region for a consistency check.
     Hash,
+    /// Deletes corrupt SSTs, which may wait for compactions.
+    Heal,
 }
 
 /// Blocking work, whose result must be passed to [`Store::task_done`](crate::Store::task_done).
@@ -44,6 +48,7 @@ pub(crate) enum Job<E: KvEngine> {
     DeleteEntries(BTreeMap<u64, u64>),
     Destroy(Vec<Destroy>),
     Hash(ComputeHash<E>),
+    DeleteCorruptFiles(DeleteCorruptFiles),
 }
 
 /// The entries that a leader needs for a follower.
@@ -76,6 +81,7 @@ pub(crate) enum JobResult {
         index: u64,
         hash: Option<u32>,
     },
+    CorruptFilesDeleted,
 }
 
 impl<E: KvEngine> Task<E> {
@@ -85,6 +91,7 @@ impl<E: KvEngine> Task<E> {
             Job::Fetch(_) => TaskKind::Fetch,
             Job::DeleteEntries(_) | Job::Destroy(_) => TaskKind::Delete,
             Job::Hash(_) => TaskKind::Hash,
+            Job::DeleteCorruptFiles(_) => TaskKind::Heal,
         }
     }
 
@@ -92,7 +99,9 @@ impl<E: KvEngine> Task<E> {
     pub fn deleted_regions(&self) -> Vec<&Region> {
         match &self.0 {
             Job::Destroy(replicas) => replicas.iter().filter_map(Destroy::data).collect(),
-            Job::Fetch(_) | Job::DeleteEntries(_) | Job::Hash(_) => Vec::new(),
+            Job::Fetch(_) | Job::DeleteEntries(_) | Job::Hash(_) | Job::DeleteCorruptFiles(_) => {
+                Vec::new()
+            }
         }
     }
 
@@ -116,6 +125,7 @@ impl<E: KvEngine> Task<E> {
                 JobResult::Destroyed { replicas, is_done }
             }
             Job::Hash(compute) => compute.run(),
+            Job::DeleteCorruptFiles(deletion) => deletion.run(engine),
         }))
     }
 }
