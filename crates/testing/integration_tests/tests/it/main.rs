@@ -14,6 +14,7 @@ mod catch_up;
 mod clients;
 mod coprocessor_cache;
 mod corrupt_log;
+mod corrupt_sst;
 mod crash;
 mod ctl;
 mod ctl_regions;

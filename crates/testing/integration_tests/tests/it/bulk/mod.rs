@@ -2,5 +2,7 @@
 
 mod backup;
 mod ingest;
+mod local_writers;
+mod staged_files;
 mod staging;
 mod store;

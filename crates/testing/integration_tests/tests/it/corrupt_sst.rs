@@ -1,0 +1,143 @@
+//! A flipped bit in an SST: the store reports it, and heals if other stores have the data.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use integration_tests::TikvServer;
+
+use crate::catch_up::{CONFIG, kill, three_stores};
+use crate::clients;
+use crate::failures::{ctl, eventually, text};
+use crate::healing::until_consistent;
+
+const ROWS: u32 = 100;
+
+pub(crate) fn ssts(server: &TikvServer) -> Vec<PathBuf> {
+    let entries = fs::read_dir(server.data_dir().join("db")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| path.extension() == Some("sst".as_ref()))
+        .collect()
+}
+
+/// Flips a bit in a data block in the middle of an SST.
+pub(crate) fn flip_bit(path: &Path) {
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    let offset = file.metadata().unwrap().len() / 3;
+
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
+}
+
+pub(crate) fn compact(pd: &[String]) {
+    let output = ctl(pd, "compact");
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+fn corrupt_sst_of_rows(server: &TikvServer) -> PathBuf {
+    // The inputs of a compaction are deleted in the background. They are older than its output.
+    let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 100 << 10);
+    let sst = ssts(server).into_iter().filter(is_large).max().unwrap();
+    flip_bit(&sst);
+    sst
+}
+
+async fn write_rows(server: &TikvServer) {
+    let rows = (0..ROWS).map(|row| (format!("k{row:03}"), vec![7; 4000]));
+    clients::raw(server).await.batch_put(rows).await.unwrap();
+}
+
+async fn count_rows(server: &TikvServer) -> tikv_client::Result<u32> {
+    let client = clients::raw(server).await;
+    let rows = client
+        .scan("k".to_owned().."l".to_owned(), 2 * ROWS)
+        .await?;
+    Ok(rows.len() as u32)
+}
+
+async fn until_status_reports_corruption(pd: &[String]) {
+    eventually("a report in the status", || {
+        let output = ctl(pd, "status");
+        !output.status.success() && text(&output).contains("has a corrupt replica")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn corrupt_sst_of_a_leader_is_deleted_and_its_replicas_are_replaced() {
+    let (pd, mut servers) = three_stores(CONFIG).await;
+    let endpoint = pd.address().to_string();
+    let pd = [endpoint.clone()];
+    write_rows(&servers[0]).await;
+    until_consistent(&endpoint).await;
+    compact(&pd);
+
+    // The first store leads all regions, and its SST also holds the store's identity.
+    let sst = corrupt_sst_of_rows(&servers[0]);
+    assert!(!ctl(&pd, "compact").status.success());
+    eventually("the deletion of the file", || !sst.exists()).await;
+    until_consistent(&endpoint).await;
+    compact(&pd);
+
+    kill(&mut servers[0], &endpoint).await;
+    servers[0].restart().await.unwrap();
+    until_consistent(&endpoint).await;
+    let status = text(&ctl(&pd, "status"));
+    assert!(!status.contains("corrupt"), "{status}");
+    assert_eq!(count_rows(&servers[0]).await.unwrap(), ROWS);
+}
+
+#[tokio::test]
+async fn corrupt_replica_stays_for_as_long_as_the_quorum_needs_it() {
+    let (pd, mut servers) = three_stores(CONFIG).await;
+    let endpoint = pd.address().to_string();
+    let pd = [endpoint.clone()];
+    write_rows(&servers[0]).await;
+    until_consistent(&endpoint).await;
+
+    // The restart flushes the rows into an SST of level 0.
+    kill(&mut servers[1], &endpoint).await;
+    servers[1].restart().await.unwrap();
+    kill(&mut servers[2], &endpoint).await;
+    eventually("the loss of a store", || {
+        text(&ctl(&pd, "status")).contains("a replica is down")
+    })
+    .await;
+
+    let sst = corrupt_sst_of_rows(&servers[1]);
+    eventually("a checksum error", || {
+        ctl(&pd, "consistency-check");
+        servers[1].log().contains("SST is corrupt")
+    })
+    .await;
+    until_status_reports_corruption(&pd).await;
+    write_rows(&servers[0]).await;
+    assert!(!servers[1].log().contains("region is corrupt"));
+
+    servers[2].restart().await.unwrap();
+    eventually("the deletion of the file", || !sst.exists()).await;
+    until_consistent(&endpoint).await;
+    assert_eq!(count_rows(&servers[1]).await.unwrap(), ROWS);
+}
+
+#[tokio::test]
+async fn only_copy_is_reported_and_keeps_serving_its_other_keys() {
+    let mut server = TikvServer::builder().one_region().start().await.unwrap();
+    write_rows(&server).await;
+    compact(&server.pd_endpoints());
+
+    let sst = corrupt_sst_of_rows(&server);
+    assert!(count_rows(&server).await.is_err());
+    server.kill().unwrap();
+    server.restart().await.unwrap();
+    until_status_reports_corruption(&server.pd_endpoints()).await;
+
+    let output = ctl(&server.pd_endpoints(), "compact");
+    assert!(text(&output).contains("is corrupt"), "{}", text(&output));
+    let client = clients::raw(&server).await;
+    client.put("new".to_owned(), "value").await.unwrap();
+    assert!(client.get("k099".to_owned()).await.unwrap().is_some());
+    assert!(sst.exists());
+}
