@@ -14,9 +14,16 @@ pub(crate) struct Checksum {
 
 impl Checksum {
     pub(crate) fn new(mut request: ChecksumRequest) -> Checksum {
+        // Unset fields would encode to zero bytes for a region without rows. TiDB takes empty
+        // `data` for the end of all results, and drops the regions that respond later.
+        let mut totals = ChecksumResponse::default();
+        totals.set_checksum(0);
+        totals.set_total_kvs(0);
+        totals.set_total_bytes(0);
+
         Checksum {
             rule: request.take_rule(),
-            totals: ChecksumResponse::default(),
+            totals,
         }
     }
 }

@@ -13,6 +13,7 @@ mod bulk;
 mod catch_up;
 mod clients;
 mod coprocessor_cache;
+mod coprocessor_results;
 mod corrupt_log;
 mod corrupt_sst;
 mod crash;
