@@ -51,7 +51,7 @@ impl<E: KvEngine> Importer<E> {
         }
         let sst = request.get_sst();
         let mut cipher = Cipher::new(request.get_cipher_info(), sst.get_cipher_iv())?;
-        let target = self.admit(sst).await?;
+        let target = self.admit_download(sst).await?;
         let source = target.staged.temp_file()?;
         let (mut file, mut length) = (File::create(source.path())?, 0);
         while let Some(chunk) = chunks.try_next().await? {

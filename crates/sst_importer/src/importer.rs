@@ -148,19 +148,52 @@ impl<E: KvEngine> Importer<E> {
                 }
                 let is_same = (found.conf_ver, found.version) == (wanted.conf_ver, wanted.version);
                 if is_same && !region.get_peers().is_empty() {
-                    (parts.before_staging)().map_err(|it| Error::Io(std::io::Error::other(it)))?;
-                    return Ok(Target {
-                        engine: parts.engine.kv_engine().clone(),
-                        staged: parts.staged.clone(),
-                        region: KeyRange::new(region.get_start_key(), region.get_end_key()),
-                        meta: meta.clone(),
-                    });
+                    let range = KeyRange::new(region.get_start_key(), region.get_end_key());
+                    return self.target(meta, range);
                 }
                 error = Error::TooNew(region_id);
             }
             parts.runtime.timer.sleep(CATCH_UP_PAUSE).await;
         }
         Err(error)
+    }
+
+    /// Like [`Importer::admit`], but also admits an epoch that the region has left.
+    ///
+    /// BR repeats a failed Download unchanged for 30 s. It looks the region up again as soon as
+    /// Ingest fails, which it does for a file of an old epoch.
+    pub(crate) async fn admit_download(&self, meta: &SSTMeta) -> Result<Target<E>> {
+        match self.admit(meta).await {
+            Err(Error::TooOld(_)) if self.has_left_epoch(meta) => {
+                // The range of that epoch is unknown, and the file can never be ingested.
+                self.target(meta, KeyRange::new(b"", b""))
+            }
+            admitted => admitted,
+        }
+    }
+
+    /// Returns whether this store's replica, or its tombstone, has a newer epoch than `meta`.
+    fn has_left_epoch(&self, meta: &SSTMeta) -> bool {
+        let engine = self.0.parts.engine.kv_engine();
+        let Ok(Some(state)) = raftstore::states::region_state(engine, meta.get_region_id()) else {
+            return false;
+        };
+
+        let current = state.get_region().get_region_epoch();
+        let requested = meta.get_region_epoch();
+        current.conf_ver > requested.conf_ver || current.version > requested.version
+    }
+
+    fn target(&self, meta: &SSTMeta, region: KeyRange) -> Result<Target<E>> {
+        let parts = &self.0.parts;
+        (parts.before_staging)().map_err(|reason| Error::Io(std::io::Error::other(reason)))?;
+
+        Ok(Target {
+            engine: parts.engine.kv_engine().clone(),
+            staged: parts.staged.clone(),
+            region,
+            meta: meta.clone(),
+        })
     }
 
     /// Starts or ends import mode, in which regions are not split by size.

@@ -9,6 +9,7 @@ use integration_tests::{SmallDisk, anonymous_bytes};
 use kvproto::brpb::CipherInfo;
 use kvproto::encryptionpb::EncryptionMethod;
 use kvproto::import_sstpb::{DownloadRequest, UploadRequest};
+use kvproto::kvrpcpb::SplitRegionRequest;
 
 use super::store::{Store, pair, send_all, until, write_messages};
 
@@ -26,6 +27,23 @@ async fn i08_concurrent_downloads_of_one_identity_stage_one_file() {
     assert_eq!(store.import_files().len(), 1);
     store.ingest(&[request.get_sst().clone()]).await;
     assert_eq!(store.read("new/k").await.unwrap(), "backed up");
+}
+
+/// BR looks a region up again after a failed Ingest, but not after a failed Download.
+#[tokio::test]
+async fn download_accepts_an_old_epoch_and_ingest_rejects_it() {
+    let store = Store::start("").await;
+    let (_, request) = store.backup_file().await;
+
+    let mut split = SplitRegionRequest::default();
+    split.mut_split_keys().push(b"o".to_vec());
+    assert_eq!(store.wire.call(split).await.get_regions().len(), 2);
+
+    let response = store.importer.download(&request).unwrap();
+    assert!(!response.has_error() && !response.is_empty, "{response:?}");
+
+    let error = store.try_ingest(&[request.get_sst().clone()]).await;
+    assert!(error.unwrap().has_epoch_not_match());
 }
 
 #[tokio::test]
