@@ -13,6 +13,7 @@ use crate::batch::{Batch, Pairs};
 use crate::job::{JobOptions, Progress, ScanPlan, Task, encode};
 use crate::operators::{self, Operator, Selection};
 use crate::scan::{COLUMNS_MAX, Scan};
+use crate::wire;
 
 const EXECUTORS_MAX: usize = 32;
 /// A page also ends when the job holds this much.
@@ -263,6 +264,6 @@ impl Task for Dag {
             message.set_num_produced_rows(summary.rows as u64);
             message.set_num_iterations(summary.batches.max(1));
         }
-        encode(&response)
+        wire::encode_select(response)
     }
 }

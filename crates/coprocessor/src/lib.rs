@@ -8,6 +8,7 @@ mod dag;
 mod job;
 mod operators;
 mod scan;
+mod wire;
 
 pub use job::{ANALYZE, CHECKSUM, DAG, Job, JobOptions, Output, Progress, ScanPlan};
 pub use sql_types::{Error, Result};

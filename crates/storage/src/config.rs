@@ -134,7 +134,7 @@ pub struct Config {
     /// Maximum memory for the result of one read, including an overhead of 128 bytes per pair. A
     /// larger read fails with `max read size exceeded` instead of exhausting memory. Default: 512
     /// MiB, the largest message that the Java client accepts. Capped at seven eighths of
-    /// `memory-quota`.
+    /// `memory-quota`. A larger coprocessor result does not fail: such requests run one at a time.
     pub max_read_size: ReadableSize,
     /// Maximum number of queued reads per thread of the read pool; above it new reads fail with
     /// `scheduler is busy`. Default: 2000.

@@ -17,6 +17,7 @@ mod memory_locks;
 pub mod metrics;
 mod mvcc_debug;
 mod pipelined;
+mod range_budget;
 mod range_reads;
 pub mod raw;
 mod read_index;

@@ -13,7 +13,7 @@
 //! request holds memory while it waits for more.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::{Error, Result};
 
@@ -29,6 +29,8 @@ struct Shared {
     /// Bytes of responses that clients have not read yet.
     unread: AtomicUsize,
     capacity: AtomicUsize,
+    /// Whether a request holds the [`OversizePermit`].
+    has_oversize_read: AtomicBool,
 }
 
 /// The memory that all in-flight requests may use together. Clones share the quota.
@@ -44,6 +46,7 @@ impl MemoryQuota {
                 used: AtomicUsize::new(0),
                 unread: AtomicUsize::new(0),
                 capacity: AtomicUsize::new(capacity),
+                has_oversize_read: AtomicBool::new(false),
             }),
         }
     }
@@ -93,6 +96,17 @@ impl MemoryQuota {
         self.take_within(capacity.saturating_add(capacity / RESERVE), bytes)
     }
 
+    /// Takes the only permit to build a result outside the quota.
+    pub(crate) fn take_oversize_permit(&self) -> Result<OversizePermit> {
+        // The response of the last holder may still be in memory.
+        let is_full_of_responses = self.limit() == 0;
+        if is_full_of_responses || self.shared.has_oversize_read.swap(true, Ordering::AcqRel) {
+            let capacity = self.capacity();
+            return Err(Error::MemoryQuotaExceeded { capacity });
+        }
+        Ok(OversizePermit(self.clone()))
+    }
+
     fn take_within(&self, limit: usize, bytes: usize) -> Result<MemoryLease> {
         let mut lease = MemoryLease {
             quota: self.clone(),
@@ -114,6 +128,19 @@ impl Drop for Delivery {
     fn drop(&mut self) {
         let unread = &self.quota.shared.unread;
         unread.fetch_sub(self.bytes, Ordering::AcqRel);
+    }
+}
+
+/// The right to build one result outside the quota: see [`crate::range_budget`].
+#[derive(Debug)]
+pub(crate) struct OversizePermit(MemoryQuota);
+
+impl Drop for OversizePermit {
+    fn drop(&mut self) {
+        self.0
+            .shared
+            .has_oversize_read
+            .store(false, Ordering::Release);
     }
 }
 

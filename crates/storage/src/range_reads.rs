@@ -15,7 +15,8 @@ use mvcc::{Direction, IsolationLevel, PointGetter, ReadView, Scanner, Statistics
 use tracker::TrackerHandle;
 use txn_types::{Key, KeyRange, TimeStamp};
 
-use crate::limits::{ReadBudget, request_bytes};
+use crate::limits::request_bytes;
+use crate::range_budget::RangeBudget;
 use crate::reads::{read_view, yield_now};
 use crate::{Result, Storage, statistics};
 
@@ -84,9 +85,7 @@ struct RangeRead<S: Snapshot, C> {
     consumer: C,
     metered: MeteredRead,
     cost: Statistics,
-    budget: ReadBudget,
-    /// The consumer's peak memory, which is taken from the budget.
-    charged: usize,
+    budget: RangeBudget,
     /// The keys until the next yield.
     turn: usize,
     /// The data version, while the result may be cached.
@@ -110,10 +109,7 @@ impl<S: Snapshot, C: RangeConsumer> RangeRead<S, C> {
         let ControlFlow::Continue(memory) = self.consumer.process() else {
             return Ok(false);
         };
-        if memory > self.charged {
-            self.budget
-                .take(memory - std::mem::replace(&mut self.charged, memory))?;
-        }
+        self.budget.hold(memory)?;
         Ok(true)
     }
 
@@ -128,6 +124,7 @@ impl<S: Snapshot, C: RangeConsumer> RangeRead<S, C> {
         self.version.take_if(|_| getter.met_newer_version());
         self.cost.add(&getter.take_statistics());
         let Some(entry) = found? else { return Ok(true) };
+        self.budget.add_scanned(raw.len() + entry.value.len());
         self.metered
             .add(raw.len() + entry.value.len(), || key.clone());
         Ok(!self.consumer.push(raw, &entry.value, entry.commit_ts) || self.process()?)
@@ -147,6 +144,7 @@ impl<S: Snapshot, C: RangeConsumer> RangeRead<S, C> {
         )?;
         loop {
             let stop = scanner.lend(&mut self.turn, |row| {
+                self.budget.add_scanned(row.key.len() + row.value.len());
                 self.metered
                     .add_scanned(row.key.len() + row.value.len(), || Key::from_raw(row.key));
                 match self.consumer.push(row.key, row.value, row.commit_ts) {
@@ -196,7 +194,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// Lends the rows of `ranges` at `ts` to a consumer, which holds `bytes` at first.
     ///
     /// The ranges have raw user keys, and are read in their order. The consumer's memory counts
-    /// against `max-read-size` and the memory quota.
+    /// against the memory quota. One consumer at a time may exceed the quota and `max-read-size`,
+    /// in proportion to the rows that it has taken.
     ///
     /// # Errors
     ///
@@ -276,8 +275,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 getter: None,
                 consumer,
                 cost: Statistics::default(),
-                budget: this.read_budget(),
-                charged: 0,
+                budget: RangeBudget::new(&this.limits, &this.memory),
                 turn: TURN_KEYS,
             };
             let result = read.run(ranges).await;

@@ -135,7 +135,7 @@ pub struct Storage<E, L, F> {
     pub(crate) scheduler: Scheduler<E, L>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) reads: ReadPool,
-    memory: MemoryQuota,
+    pub(crate) memory: MemoryQuota,
     flow: FlowControl,
     runtime: Arc<Runtime>,
     format: PhantomData<F>,

@@ -12,13 +12,18 @@ use tipb::{AnalyzeColumnsResp, AnalyzeReq, AnalyzeType, RowSampleCollector, Samp
 
 use super::sketches::{DistinctSketch, FrequencySketch, Histogram};
 use crate::batch::{Batch, Pairs};
+use crate::job::encode;
 use crate::scan::Scan;
+use crate::wire;
+
+/// The memory of a sample beside its bytes: its entry in the map, and its allocation.
+const SAMPLE_OVERHEAD: usize = 64;
 
 /// Keeps the rows with the largest random weights.
 struct Reservoir {
     size: usize,
-    /// By weight and row number.
-    rows: BTreeMap<(i64, i64), Vec<Vec<u8>>>,
+    /// The encoded samples, by weight and row number.
+    rows: BTreeMap<(i64, i64), Vec<u8>>,
     memory: usize,
 }
 
@@ -31,27 +36,26 @@ impl Reservoir {
         }
     }
 
-    fn offer(&mut self, rank: (i64, i64), row: &[Vec<u8>]) {
-        let bytes = |row: &[Vec<u8>]| {
-            row.iter()
-                .map(|it| size_of_val(it) + it.len())
-                .sum::<usize>()
-        };
+    /// Calls `sample` only if the row is kept.
+    fn offer(&mut self, rank: (i64, i64), sample: impl FnOnce() -> Result<Vec<u8>>) -> Result<()> {
         if self.rows.len() >= self.size {
-            let Some(least) = self.rows.first_entry().filter(|it| *it.key() < rank) else {
-                return;
+            let Some(least) = self.rows.first_entry().filter(|entry| *entry.key() < rank) else {
+                return Ok(());
             };
-            self.memory -= bytes(&least.remove());
+            self.memory -= SAMPLE_OVERHEAD + least.remove().len();
         }
-        self.memory += bytes(row);
-        self.rows.insert(rank, row.to_vec());
+
+        let sample = sample()?;
+        self.memory += SAMPLE_OVERHEAD + sample.len();
+        self.rows.insert(rank, sample);
+        Ok(())
     }
 
-    /// Returns the rows with their weights, in the order of the scan.
-    fn finish(self) -> impl Iterator<Item = (i64, Vec<Vec<u8>>)> {
+    /// Returns the samples in the order of the scan.
+    fn finish(self) -> Vec<Vec<u8>> {
         let mut rows = Vec::from_iter(self.rows);
         rows.sort_by_key(|((_, number), _)| *number);
-        rows.into_iter().map(|((weight, _), row)| (weight, row))
+        rows.into_iter().map(|(_, sample)| sample).collect()
     }
 }
 
@@ -183,7 +187,9 @@ impl ColumnStatistics {
             match &mut self.samples {
                 Samples::Rows(_, Some(rate)) if weight as f64 > *rate * i64::MAX as f64 => {}
                 Samples::Rows(rows, rate) => {
-                    rows.offer((rate.map_or(weight, |_| 0), self.rows), &self.datums)
+                    let weight = if rate.is_some() { 0 } else { weight };
+                    let sample = || wire::encode_row_sample(&self.datums, weight);
+                    rows.offer((weight, self.rows), sample)?;
                 }
                 Samples::Columns(each, histogram) => {
                     histogram.iter_mut().for_each(|it| it.add(&self.datums[0]));
@@ -193,7 +199,7 @@ impl ColumnStatistics {
                         .zip(datums)
                         .filter(|it| !datum::is_null(&it.1[0]))
                     {
-                        rows.offer((weight, self.rows), cell);
+                        rows.offer((weight, self.rows), || Ok(cell[0].clone()))?;
                         frequencies.add(&cell[0], 1);
                     }
                 }
@@ -219,36 +225,33 @@ impl ColumnStatistics {
                 .sum::<usize>()
     }
 
-    pub(super) fn finish(self) -> AnalyzeColumnsResp {
-        let mut response = AnalyzeColumnsResp::default();
+    /// Returns the encoded `AnalyzeColumnsResp`.
+    pub(super) fn finish(self) -> Result<Vec<u8>> {
         match self.samples {
             Samples::Rows(rows, _) => {
-                let collector: &mut RowSampleCollector = response.mut_row_collector();
+                let mut collector = RowSampleCollector::default();
                 collector.set_count(self.rows);
                 for summary in self.summaries {
                     collector.null_counts.push(summary.nulls);
                     collector.total_size.push(summary.bytes);
                     collector.fm_sketch.push(summary.distinct.finish());
                 }
-                for (weight, row) in rows.finish() {
-                    let sample = collector.samples.push_default();
-                    sample.set_weight(weight);
-                    sample.set_row(row.into());
-                }
+                wire::encode_row_samples(&collector, rows.finish())
             }
             Samples::Columns(each, histogram) => {
+                let mut response = AnalyzeColumnsResp::default();
                 response.set_pk_hist(histogram.map(|it| it.finish(1)).unwrap_or_default());
                 for (summary, (rows, frequencies)) in self.summaries.into_iter().zip(each) {
                     let collector: &mut SampleCollector = response.collectors.push_default();
-                    collector.set_samples(rows.finish().flat_map(|it| it.1).collect());
+                    collector.set_samples(rows.finish().into());
                     collector.set_null_count(summary.nulls);
                     collector.set_count(self.rows - summary.nulls);
                     collector.set_total_size(summary.bytes);
                     collector.set_fm_sketch(summary.distinct.finish());
                     collector.cm_sketch = frequencies.finish().into();
                 }
+                encode(&response)
             }
         }
-        response
     }
 }

@@ -7,11 +7,12 @@ mod sketches;
 use columns::ColumnStatistics;
 use index::IndexStatistics;
 use sql_types::{Context, Error, Result};
-use tipb::{AnalyzeMixedResp, AnalyzeReq, AnalyzeType};
+use tipb::{AnalyzeReq, AnalyzeType};
 
 use crate::batch::Pairs;
 use crate::job::{Progress, ScanPlan, Task, encode};
 use crate::scan::{handle_of, index_datums_of};
+use crate::wire;
 
 pub(crate) struct Analyze {
     columns: Option<ColumnStatistics>,
@@ -64,17 +65,14 @@ impl Task for Analyze {
     }
 
     fn finish(self: Box<Self>, _: &mut Context) -> Result<Vec<u8>> {
-        match (
-            self.columns.map(ColumnStatistics::finish),
-            self.index.map(IndexStatistics::finish),
-        ) {
-            (Some(columns), None) => encode(&columns),
+        let columns = self.columns.map(ColumnStatistics::finish).transpose()?;
+        let index = self.index.map(IndexStatistics::finish);
+
+        match (columns, index) {
+            (Some(columns), Some(index)) => wire::encode_mixed(&columns, &index),
+            (Some(columns), None) => Ok(columns),
             (None, Some(index)) => encode(&index),
-            (columns, index) => {
-                let mut both = AnalyzeMixedResp::default();
-                (both.columns_resp, both.index_resp) = (columns.into(), index.into());
-                encode(&both)
-            }
+            (None, None) => unreachable!("every type of request analyzes columns or an index"),
         }
     }
 }

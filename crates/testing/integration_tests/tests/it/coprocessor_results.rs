@@ -4,7 +4,10 @@ use integration_tests::TikvServer;
 use kvproto::coprocessor::{Request, Response};
 use protobuf::Message;
 use tikv_client::TransactionClient;
-use tipb::{AnalyzeReq, AnalyzeType, ChecksumRequest, ColumnInfo, DAGRequest};
+use tipb::{
+    AnalyzeColumnsResp, AnalyzeReq, AnalyzeType, ChecksumRequest, ColumnInfo, DAGRequest,
+    SelectResponse,
+};
 
 use crate::clients;
 use crate::wire::Wire;
@@ -126,4 +129,37 @@ async fn response_of_a_region_without_rows_has_data() {
     txn.delete(row_key(0)).await.unwrap();
     txn.commit().await.unwrap();
     assert_all_responses_have_data(&table).await;
+}
+
+const SMALL_LIMITS: &str = "[storage]\nmax-write-size = '2MiB'\nmax-read-size = '2MiB'";
+
+#[tokio::test]
+async fn scan_without_paging_may_exceed_max_read_size() {
+    let table = Table::start(SMALL_LIMITS).await;
+    table.insert(0..65, 60_000).await;
+
+    let response = table.run(DAG, &table_scan()).await;
+    assert_eq!(response.other_error, "");
+
+    let result = SelectResponse::parse_from_bytes(&response.data).unwrap();
+    let sizes = result
+        .chunks
+        .iter()
+        .map(|chunk| chunk.get_rows_data().len());
+    assert!(sizes.sum::<usize>() > 65 * 60_000, "{:?}", result.error);
+}
+
+#[tokio::test]
+async fn samples_of_a_wide_table_take_little_memory() {
+    let table = Table::start(SMALL_LIMITS).await;
+    table.insert(0..1_000, 1).await;
+
+    let plan = analyze(AnalyzeType::TypeFullSampling, 400);
+    let response = table.run(ANALYZE, &plan).await;
+    assert_eq!(response.other_error, "");
+
+    let result = AnalyzeColumnsResp::parse_from_bytes(&response.data).unwrap();
+    let samples = result.get_row_collector().get_samples();
+    assert_eq!(samples.len(), 1_000);
+    assert!(samples.iter().all(|sample| sample.row.len() == 400));
 }
