@@ -15,6 +15,21 @@ use crate::{Error, Probe, ProbeRequest, Replicas, Result, Step, rpc};
 
 const PATH: &str = "/cluster_control.Store/Call";
 
+/// The end of the rejection of a request for another store. Other versions send the same text.
+const WRONG_RECIPIENT: &str = "responds at its address";
+
+impl Error {
+    /// Returns whether the addressed store itself has sent this error, and so is running.
+    #[doc(hidden)]
+    pub fn is_from_recipient(&self) -> bool {
+        match self {
+            Error::Unimplemented => true,
+            Error::Rejected(reason) => !reason.ends_with(WRONG_RECIPIENT),
+            Error::Unreachable(_) => false,
+        }
+    }
+}
+
 /// A request to a store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -83,7 +98,7 @@ pub fn service(
         if (envelope.cluster_id, envelope.store_id) == (cluster_id, store_id) {
             return handle(envelope.request);
         }
-        let reason = format!("store {store_id} of cluster {cluster_id} responds at its address");
+        let reason = format!("store {store_id} of cluster {cluster_id} {WRONG_RECIPIENT}");
         ready(Err(reason)).boxed()
     })
 }

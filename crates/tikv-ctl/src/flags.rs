@@ -435,6 +435,9 @@ pub(crate) struct RecoverArgs {
     /// Ids of the stores that are lost [default: all that do not respond]
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     pub(crate) failed: Vec<u64>,
+    /// Continue even if a key range has no replica left, and so loses all its data
+    #[arg(long)]
+    pub(crate) allow_empty_ranges: bool,
     /// Show the next step and what it may lose, and change nothing
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,

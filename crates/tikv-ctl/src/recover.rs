@@ -173,12 +173,11 @@ pub(crate) async fn run(
     };
     let regions = match pd {
         Some(addr) => {
-            guide
-                .recover_regions(&Target {
-                    pd: vec![addr],
-                    ..target.clone()
-                })
-                .await?
+            let target = Target {
+                pd: vec![addr],
+                ..target.clone()
+            };
+            guide.recover_regions(&target, &survivors).await?
         }
         None => None,
     };
@@ -280,8 +279,32 @@ impl Guide<'_> {
         Ok(Some(addr.clone()))
     }
 
+    /// Rejects a plan that gives up data which may still exist.
+    fn check_plan(&self, plan: &Assessment, survivors: &Survivors) -> anyhow::Result<()> {
+        // A starting server responds at its status address long before PD hears from it.
+        let mut running = survivors.stores.iter().map(|store| store.store_id);
+        if let Some(store_id) = running.find(|id| plan.failed_stores.contains_key(id)) {
+            bail!(
+                "store {store_id} is running, but does not respond to PD: see its log, wait until it has started or stop it, and try again"
+            );
+        }
+
+        let may_empty = self.args.allow_empty_ranges || self.args.dry_run;
+        if !plan.empty_ranges.is_empty() && !may_empty {
+            tell(&describe(plan));
+            bail!(
+                "no region was changed: start a store that has the keys without a replica, or pass --allow-empty-ranges to give them up"
+            );
+        }
+        Ok(())
+    }
+
     /// Returns the number of recovered regions and key ranges, or `None` after a dry run.
-    async fn recover_regions(&self, target: &Target) -> anyhow::Result<Option<usize>> {
+    async fn recover_regions(
+        &self,
+        target: &Target,
+        survivors: &Survivors,
+    ) -> anyhow::Result<Option<usize>> {
         let mut patient = target.clone();
         patient.timeout.0 = patient.timeout.0.max(CONNECT_MAX);
         let pd = PdEndpoints::new(&patient)?;
@@ -302,6 +325,7 @@ impl Guide<'_> {
         if count == 0 {
             return Ok(Some(0));
         }
+        self.check_plan(&found, survivors)?;
         if !self.confirm(&describe(&found))? {
             return Ok(None);
         }

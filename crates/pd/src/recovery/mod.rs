@@ -9,6 +9,7 @@
 //! The progress is in memory. After a change of the PD leader, the operator repeats the request.
 
 mod plan;
+mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -118,6 +119,7 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
         })
         .await?;
     let control = control(shared)?;
+    let asked_at = shared.runtime.clock.now();
     let asked = known.values().filter(|it| !is_gone(it));
     let asked = asked.map(|it| async {
         (
@@ -135,6 +137,9 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
                 "is running: stop it, or leave it out".to_owned()
             }
             (Err(CallError::Unimplemented), _) => "has no recovery support: upgrade it".to_owned(),
+            (Err(error), _) if error.is_from_recipient() => format!(
+                "is running, but cannot report its replicas ({error}): free space on its disk or let it restart, and try again"
+            ),
             (Err(error), Some(false)) => {
                 format!("does not respond ({error}): start it, or list it as failed")
             }
@@ -175,6 +180,11 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
             return Err(Error::Refused(text));
         }
     }
+
+    for store_id in &silent {
+        silence::confirm(shared, &known[store_id], asked_at).await?;
+    }
+
     let address = |id: u64| known.get(&id).map_or("", Store::get_address).to_owned();
     let layout = Layout::new(&reports, &BTreeSet::new());
     let (lost_regions, corrupt_regions) = layout.lost();

@@ -4,6 +4,7 @@ mod backup;
 mod import;
 mod membership;
 mod recovery;
+mod recovery_guards;
 mod sick_server;
 mod site;
 mod status;

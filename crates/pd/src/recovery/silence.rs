@@ -1,0 +1,51 @@
+//! Confirms that a store which PD cannot reach sends no heartbeats either.
+//!
+//! A failed call does not prove that a store is lost. The store may be slow, or a firewall may
+//! block one direction, and it may have the last copy of a region.
+
+use std::time::Duration;
+
+use kvproto::metapb::Store;
+use pd_core::stores::is_gone;
+use runtime::Instant;
+
+use crate::service::Shared;
+use crate::{Error, Result};
+
+/// The default interval of store heartbeats, and a margin.
+const SILENCE_MIN: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the next heartbeat of a store is overdue, and fails if it arrives. `store` is PD's
+/// record as of `read_at`.
+pub(super) async fn confirm(shared: &Shared, store: &Store, read_at: Instant) -> Result<()> {
+    if is_gone(store) {
+        return Ok(());
+    }
+
+    let clock = &shared.runtime.clock;
+    let store_id = store.get_id();
+    let last_heartbeat = store.get_last_heartbeat();
+    loop {
+        let has_new_heartbeat = shared.cluster.read(|state| {
+            let current = state.stores().get(store_id);
+            current.is_some_and(|info| info.store.get_last_heartbeat() != last_heartbeat)
+        });
+        if has_new_heartbeat {
+            return Err(Error::Refused(format!(
+                "store {store_id} at {} is running: it sends heartbeats, but does not respond to PD; check its disk and the network to that address, and try again",
+                store.get_address()
+            )));
+        }
+
+        // The monotonic clock ends the wait if the wall clock has jumped back.
+        let age_nanos = clock
+            .unix_nanos()
+            .saturating_sub(last_heartbeat.unsigned_abs());
+        let silence = Duration::from_nanos(age_nanos).max(clock.now() - read_at);
+        if silence >= SILENCE_MIN {
+            return Ok(());
+        }
+        shared.runtime.timer.sleep(POLL_INTERVAL).await;
+    }
+}

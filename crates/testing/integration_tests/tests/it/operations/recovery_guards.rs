@@ -1,0 +1,91 @@
+//! An unsafe recovery removes only stores that are lost, and a removed store serves no more.
+
+use integration_tests::{SmallDisk, free_address};
+
+use super::site::Site;
+
+const FAST_HEARTBEATS: &str = "raftstore.pd-store-heartbeat-tick-interval = '500ms'";
+
+#[track_caller]
+fn assert_fails(site: &Site, command: &str, reason: &str) {
+    let (code, output) = site.ctl(command);
+    assert!(code == 1 && output.contains(reason), "{output}");
+}
+
+/// Starts a store under the `pd-server` of machine 0.
+fn start_store(site: &mut Site, number: usize, flags: &str) {
+    site.machines[number].config = FAST_HEARTBEATS.to_owned();
+    site.start(
+        number,
+        &format!("--pd-endpoints {} {flags}", site.machines[0].pd),
+    );
+    site.until_serving(number);
+}
+
+#[test]
+fn store_with_a_full_disk_is_not_taken_for_lost() {
+    let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
+        println!("SKIPPED: this user may not mount a file system");
+        return;
+    };
+    let mut site = Site::new(1, 4);
+    site.machines[3].dir = home.path().join("data");
+    site.start(0, "");
+    (1..=3).for_each(|number| start_store(&mut site, number, ""));
+    site.until_healthy();
+    site.run(&format!("drain {}", site.store_id(3)));
+    site.write("1");
+    site.until_healthy();
+
+    disk.fill().unwrap();
+    let client = site.client().unwrap();
+    for number in 0..6 {
+        let mut value = vec![0; 1 << 20];
+        rand::fill(&mut value[..]);
+        let put = client.put(format!("large{number}"), value);
+        site.runtime.block_on(put).unwrap();
+    }
+    site.wipe(1);
+    site.wipe(2);
+    start_store(&mut site, 4, "");
+    site.until_status("no quorum");
+
+    // Whether the store can still report its replicas depends on when it has noticed the disk.
+    let (_, plan) = site.ctl("recover --dry-run");
+    let remains = format!("These stores remain: [{}, ", site.store_id(3));
+    assert!(
+        plan.contains("free space on its disk") || plan.contains(&remains),
+        "{plan}"
+    );
+}
+
+#[test]
+fn store_that_sends_heartbeats_is_not_taken_for_lost() {
+    let mut site = Site::new(1, 2);
+    site.start(0, "");
+    // The only replicas are on a store that PD cannot reach.
+    start_store(
+        &mut site,
+        1,
+        &format!("--advertise-addr {}", free_address()),
+    );
+    start_store(&mut site, 2, "");
+
+    assert_fails(&site, "recover --yes", "it sends heartbeats");
+}
+
+#[test]
+fn emptying_a_range_needs_its_own_flag() {
+    let mut site = Site::new(1, 2);
+    site.start(0, "");
+    start_store(&mut site, 1, "");
+    let lost = site.store_id(1);
+    site.wipe(1);
+    start_store(&mut site, 2, "");
+    site.run(&format!("decommission --destroyed {lost}"));
+
+    assert_fails(&site, "recover --yes", "--allow-empty-ranges");
+
+    site.run("recover --yes --allow-empty-ranges");
+    site.write("2");
+}
