@@ -4,7 +4,7 @@
 //! and a TSO request that refreshes the `max_ts` limit. That limit bounds the timestamps that
 //! clients may use; `storage.max-ts.max-drift` is how far ahead of the TSO they may be. Before a
 //! request is rejected for exceeding the limit, the TSO is queried once more. A failed heartbeat is
-//! logged and the next one is sent on schedule; nothing here stops the node.
+//! logged and the next one is sent on schedule. A store that PD has removed stops serving.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ use txn_types::TimeStamp;
 use crate::clock_skew::ClockSkew;
 use crate::config::RaftstoreConfig;
 use crate::node_engine::NodeEngine;
-use crate::{metrics, sys};
+use crate::{metrics, removal, sys};
 
 /// Interval at which the `max_ts` limit is refreshed.
 const MAX_TS_SYNC_INTERVAL: Duration = Duration::from_secs(15);
@@ -191,6 +191,10 @@ impl<N: NodeEngine> Heartbeats<N> {
                 }
             }
             (Ok(_), None) => {}
+            (Err(error @ pd_client::Error::StoreTombstone(_)), _) if self.registered.is_some() => {
+                removal::stop_serving(&self.regions).await;
+                tracing::warn!(%error, "store was removed from the cluster and does not serve");
+            }
             (Err(error), _) => tracing::warn!(%error, "failed to send store heartbeat"),
         }
     }

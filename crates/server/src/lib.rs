@@ -32,6 +32,7 @@ mod raft_engine;
 mod readiness;
 mod region_watch;
 mod rejected_steps;
+mod removal;
 mod resolved_ts;
 mod resource_groups;
 mod server;

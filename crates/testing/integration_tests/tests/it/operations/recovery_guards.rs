@@ -1,8 +1,12 @@
 //! An unsafe recovery removes only stores that are lost, and a removed store serves no more.
 
 use integration_tests::{SmallDisk, free_address};
+use kvproto::kvrpcpb::RawPutRequest;
+use kvproto::tikvpb::TikvClient;
+use serde_json::Value;
 
 use super::site::Site;
+use crate::wire::channel;
 
 const FAST_HEARTBEATS: &str = "raftstore.pd-store-heartbeat-tick-interval = '500ms'";
 
@@ -88,4 +92,58 @@ fn emptying_a_range_needs_its_own_flag() {
 
     site.run("recover --yes --allow-empty-ranges");
     site.write("2");
+}
+
+/// Sends a write to one store, as a client does that has cached `region`.
+fn acknowledges_write(site: &Site, number: usize, region: &Value) -> bool {
+    let store_id = site.store_id(number);
+    let peers = region["peers"].as_array().unwrap();
+    let peer = peers
+        .iter()
+        .find(|peer| peer["store_id"] == store_id)
+        .unwrap();
+
+    let mut request = RawPutRequest::default();
+    request.set_key(b"k".to_vec());
+    request.set_value(b"v".to_vec());
+
+    let context = request.mut_context();
+    context.set_region_id(region["id"].as_u64().unwrap());
+    context.mut_peer().set_id(peer["id"].as_u64().unwrap());
+    context.mut_peer().set_store_id(store_id);
+
+    let epoch = context.mut_region_epoch();
+    epoch.set_version(region["epoch"]["version"].as_u64().unwrap());
+    epoch.set_conf_ver(region["epoch"]["conf_ver"].as_u64().unwrap());
+
+    let client = TikvClient::new(channel(&site.machines[number].addr));
+    let response = client.raw_put(&request).unwrap();
+    !response.has_region_error() && response.get_error().is_empty()
+}
+
+#[test]
+fn removed_stores_acknowledge_no_writes() {
+    let mut site = Site::new(1, 3);
+    site.start(0, "");
+    (1..=3).for_each(|number| start_store(&mut site, number, ""));
+    site.until_healthy();
+    site.run(&format!("drain {}", site.store_id(3)));
+
+    let removed = [1, 2];
+    let region = site.api("GET /region/key/k", &Value::Null);
+    let is_served = || {
+        removed
+            .iter()
+            .any(|number| acknowledges_write(&site, *number, &region))
+    };
+    site.until("the route works", is_served);
+
+    for number in removed {
+        let path = format!("DELETE /store/{}?force=true", site.store_id(number));
+        site.api(&path, &Value::Null);
+    }
+    for number in removed {
+        site.until_logged(number, "store is tombstone");
+    }
+    assert!(!is_served());
 }
