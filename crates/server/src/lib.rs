@@ -4,6 +4,7 @@
 mod addresses;
 mod bootstrap;
 mod builder;
+mod cgroup;
 mod clock_skew;
 mod cluster_file;
 pub mod config;

@@ -14,15 +14,7 @@ pub(crate) fn memory_total() -> u64 {
     let machine = std::fs::read_to_string("/proc/meminfo")
         .ok()
         .and_then(|text| meminfo(&text));
-    let limits = [
-        "/sys/fs/cgroup/memory.max",
-        "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-    ];
-    let group = limits
-        .iter()
-        .filter_map(|path| std::fs::read_to_string(path).ok())
-        .filter_map(|text| text.trim().parse::<u64>().ok())
-        .min();
+    let group = crate::cgroup::memory_limit(|path| std::fs::read_to_string(path).ok());
     let total = machine.unwrap_or(FALLBACK_MEMORY);
     group.map_or(total, |group| group.min(total))
 }
