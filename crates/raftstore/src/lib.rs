@@ -14,6 +14,8 @@ mod log;
 pub mod members;
 mod meta;
 mod observer;
+#[doc(hidden)]
+pub mod old_copy;
 mod output;
 mod peer;
 mod raft_logger;

@@ -211,12 +211,16 @@ impl<L: RaftLog> Peer<L> {
         if self.reads.on_follower.pending.is_empty() {
             return;
         }
-        let applied = self.apply.applied().index;
+        let applied = self.apply.applied();
         let is_reached = |request: &mut Request| {
             fail_point!("raftstore_follower_read_unapplied", |_| request
                 .index
                 .is_some());
-            request.index.is_some_and(|at| at.index <= applied)
+            // The entry at a read index has the leader's term. A follower that has reached the
+            // index in an earlier term has applied another history.
+            request.index.is_some_and(|read_index| {
+                read_index.index <= applied.index && read_index.term <= applied.term
+            })
         };
         let pending = &mut self.reads.on_follower.pending;
         let served: Vec<_> = pending.extract_if(.., is_reached).collect();

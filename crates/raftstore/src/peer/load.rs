@@ -12,7 +12,7 @@ use super::{LogWrites, Peer, StoreContext};
 use crate::apply::Apply;
 use crate::lease::Lease;
 use crate::log::RegionLog;
-use crate::{Error, Result, StoreMeta, members, snapshot, states};
+use crate::{Error, Result, StoreMeta, members, old_copy, snapshot, states};
 
 impl<L: RaftLog> Peer<L> {
     /// Loads the peer that `state` describes from the engine and the log.
@@ -31,6 +31,9 @@ impl<L: RaftLog> Peer<L> {
         let me = members::on_store(region, context.store_id)
             .cloned()
             .ok_or_else(|| Error::corrupt(region_id, "the region has no peer on this store"))?;
+        if old_copy::is_distrusted(engine, me.get_id())? {
+            return Err(Error::corrupt(region_id, old_copy::DISTRUSTED));
+        }
         let progress = states::apply_state(engine, region_id)?
             .ok_or_else(|| Error::corrupt(region_id, "apply state is missing"))?;
         let saved = context.log.raft_state(region_id)?;

@@ -63,6 +63,9 @@ impl<L: RaftLog> Peer<L> {
         if is_member && let Some(what) = self.lost_entries(&message) {
             return self.quarantine(what);
         }
+        if is_member && let Some(index) = self.committed_conflict(&message) {
+            return self.quarantine_with_lost_writes(index);
+        }
         if let Err(what) = self.check_message(&message) {
             if is_from_leader(&message) && message.term < self.term() {
                 // A former leader's messages may arrive after a partition heals, and need not match
@@ -142,6 +145,38 @@ impl<L: RaftLog> Peer<L> {
                 message.commit
             )
         })
+    }
+
+    /// Returns an index at which the log of a new leader differs from what this peer has committed.
+    /// Raft rules that out, unless a voter has lost its state.
+    fn committed_conflict(&self, message: &Message) -> Option<u64> {
+        let is_current = (self.term()..=MAX_TERM).contains(&message.term);
+        if message.get_msg_type() != MessageType::MsgAppend || !is_current {
+            return None;
+        }
+
+        // raft-rs returns term 0 for an index outside the log.
+        let log = &self.raft.raft.raft_log;
+        let term_at = |index| log.term(index).ok().filter(|term| *term != 0);
+        let commit_term = term_at(log.committed)?;
+        if message.term <= commit_term {
+            return None;
+        }
+
+        let previous = (message.index, message.log_term);
+        let appended = message
+            .entries
+            .iter()
+            .map(|entry| (entry.index, entry.term));
+        let (index, _) = std::iter::once(previous)
+            .chain(appended)
+            .filter(|(index, term)| *index <= log.committed && *term != 0)
+            .find(|(index, term)| match term_at(*index) {
+                Some(own_term) => *term != own_term,
+                // The entry is compacted, but terms never decrease along a log.
+                None => *term > commit_term,
+            })?;
+        Some(index)
     }
 
     /// Keeps a delayed rejection from moving a follower's next index to or below its match index,

@@ -17,6 +17,8 @@ pub(super) struct Quarantine {
     unreported: Option<String>,
     /// Loading the peer would not find the corruption, and the region state does not record it yet.
     needs_mark: bool,
+    /// The peer has committed entries that its leader lacks: see [`crate::old_copy`].
+    has_lost_writes: bool,
     ticks: usize,
 }
 
@@ -39,6 +41,7 @@ impl<L: RaftLog> Peer<L> {
         self.quarantine = Some(Box::new(Quarantine {
             unreported: Some(what),
             needs_mark: false,
+            has_lost_writes: false,
             ticks: 0,
         }));
         self.fail_pending_requests();
@@ -55,6 +58,23 @@ impl<L: RaftLog> Peer<L> {
         self.quarantine
             .iter_mut()
             .for_each(|it| it.needs_mark = true);
+    }
+
+    /// Quarantines a peer whose committed entry at `index` the leader does not have.
+    pub(super) fn quarantine_with_lost_writes(&mut self, index: u64) {
+        self.quarantine_diverged(format!(
+            "data loss: the leader lacks committed entry {index}, so this replica is kept; another store may have been restored from an old copy"
+        ));
+        if let Some(quarantine) = &mut self.quarantine {
+            quarantine.has_lost_writes = true;
+        }
+    }
+
+    /// Returns whether the peer has found since its start that the leader lacks committed entries.
+    pub(crate) fn has_lost_writes(&self) -> bool {
+        self.quarantine
+            .as_ref()
+            .is_some_and(|quarantine| quarantine.has_lost_writes)
     }
 
     /// Returns whether the quarantine must be persisted now: no apply task would overwrite it.

@@ -8,7 +8,7 @@ use runtime::Instant;
 
 use super::Store;
 use crate::tasks::{ComputeHash, Job, unless_full};
-use crate::{ConsistencyReply, RegionHasher, Result, states};
+use crate::{ConsistencyReply, RegionHasher, Result, old_copy, states};
 
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Sets how replicas are hashed. All stores of a cluster must hash alike.
@@ -60,6 +60,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         if let Some(mut state) = states::region_state(&self.engine, region_id)? {
             state.set_state(PeerState::Unavailable);
             states::put_region_state(&mut batch, &state)?;
+        }
+        if self
+            .peer(region_id)
+            .is_some_and(|peer| peer.has_lost_writes())
+        {
+            old_copy::mark_lost_writes(&mut batch, region_id);
         }
         let written = self.engine.write(batch, &WriteOptions::SYNCED);
         // On a full disk, the peer's next round retries.

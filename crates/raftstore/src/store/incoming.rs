@@ -19,7 +19,7 @@ use super::stale_peer::stale_peer_response;
 use crate::epoch::is_older;
 use crate::meta::KeyRange;
 use crate::peer::{LivenessTag, Peer, is_from_leader, is_initial, is_transfer_vote};
-use crate::{Error, Result, SnapshotFiles, members, states};
+use crate::{Error, Result, SnapshotFiles, members, old_copy, states};
 
 /// Maximum number of initial messages that are kept for regions which a pending split will create.
 const MAX_INITIAL_MESSAGES: usize = 10_000;
@@ -183,6 +183,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 true => "it has acknowledged entries, but the store has no state of it".to_owned(),
                 false => return Ok(None),
             }
+        } else if old_copy::is_distrusted(&self.engine, me.get_id())? {
+            old_copy::DISTRUSTED.to_owned()
         } else if self.meta.conflicts(region_id, &range) {
             // Most likely the region was split from the overlapping one, and the split is not
             // applied here yet. Dropping the message would cost the new region an election timeout.

@@ -17,7 +17,7 @@ use crate::meta::KeyRange;
 use crate::output::Event;
 use crate::peer::Peer;
 use crate::tasks::{Destroy, Job};
-use crate::{Error, Result, members, snapshot, states};
+use crate::{Error, Result, members, old_copy, snapshot, states};
 
 /// The peer of a region that a split has created. Its state is in the engine.
 #[derive(Debug)]
@@ -213,6 +213,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Some(peer) = self.peers.get(&region_id) else {
             return Ok(());
         };
+        // The last copy of acknowledged writes goes only in an unsafe recovery, which fences it.
+        let is_last_copy =
+            peer.has_lost_writes() || old_copy::has_lost_writes(&self.engine, region_id)?;
+        if is_last_copy && !peer.is_fenced() {
+            return Ok(());
+        }
         if !self.meta.withdraw_merge_source(region_id) {
             return Ok(());
         }

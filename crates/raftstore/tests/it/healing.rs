@@ -5,7 +5,7 @@ use kvproto::eraftpb::ConfChangeType;
 use kvproto::pdpb::StoreStats;
 use kvproto::raft_cmdpb::ChangePeerRequest;
 use raft_log_engine::MemoryLog;
-use raftstore::Config;
+use raftstore::{Config, old_copy};
 use test_case::test_case;
 
 use crate::cluster::requests::conf_change;
@@ -110,4 +110,80 @@ fn damaged_replica_does_not_vote(loss: Loss) {
     cluster.start(1);
     cluster.live(60);
     replace_replica(&mut cluster, 3);
+}
+
+/// Stores 1 and 3 commit writes while store 2 is down. Then store 1 stops, and store 3 is left with
+/// a copy from before these writes. All stores are down.
+fn cluster_with_an_old_copy() -> Cluster {
+    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    cluster.finish_upgrade();
+    cluster.elect(1);
+    cluster.live(3);
+
+    let node = &cluster.nodes[&3];
+    engine_traits::KvEngine::sync_wal(&node.engine).unwrap();
+    let old_engine = node.engine.crash();
+    let old_log = node.log.crash();
+
+    cluster.crash(2, None);
+    for _ in 0..3 {
+        cluster.put(1, 1, "k", "acknowledged");
+        cluster.live(3);
+    }
+    engine_traits::KvEngine::sync_wal(&cluster.nodes[&1].engine).unwrap();
+    cluster.crash(1, None);
+    cluster.crash(3, None);
+
+    let node = cluster.nodes.get_mut(&3).unwrap();
+    node.engine = old_engine;
+    node.log = old_log;
+    cluster
+}
+
+#[test_case(true; "the copy has the replica")]
+#[test_case(false; "the replica was created after the copy")]
+fn distrusted_peer_does_not_vote(has_replica: bool) {
+    let mut cluster = cluster_with_an_old_copy();
+    let node = cluster.nodes.get_mut(&3).unwrap();
+    if !has_replica {
+        node.engine = MemEngine::new();
+        node.log = MemoryLog::new();
+    }
+    old_copy::distrust_peers_below(&node.engine, 50).unwrap();
+
+    cluster.start(2);
+    cluster.start(3);
+    cluster.live(60);
+    assert_eq!(cluster.leader(1), None);
+
+    cluster.start(1);
+    cluster.live(60);
+    replace_replica(&mut cluster, 3);
+    assert_eq!(cluster.value(3, "k").as_deref(), Some("acknowledged"));
+}
+
+#[test]
+fn replica_with_writes_that_the_leader_lacks_stops_and_keeps_them() {
+    let mut cluster = cluster_with_an_old_copy();
+    cluster.start(2);
+    cluster.start(3);
+    cluster.live(60);
+    let leader = cluster.leader(1).unwrap();
+
+    cluster.start(1);
+    cluster.live(10);
+    assert_eq!(damaged_regions(&mut cluster, 1), [1]);
+
+    let mut removal = ChangePeerRequest::default();
+    removal.set_change_type(ConfChangeType::RemoveNode);
+    removal.set_peer(peer(11, 1));
+    cluster.administer(leader, 1, conf_change(vec![removal]));
+    cluster.live(10);
+    cluster.crash(1, None);
+    cluster.start(1);
+    cluster.live(10);
+
+    let marked = old_copy::regions_with_lost_writes(&cluster.nodes[&1].engine);
+    assert_eq!(marked.unwrap(), [1]);
+    assert_eq!(cluster.value(1, "k").as_deref(), Some("acknowledged"));
 }
