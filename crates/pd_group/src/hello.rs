@@ -3,6 +3,7 @@
 //! Every server responds itself, on both its ports, with or without metadata or a leader. An
 //! address proves nothing, so the caller goes by the ids in the response.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, MemberHost};
@@ -35,6 +36,8 @@ pub(crate) struct Hello {
     /// The term in which the server serves as the leader.
     pub(crate) leads_in: Option<u64>,
     pub(crate) is_low_on_space: bool,
+    /// See [`Host::generations`](crate::Host::generations).
+    pub(crate) generations: BTreeMap<u64, u64>,
     /// The client URLs of all members that the server knows.
     pub(crate) member_urls: Vec<String>,
     /// The client URL of the server that is to found the cluster: see `founding`.

@@ -119,6 +119,16 @@ impl<E: KvEngine> Member<E> {
     ///
     /// Passes on the errors of [`RaftEngine::start`].
     pub fn start<L: RaftLog>(start: Start<E, L>, runtime: &Runtime) -> raftstore::Result<Self> {
+        let on_corrupt = start.config.on_fatal.clone();
+        Member::start_with(start, on_corrupt, runtime)
+    }
+
+    /// Like [`Member::start`], but reports the quarantine of the Raft peer to `on_corrupt`.
+    pub(crate) fn start_with<L: RaftLog>(
+        start: Start<E, L>,
+        on_corrupt: pd::FatalHandler,
+        runtime: &Runtime,
+    ) -> raftstore::Result<Self> {
         let (led, roles) = watch::channel(None);
         let engine = RaftEngine::start(
             raftkv::Start {
@@ -135,7 +145,7 @@ impl<E: KvEngine> Member<E> {
                 transport: Arc::new(ObservedTransport {
                     transport: start.transport,
                     led,
-                    on_fatal: start.config.on_fatal.clone(),
+                    on_corrupt,
                 }),
                 split_ids: Arc::new(NoSplits),
                 split: SplitConfig {
@@ -279,7 +289,7 @@ impl<E: KvEngine> LeaderTask<E> {
 struct ObservedTransport {
     transport: Arc<dyn Transport>,
     led: watch::Sender<Option<NonZeroU64>>,
-    on_fatal: pd::FatalHandler,
+    on_corrupt: pd::FatalHandler,
 }
 
 impl Transport for ObservedTransport {
@@ -297,7 +307,7 @@ impl Transport for ObservedTransport {
                 let term = NonZeroU64::new(*term).filter(|_| *leads);
                 self.led.send_replace(term);
             }
-            Event::Corrupt { what, .. } => (self.on_fatal)(&format!("metadata: {what}")),
+            Event::Corrupt { what, .. } => (self.on_corrupt)(&format!("metadata: {what}")),
             _ => {}
         }
         self.transport.observe(event);

@@ -63,7 +63,16 @@ pub(crate) struct Roster<E: KvEngine> {
     serving: Mutex<Option<(u64, Admission)>>,
     /// This server as it advertises itself.
     me: Mutex<Member>,
+    pub(crate) damage: Arc<OnceLock<Damage>>,
     pub(crate) local: Arc<Local>,
+}
+
+/// Why a member takes no further part in Raft.
+pub(crate) enum Damage {
+    /// Another member knows a newer state of this server's data directory.
+    OldCopy,
+    /// The Raft peer is quarantined, for this reason.
+    Corrupt(String),
 }
 
 /// What a member has said about itself. It holds until the member's record changes.
@@ -88,6 +97,7 @@ impl<E: KvEngine> Roster<E> {
             clock: local.runtime.clock.clone(),
             serving: Mutex::default(),
             me: Mutex::default(),
+            damage: Arc::default(),
             local: Arc::clone(local),
         })
     }
@@ -135,6 +145,12 @@ impl<E: KvEngine> Roster<E> {
             unix_ms: self.clock.unix_millis(),
             leads_in: self.serving.lock().as_ref().map(|(term, _)| *term),
             is_low_on_space: self.local.is_low_on_space(),
+            generations: self
+                .local
+                .host
+                .as_ref()
+                .map(|host| host.generations())
+                .unwrap_or_default(),
             member_urls: self.member_urls(),
             vote: self.local.vote.lock().clone(),
             ..Hello::default()
@@ -183,6 +199,7 @@ impl<E: KvEngine> Roster<E> {
             // server then, and this one may not have saved its address.
             self.contacts.lock().record_urls(hello, self.clock.now());
         }
+        self.record_generations(hello);
         let Some(record) = self.record_of(id).filter(|_| id != me && me != 0) else {
             return;
         };
@@ -192,6 +209,30 @@ impl<E: KvEngine> Roster<E> {
             .lock()
             .insert(id, Announced { record, current });
         self.record_contact();
+    }
+
+    /// Records the sender's generation, and the one that it knows of this server.
+    ///
+    /// A member greets the others before its Raft peer starts. So whichever of two members starts
+    /// later, an old copy is exposed before they exchange a vote.
+    fn record_generations(&self, hello: &Hello) {
+        let Some(host) = &self.local.host else {
+            return;
+        };
+
+        for store_id in [hello.store_id, self.local.store_id()]
+            .into_iter()
+            .flatten()
+        {
+            if let Some(generation) = hello.generations.get(&store_id) {
+                host.record_generation(store_id, *generation);
+            }
+        }
+
+        // Only a member has metadata that can take the place of this one's.
+        if hello.member_id != 0 && host.is_old_copy() {
+            self.damage.get_or_init(|| Damage::OldCopy);
+        }
     }
 
     fn record_of(&self, member_id: u64) -> Option<Member> {
@@ -494,6 +535,10 @@ impl<E: KvEngine> RaftInbox for ReachabilityTracker<E> {
         let from = message.get_from_peer().get_store_id();
         self.roster.unreachable_since.lock().remove(&from);
         self.roster.record_contact();
+        if self.roster.damage.get().is_some() {
+            // Without messages, the member neither grants nor wins a vote.
+            return Ok(());
+        }
         RaftInbox::receive(&self.inbox, message)
     }
 }

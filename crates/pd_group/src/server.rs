@@ -1,5 +1,6 @@
 //! A PD server with its ports: the options and the handle. `running` has its life cycle.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 
@@ -62,6 +63,23 @@ pub trait Host: Send + Sync {
 
     /// Returns the URLs at which the cluster had a PD server when the store last saw it.
     fn pd_urls(&self) -> Vec<String>;
+
+    /// Returns the highest known generation of each store's data directory, by store id. A
+    /// generation is a counter that only the restore of an old copy lowers.
+    #[doc(hidden)]
+    fn generations(&self) -> BTreeMap<u64, u64> {
+        BTreeMap::new()
+    }
+
+    /// Records a generation that another member knows.
+    #[doc(hidden)]
+    fn record_generation(&self, _store_id: u64, _generation: u64) {}
+
+    /// Returns whether a recorded generation shows that the starting server has an old copy.
+    #[doc(hidden)]
+    fn is_old_copy(&self) -> bool {
+        false
+    }
 }
 
 /// The further options of [`Server::open_with`].

@@ -4,7 +4,7 @@
 //! With the floors, a PD that has lost all its data allocates no id or timestamp twice. The file is
 //! a hint: a server starts without it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use runtime::Timer;
 use serde::{Deserialize, Serialize};
 
 use crate::format_mark::replace_file;
+use crate::generation::Generations;
 
 const NAME: &str = "cluster.json";
 
@@ -44,6 +45,8 @@ pub(crate) struct ClusterFile {
     identity: Mutex<Option<(u64, u64)>>,
     current: Mutex<Contents>,
     saved: Mutex<Contents>,
+    /// They have a file of their own, because they are more than a hint.
+    pub(crate) generations: Arc<Generations>,
 }
 
 impl ClusterFile {
@@ -53,6 +56,7 @@ impl ClusterFile {
             identity: Mutex::default(),
             current: Mutex::default(),
             saved: Mutex::default(),
+            generations: Arc::new(Generations::new(dir)),
         }
     }
 
@@ -110,6 +114,7 @@ impl ClusterFile {
                 self.current.lock().hosts = profiles.flat_map(|it| it.pd_urls).collect();
             }
             self.save(&pd);
+            self.generations.save_reports();
             timer.sleep(REFRESH_INTERVAL).await;
         }
     }
@@ -122,6 +127,22 @@ impl pd_group::Host for ClusterFile {
 
     fn floors(&self) -> Floors {
         self.current.lock().floors
+    }
+
+    fn generations(&self) -> BTreeMap<u64, u64> {
+        match self.identity() {
+            Some((_, store_id)) => self.generations.known(store_id),
+            None => BTreeMap::new(),
+        }
+    }
+
+    fn record_generation(&self, store_id: u64, generation: u64) {
+        self.generations.record(store_id, generation);
+    }
+
+    fn is_old_copy(&self) -> bool {
+        self.identity()
+            .is_some_and(|(_, store_id)| self.generations.is_old_copy(store_id))
     }
 
     fn pd_urls(&self) -> Vec<String> {

@@ -19,6 +19,7 @@ mod error;
 mod format_mark;
 mod forwarding;
 mod gc;
+mod generation;
 mod grpc_threads;
 mod heartbeat;
 mod load_split;

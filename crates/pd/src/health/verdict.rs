@@ -256,6 +256,10 @@ fn check_quorums(survey: &Survey, found: &mut Findings) {
     }
     let text = format!("no leader in {}: {consequence}", regions(electing));
     if found.problem(Condition::REGION_UNAVAILABLE, electing, text) {
+        let mut probes = survey.stores.values().filter_map(StoreHealth::probe);
+        if probes.any(|probe| probe.quarantined > 0) {
+            found.advise("corrupt replicas do not vote: start all servers; if that is not enough: tikv-ctl recover");
+        }
         found.advise(
             "wait for the elections; if they do not end, check the network between the servers",
         );

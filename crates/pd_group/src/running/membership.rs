@@ -21,7 +21,7 @@ use crate::directory::{self, Identity};
 use crate::leader::Leader;
 use crate::member::{self, ELECTION_TIMEOUT, Member, Start};
 use crate::removed::REMOVED;
-use crate::roster::{ReachabilityTracker, Responses, Roster};
+use crate::roster::{Damage, ReachabilityTracker, Responses, Roster};
 use crate::transport::NetworkTransport;
 use crate::{from_raft_error, local_api, registration};
 
@@ -65,9 +65,9 @@ impl<E: KvEngine> Running<E> {
             }
         }
         // Before it can vote or lead, the member learns the others' addresses and clocks.
-        if self.is_removed(&roster, &roster.greet(&self.local.seeds()).await) {
+        if let Some(reason) = self.greet_and_check(&roster).await {
             self.member_urls = roster.member_urls();
-            return Ok(Exit::Rejected(REMOVED.to_owned()));
+            return Ok(Exit::Rejected(reason));
         }
         // The Raft transport must keep running until the leader transfer at shutdown is over.
         let (stop_transport, shutdown) = shutdown_pair();
@@ -106,20 +106,56 @@ impl<E: KvEngine> Running<E> {
         exit
     }
 
+    /// Greets the others. Returns the reason why this member must leave the group, if there is one.
+    /// An embedded server then discards its metadata, and joins as a new member.
+    async fn greet_and_check(&self, roster: &Roster<E>) -> Option<String> {
+        let responses = roster.greet(&self.local.seeds()).await;
+        if self.is_removed(roster, &responses) {
+            return Some(REMOVED.to_owned());
+        }
+
+        let another_leads = responses.values().flatten().any(|hello| {
+            hello.cluster_id == roster.identity.cluster_id
+                && hello.member_id != roster.identity.member_id
+                && hello.leads_in.is_some()
+        });
+        match roster.damage.get()? {
+            Damage::OldCopy => Some("its data directory is an old copy".to_owned()),
+            Damage::Corrupt(reason) if another_leads => Some(reason.clone()),
+            Damage::Corrupt(reason) => {
+                // This may be the last copy of the metadata, so it stays.
+                (self.options.config.on_fatal)(reason);
+                None
+            }
+        }
+    }
+
+    /// Returns the handler for the quarantine of this member's Raft peer.
+    fn on_corrupt(&self, roster: &Roster<E>) -> pd::FatalHandler {
+        if !self.local.is_embedded() {
+            return self.options.config.on_fatal.clone();
+        }
+
+        let damage = Arc::clone(&roster.damage);
+        Arc::new(move |reason: &str| {
+            damage.get_or_init(|| Damage::Corrupt(reason.to_owned()));
+        })
+    }
+
     fn is_removed(&self, roster: &Roster<E>, responses: &Responses) -> bool {
         let mut hellos = responses.values().flatten();
         hellos.any(|it| it.is_removed && it.cluster_id == roster.identity.cluster_id)
             || member::was_removed(&self.options.engine).is_ok_and(|it| it)
     }
 
-    /// Greets the others periodically. Completes when this member has been removed.
+    /// Greets the others periodically. Completes when this member is removed or damaged.
     async fn until_removed(&self, roster: &Roster<E>) -> Exit {
         let mut leaderless = 0;
         loop {
             self.runtime.timer.sleep(GREET_INTERVAL).await;
             self.check_disk();
-            if self.is_removed(roster, &roster.greet(&self.local.seeds()).await) {
-                return Exit::Rejected(REMOVED.to_owned());
+            if let Some(reason) = self.greet_and_check(roster).await {
+                return Exit::Rejected(reason);
             }
             let has_leader = roster.serving_leader().await.is_some();
             HAS_LEADER.set(has_leader.into());
@@ -196,7 +232,7 @@ impl<E: KvEngine> Running<E> {
         };
         let mut runtime = self.runtime.clone();
         runtime.clock = roster.cluster_clock();
-        Member::start(start, &runtime).map_err(|error| failed(&error))
+        Member::start_with(start, self.on_corrupt(roster), &runtime).map_err(|error| failed(&error))
     }
 
     /// Registers with the leader, and serves clients in this member's current role. `shutdown` ends

@@ -52,7 +52,7 @@ pub(crate) struct Local {
     pub(crate) channels: Arc<Channels>,
     /// See `founding`.
     pub(crate) vote: Mutex<Option<String>>,
-    host: Option<Arc<dyn Host>>,
+    pub(crate) host: Option<Arc<dyn Host>>,
     /// The URLs of `join` and `initial-cluster`.
     configured: Vec<String>,
     is_low_on_space: AtomicBool,

@@ -22,7 +22,7 @@ use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
-use futures::future::select;
+use futures::future::{join, select};
 use kv::OnFatal;
 use kvproto::metapb::Store;
 use lock_manager::Detector;
@@ -77,7 +77,7 @@ pub(super) struct Components {
     slow_log: SlowLog,
     status: Option<StatusServer>,
     pd_server: Option<pd_group::Server>,
-    /// The task that keeps the cluster file up to date.
+    /// The task that keeps the cluster file and the generation up to date.
     cluster_file: Option<JoinHandle<()>>,
     pd_client: Option<RpcClient>,
     heartbeats: Option<(ShutdownTrigger, Shutdown)>,
@@ -176,6 +176,9 @@ impl Components {
         let mut identity = self
             .admit(&config, &engine, pd.as_ref(), &mut store)
             .await?;
+        let generations = &self.state.cluster_file.generations;
+        let check_generation = || generations.check(identity.store_id, &engine, &client);
+        patiently(&self.runtime, check_generation).await?;
         let concurrency = patiently(&self.runtime, || {
             self.concurrency_manager(&config, pd.as_ref())
         })
@@ -343,6 +346,7 @@ impl Components {
         };
         file.set_identity(ident.get_cluster_id(), ident.get_store_id());
         file.load();
+        file.generations.load()?;
         if file.floors().id == 0 {
             file.raise(Floors {
                 id: highest_id(engine)?.max(ident.get_store_id()),
@@ -469,7 +473,12 @@ impl Components {
         let file = Arc::clone(&self.state.cluster_file);
         file.save(&pd);
         let (stop, timer) = (self.heartbeat_shutdown(), self.runtime.timer.clone());
-        let updates = select(Box::pin(file.keep_current(pd.clone(), timer)), stop.wait()).map(drop);
+        let generations = Arc::clone(&file.generations);
+        let updates = join(
+            generations.keep_advancing(store_id, pd.clone(), timer.clone()),
+            file.keep_current(pd.clone(), timer),
+        );
+        let updates = select(Box::pin(updates), stop.wait()).map(drop);
         self.cluster_file = Some(
             self.runtime
                 .spawner
@@ -655,6 +664,7 @@ impl Components {
         if let Some(updates) = self.cluster_file.take() {
             // It must not write after the data directory is unlocked.
             let _ = updates.await;
+            self.state.cluster_file.generations.save_reports();
         }
         if let Some(pd_server) = self.pd_server.take() {
             pd_server.shutdown();

@@ -3,6 +3,7 @@
 mod backup;
 mod import;
 mod membership;
+mod old_copy;
 mod recovery;
 mod recovery_guards;
 mod sick_server;

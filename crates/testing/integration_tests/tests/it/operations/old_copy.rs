@@ -1,0 +1,153 @@
+//! Servers that start from an old copy of their data directory.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::site::Site;
+
+/// Shortens the wait for the store heartbeats that report quarantined replicas.
+fn site(pds: usize) -> Site {
+    let mut site = Site::new(pds, 3);
+    for machine in &mut site.machines[pds..] {
+        machine.config = "raftstore.pd-store-heartbeat-tick-interval = '500ms'".to_owned();
+    }
+    site
+}
+
+fn take_copy(site: &Site, number: usize) {
+    let dir = &site.machines[number].dir;
+    let copy = dir.with_extension("copy");
+    let status = Command::new("cp").arg("-a").arg(dir).arg(copy).status();
+    assert!(status.unwrap().success());
+}
+
+fn restore_copy(site: &mut Site, number: usize) {
+    site.wipe(number);
+    let dir = &site.machines[number].dir;
+    fs::rename(dir.with_extension("copy"), dir).unwrap();
+}
+
+fn copy_and_restart(site: &mut Site, number: usize) {
+    site.stop(number);
+    take_copy(site, number);
+    site.restart(number);
+    site.until_serving(number);
+    site.until_healthy();
+}
+
+/// Commits the value 2 without `lagging`. Then only `lagging` runs, and the copy of `restored`.
+fn roll_back_a_write(site: &mut Site, intact: usize, restored: usize, lagging: usize) {
+    site.stop(lagging);
+    site.write("2");
+    site.kill(intact);
+    restore_copy(site, restored);
+    site.restart(restored);
+    site.restart(lagging);
+}
+
+#[test]
+fn restored_store_does_not_vote_and_gets_new_replicas() {
+    let [intact, restored, lagging] = [1, 2, 3];
+    let mut site = site(1);
+    site.start_separate();
+    site.run(&format!(
+        "split-region {} --raw k05",
+        region_id(&site, "k00")
+    ));
+    site.until_healthy();
+    copy_and_restart(&mut site, restored);
+
+    // The copy has a region that is merged away, and lacks one that is split off.
+    site.run(&format!(
+        "merge-region {} {}",
+        region_id(&site, "k00"),
+        region_id(&site, "k09")
+    ));
+    site.run(&format!(
+        "split-region {} --raw k07",
+        region_id(&site, "k09")
+    ));
+    site.until_healthy();
+
+    roll_back_a_write(&mut site, intact, restored, lagging);
+    site.until_serving(restored);
+    site.until_serving(lagging);
+    let (code, output) = site.ctl("--timeout 3s raw get k00");
+    assert_eq!(code, 1, "{output}");
+    site.until_status("has a corrupt replica");
+
+    site.restart(intact);
+    site.until_healthy();
+    site.kill(intact);
+    site.assert_values("2");
+}
+
+fn region_id(site: &Site, key: &str) -> u64 {
+    let mut region = Value::Null;
+    site.until("PD knows the region", || {
+        region = site.json(&format!("region --raw {key}"));
+        region["id"].is_u64()
+    });
+    region["id"].as_u64().unwrap()
+}
+
+#[test]
+fn restored_server_joins_pd_as_a_new_member() {
+    let [intact, restored, lagging] = [0, 1, 2];
+    let mut site = site(0);
+    site.start_joined(3);
+    copy_and_restart(&mut site, restored);
+
+    // The PD leader greets all members for each health check, and so learns the new generation.
+    site.make_pd_leader(lagging);
+    site.until_healthy();
+
+    roll_back_a_write(&mut site, intact, restored, lagging);
+    site.until_logged(restored, "continuing without a PD member");
+
+    site.restart(intact);
+    site.until_healthy();
+    site.kill(intact);
+    site.assert_values("2");
+}
+
+#[test]
+fn cluster_restored_from_copies_of_one_moment_serves() {
+    let mut site = site(0);
+    site.start_joined(3);
+    (0..3).for_each(|number| site.kill(number));
+    (0..3).for_each(|number| take_copy(&site, number));
+    (0..3).for_each(|number| site.restart(number));
+    site.write("2");
+
+    (0..3).for_each(|number| restore_copy(&mut site, number));
+    (0..3).for_each(|number| site.restart(number));
+    site.until_healthy();
+    site.assert_values("1");
+    for machine in &site.machines {
+        assert!(!machine.log().contains("old copy"), "{}", machine.log());
+    }
+}
+
+#[test]
+fn stores_restored_without_their_pd_serve_after_a_recovery() {
+    let mut site = site(1);
+    site.start_separate();
+    site.until("all replicas have applied the write", || {
+        site.ctl("consistency-check").0 == 0
+    });
+    (1..=3).for_each(|number| site.kill(number));
+    (1..=3).for_each(|number| take_copy(&site, number));
+    (1..=3).for_each(|number| site.restart(number));
+    (1..=3).for_each(|number| site.until_serving(number));
+
+    (1..=3).for_each(|number| restore_copy(&mut site, number));
+    (1..=3).for_each(|number| site.restart(number));
+    (1..=3).for_each(|number| site.until_serving(number));
+    site.until_status("corrupt replicas do not vote");
+
+    site.run("recover --yes");
+    site.assert_values("1");
+}
