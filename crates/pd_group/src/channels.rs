@@ -29,7 +29,7 @@ const MESSAGE_BYTES_MAX: i32 = 128 << 20;
 pub(crate) struct Channels {
     /// A weak reference: stopping the gRPC threads waits until the environment has no other owner.
     env: Weak<Environment>,
-    security: Security,
+    pub(crate) security: Security,
     open: Mutex<HashMap<String, Channel>>,
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::{BoxError, Router};
 use engine_traits::KvEngine;
@@ -25,6 +25,8 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use pd::{Backend, PdConfig, Result, rpc_table};
 use runtime::{Runtime, Timer};
+use security::Security;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::channels::{AnyMethod, Channels, address, any_method, bytes_of, request_of};
@@ -228,12 +230,7 @@ impl<E: KvEngine> Follower<E> {
         if request.headers().contains_key(FORWARDED) {
             return unavailable_response("PD members disagree on the leader: retry the request");
         }
-        if url.starts_with("https") {
-            let path = request.uri().path_and_query().map_or("/", |it| it.as_str());
-            let there = format!("{}{path}", url.trim_end_matches('/'));
-            return (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, there)]).into_response();
-        }
-        match exchange(&url, request).await {
+        match send_to_member(&self.channels.security, &url, request).await {
             Ok(response) => response,
             Err(error) => unavailable_response(&format!(
                 "failed to forward to the PD leader at {url}: {error}"
@@ -250,8 +247,26 @@ fn unavailable_response(why: &str) -> Response {
 }
 
 /// Forwards an HTTP request to another member. Runs on the port's event loop.
-async fn exchange(url: &str, mut request: Request) -> std::result::Result<Response, BoxError> {
+///
+/// The request carries this server's certificate. That grants the client nothing: the port has
+/// admitted it by its own.
+async fn send_to_member(
+    security: &Security,
+    url: &str,
+    request: Request,
+) -> std::result::Result<Response, BoxError> {
     let stream = TcpStream::connect(address(url)).await?;
+    if security.is_enabled() {
+        let stream = security.connect_http(address(url), stream).await?;
+        return exchange(stream, request).await;
+    }
+    exchange(stream, request).await
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    mut request: Request,
+) -> std::result::Result<Response, BoxError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     drop(tokio::spawn(connection));
     let path = request.uri().path_and_query().map_or("/", |it| it.as_str());

@@ -71,6 +71,10 @@ impl Security {
 
     /// Connects a channel to `addr` (`host:port`) with the current certificates.
     pub fn channel(&self, builder: ChannelBuilder, addr: &str) -> Channel {
+        // `https_proxy` and its relatives are set for external services such as S3. gRPC would
+        // send the traffic within the cluster there too.
+        let builder = builder.enable_http_proxy(false);
+
         let Some(shared) = &self.shared else {
             return builder.connect(addr);
         };

@@ -9,6 +9,7 @@ mod files;
 mod grpc;
 mod handle;
 mod http;
+mod http_client;
 mod material;
 mod names;
 mod resolver;

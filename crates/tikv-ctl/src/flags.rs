@@ -670,6 +670,9 @@ pub(crate) enum ConfigOp {
         /// Assignments, for example log.level=debug
         #[arg(required = true, value_name = "KEY=VALUE", value_parser = assignment)]
         changes: Vec<(String, String)>,
+        /// Leave the configuration file as it is, so that the change ends with a restart
+        #[arg(long)]
+        no_persist: bool,
     },
 }
 

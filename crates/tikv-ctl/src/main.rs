@@ -56,7 +56,7 @@ use crate::cluster::Cluster;
 use crate::data::Data;
 use crate::explain::Explanation;
 use crate::explain_region::RegionExplanation;
-use crate::flags::{Command, ConfigOp, Flags, Style, Target, WaitArgs};
+use crate::flags::{Command, Flags, Style, Target, WaitArgs};
 use crate::hot::HotReport;
 use crate::inspect::Inspector;
 use crate::key::KeyReport;
@@ -253,8 +253,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let cluster = Cluster::connect(&target).await?;
             maintenance::destroy(&cluster, target.keyspace.as_deref(), range, yes).await
         }
-        Command::Config(ConfigOp::Show { pattern }) => status(&target).await?.config(&pattern),
-        Command::Config(ConfigOp::Set { changes }) => status(&target).await?.change(changes),
+        Command::Config(op) => status(&target).await?.run_config(op),
         Command::Metrics { pattern } => status(&target).await?.metrics(&pattern),
         Command::Key { key } => Ok(Output::of(&KeyReport::of(&bytes(&key)?))?),
         Command::Shell

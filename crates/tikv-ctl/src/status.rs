@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig, TlsProvider};
 
-use crate::flags::Target;
+use crate::flags::{ConfigOp, Target};
 use crate::output::Output;
 
 /// Maximum size of a response body.
@@ -24,6 +24,13 @@ pub(crate) enum Request<'a> {
     /// With an optional JSON body.
     Post(Option<&'a Value>),
     Delete,
+}
+
+/// Whether a server writes a config change to its configuration file.
+#[derive(Clone, Copy)]
+enum Persist {
+    ToFile,
+    No,
 }
 
 /// An HTTP error response.
@@ -55,6 +62,8 @@ impl Status {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let mut config = Agent::config_builder()
             .timeout_global(Some(target.timeout.0))
+// A proxy in the environment is for external services such as S3.
+.proxy(None)
             // The body of an error response has the reason.
             .http_status_as_error(false)
             // ureq would follow redirects only for requests without a body.
@@ -124,6 +133,24 @@ impl Status {
         )
     }
 
+    /// Runs a `config` command.
+    pub(crate) fn run_config(&self, op: ConfigOp) -> anyhow::Result<Output> {
+        match op {
+            ConfigOp::Show { pattern } => self.config(&pattern),
+            ConfigOp::Set {
+                changes,
+                no_persist,
+            } => {
+                let persist = if no_persist {
+                    Persist::No
+                } else {
+                    Persist::ToFile
+                };
+                self.change(changes, persist)
+            }
+        }
+    }
+
     /// Returns the config entries whose full key contains `pattern`.
     pub(crate) fn config(&self, pattern: &str) -> anyhow::Result<Output> {
         let settings: Value = serde_json::from_str(&self.get("/config")?)
@@ -141,8 +168,11 @@ impl Status {
     }
 
     /// Changes config entries atomically.
-    pub(crate) fn change(&self, changes: Vec<(String, String)>) -> anyhow::Result<Output> {
-        let url = format!("{}/config", self.origin);
+    fn change(&self, changes: Vec<(String, String)>, persist: Persist) -> anyhow::Result<Output> {
+        let url = match persist {
+            Persist::ToFile => format!("{}/config", self.origin),
+            Persist::No => format!("{}/config?persist=false", self.origin),
+        };
         let changes: Map<_, _> = changes
             .into_iter()
             .map(|(key, value)| (key, typed(value)))

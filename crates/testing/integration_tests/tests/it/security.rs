@@ -459,3 +459,21 @@ fn start_error(config: &Path, data: &Path) -> String {
     assert!(!output.status.success());
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
+
+#[tokio::test]
+async fn pd_follower_forwards_http_requests() {
+    let site = Site::new();
+    let leader = site.start().await;
+    let builder = TikvServer::builder().config(&site.config()).join(&leader);
+    let follower = builder.trust(site.anonymous()).start().await.unwrap();
+    let address = follower.pd_endpoints()[0].parse().unwrap();
+    let client = site.certified();
+
+    let path = "/pd/api/v1/config/replicate";
+    let changed = client.request(address, "POST", path, br#"{"max-replicas": 5}"#);
+    assert_eq!(changed.await.unwrap().status, 200);
+
+    let shown = client.get(address, path).await.unwrap();
+    let settings: serde_json::Value = serde_json::from_str(&shown.body).unwrap();
+    assert_eq!(settings["max-replicas"], 5);
+}
