@@ -8,6 +8,8 @@ mod recovery;
 pub mod rpc;
 pub mod settings;
 mod store;
+#[doc(hidden)]
+pub mod store_warnings;
 pub mod transfer;
 
 pub use probe::{Floors, LockWait, Probe, ProbeRequest, RegionGroup, Traffic, id_digest};

@@ -97,6 +97,7 @@ impl PdInstance {
             gc_schedule: online.schedule(),
             scheduler,
             control: OnceLock::new(),
+            security: config.security.clone(),
             monitor: Default::default(),
             recovery: Default::default(),
             request_units: Default::default(),

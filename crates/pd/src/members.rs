@@ -56,6 +56,8 @@ pub struct MemberHealth {
     pub clock_ahead_ms: i64,
     /// The id of another cluster, if a member of that one responds at this member's address.
     pub other_cluster: Option<u64>,
+    /// When the member's TLS certificate expires, in seconds since the Unix epoch.
+    pub certificate_expires_at: Option<u64>,
 }
 
 impl MemberHealth {
@@ -68,6 +70,7 @@ impl MemberHealth {
             is_caught_up: true,
             clock_ahead_ms: 0,
             other_cluster: None,
+            certificate_expires_at: None,
         }
     }
 
@@ -125,11 +128,21 @@ impl Shared {
 
     /// Asks every member for its state. There is none until PD has a port.
     pub(crate) async fn probe_members(&self) -> Vec<MemberHealth> {
-        match self.member.get() {
-            Some((_, Some(group))) => group.probe().await,
-            Some((member, None)) => vec![MemberHealth::new(member.clone())],
-            None => Vec::new(),
+        let Some((own, group)) = self.member.get() else {
+            return Vec::new();
+        };
+        let mut members = match group {
+            Some(group) => group.probe().await,
+            None => vec![MemberHealth::new(own.clone())],
+        };
+
+        // A standalone PD does not probe itself.
+        for health in &mut members {
+            if health.member.get_member_id() == own.get_member_id() {
+                health.certificate_expires_at = self.security.certificate_expires_at();
+            }
         }
+        members
     }
 
     /// Returns the id of the only member that matches.

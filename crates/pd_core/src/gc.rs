@@ -170,6 +170,14 @@ impl GcState {
         self.points.get(&scope).copied().unwrap_or_default()
     }
 
+    /// Returns the unexpired barriers of all places.
+    #[doc(hidden)]
+    pub fn all_live_barriers(&self, now: Moment) -> impl Iterator<Item = (&str, &Barrier)> {
+        self.barriers
+            .keys()
+            .flat_map(move |place| self.live_barriers(*place, now))
+    }
+
     /// Returns the unexpired barriers of `place`.
     pub fn live_barriers(
         &self,

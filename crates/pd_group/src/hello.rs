@@ -36,6 +36,8 @@ pub(crate) struct Hello {
     /// The term in which the server serves as the leader.
     pub(crate) leads_in: Option<u64>,
     pub(crate) is_low_on_space: bool,
+    /// When the server's TLS certificate expires, in seconds since the Unix epoch.
+    pub(crate) certificate_expires_at: Option<u64>,
     /// See [`Host::generations`](crate::Host::generations).
     pub(crate) generations: BTreeMap<u64, u64>,
     /// The client URLs of all members that the server knows.

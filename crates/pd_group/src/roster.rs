@@ -145,6 +145,7 @@ impl<E: KvEngine> Roster<E> {
             unix_ms: self.clock.unix_millis(),
             leads_in: self.serving.lock().as_ref().map(|(term, _)| *term),
             is_low_on_space: self.local.is_low_on_space(),
+            certificate_expires_at: self.local.channels.security.certificate_expires_at(),
             generations: self
                 .local
                 .host

@@ -69,6 +69,12 @@ impl Security {
         self.shared.is_some()
     }
 
+    /// Returns the Unix time, in seconds, at which the current certificate chain or its CA expires.
+    #[doc(hidden)]
+    pub fn certificate_expires_at(&self) -> Option<u64> {
+        self.shared.as_ref()?.current().expires_at()
+    }
+
     /// Returns the scheme of the URLs that servers advertise to clients.
     pub fn scheme(&self) -> &'static str {
         if self.is_enabled() { "https" } else { "http" }

@@ -60,6 +60,21 @@ impl Material {
         })
     }
 
+    /// Returns the Unix time, in seconds, from which handshakes fail.
+    pub(crate) fn expires_at(&self) -> Option<u64> {
+        let expiry_of = |der: &CertificateDer<'_>| {
+            let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+            u64::try_from(certificate.validity().not_after.timestamp()).ok()
+        };
+
+        // During a change of the CA, the file also has the old one, which may expire.
+        let authorities = CertificateDer::pem_slice_iter(&self.files.ca).flatten();
+        let newest_authority = authorities.filter_map(|der| expiry_of(&der)).max();
+
+        let chain = self.identity.cert.iter().filter_map(expiry_of);
+        chain.chain(newest_authority).min()
+    }
+
     /// Returns the expiry time of the server's certificate, for the log.
     pub(crate) fn not_after(&self) -> String {
         let first = self.identity.cert.first();

@@ -79,7 +79,8 @@ pub enum Error {
     /// The data belongs to another cluster.
     #[error(
         "the data directory belongs to cluster {stored}, but PD belongs to cluster {pd}; \
-         use the PD of cluster {stored}, or another data directory"
+         use the PD of cluster {stored}, or another data directory; keep this one, which may \
+         have the only copy of its data"
     )]
     ClusterIdMismatch {
         /// The cluster id on disk.

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
+use cluster_control::store_warnings::StoreWarnings;
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
@@ -22,6 +23,7 @@ use kv::DiskStatus;
 use kvproto::{metapb, pdpb};
 use pd_client::PdClient;
 use runtime::{Instant, Runtime, Shutdown};
+use security::Security;
 use tokio::sync::Notify;
 use txn_types::TimeStamp;
 
@@ -97,6 +99,8 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) max_ts_drift: Duration,
     /// The PD client.
     pub(crate) pd: Arc<dyn PdClient>,
+    /// The certificates, whose expiry the store reports.
+    pub(crate) security: Security,
     /// Clock and timers.
     pub(crate) runtime: Runtime,
     /// Stops the loops.
@@ -229,6 +233,7 @@ impl<N: NodeEngine> Heartbeats<N> {
             meta.fill_store_stats(&mut stats);
         }
         self.regions.report_traffic(&mut stats);
+        self.warnings().attach(&mut stats);
         fill_space(
             &self.regions,
             self.data_dir.as_deref(),
@@ -245,6 +250,15 @@ impl<N: NodeEngine> Heartbeats<N> {
                 .set(i64::try_from(count).unwrap_or(i64::MAX));
         }
         stats
+    }
+
+    fn warnings(&self) -> StoreWarnings {
+        let lost_writes = raftstore::old_copy::regions_with_lost_writes(self.regions.kv_engine());
+        StoreWarnings {
+            certificate_expires_at: self.security.certificate_expires_at(),
+            // If the engine cannot be read, the heartbeat still reports these regions as damaged.
+            regions_with_lost_writes: lost_writes.unwrap_or_default(),
+        }
     }
 
     async fn regions(self: Arc<Self>) {

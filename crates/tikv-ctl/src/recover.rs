@@ -312,7 +312,14 @@ impl Guide<'_> {
             pd.send(&Request::Post(Some(&body)), REMOVE)?
                 .map_err(|it| anyhow!("PD rejected the recovery: {it}"))
         };
-        if self.args.failed.is_empty() && verdict::fetch(target).is_available() {
+        let health = verdict::fetch(target);
+        if health.has("two_clusters") {
+            bail!(
+                "two clusters use these PD addresses: stop the servers of the newer one, and run this command on the older one; see {} status",
+                target.call()
+            );
+        }
+        if self.args.failed.is_empty() && health.is_available() {
             return Ok(Some(0));
         }
         let wanted = match self.args.failed.is_empty() {

@@ -98,7 +98,7 @@ impl Report {
         self.regions > 0 && !self.has("region_unavailable")
     }
 
-    fn has(&self, condition: &str) -> bool {
+    pub(crate) fn has(&self, condition: &str) -> bool {
         self.conditions.contains_key(condition)
     }
 

@@ -74,6 +74,7 @@ conditions! {
     REGION_AT_RISK, "region_at_risk", AtRisk, "Regions lose their quorum if one server fails.";
     PD_AT_RISK, "pd_at_risk", AtRisk, "PD loses its quorum if one server fails.";
     RECOVERY, "unsafe_recovery", AtRisk, "An unsafe recovery is running.";
+    WRITES_LOST, "writes_lost", AtRisk, "Regions have lost writes that one store still has.";
     STORE_UNREACHABLE, "store_unreachable", Degraded, "A server is unreachable or stopping.";
     MEMBER_UNHEALTHY, "member_unhealthy", Degraded, "A PD member is unreachable or lags.";
     REPLICA_DOWN, "replica_down", Degraded, "Regions have a replica that does not respond.";
@@ -87,4 +88,6 @@ conditions! {
     ZONE_AT_RISK, "zone_at_risk", Degraded, "The loss of one zone would cost a quorum.";
     RULE_UNMET, "rule_unmet", Degraded, "A placement rule cannot be met with these stores.";
     LABELS_UNUSED, "labels_unused", Degraded, "Stores have location labels that PD ignores.";
+    CERTIFICATE_EXPIRING, "certificate_expiring", Degraded, "A certificate expires within 3 days.";
+    GC_BLOCKED, "gc_blocked", Degraded, "A barrier keeps GC from advancing.";
 }

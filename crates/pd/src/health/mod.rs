@@ -7,6 +7,7 @@
 mod condition;
 mod gauges;
 mod history;
+mod leftovers;
 mod survey;
 mod verdict;
 

@@ -19,6 +19,7 @@ use pd_core::state::PdState;
 use pd_core::stores::{Condition as StoreCondition, is_gone, is_removed};
 use placement::Settings;
 
+use super::leftovers::{self, Leftovers};
 use crate::http::placement_settings;
 use crate::scheduling::RuleStatus;
 use crate::service::Shared;
@@ -85,6 +86,12 @@ impl StoreHealth {
             .map_or(reported, |it| (it.available, it.capacity))
     }
 
+    /// Returns whether the store has only its reserve left, and so takes no new data.
+    pub(crate) fn is_full(&self) -> bool {
+        let (available, capacity) = self.space();
+        capacity > 0 && available == 0
+    }
+
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
         let mut labels = self.store.get_labels().iter();
         labels
@@ -120,6 +127,7 @@ pub(crate) struct Survey {
     /// region counts as one without voters.
     pub(crate) leaderless: Vec<RegionGroup>,
     pub(crate) is_recovering: bool,
+    pub(crate) leftovers: Leftovers,
     /// By the last region heartbeats. `None` without placement rules.
     pub(crate) rules: Option<RuleStatus>,
 }
@@ -149,6 +157,7 @@ pub(super) async fn collect(shared: &Shared, scope: Scope) -> Result<Survey> {
     survey.displaced_cluster = shared.group().and_then(|it| it.displaced_cluster());
     survey.tso_ahead_ms = tso_ms.saturating_sub(unix_ms);
     survey.is_recovering = shared.scheduler.is_suspended();
+    survey.leftovers = leftovers::collect(shared);
     survey.rules = shared.scheduler.rule_status(&shared.cluster);
     if !survey.stores.is_empty() {
         find_leaderless(shared, &mut survey, request).await;

@@ -1,7 +1,10 @@
 //! Judges a survey: the problems, the verdict that follows from them, and the next steps. No IO.
 //!
-//! A replica counts towards a quorum only if its store responds, is not stopping, and the replica
-//! has caught up. The cluster is healthy only if every quorum survives the loss of any one server.
+//! A replica counts towards a quorum only if it has caught up, and its store responds, is not
+//! stopping and has disk space. The cluster is healthy only if every quorum survives the loss of
+//! any one server.
+
+mod operations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,6 +90,7 @@ pub(super) fn evaluate(survey: &Survey) -> Report {
     check_clocks(survey, &mut found);
     check_settings(survey, &mut found);
     check_zones(survey, &mut found);
+    operations::check(survey, &mut found);
     let rank = |condition: &Condition| Condition::ALL.iter().position(|it| it == condition);
     found
         .problems
@@ -131,6 +135,7 @@ impl Survey {
     /// Returns whether the replica on a store counts towards the quorum of `group`.
     fn counts(&self, group: &RegionGroup, store_id: u64) -> bool {
         self.is_live(store_id)
+            && !self.stores.get(&store_id).is_some_and(StoreHealth::is_full)
             && !group.down.contains(&store_id)
             && !group.lagging.contains(&store_id)
     }
@@ -180,7 +185,8 @@ impl Survey {
         let is_stopping = host
             .and_then(StoreHealth::probe)
             .is_some_and(|it| it.is_stopping);
-        member.is_reachable && member.is_caught_up && !is_stopping
+        let is_full = host.is_some_and(StoreHealth::is_full);
+        member.is_reachable && member.is_caught_up && !is_stopping && !is_full
     }
 
     /// Returns the number of stores that run and stay in the cluster.
@@ -223,6 +229,7 @@ fn check_identity(survey: &Survey, found: &mut Findings) {
         );
         found.problem(Condition::TWO_CLUSTERS, 1, text);
         found.advise(remedy);
+        found.advise(format!("keep the data directories of cluster {theirs}; if most of its servers were wiped, stop those, and follow docs/recovery.md on the rest"));
     }
     if survey.stores.is_empty() {
         found.problem(

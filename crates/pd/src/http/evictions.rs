@@ -79,6 +79,12 @@ pub(crate) fn mark<'a>(
     }
 }
 
+/// Returns the stores whose leaders are evicted until an operator ends that.
+pub(crate) fn without_end(etcd: &EtcdState, cluster_id: u64) -> Vec<u64> {
+    let evictions = Evictions::lasting(etcd, cluster_id, u64::MAX);
+    evictions.store_id_ranges.into_keys().collect()
+}
+
 pub(super) fn unix_seconds(http: &Http) -> u64 {
     http.shared().runtime.clock.unix_millis() / 1000
 }

@@ -9,7 +9,7 @@ mod cluster;
 mod config;
 mod dashboard;
 mod documents;
-mod evictions;
+pub(crate) mod evictions;
 mod file_settings;
 pub(crate) mod format;
 mod gc;

@@ -194,6 +194,18 @@ pub(crate) fn value_of(etcd: &EtcdState, name: &str) -> Option<Vec<u8>> {
     Some(pair.get_value().to_vec())
 }
 
+/// Returns the number of names under the default path that begin with `prefix`.
+pub(crate) fn count_names(etcd: &EtcdState, prefix: &str) -> u64 {
+    let (start, end) = prefixed(&format!("{DEFAULT_PATH}{prefix}"));
+    let mut request = RangeRequest::default();
+    request.set_key(start);
+    request.set_range_end(end);
+    request.set_count_only(true);
+
+    etcd.range(&request)
+        .map_or(0, |response| response.get_count().unsigned_abs())
+}
+
 fn key_of(path: &str, name: &str) -> Vec<u8> {
     format!("{path}/{}", name.trim_start_matches('/')).into_bytes()
 }

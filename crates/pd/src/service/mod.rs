@@ -58,6 +58,7 @@ pub(crate) struct Shared {
     pub(crate) recovery: Recovery,
     pub(crate) request_units: request_units::RequestUnits,
     pub(crate) separate_keyspaces: bool,
+    pub(crate) security: security::Security,
     pub(crate) runtime: Runtime,
     /// Set off when the server stops: streams end then.
     pub(crate) stop: Shutdown,

@@ -90,6 +90,7 @@ impl<E: KvEngine> Leader<E> {
                 .and_then(|url| responses.get(url));
             let mut health = MemberHealth::new(member);
             health.is_voter = voters.contains(&id);
+            health.certificate_expires_at = hello.and_then(|hello| hello.certificate_expires_at);
             health.is_reachable = hello.is_some() || at_url == Some(&Err(CallError::Unimplemented));
             health.clock_ahead_ms =
                 hello.map_or(0, |it| it.unix_ms.wrapping_sub(cluster_ms).cast_signed());

@@ -411,7 +411,7 @@ fn choose(found: &BTreeSet<u64>, wanted: u64) -> Result<Option<u64>> {
             "the servers to join belong to different clusters, {found:?}; list only those of one"
         ))),
         (Some(id), _) => Err(Error::Refused(format!(
-            "the data directory belongs to cluster {wanted}, but PD belongs to cluster {id}; use the PD of cluster {wanted}, or another data directory"
+            "the data directory belongs to cluster {wanted}, but PD belongs to cluster {id}; use the PD of cluster {wanted}, or another data directory; keep this one, which may have the only copy of its data"
         ))),
     }
 }

@@ -185,6 +185,18 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
             "Set location-labels of PD to the label keys that `tikv-ctl status` names.",
             FAILURES,
         ),
+        Condition::WRITES_LOST => (
+            "Keep the data directory of the server that `tikv-ctl status` names.",
+            "failures.md#a-region-has-lost-writes",
+        ),
+        Condition::CERTIFICATE_EXPIRING => (
+            "Replace the certificate files of the server that `tikv-ctl status` names.",
+            "security.md#certificate-rotation",
+        ),
+        Condition::GC_BLOCKED => (
+            "`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.",
+            "safe-point.md#why-the-safe-point-does-not-advance",
+        ),
         _ => return None,
     })
 }

@@ -393,6 +393,7 @@ impl Components {
         let link = PdLink {
             cluster_id: file.identity().map(|(cluster_id, _)| cluster_id),
             configured: endpoints,
+            embedded_cluster_id: self.pd_server.as_ref().map(pd_group::Server::cluster_id),
             remembered: file.pd_urls(),
             security: &self.security,
             env: self.threads.env(),
@@ -561,6 +562,7 @@ impl Components {
         let heartbeats = Heartbeats {
             store_id: store.get_id(),
             registered: Some(store),
+            security: self.security.clone(),
             resend_regions: tokio::sync::Notify::new(),
             regions: regions.clone(),
             data_dir: Some(self.data_dir.path().to_owned()),

@@ -40,6 +40,8 @@ pub(super) async fn patiently<T, F: Future<Output = Result<T>>>(
 pub(super) struct PdLink<'a> {
     /// The cluster of the stored data, if there is any.
     pub(super) cluster_id: Option<u64>,
+    /// The cluster of the embedded PD, if the server has one.
+    pub(super) embedded_cluster_id: Option<u64>,
     pub(super) configured: &'a [String],
     pub(super) remembered: Vec<String>,
     pub(super) security: &'a Security,
@@ -55,6 +57,18 @@ impl PdLink<'_> {
     async fn attempt(&self) -> Result<RpcClient> {
         let error = match self.dial(self.configured.to_vec(), self.cluster_id).await {
             Ok(client) => return Ok(client),
+            // The other members have lost their data and founded a new cluster. This server keeps
+            // running: its member's greetings make that cluster report the conflict.
+            Err(pd_client::Error::ClusterIdMismatch {
+                endpoint,
+                expected,
+                got,
+            }) if self.embedded_cluster_id == Some(expected) => pd_client::Error::Unreachable {
+                endpoints: vec![endpoint],
+                detail: format!(
+                    "this PD belongs to cluster {got}; keep this data directory, which may have the only copy of cluster {expected}; if the other servers have lost their data, stop them and run: tikv-ctl recover"
+                ),
+            },
             Err(pd_client::Error::ClusterIdMismatch {
                 endpoint,
                 expected,

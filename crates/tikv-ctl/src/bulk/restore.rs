@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, bail, ensure};
 use api_version::ApiVersion;
+use cluster_control::last_backup::RESTORE_PREFIX;
 use cluster_control::transfer::{Frame, PUSH};
 use external_storage::{ExternalStorage, sha256};
 use futures::SinkExt as _;
@@ -154,7 +155,7 @@ impl<'a> Restore<'a> {
             session,
             scope,
             old_prefix,
-            id: format!("tikv-ctl-restore-{}", hex::encode(&sha256(&identity)[..8])),
+            id: format!("{RESTORE_PREFIX}{}", hex::encode(&sha256(&identity)[..8])),
             checkpoint: Mutex::default(),
         };
         restore.scope.range = restore.moved(&manifest.range());

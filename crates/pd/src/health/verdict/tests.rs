@@ -2,11 +2,13 @@
 
 use cluster_control::Probe;
 use cluster_control::extension::{Extension as _, MemberHost, StoreProfile};
+use cluster_control::store_warnings::StoreWarnings;
 use kvproto::metapb::{Store, StoreLabel};
 use kvproto::pdpb::Member;
 use test_case::test_case;
 
 use super::*;
+use crate::health::leftovers::BlockingBarrier;
 
 /// Returns a cluster in which each of the stores has a voter of 5 regions and a PD member.
 fn cluster(stores: u64) -> Survey {
@@ -67,6 +69,22 @@ fn spread_by(survey: &mut Survey, labels: &str) {
     survey.settings.location_labels = vec!["zone".to_owned()];
 }
 
+fn lose_writes(survey: &mut Survey) {
+    let warnings = StoreWarnings {
+        regions_with_lost_writes: vec![7],
+        ..StoreWarnings::default()
+    };
+    warnings.attach(&mut store(survey, 1).stats);
+}
+
+fn hold_gc(survey: &mut Survey, hours: u64) {
+    survey.leftovers.barriers.push(BlockingBarrier {
+        service_id: "backup".to_owned(),
+        delay: std::time::Duration::from_secs(hours * 3600),
+        never_expires: false,
+    });
+}
+
 fn set_ttl(survey: &mut Survey) {
     for id in [1, 2] {
         let settings = [("ttl".to_owned(), id.to_string())].into();
@@ -94,7 +112,11 @@ fn set_ttl(survey: &mut Survey) {
 #[test_case(3, |it| it.settings.max_replicas = 5 => "degraded replica_missing"; "too few stores")]
 #[test_case(3, |it| it.members[0].other_cluster = Some(9) => "down two_clusters"; "a newer cluster")]
 #[test_case(3, |it| it.displaced_cluster = Some(9) => "down two_clusters"; "an older cluster")]
-#[test_case(3, |it| probe(it, 1).capacity = 9 => "degraded low_space"; "a full disk")]
+#[test_case(3, |it| probe(it, 1).capacity = 9 => "at_risk low_space pd_at_risk region_at_risk"; "a full disk")]
+#[test_case(5, |survey| probe(survey, 1).capacity = 9 => "degraded low_space"; "one of five disks is full")]
+#[test_case(3, lose_writes => "at_risk writes_lost"; "lost writes")]
+#[test_case(3, |survey| hold_gc(survey, 25) => "healthy"; "the barrier of a daily backup")]
+#[test_case(3, |survey| hold_gc(survey, 49) => "degraded gc_blocked"; "an old barrier")]
 #[test_case(3, |it| probe(it, 1).quarantined = 1 => "degraded replica_corrupt"; "corruption")]
 #[test_case(3, |it| store(it, 1).stats.set_slow_score(100) => "degraded slow_store"; "a slow disk")]
 #[test_case(3, |it| store(it, 1).reach = Reach::Probed(Box::default(), -20_000) => "degraded clock_skew"; "a slow clock")]

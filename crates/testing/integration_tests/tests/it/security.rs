@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval};
 
 use crate::clients;
+use crate::failures::{eventually, text};
 
 const PAGE: &str = include_str!("../../../../../docs/security.md");
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -476,4 +477,22 @@ async fn pd_follower_forwards_http_requests() {
     let shown = client.get(address, path).await.unwrap();
     let settings: serde_json::Value = serde_json::from_str(&shown.body).unwrap();
     assert_eq!(settings["max-replicas"], 5);
+}
+
+#[tokio::test]
+async fn health_check_reports_a_certificate_until_it_is_renewed() {
+    let site = Site::new();
+    let renewal = block("mv certs/server.new");
+    site.run(&renewal.replace("-days 365", "-days 1"));
+    let builder = TikvServer::builder()
+        .config(&site.config())
+        .config("[raftstore]\npd-store-heartbeat-tick-interval = '200ms'");
+    let server = builder.trust(site.anonymous()).start().await.unwrap();
+
+    let status = with_addresses(&block("tikv-ctl --ca-path"), &server).replace(" store", " status");
+    let is_reported = || text(&site.output(&status)).contains("expires within 24 h");
+    eventually("a report", is_reported).await;
+
+    site.run(&renewal);
+    eventually("no report", || !is_reported()).await;
 }

@@ -1,8 +1,10 @@
 //! `tikv-ctl status` and `/ready` judge by the present.
 
+use kvproto::pdpb::{GetMembersRequest, StoreGlobalConfigRequest, UpdateServiceGCSafePointRequest};
 use serde_json::json;
 
-use super::site::Site;
+use super::site::{Site, ctl};
+use crate::wire::pd_client_at;
 
 #[test]
 fn status_is_healthy_only_while_any_server_may_stop() {
@@ -76,4 +78,68 @@ fn a_store_that_lacks_data_is_neither_ready_nor_healthy() {
     limit(&site, "100MiB");
     site.until_healthy();
     assert_eq!(site.http(&site.machines[3].status, "GET /ready", "").0, 200);
+}
+
+#[test]
+fn status_names_barriers_restores_and_drains_that_were_left_behind() {
+    let mut site = Site::new(0, 1);
+    site.machines[0].config = "pd.embedded.gc-life-time = '0s'".to_owned();
+    site.start(0, "");
+    site.until_serving(0);
+    let pd = pd_client_at(&site.machines[0].pd);
+    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
+
+    let mut barrier = UpdateServiceGCSafePointRequest::default();
+    barrier
+        .mut_header()
+        .set_cluster_id(members.get_header().get_cluster_id());
+    barrier.set_service_id(b"forgotten".to_vec());
+    barrier.set_safe_point(1);
+    barrier.set_TTL(i64::MAX);
+    pd.update_service_gc_safe_point(&barrier).unwrap();
+
+    let mut restore = StoreGlobalConfigRequest::default();
+    let checkpoint = restore.mut_changes().push_default();
+    checkpoint.set_name("tikv-ctl-restore-00".to_owned());
+    checkpoint.set_payload(b"{}".to_vec());
+    pd.store_global_config(&restore).unwrap();
+
+    let drain = json!({"name": "evict-leader-scheduler", "store_id": site.store_id(0)});
+    site.api("POST /schedulers", &drain);
+
+    let (_, output) = site.ctl("status");
+    for words in [
+        "delete \"forgotten\"",
+        "a restore is unfinished",
+        "is drained until",
+    ] {
+        assert!(output.contains(words), "{output}");
+    }
+}
+
+#[test]
+fn wiped_majority_that_founds_a_new_cluster_is_down() {
+    let mut site = Site::new(0, 3);
+    let flags = format!("--initial-cluster {}", site.pd_list(0..3));
+    (0..3).for_each(|number| site.start(number, &flags));
+    site.until_healthy();
+    site.write("1");
+    site.until_healthy();
+
+    site.kill(2);
+    (0..2).for_each(|number| site.wipe(number));
+    (0..2).for_each(|number| site.restart(number));
+    (0..2).for_each(|number| site.until_serving(number));
+    site.restart(2);
+    site.until_logged(2, "may have the only copy");
+
+    let new_cluster = site.pd_list(0..2);
+    let (code, output) = ctl(&new_cluster, "status", "");
+    assert!(code == 5 && output.contains("keep the data"), "{output}");
+    let (code, output) = ctl(&new_cluster, "recover --yes", "");
+    assert!(code == 1 && output.contains("two clusters"), "{output}");
+
+    (0..2).for_each(|number| site.wipe(number));
+    site.run("recover --yes");
+    site.assert_values("1");
 }

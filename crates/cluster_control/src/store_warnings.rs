@@ -1,0 +1,40 @@
+//! What a store heartbeat tells the health check about faults that need an operator.
+
+use kvproto::pdpb::StoreStats;
+use protobuf::Message as _;
+use serde::{Deserialize, Serialize};
+
+/// A field that kvproto does not define. The one of [`crate::extension`] is taken in this message.
+const FIELD: u32 = 20_170;
+
+/// The part of a store heartbeat. TiKV and earlier versions send none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct StoreWarnings {
+    /// When the store's TLS certificate expires, in seconds since the Unix epoch.
+    pub certificate_expires_at: Option<u64>,
+    /// The regions whose leader lacks entries that this store has committed.
+    pub regions_with_lost_writes: Vec<u64>,
+}
+
+impl StoreWarnings {
+    /// Returns the warnings of a heartbeat.
+    pub fn of(stats: &StoreStats) -> StoreWarnings {
+        let values = stats.get_unknown_fields().get(FIELD);
+        let document = values.and_then(|values| values.length_delimited.last());
+        document
+            .and_then(|bytes| serde_json::from_slice(bytes).ok())
+            .unwrap_or_default()
+    }
+
+    /// Attaches the warnings to a heartbeat, if there are any.
+    pub fn attach(&self, stats: &mut StoreStats) {
+        if *self != StoreWarnings::default()
+            && let Ok(bytes) = serde_json::to_vec(self)
+        {
+            stats
+                .mut_unknown_fields()
+                .add_length_delimited(FIELD, bytes);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Judges the faults that a probe of the replicas does not show, and that only an operator ends.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use cluster_control::store_warnings::StoreWarnings;
+
+use super::{Condition, Findings, Survey, member_name};
+
+const HOUR_SECONDS: u64 = 3600;
+
+/// Enough to notice an expiry across a weekend, and less than a weekly rotation leaves.
+const CERTIFICATE_SECONDS_MIN: u64 = 72 * HOUR_SECONDS;
+
+/// Daily incremental backups hold GC back for a day, and one of them may be late.
+const GC_DELAY_MAX: Duration = Duration::from_secs(48 * HOUR_SECONDS);
+const NAMED_BARRIERS_MAX: usize = 10;
+
+pub(super) fn check(survey: &Survey, found: &mut Findings) {
+    check_lost_writes(survey, found);
+    check_certificates(survey, found);
+    check_barriers(survey, found);
+    note_unfinished_work(survey, found);
+}
+
+fn check_lost_writes(survey: &Survey, found: &mut Findings) {
+    for store in survey.stores.values() {
+        let region_ids = StoreWarnings::of(&store.stats).regions_with_lost_writes;
+        let text = format!(
+            "data loss: {} has committed writes that the leaders of regions {region_ids:?} lack",
+            store.name()
+        );
+        if found.problem(Condition::WRITES_LOST, region_ids.len() as u64, text) {
+            found.advise("keep the data directory of that server, and see docs/failures.md");
+        }
+    }
+}
+
+fn check_certificates(survey: &Survey, found: &mut Findings) {
+    let of_stores = survey.stores.values().filter_map(|store| {
+        let expires_at = StoreWarnings::of(&store.stats).certificate_expires_at?;
+        Some((store.name(), expires_at))
+    });
+
+    // An embedded member has the certificate of its store.
+    let of_members = survey
+        .members
+        .iter()
+        .filter(|member| member.store_id().is_none())
+        .filter_map(|member| Some((member_name(member), member.certificate_expires_at?)));
+
+    for (name, expires_at) in of_stores.chain(of_members) {
+        let state = match expires_at.saturating_sub(survey.unix_ms / 1000) {
+            0 => "has expired".to_owned(),
+            CERTIFICATE_SECONDS_MIN.. => continue,
+            seconds => format!("expires within {} h", seconds.div_ceil(HOUR_SECONDS)),
+        };
+        let text = format!("the certificate or the CA of {name} {state}");
+        found.problem(Condition::CERTIFICATE_EXPIRING, 1, text);
+        found.advise("replace the certificate files; the servers need no restart");
+    }
+}
+
+fn check_barriers(survey: &Survey, found: &mut Findings) {
+    let mut barriers = Vec::from_iter(&survey.leftovers.barriers);
+    barriers.sort_by_key(|barrier| Reverse((barrier.never_expires, barrier.delay)));
+
+    for barrier in barriers.into_iter().take(NAMED_BARRIERS_MAX) {
+        let service_id = &barrier.service_id;
+        let minutes = barrier.delay.as_secs() / 60;
+        let text = format!("the barrier {service_id:?} holds GC back by {minutes} min");
+
+        if barrier.never_expires || barrier.delay > GC_DELAY_MAX {
+            found.problem(Condition::GC_BLOCKED, 1, text);
+            found.advise(format!(
+                "if no backup or change feed needs the barrier: pd-ctl service-gc-safepoint delete {service_id:?}"
+            ));
+        } else {
+            found.notes.push(text);
+        }
+    }
+}
+
+fn note_unfinished_work(survey: &Survey, found: &mut Findings) {
+    if survey.leftovers.unfinished_restores > 0 {
+        let text = "a restore is unfinished, so its range may lack data";
+        found.notes.push(text.to_owned());
+    }
+
+    for store_id in &survey.leftovers.drained_stores {
+        if let Some(store) = survey.stores.get(store_id) {
+            found.notes.push(format!(
+                "{} is drained until: tikv-ctl drain --end {store_id}",
+                store.name()
+            ));
+        }
+    }
+}
