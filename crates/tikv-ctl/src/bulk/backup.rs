@@ -12,7 +12,7 @@ use txn_types::{KeyRange, TimeStamp};
 use super::archive::{Archive, META, Manifest, WRITER, backend_of};
 use super::scan::Scan;
 use super::scope::Scope;
-use super::session::{BARRIER_TTL, Session, tell};
+use super::session::{BARRIER_TTL, Session, advise, tell};
 use super::workers::Phase;
 use crate::flags::bulk::{BackupArgs, Compression};
 use crate::output::Output;
@@ -155,7 +155,7 @@ pub(super) fn run(session: &Session, args: &BackupArgs) -> anyhow::Result<Output
     };
     hold_gc().context("the old versions are gone: take a full backup into an empty destination, with --keep-barrier if an incremental one is to follow")?;
     copy(session, args, (&archive, &scope), &mut meta, &hold_gc)
-        .context("the backup is incomplete; run the same command within an hour to resume")?;
+        .map_err(|error| advise("backup", error))?;
 
     let mut files: Vec<_> = meta
         .take_ranges()

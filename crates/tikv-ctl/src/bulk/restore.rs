@@ -26,7 +26,7 @@ use txn_types::{KeyRange, TS_LEN, TimeStamp};
 use super::archive::{Archive, Manifest, Part, parts};
 use super::load::{Comparison, REGION_BYTES, STAGING_TIME_MAX};
 use super::scope::Scope;
-use super::session::{BARRIER_TTL, Session, check_region_error, tell};
+use super::session::{BARRIER_TTL, Session, advise, check_region_error, tell};
 use super::totals::Totals;
 use super::workers::Phase;
 use crate::flags::bulk::RestoreArgs;
@@ -119,8 +119,7 @@ pub(super) fn run(session: &Session, args: &RestoreArgs) -> anyhow::Result<Outpu
         let restored = restore
             .load(number, archive, meta)
             .inspect_err(|_| drop(restore.save()));
-        let check = restored
-            .context("the restore is incomplete; run the same command within an hour to resume")?;
+        let check = restored.map_err(|error| advise("restore", error))?;
         totals.push(Totals::of(meta.get_files()));
         lines.push(format!(
             "restored {}: {}; {check}",

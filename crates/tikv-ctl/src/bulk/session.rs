@@ -112,6 +112,24 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
     }
 }
 
+/// Adds the next step to the error that has ended a `job`, which is a backup or a restore.
+pub(super) fn advise(job: &str, error: anyhow::Error) -> anyhow::Error {
+    let is_unimplemented = matches!(
+        error.downcast_ref(),
+        Some(grpcio::Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNIMPLEMENTED
+    );
+
+    if is_unimplemented {
+        // The files of a directory pass through RPCs that are not part of kvproto.
+        return error.context(format!(
+            "a store does not support this {job}; it may be TiKV, for which you need BR"
+        ));
+    }
+    error.context(format!(
+        "the {job} is incomplete; run the same command within an hour to resume"
+    ))
+}
+
 /// Returns a store's API version. TiKV does not register it, so its status server is asked.
 fn api_version_of(store: &Store, target: &Target) -> anyhow::Result<ApiVersion> {
     let settings = settings_of(store);
@@ -308,5 +326,27 @@ impl Session {
                 return Ok(pieces);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grpcio::RpcStatus;
+
+    use super::*;
+
+    fn advice_after(code: RpcStatusCode) -> String {
+        let failure = grpcio::Error::RpcFailure(RpcStatus::new(code));
+        advise("backup", anyhow!(failure).context("store 1")).to_string()
+    }
+
+    #[test]
+    fn store_without_the_transfer_rpcs_needs_br_and_no_retry() {
+        let advice = advice_after(RpcStatusCode::UNIMPLEMENTED);
+        assert!(
+            advice.contains("BR") && !advice.contains("resume"),
+            "{advice}"
+        );
+        assert!(advice_after(RpcStatusCode::UNAVAILABLE).contains("resume"));
     }
 }
