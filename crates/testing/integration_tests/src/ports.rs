@@ -18,8 +18,10 @@ const BLOCKS: u16 = 110;
 const BLOCK_PORTS: u16 = 100;
 /// A process with this many blocks uses their ports again.
 const OWN_BLOCKS_MAX: usize = 40;
-/// The ports of [`FixedPorts`]: four for each of three servers, and a last one as the lock.
-const FIXED: RangeInclusive<u16> = FixedPorts::FIRST..=FixedPorts::FIRST + 12;
+/// The blocks that hold the ports of all [`FixedPorts`]. No process claims them.
+const FIXED: RangeInclusive<u16> = 27_000..=27_199;
+/// A cluster has four ports for each of three servers. The next port is its lock.
+const CLUSTER_PORTS: u16 = 12;
 /// How long a test waits for another one to release the fixed ports.
 const FIXED_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -27,6 +29,7 @@ const FIXED_TIMEOUT: Duration = Duration::from_secs(300);
 /// directories of `testdata`. [`free_address`] never returns them. Dropping it releases them.
 #[derive(Debug)]
 pub struct FixedPorts {
+    first: u16,
     /// A bound port serves as the lock, because the kernel releases it when the process exits.
     _lock: TcpListener,
 }
@@ -37,17 +40,28 @@ impl FixedPorts {
 
     /// Waits until no other test holds the ports and all of them are free.
     pub async fn acquire() -> anyhow::Result<FixedPorts> {
+        FixedPorts::acquire_from(Self::FIRST).await
+    }
+
+    /// Like [`FixedPorts::acquire`], for a cluster whose ports begin at `first`.
+    pub async fn acquire_from(first: u16) -> anyhow::Result<FixedPorts> {
+        let ports = first..first + CLUSTER_PORTS;
+        assert!(FIXED.contains(&ports.start) && FIXED.contains(&ports.end));
+
         let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok();
-        let are_free = || (Self::FIRST..*FIXED.end()).all(|port| bind(port).is_some());
-        let try_lock = || Ok(bind(*FIXED.end()).filter(|_| are_free()));
-        let lock = poll_until(FIXED_TIMEOUT, &format!("ports {FIXED:?}"), try_lock).await?;
-        Ok(FixedPorts { _lock: lock })
+        let are_free = || ports.clone().all(|port| bind(port).is_some());
+        let try_lock = || Ok(bind(ports.end).filter(|_| are_free()));
+        let lock = poll_until(FIXED_TIMEOUT, &format!("ports {ports:?}"), try_lock).await?;
+        Ok(FixedPorts { first, _lock: lock })
     }
 
     /// Returns the client, status, PD client and PD peer addresses of server `index`.
     pub(crate) fn addresses(&self, index: u16) -> [SocketAddr; 4] {
-        let first = Self::FIRST + 4 * index;
-        assert!(first < *FIXED.end(), "no fixed ports for server {index}");
+        let first = self.first + 4 * index;
+        assert!(
+            first < self.first + CLUSTER_PORTS,
+            "no fixed ports for server {index}"
+        );
         [0, 1, 2, 3].map(|offset| SocketAddr::from((Ipv4Addr::LOCALHOST, first + offset)))
     }
 }
@@ -64,9 +78,7 @@ pub fn free_address() -> SocketAddr {
     });
     let mut own = OWN.lock().unwrap_or_else(PoisonError::into_inner);
     let ports = (0..BLOCKS * BLOCK_PORTS).filter_map(|_| own.next_port());
-    let mut addresses = ports
-        .filter(|port| !FIXED.contains(port))
-        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let mut addresses = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     let free = addresses.find(|address| TcpListener::bind(address).is_ok());
     free.unwrap_or_else(|| panic!("no free port in {BLOCKS} blocks from {FIRST}"))
 }
@@ -86,7 +98,9 @@ impl Blocks {
         if self.next == self.claimed.len() * size {
             // Starting elsewhere avoids the ports that the last process has just closed.
             let start = (std::process::id() % u32::from(BLOCKS)) as u16;
-            let mut firsts = (0..BLOCKS).map(|it| FIRST + (start + it) % BLOCKS * BLOCK_PORTS);
+            let mut firsts = (0..BLOCKS)
+                .map(|it| FIRST + (start + it) % BLOCKS * BLOCK_PORTS)
+                .filter(|port| !FIXED.contains(port));
             let claim = |port| Some((port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?));
             let may_claim = self.claimed.len() < OWN_BLOCKS_MAX;
             match may_claim.then(|| firsts.find_map(claim)).flatten() {

@@ -2,6 +2,7 @@
 //! returns the same response to every read. They are in `testdata`, one directory per on-disk
 //! format.
 
+mod backup;
 mod cluster;
 mod writer;
 
@@ -59,7 +60,9 @@ const STANDALONE_ARCHIVES: [&str; 7] = [
     "data-format-3/v1.tar.gz",
     "data-format-3/v2.tar.gz",
 ];
-const CLUSTER_ARCHIVE: &str = "data-format-2/cluster.tar.gz";
+const FORMAT_2_CLUSTER: &str = "data-format-2/cluster.tar.gz";
+const FORMAT_3_CLUSTER: &str = "data-format-3/cluster.tar.gz";
+const BACKUP_CHAIN: &str = "backups/encrypted-chain.tar.gz";
 
 /// Keeps old versions and abandoned locks whatever the current date is, and persists pessimistic
 /// locks.
@@ -266,12 +269,18 @@ fn testdata() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata")
 }
 
-/// Unpacks an archive of `testdata` into a new directory and reads its manifest.
-fn unpack(archive: &str) -> (TempDir, Manifest) {
+/// Unpacks an archive of `testdata` into a new directory.
+fn extract(archive: &str) -> TempDir {
     println!("opening {archive}");
     let home = TempDir::with_prefix("tikv-test-").unwrap();
     let archive = GzDecoder::new(File::open(testdata().join(archive)).unwrap());
     tar::Archive::new(archive).unpack(home.path()).unwrap();
+    home
+}
+
+/// Unpacks the archive of a data directory and reads its manifest.
+fn unpack(archive: &str) -> (TempDir, Manifest) {
+    let home = extract(archive);
     let manifest = Manifest::read(&home.path().join("manifest.json"));
     assert!(manifest.reads.len() > 100);
     (home, manifest)
@@ -285,7 +294,10 @@ fn testdata_has_exactly_the_listed_archives() {
         .flat_map(children)
         .filter(|path| path.extension() == Some("gz".as_ref()))
         .collect();
-    let listed = STANDALONE_ARCHIVES.into_iter().chain([CLUSTER_ARCHIVE]);
+    let listed =
+        STANDALONE_ARCHIVES
+            .into_iter()
+            .chain([FORMAT_2_CLUSTER, FORMAT_3_CLUSTER, BACKUP_CHAIN]);
     let listed: BTreeSet<PathBuf> = listed.map(|archive| testdata().join(archive)).collect();
     assert_eq!(found, listed);
 }

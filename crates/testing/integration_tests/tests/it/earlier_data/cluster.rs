@@ -6,8 +6,12 @@ use futures::future::try_join_all;
 use integration_tests::{FixedPorts, TikvServer};
 use kvproto::kvrpcpb::APIVersion;
 use tempfile::TempDir;
+use test_case::test_case;
 
-use super::{CLUSTER_ARCHIVE, NOTHING_IS_COLLECTED, assert_reads, assert_same_cluster, unpack};
+use super::{
+    FORMAT_2_CLUSTER, FORMAT_3_CLUSTER, NOTHING_IS_COLLECTED, assert_reads, assert_same_cluster,
+    unpack,
+};
 use crate::replicas::{until, voters};
 use crate::router::Router;
 
@@ -17,12 +21,15 @@ const FAST_ELECTIONS: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"";
 /// One key in each region that has data, outside the ranges of the recorded reads.
 const UNREAD_KEYS: [&[u8]; 5] = [b"a~", b"b~", b"c~", b"d~", b"e~"];
 
+#[test_case(FORMAT_2_CLUSTER)]
+#[test_case(FORMAT_3_CLUSTER)]
 #[tokio::test]
-async fn cluster_data_opens_and_the_lagging_replicas_catch_up() {
-    let (unpacked, manifest) = unpack(CLUSTER_ARCHIVE);
+async fn cluster_data_opens_and_the_lagging_replicas_catch_up(archive: &str) {
+    let (unpacked, manifest) = unpack(archive);
     // Declared before the servers, so that it is released after they have exited.
-    let ports = FixedPorts::acquire().await.unwrap();
-    assert_eq!(manifest.first_port, Some(FixedPorts::FIRST));
+    let ports = FixedPorts::acquire_from(manifest.first_port.unwrap())
+        .await
+        .unwrap();
 
     // The servers start concurrently, because none is ready before PD has a quorum.
     let starts = (0..SERVERS).map(|index| {
