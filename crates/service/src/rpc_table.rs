@@ -5,6 +5,8 @@
 //! [`RPCS`]; nothing else may list RPCs. Unit tests compare it with the descriptors of `kvproto`,
 //! and the integration tests call every row over the wire.
 
+mod bulk;
+
 use std::fmt::Write as _;
 
 /// How messages flow in an RPC.
@@ -386,7 +388,8 @@ pub fn coverage() -> String {
         "# RPC coverage\n\n\
          Generated from `crates/service/src/rpc_table.rs` by `cargo xtask codegen`; do not edit.\n\n\
          `tikvpb.Tikv`: {live} of {} RPCs are served; the others return gRPC `UNIMPLEMENTED`. \
-         The server also offers `grpc.health.v1.Health`, `deadlock.Deadlock`, the `Compact` RPC of \
+         The server also offers the two services below, `grpc.health.v1.Health`, \
+         `deadlock.Deadlock`, the `Compact` RPC of \
          `debugpb.Debug` and, between stores, the store liveness service.\n\n\
          | RPC | shape | state | batched | remark |\n|---|---|---|---|---|\n",
         RPCS.len()
@@ -411,7 +414,7 @@ pub fn coverage() -> String {
             rpc.remark
         );
     }
-    text
+    text + &bulk::coverage()
 }
 
 #[cfg(test)]

@@ -76,11 +76,39 @@ async fn implemented_rpcs_are_served() {
     server.stop().await.unwrap();
 }
 
-#[test]
-fn the_published_table_says_the_same() {
+/// Returns the part of the coverage page from the name of a service to the next heading.
+fn published_section(service: &str) -> String {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/rpc-coverage.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let (table, _) = page.split_once("# Placement driver").unwrap();
+    let (_, rest) = page.split_once(&format!("`{service}`: ")).unwrap();
+    let (section, _) = rest.split_once("\n#").unwrap();
+    section.to_owned()
+}
+
+#[tokio::test]
+async fn import_and_backup_rpcs_are_served_as_published() {
+    let server = TikvServer::builder().one_region().start().await.unwrap();
+    let wire = Wire::connect(&server).await;
+
+    for service in ["import_sstpb.ImportSST", "backup.Backup"] {
+        for row in published_section(service).lines() {
+            let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+            let ["", name, _shape, state @ ("live" | "`UNIMPLEMENTED`"), ..] = cells[..] else {
+                continue;
+            };
+
+            let path = format!("/{service}/{name}").leak();
+            let response = wire.send_bytes(path, Vec::new()).await;
+            let is_missing =
+                response.is_err_and(|status| status.code() == RpcStatusCode::UNIMPLEMENTED);
+            assert_eq!(is_missing, state != "live", "{name}");
+        }
+    }
+}
+
+#[test]
+fn the_published_table_says_the_same() {
+    let table = published_section("tikvpb.Tikv");
     let published: BTreeSet<&str> = table
         .lines()
         .filter_map(|line| {

@@ -1,0 +1,69 @@
+//! The coverage tables of the services for imports and backups, which other crates implement.
+//!
+//! Names and shapes come from the schema. An integration test calls every row on a real server.
+
+use protobuf::Message as _;
+use protobuf::descriptor::{FileDescriptorSet, MethodDescriptorProto, ServiceDescriptorProto};
+
+/// The name of a served RPC, and a remark for users.
+type Served = (&'static str, &'static str);
+
+const IMPORT_SST: &[Served] = &[
+    ("SwitchMode", "import mode pauses splits by size"),
+    ("Upload", ""),
+    ("Ingest", "every replica needs the staged file"),
+    ("Compact", ""),
+    ("SetDownloadSpeedLimit", ""),
+    ("Download", "one file, from a directory or S3"),
+    ("Write", ""),
+    ("RawWrite", ""),
+    ("MultiIngest", ""),
+    ("DuplicateDetect", ""),
+    ("SuspendImportRPC", "for at most 6 hours"),
+];
+
+const BACKUP: &[Served] = &[("backup", "to a directory or S3; see [backup.md](backup.md)")];
+
+/// Returns a section of the coverage page for each service.
+pub(super) fn coverage() -> String {
+    let schema = FileDescriptorSet::parse_from_bytes(kvproto::FILE_DESCRIPTOR_SET)
+        .expect("the build has written valid descriptors");
+
+    let mut text = String::new();
+    for file in schema.get_file() {
+        for service in file.get_service() {
+            let name = format!("{}.{}", file.get_package(), service.get_name());
+            match name.as_str() {
+                "import_sstpb.ImportSST" => text += &section(&name, service, IMPORT_SST),
+                "backup.Backup" => text += &section(&name, service, BACKUP),
+                _ => {}
+            }
+        }
+    }
+    text
+}
+
+fn section(name: &str, service: &ServiceDescriptorProto, served: &[Served]) -> String {
+    let methods = service.get_method();
+    let mut text = format!("\n## `{name}`: {} of {}\n\n", served.len(), methods.len());
+    text += "| RPC | shape | state | remark |\n|---|---|---|---|\n";
+
+    for method in methods {
+        let rpc = method.get_name();
+        let shape = shape_of(method);
+        text += &match served.iter().find(|(name, _)| *name == rpc) {
+            Some((_, remark)) => format!("| {rpc} | {shape} | live | {remark} |\n"),
+            None => format!("| {rpc} | {shape} | `UNIMPLEMENTED` |  |\n"),
+        };
+    }
+    text
+}
+
+fn shape_of(method: &MethodDescriptorProto) -> &'static str {
+    match (method.get_client_streaming(), method.get_server_streaming()) {
+        (false, false) => "unary",
+        (false, true) => "server stream",
+        (true, false) => "client stream",
+        (true, true) => "duplex",
+    }
+}
