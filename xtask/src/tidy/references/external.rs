@@ -5,6 +5,10 @@ pub(super) const EXTERNAL: &[&str] = &[
     "SetEnable1PC",
     "SetEnableAsyncCommit",
     "pdClient.UpdateServiceGCSafePoint",
+    // The Java client of TiKV.
+    "tikv.grpc.timeout_in_ms",
+    "tikv.rawkv.read_timeout_in_ms",
+    "tikv.rawkv.write_timeout_in_ms",
     // The Rust client of TiKV.
     "UndeterminedError",
     // The variables, tables and functions of TiDB.

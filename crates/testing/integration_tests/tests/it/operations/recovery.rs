@@ -172,3 +172,23 @@ fn all_data_of_the_embedded_pd_is_lost() {
     site.until_healthy();
     assert_eq!(site.members("answers"), [0, 1, 2]);
 }
+
+/// The steps of `docs/coming-from-tikv.md`, with a `pd-server` in the place of TiKV's PD.
+#[test]
+fn stores_move_from_a_separate_pd_to_embedded_members() {
+    let mut site = Site::new(1, 3);
+    site.start_separate();
+    let before = marks(&site);
+    (0..=3).rev().for_each(|number| site.stop(number));
+
+    let join = format!("--join {}", site.machines[1].pd);
+    site.start(1, "");
+    site.start(2, &join);
+    site.start(3, &join);
+    (1..=3).for_each(|number| site.until_logged(number, "tikv-ctl recover"));
+
+    follow(&site, "All PD data is lost");
+    assert_recovered(&site, before);
+    site.until_healthy();
+    assert_eq!(site.members("answers"), [1, 2, 3]);
+}
