@@ -57,6 +57,15 @@ groups:
           summary: 'An unsafe recovery is running. Count: {{ $value }}.'
           description: 'Confirm that an operator started the recovery, and keep the failed servers stopped.'
           runbook: docs/recovery.md
+      - alert: TikvWritesLost
+        expr: 'max by (cluster) (pd_cluster_problems{type="writes_lost"}) > 0'
+        for: 2m
+        labels:
+          severity: error
+        annotations:
+          summary: 'Regions have lost writes that one store still has. Count: {{ $value }}.'
+          description: 'Keep the data directory of the server that `tikv-ctl status` names.'
+          runbook: docs/failures.md#a-region-has-lost-writes
       - alert: TikvStoreUnreachable
         expr: 'max by (cluster) (pd_cluster_problems{type="store_unreachable"}) > 0'
         for: 5m
@@ -174,6 +183,24 @@ groups:
           summary: 'Stores have location labels that PD ignores. Count: {{ $value }}.'
           description: 'Set location-labels of PD to the label keys that `tikv-ctl status` names.'
           runbook: docs/failures.md
+      - alert: TikvCertificateExpiring
+        expr: 'max by (cluster) (pd_cluster_problems{type="certificate_expiring"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A certificate expires within 3 days. Count: {{ $value }}.'
+          description: 'Replace the certificate files of the server that `tikv-ctl status` names.'
+          runbook: docs/security.md#certificate-rotation
+      - alert: TikvGcBlocked
+        expr: 'max by (cluster) (pd_cluster_problems{type="gc_blocked"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A barrier keeps GC from advancing. Count: {{ $value }}.'
+          description: '`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.'
+          runbook: docs/safe-point.md#why-the-safe-point-does-not-advance
   - name: tikv-processes
     rules:
       - alert: TikvNoTargets
