@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use kvproto::eraftpb::Entry;
 use kvproto::raft_serverpb::RaftLocalState;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use raft_engine::Engine;
 
 pub use self::config::Config;
@@ -55,13 +55,21 @@ struct Shared {
     /// Distinguishes the logs of this process, even those of the same directory. Never 0.
     number: u64,
     purge: Mutex<Purge>,
+    /// Each write holds a read lock until raft-engine has indexed it, so the write lock waits for
+    /// the writes in flight.
+    writes_in_flight: RwLock<()>,
+    purge_threshold: u64,
 }
 
 impl DiskLog {
     fn commit(&self, batch: &mut raft_engine::LogBatch, durability: Durability) -> Result<()> {
         self.check()?;
         let sync = durability == Durability::Synced;
+
+        let in_flight = self.shared.writes_in_flight.read();
         let written = self.write_or_stop(|| self.shared.engine.write(batch, sync));
+        drop(in_flight);
+
         // Check this first: raft-engine's result does not reflect a failed sync.
         self.check()?;
         written?.map_err(write_error).map(drop)

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use raft_engine::{Engine, ReadableSize, RecoveryMode};
 
 use super::files::{DiskState, Files};
@@ -45,6 +45,8 @@ impl DiskLog {
                 directory: config.dir.clone(),
                 number: NUMBERS.fetch_add(1, Ordering::Relaxed),
                 purge: Mutex::new(Purge::unknown()),
+                writes_in_flight: RwLock::new(()),
+                purge_threshold: config.purge_threshold.0,
             }),
         };
         log.compact_again()?;

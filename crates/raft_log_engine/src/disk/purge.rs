@@ -1,31 +1,42 @@
 //! Reclaims the space of old entries.
 //!
-//! raft-engine deletes its oldest files after rewriting their live data. This module adds two
+//! raft-engine deletes its oldest files after rewriting their live data. This module adds three
 //! guarantees:
 //!
-//! 1. **Nothing reappears.** A failed purge forgets which regions were removed, so they would
-//!    reappear after the next purge and a restart. They are therefore remembered until a purge has
-//!    deleted a file, by which time their removal has been rewritten, and they are removed again
-//!    after a failure.
+//! 1. **Nothing reappears.** raft-engine forgets which regions were removed if it fails to rewrite
+//!    their tombstones, so they would reappear after the next purge and a restart. They are
+//!    therefore remembered until the tombstones are rewritten, and removed again after a failure.
 //! 2. **No panic.** A purge looks up entries, rewrites them and updates their locations. It panics
 //!    if the end of a log was truncated meanwhile. A write that truncates therefore waits for the
 //!    purge; appends and ordinary compactions do not.
+//! 3. **No file is deleted while a write to it is in flight.** raft-engine appends a batch, syncs
+//!    it, and only then indexes it. Its ordinary purge spares the files of such writes, but its
+//!    forced rewrite deletes every file that the index does not refer to. See
+//!    [`DiskLog::rewrite_append_queue`].
 
 use std::collections::BTreeSet;
 
 use parking_lot::MutexGuard;
 use raft_engine::Command;
+use raft_engine::internals::LogQueue;
 
 use super::encode::STORE;
 use super::{DiskLog, caught, write_error};
 use crate::{Durability, Error, Result};
 
+/// The key whose record keeps a forced rewrite from deleting its file and all later ones.
+const PIN_KEY: &[u8] = b"pin";
+/// The step of raft-engine's forced rewrite that rewrites the tombstones of removed regions.
+const TOMBSTONE_STEP: u64 = 1;
+/// A watermark below all files, with which a forced rewrite does not rotate the active file.
+const BEFORE_FIRST_FILE: u64 = 0;
+
 /// The state kept between purges. Its lock is held by each purge, and by any operation that must
 /// exclude one.
 #[derive(Default)]
 pub(super) struct Purge {
-    /// The regions removed since the last purge that deleted a file. `None` before the first such
-    /// purge, because regions may have been removed before the log was opened.
+    /// The removed regions whose tombstones are not rewritten yet. `None` before the first rewrite,
+    /// because regions may have been removed before the log was opened.
     removed: Option<BTreeSet<u64>>,
     /// The error of the last purge, kept until the regions have been removed again.
     failed: Option<Error>,
@@ -40,6 +51,10 @@ impl Purge {
             may_have_moved_blank: true,
             ..Purge::default()
         }
+    }
+
+    fn has_pending_tombstones(&self) -> bool {
+        !self.removed.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
     pub(super) fn remember_removed(&mut self, regions: Vec<u64>) {
@@ -58,7 +73,11 @@ impl DiskLog {
     /// Deletes files if the log exceeds the purge threshold. Returns the regions that should be
     /// compacted.
     pub(super) fn purge(&self) -> Result<Vec<u64>> {
-        let mut regions = self.purge_by(|| {
+        let mut regions = self.purge_by(|purge| {
+            if self.shared.engine.get_used_size() as u64 > self.shared.purge_threshold {
+                self.rewrite_tombstones(purge)?;
+            }
+
             let purged = self.write_or_stop(|| self.shared.engine.purge_expired_files());
             purged?.map_err(write_error)
         })?;
@@ -69,37 +88,85 @@ impl DiskLog {
 
     /// Rewrites all live data, and deletes all older files.
     pub(super) fn rewrite(&self) -> Result<()> {
-        self.purge_by(|| {
-            let full = self.shared.disk.times_full();
-            caught(|| {
-                let purge = self.shared.engine.purge_manager();
-                purge.must_rewrite_append_queue(None, None);
-                purge.must_rewrite_rewrite_queue();
-            })
-            .map_err(|error| {
-                // raft-engine panics here on every error, but a full disk is temporary.
-                if self.shared.disk.times_full() > full {
-                    return Error::Full(error.to_string());
-                }
-                self.shared.disk.fail(error.to_string());
-                error
-            })
+        self.purge_by(|purge| {
+            self.rewrite_tombstones(purge)?;
+
+            // In this order, each entry is copied once.
+            let manager = self.shared.engine.purge_manager();
+            self.run_forced(|| manager.must_rewrite_rewrite_queue())?;
+            self.rewrite_append_queue()
         })
     }
 
-    fn purge_by<T>(&self, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    /// Moves the live data of the append queue to the rewrite queue, while appends continue.
+    fn rewrite_append_queue(&self) -> Result<()> {
+        let engine = &self.shared.engine;
+        let manager = engine.purge_manager();
+
+        // raft-engine rotates the active file only as the beginning of a forced rewrite.
+        let (_, watermark) = engine.file_span(LogQueue::Append);
+        self.run_forced(|| manager.must_rewrite_append_queue(None, Some(TOMBSTONE_STEP)))?;
+
+        // The pin is above the watermark, so it is not rewritten. It protects every later write.
+        let mut pin = raft_engine::LogBatch::default();
+        pin.put(STORE, PIN_KEY.to_vec(), Vec::new())
+            .map_err(write_error)?;
+        self.commit(&mut pin, Durability::Buffered)?;
+
+        // Every earlier write is protected by the index once it has completed.
+        drop(self.shared.writes_in_flight.write());
+
+        self.run_forced(|| manager.must_rewrite_append_queue(Some(watermark), None))
+    }
+
+    /// Rewrites the tombstones ahead of the entries. If the much larger copy of the entries then
+    /// fills the disk, no removal is forgotten, and the purge can simply be repeated.
+    fn rewrite_tombstones(&self, purge: &mut Purge) -> Result<()> {
+        if !purge.has_pending_tombstones() {
+            return Ok(());
+        }
+
+        let manager = self.shared.engine.purge_manager();
+        self.run_forced(|| {
+            manager.must_rewrite_append_queue(Some(BEFORE_FIRST_FILE), Some(TOMBSTONE_STEP));
+        })?;
+
+        purge.removed = Some(BTreeSet::new());
+        Ok(())
+    }
+
+    /// Runs a forced rewrite, in which raft-engine panics on every error. A full disk is temporary;
+    /// any other error stops all writes.
+    fn run_forced(&self, rewrite: impl FnOnce()) -> Result<()> {
+        let times_full = self.shared.disk.times_full();
+
+        caught(rewrite).map_err(|error| {
+            if self.shared.disk.times_full() > times_full {
+                return Error::Full(error.to_string());
+            }
+
+            self.shared.disk.fail(error.to_string());
+            error
+        })
+    }
+
+    fn purge_by<T>(&self, run: impl FnOnce(&mut Purge) -> Result<T>) -> Result<T> {
         let mut purge = self.no_purge();
         self.check()?;
         self.remove_again(&mut purge)?;
         self.own_block(&mut purge)?;
         let deleted = self.shared.disk.deleted();
         purge.may_have_moved_blank = true;
-        let purged = run();
+        let purged = run(&mut purge);
         self.check()?;
         if self.shared.disk.deleted() > deleted {
             purge.removed = Some(BTreeSet::new());
         }
-        purged.inspect_err(|error| purge.failed = Some(error.clone()))
+
+        if purge.has_pending_tombstones() {
+            purge.failed = purged.as_ref().err().cloned();
+        }
+        purged
     }
 
     /// Repeats the region removals that a failed purge has forgotten.

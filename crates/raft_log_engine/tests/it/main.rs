@@ -9,3 +9,4 @@ mod disk;
 mod failpoints;
 mod fixture;
 mod memory;
+mod purge;
