@@ -11,6 +11,7 @@
 //!    therefore retried, finally with purges excluded. Files are never recycled, or a reader might
 //!    get the data written over its entry.
 //! 5. **Several logs in one process** do not see each other's entries: [`last_block`].
+//! 6. **The size is bounded in bytes**, whatever the size of the entries: [`size_limit`].
 
 mod config;
 mod directory;
@@ -19,6 +20,7 @@ mod files;
 mod last_block;
 mod open;
 mod purge;
+mod size_limit;
 mod synced;
 mod tail;
 
@@ -35,6 +37,7 @@ pub use self::config::Config;
 use self::encode::{Indexed, STATE, STORE, encode};
 use self::files::{DiskState, Files};
 use self::purge::Purge;
+use self::size_limit::SizeLimit;
 use crate::batch::payload;
 use crate::span::first_missing;
 use crate::{Durability, Error, LogBatch, RaftLog, Result};
@@ -59,6 +62,7 @@ struct Shared {
     /// the writes in flight.
     writes_in_flight: RwLock<()>,
     purge_threshold: u64,
+    size_limit: Mutex<SizeLimit>,
 }
 
 impl DiskLog {

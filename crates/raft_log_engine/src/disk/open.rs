@@ -9,6 +9,7 @@ use raft_engine::{Engine, ReadableSize, RecoveryMode};
 
 use super::files::{DiskState, Files};
 use super::purge::Purge;
+use super::size_limit::SizeLimit;
 use super::{Config, DiskLog, Shared, caught, directory, encode};
 use crate::{Durability, Error, RaftLog as _, Result};
 
@@ -47,6 +48,7 @@ impl DiskLog {
                 purge: Mutex::new(Purge::unknown()),
                 writes_in_flight: RwLock::new(()),
                 purge_threshold: config.purge_threshold.0,
+                size_limit: Mutex::new(SizeLimit::new(config.purge_threshold.0)),
             }),
         };
         log.compact_again()?;

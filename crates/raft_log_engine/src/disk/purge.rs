@@ -21,8 +21,9 @@ use raft_engine::Command;
 use raft_engine::internals::LogQueue;
 
 use super::encode::STORE;
+use super::size_limit::Remedy;
 use super::{DiskLog, caught, write_error};
-use crate::{Durability, Error, Result};
+use crate::{Durability, Error, RaftLog as _, Result};
 
 /// The key whose record keeps a forced rewrite from deleting its file and all later ones.
 const PIN_KEY: &[u8] = b"pin";
@@ -81,8 +82,21 @@ impl DiskLog {
             let purged = self.write_or_stop(|| self.shared.engine.purge_expired_files());
             purged?.map_err(write_error)
         })?;
+
+        let mut size_limit = self.shared.size_limit.lock();
+        let used_bytes = self.disk_usage();
+        match size_limit.check(self, used_bytes) {
+            Remedy::None => {}
+            Remedy::Compact(region_ids) => regions.extend(region_ids),
+            Remedy::Rewrite => {
+                self.rewrite()?;
+                size_limit.rewritten(used_bytes, self.disk_usage());
+            }
+        }
+
         regions.retain(|id| *id != STORE);
         regions.sort_unstable();
+        regions.dedup();
         Ok(regions)
     }
 

@@ -3,7 +3,8 @@
 use std::thread;
 
 use kvproto::raft_serverpb::RaftLocalState;
-use raft_log_engine::{DiskLog, Durability, LogBatch, LogChange, RaftLog};
+use online_config::ReadableSize;
+use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog};
 
 use crate::fixture::{Homes, entries, small, write};
 
@@ -62,4 +63,57 @@ fn rewrite_keeps_the_writes_in_flight() {
         assert_eq!(state.get_last_index(), LAST_INDEX);
         assert_eq!(log.indexes(region_id), Some(LAST_INDEX - 5..=LAST_INDEX));
     }
+}
+
+/// Appends 8 times the purge threshold. As with a follower that is down, a region compacts its log
+/// only when a purge names it.
+fn assert_size_is_bounded(regions: u64, entry_bytes: u64) {
+    const THRESHOLD: u64 = 1 << 20;
+    let homes = Homes::new();
+    let config = Config {
+        dir: homes.next(),
+        purge_threshold: ReadableSize(THRESHOLD),
+        target_file_size: ReadableSize(THRESHOLD / 16),
+        batch_compression_threshold: ReadableSize(0),
+        ..Config::default()
+    };
+    let log = DiskLog::open(&config).unwrap();
+    let entries_per_purge = (THRESHOLD / 8).div_ceil(entry_bytes);
+
+    for number in 0..8 * THRESHOLD / entry_bytes {
+        let region_id = 1 + number % regions;
+        let index = 1 + number / regions;
+        let mut batch = LogBatch::default();
+        batch.push(region_id, entries(index..index + 1, entry_bytes as usize));
+        log.write(batch, Durability::Buffered).unwrap();
+
+        if !number.is_multiple_of(entries_per_purge) {
+            continue;
+        }
+
+        let mut batch = LogBatch::default();
+        for region_id in log.reclaim().unwrap() {
+            let (first, last) = log.indexes(region_id).unwrap().into_inner();
+            batch.push(region_id, LogChange::Compact((first + last).div_ceil(2)));
+        }
+        log.write(batch, Durability::Buffered).unwrap();
+
+        let used_bytes = log.disk_usage();
+        assert!(
+            used_bytes < 3 * THRESHOLD,
+            "{used_bytes} bytes in {regions} regions"
+        );
+    }
+}
+
+#[test]
+fn size_is_bounded_with_few_large_entries() {
+    assert_size_is_bounded(1, 256 << 10);
+    assert_size_is_bounded(12, 32 << 10);
+}
+
+#[test]
+fn size_is_bounded_with_many_small_entries() {
+    assert_size_is_bounded(1, 1 << 10);
+    assert_size_is_bounded(400, 1 << 10);
 }

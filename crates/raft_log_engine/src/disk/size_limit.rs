@@ -1,0 +1,99 @@
+//! Bounds the bytes of both queues of the log. No IO.
+//!
+//! raft-engine compares only the number of files in its append queue with the purge threshold. It
+//! asks to compact a region only if that has 32 old entries, and moves fewer to the rewrite queue,
+//! however large they are. So when the files exceed the threshold by half:
+//!
+//! 1. The next purges name every region that still has entries from before that moment.
+//! 2. If the log is still too large afterwards, both queues are rewritten.
+//! 3. If that frees little, the rest cannot be compacted: each region keeps its last entry, for
+//!    example. The limit then rises, so that the same data is not copied again and again.
+
+use std::collections::BTreeMap;
+
+use crate::RaftLog;
+
+/// The number of purges that name a region before the rewrite. It compacts half of its log each
+/// time.
+const REQUESTS_MAX: usize = 3;
+
+/// What the log needs after a purge.
+pub(super) enum Remedy {
+    None,
+    /// These regions should compact their logs.
+    Compact(Vec<u64>),
+    Rewrite,
+}
+
+/// The regions that were asked to compact their logs.
+struct Compaction {
+    /// The last index of each region when the log exceeded its limit.
+    last_indexes: BTreeMap<u64, u64>,
+    requests: usize,
+}
+
+pub(super) struct SizeLimit {
+    purge_threshold: u64,
+    /// The size below which a rewrite has failed to bring the log.
+    retained_bytes: u64,
+    /// `None` while the log is within its limit.
+    compaction: Option<Compaction>,
+}
+
+impl Compaction {
+    fn of_all_regions(log: &impl RaftLog) -> Self {
+        let with_last_index = |region_id| Some((region_id, *log.indexes(region_id)?.end()));
+
+        Compaction {
+            last_indexes: log
+                .regions()
+                .into_iter()
+                .filter_map(with_last_index)
+                .collect(),
+            requests: 0,
+        }
+    }
+}
+
+impl SizeLimit {
+    pub(super) fn new(purge_threshold: u64) -> Self {
+        SizeLimit {
+            purge_threshold,
+            retained_bytes: 0,
+            compaction: None,
+        }
+    }
+
+    /// Returns the next step for a log whose files take `used_bytes` after a purge.
+    pub(super) fn check(&mut self, log: &impl RaftLog, used_bytes: u64) -> Remedy {
+        self.retained_bytes = self.retained_bytes.min(used_bytes);
+        let limit = self.purge_threshold.max(self.retained_bytes) / 2 * 3;
+        if used_bytes <= limit {
+            self.compaction = None;
+            return Remedy::None;
+        }
+
+        let compaction = self
+            .compaction
+            .get_or_insert_with(|| Compaction::of_all_regions(log));
+        compaction.last_indexes.retain(|region_id, last_index| {
+            log.indexes(*region_id)
+                .is_some_and(|indexes| *indexes.start() < *last_index)
+        });
+        if compaction.last_indexes.is_empty() || compaction.requests == REQUESTS_MAX {
+            self.compaction = None;
+            return Remedy::Rewrite;
+        }
+
+        compaction.requests += 1;
+        Remedy::Compact(compaction.last_indexes.keys().copied().collect())
+    }
+
+    /// Records the size of the log before and after a [`Remedy::Rewrite`].
+    pub(super) fn rewritten(&mut self, bytes_before: u64, bytes_after: u64) {
+        let has_freed_little = bytes_after > bytes_before / 4 * 3;
+        if has_freed_little {
+            self.retained_bytes = bytes_after;
+        }
+    }
+}
