@@ -10,7 +10,8 @@ use kvproto::raft_serverpb::RaftMessage;
 use prometheus::core::Collector;
 use prometheus::{
     Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, exponential_buckets,
-    register_histogram, register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
+    register_histogram, register_histogram_vec, register_int_counter, register_int_counter_vec,
+    register_int_gauge_vec,
 };
 
 static PROPOSALS: LazyLock<IntCounterVec> = LazyLock::new(|| {
@@ -121,6 +122,14 @@ pub(crate) static APPLY_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
     .expect("a series is registered once")
 });
 
+pub(crate) static REJECTED_SNAPSHOTS: LazyLock<IntCounter> = LazyLock::new(|| {
+    register_int_counter!(
+        "tikv_raftstore_snapshot_rejected_total",
+        "Snapshots that this store has received and not accepted"
+    )
+    .expect("a series is registered once")
+});
+
 /// The sizes in region heartbeats.
 pub(crate) static REGION_SIZE: LazyLock<Histogram> = LazyLock::new(|| {
     register_histogram!(
@@ -169,5 +178,6 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*REQUESTS,
         &*APPLY_SECONDS,
         &*REGION_SIZE,
+        &*REJECTED_SNAPSHOTS,
     ]
 }

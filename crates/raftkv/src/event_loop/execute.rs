@@ -69,7 +69,15 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
                 message,
                 files,
                 responder,
-            } => drop(responder.send(self.store.receive_snapshot(message, files, now)?)),
+            } => {
+                let is_accepted = self.store.receive_snapshot(message, files, now)?;
+                if !is_accepted {
+                    metrics::REJECTED_SNAPSHOTS.inc();
+                }
+
+                // The sender may have given up.
+                let _ = responder.send(is_accepted);
+            }
             Command::SnapshotSent {
                 region_id,
                 peer_id,

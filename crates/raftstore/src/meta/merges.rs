@@ -65,10 +65,9 @@ impl StoreMeta {
     /// Moves the claim of a source to its target, which is given with its new range.
     pub(crate) fn merge_claims(&self, source_id: u64, target: &Region) {
         let ranges = &mut self.regions.lock().ranges;
-        let claimed = ranges.get(target.get_id()).into_iter();
-        let range = claimed.fold(KeyRange::of(target), KeyRange::hull);
+
         ranges.set(source_id, None);
-        ranges.set(target.get_id(), Some(range));
+        ranges.add(target.get_id(), KeyRange::of(target));
     }
 
     /// Returns the other regions that have claimed a part of `range`.

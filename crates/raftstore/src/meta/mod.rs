@@ -250,29 +250,26 @@ impl StoreMeta {
         liveness.request_support_from(&Vec::from_iter(others));
     }
 
-    /// Sets the claim of a region to a range that no other region can claim.
-    pub(crate) fn set_claim(&self, region_id: u64, range: Option<KeyRange>) {
+    /// Sets the claim of a region to ranges that no other region can claim.
+    pub(crate) fn set_claim(&self, region_id: u64, ranges: impl IntoIterator<Item = KeyRange>) {
         let mut regions = self.regions.lock();
         // The claim of a new region belongs to the split, not to an uninitialized peer.
         if !regions.splitting.contains_key(&region_id) {
-            regions.ranges.set(region_id, range);
+            regions.ranges.set(region_id, ranges);
         }
     }
 
-    pub(crate) fn claim_of(&self, region_id: u64) -> Option<KeyRange> {
+    pub(crate) fn claim_of(&self, region_id: u64) -> Vec<KeyRange> {
         self.regions.lock().ranges.get(region_id)
     }
 
     /// Extends the claim of a region by the range of a snapshot. Returns `false` on a conflict.
     pub(crate) fn try_claim(&self, region_id: u64, range: KeyRange) -> bool {
         let mut regions = self.regions.lock();
-        let range = match regions.ranges.get(region_id) {
-            Some(own) => own.hull(range),
-            None => range,
-        };
+
         let is_free = !regions.conflicts(region_id, &range);
         if is_free {
-            regions.ranges.set(region_id, Some(range));
+            regions.ranges.add(region_id, range);
         }
         is_free
     }
@@ -366,7 +363,7 @@ impl StoreMeta {
     pub(crate) fn cancel_splits(&self, parent: u64) {
         let regions = &mut *self.regions.lock();
         let ranges = &regions.ranges;
-        let is_kept = |id: &u64, of: &mut u64| *of != parent || ranges.get(*id).is_some();
+        let is_kept = |id: &u64, of: &mut u64| *of != parent || !ranges.get(*id).is_empty();
         regions.splitting.retain(is_kept);
     }
 

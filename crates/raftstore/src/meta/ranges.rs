@@ -2,6 +2,9 @@
 //!
 //! A replica claims the range of its data from before the data is written until after it is
 //! deleted. Claims never overlap, so a lookup inspects only the neighbours of a key.
+//!
+//! A replica that has accepted a snapshot claims its old range and its new one. After a merge and
+//! splits these can be far apart, and the keys between them belong to other regions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -27,8 +30,12 @@ impl KeyRange {
         KeyRange::new(region.get_start_key(), region.get_end_key())
     }
 
+    pub(crate) fn contains(&self, other: &KeyRange) -> bool {
+        self.clone().hull(other.clone()) == *self
+    }
+
     /// Returns the smallest range that contains both.
-    pub(crate) fn hull(self, other: KeyRange) -> Self {
+    fn hull(self, other: KeyRange) -> Self {
         let is_unbounded = self.end.is_empty() || other.end.is_empty();
         KeyRange {
             start: self.start.min(other.start),
@@ -40,6 +47,21 @@ impl KeyRange {
     }
 }
 
+/// Joins the ranges that overlap or touch, and returns all in key order.
+fn coalesce(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.sort_by(|left, right| left.start.cmp(&right.start));
+
+    let mut disjoint: Vec<KeyRange> = Vec::new();
+    for range in ranges {
+        let touches = |last: &mut KeyRange| last.end.is_empty() || range.start <= last.end;
+        match disjoint.pop_if(touches) {
+            Some(last) => disjoint.push(last.hull(range)),
+            None => disjoint.push(range),
+        }
+    }
+    disjoint
+}
+
 fn ends_after(end: &[u8], key: &[u8]) -> bool {
     end.is_empty() || key < end
 }
@@ -49,25 +71,38 @@ pub(super) struct RangeIndex {
     /// The end keys, by start key and region id.
     by_start: BTreeMap<(Vec<u8>, u64), Vec<u8>>,
     /// The start keys, by region id.
-    starts: BTreeMap<u64, Vec<u8>>,
+    starts: BTreeMap<u64, Vec<Vec<u8>>>,
 }
 
 impl RangeIndex {
     /// Replaces the claim of a region.
-    pub(super) fn set(&mut self, region_id: u64, range: Option<KeyRange>) {
-        if let Some(start) = self.starts.remove(&region_id) {
+    pub(super) fn set(&mut self, region_id: u64, ranges: impl IntoIterator<Item = KeyRange>) {
+        for start in self.starts.remove(&region_id).unwrap_or_default() {
             self.by_start.remove(&(start, region_id));
         }
-        if let Some(KeyRange { start, end }) = range {
-            self.starts.insert(region_id, start.clone());
+
+        for KeyRange { start, end } in coalesce(ranges.into_iter().collect()) {
+            self.starts
+                .entry(region_id)
+                .or_default()
+                .push(start.clone());
             self.by_start.insert((start, region_id), end);
         }
     }
 
-    pub(super) fn get(&self, region_id: u64) -> Option<KeyRange> {
-        let start = self.starts.get(&region_id)?;
-        let end = self.by_start.get(&(start.clone(), region_id))?;
-        Some(KeyRange::new(start, end))
+    /// Adds a range to the claim of a region.
+    pub(super) fn add(&mut self, region_id: u64, range: KeyRange) {
+        let mut ranges = self.get(region_id);
+        ranges.push(range);
+        self.set(region_id, ranges);
+    }
+
+    /// Returns the ranges that a region has claimed.
+    pub(super) fn get(&self, region_id: u64) -> Vec<KeyRange> {
+        let starts = self.starts.get(&region_id).into_iter().flatten();
+        starts
+            .map(|start| KeyRange::new(start, &self.by_start[&(start.clone(), region_id)]))
+            .collect()
     }
 
     /// Returns a region other than `region_id` whose claim overlaps `range`.
@@ -91,7 +126,9 @@ impl RangeIndex {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert_eq!(self.starts.len(), self.by_start.len());
+        let range_count: usize = self.starts.values().map(Vec::len).sum();
+        assert_eq!(range_count, self.by_start.len());
+
         let next = self.by_start.keys().skip(1);
         for (((_, left), end), (start, right)) in self.by_start.iter().zip(next) {
             assert!(

@@ -115,6 +115,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let range = KeyRange::of(data.get_region());
         if !self.meta.try_claim(region_id, range.clone()) {
             // A split or merge of an overlapping region is not applied here yet.
+            let overlapping = self.meta.overlapping(region_id, &range);
+            tracing::info!(
+                region_id,
+                ?overlapping,
+                "snapshot rejected, its range is in use"
+            );
             self.notify_overlapped(&message, &range, true);
             return Ok(false);
         }

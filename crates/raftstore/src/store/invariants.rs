@@ -50,9 +50,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             let own = (peer.is_initialized() && !peer.is_frozen()).then(|| peer.region());
             for region in own.into_iter().chain(peer.incoming_region()) {
                 let claim = self.meta.claim_of(*id);
-                let with_region = claim.clone().map(|it| it.hull(KeyRange::of(region)));
                 assert!(
-                    claim.is_some() && claim == with_region,
+                    claim
+                        .iter()
+                        .any(|range| range.contains(&KeyRange::of(region))),
                     "region {id} exceeds its claim"
                 );
             }

@@ -203,8 +203,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             .into_iter()
             .chain(peer.incoming_region())
             .map(KeyRange::of);
-        self.meta
-            .set_claim(region_id, ranges.reduce(KeyRange::hull));
+        self.meta.set_claim(region_id, ranges);
     }
 
     /// Destroys a peer that was removed from its region without applying the conf change, as soon

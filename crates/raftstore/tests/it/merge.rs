@@ -4,7 +4,7 @@
 use raftstore::Config;
 
 use crate::cluster::requests::{put, remove_peer, split};
-use crate::cluster::{Cluster, Outcome, show};
+use crate::cluster::{Cluster, Outcome, Packet, show};
 
 const STORES: [u64; 3] = [1, 2, 3];
 
@@ -152,4 +152,41 @@ fn lagging_replica_prevents_the_merge_but_not_writes() {
     let written = cluster.put(1, 2, "c", "3");
     cluster.settle();
     assert!(matches!(*written.lock(), Outcome::Done(_)));
+}
+
+#[test]
+fn snapshot_is_accepted_with_another_region_between_its_old_and_new_range() {
+    let config = Config {
+        log_min_removed: 1,
+        log_max_entries: 4,
+        ..Config::default()
+    };
+    let mut cluster = two_regions(Cluster::new(3, 3, config, 1));
+
+    // Region 2 moves from [, m) to [p, ) while store 3 is down.
+    cluster.crash(3, None);
+    cluster.merge(1, 1, 2);
+    cluster.live(3);
+    cluster.administer(1, 2, split("n", 3, vec![31, 32, 33]));
+    cluster.live(3);
+    cluster.administer(1, 2, split("p", 4, vec![41, 42, 43]));
+    cluster.live(3);
+    for _ in 0..20 {
+        cluster.put(1, 2, "x", "2");
+        cluster.settle();
+    }
+    cluster.compact(1);
+
+    // Region 4, [n, p), gets its snapshot first.
+    cluster.start(3);
+    cluster.live_dropping(
+        30,
+        |packet| matches!(packet, Packet::Snapshot(message, _) if message.get_region_id() == 2),
+    );
+    assert!(cluster.store(3).peer(4).unwrap().is_initialized());
+
+    cluster.live(30);
+    assert_eq!(regions(&mut cluster, 3), regions(&mut cluster, 1));
+    assert_eq!(cluster.value(3, "a").as_deref(), Some("1"));
+    assert_eq!(cluster.value(3, "x").as_deref(), Some("2"));
 }

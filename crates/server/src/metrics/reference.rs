@@ -144,6 +144,11 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::None,
     ),
     (
+        "tikv_raftstore_snapshot_rejected_total",
+        "snapshots",
+        Upstream::None,
+    ),
+    (
         "tikv_resolved_ts_min_safe_ts_gap_millis",
         "milliseconds",
         Upstream::Tikv,

@@ -445,6 +445,22 @@ impl Cluster {
         }
     }
 
+    /// Like [`Cluster::live`], but loses the packets that match, and runs no async work.
+    pub(crate) fn live_dropping(&mut self, ticks: u64, is_lost: impl Fn(&Packet) -> bool) {
+        let stores: Vec<_> = self.nodes.keys().copied().collect();
+        for _ in 0..ticks {
+            self.tick(&stores, 1);
+
+            while let Some(packet) = self.wire.pop_front() {
+                if is_lost(&packet) {
+                    self.lose(&packet);
+                } else {
+                    self.deliver(packet);
+                }
+            }
+        }
+    }
+
     /// Returns the running store that leads a region. If several claim to, returns the one with the
     /// highest term.
     pub(crate) fn leader(&self, region_id: u64) -> Option<u64> {
