@@ -47,8 +47,18 @@ pub struct Replica {
     pub is_quarantined: bool,
     /// Whether [`Step::Fence`] has stopped the replica.
     pub is_fenced: bool,
-    /// Whether the replica is fenced and has log entries that [`Step::ApplyLog`] has yet to apply.
+    /// For a fenced replica, whether it has entries that [`Step::ApplyLog`] has yet to apply. For
+    /// any other, whether it has a committed entry that it cannot apply.
     pub has_unapplied: bool,
+}
+
+impl Replica {
+    /// Returns whether the replica votes, but cannot lead until a leader sends it a snapshot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_snapshot(&self) -> bool {
+        self.has_unapplied && !self.is_fenced
+    }
 }
 
 /// One step of a recovery. A store skips a step that does not apply at the moment.

@@ -1,7 +1,8 @@
 //! Plans the next steps of an unsafe recovery from the replicas of the surviving stores. No IO.
 //!
 //! 1. A region is lost if it has no leader and its newest known voters have no quorum on the
-//!    survivors. All its replicas are fenced, so that their logs stop changing.
+//!    survivors, or none of them can lead. All its replicas are fenced, so that their logs stop
+//!    changing.
 //! 2. The replica with the most up-to-date log has every entry that any survivor knows as
 //!    committed. It applies its whole log, which may split it into further lost regions.
 //! 3. Every key goes to the region with the highest version that covers it. A replica that has
@@ -79,6 +80,29 @@ fn rank((store_id, replica): &(u64, &Replica)) -> (bool, bool, (u64, u64), u64) 
     (has_data, is_intact, replica.last_entry, *store_id)
 }
 
+/// Returns whether replicas that need a snapshot keep a region from ever electing a leader. They do
+/// not campaign, and they reject a candidate with a shorter log.
+fn lacks_candidate(replicas: &[(u64, &Replica)]) -> bool {
+    let can_win = |(own_store, candidate): &(u64, &Replica)| {
+        let grants_vote = |store_id: u64| {
+            replicas.iter().any(|(voter_store, voter)| {
+                *voter_store == store_id
+                    && !voter.is_quarantined
+                    && voter.last_entry <= candidate.last_entry
+            })
+        };
+
+        let peers = candidate.region.0.get_peers().iter();
+        let group = RegionGroup::of(peers.map(|peer| (peer.get_store_id(), peer.get_role())));
+        let is_voter = group.voter_stores().any(|store_id| store_id == *own_store);
+        let campaigns = is_voter && !candidate.needs_snapshot() && !candidate.is_quarantined;
+
+        campaigns && group.has_quorum(grants_vote)
+    };
+
+    replicas.iter().any(|(_, replica)| replica.needs_snapshot()) && !replicas.iter().any(can_win)
+}
+
 impl<'a> Candidate<'a> {
     fn new(replicas: Vec<(u64, &'a Replica)>, reports: &Reports, is_stuck: bool) -> Option<Self> {
         let all = || replicas.iter().copied();
@@ -98,7 +122,7 @@ impl<'a> Candidate<'a> {
         let is_fenced = all().any(|(_, it)| it.is_fenced);
         let (state, best) = match leader {
             Some(leader) if !is_fenced => (State::Serving, leader),
-            _ if has_quorum(newest) && !is_fenced && !is_stuck => {
+            _ if has_quorum(newest) && !is_fenced && !is_stuck && !lacks_candidate(&replicas) => {
                 (State::Electing, all().max_by_key(rank)?)
             }
             _ => (State::Lost, all().max_by_key(rank)?),
@@ -328,6 +352,9 @@ mod tests {
     #[test_case(&["1 7 - 1 123 9"] => "Wait(\"region 7 is electing a leader\")"; "an election")]
     #[test_case(&["1 7 - 1 134 9 L"] => "1 Fence(7)"; "a leader without a quorum")]
     #[test_case(&["1 7 - 1 123 9", "2 7 - 1 123 9 Q"] => "1 Fence(7); 2 Fence(7)"; "a corrupt voter")]
+    #[test_case(&["1 7 - 1 1 9 U"] => "1 Fence(7)"; "the only voter needs a snapshot")]
+    #[test_case(&["1 7 - 1 123 9 U", "2 7 - 1 123 8"] => "1 Fence(7); 2 Fence(7)"; "the only candidate has a shorter log")]
+    #[test_case(&["1 7 - 1 123 9 U", "2 7 - 1 123 9"] => "Wait(\"region 7 is electing a leader\")"; "another voter can lead")]
     #[test_case(&["1 7 - 1 12345 9 FU", "2 7 - 1 12345 8 FU"] => "1 ApplyLog(7)"; "the longest log")]
     #[test_case(&["1 7 - 1 12345 8 F", "2 7 - 1 12345 9 FQ"] => "1 Some(7) -"; "a corrupt replica comes last")]
     #[test_case(&["1 7 - 1 134 9 F", "2 8 c-f 3 234 6 F"] => "1 Some(7) -c f-; 2 Some(8) c-f"; "a missed split")]

@@ -26,23 +26,35 @@ pub struct ReplicaReport {
     pub is_quarantined: bool,
     /// Whether the peer is fenced.
     pub is_fenced: bool,
-    /// Whether the peer is fenced, and has entries that a recovery would still apply.
+    /// For a fenced peer, whether it has entries that a recovery would still apply. For any other,
+    /// whether it has a committed entry that it cannot apply, and so waits for a snapshot.
     pub has_unapplied: bool,
 }
 
 impl<L: RaftLog> Peer<L> {
     pub(crate) fn replica_report(&self) -> ReplicaReport {
-        let last = self.raft.store().last();
+        // An election compares whole logs, but a recovery gets only the entries that can be applied.
+        let last = if self.is_fenced() && self.has_given_up_log() {
+            self.apply.applied()
+        } else {
+            self.raft.store().last()
+        };
+
+        let has_unapplied = if self.is_quarantined() {
+            false
+        } else if self.is_fenced() {
+            !self.has_given_up_log() && self.last_recoverable() > self.applied().0
+        } else {
+            self.has_given_up_log()
+        };
+
         ReplicaReport {
             region: self.region().clone(),
             last_entry: (last.term, last.index),
             is_leader: self.has_own_entry_applied(),
             is_quarantined: self.is_quarantined(),
             is_fenced: self.is_fenced(),
-            has_unapplied: self.is_fenced()
-                && !self.is_quarantined()
-                && !self.has_given_up_log()
-                && self.last_recoverable() > self.applied().0,
+            has_unapplied,
         }
     }
 

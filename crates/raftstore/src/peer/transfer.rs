@@ -118,6 +118,7 @@ impl<L: RaftLog> Peer<L> {
             && self.raft.raft.promotable()
             && self.incoming.received.is_none()
             && !self.is_quarantined()
+            && !self.has_given_up_log()
             && !self.is_restoring()
     }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use engine_traits::{Cf, Compression, KvEngine as _};
 use kvproto::import_sstpb::SSTMeta;
 use parking_lot::Mutex;
-use raftstore::{Config, IngestCommand, SstId, StagedSsts};
+use raftstore::{Config, IngestCommand, RecoveryStep, SstId, StagedSsts};
 use test_case::test_case;
 
 use crate::cluster::requests::{delete_range, put, remove_peer, split};
-use crate::cluster::{Cluster, Outcome};
+use crate::cluster::{Cluster, Outcome, Packet};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
@@ -233,4 +233,40 @@ fn ingest_is_not_proposed_before_all_stores_support_it() {
             .message
             .contains("upgrade")
     );
+}
+
+/// Returns a cluster in which store 3 lacks an ingested file, and has not got its snapshot yet.
+pub(crate) fn cluster_with_missing_file() -> Cluster {
+    let mut cluster = cluster(Cluster::new);
+    let sst = stage(&mut cluster, &[1, 2], &["a"], "1");
+    ingest(&mut cluster, 1, &[&sst]);
+    cluster.live_dropping(8, Packet::is_snapshot);
+
+    assert_eq!(cluster.value(3, "a"), None);
+    cluster
+}
+
+#[test]
+fn forced_log_compaction_does_not_block_the_snapshot_for_a_missing_file() {
+    let mut cluster = cluster_with_missing_file();
+
+    cluster.store(3).force_compactions(&[1]);
+    cluster.live(10);
+
+    assert_values(&cluster, "1---");
+}
+
+#[test]
+fn recovery_counts_only_the_entries_before_a_missing_file() {
+    let mut cluster = cluster_with_missing_file();
+    let now = cluster.now();
+
+    let [complete, stalled] = [2, 3].map(|store_id| {
+        let store = cluster.store(store_id);
+        store.recover(vec![RecoveryStep::Fence(1)], now).unwrap();
+        let (reports, _) = store.replica_reports();
+        reports[0].last_entry
+    });
+
+    assert!(stalled < complete, "{stalled:?} and {complete:?}");
 }

@@ -100,7 +100,7 @@ impl<L: RaftLog> Peer<L> {
         request: &CommitMergeRequest,
         now: Instant,
     ) -> bool {
-        if self.is_quarantined() || !self.is_initialized() || self.lacks_sst() {
+        if self.is_quarantined() || !self.is_initialized() || self.has_given_up_log() {
             return false;
         }
         let commit = request.get_commit();

@@ -66,6 +66,10 @@ impl Packet {
         }
     }
 
+    pub(crate) fn is_snapshot(&self) -> bool {
+        matches!(self, Packet::Snapshot(..))
+    }
+
     pub(crate) fn link(&self) -> (u64, u64) {
         let message = self.message();
         let from = message.get_from_peer().get_store_id();
