@@ -13,7 +13,7 @@ use kvproto::metapb::Store;
 use parking_lot::RwLock;
 
 /// The revision of this implementation: that of its newest [`Feature`].
-const REVISION: u32 = 3;
+const REVISION: u32 = 4;
 
 /// Separates the revision from the version. Semantic versioning treats it as build metadata.
 const SEPARATOR: &str = "+raft.";
@@ -34,6 +34,8 @@ pub enum Feature {
     SafeTs,
     /// Replicas apply `IngestSST`.
     Ingest,
+    /// The target of a merge applies `RollbackMerge`, which cancels the merge.
+    CancelMerge,
 }
 
 impl Feature {
@@ -43,6 +45,7 @@ impl Feature {
             Feature::SnapshotPrecheck | Feature::ConsistencyCheck => 1,
             Feature::ReplicaRead | Feature::Merge | Feature::SafeTs => 2,
             Feature::Ingest => 3,
+            Feature::CancelMerge => 4,
         }
     }
 

@@ -11,6 +11,9 @@ use kvproto::raft_serverpb::{MergeState, PeerState, RegionLocalState};
 use super::{Apply, Outcome};
 use crate::{Error, Result, states};
 
+/// The `commit` of a `RollbackMerge` in the log of a target. No `PrepareMerge` has this index.
+pub(crate) const CANCELLED_BY_TARGET: u64 = 0;
+
 /// Returns whether `left` ends where `right` starts.
 pub(crate) fn precedes(left: &Region, right: &Region) -> bool {
     !left.get_end_key().is_empty() && left.get_end_key() == right.get_start_key()
@@ -64,6 +67,9 @@ impl Apply {
         batch: &mut impl WriteBatch,
     ) -> Result<Outcome> {
         let prepared = self.merge_state().map(MergeState::get_commit);
+        if prepared.is_none() && request.get_commit() == CANCELLED_BY_TARGET {
+            return self.cancel_merge(batch);
+        }
         if prepared != Some(request.get_commit()) {
             return Ok(self.reject("there is no such merge to roll back"));
         }
@@ -71,6 +77,16 @@ impl Apply {
         epoch.set_version(epoch.get_version() + 1);
         self.state.set_state(PeerState::Normal);
         self.state.clear_merge_state();
+        states::put_region_state(batch, &self.state)?;
+        Ok(Outcome::MergeStateChanged)
+    }
+
+    /// Leaves the epoch that a source has named, which proves to the source that it can roll back.
+    /// Only `conf_ver` changes, because reads and writes do not check it.
+    fn cancel_merge(&mut self, batch: &mut impl WriteBatch) -> Result<Outcome> {
+        let epoch = self.state.mut_region().mut_region_epoch();
+        epoch.set_conf_ver(epoch.get_conf_ver() + 1);
+
         states::put_region_state(batch, &self.state)?;
         Ok(Outcome::MergeStateChanged)
     }

@@ -35,7 +35,7 @@ pub(crate) use async_apply::{ApplyResult, writes_data};
 pub(crate) use conf_change::{changed, changes_of};
 pub(crate) use data::check as check_write_request;
 pub(crate) use ingest::{IngestStall, check_sst, is_ingest_entry};
-pub(crate) use merge::precedes;
+pub(crate) use merge::{CANCELLED_BY_TARGET, precedes};
 pub(crate) use split::split_region;
 
 use crate::epoch::{self, EpochCheck};
@@ -66,7 +66,7 @@ pub(crate) enum Outcome {
         /// The regions for which this store has created a new peer.
         created: Vec<Region>,
     },
-    /// The region has prepared a merge as its source, or has rolled one back.
+    /// The region has prepared a merge as its source, or has rolled one back or cancelled one.
     MergeStateChanged,
     /// The next entry is this `CommitMerge`, whose source is not ready. Nothing was applied.
     AwaitsMergeSource(Box<CommitMergeRequest>),

@@ -4,7 +4,7 @@
 //! `MsgRegionWakeUp`. A store that does not know the type ignores it.
 
 use kvproto::metapb;
-use kvproto::raft_serverpb::ExtraMessageType;
+use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
@@ -12,6 +12,7 @@ use super::{Peer, extra_message};
 
 const CORRUPT_DATA: u8 = 40;
 const QUARANTINE_GRANTED: u8 = 41;
+const CANCEL_MERGE: u8 = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
@@ -25,12 +26,15 @@ pub(crate) enum Notice {
     CorruptData,
     /// The leader's region can do without the receiver, which has reported corrupt data.
     QuarantineGranted,
+    /// The leader should cancel the merges into the region that have named the message's epoch.
+    CancelMerge,
 }
 
 impl Notice {
     fn to_bytes(self) -> Vec<u8> {
         match self {
             Notice::Quarantined => vec![16],
+            Notice::CancelMerge => vec![CANCEL_MERGE],
             Notice::HashRequest(index) => [&[17][..], &index.to_be_bytes()].concat(),
             Notice::Hash(index, hash) => {
                 let mut bytes = [&[18][..], &index.to_be_bytes()].concat();
@@ -57,6 +61,7 @@ impl Notice {
             18 => Some(Notice::Hash(index()?, hash())),
             CORRUPT_DATA => Some(Notice::CorruptData),
             QUARANTINE_GRANTED => Some(Notice::QuarantineGranted),
+            CANCEL_MERGE => Some(Notice::CancelMerge),
             _ => None,
         }
     }
@@ -70,13 +75,19 @@ impl<L: RaftLog> Peer<L> {
         self.outbox.push(message);
     }
 
-    pub(crate) fn receive_notice(&mut self, from: &metapb::Peer, notice: Notice, now: Instant) {
+    pub(crate) fn receive_notice(&mut self, message: &RaftMessage, notice: Notice, now: Instant) {
+        let from = message.get_from_peer();
         match notice {
             Notice::Quarantined => self.mark_down(from.get_id()),
             Notice::HashRequest(index) => self.send_hash(from, index),
             Notice::Hash(index, hash) => self.record_hash(from.get_id(), index, hash, now),
             Notice::CorruptData => self.receive_corruption_report(from, now),
             Notice::QuarantineGranted => self.receive_quarantine_grant(from, now),
+            Notice::CancelMerge if self.is_leader() => {
+                self.cancel_merge(message.get_region_epoch(), now)
+            }
+            // The sender repeats it when it knows the new leader.
+            Notice::CancelMerge => {}
         }
     }
 }

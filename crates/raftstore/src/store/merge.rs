@@ -21,7 +21,11 @@ use super::incoming::tombstone_message;
 use crate::command::AdminCommand;
 use crate::epoch::is_older;
 use crate::meta::KeyRange;
-use crate::{Result, TakeLocks, members, states};
+use crate::{Feature, Result, TakeLocks, members, states};
+
+/// A source asks its target to cancel the merge after this many election timeouts. The store of the
+/// target's leader may have no working replica of the source, and then never proposes the commit.
+const MERGING_TIMEOUTS_MAX: usize = 4;
 
 /// A step of a merge for the shard of another region.
 #[derive(Debug)]
@@ -34,6 +38,7 @@ pub struct MergeTask {
 enum Step {
     /// For the target, which must have this epoch.
     Commit(RegionEpoch, Box<CommitMergeRequest>),
+    Cancel(RegionEpoch),
     /// For the source, from this target.
     CatchUp(Box<Region>, Box<CommitMergeRequest>),
     /// For the target, from this source.
@@ -232,6 +237,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         if has_moved_on(&view, &named, local.get_region())? {
             peer.request_rollback(now);
             self.wake(region_id);
+        } else if peer.merging_timeouts() >= MERGING_TIMEOUTS_MAX
+            && self.meta.supports(Feature::CancelMerge)
+        {
+            let step = Step::Cancel(named.get_region_epoch().clone());
+            self.submit_merge_step(named.get_id(), step);
         } else if local.get_region().region_epoch == named.region_epoch
             && let Some(request) = peer.commit_merge_request()
         {
@@ -275,6 +285,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             (Step::Commit(epoch, request), Some(peer)) if peer.is_leader() => {
                 peer.propose_commit_merge(&epoch, *request, now);
             }
+            (Step::Cancel(epoch), Some(peer)) => peer.cancel_merge(&epoch, now),
             (Step::CatchUp(target, request), peer) => {
                 let target_id = target.get_id();
                 let can_catch_up = peer.is_some_and(|peer| {

@@ -48,7 +48,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         if let Some(notice) = Notice::from_bytes(message.get_extra_ctx())
             && let Some(peer) = self.wake_receiver(message)
         {
-            peer.receive_notice(from, notice, now);
+            peer.receive_notice(message, notice, now);
         }
         match message.get_extra_msg().get_field_type() {
             // A peer that tries to wake up its leader has none.

@@ -1,6 +1,7 @@
 //! Region merges with stores that crash, miss the merge, or are not upgraded. The transcripts
 //! `merge` and `merge_rollback` show the messages.
 
+use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest};
 use raftstore::Config;
 
 use crate::cluster::requests::{put, remove_peer, split};
@@ -189,4 +190,50 @@ fn snapshot_is_accepted_with_another_region_between_its_old_and_new_range() {
     assert_eq!(regions(&mut cluster, 3), regions(&mut cluster, 1));
     assert_eq!(cluster.value(3, "a").as_deref(), Some("1"));
     assert_eq!(cluster.value(3, "x").as_deref(), Some("2"));
+}
+
+fn prepare_flashback() -> AdminRequest {
+    let mut request = AdminRequest::default();
+    request.set_cmd_type(AdminCmdType::PrepareFlashback);
+    request.mut_prepare_flashback().set_start_ts(7);
+    request
+}
+
+#[test]
+fn merge_rolls_back_when_its_target_enters_flashback() {
+    let mut cluster = two_regions(Cluster::new(3, 3, Config::default(), 1));
+    let merge = cluster.merge(1, 2, 1);
+    cluster.administer(1, 1, prepare_flashback());
+    cluster.live(5);
+    assert!(matches!(*merge.lock(), Outcome::Done(_)));
+
+    cluster.administer(1, 2, prepare_flashback());
+    cluster.live(3);
+
+    for store_id in STORES {
+        for region_id in [1, 2] {
+            let peer = cluster.store(store_id).peer(region_id).unwrap();
+            assert!(peer.region().get_is_in_flashback() && !peer.is_merging());
+        }
+    }
+}
+
+#[test]
+fn merge_rolls_back_when_the_source_is_stuck_beside_the_leader_of_the_target() {
+    let mut cluster = two_regions(Cluster::new(3, 3, Config::default(), 1));
+    cluster
+        .store(1)
+        .wake(1)
+        .unwrap()
+        .transfer_leader(13)
+        .unwrap();
+    cluster.live(3);
+    let is_for_stuck_source = |packet: &Packet| packet.message().get_to_peer().get_id() == 23;
+
+    cluster.merge(1, 2, 1);
+    cluster.live_dropping(20, is_for_stuck_source);
+    assert!(cluster.store(1).peer(2).unwrap().is_merging());
+
+    cluster.live_dropping(30, is_for_stuck_source);
+    assert!(!cluster.store(1).peer(2).unwrap().is_merging());
 }

@@ -11,6 +11,8 @@
 //!    synced write then makes the target larger and the source a tombstone.
 //! 4. If the target has left that epoch in another way, `CommitMerge` can never take effect, and
 //!    the source's leader proposes `RollbackMerge`. `store/merge` has the evidence that this needs.
+//! 5. A target that is in flashback, or has not committed after four election timeouts, cancels the
+//!    merge: it leaves the named epoch by a log entry, so that step 4 follows.
 //!
 //! A store that missed the merge gets a snapshot of the target, and destroys the source for it. A
 //! target that reaches `CommitMerge` without its source requests a snapshot.
@@ -39,6 +41,8 @@ pub(super) struct Merge {
     preparing: Option<Preparing>,
     /// On the source's leader: the peers of TiKV that have asked for a rollback.
     rollback_votes: BTreeSet<u64>,
+    /// On the source: the ticks since it applied `PrepareMerge`, or was loaded.
+    prepared_ticks: usize,
     /// On the source, once the merge is known to be committed: the target before the merge.
     merged_into: Option<Region>,
     /// On the source: the index that the local target needs it to apply.
@@ -101,6 +105,10 @@ impl<L: RaftLog> Peer<L> {
     }
 
     pub(super) fn tick_merge(&mut self) {
+        if self.is_merging() {
+            self.merge_mut().prepared_ticks += 1;
+        }
+
         if self.is_in_merge() {
             let merge = self.merge_mut();
             merge.is_due = true;
@@ -112,6 +120,7 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn merge_state_changed(&mut self, output: &mut Output) {
         let merge = self.merge_mut();
         merge.rollback_votes.clear();
+        merge.prepared_ticks = 0;
         merge.is_due = true;
         self.range_changed(output);
     }
@@ -129,7 +138,7 @@ impl<L: RaftLog> Peer<L> {
             ..RequestContext::default()
         };
         let checked = self.check_admin_context(&context, request.get_cmd_type(), now);
-        if checked.is_ok() && !self.region().get_is_in_flashback() {
+        if checked.is_ok() {
             self.propose_admin(request, Box::new(Repeated), now);
         }
     }

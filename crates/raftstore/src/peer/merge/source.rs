@@ -28,6 +28,12 @@ impl<L: RaftLog> Peer<L> {
         self.apply.merge_state()
     }
 
+    /// Returns for how many whole election timeouts this source has been merging.
+    pub(crate) fn merging_timeouts(&self) -> usize {
+        let ticks = self.merge.as_ref().map_or(0, |merge| merge.prepared_ticks);
+        ticks / self.context.config.election_ticks
+    }
+
     /// Returns the target as it was before the merge, if this source is known to be merged.
     pub(crate) fn merged_into(&self) -> Option<&Region> {
         self.merge.as_ref()?.merged_into.as_ref()

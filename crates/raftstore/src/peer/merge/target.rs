@@ -6,7 +6,10 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use super::Peer;
+use crate::Feature;
+use crate::apply::CANCELLED_BY_TARGET;
 use crate::output::{Event, Output};
+use crate::peer::Notice;
 
 impl<L: RaftLog> Peer<L> {
     /// Proposes `CommitMerge`, if this peer is the leader and still has the epoch that the source
@@ -17,11 +20,34 @@ impl<L: RaftLog> Peer<L> {
         commit_merge: CommitMergeRequest,
         now: Instant,
     ) {
+        // The flashback may never finish otherwise: a client prepares all regions before it finishes
+        // any, and the source rejects that while it is merging.
+        if self.region().get_is_in_flashback() {
+            return self.cancel_merge(epoch, now);
+        }
+
         if self.region().get_region_epoch() == epoch {
             let mut request = AdminRequest::default();
             request.set_cmd_type(AdminCmdType::CommitMerge);
             request.set_commit_merge(commit_merge);
             self.propose_merge_command(request, now);
+        }
+    }
+
+    /// Cancels the merges that have named `epoch` of this region, or asks the leader to. That is
+    /// always safe: of this command and `CommitMerge`, only the first in the log takes effect.
+    pub(crate) fn cancel_merge(&mut self, epoch: &RegionEpoch, now: Instant) {
+        if self.region().get_region_epoch() != epoch || !self.supports(Feature::CancelMerge) {
+            return;
+        }
+
+        if self.is_leader() {
+            let mut request = AdminRequest::default();
+            request.set_cmd_type(AdminCmdType::RollbackMerge);
+            request.mut_rollback_merge().set_commit(CANCELLED_BY_TARGET);
+            self.propose_merge_command(request, now);
+        } else if let Some(leader) = self.leader().cloned() {
+            self.send_notice(&leader, Notice::CancelMerge);
         }
     }
 
