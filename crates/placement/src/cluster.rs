@@ -154,7 +154,7 @@ pub struct Store {
     pub add_limit: f64,
     /// Peers that may be removed per minute. 0 means no limit.
     pub remove_limit: f64,
-    /// The regions whose replica on this store is corrupt.
+    /// The regions whose replica on this store is corrupt, or makes no progress.
     pub damaged: BTreeSet<u64>,
     /// Whether the other stores have lost contact with this one, which they notice within a second.
     pub unreachable: bool,
@@ -313,8 +313,8 @@ impl ClusterView {
         region.is_healthy(peer.id) && store.is_some_and(Store::is_connected)
     }
 
-    /// Returns whether a peer is quarantined. Its store's report names only the region, so alone it
-    /// may be about the peer's predecessor.
+    /// Returns whether a peer is quarantined or stuck. Its store's report names only the region, so
+    /// alone it may be about the peer's predecessor.
     pub(crate) fn is_corrupt(&self, region: &Region, peer: PeerRef) -> bool {
         let store = self.stores.get(&peer.store_id);
         region.down.contains(&peer.peer_id)

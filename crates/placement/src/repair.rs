@@ -4,7 +4,7 @@
 //! In order of priority: leave a leftover joint state, which blocks all other conf changes; replace
 //! corrupt replicas and those on down or offline stores; add missing replicas; remove extra ones;
 //! and finally improve their isolation. Only a corrupt replica is removed to free its store for
-//! another, because any other may be the last good one.
+//! another, because any other may be the last good one. A stuck replica counts as corrupt.
 //!
 //! While there are fewer stores than `max_replicas`, a region has an odd number of replicas. A
 //! second replica alone would reduce availability: with 2 voters, the failure of either store stops

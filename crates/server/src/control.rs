@@ -218,7 +218,7 @@ fn group_of(progress: &LeaderProgress, target: u64) -> RegionGroup {
     for replica in &progress.replicas {
         if replica.is_down {
             group.down.push(replica.store_id);
-        } else if replica.matched < target {
+        } else if replica.matched < target || replica.has_apply_lag {
             group.lagging.push(replica.store_id);
         }
     }

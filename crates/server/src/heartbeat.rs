@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
+use cluster_control::extension::{
+    Extension as _, LeaderPreferences, StalledRegions, UnreachableStores,
+};
 use cluster_control::store_warnings::StoreWarnings;
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;
@@ -231,6 +233,13 @@ impl<N: NodeEngine> Heartbeats<N> {
         stats.mut_interval().set_end_timestamp(now);
         if let Some(meta) = self.regions.store_meta() {
             meta.fill_store_stats(&mut stats);
+
+            let stalls = meta.stall_report();
+            let stalled = StalledRegions {
+                stuck_replicas: stalls.stuck_replicas,
+                prepared_merges: stalls.prepared_merges,
+            };
+            stalled.attach(&mut stats);
         }
         self.regions.report_traffic(&mut stats);
         self.warnings().attach(&mut stats);

@@ -71,6 +71,7 @@ conditions! {
     TWO_CLUSTERS, "two_clusters", Down, "Two clusters use the same PD address.";
     NO_STORE, "no_store", Down, "No server has joined the cluster.";
     REGION_UNAVAILABLE, "region_unavailable", Down, "Regions have no leader.";
+    MERGE_STUCK, "merge_stuck", Down, "A merge stays prepared, and its source serves nothing.";
     REGION_AT_RISK, "region_at_risk", AtRisk, "Regions lose their quorum if one server fails.";
     PD_AT_RISK, "pd_at_risk", AtRisk, "PD loses its quorum if one server fails.";
     RECOVERY, "unsafe_recovery", AtRisk, "An unsafe recovery is running.";
@@ -79,6 +80,7 @@ conditions! {
     MEMBER_UNHEALTHY, "member_unhealthy", Degraded, "A PD member is unreachable or lags.";
     REPLICA_DOWN, "replica_down", Degraded, "Regions have a replica that does not respond.";
     REPLICA_LAGGING, "replica_lagging", Degraded, "Regions have a voter that lags.";
+    REPLICA_STUCK, "replica_stuck", Degraded, "A store has replicas that make no progress.";
     REPLICA_MISSING, "replica_missing", Degraded, "Regions have fewer voters than they should.";
     REPLICA_CORRUPT, "replica_corrupt", Degraded, "A store has corrupt replicas.";
     LOW_SPACE, "low_space", Degraded, "A store has less than 20 % of its disk free.";

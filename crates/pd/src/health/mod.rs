@@ -8,6 +8,7 @@ mod condition;
 mod gauges;
 mod history;
 mod leftovers;
+mod stalls;
 mod survey;
 mod verdict;
 

@@ -54,7 +54,7 @@ pub struct Report {
 
 /// The findings so far.
 #[derive(Default)]
-struct Findings {
+pub(super) struct Findings {
     problems: Vec<(Condition, u64, String)>,
     notes: Vec<String>,
     next: Vec<String>,
@@ -62,13 +62,13 @@ struct Findings {
 
 impl Findings {
     /// Adds a problem, unless `count` is 0. Returns whether it did.
-    fn problem(&mut self, condition: Condition, count: u64, text: String) -> bool {
+    pub(super) fn problem(&mut self, condition: Condition, count: u64, text: String) -> bool {
         self.problems
             .extend((count > 0).then_some((condition, count, text)));
         count > 0
     }
 
-    fn advise(&mut self, step: impl Into<String>) {
+    pub(super) fn advise(&mut self, step: impl Into<String>) {
         let step = step.into();
         if !self.next.contains(&step) {
             self.next.push(step);
@@ -86,6 +86,7 @@ pub(super) fn evaluate(survey: &Survey) -> Report {
         .values()
         .for_each(|it| check_store(survey, it, &mut found));
     check_replicas(survey, &mut found);
+    super::stalls::check(survey, &mut found);
     check_rules(survey, &mut found);
     check_clocks(survey, &mut found);
     check_settings(survey, &mut found);
@@ -268,7 +269,7 @@ fn check_quorums(survey: &Survey, found: &mut Findings) {
             found.advise("corrupt replicas do not vote: start all servers; if that is not enough: tikv-ctl recover");
         }
         found.advise(
-            "wait for the elections; if they do not end, check the network between the servers",
+            "wait for the elections; if they do not end, check the network between the servers, and then: tikv-ctl recover --dry-run",
         );
     }
     let at_risk = survey.count_led(|group| {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::extension::Extension as _;
+use cluster_control::extension::{Extension as _, StalledRegions};
 use kvproto::metapb::{self, NodeState, PeerRole, StoreState};
 use kvproto::pdpb::StoreHeartbeatResponse;
 use parking_lot::MutexGuard;
@@ -225,6 +225,11 @@ fn store(info: &StoreInfo, unix_nanos: i64, listening: Duration) -> Store {
         stats.get_applying_snap_count(),
     ];
     let labels = meta.get_labels().iter();
+
+    // A stuck replica is replaced like a corrupt one.
+    let mut damaged = StalledRegions::of(stats).unwrap_or_default().stuck_replicas;
+    damaged.extend(stats.get_damaged_regions_id());
+
     Store {
         state: if is_removed(meta) {
             placement::StoreState::Tombstone
@@ -244,7 +249,7 @@ fn store(info: &StoreInfo, unix_nanos: i64, listening: Duration) -> Store {
         reported_regions: stats.get_region_count().into(),
         snapshots: snapshots.into_iter().max().unwrap_or_default().into(),
         busy: stats.get_is_busy(),
-        damaged: stats.get_damaged_regions_id().iter().copied().collect(),
+        damaged,
         // A leader without free space rejects writes that the other peers could accept.
         may_lead: stats.get_capacity() == 0 || stats.get_available() > 0,
         unreachable: meta.get_physically_destroyed(),

@@ -16,6 +16,7 @@ mod corrupt_files;
 mod disks;
 mod merges;
 mod ranges;
+mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -39,6 +40,7 @@ use disks::Disks;
 pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
 use ranges::RangeIndex;
+pub use stalls::StallReport;
 
 /// Groups of store ids, the best first.
 type StoreOrder = Arc<[BTreeSet<u64>]>;
@@ -101,6 +103,7 @@ struct Shard {
     windows: BTreeMap<u64, Arc<SendWindow>>,
     /// The numbers of outgoing and of incoming snapshots.
     snapshots: (usize, usize),
+    stalls: StallReport,
 }
 
 /// The unacknowledged bytes that the leaders of one shard have sent to one store.

@@ -154,6 +154,12 @@ impl<L: RaftLog> Peer<L> {
         self.flow.0.last_mut()
     }
 
+    /// Returns whether a follower waits for its turn among the regions that catch up on its store.
+    pub(super) fn is_queued_for_entries(&self, peer_id: u64) -> bool {
+        let mut followers = self.flow.0.iter();
+        followers.any(|follower| follower.peer_id == peer_id && follower.catch_up != CatchUp::Idle)
+    }
+
     /// Returns whether a follower gets no entries because its disk is full.
     pub(super) fn is_spared(&self, peer_id: u64) -> bool {
         let (Some(meta), Some(peer)) = (self.meta(), members::by_id(self.region(), peer_id)) else {

@@ -58,7 +58,9 @@ impl<L: RaftLog> Peer<L> {
         let mut others = others.filter(|it| it.get_id() != self.me.get_id());
         let is_caught_up = |peer_id| {
             let progress = raft.prs().get(peer_id);
-            progress.is_some_and(|it| it.matched == last) && self.is_supported_by(peer_id)
+            progress.is_some_and(|it| it.matched == last)
+                && self.is_supported_by(peer_id)
+                && !self.membership.stalls.has_apply_lag(peer_id)
         };
         // The peer is already reported as down, and its store's return wakes this leader up.
         let is_down = |peer_id| self.is_silent(peer_id) && self.is_on_silent_store(peer_id);

@@ -7,6 +7,7 @@ use kvproto::metapb;
 use raft_log_engine::RaftLog;
 
 use super::Peer;
+use super::stall::Stalls;
 use crate::members;
 use crate::output::{Event, Output};
 
@@ -21,8 +22,9 @@ pub(super) struct Membership {
     pub(super) silence: BTreeMap<u64, usize>,
     /// On a leader: the number of peers that wait for a snapshot.
     pub(super) waiting: usize,
-    /// A peer has returned or is quarantined, and `Event::CaughtUp` is not emitted yet.
+    /// A peer has returned, is stuck or is quarantined, and `Event::CaughtUp` is not emitted yet.
     pub(super) needs_report: bool,
+    pub(super) stalls: Stalls,
 }
 
 impl Membership {

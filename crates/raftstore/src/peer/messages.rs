@@ -89,6 +89,9 @@ impl<L: RaftLog> Peer<L> {
         }
         if self.is_leader() {
             self.membership.needs_report |= self.is_silent(message.from);
+            if self.has_missed_heartbeats(message.from) {
+                self.reset_stall(message.from);
+            }
             self.membership.silence.insert(message.from, 0);
         }
         if is_from_leader(&message) {

@@ -45,6 +45,7 @@ mod restore;
 mod role;
 mod send_snapshot;
 mod sending;
+mod stall;
 mod status;
 mod transfer;
 mod vote_guard;

@@ -13,6 +13,8 @@ use super::{Peer, extra_message};
 const CORRUPT_DATA: u8 = 40;
 const QUARANTINE_GRANTED: u8 = 41;
 const CANCEL_MERGE: u8 = 24;
+const APPLY_LAG: u8 = 25;
+const STUCK: u8 = 26;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Notice {
@@ -28,6 +30,10 @@ pub(crate) enum Notice {
     QuarantineGranted,
     /// The leader should cancel the merges into the region that have named the message's epoch.
     CancelMerge,
+    /// The sender is slow to apply committed entries, and has this applied index.
+    ApplyLag(u64),
+    /// The leader has seen no progress of the receiver for long.
+    Stuck,
 }
 
 impl Notice {
@@ -35,6 +41,8 @@ impl Notice {
         match self {
             Notice::Quarantined => vec![16],
             Notice::CancelMerge => vec![CANCEL_MERGE],
+            Notice::ApplyLag(index) => [&[APPLY_LAG][..], &index.to_be_bytes()].concat(),
+            Notice::Stuck => vec![STUCK],
             Notice::HashRequest(index) => [&[17][..], &index.to_be_bytes()].concat(),
             Notice::Hash(index, hash) => {
                 let mut bytes = [&[18][..], &index.to_be_bytes()].concat();
@@ -62,6 +70,8 @@ impl Notice {
             CORRUPT_DATA => Some(Notice::CorruptData),
             QUARANTINE_GRANTED => Some(Notice::QuarantineGranted),
             CANCEL_MERGE => Some(Notice::CancelMerge),
+            APPLY_LAG => Some(Notice::ApplyLag(index()?)),
+            STUCK => Some(Notice::Stuck),
             _ => None,
         }
     }
@@ -88,6 +98,9 @@ impl<L: RaftLog> Peer<L> {
             }
             // The sender repeats it when it knows the new leader.
             Notice::CancelMerge => {}
+            Notice::ApplyLag(applied) => self.record_apply_lag(from.get_id(), applied),
+            // The store handles it, because it may have been unable to create the peer.
+            Notice::Stuck => {}
         }
     }
 }

@@ -23,12 +23,13 @@ impl<L: RaftLog> Peer<L> {
         Some(heartbeat)
     }
 
-    /// Returns the down peers, each with the seconds since its last message.
+    /// Returns the silent and the stuck peers, each with the seconds since its last message.
     fn down_peers(&self) -> Vec<PeerStats> {
         let members = self.region().get_peers().iter();
-        let silent =
-            members.filter(|it| it.get_id() != self.me.get_id() && self.is_silent(it.get_id()));
-        let silent = silent.map(|member| {
+        let followers = members.filter(|member| member.get_id() != self.me.get_id());
+        let down = followers
+            .filter(|member| self.is_silent(member.get_id()) || self.is_stuck(member.get_id()));
+        let down = down.map(|member| {
             let ticks = self.silent_ticks(member.get_id());
             let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
             let silence = self.context.config.tick_interval.saturating_mul(ticks);
@@ -37,7 +38,7 @@ impl<L: RaftLog> Peer<L> {
             stats.set_down_seconds(silence.as_secs());
             stats
         });
-        silent.collect()
+        down.collect()
     }
 
     /// Returns the pending peers, which need compacted entries and so wait for a snapshot. Empty on

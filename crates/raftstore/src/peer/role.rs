@@ -84,6 +84,7 @@ impl<L: RaftLog> Peer<L> {
         if self.is_restoring() || self.role.is_fenced || self.is_frozen() {
             return;
         }
+        self.tick_apply_progress(now);
         self.role.leaderless += 1;
         if self.tick_vote_guard() {
             return;
@@ -109,6 +110,7 @@ impl<L: RaftLog> Peer<L> {
             self.keep_lease(now);
             self.membership.add_silence(self.apply.region());
             self.tick_flow();
+            self.tick_follower_progress();
             self.tick_outgoing_snapshot();
             self.tick_consistency_check(now);
             self.renew_term_if_needed();
@@ -151,6 +153,7 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn end_leader_work(&mut self) {
         self.lease.end();
         self.flow = Flow::default();
+        self.membership.stalls.forget_followers();
         *self.raft.mut_store().snapshot.get_mut() = Outgoing::default();
         let error = region_error::not_leader(self.region().get_id(), self.leader()).into();
         self.reads.reject_all(&error);

@@ -55,6 +55,21 @@ impl<L: RaftLog> Peer<L> {
         receivers.map(|(id, _)| *id).filter(|_| self.is_leader())
     }
 
+    /// Returns whether a snapshot that a follower waits for is queued, being generated or in flight.
+    pub(super) fn is_snapshot_underway(&self, peer_id: u64) -> bool {
+        if self
+            .snapshot_receivers()
+            .any(|receiver| receiver == peer_id)
+        {
+            return true;
+        }
+
+        // A region generates one snapshot at a time, so a pending peer may wait for another's.
+        let outgoing = self.raft.store().snapshot.borrow();
+        let is_pending = self.pending_peers().any(|peer| peer.get_id() == peer_id);
+        !matches!(outgoing.stage, Stage::None) && (outgoing.to == peer_id || is_pending)
+    }
+
     /// Returns whether a follower can still use a snapshot that is not sent yet.
     fn awaits_snapshot(&self, peer_id: u64) -> bool {
         // A live store is silent too while it has no initialized peer in common with this one.
@@ -108,6 +123,10 @@ impl<L: RaftLog> Peer<L> {
 
     /// After a rejection, raft-rs requests the snapshot again with the next Raft heartbeat.
     pub(crate) fn precheck_responded(&mut self, from: u64, has_passed: bool) {
+        if !has_passed {
+            self.membership.stalls.snapshot_ended(from);
+        }
+
         let outgoing = self.outgoing();
         if matches!(outgoing.stage, Stage::Prechecking) && outgoing.to == from {
             outgoing.stage = match has_passed {
@@ -196,7 +215,9 @@ impl<L: RaftLog> Peer<L> {
         }
         self.outgoing().stage = Stage::None;
         let Some((snapshot, files)) = made.made else {
-            return;
+            // The fault is the leader's, so a new follower would fare no better.
+            let follower_id = self.outgoing().to;
+            return self.reset_stall(follower_id);
         };
         // Never send a snapshot with a stale configuration.
         let conf_ver = |region: &Region| region.get_region_epoch().get_conf_ver();
@@ -231,5 +252,6 @@ impl<L: RaftLog> Peer<L> {
             false => SnapshotStatus::Failure,
         };
         self.raft.report_snapshot(peer_id, status);
+        self.membership.stalls.snapshot_ended(peer_id);
     }
 }

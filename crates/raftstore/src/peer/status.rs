@@ -79,6 +79,8 @@ pub struct ReplicaProgress {
     pub matched: u64,
     /// Whether the replica or its store has stopped responding.
     pub is_down: bool,
+    /// Whether the replica has reported that it is slow to apply committed entries.
+    pub has_apply_lag: bool,
 }
 
 impl<L: RaftLog> Peer<L> {
@@ -92,6 +94,7 @@ impl<L: RaftLog> Peer<L> {
                 role: peer.get_role(),
                 matched: raft.prs().get(id).map_or(0, |it| it.matched),
                 is_down: id != raft.id && (self.is_silent(id) || self.is_on_silent_store(id)),
+                has_apply_lag: self.membership.stalls.has_apply_lag(id),
             }
         };
         self.has_own_entry_applied().then(|| LeaderProgress {

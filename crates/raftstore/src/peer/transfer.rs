@@ -104,6 +104,12 @@ impl<L: RaftLog> Peer<L> {
             let what = format!("peer {peer_id} has not responded recently and may be down");
             return Err(rejections::invalid(region_id, what));
         }
+        // A new leader serves nothing until it has applied its backlog.
+        if self.membership.stalls.has_apply_lag(peer_id) {
+            let what = format!("peer {peer_id} has a backlog of unapplied entries");
+            return Err(rejections::invalid(region_id, what));
+        }
+
         self.raft.transfer_leader(peer_id);
         Ok(())
     }

@@ -270,6 +270,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         self.lifecycle.claimed_for_snapshot.remove(&region_id);
         self.failover.forget_peers(region_id);
         self.log_gc.forget(region_id);
+        self.stuck_notices.forget(region_id);
         Some(peer)
     }
 

@@ -24,6 +24,7 @@ mod recovery;
 mod rounds;
 mod snapshots;
 mod stale_peer;
+mod stalls;
 mod step_down;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +55,7 @@ pub use pipeline::{Offload, Work};
 use precheck::Admissions;
 pub use recovery::RecoveryStep;
 use snapshots::SnapshotSlots;
+use stalls::StuckNotices;
 
 /// All peers of one store, or of one of its shards. It routes their input, runs their Ready rounds,
 /// and creates and destroys them.
@@ -79,6 +81,7 @@ pub struct Store<E: KvEngine, L: RaftLog> {
     snapshot_slots: SnapshotSlots,
     admissions: Admissions,
     file_healing: FileHealing,
+    stuck_notices: StuckNotices,
     hasher: RegionHasher<E::Snapshot>,
     output: Output,
 }
@@ -200,6 +203,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         self.tick_corrupt_files(now);
         self.retry_removals();
         self.expire_admissions();
+        self.report_stalls();
         let period = self.hibernate_checks.period();
         let due = self.hibernate_checks.due(self.ticks);
         let hibernated = due.filter(|id| !self.ticking.contains(id));

@@ -57,6 +57,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             snapshot_slots: Default::default(),
             admissions: Default::default(),
             file_healing: file_healing.clone(),
+            stuck_notices: Default::default(),
             hasher: Arc::new(|view, region, _| hash_all_data(view, region).map(Some)),
             output: Default::default(),
         };

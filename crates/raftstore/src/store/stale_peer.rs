@@ -45,7 +45,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     ) -> Result<()> {
         self.receive_tag(message, now);
         let (region_id, from) = (message.get_region_id(), message.get_from_peer());
-        if let Some(notice) = Notice::from_bytes(message.get_extra_ctx())
+
+        let notice = Notice::from_bytes(message.get_extra_ctx());
+        if notice == Some(Notice::Stuck) {
+            self.receive_stuck_notice(message);
+        }
+        if let Some(notice) = notice
             && let Some(peer) = self.wake_receiver(message)
         {
             peer.receive_notice(message, notice, now);

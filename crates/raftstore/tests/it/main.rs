@@ -21,4 +21,5 @@ mod merge;
 mod pipeline;
 mod restarts;
 mod scripts;
+mod stalls;
 mod unsupported;

@@ -233,6 +233,8 @@ fn merge_rolls_back_when_the_source_is_stuck_beside_the_leader_of_the_target() {
     cluster.merge(1, 2, 1);
     cluster.live_dropping(20, is_for_stuck_source);
     assert!(cluster.store(1).peer(2).unwrap().is_merging());
+    let report = cluster.store(1).meta().stall_report();
+    assert_eq!(report.prepared_merges, [(2, 1)].into());
 
     cluster.live_dropping(30, is_for_stuck_source);
     assert!(!cluster.store(1).peer(2).unwrap().is_merging());

@@ -154,6 +154,14 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
              corrupt`.",
             "failures.md#a-replica-is-corrupt",
         ),
+        Condition::REPLICA_STUCK => (
+            "Check the log and the disk of the server that `tikv-ctl status` names.",
+            "failures.md#a-replica-or-a-merge-is-stuck",
+        ),
+        Condition::MERGE_STUCK => (
+            "Check that the target region that `tikv-ctl status` names has a leader.",
+            "failures.md#a-replica-or-a-merge-is-stuck",
+        ),
         Condition::LOW_SPACE => (
             "Free disk space on the server that `tikv-ctl status` names, or add a server.",
             "failures.md#a-disk-is-full",

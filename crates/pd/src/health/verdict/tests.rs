@@ -1,7 +1,7 @@
 //! Each condition arises from its cause, and only a cluster that can lose any server is healthy.
 
 use cluster_control::Probe;
-use cluster_control::extension::{Extension as _, MemberHost, StoreProfile};
+use cluster_control::extension::{Extension as _, MemberHost, StalledRegions, StoreProfile};
 use cluster_control::store_warnings::StoreWarnings;
 use kvproto::metapb::{Store, StoreLabel};
 use kvproto::pdpb::Member;
@@ -85,6 +85,18 @@ fn hold_gc(survey: &mut Survey, hours: u64) {
     });
 }
 
+fn stall_replica(survey: &mut Survey) {
+    let mut stalled = StalledRegions::default();
+    stalled.stuck_replicas.insert(7);
+    stalled.attach(&mut store(survey, 1).stats);
+}
+
+fn stall_merge(survey: &mut Survey) {
+    let mut stalled = StalledRegions::default();
+    stalled.prepared_merges.insert(7, 8);
+    stalled.attach(&mut store(survey, 1).stats);
+}
+
 fn set_ttl(survey: &mut Survey) {
     for id in [1, 2] {
         let settings = [("ttl".to_owned(), id.to_string())].into();
@@ -123,6 +135,8 @@ fn set_ttl(survey: &mut Survey) {
 #[test_case(3, |it| it.tso_ahead_ms = 90_000 => "degraded clock_skew"; "timestamps are ahead")]
 #[test_case(3, |it| it.is_recovering = true => "at_risk unsafe_recovery"; "a recovery")]
 #[test_case(3, set_ttl => "degraded settings_differ"; "different settings")]
+#[test_case(3, stall_replica => "degraded replica_stuck"; "a stuck replica")]
+#[test_case(3, stall_merge => "down merge_stuck"; "a stuck merge")]
 #[test_case(3, |it| zones(it, "abc") => "degraded labels_unused"; "labels without location-labels")]
 #[test_case(3, |it| spread_by(it, "abc") => "healthy"; "three zones")]
 #[test_case(3, |it| spread_by(it, "aab") => "healthy"; "two zones cannot do better")]

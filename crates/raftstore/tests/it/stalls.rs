@@ -1,0 +1,119 @@
+//! Replicas that make no progress: when they are reported to PD, and when they are not.
+
+use kvproto::eraftpb::MessageType;
+use raftstore::Config;
+
+use crate::cluster::requests::remove_peer;
+use crate::cluster::{Cluster, Packet};
+use crate::ingest::cluster_with_missing_file;
+
+/// Enough for the leader to find a stuck follower, and for its store to confirm that.
+const REPORT_TICKS: u64 = 55;
+
+fn led_by_store_1() -> Cluster {
+    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    cluster.finish_upgrade();
+    cluster.elect(1);
+    cluster
+}
+
+fn is_append_to_store_3(packet: &Packet) -> bool {
+    let kind = packet.message().get_message().get_msg_type();
+    kind == MessageType::MsgAppend && packet.link() == (1, 3)
+}
+
+/// Returns whether PD gets both reports on which it replaces the replica on store 3.
+fn is_reported(cluster: &mut Cluster) -> bool {
+    let heartbeat = cluster
+        .store(1)
+        .peer(1)
+        .unwrap()
+        .region_heartbeat()
+        .unwrap();
+    let is_down = heartbeat
+        .get_down_peers()
+        .iter()
+        .any(|down| down.get_peer().get_id() == 13);
+
+    let report = cluster.store(3).meta().stall_report();
+    is_down && report.stuck_replicas.contains(&1)
+}
+
+#[test]
+fn follower_that_gets_no_entries_is_reported_until_it_advances() {
+    let mut cluster = led_by_store_1();
+    cluster.put(1, 1, "k", "1");
+
+    cluster.live_dropping(REPORT_TICKS, is_append_to_store_3);
+    assert!(is_reported(&mut cluster));
+
+    cluster.live(5);
+    assert!(!is_reported(&mut cluster));
+    assert_eq!(cluster.value(3, "k").as_deref(), Some("1"));
+}
+
+#[test]
+fn stuck_follower_keeps_its_vote() {
+    let mut cluster = led_by_store_1();
+    cluster.put(1, 1, "k", "1");
+    cluster.live_dropping(REPORT_TICKS, is_append_to_store_3);
+
+    cluster.crash(1, None);
+    cluster.live(60);
+
+    assert_eq!(cluster.leader(1), Some(2));
+}
+
+#[test]
+fn follower_that_does_not_apply_is_reported_and_can_be_removed() {
+    let mut cluster = cluster_with_missing_file();
+
+    cluster.live_dropping(REPORT_TICKS, Packet::is_snapshot);
+    assert!(is_reported(&mut cluster));
+
+    cluster.administer(1, 1, remove_peer(13, 3));
+    cluster.live_dropping(5, Packet::is_snapshot);
+    assert!(cluster.store(3).peer(1).is_none());
+}
+
+#[test]
+fn follower_with_an_apply_backlog_does_not_get_the_leadership() {
+    let mut cluster = cluster_with_missing_file();
+    let leader = cluster.store(1).wake(1).unwrap();
+
+    let rejection = leader.transfer_leader(13).unwrap_err();
+
+    assert!(rejection.message.contains("backlog"), "{rejection:?}");
+    leader.transfer_leader(12).unwrap();
+}
+
+#[test]
+fn time_for_which_a_store_was_down_does_not_count() {
+    let mut cluster = led_by_store_1();
+    cluster.crash(3, None);
+    cluster.put(1, 1, "k", "1");
+    cluster.live(2 * REPORT_TICKS);
+
+    cluster.start(3);
+    for _ in 0..REPORT_TICKS / 2 {
+        cluster.live_dropping(1, is_append_to_store_3);
+        assert!(!is_reported(&mut cluster));
+    }
+}
+
+#[test]
+fn time_of_a_slow_snapshot_transfer_does_not_count() {
+    let mut cluster = cluster_with_missing_file();
+
+    // The snapshot neither arrives nor fails.
+    for _ in 0..2 * REPORT_TICKS {
+        cluster.tick(&[1, 2, 3], 1);
+        while let Some(packet) = cluster.wire.pop_front() {
+            if !packet.is_snapshot() {
+                cluster.deliver(packet);
+            }
+        }
+    }
+
+    assert!(!is_reported(&mut cluster));
+}
