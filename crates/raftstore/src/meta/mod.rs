@@ -13,6 +13,7 @@
 //! No lock here is held during IO, except for the rare writes of the vote guard marker.
 
 mod corrupt_files;
+mod backlog;
 mod disks;
 mod merges;
 mod ranges;
@@ -36,6 +37,8 @@ use crate::features::{Feature, Features};
 use crate::observer::ApplyObserver;
 use crate::peer::mix;
 use crate::staged::StagedSsts;
+use backlog::Backlog;
+pub(crate) use backlog::BacklogCharge;
 use disks::Disks;
 pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
@@ -71,6 +74,7 @@ pub struct StoreMeta {
     shards: Vec<Mutex<Shard>>,
     features: Features,
     disks: Disks,
+    backlog: Backlog,
     leader_preferences: Mutex<BTreeMap<Vec<u8>, StoreOrder>>,
     pub(crate) liveness: OnceLock<Arc<Liveness>>,
     /// Serializes the updates of the heartbeat targets and the distribution of support changes.
@@ -133,6 +137,7 @@ impl StoreMeta {
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             features: Features::default(),
             disks: Disks::default(),
+            backlog: Backlog::default(),
             leader_preferences: Mutex::default(),
             liveness: OnceLock::new(),
             liveness_updates: Mutex::default(),

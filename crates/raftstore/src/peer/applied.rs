@@ -58,6 +58,7 @@ impl<L: RaftLog> Peer<L> {
             self.release_acknowledged();
             self.set_election_timeout();
         }
+        self.charge_backlog();
         self.flush_outbox(output);
         self.has_work()
     }

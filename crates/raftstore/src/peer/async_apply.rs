@@ -15,6 +15,11 @@ use crate::apply::{
     AppliedEntry, ApplyResult, ApplyTask, Committed, IngestStall, is_ingest_entry, writes_data,
 };
 use crate::log::Position;
+use crate::meta::BacklogCharge;
+
+/// The committed bytes that a follower may hold although its store's budget is used up. Every
+/// region must be able to advance.
+const GUARANTEED_BYTES: u64 = 64 << 10;
 
 /// The apply tasks that regions submit in one round.
 #[derive(Default)]
@@ -34,6 +39,10 @@ pub(super) struct Unapplied {
     bytes: usize,
     /// An apply task with earlier entries is in flight.
     is_applying: bool,
+    /// The size of that task's entries.
+    applying_bytes: usize,
+    /// The peer's part of its store's backlog.
+    charge: Option<BacklogCharge>,
     /// The entries that have been applied, until their changes are in the engine.
     pub(super) applied: Vec<AppliedEntry>,
     /// Why the next entry, an ingest, is not applied.
@@ -90,8 +99,41 @@ impl<L: RaftLog> Peer<L> {
     /// be restored, or the backlog is too large.
     pub(super) fn is_apply_blocked(&self) -> bool {
         let waits = self.unapplied.is_applying || self.unapplied.has_waiting();
-        let limit = self.context.config.apply_max_bytes;
-        waits && (self.raft.snap().is_some() || self.unapplied.bytes as u64 >= limit)
+        waits && (self.raft.snap().is_some() || self.unapplied.bytes as u64 >= self.apply_limit())
+    }
+
+    /// Returns the bytes of committed entries that may wait for apply.
+    pub(super) fn apply_limit(&self) -> u64 {
+        let region_limit = self.context.config.apply_max_bytes;
+
+        match self.meta() {
+            Some(meta) if !self.is_leader() => {
+                region_limit.min(meta.backlog_budget_left().max(GUARANTEED_BYTES))
+            }
+            _ => region_limit,
+        }
+    }
+
+    fn is_apply_running(&self) -> bool {
+        self.unapplied.is_applying || self.can_apply()
+    }
+
+    /// Returns whether further entries would pile up in memory outside the store's budget.
+    pub(crate) fn is_stopped_with_backlog(&self) -> bool {
+        self.is_apply_blocked() && !self.is_apply_running()
+    }
+
+    /// Charges a follower's unstable, committed and applying entries to the budget of its store. A
+    /// peer whose apply has stopped is not charged, or it would stop all other regions too.
+    pub(super) fn charge_backlog(&mut self) {
+        self.unapplied.charge = None;
+        if self.is_leader() || !self.is_apply_running() {
+            return;
+        }
+
+        let unstable_bytes = self.raft.raft.raft_log.unstable.entries_size;
+        let bytes = unstable_bytes + self.unapplied.bytes + self.unapplied.applying_bytes;
+        self.unapplied.charge = self.meta().map(|meta| meta.charge_backlog(bytes as u64));
     }
 
     /// Returns whether the changes of this round must be synced before they take effect.
@@ -120,6 +162,8 @@ impl<L: RaftLog> Peer<L> {
             || (is_large && committed.entries.iter().all(writes_data))
         {
             self.unapplied.is_applying = true;
+            // The entries that follow an ingest are waiting again.
+            self.unapplied.applying_bytes = bytes - self.unapplied.bytes;
             let apply = self.apply.clone();
             async_tasks.tasks.push(ApplyTask { apply, committed });
             return Ok(());
@@ -137,6 +181,7 @@ impl<L: RaftLog> Peer<L> {
             self.region().get_id()
         );
         self.unapplied.is_applying = false;
+        self.unapplied.applying_bytes = 0;
         match result {
             Ok(result) => {
                 self.apply = result.apply;

@@ -117,6 +117,7 @@ impl<L: RaftLog> Peer<L> {
         let leader = is_from_leader(&message).then_some((message.from, message.term));
         // An error means that the message is useless: it is stale or from an unknown peer.
         let _ = self.raft.step(message);
+        self.charge_backlog();
         self.end_lease_if_deposed();
         if leader == Some((self.raft.raft.leader_id, self.term())) {
             self.acknowledge_leader(&from, tag);

@@ -105,6 +105,9 @@ impl<L: RaftLog> Peer<L> {
         if !self.raft.has_ready() {
             return;
         }
+
+        let apply_limit = self.apply_limit();
+        self.raft.raft.set_max_committed_size_per_ready(apply_limit);
         let mut ready = self.raft.ready();
         // Within one round the peer may have lost leadership and won another term.
         if ready.ss().is_some() || self.role.led.is_some_and(|term| term != self.term()) {
@@ -128,6 +131,7 @@ impl<L: RaftLog> Peer<L> {
         // raft-rs has processed the message of a received snapshot, and has not accepted it.
         self.incoming.received = None;
         self.advance(ready, begun);
+        self.charge_backlog();
     }
 
     /// Adds the changes of `ready` to the round's log batch, and queues its messages.

@@ -24,9 +24,6 @@ use crate::{Error, Result, SnapshotFiles, members, old_copy, states};
 /// Maximum number of initial messages that are kept for regions which a pending split will create.
 const MAX_INITIAL_MESSAGES: usize = 10_000;
 
-/// No further entries are accepted while the log writes in flight have this many bytes.
-const UNPERSISTED_BYTES_MAX: u64 = 128 << 20;
-
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Handles a message from another store.
     pub fn receive(&mut self, message: RaftMessage, now: Instant) -> Result<()> {
@@ -58,9 +55,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return Ok(());
         }
         let region_id = message.get_region_id();
-        let is_overloaded = !message.get_message().entries.is_empty()
-            && self.pipeline.log_bytes as u64 >= self.meta.share_of(UNPERSISTED_BYTES_MAX);
-        if is_overloaded || self.peer(region_id).is_some_and(Peer::is_restoring) {
+        if self.peer(region_id).is_some_and(Peer::is_restoring) || !self.admits_entries(&message) {
             // The sender will retry.
             return Ok(());
         }

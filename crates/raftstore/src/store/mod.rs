@@ -4,6 +4,7 @@
 //! [`run`](Store::run). It handles region events between two rounds, so peers are created and
 //! destroyed while none is in a round. Shards coordinate through their [`StoreMeta`].
 
+mod append_limits;
 mod async_apply;
 mod catch_up;
 mod consistency;

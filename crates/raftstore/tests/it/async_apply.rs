@@ -155,3 +155,56 @@ fn peer_with_a_full_apply_queue_does_not_campaign() {
     apply_all(&mut cluster, 2);
     assert!(campaigns(&mut cluster));
 }
+
+#[test]
+fn followers_of_a_store_share_one_budget_for_unapplied_entries() {
+    const BUDGET: u64 = 1 << 20;
+    const VALUE_BYTES: u64 = 32 << 10;
+    const REGIONS: u64 = 8;
+    let key_in = |region_id: u64| format!("{region_id}");
+    let region_ids = 2..2 + REGIONS;
+
+    let mut cluster = led_by_store_1();
+    for region_id in region_ids.clone() {
+        let peer_ids = (1..=3).map(|store_id| 10 * region_id + store_id).collect();
+        cluster.administer(1, 1, split(&format!("{region_id}z"), region_id, peer_ids));
+        cluster.live(3);
+    }
+    cluster.store(3).meta().set_backlog_budget(BUDGET);
+
+    // Store 3 applies nothing, while the others commit 5 times its budget.
+    let value = "v".repeat(VALUE_BYTES as usize);
+    for region_id in region_ids
+        .clone()
+        .cycle()
+        .take((5 * BUDGET / VALUE_BYTES) as usize)
+    {
+        cluster.put(1, region_id, &key_in(region_id), &value);
+        deliver(&mut cluster);
+
+        for store_id in [1, 2] {
+            apply_all(&mut cluster, store_id);
+        }
+    }
+
+    let mut unapplied = 0;
+    for peer in cluster.store(3).peers() {
+        let (_, last_index) = peer.log_span();
+        let (applied_index, _) = peer.applied();
+        unapplied += last_index - applied_index;
+    }
+    // The last entry of each region is only in the log, because its commit is not known yet.
+    assert!(
+        unapplied <= BUDGET / VALUE_BYTES + REGIONS,
+        "{unapplied} entries"
+    );
+
+    cluster.live(10);
+    for region_id in region_ids {
+        let expected = cluster.store(1).peer(region_id).unwrap().applied();
+        assert_eq!(
+            cluster.store(3).peer(region_id).unwrap().applied(),
+            expected
+        );
+    }
+}

@@ -33,10 +33,12 @@ const REQUESTS: u64 = 3;
 /// Half for in-memory locks, a quarter each for lock waiters and the deadlock detector's wait-for
 /// graph.
 const LOCKS: u64 = 1;
+/// The Raft entries that followers have not applied yet.
+const RAFT_BACKLOG: u64 = 1;
 // Requests that finish transactions may exceed the request quota by an eighth; that also comes out
 // of the unassigned remainder.
 const _: () = assert!(
-    BLOCK_CACHE + MEMTABLES + INCOMING + REQUESTS + LOCKS < SHARES,
+    BLOCK_CACHE + MEMTABLES + INCOMING + REQUESTS + LOCKS + RAFT_BACKLOG < SHARES,
     "some memory must remain for untracked allocations"
 );
 const _: () = assert!(
@@ -51,6 +53,11 @@ const UNLIMITED: u64 = i64::MAX as u64;
 const MEMTABLES_MAX: u64 = 1 << 30;
 /// More pending writes only increase the latency of each.
 const PENDING_WRITES_MAX: u64 = 100 << 20;
+/// What the leaders of two other stores may have in flight. With less, a follower that keeps up
+/// would drop entries.
+const RAFT_BACKLOG_MIN: u64 = 64 << 20;
+/// A longer backlog only delays a follower that is to become leader.
+const RAFT_BACKLOG_MAX: u64 = 1 << 30;
 
 /// The effective memory budgets, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +115,13 @@ impl MemoryPlan {
             memory_locks: locks.in_memory_instance_size_limit.0.min(part(LOCKS) / 2),
             lock_waits: locks.wait_memory_limit.0.min(part(LOCKS) / 4),
         }
+    }
+
+    /// Returns the budget for the Raft entries that followers have not applied yet. It is not part
+    /// of the total: above its minimum, it comes out of the unassigned remainder.
+    pub(crate) fn raft_backlog(&self) -> u64 {
+        let share = self.limit.saturating_sub(BASE) / SHARES * RAFT_BACKLOG;
+        share.clamp(RAFT_BACKLOG_MIN, RAFT_BACKLOG_MAX)
     }
 
     /// Returns the sum of all budgets and the base amount.

@@ -99,11 +99,16 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
         snapshots,
         on_fatal: context.on_fatal,
     };
-    RaftEngine::start_with(start, options, &context.runtime).map_err(|error| match error {
+    let started = RaftEngine::start_with(start, options, &context.runtime);
+    let engine = started.map_err(|error| match error {
         raftstore::Error::Engine(error) => error.into(),
         raftstore::Error::Log(error) => raft_log(error),
         raftstore::Error::Corrupt { .. } => Error::RaftLog(error.to_string()),
-    })
+    })?;
+
+    let backlog_budget = context.config.memory_plan().raft_backlog();
+    engine.meta().set_backlog_budget(backlog_budget);
+    Ok(engine)
 }
 
 fn settings(config: &Config) -> raftstore::Config {

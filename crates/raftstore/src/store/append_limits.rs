@@ -1,0 +1,50 @@
+//! Decides whether a store has the resources for the entries that a leader sends.
+//!
+//! If not, it drops the `MsgAppend`. The leader notices the gap and probes the follower, with one
+//! message for each Raft heartbeat.
+
+use engine_traits::KvEngine;
+use kvproto::eraftpb::MessageType;
+use kvproto::raft_serverpb::RaftMessage;
+use raft_log_engine::RaftLog;
+
+use super::Store;
+use crate::peer::Peer;
+
+/// No further entries are accepted while the log writes in flight have this many bytes.
+const UNPERSISTED_BYTES_MAX: u64 = 128 << 20;
+
+impl<E: KvEngine, L: RaftLog> Store<E, L> {
+    /// Returns `false` if `message` has entries that the store cannot take now.
+    pub(super) fn admits_entries(&mut self, message: &RaftMessage) -> bool {
+        let region_id = message.get_region_id();
+        let append = message.get_message();
+        let bytes: u64 = append
+            .entries
+            .iter()
+            .map(|entry| entry.data.len() as u64)
+            .sum();
+
+        // The empty entry of a new leader passes, because it serves no read before its commit.
+        if append.get_msg_type() != MessageType::MsgAppend || bytes == 0 {
+            return true;
+        }
+
+        if self.is_out_of_entry_memory() {
+            // The whole store is slow, so a new replica would only add to its work.
+            self.stuck_notices.forget(region_id);
+            return false;
+        }
+
+        !self
+            .peer(region_id)
+            .is_some_and(Peer::is_stopped_with_backlog)
+    }
+
+    fn is_out_of_entry_memory(&self) -> bool {
+        let budget_left = self.meta.backlog_budget_left();
+        let log_bytes = self.pipeline.log_bytes as u64;
+
+        budget_left <= log_bytes || self.meta.share_of(UNPERSISTED_BYTES_MAX) <= log_bytes
+    }
+}
