@@ -2,6 +2,7 @@
 //!
 //! The log engine frees files only above its purge threshold. So when the store has become idle or
 //! its disk is almost full, the cleaner rewrites the remaining entries, if those are few.
+//! If the log takes more space than is left for new data, all regions compact their logs first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use futures::channel::oneshot;
 use kv::Modify;
 use kv::space::{Deleted, DestroyQueue};
 use raft_log_engine::RaftLog;
-use raftstore::{Result, Task};
+use raftstore::{Result, StoreMeta, Task};
 use runtime::{Clock, Instant};
 use txn_types::Key;
 
@@ -25,7 +26,11 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs with more live data are not rewritten.
 const REWRITTEN_BYTES_MAX: u64 = 64 << 20;
+/// So much is rewritten however little space seems to be free.
+const REWRITTEN_BYTES_MIN: u64 = 1 << 20;
 
+/// A smaller log is not worth the snapshots that its compaction may cause, even on a full disk.
+const SMALL_LOG_BYTES: u64 = 16 << 20;
 /// The space of an entry or a Raft state besides its data.
 const RECORD_BYTES: u64 = 64;
 
@@ -50,6 +55,7 @@ pub(crate) enum Chore<E: KvEngine> {
 pub(crate) struct LogCleaner<E: KvEngine, L> {
     pub(crate) engine: E,
     pub(crate) log: L,
+    pub(crate) meta: Arc<StoreMeta>,
     pub(crate) results: Results<E>,
     pub(crate) destroy: Arc<DestroyQueue>,
     pub(crate) clock: Clock,
@@ -129,7 +135,12 @@ impl<E: KvEngine, L: RaftLog> LogCleaner<E, L> {
         if last.is_some_and(|last| self.clock.now() < last + PURGE_INTERVAL) {
             return Ok(());
         }
-        let too_old = self.log.reclaim()?;
+
+        let too_old = if self.is_short_of_space() {
+            self.reclaim_urgently()?
+        } else {
+            self.log.reclaim()?
+        };
         *last = Some(self.clock.now());
         for shard in 0..self.results.shards() {
             let own = too_old
@@ -143,9 +154,40 @@ impl<E: KvEngine, L: RaftLog> LogCleaner<E, L> {
         Ok(())
     }
 
+    /// Returns whether the log takes more space than clients may still fill.
+    fn is_short_of_space(&self) -> bool {
+        self.log.disk_usage() > self.meta.disk_headroom().max(SMALL_LOG_BYTES)
+    }
+
+    /// Frees space regardless of the purge threshold. Returns the regions that must compact their
+    /// logs to free more.
+    fn reclaim_urgently(&self) -> Result<Vec<u64>> {
+        self.shrink()?;
+        if !self.is_short_of_space() {
+            return Ok(Vec::new());
+        }
+
+        // The files before the oldest live entry can go without a rewrite of the whole log. The
+        // regions must compact even if that fails for lack of space.
+        match self.log.reclaim() {
+            Ok(_) | Err(raft_log_engine::Error::Full(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+
+        // A region always keeps its last entry.
+        let mut regions = self.log.regions();
+        regions.retain(|region_id| {
+            let indexes = self.log.indexes(*region_id);
+            indexes.is_some_and(|indexes| indexes.start() < indexes.end())
+        });
+        Ok(regions)
+    }
+
     /// Rewrites the log if that at least halves its size. The copy needs space too.
     fn shrink(&self) -> Result<()> {
-        if self.has_less_live_data(REWRITTEN_BYTES_MAX.min(self.log.disk_usage() / 2)) {
+        let affordable_bytes =
+            (self.meta.free_space() / 2).clamp(REWRITTEN_BYTES_MIN, REWRITTEN_BYTES_MAX);
+        if self.has_less_live_data(affordable_bytes.min(self.log.disk_usage() / 2)) {
             self.log.reclaim_all()?;
         }
         Ok(())

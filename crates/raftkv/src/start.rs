@@ -102,7 +102,15 @@ impl<E: KvEngine> RaftEngine<E> {
             Destroyer::new(start.engine.clone(), delete_all, oneshot::channel().0);
         let (disks, made) = ((&start.engine, &start.log), start.snapshots.join("made"));
         let shared = Arc::new(Shared {
-            workers: Workers::start(disks, options.pools, made, &destroy, &results, &threads)?,
+            workers: Workers::start(
+                disks,
+                &meta,
+                options.pools,
+                made,
+                &destroy,
+                &results,
+                &threads,
+            )?,
             commands,
             results,
             regions,

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
 use kv::space::DestroyQueue;
 use raft_log_engine::RaftLog;
-use raftstore::{LogWrite, Task, TaskKind};
+use raftstore::{LogWrite, StoreMeta, Task, TaskKind};
 
 use crate::appliers::Appliers;
 use crate::log_cleaner::{Chore, LogCleaner};
@@ -32,6 +32,7 @@ impl<E: KvEngine> Workers<E> {
     /// Starts all workers. Snapshots are generated in `made`.
     pub(crate) fn start(
         (engine, log): (&E, &impl RaftLog),
+        meta: &Arc<StoreMeta>,
         pools: Pools,
         made: PathBuf,
         destroy: &Arc<DestroyQueue>,
@@ -47,6 +48,7 @@ impl<E: KvEngine> Workers<E> {
                 engine: engine.clone(),
                 log: log.clone(),
                 results: results.clone(),
+                meta: meta.clone(),
                 destroy: destroy.clone(),
                 clock: runtime.clock.clone(),
             };

@@ -12,7 +12,8 @@
 //! 2. Deletions in a memtable free no space. So memtables are also flushed when the reserve is
 //!    reached.
 //! 3. The disk is checked every second, and sooner if half of the free space above the reserve may
-//!    have been written.
+//!    have been written, by clients or by the leaders on other stores.
+//! 4. The entries that followers have yet to apply count as used space too.
 //!
 //! [`Watermarks`] holds the decision logic without I/O; the loop around it reads the disk.
 
@@ -209,7 +210,7 @@ impl<N: NodeEngine> DiskWatch<N> {
     }
 
     fn check(&self, last: &mut LastCheck) {
-        let space = match sys::disk_space(&self.data_dir) {
+        let mut space = match sys::disk_space(&self.data_dir) {
             Ok(space) => space,
             Err(error) => {
                 // The previous status stays in effect.
@@ -217,6 +218,11 @@ impl<N: NodeEngine> DiskWatch<N> {
                 return;
             }
         };
+
+        let meta = self.regions.store_meta();
+        let for_backlog = meta.as_ref().map_or(0, |meta| meta.space_for_backlog());
+        space.available = space.available.saturating_sub(for_backlog);
+
         let engine = self.regions.kv_engine();
         let used = match self.capacity {
             0 => 0,
@@ -226,6 +232,10 @@ impl<N: NodeEngine> DiskWatch<N> {
         let in_memory = stats.cfs.iter().map(|cf| cf.mem_table_bytes).sum();
         let usage = DiskUsage::new(space, (self.capacity, used), in_memory);
         let marks = Watermarks::of_bytes(self.reserve, usage.capacity);
+        if let Some(meta) = &meta {
+            meta.set_free_space(usage.on_disk, marks.reserve);
+        }
+
         if usage.wants_flush(marks) && stats.writes != last.flushed {
             last.flushed = stats.writes;
             self.regions.flush_soon();
@@ -234,13 +244,9 @@ impl<N: NodeEngine> DiskWatch<N> {
         last.files = Watermarks::new(FILES_RESERVE, space.files).next(last.files, space.free_files);
         let status = last.bytes.max(last.files);
         let before = self.regions.disk_status();
-        let free = if status == DiskStatus::Normal {
-            marks.write_budget(usage.after_flush)
-        } else {
-            // Few writes are accepted in this state.
-            u64::MAX
-        };
-        self.regions.set_disk_room(status, free);
+        // The budget matters in every state, because leaders on other stores still send entries.
+        self.regions
+            .set_disk_room(status, marks.write_budget(usage.after_flush));
         if status != before {
             log_status(status, &usage, marks.reserve, space.free_files);
         }

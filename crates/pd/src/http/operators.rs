@@ -268,7 +268,21 @@ impl Wanted {
             }
             _ => return Err(Error::Refused(format!("unknown operator {:?}", self.name))),
         }
+
+        if region.is_joint() {
+            return Err(rejected("another conf change is in progress"));
+        }
+        if region.leading().is_none() {
+            return Err(rejected("the region has no leader"));
+        }
+        let current: BTreeSet<u64> = region.voters().map(|peer| peer.store_id).collect();
+        if stores == current {
+            return Err(rejected(
+                "nothing to do: the voters are already on these stores",
+            ));
+        }
+
         let operator = indexed.move_peers(operators, region, &stores);
-        operator.ok_or_else(|| rejected("nothing to do, or no live quorum would be left"))
+        operator.ok_or_else(|| rejected("no live quorum would be left"))
     }
 }

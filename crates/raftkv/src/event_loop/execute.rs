@@ -149,6 +149,12 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
             }
             return Ok(());
         }
+
+        // Like a client's write, an entry goes to the Raft log and to the KV engine.
+        let entries = message.get_message().entries.iter();
+        let entry_bytes: usize = entries.map(|entry| entry.data.len()).sum();
+        shared.disk.count(2 * entry_bytes);
+
         let is_unwanted = disk_state::forbids(shared.disk.status(), &message)
             || (shared.regions.is_draining() && drain::is_leader_transfer(&message));
         match is_unwanted {

@@ -15,6 +15,7 @@
 mod corrupt_files;
 mod backlog;
 mod disks;
+mod free_space;
 mod merges;
 mod ranges;
 mod stalls;
@@ -40,6 +41,7 @@ use crate::staged::StagedSsts;
 use backlog::Backlog;
 pub(crate) use backlog::BacklogCharge;
 use disks::Disks;
+use free_space::FreeSpace;
 pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
 use ranges::RangeIndex;
@@ -74,6 +76,7 @@ pub struct StoreMeta {
     shards: Vec<Mutex<Shard>>,
     features: Features,
     disks: Disks,
+    free_space: FreeSpace,
     backlog: Backlog,
     leader_preferences: Mutex<BTreeMap<Vec<u8>, StoreOrder>>,
     pub(crate) liveness: OnceLock<Arc<Liveness>>,
@@ -137,6 +140,7 @@ impl StoreMeta {
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             features: Features::default(),
             disks: Disks::default(),
+            free_space: FreeSpace::default(),
             backlog: Backlog::default(),
             leader_preferences: Mutex::default(),
             liveness: OnceLock::new(),

@@ -10,7 +10,6 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, KvEngine, Peekable};
-use kv::DiskStatus;
 use kvproto::metapb::Region;
 use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use raft::{ProgressState, SnapshotStatus};
@@ -89,15 +88,7 @@ impl<L: RaftLog> Peer<L> {
         if !self.awaits_snapshot(to) {
             self.outgoing().stage = Stage::None;
         } else if self.supports(Feature::SnapshotPrecheck) {
-            let store_id = members::by_id(self.region(), to).map(|it| it.get_store_id());
-            let disk = self
-                .meta()
-                .zip(store_id)
-                .map(|(it, id)| it.disk_status_of(id));
-            self.outgoing().bytes = match disk >= Some(DiskStatus::Full) {
-                true => approximate_size(engine, self.region()),
-                false => 0,
-            };
+            self.outgoing().bytes = approximate_size(engine, self.region());
             self.outgoing().stage = Stage::Prechecking;
             self.send_precheck(to);
         } else {

@@ -29,7 +29,7 @@ pub(crate) struct Outgoing {
     pub(crate) stage: Stage,
     /// The peer id of the follower. Valid unless the stage is `None`.
     pub(crate) to: u64,
-    /// The size that the precheck announces; 0 if the follower does not need it.
+    /// The size that the precheck announces.
     pub(crate) bytes: u64,
     /// The files of snapshots whose `MsgSnapshot` has not left the peer yet, with their indexes.
     pub(crate) files: Vec<(u64, SnapshotFiles)>,

@@ -36,9 +36,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return false;
         }
 
-        !self
+        let is_stopped = self
             .peer(region_id)
-            .is_some_and(Peer::is_stopped_with_backlog)
+            .is_some_and(Peer::is_stopped_with_backlog);
+        !is_stopped && self.meta.take_space_for_entries(bytes)
     }
 
     fn is_out_of_entry_memory(&self) -> bool {

@@ -21,8 +21,14 @@ const TICKS_MAX: u64 = 3;
 pub(super) struct Admissions {
     /// The requests that wait for a slot, each with the tick of its last repetition.
     waiting: VecDeque<(RaftMessage, u64)>,
-    /// The admitted regions, each with the tick of the last request.
-    admitted: BTreeMap<u64, u64>,
+    /// The admitted snapshots, by region id.
+    admitted: BTreeMap<u64, Admission>,
+}
+
+struct Admission {
+    /// The tick of the last request.
+    tick: u64,
+    bytes: u64,
 }
 
 impl Admissions {
@@ -30,9 +36,22 @@ impl Admissions {
         self.admitted.len()
     }
 
+    /// Returns the size of the admitted snapshots of all regions but one.
+    fn bytes_without(&self, region_id: u64) -> u64 {
+        let others = self.admitted.iter().filter(|(id, _)| **id != region_id);
+        others
+            .map(|(_, admission)| admission.bytes)
+            .fold(0, u64::saturating_add)
+    }
+
     pub(super) fn end(&mut self, region_id: u64) {
         self.admitted.remove(&region_id);
     }
+}
+
+/// Returns the approximate size of the snapshot, or 0 if the leader has not sent it.
+fn bytes_of(request: &RaftMessage) -> u64 {
+    request.get_extra_msg().get_index()
 }
 
 /// Returns the range of the snapshot. TiKV sends none, which looks like the range of all keys.
@@ -45,7 +64,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     pub(super) fn receive_precheck(&mut self, request: &RaftMessage) {
         let region_id = request.get_region_id();
         let admitted = self.admissions.admitted.get_mut(&region_id);
-        let is_admitted = admitted.map(|tick| *tick = self.ticks).is_some();
+        let is_admitted = admitted
+            .map(|admission| admission.tick = self.ticks)
+            .is_some();
         if request.get_extra_msg().get_wait_data() {
             return;
         }
@@ -73,8 +94,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         {
             let can_take = self.can_take_snapshot(&request);
             if can_take {
-                let admitted = &mut self.admissions.admitted;
-                admitted.insert(request.get_region_id(), self.ticks);
+                let admission = Admission {
+                    tick: self.ticks,
+                    bytes: bytes_of(&request),
+                };
+                self.admissions
+                    .admitted
+                    .insert(request.get_region_id(), admission);
             }
             self.respond_to_precheck(&request, can_take);
         }
@@ -89,7 +115,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         };
         let Admissions { waiting, admitted } = &mut self.admissions;
         waiting.retain(|(_, tick)| is_recent(*tick));
-        admitted.retain(|id, tick| is_recent(*tick) || has_arrived(id));
+        admitted.retain(|id, admission| is_recent(admission.tick) || has_arrived(id));
     }
 
     fn can_take_snapshot(&self, request: &RaftMessage) -> bool {
@@ -104,16 +130,22 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         else {
             return false;
         };
-        // A full disk takes a snapshot only if that frees space.
+
+        let bytes = bytes_of(request);
+        let all_bytes = bytes.saturating_add(self.admissions.bytes_without(region_id));
+        let fits = self.meta.disk_usage() != DiskUsage::AlreadyFull
+            && all_bytes <= self.meta.space_for_snapshots();
+
+        // A snapshot may use the reserve only if it replaces much more data.
         let frees_space = || {
             let local = peer
                 .is_initialized()
                 .then(|| approximate_size(&self.engine, peer.region()));
-            (1..=local.unwrap_or(0) / 2).contains(&request.get_extra_msg().get_index())
+            (1..=local.unwrap_or(0) / 2).contains(&bytes) && all_bytes <= self.meta.free_space()
         };
         peer.takes_snapshot()
             && !range_of(request).is_some_and(|it| self.meta.conflicts(region_id, &it))
-            && (self.meta.disk_usage() != DiskUsage::AlreadyFull || frees_space())
+            && (fits || frees_space())
     }
 
     fn respond_to_precheck(&mut self, request: &RaftMessage, has_passed: bool) {

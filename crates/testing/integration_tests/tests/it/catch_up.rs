@@ -84,7 +84,10 @@ pub(crate) async fn three_stores(config: &str) -> (PdServer, Vec<TikvServer>) {
     three_stores_with_last_in(TempDir::with_prefix("tikv-test-").unwrap(), config).await
 }
 
-async fn three_stores_with_last_in(home: TempDir, config: &str) -> (PdServer, Vec<TikvServer>) {
+pub(crate) async fn three_stores_with_last_in(
+    home: TempDir,
+    config: &str,
+) -> (PdServer, Vec<TikvServer>) {
     let pd = PdServer::start().await.unwrap();
     let endpoint = pd.address().to_string();
     let mut servers = Vec::new();

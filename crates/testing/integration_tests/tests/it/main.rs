@@ -53,6 +53,7 @@ mod peer_port;
 mod pessimistic;
 mod placement_rules;
 mod playground;
+mod raft_space;
 mod raw_api;
 mod raw_formats;
 mod replica_reads;
