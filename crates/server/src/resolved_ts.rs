@@ -4,9 +4,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_version::KvFormat;
 use futures::future::select;
+use lock_manager::Detector;
 use pd_client::PdClient;
 use runtime::{Runtime, Shutdown};
+use storage::Storage;
 
 use crate::config::ResolvedTsConfig;
 use crate::metrics;
@@ -15,17 +18,17 @@ use crate::node_engine::NodeEngine;
 /// Timeout of each call to PD.
 const PD_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) struct ResolvedTs<N> {
+pub(crate) struct ResolvedTs<N: NodeEngine, F: KvFormat> {
     pub(crate) store_id: u64,
-    pub(crate) regions: N,
+    pub(crate) storage: Storage<N, Detector, F>,
     pub(crate) pd: Arc<dyn PdClient>,
     pub(crate) runtime: Runtime,
 }
 
-impl<N: NodeEngine> ResolvedTs<N> {
+impl<N: NodeEngine, F: KvFormat> ResolvedTs<N, F> {
     /// Runs rounds until `stop`, on a thread of their own: they may read from disk.
     pub(crate) fn start(self, config: &ResolvedTsConfig, stop: Shutdown) {
-        if !config.enable || self.regions.store_meta().is_none() {
+        if !config.enable || self.storage.engine().store_meta().is_none() {
             return;
         }
         let (interval, spawner) = (config.advance_ts_interval.0, self.runtime.spawner.clone());
@@ -47,8 +50,15 @@ impl<N: NodeEngine> ResolvedTs<N> {
         let Ok(Ok(now)) = timer.timeout(PD_TIMEOUT, self.pd.get_tso(1)).await else {
             return;
         };
-        self.regions.advance_resolved_ts(now);
-        let safe_ts = self.regions.safe_ts(b"", b"");
+
+        let regions = self.storage.engine();
+        let broadcasts = |start_ts| self.storage.broadcast_min_commit_ts(start_ts);
+        match regions.raft_engine() {
+            Some(engine) => engine.advance_resolved_ts_with(now, &broadcasts),
+            None => regions.advance_resolved_ts(now),
+        }
+
+        let safe_ts = regions.safe_ts(b"", b"");
         if !safe_ts.is_zero() {
             let gap = now.physical().saturating_sub(safe_ts.physical());
             metrics::SAFE_TS_GAP.set(i64::try_from(gap).unwrap_or(i64::MAX));

@@ -60,7 +60,7 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
         heartbeats.start();
         let resolved_ts = ResolvedTs {
             store_id: self.store_id,
-            regions: self.storage.engine().clone(),
+            storage: self.storage.clone(),
             pd: self.pd.clone(),
             runtime: runtime.clone(),
         };

@@ -14,6 +14,7 @@ use txn_types::{Key, Lock, LockType, LockValue, TimeStamp, Write, WriteType};
 
 use crate::limits::request_bytes;
 use crate::reads::yield_now;
+use crate::txn::large_txns::LargeTxnStatus;
 use crate::{Result, Storage, statistics};
 
 /// Number of keys to look up before yielding to other tasks of the pool.
@@ -72,7 +73,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             if at % YIELD_LOOKUPS == YIELD_LOOKUPS - 1 {
                 yield_now().await;
             }
-            let own = match reader.load_lock(&key)? {
+            let own = match reader.load_persisted_lock(&key)? {
                 Some(LockValue::Exclusive(lock)) if lock.ts == reader.start_ts() => lock,
                 _ => continue,
             };
@@ -97,6 +98,16 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         statuses
             .iter()
             .for_each(|status| large.record_message(status));
+    }
+
+    /// Returns the timestamp below which a large transaction does not commit, if its client has
+    /// broadcast one recently.
+    #[doc(hidden)]
+    pub fn broadcast_min_commit_ts(&self, start_ts: TimeStamp) -> Option<TimeStamp> {
+        match self.scheduler.large_txns().status(start_ts)? {
+            LargeTxnStatus::Ongoing(ts) | LargeTxnStatus::Committed(ts) => Some(ts),
+            LargeTxnStatus::RolledBack => Some(TimeStamp::max()),
+        }
     }
 }
 

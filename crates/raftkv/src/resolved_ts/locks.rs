@@ -3,8 +3,11 @@
 //! A tracker starts with a scan of the lock column family, and then follows the applied commands.
 //! It counts only locks that write, and knows a key by its hash: an error here makes a stale read
 //! wait or meet a lock, but cannot make it wrong.
+//!
+//! A pipelined transaction holds its locks for long, but keeps raising its `min_commit_ts`: in its
+//! primary lock, and by a broadcast to all stores. Its locks count as just older than that.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
@@ -16,6 +19,7 @@ use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{CmdType, Request};
 use parking_lot::Mutex;
 use raftstore::{AppliedCommand, ApplyObserver};
+use txn_types::{Lock, TimeStamp};
 
 use crate::regions::{RegionView, Regions};
 
@@ -24,12 +28,17 @@ const PARTS: usize = 16;
 /// Beyond this many locks in a region, only the oldest of the others is remembered.
 const LOCKS_MAX: usize = 100_000;
 
+/// Returns the `min_commit_ts` that the client of a transaction has broadcast, by its `start_ts`.
+pub(super) type Broadcasts<'a> = &'a dyn Fn(TimeStamp) -> Option<TimeStamp>;
+
 #[derive(Default)]
 struct Locks {
     /// The `start_ts` of each lock, by the hash of its key.
     by_key: HashMap<u64, u64>,
     /// The oldest `start_ts` of the locks beyond the limit, which may be gone.
     untracked: Option<u64>,
+    /// The `min_commit_ts` of pipelined transactions, by `start_ts`.
+    min_commit_ts: HashMap<u64, u64>,
 }
 
 impl Locks {
@@ -40,8 +49,37 @@ impl Locks {
         }
     }
 
-    fn oldest(&self) -> Option<u64> {
-        self.by_key.values().copied().chain(self.untracked).min()
+    /// Records the `min_commit_ts` of an encoded lock, if it belongs to a pipelined transaction.
+    fn record_min_commit_ts(&mut self, encoded: &[u8]) {
+        if let Ok(lock) = Lock::parse(encoded)
+            && lock.generation > 0
+        {
+            self.raise_min_commit_ts(lock.ts.into_inner(), lock.min_commit_ts.into_inner());
+        }
+    }
+
+    fn raise_min_commit_ts(&mut self, start_ts: u64, min_commit_ts: u64) {
+        let known = self.min_commit_ts.entry(start_ts).or_default();
+        *known = min_commit_ts.max(*known);
+    }
+
+    /// Returns the highest timestamp at or below which none of the locks can commit.
+    fn oldest(&mut self, broadcasts: Broadcasts<'_>) -> Option<u64> {
+        let transactions: BTreeSet<u64> = self.by_key.values().copied().collect();
+        self.min_commit_ts
+            .retain(|start_ts, _| transactions.contains(start_ts));
+
+        let limit_of = |start_ts: u64| {
+            let in_lock = self.min_commit_ts.get(&start_ts).copied();
+            let broadcast = broadcasts(start_ts.into()).map(TimeStamp::into_inner);
+            let min_commit_ts = in_lock.max(broadcast).unwrap_or_default();
+            start_ts.max(min_commit_ts.saturating_sub(1))
+        };
+        transactions
+            .into_iter()
+            .map(limit_of)
+            .chain(self.untracked)
+            .min()
     }
 
     /// Returns whether only a scan can tell that the oldest lock is gone.
@@ -85,6 +123,7 @@ fn scan(engine: &impl KvEngine, region: &Region) -> engine_traits::Result<Locks>
     let mut more = entries.seek_to_first()?;
     while more {
         if let Some(start_ts) = start_ts(entries.value()) {
+            locks.record_min_commit_ts(entries.value());
             locks.insert(
                 hash(keys::origin_key(entries.key()).unwrap_or_default()),
                 start_ts,
@@ -100,9 +139,14 @@ impl LockTrackers {
         &self.0[raftstore::shard_of(region_id, PARTS)]
     }
 
-    /// Returns the `start_ts` of the region's oldest lock, and starts its tracker if needed. The
+    /// Returns the timestamp of the region's oldest lock, and starts its tracker if needed. The
     /// outer `None` means that the locks are unknown.
-    pub(super) fn oldest(&self, engine: &impl KvEngine, view: &RegionView) -> Option<Option<u64>> {
+    pub(super) fn oldest(
+        &self,
+        engine: &impl KvEngine,
+        view: &RegionView,
+        broadcasts: Broadcasts<'_>,
+    ) -> Option<Option<u64>> {
         let (region_id, stamp) = (view.region().get_id(), view.stamp());
         let mut part = self.part(region_id).lock();
         let running = part.get_mut(&region_id);
@@ -111,7 +155,7 @@ impl LockTrackers {
                 .locks
                 .by_key
                 .shrink_to(2 * tracker.locks.by_key.len());
-            return Some(tracker.locks.oldest());
+            return Some(tracker.locks.oldest(broadcasts));
         }
         let (locks, changed) = (Locks::default(), Some(HashSet::new()));
         part.insert(
@@ -136,7 +180,10 @@ impl LockTrackers {
             .filter(|(key, _)| !changed.contains(key));
         unchanged.for_each(|(key, start_ts)| locks.insert(key, start_ts));
         locks.untracked = locks.untracked.into_iter().chain(scanned.untracked).min();
-        Some(locks.oldest())
+        for (start_ts, min_commit_ts) in scanned.min_commit_ts {
+            locks.raise_min_commit_ts(start_ts, min_commit_ts);
+        }
+        Some(locks.oldest(broadcasts))
     }
 
     pub(super) fn remove(&self, region_id: u64) {
@@ -178,6 +225,12 @@ impl LockTrackers {
                 changed.insert(key);
             }
             match start_ts {
+                // A heartbeat rewrites its lock. A new lock is not worth parsing on a Raft thread.
+                Some(start_ts) if tracker.locks.by_key.get(&key) == Some(&start_ts) => {
+                    tracker
+                        .locks
+                        .record_min_commit_ts(request.get_put().get_value());
+                }
                 Some(start_ts) => tracker.locks.insert(key, start_ts),
                 None => drop(tracker.locks.by_key.remove(&key)),
             }
@@ -227,6 +280,9 @@ mod tests {
         assert_eq!((locks.by_key.len(), locks.needs_scan()), (LOCKS_MAX, false));
         locks.by_key.clear();
         locks.insert(1, 9);
-        assert_eq!((locks.oldest(), locks.needs_scan()), (Some(5), true));
+        assert_eq!(
+            (locks.oldest(&|_| None), locks.needs_scan()),
+            (Some(5), true)
+        );
     }
 }

@@ -85,7 +85,11 @@ impl Resolver {
 
 impl Rounds {
     /// Replaces the published regions, and returns the changes for each store.
-    fn replace<E: KvEngine>(&mut self, inner: &Inner<E>) -> BTreeMap<u64, Vec<Entry>> {
+    fn replace<E: KvEngine>(
+        &mut self,
+        inner: &Inner<E>,
+        broadcasts: locks::Broadcasts<'_>,
+    ) -> BTreeMap<u64, Vec<Entry>> {
         let mut changes = BTreeMap::<u64, Vec<Entry>>::new();
         let mut send = |stores: &[u64], entry: Entry| {
             stores
@@ -99,7 +103,8 @@ impl Rounds {
             gone.extend(std::iter::from_fn(|| {
                 before.next_if(|it| it.entry.region_id < view.region_id)
             }));
-            let Some(entry) = inner.resolve(view, before.peek().map(|it| &it.entry)) else {
+            let last = before.peek().map(|published| &published.entry);
+            let Some(entry) = inner.resolve(view, last, broadcasts) else {
                 continue;
             };
             match before.next_if(|it| it.entry.region_id == entry.region_id) {
@@ -167,7 +172,12 @@ impl Rounds {
 
 impl<E: KvEngine> Inner<E> {
     /// Steps 2 to 4. `last` may be the region's entry of the last round.
-    fn resolve(&self, view: &RegionView, last: Option<&Entry>) -> Option<Entry> {
+    fn resolve(
+        &self,
+        view: &RegionView,
+        last: Option<&Entry>,
+        broadcasts: locks::Broadcasts<'_>,
+    ) -> Option<Entry> {
         let region_id = view.region_id;
         if !view.is_serving() {
             return None;
@@ -189,7 +199,10 @@ impl<E: KvEngine> Inner<E> {
         if last == Some(&without_locks) {
             return Some(without_locks);
         }
-        let limit = self.regions.lock_trackers.oldest(&self.engine, view)?;
+        let limit = self
+            .regions
+            .lock_trackers
+            .oldest(&self.engine, view, broadcasts)?;
         Some(Entry {
             limit,
             ..without_locks
@@ -202,6 +215,13 @@ impl<E: KvEngine> RaftEngine<E> {
     /// safe timestamps of their replicas. `now` is a timestamp that PD has allocated. The call may
     /// read from disk. It does nothing without [`Options::concurrency`](crate::Options).
     pub fn advance_resolved_ts(&self, now: TimeStamp) {
+        self.advance_resolved_ts_with(now, &|_| None);
+    }
+
+    /// Like [`advance_resolved_ts`](Self::advance_resolved_ts). `broadcasts` maps the `start_ts` of
+    /// a pipelined transaction to the `min_commit_ts` that its client has broadcast.
+    #[doc(hidden)]
+    pub fn advance_resolved_ts_with(&self, now: TimeStamp, broadcasts: locks::Broadcasts<'_>) {
         let inner = &*self.inner;
         let Some(resolver) = &inner.resolver else {
             return;
@@ -210,7 +230,7 @@ impl<E: KvEngine> RaftEngine<E> {
         let Some(ts) = resolver.close(now) else {
             return;
         };
-        let mut changes = rounds.replace(inner);
+        let mut changes = rounds.replace(inner, broadcasts);
         let mut stores: BTreeSet<u64> = changes.keys().copied().collect();
         stores.extend(rounds.shared.keys());
         stores.retain(|id| {

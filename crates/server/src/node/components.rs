@@ -53,7 +53,6 @@ use crate::net::{self, Reservation};
 use crate::node_engine::{EngineContext, NodeEngine};
 use crate::node_state::NodeState;
 use crate::readiness::Readiness;
-use crate::resolved_ts::ResolvedTs;
 use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
@@ -550,13 +549,7 @@ impl Components {
         ];
         let controller = self.state.config();
         controller.register(keys, move |config| changed.set(&config.raftstore));
-        let resolved_ts = ResolvedTs {
-            store_id: store.get_id(),
-            regions: regions.clone(),
-            pd: pd.clone(),
-            runtime: self.runtime.clone(),
-        };
-        resolved_ts.start(&config.resolved_ts, shutdown.clone());
+
         let set = load_split::start(regions.clone(), config, &self.runtime, shutdown.clone());
         controller.register_prefix("split.", set);
         let heartbeats = Heartbeats {

@@ -24,6 +24,7 @@ use crate::forwarding::ClusterStores;
 use crate::grpc_threads::GrpcThreads;
 use crate::node_engine::{NodeEngine, RegionEvent};
 use crate::region_watch::RegionWatch;
+use crate::resolved_ts::ResolvedTs;
 use crate::server::{Server, ServerOptions};
 use crate::storage_builder::StorageBuilder;
 use crate::{Error, Result, debug, format_mark, net, pessimistic, resource_groups, sys};
@@ -57,6 +58,13 @@ impl Components {
         let storage = storage_builder.storage::<F>(reads, commands, &settings, &self.runtime)?;
         let storage = storage.with_background_limits(background);
         let shutdown = self.heartbeat_shutdown();
+        let resolved_ts = ResolvedTs {
+            store_id: identity.store_id,
+            storage: storage.clone(),
+            pd: pd.clone(),
+            runtime: self.runtime.clone(),
+        };
+        resolved_ts.start(&config.resolved_ts, shutdown.clone());
         RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
         let changed = storage.clone();
         self.state

@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use grpcio::{CallOption, MetadataBuilder, RpcStatusCode};
 use integration_tests::Cluster;
-use kvproto::kvrpcpb::{Context, GetRequest, GetResponse, RawGetRequest, StoreSafeTSRequest};
+use kvproto::kvrpcpb::{
+    BroadcastTxnStatusRequest, BufferBatchGetRequest, Context, FlushRequest, GetRequest,
+    GetResponse, RawGetRequest, StoreSafeTSRequest, TxnHeartBeatRequest,
+};
 use kvproto::tikvpb::TikvClient;
 use serde_json::Value;
 
 use crate::clients;
 use crate::pd_ctl::Admin;
-use crate::wire::{Wire, channel};
+use crate::wire::{Wire, channel, put};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -203,4 +206,52 @@ async fn calls_are_forwarded_only_to_stores_of_the_cluster() {
     stopped.unwrap().kill().unwrap();
     let failed = through(proxy, receiver, &receiver.address).await;
     assert_eq!(failed.unwrap_err(), RpcStatusCode::UNAVAILABLE);
+}
+
+#[tokio::test]
+async fn pipelined_transaction_reads_on_followers_and_lets_the_safe_timestamp_pass() {
+    let (cluster, admin, replicas) = start().await;
+    let client = clients::transactional(&cluster.servers[0]).await;
+    let mut servers = cluster.servers.iter();
+    let leader = servers.find(|server| server.client_address().to_string() == replicas[0].address);
+    let wire = Wire::connect(leader.unwrap()).await;
+
+    let start_ts = clients::timestamp(&client).await;
+    let mut flush = FlushRequest::default();
+    flush.set_mutations(vec![put(b"key", b"flushed"), put(b"key2", b"flushed")].into());
+    flush.set_primary_key(b"key".to_vec());
+    flush.set_start_ts(start_ts);
+    flush.set_min_commit_ts(start_ts + 1);
+    flush.set_generation(1);
+    flush.set_lock_ttl(600_000);
+    assert_eq!(wire.call(flush).await.get_errors(), []);
+
+    let follower = &replicas[1];
+    let mut read = BufferBatchGetRequest::default();
+    read.set_context(follower.ctx.clone());
+    read.mut_context().set_replica_read(true);
+    read.mut_keys().push(b"key".to_vec());
+    read.set_version(start_ts);
+    let call = follower
+        .client
+        .kv_buffer_batch_get_async_opt(&read, options(None));
+    let response = call.unwrap().await.unwrap();
+    let value = response.get_pairs().first().map(|pair| pair.get_value());
+    assert_eq!(value, Some(&b"flushed"[..]), "{response:?}");
+
+    let heartbeat_ts = clients::timestamp(&client).await;
+    let mut heartbeat = TxnHeartBeatRequest::default();
+    heartbeat.set_primary_lock(b"key".to_vec());
+    heartbeat.set_start_version(start_ts);
+    heartbeat.set_min_commit_ts(heartbeat_ts + 1);
+    wire.call(heartbeat).await;
+    until_resolved(&admin, heartbeat_ts).await;
+
+    let broadcast_ts = clients::timestamp(&client).await;
+    let mut broadcast = BroadcastTxnStatusRequest::default();
+    let status = broadcast.mut_txn_status().push_default();
+    status.set_start_ts(start_ts);
+    status.set_min_commit_ts(broadcast_ts + 1);
+    wire.call(broadcast).await;
+    until_resolved(&admin, broadcast_ts).await;
 }
