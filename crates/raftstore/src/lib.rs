@@ -38,9 +38,9 @@ pub use deprecated::*;
 pub use error::{Error, Result};
 pub use features::{Feature, store_version};
 pub use lease::SharedLease;
-#[doc(hidden)]
-pub use meta::StallReport;
 pub use meta::{MergeHook, ReadLockChecker, StoreMeta, shard_of};
+#[doc(hidden)]
+pub use meta::{StalePeerCheck, StallReport};
 pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
 pub use peer::{

@@ -39,6 +39,7 @@ mod resolved_ts;
 mod resource_groups;
 mod server;
 pub mod signal;
+mod stale_peers;
 mod status;
 mod storage_builder;
 mod sys;

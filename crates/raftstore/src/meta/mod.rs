@@ -45,7 +45,7 @@ use free_space::FreeSpace;
 pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
 use ranges::RangeIndex;
-pub use stalls::StallReport;
+pub use stalls::{StalePeerCheck, StallReport};
 
 /// Groups of store ids, the best first.
 type StoreOrder = Arc<[BTreeSet<u64>]>;
@@ -99,6 +99,7 @@ struct Regions {
     quarantined: BTreeSet<u64>,
     /// The frozen sources of merges.
     merge_sources: BTreeMap<u64, merges::Source>,
+    stale_peer_checks: BTreeMap<u64, StalePeerCheck>,
 }
 
 #[derive(Default)]

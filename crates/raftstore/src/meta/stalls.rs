@@ -1,8 +1,12 @@
-//! What the shards of a store have found not to advance, for the store heartbeat.
+//! What the shards of a store have found not to advance, for the exchanges with PD.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvproto::metapb::Region;
+use kvproto::raft_serverpb::RaftMessage;
+
 use super::StoreMeta;
+use crate::store::stale_peer_response;
 
 /// The regions of a store, or of one shard, that do not advance.
 #[doc(hidden)]
@@ -14,7 +18,39 @@ pub struct StallReport {
     pub prepared_merges: BTreeMap<u64, u64>,
 }
 
+/// The question to PD whether a peer that has long been without a leader is still a member.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct StalePeerCheck(RaftMessage);
+
+impl StalePeerCheck {
+    /// Returns the region to look up.
+    #[must_use]
+    pub fn region_id(&self) -> u64 {
+        self.0.get_region_id()
+    }
+
+    /// Returns the message for the store if PD's `region` is newer than the peer's. PD knows only
+    /// applied conf changes, so it can respond like another replica.
+    #[must_use]
+    pub fn response(&self, region: &Region) -> Option<RaftMessage> {
+        stale_peer_response(&self.0, region)
+    }
+}
+
 impl StoreMeta {
+    pub(crate) fn queue_stale_peer_check(&self, check: RaftMessage) {
+        let checks = &mut self.regions.lock().stale_peer_checks;
+        checks.insert(check.get_region_id(), StalePeerCheck(check));
+    }
+
+    /// Returns the checks that peers have requested since the last call.
+    #[doc(hidden)]
+    pub fn take_stale_peer_checks(&self) -> Vec<StalePeerCheck> {
+        let checks = std::mem::take(&mut self.regions.lock().stale_peer_checks);
+        checks.into_values().collect()
+    }
+
     pub(crate) fn set_stall_report(&self, shard: usize, report: StallReport) {
         self.shards[shard].lock().stalls = report;
     }

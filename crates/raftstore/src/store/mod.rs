@@ -56,6 +56,7 @@ pub use pipeline::{Offload, Work};
 use precheck::Admissions;
 pub use recovery::RecoveryStep;
 use snapshots::SnapshotSlots;
+pub(crate) use stale_peer::stale_peer_response;
 use stalls::StuckNotices;
 
 /// All peers of one store, or of one of its shards. It routes their input, runs their Ready rounds,
@@ -221,7 +222,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 continue;
             };
             peer.tick_on_store(now, may_campaign && !self.failover.defers(region_id, now));
-            self.output.messages.extend(peer.stale_peer_checks());
+            if peer.misses_leader() {
+                self.output.messages.extend(peer.ask_whether_stale());
+                self.meta
+                    .queue_stale_peer_check(peer.stale_peer_check_for_pd());
+            }
             if !can_hibernate || !peer.tick_hibernation() {
                 self.ticking.insert(region_id);
             }

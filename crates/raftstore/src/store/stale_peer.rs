@@ -2,9 +2,10 @@
 //!
 //! A peer that is removed while its store is down gets no further messages. Its former co-members,
 //! including removed ones, have a newer epoch. They respond with a tombstone message, or with the
-//! current peers, which the stale peer can ask next.
+//! current peers, which the stale peer can ask next. All their stores may be gone, so it asks PD
+//! too.
 
-use kvproto::metapb::Region;
+use kvproto::metapb::{self, Region};
 use kvproto::raft_serverpb::{ExtraMessageType, PeerState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
@@ -19,15 +20,13 @@ use crate::peer::{Notice, Peer, extra_message};
 use crate::{Result, members, states};
 
 impl<L: RaftLog> Peer<L> {
-    /// Returns a `MsgCheckStalePeer` for every known peer, if this one has been without a leader
-    /// for long.
-    pub(super) fn stale_peer_checks(&self) -> Vec<RaftMessage> {
-        match self.misses_leader() {
-            true => self.ask_whether_stale(),
-            false => Vec::new(),
-        }
+    /// Returns a `MsgCheckStalePeer` without a recipient.
+    pub(super) fn stale_peer_check_for_pd(&self) -> RaftMessage {
+        let kind = ExtraMessageType::MsgCheckStalePeer;
+        extra_message(self.region(), self.me(), &metapb::Peer::default(), kind)
     }
 
+    /// Returns a `MsgCheckStalePeer` for every known peer.
     pub(super) fn ask_whether_stale(&self) -> Vec<RaftMessage> {
         let others = self.known_peers().into_iter();
         let kind = ExtraMessageType::MsgCheckStalePeer;
@@ -106,7 +105,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 }
 
 /// Builds the response to a peer with a stale epoch: a tombstone message, or the current peers.
-pub(super) fn stale_peer_response(check: &RaftMessage, region: &Region) -> Option<RaftMessage> {
+pub(crate) fn stale_peer_response(check: &RaftMessage, region: &Region) -> Option<RaftMessage> {
     if !is_older(check.get_region_epoch(), region.get_region_epoch()) {
         return None;
     }

@@ -117,3 +117,24 @@ fn time_of_a_slow_snapshot_transfer_does_not_count() {
 
     assert!(!is_reported(&mut cluster));
 }
+
+#[test]
+fn removed_peer_whose_former_members_are_gone_learns_of_its_removal_from_pd() {
+    let mut cluster = led_by_store_1();
+    let before_removal = cluster.store(1).peer(1).unwrap().region().clone();
+    cluster.crash(3, None);
+    cluster.administer(1, 1, remove_peer(13, 3));
+    cluster.live(3);
+    let after_removal = cluster.store(1).peer(1).unwrap().region().clone();
+
+    cluster.crash(1, None);
+    cluster.crash(2, None);
+    cluster.start(3);
+    cluster.live(cluster.config.missing_leader_ticks as u64);
+
+    let check = cluster.store(3).meta().take_stale_peer_checks().remove(0);
+    assert_eq!(check.response(&before_removal), None);
+
+    cluster.deliver(Packet::Message(check.response(&after_removal).unwrap()));
+    assert!(cluster.store(3).peer(1).is_none());
+}

@@ -550,6 +550,7 @@ impl Components {
         let controller = self.state.config();
         controller.register(keys, move |config| changed.set(&config.raftstore));
 
+        crate::stale_peers::start(regions, pd.clone(), &self.runtime, shutdown.clone());
         let set = load_split::start(regions.clone(), config, &self.runtime, shutdown.clone());
         controller.register_prefix("split.", set);
         let heartbeats = Heartbeats {
