@@ -1,8 +1,8 @@
 //! The disk usage of this store and of the others, which every Raft message carries.
 //!
-//! A leader sends no entries to a follower whose disk is full, so that the follower keeps the rest
-//! of its reserve. If the region has no quorum without such followers, they do get entries, and the
-//! leader admits only the writes that their disks allow.
+//! A leader sends no entries to a follower whose disk has only its reserve left, because
+//! compactions need that. If the region has no quorum without such followers, they do get entries,
+//! and the leader admits only the writes that their disks allow.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -9,7 +9,7 @@
 //!    kind starves the other. Entries that are not in memory are read by a task.
 //! 3. Bytes leave the window when they are acknowledged, when raft-rs considers them lost, or after
 //!    half an election timeout.
-//! 4. A follower whose disk is full gets no entries, unless the quorum needs it.
+//! 4. A follower whose disk has only its reserve left gets no entries, unless the quorum needs it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ impl<L: RaftLog> Peer<L> {
         followers.any(|follower| follower.peer_id == peer_id && follower.catch_up != CatchUp::Idle)
     }
 
-    /// Returns whether a follower gets no entries because its disk is full.
+    /// Returns whether a follower gets no entries because its disk has only its reserve left.
     pub(super) fn is_spared(&self, peer_id: u64) -> bool {
         let (Some(meta), Some(peer)) = (self.meta(), members::by_id(self.region(), peer_id)) else {
             return false;
@@ -172,8 +172,10 @@ impl<L: RaftLog> Peer<L> {
                 && !self.is_on_silent_store(id)
         };
         let needed = || meta.fullest_needed_store(self.region());
-        meta.disk_status_of(peer.get_store_id()) >= DiskStatus::Full
-            && needed().is_none_or(|(_, status)| status < DiskStatus::Full)
+        let status = meta.disk_status_of(peer.get_store_id());
+
+        status != DiskStatus::Normal
+            && needed().is_none_or(|(_, needed_status)| needed_status < status)
             && !members::voters(self.region())
                 .into_iter()
                 .flatten()
