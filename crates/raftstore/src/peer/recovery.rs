@@ -33,7 +33,7 @@ pub struct ReplicaReport {
 
 impl<L: RaftLog> Peer<L> {
     pub(crate) fn replica_report(&self) -> ReplicaReport {
-        // An election compares whole logs, but a recovery gets only the entries that can be applied.
+        // An election compares whole logs, but a recovery gets only what the peer can apply.
         let last = if self.is_fenced() && self.has_given_up_log() {
             self.apply.applied()
         } else {

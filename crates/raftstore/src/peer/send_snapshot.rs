@@ -54,8 +54,8 @@ impl<L: RaftLog> Peer<L> {
         receivers.map(|(id, _)| *id).filter(|_| self.is_leader())
     }
 
-    /// Returns whether a snapshot that a follower waits for is queued, being generated or in flight.
-    pub(super) fn is_snapshot_underway(&self, peer_id: u64) -> bool {
+    /// Returns whether the snapshot for a follower is queued, being generated or in flight.
+    pub(super) fn is_snapshot_pending(&self, peer_id: u64) -> bool {
         if self
             .snapshot_receivers()
             .any(|receiver| receiver == peer_id)

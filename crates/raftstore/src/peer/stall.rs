@@ -145,7 +145,7 @@ impl<L: RaftLog> Peer<L> {
         };
 
         let was_stuck = self.is_stuck(peer_id);
-        let is_waiting = self.is_queued_for_entries(peer_id) || self.is_snapshot_underway(peer_id);
+        let is_waiting = self.is_queued_for_entries(peer_id) || self.is_snapshot_pending(peer_id);
         match self.membership.stalls.followers.get_mut(&peer_id) {
             Some(follower) if follower.progress.index == index => {
                 let has_ended_snapshot = std::mem::take(&mut follower.has_ended_snapshot);

@@ -20,7 +20,7 @@ impl<L: RaftLog> Peer<L> {
         commit_merge: CommitMergeRequest,
         now: Instant,
     ) {
-        // The flashback may never finish otherwise: a client prepares all regions before it finishes
+        // Waiting would deadlock: a flashback client prepares all regions before it finishes
         // any, and the source rejects that while it is merging.
         if self.region().get_is_in_flashback() {
             return self.cancel_merge(epoch, now);
