@@ -77,6 +77,10 @@ impl DiskLog {
         let mut regions = self.purge_by(|purge| {
             if self.shared.engine.get_used_size() as u64 > self.shared.purge_threshold {
                 self.rewrite_tombstones(purge)?;
+
+                // If a write to an old file were indexed during the purge, raft-engine would take
+                // its copy of the previous Raft state for a copy of the new one.
+                self.wait_for_writes_in_flight();
             }
 
             let purged = self.write_or_stop(|| self.shared.engine.purge_expired_files());
@@ -128,9 +132,13 @@ impl DiskLog {
         self.commit(&mut pin, Durability::Buffered)?;
 
         // Every earlier write is protected by the index once it has completed.
-        drop(self.shared.writes_in_flight.write());
+        self.wait_for_writes_in_flight();
 
         self.run_forced(|| manager.must_rewrite_append_queue(Some(watermark), None))
+    }
+
+    fn wait_for_writes_in_flight(&self) {
+        drop(self.shared.writes_in_flight.write());
     }
 
     /// Rewrites the tombstones ahead of the entries. If the much larger copy of the entries then
