@@ -30,6 +30,15 @@ groups:
           summary: 'Regions have no leader. Count: {{ $value }}.'
           description: 'Restart the servers that `tikv-ctl status` names, and check the network between them. Use `tikv-ctl recover` only if their data is permanently lost.'
           runbook: docs/recovery.md
+      - alert: TikvMergeStuck
+        expr: 'max by (cluster) (pd_cluster_problems{type="merge_stuck"}) > 0'
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A merge stays prepared, and its source serves nothing. Count: {{ $value }}.'
+          description: 'Check that the target region that `tikv-ctl status` names has a leader.'
+          runbook: docs/failures.md#a-replica-or-a-merge-is-stuck
       - alert: TikvRegionAtRisk
         expr: 'max by (cluster) (pd_cluster_problems{type="region_at_risk"}) > 0'
         for: 2m
@@ -102,6 +111,15 @@ groups:
           summary: 'Regions have a voter that lags. Count: {{ $value }}.'
           description: 'Find the store with `tikv-ctl regions --unhealthy`, and check its log, disk and network.'
           runbook: docs/failures.md#a-server-is-unreachable
+      - alert: TikvReplicaStuck
+        expr: 'max by (cluster) (pd_cluster_problems{type="replica_stuck"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A store has replicas that make no progress. Count: {{ $value }}.'
+          description: 'Check the log and the disk of the server that `tikv-ctl status` names.'
+          runbook: docs/failures.md#a-replica-or-a-merge-is-stuck
       - alert: TikvReplicaMissing
         expr: 'max by (cluster) (pd_cluster_problems{type="replica_missing"}) > 0'
         for: 15m
