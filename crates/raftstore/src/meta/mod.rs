@@ -12,8 +12,8 @@
 //!
 //! No lock here is held during IO, except for the rare writes of the vote guard marker.
 
-mod corrupt_files;
 mod backlog;
+mod corrupt_files;
 mod disks;
 mod free_space;
 mod merges;

@@ -127,10 +127,12 @@ impl<L: RaftLog> Peer<L> {
 
         let is_responsive = self.silent_ticks(peer_id) <= self.context.config.election_ticks / 2
             && !self.is_on_silent_store(peer_id);
-        is_responsive && self.pending_peers().all(|peer| peer.get_id() != peer_id)
+        let is_stalled = self.is_stuck(peer_id) || self.membership.stalls.has_apply_lag(peer_id);
+
+        is_responsive && !is_stalled && self.pending_peers().all(|peer| peer.get_id() != peer_id)
     }
 
-    fn has_corrupt_data(&self, peer_id: u64, now: Instant) -> bool {
+    pub(super) fn has_corrupt_data(&self, peer_id: u64, now: Instant) -> bool {
         let state = self.corrupt_data.as_ref();
         let until = state.and_then(|state| state.reported_until.get(&peer_id));
         until.is_some_and(|until| now < *until)

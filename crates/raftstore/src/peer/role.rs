@@ -110,7 +110,7 @@ impl<L: RaftLog> Peer<L> {
             self.keep_lease(now);
             self.membership.add_silence(self.apply.region());
             self.tick_flow();
-            self.tick_follower_progress();
+            self.tick_follower_progress(now);
             self.tick_outgoing_snapshot();
             self.tick_consistency_check(now);
             self.renew_term_if_needed();

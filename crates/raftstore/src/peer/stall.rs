@@ -119,7 +119,7 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// Checks that the followers of this leader advance.
-    pub(super) fn tick_follower_progress(&mut self) {
+    pub(super) fn tick_follower_progress(&mut self, now: Instant) {
         let stalls = &mut self.membership.stalls;
         stalls.apply_lags.retain(|_, report| {
             report.ticks += 1;
@@ -131,8 +131,14 @@ impl<L: RaftLog> Peer<L> {
             .followers
             .retain(|peer_id, _| progress.get(*peer_id).is_some());
 
+        // A leader with corrupt data cannot fill a new replica, and the stuck one may be the last
+        // that has those keys intact.
+        let can_replace = !self.has_corrupt_data(self.me.get_id(), now);
+
         for member in self.region().get_peers().to_vec() {
-            if member.get_id() != self.me.get_id() {
+            if !can_replace {
+                self.reset_stall(member.get_id());
+            } else if member.get_id() != self.me.get_id() {
                 self.tick_follower(&member);
             }
         }
