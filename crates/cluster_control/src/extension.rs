@@ -18,22 +18,18 @@ pub trait Extension: Serialize + DeserializeOwned {
     /// The message that carries the document.
     type Of: Message;
 
-    /// The number of the field. The documents of one type of message need different ones.
-    #[doc(hidden)]
-    const FIELD: u32 = FIELD;
-
     /// Returns the document of `message`, or `None` if its sender has attached no valid one.
     fn of(message: &Self::Of) -> Option<Self> {
-        let values = message.get_unknown_fields().get(Self::FIELD)?;
+        let values = message.get_unknown_fields().get(FIELD)?;
         serde_json::from_slice(values.length_delimited.last()?).ok()
     }
 
     /// Attaches the document to `message`, in place of any earlier one.
     fn attach(&self, message: &mut Self::Of) {
         let fields = message.mut_unknown_fields();
-        fields.remove(Self::FIELD);
+        fields.remove(FIELD);
         if let Ok(bytes) = serde_json::to_vec(self) {
-            fields.add_length_delimited(Self::FIELD, bytes);
+            fields.add_length_delimited(FIELD, bytes);
         }
     }
 }
@@ -64,23 +60,6 @@ pub struct UnreachableStores {
 
 impl Extension for UnreachableStores {
     type Of = pdpb::StoreStats;
-}
-
-/// What a store heartbeat says about the regions that do not advance.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "kebab-case")]
-pub struct StalledRegions {
-    /// The regions whose replica on the store makes no progress.
-    pub stuck_replicas: BTreeSet<u64>,
-    /// The sources of the merges that stay prepared, each with its target.
-    pub prepared_merges: BTreeMap<u64, u64>,
-}
-
-impl Extension for StalledRegions {
-    type Of = pdpb::StoreStats;
-
-    const FIELD: u32 = 20_170;
 }
 
 /// What the response to a store heartbeat says about the stores that should win an election.

@@ -1,4 +1,6 @@
-//! What a store heartbeat tells the health check about faults that need an operator.
+//! What a store heartbeat tells PD about the faults that kvproto has no field for.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvproto::pdpb::StoreStats;
 use protobuf::Message as _;
@@ -15,6 +17,10 @@ pub struct StoreWarnings {
     pub certificate_expires_at: Option<u64>,
     /// The regions whose leader lacks entries that this store has committed.
     pub regions_with_lost_writes: Vec<u64>,
+    /// The regions whose replica on this store makes no progress.
+    pub stuck_replicas: BTreeSet<u64>,
+    /// The sources of the merges that stay prepared, each with its target.
+    pub prepared_merges: BTreeMap<u64, u64>,
 }
 
 impl StoreWarnings {

@@ -13,9 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_control::extension::{
-    Extension as _, LeaderPreferences, StalledRegions, UnreachableStores,
-};
+use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
 use cluster_control::store_warnings::StoreWarnings;
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;
@@ -233,13 +231,6 @@ impl<N: NodeEngine> Heartbeats<N> {
         stats.mut_interval().set_end_timestamp(now);
         if let Some(meta) = self.regions.store_meta() {
             meta.fill_store_stats(&mut stats);
-
-            let stalls = meta.stall_report();
-            let stalled = StalledRegions {
-                stuck_replicas: stalls.stuck_replicas,
-                prepared_merges: stalls.prepared_merges,
-            };
-            stalled.attach(&mut stats);
         }
         self.regions.report_traffic(&mut stats);
         self.warnings().attach(&mut stats);
@@ -263,10 +254,15 @@ impl<N: NodeEngine> Heartbeats<N> {
 
     fn warnings(&self) -> StoreWarnings {
         let lost_writes = raftstore::old_copy::regions_with_lost_writes(self.regions.kv_engine());
+        let meta = self.regions.store_meta();
+        let stalls = meta.map(|meta| meta.stall_report()).unwrap_or_default();
+
         StoreWarnings {
             certificate_expires_at: self.security.certificate_expires_at(),
             // If the engine cannot be read, the heartbeat still reports these regions as damaged.
             regions_with_lost_writes: lost_writes.unwrap_or_default(),
+            stuck_replicas: stalls.stuck_replicas,
+            prepared_merges: stalls.prepared_merges,
         }
     }
 

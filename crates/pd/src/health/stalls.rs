@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_control::extension::{Extension as _, StalledRegions};
+use cluster_control::store_warnings::StoreWarnings;
 
 use super::verdict::Findings;
 use super::{Condition, Survey};
@@ -15,10 +15,10 @@ pub(super) fn check(survey: &Survey, found: &mut Findings) {
     let mut merges = BTreeMap::new();
 
     for store in survey.stores.values().filter(|store| store.is_live()) {
-        let stalled = StalledRegions::of(&store.stats).unwrap_or_default();
-        merges.extend(stalled.prepared_merges);
+        let warnings = StoreWarnings::of(&store.stats);
+        merges.extend(warnings.prepared_merges);
 
-        let stuck = stalled.stuck_replicas;
+        let stuck = warnings.stuck_replicas;
         let names = stuck.iter().map(|region_id| format!("region {region_id}"));
         let text = format!("{} makes no progress in {}", store.name(), list(names));
         if found.problem(Condition::REPLICA_STUCK, stuck.len() as u64, text) {

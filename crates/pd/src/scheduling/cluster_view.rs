@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::extension::{Extension as _, StalledRegions};
+use cluster_control::extension::Extension as _;
+use cluster_control::store_warnings::StoreWarnings;
 use kvproto::metapb::{self, NodeState, PeerRole, StoreState};
 use kvproto::pdpb::StoreHeartbeatResponse;
 use parking_lot::MutexGuard;
@@ -227,7 +228,7 @@ fn store(info: &StoreInfo, unix_nanos: i64, listening: Duration) -> Store {
     let labels = meta.get_labels().iter();
 
     // A stuck replica is replaced like a corrupt one.
-    let mut damaged = StalledRegions::of(stats).unwrap_or_default().stuck_replicas;
+    let mut damaged = StoreWarnings::of(stats).stuck_replicas;
     damaged.extend(stats.get_damaged_regions_id());
 
     Store {

@@ -1,7 +1,7 @@
 //! Each condition arises from its cause, and only a cluster that can lose any server is healthy.
 
 use cluster_control::Probe;
-use cluster_control::extension::{Extension as _, MemberHost, StalledRegions, StoreProfile};
+use cluster_control::extension::{Extension as _, MemberHost, StoreProfile};
 use cluster_control::store_warnings::StoreWarnings;
 use kvproto::metapb::{Store, StoreLabel};
 use kvproto::pdpb::Member;
@@ -86,15 +86,15 @@ fn hold_gc(survey: &mut Survey, hours: u64) {
 }
 
 fn stall_replica(survey: &mut Survey) {
-    let mut stalled = StalledRegions::default();
-    stalled.stuck_replicas.insert(7);
-    stalled.attach(&mut store(survey, 1).stats);
+    let mut warnings = StoreWarnings::default();
+    warnings.stuck_replicas.insert(7);
+    warnings.attach(&mut store(survey, 1).stats);
 }
 
 fn stall_merge(survey: &mut Survey) {
-    let mut stalled = StalledRegions::default();
-    stalled.prepared_merges.insert(7, 8);
-    stalled.attach(&mut store(survey, 1).stats);
+    let mut warnings = StoreWarnings::default();
+    warnings.prepared_merges.insert(7, 8);
+    warnings.attach(&mut store(survey, 1).stats);
 }
 
 fn set_ttl(survey: &mut Survey) {
