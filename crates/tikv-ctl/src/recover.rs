@@ -364,11 +364,17 @@ fn describe(found: &Assessment) -> String {
         .iter()
         .map(|(id, addr)| format!("{id} {addr}").trim().to_owned())
         .collect();
-    let mut lines = vec![
+    let removal = if failed.is_empty() {
+        "No store will be removed.".to_owned()
+    } else {
         format!(
             "These stores will be removed for good: {}.",
             failed.join(", ")
-        ),
+        )
+    };
+
+    let mut lines = vec![
+        removal,
         format!(
             "These stores remain: {:?}.",
             Vec::from_iter(&found.surviving_stores)
