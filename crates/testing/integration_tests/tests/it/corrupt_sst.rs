@@ -141,3 +141,29 @@ async fn only_copy_is_reported_and_keeps_serving_its_other_keys() {
     assert!(client.get("k099".to_owned()).await.unwrap().is_some());
     assert!(sst.exists());
 }
+
+#[tokio::test]
+async fn two_corrupt_replicas_are_replaced_one_after_the_other() {
+    let config = format!("{CONFIG}\nstore-pool-size = 3\napply-pool-size = 2");
+    let (pd, servers) = three_stores(&config).await;
+    let endpoint = pd.address().to_string();
+    let pd = [endpoint.clone()];
+    write_rows(&servers[0]).await;
+    until_consistent(&endpoint).await;
+    compact(&pd);
+
+    let ssts = [&servers[0], &servers[1]].map(corrupt_sst_of_rows);
+    assert!(!ctl(&pd, "consistency-check").status.success());
+    for sst in ssts {
+        eventually("the deletion of a file", || {
+            // A check ends with its leader, possibly before every replica has read its data.
+            ctl(&pd, "consistency-check");
+            !sst.exists()
+        })
+        .await;
+    }
+
+    until_consistent(&endpoint).await;
+    assert!(!servers[2].log().contains("is corrupt"));
+    assert_eq!(count_rows(&servers[2]).await.unwrap(), ROWS);
+}
