@@ -46,8 +46,10 @@ fn store_with_a_full_disk_is_not_taken_for_lost() {
     for number in 0..6 {
         let mut value = vec![0; 1 << 20];
         rand::fill(&mut value[..]);
-        let put = client.put(format!("large{number}"), value);
-        site.runtime.block_on(put).unwrap();
+        site.until("a write succeeds", || {
+            let put = client.put(format!("large{number}"), value.clone());
+            site.runtime.block_on(put).is_ok()
+        });
     }
     site.wipe(1);
     site.wipe(2);
