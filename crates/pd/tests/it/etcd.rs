@@ -254,7 +254,7 @@ fn watchers_share_a_stream_and_the_past_ends_at_the_compaction() {
     let compacted = watching.next();
     assert!(compacted.get_canceled());
     assert_eq!(compacted.get_compact_revision(), first + 2);
-    block_on(watching.sink.close()).unwrap();
+    block_on(test_support::streams::close(&mut watching.sink)).unwrap();
     assert!(block_on(watching.stream.next()).is_none());
 }
 
