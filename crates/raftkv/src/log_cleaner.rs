@@ -13,6 +13,7 @@ use futures::channel::mpsc::UnboundedReceiver;
 use futures::channel::oneshot;
 use kv::Modify;
 use kv::space::{Deleted, DestroyQueue};
+use kvproto::metapb::Region;
 use raft_log_engine::RaftLog;
 use raftstore::{Result, StoreMeta, Task};
 use runtime::{Clock, Instant};
@@ -59,6 +60,19 @@ pub(crate) struct LogCleaner<E: KvEngine, L> {
     pub(crate) results: Results<E>,
     pub(crate) destroy: Arc<DestroyQueue>,
     pub(crate) clock: Clock,
+}
+
+/// Returns the ranges that are worth a compaction once the data of `region` is deleted. It must be
+/// called before the deletion, because a deleted range has no size.
+pub(crate) fn ranges_to_compact(engine: &impl KvEngine, region: &Region) -> Vec<Deleted> {
+    let start = Key::from_encoded_slice(region.get_start_key());
+    let end = Key::from_encoded_slice(region.get_end_key());
+
+    let deletions = Cf::DATA.map(|cf| Modify::DeleteRange(cf, start.clone(), end.clone()));
+    deletions
+        .iter()
+        .filter_map(|deletion| Deleted::by(engine, deletion))
+        .collect()
 }
 
 /// Detects that a store has become idle.
@@ -117,14 +131,11 @@ impl<E: KvEngine, L: RaftLog> LogCleaner<E, L> {
     }
 
     fn run_task(&self, shard: usize, task: Task<E>) -> Result<()> {
-        let ranges = task.deleted_regions().into_iter().flat_map(|region| {
-            let [start, end] =
-                [region.get_start_key(), region.get_end_key()].map(Key::from_encoded_slice);
-            Cf::DATA.map(|cf| Modify::DeleteRange(cf, start.clone(), end.clone()))
-        });
-        let large: Vec<_> = ranges
-            .filter_map(|it| Deleted::by(&self.engine, &it))
+        let regions = task.deleted_regions().into_iter();
+        let large: Vec<_> = regions
+            .flat_map(|region| ranges_to_compact(&self.engine, region))
             .collect();
+
         let result = task.run(&self.engine, &self.log)?;
         self.results.push(shard, Finished::Task(result));
         large.into_iter().for_each(|it| self.destroy.deleted(it));

@@ -4,16 +4,19 @@
 //! Each has its own threads, so that generating a large snapshot does not delay incoming ones.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use engine_traits::{CfPressure, KvEngine};
 use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
+use kv::space::DestroyQueue;
 use raft_log_engine::RaftLog;
 use raftstore::{MakeSnapshot, Restore};
 use runtime::Timer;
 
+use crate::log_cleaner::ranges_to_compact;
 use crate::results::{Finished, Results};
 use crate::threads::{Pool, Threads};
 
@@ -40,6 +43,7 @@ impl<E: KvEngine> Snapshots<E> {
         (engine, log): (&E, &impl RaftLog),
         count: usize,
         dir: PathBuf,
+        destroy: &Arc<DestroyQueue>,
         results: &Results<E>,
         threads: &Threads,
     ) -> Self {
@@ -53,6 +57,7 @@ impl<E: KvEngine> Snapshots<E> {
             let restorer = Restorer {
                 engine: engine.clone(),
                 log: log.clone(),
+                destroy: destroy.clone(),
                 results: results.clone(),
                 timer: threads.runtime.timer.clone(),
             };
@@ -92,6 +97,7 @@ async fn make_all<E: KvEngine>(
 struct Restorer<E: KvEngine, L> {
     engine: E,
     log: L,
+    destroy: Arc<DestroyQueue>,
     results: Results<E>,
     timer: Timer,
 }
@@ -101,12 +107,21 @@ impl<E: KvEngine, L: RaftLog> Restorer<E, L> {
         while let Some(restore) = received.next().await {
             let region_id = restore.region_id();
             self.wait_for_compactions().await;
+
+            // Without a compaction, the old data of an idle region would keep its space.
+            let replaced = restore.replaced_region();
+            let old_data = replaced.map(|region| ranges_to_compact(&self.engine, region));
+
             // An interrupted restore resumes after the next start.
             while !self.results.is_closed() {
                 match restore.run(&self.engine, &self.log) {
                     Ok(restored) => {
                         let shard = self.results.shard_of(region_id);
                         self.results.push(shard, Finished::Restored(restored));
+
+                        for range in old_data.into_iter().flatten() {
+                            self.destroy.deleted(range);
+                        }
                         break;
                     }
                     Err(error) if error.is_disk_full() => {

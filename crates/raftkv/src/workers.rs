@@ -61,6 +61,7 @@ impl<E: KvEngine> Workers<E> {
                 (engine, log),
                 pools.snapshot_workers,
                 made,
+                destroy,
                 results,
                 threads,
             ),

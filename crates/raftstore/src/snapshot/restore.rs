@@ -77,6 +77,13 @@ impl Restore {
         self.state.get_region().get_id()
     }
 
+    /// Returns the region whose data the restore deletes, unless the replica has none yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replaced_region(&self) -> Option<&Region> {
+        self.before.as_ref()
+    }
+
     /// Restores the snapshot, which may take long. It can be retried after
     /// [`engine_traits::Error::NoSpace`] or [`raft_log_engine::Error::Full`]; after any other error
     /// the state on disk is unknown.
