@@ -9,6 +9,8 @@ use super::StoreMeta;
 
 /// Apply writes an entry to the WAL, and a flush writes it to an SST before the WAL is deleted.
 const COPIES_IN_ENGINE: u64 = 2;
+/// The Raft log has one more.
+const COPIES_ON_DISK: u64 = COPIES_IN_ENGINE + 1;
 /// Entries leave the reserve divided by this. There a store rejects the deletions of clients too.
 const UNTOUCHED_SHARE: u64 = 8;
 /// An append up to this size is always taken. Conf changes and range deletions are small, and they
@@ -57,14 +59,19 @@ impl StoreMeta {
         self.free_space().saturating_sub(self.disk_reserve())
     }
 
-    /// Returns the bytes that snapshots may take before the disk counts as full.
-    pub(crate) fn space_for_snapshots(&self) -> u64 {
+    /// Returns the bytes that may be written before the disk counts as full.
+    pub(crate) fn space_until_full(&self) -> u64 {
         self.free_space().saturating_sub(self.disk_reserve() / 2)
+    }
+
+    /// Returns whether a large append would leave the disk full.
+    pub(crate) fn would_fill_disk(&self, entry_bytes: u64) -> bool {
+        entry_bytes > SMALL_APPEND_BYTES && entry_bytes * COPIES_ON_DISK > self.space_until_full()
     }
 
     /// Takes the space for appending and applying entries. Returns `false` if there is too little.
     pub(crate) fn take_space_for_entries(&self, entry_bytes: u64) -> bool {
-        let needed = entry_bytes * (1 + COPIES_IN_ENGINE);
+        let needed = entry_bytes * COPIES_ON_DISK;
         let untouched = self.disk_reserve() / UNTOUCHED_SHARE;
         let take = |free: u64| free.checked_sub(needed).filter(|left| *left >= untouched);
 

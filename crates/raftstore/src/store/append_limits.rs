@@ -36,10 +36,22 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return false;
         }
 
+        // A full disk takes one append at a time. The response tells the leader of the full disk,
+        // and it continues only if the quorum needs this follower.
+        if self.meta.would_fill_disk(bytes) && self.has_pending_entries(region_id) {
+            return false;
+        }
+
         let is_stopped = self
             .peer(region_id)
             .is_some_and(Peer::is_stopped_with_backlog);
         !is_stopped && self.meta.take_space_for_entries(bytes)
+    }
+
+    fn has_pending_entries(&self, region_id: u64) -> bool {
+        self.pipeline.log_bytes > 0
+            || self.meta.backlog_bytes() > 0
+            || self.peer(region_id).is_some_and(Peer::has_work)
     }
 
     fn is_out_of_entry_memory(&self) -> bool {

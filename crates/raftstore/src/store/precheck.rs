@@ -134,7 +134,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let bytes = bytes_of(request);
         let all_bytes = bytes.saturating_add(self.admissions.bytes_without(region_id));
         let fits = self.meta.disk_usage() != DiskUsage::AlreadyFull
-            && all_bytes <= self.meta.space_for_snapshots();
+            && all_bytes <= self.meta.space_until_full();
 
         // A snapshot may use the reserve only if it replaces much more data.
         let frees_space = || {
