@@ -194,10 +194,11 @@ impl<E: KvEngine, L: RaftLog> LogCleaner<E, L> {
         Ok(regions)
     }
 
-    /// Rewrites the log if that at least halves its size. The copy needs space too.
+    /// Rewrites the log if that at least halves its size. The copy needs space too, and must leave
+    /// most of it to compactions.
     fn shrink(&self) -> Result<()> {
         let affordable_bytes =
-            (self.meta.free_space() / 2).clamp(REWRITTEN_BYTES_MIN, REWRITTEN_BYTES_MAX);
+            (self.meta.free_space() / 4).clamp(REWRITTEN_BYTES_MIN, REWRITTEN_BYTES_MAX);
         if self.has_less_live_data(affordable_bytes.min(self.log.disk_usage() / 2)) {
             self.log.reclaim_all()?;
         }

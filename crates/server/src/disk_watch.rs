@@ -64,6 +64,24 @@ impl Watermarks {
         }
     }
 
+    /// Raises the reserve of a small disk, up to `configured`, as the engine grows. One compaction
+    /// can rewrite all data of a small engine, and other writes continue meanwhile.
+    fn covering_compaction(
+        self,
+        configured: u64,
+        engine_bytes: impl FnOnce() -> u64,
+    ) -> Watermarks {
+        let for_other_writes = self.reserve / 2;
+        if for_other_writes >= COMPACTION_SPACE {
+            return self;
+        }
+
+        let needed = engine_bytes().min(COMPACTION_SPACE) + for_other_writes;
+        Watermarks {
+            reserve: self.reserve.max(needed.min(configured)),
+        }
+    }
+
     fn new(reserve: u64, capacity: u64) -> Watermarks {
         Watermarks {
             reserve: reserve.min(capacity / SMALLEST_SHARE),
@@ -231,7 +249,12 @@ impl<N: NodeEngine> DiskWatch<N> {
         let stats = engine.stats();
         let in_memory = stats.cfs.iter().map(|cf| cf.mem_table_bytes).sum();
         let usage = DiskUsage::new(space, (self.capacity, used), in_memory);
-        let marks = Watermarks::of_bytes(self.reserve, usage.capacity);
+
+        let mut marks = Watermarks::of_bytes(self.reserve, usage.capacity);
+        // A store with a lower capacity than its disk can compact beyond that capacity.
+        if usage.capacity == space.capacity {
+            marks = marks.covering_compaction(self.reserve, || engine.disk_usage().unwrap_or(0));
+        }
         if let Some(meta) = &meta {
             meta.set_free_space(usage.on_disk, marks.reserve);
         }

@@ -38,7 +38,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
         // A full disk takes one append at a time. The response tells the leader of the full disk,
         // and it continues only if the quorum needs this follower.
-        if self.meta.would_fill_disk(bytes) && self.has_pending_entries(region_id) {
+        if self.meta.is_tight_for(bytes) && self.has_pending_entries(region_id) {
             return false;
         }
 

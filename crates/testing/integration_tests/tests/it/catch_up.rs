@@ -213,7 +213,8 @@ async fn follower_with_a_small_disk_keeps_its_reserve_and_recovers() {
     let (small, mut most) = (servers[2].data_dir(), 0);
     let measure = || most = most.max(allocated_bytes(&small).unwrap());
     fill(&servers[0], 1_000, measure).await;
-    let range = (DISK_MIB << 19)..(DISK_MIB - 1) << 20;
+    // The reserve grows with the data, which therefore ends at about 100 MiB.
+    let range = (90 << 20)..(DISK_MIB - 1) << 20;
     assert!(range.contains(&most), "the follower used {most} bytes");
 
     let all = "big-".to_owned().."big.".to_owned();
