@@ -423,7 +423,8 @@ mod tests {
         let exists = |runbook: &str| {
             let (page, anchor) = runbook.split_once('#').unwrap_or((runbook, ""));
             std::fs::read_to_string(docs.join(page)).is_ok_and(|text| {
-                let mut headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+                let headings = text.lines().filter_map(|line| line.strip_prefix("##"));
+                let mut headings = headings.map(|line| line.trim_start_matches('#').trim());
                 anchor.is_empty()
                     || headings.any(|it| it.to_lowercase().replace(' ', "-") == anchor)
             })
