@@ -38,11 +38,15 @@ pub(super) async fn confirm(shared: &Shared, store: &Store, read_at: Instant) ->
             )));
         }
 
-        // The monotonic clock ends the wait if the wall clock has jumped back.
+        // PD persists few heartbeats, so a new leader starts with an old one for every store.
         let age_nanos = clock
             .unix_nanos()
             .saturating_sub(last_heartbeat.unsigned_abs());
-        let silence = Duration::from_nanos(age_nanos).max(clock.now() - read_at);
+        let leading_for = shared.scheduler.now();
+        let age = Duration::from_nanos(age_nanos).min(leading_for);
+
+        // The monotonic clock ends the wait if the wall clock has jumped back.
+        let silence = age.max(clock.now() - read_at);
         if silence >= SILENCE_MIN {
             return Ok(());
         }

@@ -81,6 +81,28 @@ fn store_that_sends_heartbeats_is_not_taken_for_lost() {
 }
 
 #[test]
+fn restarted_pd_waits_for_the_heartbeats_that_it_has_not_persisted() {
+    let mut site = Site::new(1, 2);
+    site.start(0, "");
+
+    // With the default interval, the next heartbeat comes long after PD has restarted.
+    let flags = format!("--pd-endpoints {}", site.machines[0].pd);
+    site.start(1, &format!("{flags} --advertise-addr {}", free_address()));
+    site.until_serving(1);
+    start_store(&mut site, 2, "");
+
+    // Each attempt waits for a heartbeat. After three, the persisted one is overdue.
+    for _ in 0..3 {
+        assert_fails(&site, "recover --yes", "it sends heartbeats");
+    }
+    site.stop(0);
+    site.restart(0);
+    site.until_serving(0);
+
+    assert_fails(&site, "recover --yes", "it sends heartbeats");
+}
+
+#[test]
 fn emptying_a_range_needs_its_own_flag() {
     let mut site = Site::new(1, 2);
     site.start(0, "");
