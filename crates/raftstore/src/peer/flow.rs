@@ -165,11 +165,17 @@ impl<L: RaftLog> Peer<L> {
         let (Some(meta), Some(peer)) = (self.meta(), members::by_id(self.region(), peer_id)) else {
             return false;
         };
+
+        // A spared follower is stuck too, but can be given entries again at any time.
+        let is_stuck_with_space = |id: u64| {
+            let store_id = members::by_id(self.region(), id).map(|member| member.get_store_id());
+            self.is_stuck(id)
+                && store_id.is_some_and(|id| meta.disk_status_of(id) == DiskStatus::Normal)
+        };
         // `fullest_needed_store` knows only of stores that have failed, not of single peers.
         let has_failed = |id: u64| {
-            id != self.me.get_id()
-                && self.silent_ticks(id) > self.context.config.election_ticks
-                && !self.is_on_silent_store(id)
+            let is_silent = self.has_missed_heartbeats(id) && !self.is_on_silent_store(id);
+            id != self.me.get_id() && (is_silent || is_stuck_with_space(id))
         };
         let needed = || meta.fullest_needed_store(self.region());
         let status = meta.disk_status_of(peer.get_store_id());

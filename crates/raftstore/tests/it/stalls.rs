@@ -65,6 +65,19 @@ fn stuck_follower_keeps_its_vote() {
 }
 
 #[test]
+fn follower_at_its_reserve_gets_entries_while_the_other_is_stuck() {
+    let mut cluster = led_by_store_1();
+    let meta = cluster.store(2).meta().clone();
+    meta.set_disk_status(kv::DiskStatus::AlmostFull);
+    cluster.live(3);
+
+    cluster.put(1, 1, "k", "1");
+    cluster.live_dropping(REPORT_TICKS, is_append_to_store_3);
+
+    assert_eq!(cluster.value(1, "k").as_deref(), Some("1"));
+}
+
+#[test]
 fn follower_that_does_not_apply_is_reported_and_can_be_removed() {
     let mut cluster = cluster_with_missing_file();
 
