@@ -58,8 +58,8 @@ impl<L: RaftLog> Peer<L> {
         let (truncated, applied) = (self.raft.store().truncated().index, self.applied().0);
         if applied <= truncated
             || self.is_in_merge()
-// Such a peer would never apply the compaction, and its snapshot would wait for that.
-|| self.has_given_up_log()
+            // Such a peer would never apply the compaction, and its snapshot would wait for that.
+            || self.has_given_up_log()
             || self.is_paused()
             || self.raft.snap().is_some()
         {

@@ -131,6 +131,18 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return false;
         };
 
+        if let Some(range) = range_of(request)
+            && self.meta.conflicts(region_id, &range)
+        {
+            let overlapping = self.meta.overlapping(region_id, &range);
+            tracing::info!(
+                region_id,
+                ?overlapping,
+                "snapshot rejected, its range is in use"
+            );
+            return false;
+        }
+
         let bytes = bytes_of(request);
         let all_bytes = bytes.saturating_add(self.admissions.bytes_without(region_id));
         let fits = self.meta.disk_usage() != DiskUsage::AlreadyFull
@@ -143,9 +155,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 .then(|| approximate_size(&self.engine, peer.region()));
             (1..=local.unwrap_or(0) / 2).contains(&bytes) && all_bytes <= self.meta.free_space()
         };
-        peer.takes_snapshot()
-            && !range_of(request).is_some_and(|it| self.meta.conflicts(region_id, &it))
-            && (fits || frees_space())
+        peer.takes_snapshot() && (fits || frees_space())
     }
 
     fn respond_to_precheck(&mut self, request: &RaftMessage, has_passed: bool) {
