@@ -37,6 +37,9 @@ pub(crate) fn is_distrusted(engine: &impl KvEngine, peer_id: u64) -> Result<bool
     Ok(peer_id < decode_id(&bound)?)
 }
 
+/// Begins the reason for the quarantine of a replica whose leader lacks its committed entries.
+pub const LOST_WRITES: &str = "data loss";
+
 /// Records that the replica of a region has committed entries that its leader lacks.
 pub(crate) fn mark_lost_writes(batch: &mut impl WriteBatch, region_id: u64) {
     batch.put(Cf::Raft, &lost_writes_key(region_id), &[]);

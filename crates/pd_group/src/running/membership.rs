@@ -12,6 +12,7 @@ use raft_transport::{
     ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
 };
 use raftkv::Inbox;
+use raftstore::old_copy;
 use runtime::{Shutdown, shutdown_pair};
 
 use super::waiting::Search;
@@ -121,13 +122,22 @@ impl<E: KvEngine> Running<E> {
         });
         match roster.damage.get()? {
             Damage::OldCopy => Some("its data directory is an old copy".to_owned()),
-            Damage::Corrupt(reason) if another_leads => Some(reason.clone()),
+            Damage::Corrupt(reason) if another_leads && !self.has_lost_writes(reason) => {
+                Some(reason.clone())
+            }
             Damage::Corrupt(reason) => {
                 // This may be the last copy of the metadata, so it stays.
                 (self.options.config.on_fatal)(reason);
                 None
             }
         }
+    }
+
+    /// Returns whether this member has committed metadata that the leader lacks. The reason of the
+    /// quarantine says so in the run that finds it, and a mark in the engine after a restart.
+    fn has_lost_writes(&self, reason: &str) -> bool {
+        let marked = old_copy::regions_with_lost_writes(&self.options.engine);
+        reason.contains(old_copy::LOST_WRITES) || marked.is_ok_and(|regions| !regions.is_empty())
     }
 
     /// Returns the handler for the quarantine of this member's Raft peer.

@@ -10,6 +10,7 @@
 use raft_log_engine::RaftLog;
 
 use super::{Notice, Outbox, Peer};
+use crate::old_copy::LOST_WRITES;
 use crate::output::{Event, Output};
 
 pub(super) struct Quarantine {
@@ -63,7 +64,7 @@ impl<L: RaftLog> Peer<L> {
     /// Quarantines a peer whose committed entry at `index` the leader does not have.
     pub(super) fn quarantine_with_lost_writes(&mut self, index: u64) {
         self.quarantine_diverged(format!(
-            "data loss: the leader lacks committed entry {index}, so this replica is kept; another store may have been restored from an old copy"
+            "{LOST_WRITES}: the leader lacks committed entry {index}, so this replica is kept; another store may have been restored from an old copy"
         ));
         if let Some(quarantine) = &mut self.quarantine {
             quarantine.has_lost_writes = true;

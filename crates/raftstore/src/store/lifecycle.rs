@@ -212,12 +212,19 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Some(peer) = self.peers.get(&region_id) else {
             return Ok(());
         };
-        // The last copy of acknowledged writes goes only in an unsafe recovery, which fences it.
-        let is_last_copy =
-            peer.has_lost_writes() || old_copy::has_lost_writes(&self.engine, region_id)?;
-        if is_last_copy && !peer.is_fenced() {
+
+        // The last copy of acknowledged writes goes only in an unsafe recovery.
+        if peer.has_lost_writes() || old_copy::has_lost_writes(&self.engine, region_id)? {
             return Ok(());
         }
+        self.destroy_peer_when_idle(region_id)
+    }
+
+    /// Destroys a peer, or queues it as a stale peer if something still writes its data.
+    pub(super) fn destroy_peer_when_idle(&mut self, region_id: u64) -> Result<()> {
+        let Some(peer) = self.peers.get(&region_id) else {
+            return Ok(());
+        };
         if !self.meta.withdraw_merge_source(region_id) {
             return Ok(());
         }

@@ -79,7 +79,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 RecoveryStep::ApplyLog(_) => self.wake(region_id).map_or((), Peer::commit_log),
                 RecoveryStep::Destroy(_) => {
                     if self.peers.get(&region_id).is_some_and(|it| it.is_fenced()) {
-                        self.destroy_stale_peer(region_id)?;
+                        self.destroy_peer_when_idle(region_id)?;
                     }
                 }
                 RecoveryStep::Rebuild { source, regions } => {

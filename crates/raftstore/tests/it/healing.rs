@@ -5,7 +5,7 @@ use kvproto::eraftpb::ConfChangeType;
 use kvproto::pdpb::StoreStats;
 use kvproto::raft_cmdpb::ChangePeerRequest;
 use raft_log_engine::MemoryLog;
-use raftstore::{Config, old_copy};
+use raftstore::{Config, RecoveryStep, old_copy};
 use test_case::test_case;
 
 use crate::cluster::requests::conf_change;
@@ -162,8 +162,9 @@ fn distrusted_peer_does_not_vote(has_replica: bool) {
     assert_eq!(cluster.value(3, "k").as_deref(), Some("acknowledged"));
 }
 
-#[test]
-fn replica_with_writes_that_the_leader_lacks_stops_and_keeps_them() {
+#[test_case(vec![]; "on a store in service")]
+#[test_case(vec![RecoveryStep::Fence(1)]; "on a removed store")]
+fn replica_with_writes_that_the_leader_lacks_stops_and_keeps_them(steps: Vec<RecoveryStep>) {
     let mut cluster = cluster_with_an_old_copy();
     cluster.start(2);
     cluster.start(3);
@@ -174,11 +175,14 @@ fn replica_with_writes_that_the_leader_lacks_stops_and_keeps_them() {
     cluster.live(10);
     assert_eq!(damaged_regions(&mut cluster, 1), [1]);
 
+    let now = cluster.now();
+    cluster.store(1).recover(steps, now).unwrap();
+
     let mut removal = ChangePeerRequest::default();
     removal.set_change_type(ConfChangeType::RemoveNode);
     removal.set_peer(peer(11, 1));
     cluster.administer(leader, 1, conf_change(vec![removal]));
-    cluster.live(10);
+    cluster.live(60);
     cluster.crash(1, None);
     cluster.start(1);
     cluster.live(10);
