@@ -27,6 +27,7 @@ use crate::memory::MemoryQuota;
 use crate::raw::CausalTs;
 use crate::read_pool::{ReadPool, ReadTicket};
 use crate::txn::command::{Stamp, TxnCommand};
+use crate::txn::range_deletions::DELETE_RANGE;
 use crate::txn::scheduler::{Scheduler, SchedulerParts};
 use crate::{Config, Result};
 
@@ -342,7 +343,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 .map(|cf| Modify::DeleteRange(cf, start.clone(), end.clone()))
                 .into();
             this.scheduler
-                .run_blind("delete_range", ctx, (modifies, Stamp::None), &[], tracker)
+                .run_blind(DELETE_RANGE, ctx, (modifies, Stamp::None), &[], tracker)
                 .await
         }
     }

@@ -30,6 +30,7 @@ use super::early_response::{Early, write_and_notify};
 use super::inline_task::Place;
 use super::latch::LatchSet;
 use super::latch_guard::LatchGuard;
+use super::range_deletions::{DELETE_RANGE, Generation};
 use super::scheduler::Scheduler;
 use crate::deadline::Deadline;
 use crate::{Error, Result, metrics};
@@ -40,6 +41,8 @@ pub(super) struct CommandEnv {
     pub(super) ctx: Context,
     pub(super) deadline: Deadline,
     pub(super) started: Instant,
+    /// The range deletions that had finished when the command started.
+    pub(super) generation: Generation,
     pub(super) tracker: TrackerHandle,
 }
 
@@ -80,20 +83,26 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 
         if !modifies.is_empty() {
             self.stamp(stamp, &mut modifies).await?;
-            let data = WriteData {
-                modifies,
-                term,
-                one_pc,
-                flashback,
-                deadline: env.deadline.at(),
-            };
-            let notify = || early.notify(&mut output);
-            let notify = at_commit.then_some(notify);
-            let ctx = std::mem::take(&mut env.ctx);
-            let how = (&env.deadline, &env.tracker);
-            place.begin_to_write();
-            self.write(env.kind, ctx, data, how, (&mut guard, notify))
-                .await?;
+            // The block submits the write, so the admission ends before the wait for its result.
+            {
+                let deletions = &self.shared.range_deletions;
+                let _admission = deletions.admit(env.generation, &modifies)?;
+
+                let data = WriteData {
+                    modifies,
+                    term,
+                    one_pc,
+                    flashback,
+                    deadline: env.deadline.at(),
+                };
+                let notify = || early.notify(&mut output);
+                let notify = at_commit.then_some(notify);
+                let ctx = std::mem::take(&mut env.ctx);
+                let how = (&env.deadline, &env.tracker);
+                place.begin_to_write();
+                self.write(env.kind, ctx, data, how, (&mut guard, notify))
+            }
+            .await?;
         }
         for (start_ts, commit_ts) in committed {
             self.shared.txn_status.insert(start_ts, commit_ts);
@@ -246,6 +255,13 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             Stamp::Causal => self.synced_term(&env.ctx, &env.deadline).await?,
         };
         self.stamp(stamp, &mut modifies).await?;
+        let _registration = match modifies.first() {
+            Some(Modify::DeleteRange(_, start, end)) if env.kind == DELETE_RANGE => {
+                let range = start.clone()..end.clone();
+                Some(self.shared.range_deletions.register(range))
+            }
+            _ => None,
+        };
         let data = WriteData {
             modifies,
             term,

@@ -16,6 +16,7 @@ mod latch_guard;
 pub(crate) mod leader_view;
 mod lock_waits;
 mod max_ts_sync;
+pub(crate) mod range_deletions;
 pub mod scheduler;
 pub mod status_cache;
 mod wake;

@@ -11,7 +11,8 @@
 //!    (`inline_task.rs`). So the task always runs to completion: no latch is lost, and no command
 //!    is half executed.
 //! 3. The snapshot is taken after all latches are held, so the command sees every earlier write of
-//!    its keys. The write carries the term of the snapshot.
+//!    its keys. The write carries the term of the snapshot. A range deletion takes no latches: see
+//!    `range_deletions.rs`.
 //! 4. Latches are released when the write has finished, and only then is the response sent: a
 //!    client that sees the response also sees the write, and so does the next command on the same
 //!    key. Latches are never released if the outcome of the write is unknown (`latch_guard.rs`).
@@ -45,6 +46,7 @@ use super::large_txns::LargeTxns;
 use super::latch::Latches;
 use super::latch_guard::Waker;
 use super::lock_waits::LockWaits;
+use super::range_deletions::RangeDeletions;
 use super::status_cache::TxnStatusCache;
 use crate::deadline::Deadline;
 use crate::flow_control::{self, FlowControl, Hold};
@@ -77,6 +79,7 @@ pub(super) struct Shared<E, L> {
     pub(super) pool: Pool,
     pub(super) clock: Clock,
     pub(super) latches: Arc<Latches<Waker>>,
+    pub(super) range_deletions: RangeDeletions,
     /// Requests that wait for locks.
     pub(super) waits: LockWaits,
     pub(super) txn_status: TxnStatusCache,
@@ -151,6 +154,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             clock,
             waits,
             latches: Arc::new(Latches::new(config.scheduler_concurrency)),
+            range_deletions: RangeDeletions::default(),
             causal_ts: OnceLock::new(),
             next_id: AtomicU64::new(0),
             pending_bytes: PendingBytes::default(),
@@ -367,6 +371,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             deadline: Deadline::of(&ctx, &self.shared.clock),
             ctx,
             started,
+            generation: self.shared.range_deletions.generation(),
             tracker,
         })
     }

@@ -4,6 +4,7 @@
 
 mod admission;
 mod async_commit;
+mod delete_range;
 mod flashback;
 mod flow_control;
 mod get_runs;
