@@ -32,6 +32,15 @@ pub(crate) struct Campaign {
     /// With --operator, run fewer and slower clients.
     #[arg(long, requires = "operator")]
     light_load: bool,
+    /// Run all ways to change data at once against one model, each seed for --minutes.
+    #[arg(long, conflicts_with_all = ["power_losses", "keep_majority", "operator", "merges"])]
+    combined: bool,
+    /// With --combined, the number of seeds, from --seed on.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "combined")]
+    seeds: u64,
+    /// With --combined, the number of seeds that run at the same time.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "combined")]
+    jobs: usize,
     /// Use a release build.
     #[arg(long)]
     release: bool,
@@ -52,5 +61,10 @@ pub(crate) fn chaos(machine: &Machine, campaign: &Campaign) -> anyhow::Result<()
     command.args(campaign.merges.then_some("--merges"));
     command.args(campaign.operator.then_some("--operator"));
     command.args(campaign.light_load.then_some("--light-load"));
+    if campaign.combined {
+        command.arg("--combined");
+        command.args(["--seeds", &campaign.seeds.to_string()]);
+        command.args(["--jobs", &campaign.jobs.to_string()]);
+    }
     run(&mut command)
 }

@@ -15,12 +15,13 @@ struct Reserved {
 
 const RESERVED: &[Reserved] = &[
     // gRPC servers and clients. `bench` uses gRPC directly, because it would otherwise measure the
-    // overhead of a client library.
+    // overhead of a client library, and `chaos` because no such library sends all requests.
     Reserved {
         library: "grpcio",
         users: &[
             "backup",
             "bench",
+            "chaos",
             "cluster_control",
             "diagnostics",
             "kvproto",

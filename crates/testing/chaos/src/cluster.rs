@@ -1,4 +1,4 @@
-//! Three servers, each with an embedded PD member and its own disk, connected through [`Links`].
+//! A few servers, each with an embedded PD member and its own disk, connected through [`Links`].
 
 use std::fs;
 use std::net::SocketAddr;
@@ -29,6 +29,8 @@ const POOLS: [&str; SERVERS] = [
     "store-pool-size = 3\nstore-io-pool-size = 2\napply-pool-size = 2\n",
     "store-io-pool-size = 1\n",
 ];
+/// The data directory below a server's home. Its parent is the mount point of the server's disk.
+const DATA_DIRECTORY: &str = "data/store";
 /// Timeout for every region to reach three replicas after the start.
 const START_MAX: Duration = Duration::from_secs(120);
 /// Timeout for a PD member to name the PD leader.
@@ -49,8 +51,13 @@ pub(crate) struct Server {
     /// `None` if the user may not mount file systems.
     pub(crate) disk: Option<Disk>,
     pub(crate) page_cache: PageCache,
+    /// The `tikv-server` of its next start.
+    pub(crate) program: PathBuf,
     arguments: Vec<String>,
-    log: PathBuf,
+    home: PathBuf,
+    pub(crate) status: SocketAddr,
+    /// The advertised address of its store.
+    pub(crate) store_proxy: SocketAddr,
     /// The client address that the embedded PD member listens on.
     pub(crate) pd: SocketAddr,
     /// The advertised address of the proxy in front of `pd`.
@@ -60,6 +67,28 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn process(&mut self) -> &mut Process {
         &mut self.process
+    }
+
+    /// Returns the directory with its log, its configuration and its disk.
+    pub(crate) fn home(&self) -> &Path {
+        &self.home
+    }
+
+    pub(crate) fn data_directory(&self) -> PathBuf {
+        self.home.join(DATA_DIRECTORY)
+    }
+
+    /// Kills the server and removes its data.
+    pub(crate) fn wipe(&mut self) -> anyhow::Result<()> {
+        self.process.kill()?;
+        fs::remove_dir_all(self.data_directory())?;
+        Ok(self.page_cache.forget()?)
+    }
+
+    /// Returns whether the server is registered with PD and has caught up.
+    pub(crate) async fn is_ready(&self) -> bool {
+        let response = timeout(PD_TIMEOUT, get(self.status, "/ready")).await;
+        matches!(response, Ok(Ok(response)) if response.status == 200)
     }
 
     /// Returns the panic messages in the log. No fault may cause one.
@@ -84,7 +113,12 @@ pub(crate) struct Cluster {
     pub(crate) links: Links,
     pub(crate) servers: Vec<Server>,
     home: PathBuf,
-    extra_config: String,
+    /// The configuration files, which the servers take in turn.
+    configs: Vec<String>,
+    /// The `tikv-server` of new servers.
+    program: PathBuf,
+    /// Whether new servers can lose power. The record that this needs slows their writes down.
+    pub(crate) tracks_unsynced: bool,
 }
 
 /// The faults that a server is prepared for, beside those of its process.
@@ -96,10 +130,15 @@ pub(crate) enum Rig {
     Plain,
 }
 
-fn spawn(arguments: &[String], log: &Path, page_cache: &PageCache) -> anyhow::Result<Process> {
-    let mut command = Command::new(binaries::tikv_server()?);
+fn spawn(
+    program: &Path,
+    arguments: &[String],
+    home: &Path,
+    page_cache: &PageCache,
+) -> anyhow::Result<Process> {
+    let mut command = Command::new(program);
     page_cache.track(command.args(arguments));
-    Process::spawn_command("a server", command, log)
+    Process::spawn_command("a server", command, &home.join("log"))
 }
 
 impl Cluster {
@@ -115,12 +154,27 @@ impl Cluster {
 
     /// Returns a cluster without servers. They will have `extra_config` in their config file.
     pub(crate) fn empty(home: &Path, extra_config: &str) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::with_config(home, String::new(), binaries::tikv_server()?)?;
+        cluster.configs = POOLS
+            .map(|pools| format!("{CONFIG}{pools}{extra_config}"))
+            .into();
+        Ok(cluster)
+    }
+
+    /// Returns a cluster without servers. They will run `program` with exactly this config file.
+    pub(crate) fn with_config(
+        home: &Path,
+        config: String,
+        program: PathBuf,
+    ) -> anyhow::Result<Cluster> {
         fs::create_dir_all(home)?;
         Ok(Cluster {
             links: Links::new(),
             servers: Vec::new(),
             home: home.to_owned(),
-            extra_config: extra_config.to_owned(),
+            configs: vec![config],
+            program,
+            tracks_unsynced: true,
         })
     }
 
@@ -139,11 +193,17 @@ impl Cluster {
 
     /// Fails if a server has exited.
     pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
-        for (number, server) in self.servers.iter_mut().enumerate() {
-            if let Some(status) = server.process.exit_status()? {
-                let log = server.process.log_tail();
-                bail!("server {number} exited with {status}:\n{log}");
-            }
+        (0..self.servers.len()).try_for_each(|number| self.check_running_one(number))
+    }
+
+    /// Fails if this server has exited.
+    pub(crate) fn check_running_one(&mut self, number: usize) -> anyhow::Result<()> {
+        let process = &mut self.servers[number].process;
+        if let Some(status) = process.exit_status()? {
+            bail!(
+                "server {number} exited with {status}:\n{}",
+                process.log_tail()
+            );
         }
         Ok(())
     }
@@ -154,17 +214,19 @@ impl Cluster {
         let home = self.home.join(number.to_string());
         let data = home.join("data");
         fs::create_dir_all(&data)?;
-        let (config, pools) = (home.join("config.toml"), POOLS[number % SERVERS]);
-        fs::write(&config, format!("{CONFIG}{pools}{}", self.extra_config))?;
+        let config = home.join("config.toml");
+        fs::write(&config, &self.configs[number % self.configs.len()])?;
         let mount = || Disk::mount(&home.join("disk"), &data).ok();
         let disk = (rig == Rig::NetworkAndDisk).then(mount).flatten();
-        let page_cache = PageCache::new(&home, &data)?;
+        let mut page_cache = PageCache::new(&home, &data)?;
+        page_cache.tracks_unsynced = self.tracks_unsynced;
         let mut arguments = vec!["--config".to_owned(), config.display().to_string()];
         arguments.extend([
             "--data-dir".to_owned(),
-            data.join("store").display().to_string(),
+            home.join(DATA_DIRECTORY).display().to_string(),
         ]);
-        arguments.extend(["--status-addr".to_owned(), free_address().to_string()]);
+        let status = free_address();
+        arguments.extend(["--status-addr".to_owned(), status.to_string()]);
         let mut addresses = Vec::new();
         for (listen, advertise) in [
             ("--addr", "--advertise-addr"),
@@ -183,16 +245,19 @@ impl Cluster {
         if let Some(first) = self.servers.first() {
             arguments.extend(["--join".to_owned(), first.pd_proxy.to_string()]);
         }
-        let log = home.join("log");
-        let process = spawn(&arguments, &log, &page_cache)?;
+        let process = spawn(&self.program, &arguments, &home, &page_cache)?;
         self.links.started(number, process.pid());
+        let (_, store_proxy) = addresses[0];
         let (pd, pd_proxy) = addresses[1];
         self.servers.push(Server {
             process,
             disk,
             page_cache,
+            program: self.program.clone(),
             arguments,
-            log,
+            home,
+            status,
+            store_proxy,
             pd,
             pd_proxy,
         });
@@ -214,9 +279,28 @@ impl Cluster {
     /// Restarts a server that has exited.
     pub(crate) fn restart(&mut self, number: usize) -> anyhow::Result<()> {
         let server = &mut self.servers[number];
-        server.process = spawn(&server.arguments, &server.log, &server.page_cache)?;
+        server.process = spawn(
+            &server.program,
+            &server.arguments,
+            &server.home,
+            &server.page_cache,
+        )?;
         self.links.started(number, server.process.pid());
         Ok(())
+    }
+
+    /// Starts a wiped server at its old addresses, and has it join the others.
+    pub(crate) fn join_again(&mut self, number: usize) -> anyhow::Result<()> {
+        let mut others = self.pd_endpoints();
+        others.remove(number);
+
+        // `--join` is the last flag, if the server has it.
+        let arguments = &mut self.servers[number].arguments;
+        let flag = arguments.iter().position(|argument| argument == "--join");
+        arguments.truncate(flag.unwrap_or(arguments.len()));
+        arguments.extend(["--join".to_owned(), others.join(",")]);
+
+        self.restart(number)
     }
 
     pub(crate) fn pd_endpoints(&self) -> Vec<String> {
@@ -226,9 +310,14 @@ impl Cluster {
 
     /// Runs `tikv-ctl`.
     pub(crate) fn ctl(&self, args: &[&str]) -> anyhow::Result<Output> {
+        self.ctl_command(args)?.output().context("start tikv-ctl")
+    }
+
+    pub(crate) fn ctl_command(&self, args: &[&str]) -> anyhow::Result<Command> {
         let mut command = Command::new(binaries::tikv_ctl()?);
         command.args(["--json", "--pd", &self.pd_endpoints().join(",")]);
-        command.args(args).output().context("start tikv-ctl")
+        command.args(args);
+        Ok(command)
     }
 
     /// Returns the reason why the cluster is not healthy, or `None` if it is.

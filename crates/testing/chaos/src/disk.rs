@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// Size of the file system. The image is sparse.
 const BYTES: u64 = 4 << 30;
@@ -68,6 +68,19 @@ impl Disk {
         }
         ensure!(taken > 0, "the disk was already full");
         Ok(())
+    }
+
+    /// Allocates the free space to a filler file, except for `bytes`.
+    pub(crate) fn fill_except(&self, bytes: u64) -> anyhow::Result<()> {
+        let file = File::create(self.filler())?;
+        let filler_bytes = self.free_bytes()?.saturating_sub(bytes);
+        Ok(fallocate(&file, FallocateFlags::empty(), 0, filler_bytes)?)
+    }
+
+    /// Returns the space that a server counts as free, which excludes the blocks reserved for root.
+    pub(crate) fn free_bytes(&self) -> anyhow::Result<u64> {
+        let stats = statvfs(&self.dir)?;
+        Ok(stats.f_bavail * stats.f_frsize)
     }
 
     /// Unfreezes the file system and removes the filler file.

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, SERVERS};
+use crate::cluster::Cluster;
 
 /// Time between the starts of two faults.
 const PAUSE_MS: std::ops::Range<u64> = 500..4_000;
@@ -105,6 +105,10 @@ impl Fault {
         )
     }
 
+    pub(crate) fn loses_unsynced_writes(self) -> bool {
+        matches!(self, Fault::PowerLoss | Fault::ClusterPowerLoss)
+    }
+
     fn needs_disk(self) -> bool {
         matches!(self, Fault::DiskHangs | Fault::DiskFull)
     }
@@ -115,7 +119,11 @@ pub(crate) struct FaultInjector {
     rng: StdRng,
     /// Maximum number of servers with an active fault.
     at_once: usize,
-    /// The next faults. Refilled with all faults and shuffled when empty.
+    /// The faults to choose from.
+    kinds: Vec<Fault>,
+    /// A server that another injector controls.
+    reserved: Option<usize>,
+    /// The next faults. Refilled with `kinds` and shuffled when empty.
     deck: Vec<Fault>,
     /// The active fault and its end, by server.
     running: BTreeMap<usize, (Fault, Instant)>,
@@ -128,15 +136,35 @@ pub(crate) struct FaultInjector {
 
 impl FaultInjector {
     pub(crate) fn new(seed: u64, at_once: usize) -> FaultInjector {
+        FaultInjector::of_kinds(seed, at_once, &[Fault::KINDS, &FREQUENT].concat())
+    }
+
+    pub(crate) fn of_kinds(seed: u64, at_once: usize, kinds: &[Fault]) -> FaultInjector {
+        let keeps_quorum = at_once == 1;
+        let mut kinds = kinds.to_vec();
+        kinds.retain(|fault| !(keeps_quorum && *fault == Fault::ClusterPowerLoss));
+
         FaultInjector {
             rng: StdRng::seed_from_u64(seed),
             at_once,
+            kinds,
+            reserved: None,
             deck: Vec::new(),
             running: BTreeMap::new(),
             next: Instant::now(),
             counts: BTreeMap::new(),
             aimed_at_leader: 0,
         }
+    }
+
+    /// Leaves a server alone until [`FaultInjector::release`]. Fails while the server has a fault.
+    pub(crate) fn reserve(&mut self, server: usize) -> bool {
+        self.reserved = Some(server).filter(|server| !self.running.contains_key(server));
+        self.reserved.is_some()
+    }
+
+    pub(crate) fn release(&mut self) {
+        self.reserved = None;
     }
 
     /// Ends expired faults and injects the next one when it is due. Returns the events to log.
@@ -160,9 +188,9 @@ impl FaultInjector {
     /// Checks for servers that exited on their own, which is allowed only after a full disk.
     fn check_exits(&mut self, cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
         let mut events = Vec::new();
-        for number in 0..SERVERS {
+        for number in 0..cluster.servers.len() {
             let fault = self.running.get(&number).map(|(fault, _)| *fault);
-            if fault.is_some_and(Fault::ends_process) {
+            if fault.is_some_and(Fault::ends_process) || self.reserved == Some(number) {
                 continue;
             }
             let process = cluster.servers[number].process();
@@ -191,29 +219,29 @@ impl FaultInjector {
 
     async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<Option<String>> {
         if self.deck.is_empty() {
-            self.deck = [Fault::KINDS, &FREQUENT].concat();
-            let keeps_quorum = self.at_once == 1;
-            self.deck
-                .retain(|it| !(keeps_quorum && *it == Fault::ClusterPowerLoss));
+            self.deck = self.kinds.clone();
             self.deck.shuffle(&mut self.rng);
         }
         let leader = match self.rng.random_ratio(1, 3) {
             true => cluster.pd_leader().await,
             false => None,
         };
-        let server = leader.unwrap_or_else(|| self.rng.random_range(0..SERVERS));
+        let servers = 0..cluster.servers.len();
+        let server = leader.unwrap_or_else(|| self.rng.random_range(servers.clone()));
         let Some(fault) = self.deck.last().copied() else {
-            bail!("the deck of faults is empty");
+            return Ok(None);
         };
         let victims = match fault {
-            Fault::ClusterPowerLoss => (0..SERVERS).collect(),
+            Fault::ClusterPowerLoss => servers.clone().collect(),
             _ => vec![server],
         };
-        if victims.iter().any(|it| self.running.contains_key(it)) {
+        let is_busy =
+            |victim: &usize| self.running.contains_key(victim) || self.reserved == Some(*victim);
+        if victims.iter().any(is_busy) {
             return Ok(None);
         }
         self.deck.pop();
-        let others = (0..SERVERS).filter(|other| *other != server);
+        let others = servers.filter(|other| *other != server);
         let both_directions = others.clone().flat_map(|it| [(server, it), (it, server)]);
         let links = cluster.links.clone();
         let process = cluster.servers[server].process();
@@ -297,7 +325,7 @@ impl FaultInjector {
             }
             Fault::Paused => process.resume()?,
             Fault::CutOff | Fault::Deaf | Fault::Mute | Fault::Slow | Fault::Repeated => {
-                for other in 0..SERVERS {
+                for other in 0..cluster.servers.len() {
                     cluster.links.heal(server, other);
                     cluster.links.heal(other, server);
                 }
@@ -319,7 +347,7 @@ impl FaultInjector {
 
     /// Ends all faults. Returns whether none remains active.
     pub(crate) fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
-        for server in 0..SERVERS {
+        for server in 0..cluster.servers.len() {
             self.end(cluster, server)?;
         }
         self.check_exits(cluster)?;

@@ -18,6 +18,7 @@ use tokio::time::{Instant, interval};
 mod accounts;
 mod callers;
 mod cluster;
+mod combined;
 mod commit;
 mod deprecated;
 mod disk;
@@ -37,6 +38,7 @@ mod twin;
 mod work;
 
 use cluster::{Cluster, SERVERS};
+pub use combined::{CombinedPlan, CombinedReport, run_combined};
 pub use deprecated::*;
 pub use faults::Fault;
 use faults::FaultInjector;

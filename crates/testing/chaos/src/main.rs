@@ -1,11 +1,13 @@
 //! The binary behind `cargo xtask chaos`.
 #![allow(clippy::print_stdout, reason = "a command-line tool prints its output")]
 
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use chaos::{
-    Load, OperatorPlan, Plan, PowerLossPlan, run, run_operator, run_power_losses, run_with_merges,
+    CombinedPlan, Load, OperatorPlan, Plan, PowerLossPlan, run, run_combined, run_operator,
+    run_power_losses, run_with_merges,
 };
 use clap::Parser;
 
@@ -35,6 +37,16 @@ struct Arguments {
     /// Run fewer and slower clients, for a debug build or a busy machine.
     #[arg(long, requires = "operator")]
     light_load: bool,
+    /// Run the combined test: all ways to change data at once, under faults, against one model.
+    /// Each seed runs on a new cluster for --minutes.
+    #[arg(long, conflicts_with_all = ["power_losses", "keep_majority", "operator", "merges"])]
+    combined: bool,
+    /// The number of seeds to run, from --seed on.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "combined")]
+    seeds: u64,
+    /// The number of seeds that run at the same time.
+    #[arg(long, value_name = "COUNT", default_value = "1", requires = "combined")]
+    jobs: NonZeroUsize,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -46,6 +58,9 @@ fn main() -> anyhow::Result<ExitCode> {
         power_losses,
         operator,
         light_load,
+        combined,
+        seeds,
+        jobs,
     } = Arguments::parse();
     let plan = Plan {
         seed,
@@ -57,6 +72,8 @@ fn main() -> anyhow::Result<ExitCode> {
         length: plan.length,
         load: if light_load { Load::Light } else { Load::Full },
     };
+    let mut combined_plan = CombinedPlan::new(seed..seed.saturating_add(seeds), plan.length);
+    combined_plan.jobs = jobs.get();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
@@ -66,6 +83,14 @@ fn main() -> anyhow::Result<ExitCode> {
             Some(count) => run_power_losses(&PowerLossPlan { seed, count }, &log)
                 .await?
                 .to_string(),
+            None if combined => {
+                let report = run_combined(&combined_plan, log).await;
+                anyhow::ensure!(
+                    report.has_passed(),
+                    "a seed has found a violation\n{report}"
+                );
+                report.to_string()
+            }
             None if operator => run_operator(&operator_plan, &log).await?.to_string(),
             None if merges => run_with_merges(&plan, &log).await?.to_string(),
             None => run(&plan, &log).await?.to_string(),

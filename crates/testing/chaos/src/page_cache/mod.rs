@@ -42,6 +42,8 @@ pub(crate) struct PageCache {
     shim: PathBuf,
     journal: PathBuf,
     data: PathBuf,
+    /// Without the record of unsynced writes, the shim only delays IO.
+    pub(crate) tracks_unsynced: bool,
 }
 
 impl PageCache {
@@ -62,6 +64,7 @@ impl PageCache {
             shim,
             journal,
             data: data.to_owned(),
+            tracks_unsynced: true,
         })
     }
 
@@ -72,23 +75,38 @@ impl PageCache {
 
     /// Returns the environment variables that load the shim.
     pub(crate) fn environment(&self) -> Vec<(&'static str, OsString)> {
-        vec![
+        let mut variables = vec![
             ("LD_PRELOAD", self.shim.clone().into()),
-            ("POWER_LOSS_JOURNAL", self.journal.clone().into()),
             ("SLOW_DISK_FLAG", self.slow_flag().into()),
-        ]
+            ("UNEVEN_DISK_FLAG", self.uneven_flag().into()),
+        ];
+        if self.tracks_unsynced {
+            variables.push(("POWER_LOSS_JOURNAL", self.journal.clone().into()));
+        }
+        variables
     }
 
     fn slow_flag(&self) -> PathBuf {
         self.journal.with_file_name("slow-disk")
     }
 
+    fn uneven_flag(&self) -> PathBuf {
+        self.journal.with_file_name("uneven-disk")
+    }
+
     /// Starts or ends a delay of 200 ms for every fsync.
     pub(crate) fn set_slow(&self, is_slow: bool) -> std::io::Result<()> {
-        match is_slow {
-            true => File::create(self.slow_flag()).map(drop),
-            false => fs::remove_file(self.slow_flag()),
-        }
+        set_flag(&self.slow_flag(), is_slow)
+    }
+
+    /// Starts or ends delays of up to 80 ms for some syncs and positioned writes.
+    pub(crate) fn set_uneven(&self, is_uneven: bool) -> std::io::Result<()> {
+        set_flag(&self.uneven_flag(), is_uneven)
+    }
+
+    /// Counts all files as durable. The process must have exited.
+    pub(crate) fn forget(&self) -> std::io::Result<()> {
+        File::create(&self.journal).map(drop)
     }
 
     /// Drops or tears unsynced writes, and returns how many bytes were lost. The process must have
@@ -114,8 +132,15 @@ impl PageCache {
                     .with_context(|| format!("failed to rewrite {}", path.display()))?;
             }
         }
-        File::create(&self.journal)?;
+        self.forget()?;
         Ok(lost)
+    }
+}
+
+fn set_flag(path: &Path, is_set: bool) -> std::io::Result<()> {
+    match is_set {
+        true => File::create(path).map(drop),
+        false => fs::remove_file(path),
     }
 }
 
@@ -163,7 +188,7 @@ fn apply(loss: Loss, path: &Path, durable: &Durable, rng: &mut StdRng) -> anyhow
 }
 
 /// Returns the regular files below `directory`, sorted.
-fn files_below(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+pub(crate) fn files_below(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

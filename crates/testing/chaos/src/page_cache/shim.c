@@ -3,6 +3,7 @@
  * The shim changes no result of any call. `journal.rs` defines the record format and reads it.
  * The environment variable POWER_LOSS_JOURNAL names the journal, which must exist.
  * While the file that SLOW_DISK_FLAG names exists, every sync takes 200 ms longer.
+ * While the file that UNEVEN_DISK_FLAG names exists, some syncs and positioned writes are delayed.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -27,11 +28,21 @@ _Static_assert(sizeof(struct record) == 64, "journal.rs reads records of 64 byte
 
 static int journal = -1;
 static const char *slow_flag;
+static const char *uneven_flag;
 
 __attribute__((constructor)) static void open_journal(void) {
     const char *path = getenv("POWER_LOSS_JOURNAL");
     if (path && (journal = open(path, O_WRONLY | O_APPEND | O_CLOEXEC)) < 0) abort();
     slow_flag = getenv("SLOW_DISK_FLAG");
+    uneven_flag = getenv("UNEVEN_DISK_FLAG");
+}
+
+/* Delays one call in three by 10 to 80 ms. */
+static void delay_unevenly(void) {
+    int saved_errno = errno;
+    if (uneven_flag && access(uneven_flag, F_OK) == 0 && random() % 3 == 0)
+        usleep(10000 + random() % 70000);
+    errno = saved_errno;
 }
 
 /* A lost record would make a later verdict wrong, so a failure ends the process. */
@@ -89,6 +100,7 @@ static int recorded_sync(long call, int fd) {
     struct stat file, records;
     int tracked = fstat(journal, &records) == 0 && is_tracked(fd, &file);
     if (slow_flag && access(slow_flag, F_OK) == 0) usleep(200000);
+    delay_unevenly();
     int result = syscall(call, fd);
     if (tracked && result == 0) append(SYNCED, &file, file.st_size, records.st_size, NULL);
     return result;
@@ -111,6 +123,7 @@ ssize_t writev(int fd, const struct iovec *parts, int count) {
 }
 
 ssize_t pwrite(int fd, const void *bytes, size_t length, off_t offset) {
+    delay_unevenly();
     before_write(fd, offset, length);
     return syscall(SYS_pwrite64, fd, bytes, length, offset);
 }

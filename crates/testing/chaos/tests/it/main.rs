@@ -1,8 +1,12 @@
-//! Samples of the campaigns: every fault, a few power losses, and every operator step.
+//! Samples of the campaigns: every fault, a few power losses, every operator step, and two minutes
+//! of the combined test.
 
 use std::time::Duration;
 
-use chaos::{Load, OperatorPlan, Plan, PowerLossPlan, run, run_operator, run_power_losses};
+use chaos::{
+    CombinedPlan, Load, OperatorPlan, Plan, PowerLossPlan, run, run_combined, run_operator,
+    run_power_losses,
+};
 
 /// Each fault lasts up to 9 s, and two are active at a time.
 const LENGTH: Duration = Duration::from_secs(45);
@@ -35,6 +39,17 @@ async fn operator_steps_lose_no_acknowledged_write() {
     let report = report.unwrap();
     println!("{report}");
     assert!(report.has_every_step() && report.writes_verified > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_replica_agrees_with_the_model_of_all_operations() {
+    let plan = CombinedPlan::new(seed()..seed() + 2, Duration::from_secs(60));
+
+    let report = run_combined(&plan, |line| println!("{line}")).await;
+    println!("{report}");
+
+    assert!(report.has_passed());
+    assert!(report.exact_checks() > 1_000 && report.overlapped_pairs() > 10);
 }
 
 #[test]

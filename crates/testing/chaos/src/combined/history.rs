@@ -1,0 +1,141 @@
+//! What the clients asked for and what the cluster acknowledged. `model` judges it.
+//!
+//! Nothing here comes from a server's internals, or from comparing replicas with each other.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::layout::{Key, Span, Value};
+use super::operations::Operation;
+
+/// The time since the start of the run.
+pub(super) type Time = Duration;
+
+/// The end of a request that may still take effect at any time.
+pub(super) const NEVER: Time = Duration::MAX;
+
+/// The time from before a request was sent until after its last effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Interval {
+    pub(super) began: Time,
+    pub(super) ended: Time,
+}
+
+impl Interval {
+    pub(super) fn overlaps(self, other: Interval) -> bool {
+        self.began <= other.ended && other.began <= self.ended
+    }
+}
+
+/// What a write stores under one key.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Content {
+    Put(Value),
+    /// A raw value with a TTL.
+    Expiring(Value, Duration),
+    Delete,
+    /// What a read of the key at `ts` would have returned during `read`. Flashbacks and restores
+    /// write this.
+    CopyOf {
+        ts: u64,
+        read: Interval,
+    },
+}
+
+/// How a write is ordered with the other writes of its keys.
+#[derive(Clone, Debug)]
+pub(super) enum Order {
+    /// By a commit timestamp in this range.
+    CommitTs(RangeInclusive<u64>),
+    /// By the moment at which it is applied, as raw writes are.
+    RealTime,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Applied,
+    Rejected,
+    Undetermined,
+}
+
+/// The way in which a write reaches the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WritePath {
+    /// With locks, which make it visible to every read at its commit timestamp.
+    Transaction,
+    Raw,
+    Ingest,
+    Flashback,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Write {
+    pub(super) operation: Operation,
+    pub(super) path: WritePath,
+    pub(super) interval: Interval,
+    pub(super) order: Order,
+    pub(super) outcome: Outcome,
+    pub(super) contents: Vec<(Key, Content)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WipeKind {
+    /// Goes through the Raft log, and is atomic in each region.
+    Deletion,
+    /// Acts on each store separately. Reads are undefined until a deletion has completed it.
+    Destruction,
+}
+
+/// An acknowledged removal of all versions and locks of a span.
+#[derive(Clone, Debug)]
+pub(super) struct Wipe {
+    pub(super) kind: WipeKind,
+    pub(super) span: Span,
+    pub(super) interval: Interval,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Read {
+    /// The replica and the kind of read, for the report of a violation.
+    pub(super) source: String,
+    pub(super) span: Span,
+    /// `u64::MAX` for a raw read.
+    pub(super) ts: u64,
+    /// It begins before `ts` was allocated: a replica may serve any state that is complete at `ts`.
+    pub(super) interval: Interval,
+    /// One entry for each row of the span.
+    pub(super) values: Vec<Option<Value>>,
+}
+
+/// A scan that has found a write record without its value.
+#[derive(Clone, Debug)]
+pub(super) struct BrokenRead {
+    pub(super) span: Span,
+    pub(super) interval: Interval,
+    pub(super) description: String,
+}
+
+#[derive(Default)]
+pub(super) struct History {
+    pub(super) writes: Vec<Write>,
+    pub(super) wipes: Vec<Wipe>,
+    pub(super) reads: Vec<Read>,
+    pub(super) broken_reads: Vec<BrokenRead>,
+    /// The periods whose acknowledged writes an unsafe recovery may have lost. Each begins before
+    /// the last `status` that said that all replicas had caught up.
+    pub(super) recoveries: Vec<Interval>,
+}
+
+impl History {
+    /// Returns the size of the values that the last read of each key has returned.
+    pub(super) fn live_bytes(&self) -> u64 {
+        let mut values = BTreeMap::new();
+        for read in &self.reads {
+            values.extend(read.span.keys().zip(&read.values));
+        }
+
+        let present = values.into_values().flatten();
+        present.map(|value| u64::from(value.len)).sum()
+    }
+}

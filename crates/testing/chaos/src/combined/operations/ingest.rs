@@ -1,0 +1,247 @@
+//! SST ingest, as TiDB Lightning does it: stage a file on every replica, then ask the leader.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::SinkExt as _;
+use futures::future::join_all;
+use grpcio::{ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
+use kvproto::import_sstpb::{
+    ImportSstClient, IngestRequest, MultiIngestRequest, Pair, RawWriteRequest, SSTMeta,
+    WriteRequest,
+};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
+use super::{Operation, random_pause, ranges};
+use crate::combined::client::Client;
+use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Write, WritePath};
+use crate::combined::layout::{Key, KeyMode, Span, Value};
+use crate::combined::pd::Route;
+use crate::combined::rpc::{Failure, write_option};
+use crate::combined::world::World;
+
+/// An ingest needs every replica, and holds GC back. So it gives up while a store is down.
+const ATTEMPTS_MAX: usize = 10;
+/// The time in which other clients write the versions that an old timestamp goes below.
+pub(super) const OVERWRITE_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// What an operation ingests, as the model sees it.
+pub(super) struct Import {
+    pub(super) operation: Operation,
+    pub(super) span: Span,
+    pub(super) order: Order,
+    pub(super) contents: Vec<(Key, Content)>,
+}
+
+pub(super) async fn with_new_timestamp(world: &World, rng: &mut StdRng) {
+    let span = world.client.layout.any_table(rng).random_span(rng);
+    write_and_ingest(world, Operation::Ingest, span, None, rng).await;
+}
+
+pub(super) async fn with_old_timestamp(world: &World, rng: &mut StdRng) {
+    let table = world.client.layout.random_table(KeyMode::Txn, rng);
+    let span = table.random_span(rng);
+
+    let old = world.snapshot().await;
+    random_pause(OVERWRITE_TIME_MAX, rng).await;
+
+    ranges::wipe(world, &span).await;
+    write_and_ingest(world, Operation::IngestOld, span, Some(old.ts), rng).await;
+}
+
+async fn write_and_ingest(
+    world: &World,
+    operation: Operation,
+    span: Span,
+    old_ts: Option<u64>,
+    rng: &mut StdRng,
+) {
+    let began = world.now();
+    let snapshot = world.snapshot().await;
+    let ts = old_ts.unwrap_or(snapshot.ts);
+    let values = BTreeMap::from_iter(span.keys().map(|key| (key, world.small_value(rng))));
+
+    let import = Import {
+        operation,
+        order: match span.table.mode {
+            KeyMode::Txn => Order::CommitTs(ts..=ts),
+            KeyMode::Raw => Order::RealTime,
+        },
+        contents: Vec::from_iter(
+            values
+                .iter()
+                .map(|(key, value)| (*key, Content::Put(*value))),
+        ),
+        span,
+    };
+    let stage = async |store: ImportSstClient, meta: SSTMeta, rows: &Span| {
+        write_rows(&world.client, &store, meta, (rows, &values), ts).await
+    };
+    run(world, &import, began, stage, rng).await;
+}
+
+/// Ingests an import region by region. `stage` stages the files for some rows on one store.
+pub(super) async fn run(
+    world: &World,
+    import: &Import,
+    began: Duration,
+    stage: impl AsyncFn(ImportSstClient, SSTMeta, &Span) -> Result<Vec<SSTMeta>, Failure>,
+    rng: &mut StdRng,
+) {
+    let client = &world.client;
+    let mut rest = Some(import.span.clone());
+    let mut failures = 0;
+
+    while let Some(span) = rest.clone().filter(|_| failures < ATTEMPTS_MAX) {
+        let (route, rows) = client.first_region(&span).await;
+        let mut meta = SSTMeta::default();
+        meta.set_uuid(rng.random::<[u8; 16]>().to_vec());
+        meta.set_region_id(route.region.get_id());
+        meta.set_region_epoch(route.region.get_region_epoch().clone());
+        meta.set_api_version(client.api_version());
+        meta.mut_range()
+            .set_start(client.layout.region_key(rows.first()));
+        meta.mut_range()
+            .set_end(client.layout.region_key(rows.last()));
+
+        let stage_on = async |store_id: u64| {
+            let store = ImportSstClient::new(client.channel(store_id)?);
+            stage(store, meta.clone(), &rows).await
+        };
+        let peers = route.region.get_peers().iter();
+        let staged = join_all(peers.map(|peer| stage_on(peer.store_id))).await;
+
+        let outcome = match staged.into_iter().collect::<Result<Vec<_>, _>>() {
+            Ok(mut copies) => ingest(client, &route, copies.pop().unwrap_or_default()).await,
+            Err(_) => Outcome::Rejected,
+        };
+        record(world, import, &rows, began, outcome);
+
+        if outcome == Outcome::Applied {
+            rest = span.after(&rows);
+        } else {
+            failures += 1;
+            client.back_off().await;
+        }
+    }
+}
+
+fn record(world: &World, import: &Import, rows: &Span, began: Duration, outcome: Outcome) {
+    let interval = match outcome {
+        Outcome::Rejected => return,
+        Outcome::Undetermined => Interval {
+            began,
+            ended: NEVER,
+        },
+        Outcome::Applied => {
+            world.note_activity(import.operation, &[rows.table], began);
+            world.since(began)
+        }
+    };
+
+    let contents = import
+        .contents
+        .iter()
+        .filter(|(key, _)| rows.contains(*key));
+    world.history.lock().writes.push(Write {
+        operation: import.operation,
+        path: WritePath::Ingest,
+        interval,
+        order: import.order.clone(),
+        outcome,
+        contents: contents.copied().collect(),
+    });
+}
+
+async fn ingest(client: &Client, route: &Route, files: Vec<SSTMeta>) -> Outcome {
+    let context = client.context(route, &route.leader);
+    let name = match files.len() {
+        0 => return Outcome::Applied,
+        1 => "Ingest",
+        _ => "MultiIngest",
+    };
+
+    let attempt = async {
+        let leader = ImportSstClient::new(client.channel(route.leader.store_id)?);
+        let call = if let [file] = &files[..] {
+            let mut request = IngestRequest::default();
+            request.set_context(context);
+            request.set_sst(file.clone());
+            leader.ingest_async_opt(&request, write_option())
+        } else {
+            let mut request = MultiIngestRequest::default();
+            request.set_context(context);
+            request.set_ssts(files.into());
+            leader.multi_ingest_async_opt(&request, write_option())
+        };
+
+        match call?.await?.error.take() {
+            Some(error) => Err(Failure::Region(Box::new(error))),
+            None => Ok(()),
+        }
+    };
+    match client.track(name, attempt.await) {
+        Ok(()) => Outcome::Applied,
+        Err(failure) if failure.is_undetermined() => Outcome::Undetermined,
+        Err(_) => Outcome::Rejected,
+    }
+}
+
+/// Stages rows on one store, and returns its files.
+async fn write_rows(
+    client: &Client,
+    store: &ImportSstClient,
+    meta: SSTMeta,
+    (rows, values): (&Span, &BTreeMap<Key, Value>),
+    ts: u64,
+) -> Result<Vec<SSTMeta>, Failure> {
+    let pairs = rows.keys().map(|key| {
+        let mut pair = Pair::default();
+        pair.set_key(client.layout.key(key));
+        pair.set_value(client.layout.value(values[&key]));
+        pair
+    });
+
+    let (error, files) = match rows.table.mode {
+        KeyMode::Txn => {
+            let [mut header, mut batch] = <[WriteRequest; 2]>::default();
+            header.set_meta(meta);
+            batch.mut_batch().set_commit_ts(ts);
+            batch.mut_batch().set_pairs(pairs.collect());
+
+            let response = send_all(store.write_opt(write_option())?, [header, batch]).await;
+            let response = client.track("Write", response)?;
+            (response.error, response.metas)
+        }
+        KeyMode::Raw => {
+            let [mut header, mut batch] = <[RawWriteRequest; 2]>::default();
+            header.set_meta(meta);
+            batch.mut_batch().set_ts(ts);
+            batch.mut_batch().set_pairs(pairs.collect());
+
+            let response = send_all(store.raw_write_opt(write_option())?, [header, batch]).await;
+            let response = client.track("RawWrite", response)?;
+            (response.error, response.metas)
+        }
+    };
+    match error.into_option() {
+        Some(error) => Err(Failure::Other(format!("{error:?}"))),
+        None => Ok(files.into_vec()),
+    }
+}
+
+/// Sends the messages of a client stream, and returns its response.
+pub(super) async fn send_all<Message, Response: Unpin>(
+    (mut sink, response): (
+        ClientCStreamSender<Message>,
+        ClientCStreamReceiver<Response>,
+    ),
+    messages: [Message; 2],
+) -> Result<Response, Failure> {
+    for message in messages {
+        sink.send((message, WriteFlags::default())).await?;
+    }
+    sink.close().await?;
+    Ok(response.await?)
+}

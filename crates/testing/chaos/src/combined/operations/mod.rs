@@ -1,0 +1,182 @@
+//! The operations of the combined test, and the clients that repeat them.
+//!
+//! Every operation that a seed picks has a client of its own, and none waits for another.
+
+mod backup;
+pub(super) mod compaction;
+mod ingest;
+mod locks;
+mod ranges;
+mod raw;
+pub(super) mod reads;
+pub(super) mod regions;
+mod transactions;
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::client::pause;
+use super::layout::Api;
+use super::world::World;
+
+/// The number of clients that only read.
+const READERS: usize = 2;
+const READ_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// A way to change or move data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Operation {
+    TwoPhaseCommit,
+    OnePhaseCommit,
+    AsyncCommit,
+    Pessimistic,
+    Pipelined,
+    RawWrite,
+    RawWriteWithTtl,
+    DeleteRange,
+    DestroyRange,
+    /// An ingest with a new timestamp, of transactional or raw keys.
+    Ingest,
+    /// A range deletion, followed by an ingest below the timestamps that it has deleted.
+    IngestOld,
+    /// A backup, a range deletion, and a restore that keeps the backup's timestamps.
+    Restore,
+    Flashback,
+    Gc,
+    Compaction,
+    Split,
+    Merge,
+    MoveReplica,
+    TransferLeader,
+    /// The stores purge their Raft logs by themselves, and `watch` observes it.
+    LogPurge,
+    /// An unsafe recovery; see `maintenance`.
+    Recovery,
+    /// A rolling upgrade; see `maintenance`.
+    Upgrade,
+}
+
+impl Operation {
+    /// All operations, in their order.
+    pub(super) const ALL: [Operation; 22] = [
+        Operation::TwoPhaseCommit,
+        Operation::OnePhaseCommit,
+        Operation::AsyncCommit,
+        Operation::Pessimistic,
+        Operation::Pipelined,
+        Operation::RawWrite,
+        Operation::RawWriteWithTtl,
+        Operation::DeleteRange,
+        Operation::DestroyRange,
+        Operation::Ingest,
+        Operation::IngestOld,
+        Operation::Restore,
+        Operation::Flashback,
+        Operation::Gc,
+        Operation::Compaction,
+        Operation::Split,
+        Operation::Merge,
+        Operation::MoveReplica,
+        Operation::TransferLeader,
+        Operation::LogPurge,
+        Operation::Recovery,
+        Operation::Upgrade,
+    ];
+
+    pub(super) fn is_possible_with(self, api: Api) -> bool {
+        match self {
+            Operation::TwoPhaseCommit
+            | Operation::OnePhaseCommit
+            | Operation::AsyncCommit
+            | Operation::Pessimistic
+            | Operation::Pipelined
+            | Operation::IngestOld
+            | Operation::Restore
+            | Operation::Flashback
+            | Operation::Gc => api != Api::V1Ttl,
+            Operation::RawWriteWithTtl => api != Api::V1,
+            _ => true,
+        }
+    }
+
+    /// Returns the longest pause between two runs, or `None` if no client runs the operation.
+    fn pause_max(self) -> Option<Duration> {
+        let millis = match self {
+            Operation::RawWrite | Operation::RawWriteWithTtl => 100,
+            Operation::TwoPhaseCommit
+            | Operation::OnePhaseCommit
+            | Operation::AsyncCommit
+            | Operation::Pessimistic => 200,
+            Operation::Pipelined => 600,
+            Operation::Split | Operation::Merge | Operation::Gc => 1_000,
+            Operation::Ingest | Operation::Flashback | Operation::TransferLeader => 2_000,
+            Operation::DestroyRange | Operation::Compaction | Operation::MoveReplica => 3_000,
+            Operation::DeleteRange | Operation::IngestOld | Operation::Restore => 4_000,
+            Operation::LogPurge | Operation::Recovery | Operation::Upgrade => return None,
+        };
+        Some(Duration::from_millis(millis))
+    }
+
+    async fn run_once(self, world: &World, rng: &mut StdRng) {
+        match self {
+            Operation::TwoPhaseCommit
+            | Operation::OnePhaseCommit
+            | Operation::AsyncCommit
+            | Operation::Pessimistic
+            | Operation::Pipelined => transactions::run(world, self, rng).await,
+            Operation::RawWrite | Operation::RawWriteWithTtl => raw::run(world, self, rng).await,
+            Operation::DeleteRange => ranges::delete(world, rng).await,
+            Operation::DestroyRange => ranges::destroy(world, rng).await,
+            Operation::Flashback => ranges::flash_back(world, rng).await,
+            Operation::Ingest => ingest::with_new_timestamp(world, rng).await,
+            Operation::IngestOld => ingest::with_old_timestamp(world, rng).await,
+            Operation::Restore => backup::back_up_and_restore(world, rng).await,
+            Operation::Gc => compaction::collect_garbage(world).await,
+            Operation::Compaction => compaction::compact_a_store(world, rng).await,
+            Operation::Split => regions::split(world, rng).await,
+            Operation::Merge => regions::merge(world, rng).await,
+            Operation::MoveReplica => regions::move_replica(world, rng).await,
+            Operation::TransferLeader => regions::transfer_leader(world, rng).await,
+            Operation::LogPurge | Operation::Recovery | Operation::Upgrade => {
+                unreachable!("no client runs {self:?}")
+            }
+        }
+    }
+}
+
+async fn random_pause(max: Duration, rng: &mut StdRng) {
+    pause(max.mul_f64(rng.random())).await;
+}
+
+/// Runs the clients until the world stops and their last operations have completed.
+pub(super) async fn run_clients(world: &World, mut rng: StdRng) {
+    let mut writers = Vec::new();
+    for &operation in &world.profile.operations {
+        let Some(pause_max) = operation.pause_max() else {
+            continue;
+        };
+
+        let mut rng = StdRng::seed_from_u64(rng.random());
+        writers.push(async move {
+            random_pause(pause_max, &mut rng).await;
+            while !world.is_stopping() {
+                operation.run_once(world, &mut rng).await;
+                random_pause(pause_max, &mut rng).await;
+            }
+        });
+    }
+
+    let readers = (0..READERS).map(|_| {
+        let mut rng = StdRng::seed_from_u64(rng.random());
+        async move {
+            while !world.is_stopping() {
+                reads::read_a_replica(world, &mut rng).await;
+                random_pause(READ_PAUSE_MAX, &mut rng).await;
+            }
+        }
+    });
+    join(join_all(writers), join_all(readers)).await;
+}

@@ -1,0 +1,200 @@
+//! The requests of the combined test to PD: timestamps, routes, the GC barrier and operators.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::{SinkExt as _, TryStreamExt as _};
+use grpcio::{CallOption, Channel, WriteFlags};
+use kvproto::metapb::{Peer, Region};
+use kvproto::pdpb::{
+    GetAllStoresRequest, GetGCSafePointRequest, GetMembersRequest, PdClient, RequestHeader,
+    ResponseHeader, ScanRegionsRequest, TsoRequest, UpdateGCSafePointRequest,
+    UpdateServiceGCSafePointRequest,
+};
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of bits of a timestamp's logical part.
+pub(super) const LOGICAL_BITS: u32 = 18;
+/// The barrier outlasts every run.
+const BARRIER_TTL: Duration = Duration::from_secs(12 * 3600);
+
+/// A region and its leader, as PD knew them.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub(super) region: Region,
+    pub(super) leader: Peer,
+}
+
+impl Route {
+    pub(super) fn contains(&self, region_key: &[u8]) -> bool {
+        let end = self.region.get_end_key();
+        self.region.get_start_key() <= region_key && (end.is_empty() || region_key < end)
+    }
+}
+
+/// A client that moves on to the next PD member after each failure.
+pub(super) struct Pd {
+    members: Vec<(SocketAddr, PdClient)>,
+    current: AtomicUsize,
+    /// 0 until a member has responded.
+    cluster_id: AtomicU64,
+}
+
+fn option() -> CallOption {
+    CallOption::default().timeout(TIMEOUT)
+}
+
+fn check(header: &ResponseHeader) -> anyhow::Result<()> {
+    ensure!(!header.has_error(), "PD: {:?}", header.get_error());
+    Ok(())
+}
+
+impl Pd {
+    pub(super) fn new(addresses: &[SocketAddr], connect: impl Fn(&str) -> Channel) -> Pd {
+        let member =
+            |address: &SocketAddr| (*address, PdClient::new(connect(&address.to_string())));
+        Pd {
+            members: addresses.iter().map(member).collect(),
+            current: AtomicUsize::new(0),
+            cluster_id: AtomicU64::new(0),
+        }
+    }
+
+    async fn attempt<T>(
+        &self,
+        call: impl AsyncFnOnce(&PdClient, RequestHeader) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let index = self.current.load(Ordering::Relaxed);
+        let (_, client) = &self.members[index];
+
+        let result = async { call(client, self.header(client).await?).await }.await;
+        if result.is_err() {
+            let next = (index + 1) % self.members.len();
+            self.current.store(next, Ordering::Relaxed);
+        }
+        result
+    }
+
+    async fn header(&self, client: &PdClient) -> anyhow::Result<RequestHeader> {
+        if self.cluster_id.load(Ordering::Relaxed) == 0 {
+            let request = GetMembersRequest::default();
+            let members = client.get_members_async_opt(&request, option())?.await?;
+            let cluster_id = members.get_header().get_cluster_id();
+            self.cluster_id.store(cluster_id, Ordering::Relaxed);
+        }
+
+        let mut header = RequestHeader::default();
+        header.set_cluster_id(self.cluster_id.load(Ordering::Relaxed));
+        Ok(header)
+    }
+
+    pub(super) async fn timestamp(&self) -> anyhow::Result<u64> {
+        self.attempt(async |client, header| {
+            let mut request = TsoRequest::default();
+            request.set_header(header);
+            request.set_count(1);
+
+            let (mut requests, mut responses) = client.tso_opt(option())?;
+            requests.send((request, WriteFlags::default())).await?;
+            let response = responses.try_next().await?;
+            let response = response.context("PD has closed the TSO stream")?;
+            check(response.get_header())?;
+
+            let timestamp = response.get_timestamp();
+            Ok(((timestamp.physical << LOGICAL_BITS) + timestamp.logical) as u64)
+        })
+        .await
+    }
+
+    /// Returns all regions, in key order.
+    pub(super) async fn routes(&self) -> anyhow::Result<Vec<Route>> {
+        self.attempt(async |client, header| {
+            let mut request = ScanRegionsRequest::default();
+            request.set_header(header);
+            let mut response = client.scan_regions_async_opt(&request, option())?.await?;
+            check(response.get_header())?;
+
+            let regions = response.take_regions().into_iter();
+            let routes = regions.map(|mut region| Route {
+                region: region.take_region(),
+                leader: region.take_leader(),
+            });
+            Ok(routes.collect())
+        })
+        .await
+    }
+
+    /// Returns the address of each store that is not a tombstone, by store id.
+    pub(super) async fn stores(&self) -> anyhow::Result<BTreeMap<u64, String>> {
+        self.attempt(async |client, header| {
+            let mut request = GetAllStoresRequest::default();
+            request.set_header(header);
+            request.set_exclude_tombstone_stores(true);
+            let mut response = client.get_all_stores_async_opt(&request, option())?.await?;
+            check(response.get_header())?;
+
+            let stores = response.take_stores().into_iter();
+            Ok(stores.map(|store| (store.id, store.address)).collect())
+        })
+        .await
+    }
+
+    /// Lets PD's GC worker advance up to `ts`.
+    pub(super) async fn set_barrier(&self, ts: u64) -> anyhow::Result<()> {
+        self.attempt(async |client, header| {
+            let mut request = UpdateServiceGCSafePointRequest::default();
+            request.set_header(header);
+            request.set_service_id(b"chaos".to_vec());
+            request.set_TTL(BARRIER_TTL.as_secs() as i64);
+            request.set_safe_point(ts);
+
+            let call = client.update_service_gc_safe_point_async_opt(&request, option())?;
+            let response = call.await?;
+            check(response.get_header())?;
+            ensure!(response.min_safe_point <= ts, "GC has passed the barrier");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Sets the GC safe point. PD's own GC worker never runs again afterwards.
+    pub(super) async fn set_gc_safe_point(&self, ts: u64) -> anyhow::Result<()> {
+        self.attempt(async |client, header| {
+            let mut request = UpdateGCSafePointRequest::default();
+            request.set_header(header);
+            request.set_safe_point(ts);
+            let response = client
+                .update_gc_safe_point_async_opt(&request, option())?
+                .await?;
+            check(response.get_header())
+        })
+        .await
+    }
+
+    pub(super) async fn gc_safe_point(&self) -> anyhow::Result<u64> {
+        self.attempt(async |client, header| {
+            let mut request = GetGCSafePointRequest::default();
+            request.set_header(header);
+            let response = client
+                .get_gc_safe_point_async_opt(&request, option())?
+                .await?;
+            check(response.get_header())?;
+            Ok(response.safe_point)
+        })
+        .await
+    }
+
+    /// Asks PD to start an operator. Returns whether it has.
+    pub(super) async fn add_operator(&self, operator: &serde_json::Value) -> bool {
+        let (address, _) = self.members[self.current.load(Ordering::Relaxed)];
+        let body = operator.to_string();
+        let path = "/pd/api/v1/operators";
+
+        let request = integration_tests::request(address, "POST", path, &[], body.as_bytes());
+        matches!(timeout(TIMEOUT, request).await, Ok(Ok(response)) if response.status == 200)
+    }
+}

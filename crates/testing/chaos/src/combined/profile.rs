@@ -1,0 +1,232 @@
+//! What a seed picks: its operations, its faults, and the settings of its servers.
+
+use std::fmt::{self, Write as _};
+use std::time::Duration;
+
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+
+use super::damage::Damage;
+use super::layout::Api;
+use super::operations::Operation;
+use crate::faults::Fault;
+
+const KIB: u64 = 1 << 10;
+pub(super) const MIB: u64 = 1 << 20;
+
+/// The interval at which stores poll the GC safe point.
+pub(super) const GC_POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const MEMORY_LIMIT_BYTES: u64 = 512 * MIB;
+pub(super) const RESERVE_BYTES: u64 = 64 * MIB;
+
+/// The writers that keep the data changing. Every seed has at least one for each key mode.
+const STEADY_WRITERS: [Operation; 2] = [Operation::TwoPhaseCommit, Operation::RawWrite];
+
+/// The component that resolves old locks and advances the GC safe point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GcWorker {
+    /// PD's own, which runs every 10 s at most.
+    Pd,
+    /// The test's client, in the role of TiDB.
+    Client,
+}
+
+/// How the stores remove most of their garbage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Collector {
+    /// Passes only.
+    Passes,
+    /// Passes that pause after a few keys, so that other writers get between their steps.
+    SlowPasses,
+    /// Compaction filters, beside passes that are too slow to come first.
+    Filter,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pools {
+    /// The Raft thread writes the log and applies, as on a small machine.
+    None,
+    /// Those of a machine with 16 cores.
+    Large,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Profile {
+    pub(super) api: Api,
+    pub(super) servers: usize,
+    /// The only server whose data is damaged or lost.
+    pub(super) victim: usize,
+    pub(super) operations: Vec<Operation>,
+    pub(super) faults: Vec<Fault>,
+    /// How many servers may have one of `faults` at the same time.
+    pub(super) faulty_max: usize,
+    pub(super) damages: Vec<Damage>,
+    pub(super) gc_worker: GcWorker,
+    pub(super) value_bytes_max: usize,
+    pub(super) purge_threshold_bytes: u64,
+    collector: Collector,
+    pools: Pools,
+    log_entries_max: u64,
+    write_buffer_bytes: u64,
+}
+
+fn one_of<T: Copy>(choices: &[T], rng: &mut StdRng) -> T {
+    *choices.choose(rng).expect("there are choices")
+}
+
+fn subset<T: Copy>(all: &[T], share: f64, rng: &mut StdRng) -> Vec<T> {
+    all.iter()
+        .copied()
+        .filter(|_| rng.random_bool(share))
+        .collect()
+}
+
+impl Profile {
+    pub(super) fn pick(rng: &mut StdRng) -> Profile {
+        let api = one_of(&[Api::V1, Api::V1, Api::V2, Api::V2, Api::V1Ttl], rng);
+
+        let share = one_of(&[0.5, 0.7, 0.9], rng);
+        let is_picked = |operation: &Operation| match operation {
+            Operation::LogPurge => true,
+            _ if STEADY_WRITERS.contains(operation) => true,
+            // Each takes much of a run, in which no fault is injected.
+            Operation::Recovery | Operation::Upgrade => rng.random_ratio(1, 4),
+            _ => rng.random_bool(share),
+        };
+        let mut operations = Vec::from_iter(Operation::ALL.into_iter().filter(is_picked));
+        operations.retain(|operation| operation.is_possible_with(api));
+
+        // A recovery loses two servers, and must leave every region a replica while replicas move.
+        let servers = match operations.contains(&Operation::Recovery) {
+            true => 4,
+            false => one_of(&[3, 3, 4], rng),
+        };
+
+        // The record of unsynced writes is too slow for large values.
+        let value_bytes_max = one_of(&[4 * KIB, 64 * KIB, 256 * KIB], rng);
+        let mut faults = subset(Fault::KINDS, 0.4, rng);
+        faults.retain(|fault| value_bytes_max == 4 * KIB || !fault.loses_unsynced_writes());
+
+        Profile {
+            api,
+            servers,
+            victim: rng.random_range(0..servers),
+            operations,
+            faults,
+            faulty_max: one_of(&[1, 1, 2], rng),
+            damages: subset(&Damage::ALL, 0.5, rng),
+            gc_worker: one_of(&[GcWorker::Client, GcWorker::Client, GcWorker::Pd], rng),
+            value_bytes_max: value_bytes_max as usize,
+            purge_threshold_bytes: match value_bytes_max > 64 * KIB {
+                true => 4 * MIB,
+                false => MIB,
+            },
+            collector: one_of(
+                &[Collector::Passes, Collector::SlowPasses, Collector::Filter],
+                rng,
+            ),
+            pools: one_of(&[Pools::None, Pools::Large], rng),
+            log_entries_max: one_of(&[20, 100, 100_000], rng),
+            write_buffer_bytes: value_bytes_max.max(32 * KIB) * one_of(&[4, 16], rng),
+        }
+    }
+
+    pub(super) fn has(&self, operation: Operation) -> bool {
+        self.operations.contains(&operation)
+    }
+
+    /// Returns the configuration file of every server.
+    pub(super) fn config(&self) -> String {
+        let mut settings = vec![
+            format!("memory-usage-limit = '{MEMORY_LIMIT_BYTES}B'"),
+            format!("storage.reserve-space = '{RESERVE_BYTES}B'"),
+            "storage.ttl-check-poll-interval = '3s'".to_owned(),
+            "raftstore.raft-base-tick-interval = '250ms'".to_owned(),
+            "raftstore.pd-store-heartbeat-tick-interval = '1s'".to_owned(),
+            "raftstore.raft-log-gc-threshold = 5".to_owned(),
+            format!(
+                "raftstore.raft-log-gc-count-limit = {}",
+                self.log_entries_max
+            ),
+            format!(
+                "raft-engine.purge-threshold = '{}B'",
+                self.purge_threshold_bytes
+            ),
+            format!(
+                "raft-engine.target-file-size = '{}B'",
+                self.purge_threshold_bytes / 4
+            ),
+            format!("gc.poll-interval = '{}ms'", GC_POLL_INTERVAL.as_millis()),
+            "pd.embedded.gc-run-interval = '10s'".to_owned(),
+        ];
+        for cf in ["defaultcf", "writecf", "lockcf"] {
+            let buffer = self.write_buffer_bytes;
+            settings.push(format!("rocksdb.{cf}.write-buffer-size = '{buffer}B'"));
+            settings.push(format!("rocksdb.{cf}.target-file-size-base = '{buffer}B'"));
+        }
+
+        let mut text = String::new();
+        for setting in settings
+            .iter()
+            .map(String::as_str)
+            .chain(self.picked_settings())
+        {
+            let _ = writeln!(text, "{setting}");
+        }
+        text
+    }
+
+    fn picked_settings(&self) -> Vec<&'static str> {
+        let api: &[_] = match self.api {
+            Api::V1 => &[],
+            Api::V1Ttl => &["storage.enable-ttl = true"],
+            Api::V2 => &["storage.enable-ttl = true", "storage.api-version = 2"],
+        };
+        let pools: &[_] = match self.pools {
+            Pools::None => &[
+                "raftstore.store-pool-size = 1",
+                "raftstore.store-io-pool-size = 0",
+            ],
+            Pools::Large => &[
+                "raftstore.store-pool-size = 4",
+                "raftstore.apply-pool-size = 4",
+                "raftstore.store-io-pool-size = 1",
+            ],
+        };
+        let gc_worker: &[_] = match self.gc_worker {
+            GcWorker::Pd => &["pd.embedded.gc-life-time = '10s'"],
+            GcWorker::Client => &["pd.embedded.gc-life-time = '0s'"],
+        };
+        let collector: &[_] = match self.collector {
+            Collector::Passes => &["gc.enable-compaction-filter = false"],
+            Collector::SlowPasses => &["gc.batch-keys = 2", "gc.max-write-bytes-per-sec = '1KiB'"],
+            Collector::Filter => &["gc.batch-keys = 8", "gc.max-write-bytes-per-sec = '100B'"],
+        };
+        [api, pools, gc_worker, collector].concat()
+    }
+}
+
+impl fmt::Display for Profile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "API {:?}, {} servers, pools: {:?}, GC: {:?} with {:?}, values up to {} KiB, \
+             logs up to {} entries",
+            self.api,
+            self.servers,
+            self.pools,
+            self.gc_worker,
+            self.collector,
+            self.value_bytes_max as u64 / KIB,
+            self.log_entries_max,
+        )?;
+        writeln!(f, "operations: {:?}", self.operations)?;
+        writeln!(
+            f,
+            "faults, on {} at a time: {:?}",
+            self.faulty_max, self.faults
+        )?;
+        write!(f, "faults of server {}: {:?}", self.victim, self.damages)
+    }
+}

@@ -1,0 +1,189 @@
+//! The state that the operations of one run share: the client, the history and the GC holds.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
+
+use super::client::{BACKOFF, Client, pause};
+use super::history::{History, Interval, NEVER, Time};
+use super::layout::{Key, Table, Value};
+use super::operations::Operation;
+use super::overlaps::Activity;
+use super::profile::Profile;
+
+/// Transactional values up to 255 bytes are stored in the write record, and longer ones apart.
+const SMALL_VALUE_BYTES_MAX: usize = 600;
+
+/// The timestamps that running operations need GC to stay below.
+#[derive(Default)]
+struct Holds {
+    /// How many operations hold each timestamp.
+    counts: BTreeMap<u64, usize>,
+    /// The highest timestamp that an operation has got.
+    latest_ts: u64,
+}
+
+/// A timestamp from PD. GC stays below it until this is dropped.
+pub(super) struct Snapshot<'a> {
+    pub(super) ts: u64,
+    /// A time before the timestamp was allocated.
+    pub(super) requested: Time,
+    holds: &'a Mutex<Holds>,
+}
+
+impl Drop for Snapshot<'_> {
+    fn drop(&mut self) {
+        let mut holds = self.holds.lock();
+        *holds.counts.entry(self.ts).or_default() -= 1;
+        holds.counts.retain(|_, count| *count > 0);
+    }
+}
+
+pub(super) struct World {
+    pub(super) profile: Profile,
+    pub(super) client: Client,
+    pub(super) history: Mutex<History>,
+    pub(super) activities: Mutex<Vec<Activity>>,
+    /// Where the stores write backups.
+    pub(super) backup_directory: PathBuf,
+    /// The store address of the only server that may have damaged data.
+    pub(super) victim_address: String,
+    /// The first problem that an operation has found.
+    violation: Mutex<Option<String>>,
+    holds: Mutex<Holds>,
+    is_stopping: AtomicBool,
+    began: Instant,
+}
+
+impl World {
+    pub(super) fn new(
+        profile: Profile,
+        client: Client,
+        backup_directory: PathBuf,
+        victim_address: String,
+    ) -> World {
+        World {
+            profile,
+            client,
+            history: Mutex::default(),
+            activities: Mutex::default(),
+            backup_directory,
+            victim_address,
+            violation: Mutex::default(),
+            holds: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+            began: Instant::now(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.began.elapsed()
+    }
+
+    pub(super) fn since(&self, began: Time) -> Interval {
+        Interval {
+            began,
+            ended: self.now(),
+        }
+    }
+
+    /// Lets the operations in flight complete, and starts no more.
+    pub(super) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn report_violation(&self, violation: String) {
+        self.violation.lock().get_or_insert(violation);
+    }
+
+    pub(super) fn violation(&self) -> Option<String> {
+        self.violation.lock().clone()
+    }
+
+    /// Returns a value for a transaction or a raw write.
+    pub(super) fn random_value(&self, key: Key, rng: &mut StdRng) -> Value {
+        match key.takes_large_values() {
+            true => {
+                let len = rng.random_range(0..=self.profile.value_bytes_max);
+                self.client.layout.new_value(len)
+            }
+            false => self.small_value(rng),
+        }
+    }
+
+    pub(super) fn small_value(&self, rng: &mut StdRng) -> Value {
+        let len = rng.random_range(0..=SMALL_VALUE_BYTES_MAX);
+        self.client.layout.new_value(len)
+    }
+
+    /// Notes that an operation has taken effect on these tables between `began` and now.
+    pub(super) fn note_activity(&self, operation: Operation, tables: &[Table], began: Time) {
+        let interval = self.since(began);
+        let activities = tables.iter().map(|table| Activity {
+            operation,
+            range: self.client.layout.range_of(*table),
+            interval,
+        });
+        self.activities.lock().extend(activities);
+    }
+
+    pub(super) fn note_activity_everywhere(&self, operation: Operation, began: Time) {
+        self.note_activity(operation, &self.client.layout.tables(), began);
+    }
+
+    pub(super) async fn snapshot(&self) -> Snapshot<'_> {
+        // The new timestamp is unknown while the request is in flight, but above the latest one.
+        let requested = self.now();
+        let _floor = self.hold(None, requested);
+
+        let ts = self.client.timestamp().await;
+        self.hold(Some(ts), requested)
+    }
+
+    /// Holds GC below `ts`, or below the latest timestamp.
+    fn hold(&self, ts: Option<u64>, requested: Time) -> Snapshot<'_> {
+        let mut holds = self.holds.lock();
+        let ts = ts.unwrap_or(holds.latest_ts);
+        holds.latest_ts = holds.latest_ts.max(ts);
+        *holds.counts.entry(ts).or_default() += 1;
+
+        Snapshot {
+            ts,
+            requested,
+            holds: &self.holds,
+        }
+    }
+
+    /// Returns the highest safe point that no running or future operation needs a version below.
+    pub(super) fn gc_limit(&self) -> u64 {
+        let holds = self.holds.lock();
+        let oldest = holds.counts.keys().next().unwrap_or(&holds.latest_ts);
+        oldest.saturating_sub(1)
+    }
+
+    /// Runs `attempt` again if an unsafe recovery may have lost it, and so may have left a range
+    /// half destroyed or in flashback.
+    pub(super) async fn repeat_after_recovery(&self, mut attempt: impl AsyncFnMut()) {
+        loop {
+            let began = self.now();
+            attempt().await;
+
+            let last_recovery = || self.history.lock().recoveries.last().copied();
+            while last_recovery().is_some_and(|recovery| recovery.ended == NEVER) {
+                pause(BACKOFF).await;
+            }
+            if last_recovery().is_none_or(|recovery| recovery.ended < began) {
+                return;
+            }
+        }
+    }
+}
