@@ -52,7 +52,7 @@ pub(super) struct World {
     /// Where the stores write backups.
     pub(super) backup_directory: PathBuf,
     /// The store address of the only server that may have damaged data.
-    pub(super) victim_address: String,
+    victim_address: String,
     /// The first problem that an operation has found.
     violation: Mutex<Option<String>>,
     holds: Mutex<Holds>,
@@ -83,6 +83,10 @@ impl World {
 
     pub(super) fn now(&self) -> Time {
         self.began.elapsed()
+    }
+
+    pub(super) fn is_victim(&self, store_id: u64) -> bool {
+        self.client.stores().get(&store_id) == Some(&self.victim_address)
     }
 
     pub(super) fn since(&self, began: Time) -> Interval {

@@ -34,6 +34,7 @@ const WRITING_RPCS: &[(&str, Operation)] = &[
     ("MultiIngest", Operation::Ingest),
     ("backup", Operation::Restore),
     ("Download", Operation::Restore),
+    ("Push", Operation::Restore),
     ("Upload", Operation::Restore),
     ("Compact", Operation::Compaction),
     ("SplitRegion", Operation::Split),
@@ -127,7 +128,9 @@ mod tests {
         let writing = WRITING_RPCS.iter().map(|(name, _)| name);
         let known = writing.chain(CARRIERS).chain(READING_RPCS).copied();
 
-        let live = BTreeSet::from_iter(live);
+        // The page lists only the services of kvproto.
+        let push = cluster_control::transfer::PUSH.name.rsplit('/').take(1);
+        let live = BTreeSet::from_iter(live.chain(push));
         let known = BTreeSet::from_iter(known);
         let differing = Vec::from_iter(live.symmetric_difference(&known));
         assert!(

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
+use cluster_control::transfer::{Frame, PUSH};
 use futures::TryStreamExt as _;
+use grpcio::Channel;
 use kvproto::brpb::{BackupClient, BackupRequest, File, StorageBackend};
 use kvproto::import_sstpb::{DownloadRequest, ImportSstClient, SSTMeta, UploadRequest};
 use rand::RngExt as _;
@@ -24,6 +26,24 @@ struct BackupFile {
     rows: Span,
     /// Each attempt has its own, so that a late one cannot overwrite the files of another.
     storage: StorageBackend,
+}
+
+impl BackupFile {
+    fn read(&self) -> Result<Vec<u8>, Failure> {
+        let path = Path::new(self.storage.get_local().get_path()).join(&self.file.name);
+        fs::read(path).map_err(|error| Failure::Other(error.to_string()))
+    }
+}
+
+/// How a backup file reaches a store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transport {
+    /// The store reads it from the storage, as with BR.
+    Download,
+    /// The client sends it and the store cuts it, as with `tikv-ctl restore`.
+    Push,
+    /// The client sends it as it is to be ingested. That needs a file within one region.
+    Upload,
 }
 
 pub(super) async fn back_up_and_restore(world: &World, rng: &mut StdRng) {
@@ -60,8 +80,9 @@ pub(super) async fn back_up_and_restore(world: &World, rng: &mut StdRng) {
         contents: span.keys().map(|key| (key, content)).collect(),
         span,
     };
-    let prefers_upload = rng.random();
-    let stage = async |store: ImportSstClient, meta: SSTMeta, rows: &Span| {
+    let transports = [Transport::Download, Transport::Push, Transport::Upload];
+    let transport = transports[rng.random_range(0..transports.len())];
+    let stage = async |store: Channel, meta: SSTMeta, rows: &Span| {
         let mut staged = Vec::new();
         for (index, file) in files.iter().enumerate() {
             let mut meta = meta.clone();
@@ -69,10 +90,10 @@ pub(super) async fn back_up_and_restore(world: &World, rng: &mut StdRng) {
             meta.set_cf_name(file.file.cf.clone());
 
             let is_inside = rows.contains(file.rows.first()) && rows.contains(file.rows.last());
-            if is_inside && prefers_upload {
+            if is_inside && transport == Transport::Upload {
                 staged.push(upload(client, &store, meta, file).await?);
             } else {
-                staged.extend(download(client, &store, meta, file, rows).await?);
+                staged.extend(download(client, (&store, transport), meta, file, rows).await?);
             }
         }
         Ok(staged)
@@ -140,7 +161,7 @@ async fn back_up(
 /// Has a store stage the part of a file that is in `rows`. Returns `None` if that is empty.
 async fn download(
     client: &Client,
-    store: &ImportSstClient,
+    (store, transport): (&Channel, Transport),
     mut meta: SSTMeta,
     file: &BackupFile,
     rows: &Span,
@@ -155,27 +176,31 @@ async fn download(
     request.set_name(file.file.name.clone());
     request.set_storage_backend(file.storage.clone());
 
-    let attempt = async {
-        let mut response = store.download_async_opt(&request, write_option())?.await?;
-        if response.has_error() {
-            return Err(Failure::Other(format!("{:?}", response.get_error())));
-        }
-
-        meta.set_range(response.take_range());
-        Ok((!response.is_empty).then_some(meta))
+    let mut response = if transport == Transport::Push {
+        let frames = [Frame::Message(request), Frame::Chunk(file.read()?)];
+        let call = grpcio::Client::new(store.clone()).client_streaming(&PUSH, write_option())?;
+        client.track("Push", send_all(call, frames).await)?
+    } else {
+        let store = ImportSstClient::new(store.clone());
+        let response = store.download_async_opt(&request, write_option())?.await;
+        client.track("Download", response.map_err(Failure::from))?
     };
-    client.track("Download", attempt.await)
+    if response.has_error() {
+        return Err(Failure::Other(format!("{:?}", response.get_error())));
+    }
+
+    meta.set_range(response.take_range());
+    Ok((!response.is_empty).then_some(meta))
 }
 
 /// Sends a whole file to a store.
 async fn upload(
     client: &Client,
-    store: &ImportSstClient,
+    store: &Channel,
     mut meta: SSTMeta,
     file: &BackupFile,
 ) -> Result<SSTMeta, Failure> {
-    let path = Path::new(file.storage.get_local().get_path()).join(&file.file.name);
-    let bytes = fs::read(path).map_err(|error| Failure::Other(error.to_string()))?;
+    let bytes = file.read()?;
     meta.set_crc32(crc32fast::hash(&bytes));
     meta.set_length(bytes.len() as u64);
 
@@ -183,7 +208,7 @@ async fn upload(
     header.set_meta(meta.clone());
     data.set_data(bytes);
 
-    let response = send_all(store.upload_opt(write_option())?, [header, data]).await;
-    client.track("Upload", response)?;
+    let call = ImportSstClient::new(store.clone()).upload_opt(write_option())?;
+    client.track("Upload", send_all(call, [header, data]).await)?;
     Ok(meta)
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures::SinkExt as _;
 use futures::future::join_all;
-use grpcio::{ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
+use grpcio::{Channel, ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
 use kvproto::import_sstpb::{
     ImportSstClient, IngestRequest, MultiIngestRequest, Pair, RawWriteRequest, SSTMeta,
     WriteRequest,
 };
+use kvproto::metapb::PeerRole;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
@@ -75,7 +76,8 @@ async fn write_and_ingest(
         ),
         span,
     };
-    let stage = async |store: ImportSstClient, meta: SSTMeta, rows: &Span| {
+    let stage = async |store: Channel, meta: SSTMeta, rows: &Span| {
+        let store = ImportSstClient::new(store);
         write_rows(&world.client, &store, meta, (rows, &values), ts).await
     };
     run(world, &import, began, stage, rng).await;
@@ -86,7 +88,7 @@ pub(super) async fn run(
     world: &World,
     import: &Import,
     began: Duration,
-    stage: impl AsyncFn(ImportSstClient, SSTMeta, &Span) -> Result<Vec<SSTMeta>, Failure>,
+    stage: impl AsyncFn(Channel, SSTMeta, &Span) -> Result<Vec<SSTMeta>, Failure>,
     rng: &mut StdRng,
 ) {
     let client = &world.client;
@@ -105,12 +107,10 @@ pub(super) async fn run(
         meta.mut_range()
             .set_end(client.layout.region_key(rows.last()));
 
-        let stage_on = async |store_id: u64| {
-            let store = ImportSstClient::new(client.channel(store_id)?);
-            stage(store, meta.clone(), &rows).await
-        };
-        let peers = route.region.get_peers().iter();
-        let staged = join_all(peers.map(|peer| stage_on(peer.store_id))).await;
+        let stage_on =
+            async |store_id: u64| stage(client.channel(store_id)?, meta.clone(), &rows).await;
+        let stores = stores_to_stage_on(world, &route, rng);
+        let staged = join_all(stores.into_iter().map(&stage_on)).await;
 
         let outcome = match staged.into_iter().collect::<Result<Vec<_>, _>>() {
             Ok(mut copies) => ingest(client, &route, copies.pop().unwrap_or_default()).await,
@@ -125,6 +125,20 @@ pub(super) async fn run(
             client.back_off().await;
         }
     }
+}
+
+/// Returns the stores of a region's replicas. It sometimes omits the victim, whose replica then
+/// cannot apply the ingest and needs a snapshot. A quorum of the others must have the files.
+fn stores_to_stage_on(world: &World, route: &Route, rng: &mut StdRng) -> Vec<u64> {
+    let peers = route.region.get_peers();
+    let mut stores = Vec::from_iter(peers.iter().map(|peer| peer.store_id));
+
+    let has_three_voters =
+        peers.len() == 3 && peers.iter().all(|peer| peer.role == PeerRole::Voter);
+    if has_three_voters && rng.random_ratio(1, 10) {
+        stores.retain(|store_id| !world.is_victim(*store_id));
+    }
+    stores
 }
 
 fn record(world: &World, import: &Import, rows: &Span, began: Duration, outcome: Outcome) {

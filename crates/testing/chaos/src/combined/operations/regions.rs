@@ -94,8 +94,7 @@ pub(super) async fn move_replica(world: &World, rng: &mut StdRng) {
         (peer, operator)
     } else {
         // The removal of another store's replica would leave a quorum that needs the victim's.
-        let is_victim = |store_id| stores.get(&store_id) == Some(&world.victim_address);
-        let Some(peer) = peers.iter().find(|peer| is_victim(peer.store_id)) else {
+        let Some(peer) = peers.iter().find(|peer| world.is_victim(peer.store_id)) else {
             return;
         };
         let operator = json!({
