@@ -121,6 +121,8 @@ pub(crate) struct FaultInjector {
     at_once: usize,
     /// The faults to choose from.
     kinds: Vec<Fault>,
+    /// The time between the starts of two faults.
+    pub(crate) pause_ms: std::ops::Range<u64>,
     /// A server that another injector controls.
     reserved: Option<usize>,
     /// The next faults. Refilled with `kinds` and shuffled when empty.
@@ -148,6 +150,7 @@ impl FaultInjector {
             rng: StdRng::seed_from_u64(seed),
             at_once,
             kinds,
+            pause_ms: PAUSE_MS,
             reserved: None,
             deck: Vec::new(),
             running: BTreeMap::new(),
@@ -178,7 +181,7 @@ impl FaultInjector {
         if now < self.next {
             return Ok(events);
         }
-        self.next = now + Duration::from_millis(self.rng.random_range(PAUSE_MS));
+        self.next = now + Duration::from_millis(self.rng.random_range(self.pause_ms.clone()));
         if self.running.len() < self.at_once {
             events.extend(self.inject(cluster).await?);
         }
@@ -340,7 +343,7 @@ impl FaultInjector {
         }
         self.running.remove(&server);
         if self.at_once == 1 {
-            self.next = Instant::now() + CATCH_UP_TIME;
+            self.next = self.next.max(Instant::now() + CATCH_UP_TIME);
         }
         Ok(Some(format!("the fault of server {server} has ended")))
     }

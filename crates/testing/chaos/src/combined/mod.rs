@@ -64,6 +64,8 @@ const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_SPLITS: usize = 10;
 /// The time that the clients have to write data before the first fault or maintenance.
 const WARM_UP: Duration = Duration::from_secs(3);
+/// Long enough that the cluster is available most of the time, and the operations meet each other.
+const FAULT_PAUSE_MS: Range<u64> = 1_000..14_000;
 /// Faults are injected for at least this long, also after a slow upgrade or recovery.
 const FAULT_TIME_MIN: Duration = Duration::from_secs(10);
 
@@ -243,6 +245,8 @@ impl<'a> Run<'a> {
             rng,
             log,
         };
+
+        run.faults.pause_ms = FAULT_PAUSE_MS;
 
         let world = Arc::clone(&run.world);
         run.within_timeout("the first GC barrier", compaction::hold_gc(&world))

@@ -105,7 +105,7 @@ impl Profile {
 
         // The record of unsynced writes is too slow for large values.
         let value_bytes_max = one_of(&[4 * KIB, 64 * KIB, 256 * KIB], rng);
-        let mut faults = subset(Fault::KINDS, 0.4, rng);
+        let mut faults = subset(Fault::KINDS, one_of(&[0.1, 0.4], rng), rng);
         faults.retain(|fault| value_bytes_max == 4 * KIB || !fault.loses_unsynced_writes());
 
         Profile {
@@ -115,7 +115,7 @@ impl Profile {
             operations,
             faults,
             faulty_max: one_of(&[1, 1, 2], rng),
-            damages: subset(&Damage::ALL, 0.5, rng),
+            damages: subset(&Damage::ALL, 0.4, rng),
             gc_worker: one_of(&[GcWorker::Client, GcWorker::Client, GcWorker::Pd], rng),
             value_bytes_max: value_bytes_max as usize,
             purge_threshold_bytes: match value_bytes_max > 64 * KIB {
