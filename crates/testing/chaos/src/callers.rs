@@ -2,13 +2,14 @@
 //!
 //! A sock_diag query finds one socket in constant time. The fallback is the kernel's socket
 //! table, which takes 200 ms to read while other tests leave 10,000 closed connections in it. It is
-//! therefore read on a blocking thread, once for all waiting lookups. Otherwise a burst of
-//! connections stalls all links, which causes more connections.
+//! therefore read on a blocking thread, once for all waiting lookups, and so are the servers' open
+//! files. Otherwise a burst of connections stalls all links, which causes more connections.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fs;
 use std::net::SocketAddr;
 
-use procfs::process::{FDTarget, Process};
+use procfs::process::FDTarget;
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketType, netlink};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -21,6 +22,8 @@ type Owners = HashMap<(SocketAddr, SocketAddr), usize>;
 #[derive(Default)]
 pub(crate) struct Callers {
     pids: parking_lot::Mutex<BTreeMap<usize, u32>>,
+    /// The last scan of the servers' sockets, by inode, and the time at which it started.
+    sockets: Mutex<(HashMap<u64, usize>, Option<Instant>)>,
     /// The last table read, and the time at which that read started.
     table: Mutex<(Owners, Option<Instant>)>,
 }
@@ -33,12 +36,17 @@ impl Callers {
 
     /// Returns the server that owns this connection, or `None` for a client's connection.
     pub(crate) async fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
-        if let Some(inode) = socket_inode(from, to) {
-            let pids = self.pids.lock().clone();
-            let owner = spawn_blocking(move || owners_by_inode(&pids).remove(&inode));
-            return owner.await.ok()?;
-        }
         let asked = Instant::now();
+        if let Some(inode) = socket_inode(from, to) {
+            let (owners, scanned) = &mut *self.sockets.lock().await;
+            if scanned.is_none_or(|scanned| scanned <= asked) {
+                *scanned = Some(Instant::now());
+                let pids = self.pids.lock().clone();
+                *owners = spawn_blocking(move || owners_by_inode(&pids)).await.ok()?;
+            }
+            return owners.get(&inode).copied();
+        }
+
         let (owners, read) = &mut *self.table.lock().await;
         if read.is_none_or(|read| read <= asked) {
             *read = Some(Instant::now());
@@ -96,9 +104,10 @@ fn owners_by_inode(pids: &BTreeMap<usize, u32>) -> HashMap<u64, usize> {
     let mut by_inode = HashMap::new();
     for (server, pid) in pids {
         // The process may have exited.
-        let files = Process::new(pid.cast_signed()).and_then(|it| it.fd());
-        for file in files.into_iter().flatten().flatten() {
-            if let FDTarget::Socket(inode) = file.target {
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"));
+        for descriptor in descriptors.into_iter().flatten().flatten() {
+            let target = fs::read_link(descriptor.path()).unwrap_or_default();
+            if let Some(Ok(FDTarget::Socket(inode))) = target.to_str().map(str::parse) {
                 by_inode.insert(inode, *server);
             }
         }

@@ -126,6 +126,8 @@ pub(crate) struct Cluster {
 pub(crate) enum Rig {
     /// It is reached through proxies, and has a file system of its own if the user may mount one.
     NetworkAndDisk,
+    /// Like `NetworkAndDisk`, but it is reached directly.
+    Disk,
     /// It is reached directly, and its data is in a plain directory.
     Plain,
 }
@@ -217,7 +219,7 @@ impl Cluster {
         let config = home.join("config.toml");
         fs::write(&config, &self.configs[number % self.configs.len()])?;
         let mount = || Disk::mount(&home.join("disk"), &data).ok();
-        let disk = (rig == Rig::NetworkAndDisk).then(mount).flatten();
+        let disk = (rig != Rig::Plain).then(mount).flatten();
         let mut page_cache = PageCache::new(&home, &data)?;
         page_cache.tracks_unsynced = self.tracks_unsynced;
         let mut arguments = vec!["--config".to_owned(), config.display().to_string()];
@@ -236,7 +238,7 @@ impl Cluster {
             let address = free_address();
             let proxy = match rig {
                 Rig::NetworkAndDisk => self.links.proxy(number, address).await?,
-                Rig::Plain => address,
+                Rig::Disk | Rig::Plain => address,
             };
             arguments.extend([listen, &address.to_string()].map(str::to_owned));
             arguments.extend([advertise, &proxy.to_string()].map(str::to_owned));

@@ -109,6 +109,18 @@ impl Fault {
         matches!(self, Fault::PowerLoss | Fault::ClusterPowerLoss)
     }
 
+    pub(crate) fn needs_proxies(self) -> bool {
+        matches!(
+            self,
+            Fault::CutOff
+                | Fault::Deaf
+                | Fault::Mute
+                | Fault::Slow
+                | Fault::Disconnected
+                | Fault::Repeated
+        )
+    }
+
     fn needs_disk(self) -> bool {
         matches!(self, Fault::DiskHangs | Fault::DiskFull)
     }

@@ -220,8 +220,12 @@ impl<'a> Run<'a> {
             .faults
             .iter()
             .any(|fault| fault.loses_unsynced_writes());
+        let rig = match profile.faults.iter().any(|fault| fault.needs_proxies()) {
+            true => Rig::NetworkAndDisk,
+            false => Rig::Disk,
+        };
         for _ in 0..profile.servers {
-            cluster.add_server(Rig::NetworkAndDisk).await?;
+            cluster.add_server(rig).await?;
         }
         cluster.until_ready().await?;
         if cluster.servers.iter().any(|server| server.disk.is_none()) {
