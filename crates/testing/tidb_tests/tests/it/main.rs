@@ -3,11 +3,18 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "these are tests")]
 #![allow(clippy::disallowed_methods, reason = "they drive real processes")]
 
+mod checksums;
 mod cluster;
+mod dataset;
 mod differential;
+mod dropped_tables;
 mod features;
+mod gc;
 mod grammar;
 mod mysql;
 mod recording;
+mod replicated;
+mod soak;
 mod tap;
+mod tidb;
 mod weights;

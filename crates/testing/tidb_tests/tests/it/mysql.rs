@@ -2,6 +2,7 @@
 
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 /// The capabilities for a database name, protocol 4.1 and its authentication.
 const CAPABILITIES: u32 = 0x8208;
@@ -10,6 +11,9 @@ const QUERY: u8 = 3;
 const NULL: u8 = 0xfb;
 const END: u8 = 0xfe;
 const ERROR: u8 = 0xff;
+
+/// A statement that hangs fails its test after this time.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Each cell is escaped, or is `NULL`.
 pub(crate) type Rows = Vec<Vec<String>>;
@@ -34,8 +38,11 @@ fn take_cell(row: &mut &[u8]) -> Option<String> {
 
 impl Connection {
     pub(crate) fn open(address: SocketAddr) -> io::Result<Connection> {
+        let stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(RESPONSE_TIME_MAX))?;
+
         let mut this = Connection {
-            stream: BufReader::new(TcpStream::connect(address)?),
+            stream: BufReader::new(stream),
             has_warnings: false,
         };
         this.receive()?;
@@ -99,5 +106,20 @@ impl Connection {
     pub(crate) fn run(&mut self, sql: &str) -> Rows {
         self.query(sql)
             .unwrap_or_else(|error| panic!("{sql:.300}: {error:?}"))
+    }
+
+    /// Runs a query whose result is one number.
+    #[track_caller]
+    pub(crate) fn number(&mut self, sql: &str) -> u64 {
+        self.run(sql)[0][0].parse().expect(sql)
+    }
+
+    /// Returns a new timestamp from PD.
+    pub(crate) fn current_ts(&mut self) -> u64 {
+        self.run("begin");
+        let ts = self.number("select @@tidb_current_ts");
+        self.run("commit");
+
+        ts
     }
 }

@@ -1,0 +1,101 @@
+//! Three servers and a TiDB with its default configuration, without a proxy between them.
+
+use std::time::Duration;
+
+use integration_tests::TikvServer;
+use tokio::runtime::Runtime;
+use tokio::time::Instant;
+
+use crate::tidb::{self, Tidb};
+
+const SERVERS: usize = 3;
+const WAIT_TIME_MAX: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Polls `is_reached` until it returns true, and fails the test after ten minutes.
+#[track_caller]
+pub(crate) fn wait_until(goal: &str, mut is_reached: impl FnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIME_MAX;
+
+    while !is_reached() {
+        assert!(Instant::now() < deadline, "timed out waiting until {goal}");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Each server has a PD member and a replica of every region.
+pub(crate) struct ReplicatedCluster {
+    pub(crate) tidb: Tidb,
+    pub(crate) servers: Vec<TikvServer>,
+    runtime: Runtime,
+}
+
+impl ReplicatedCluster {
+    /// Starts the servers with the TOML in `server_config`, and waits until the cluster tolerates
+    /// the failure of any one. Returns `None` if there is no TiDB to start.
+    pub(crate) fn start(server_config: &str) -> Option<ReplicatedCluster> {
+        let program = tidb::program_from("TIDB_SERVER")?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+
+        let mut servers = Vec::new();
+        for _ in 0..SERVERS {
+            let mut builder = TikvServer::builder().config(server_config);
+            if let Some(first_server) = servers.first() {
+                builder = builder.join(first_server);
+            }
+            servers.push(runtime.block_on(builder.start()).unwrap());
+        }
+
+        let pd_endpoints = Vec::from_iter(servers.iter().flat_map(TikvServer::pd_endpoints));
+        let mut tidb = Tidb::start(&program, &pd_endpoints, "");
+
+        let mut sql = tidb.connect();
+        let under_replicated_regions = format!(
+            "select region_id from information_schema.tikv_region_peers where not is_learner \
+             group by region_id having count(distinct store_id) < {SERVERS}"
+        );
+        wait_until("every region has a voter on each server", || {
+            sql.run(&under_replicated_regions).is_empty()
+        });
+
+        Some(ReplicatedCluster {
+            tidb,
+            servers,
+            runtime,
+        })
+    }
+
+    /// Kills a server with SIGKILL. Fails if it has exited by itself, which a restart would hide.
+    pub(crate) fn kill(&mut self, server_index: usize) {
+        let server = &mut self.servers[server_index];
+        if let Ok(status) = self.runtime.block_on(server.wait(Duration::ZERO)) {
+            panic!("server {server_index} has exited by itself: {status}");
+        }
+
+        server.kill().unwrap();
+    }
+
+    /// Starts a killed server on its data, and waits until it is ready.
+    pub(crate) fn restart(&mut self, server_index: usize) {
+        let server = &mut self.servers[server_index];
+        self.runtime.block_on(server.restart()).unwrap();
+    }
+
+    /// Returns the body of a response from PD's HTTP API.
+    pub(crate) fn get_from_pd(&self, path: &str) -> String {
+        let address = self.servers[0].pd_endpoints()[0].parse().unwrap();
+        let response = self.runtime.block_on(integration_tests::get(address, path));
+
+        response.unwrap().body
+    }
+
+    /// Fails if a server has exited or has ever logged an error.
+    pub(crate) fn assert_healthy(&mut self) {
+        for server in &mut self.servers {
+            server.check_healthy().unwrap();
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! A `tidb-server` process on loopback. It does not start the cluster that it runs on.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use integration_tests::{Process, free_address};
+use tempfile::TempDir;
+
+use crate::mysql::Connection;
+
+const START_TIME_MAX: Duration = Duration::from_secs(300);
+
+/// Returns the path in an environment variable, or reports the test as skipped.
+pub(crate) fn program_from(variable: &str) -> Option<PathBuf> {
+    let program = std::env::var_os(variable).map(PathBuf::from);
+    if program.is_none() {
+        println!("SKIPPED: a test with TiDB, because {variable} is not set");
+    }
+
+    program
+}
+
+/// A running TiDB. Dropping it kills it, and removes its files unless the test is failing.
+pub(crate) struct Tidb {
+    // Declared before `home`: the process must be dead before its directory is removed.
+    process: Process,
+    address: SocketAddr,
+    home: TempDir,
+}
+
+impl Tidb {
+    /// Starts TiDB with the TOML in `config`, and does not wait until it is ready.
+    pub(crate) fn start(program: &Path, pd_endpoints: &[String], config: &str) -> Tidb {
+        let home = TempDir::with_prefix("tidb-test-").unwrap();
+        let config = format!("enable-telemetry = false\n{config}");
+        std::fs::write(home.path().join("tidb.toml"), config).unwrap();
+
+        let mut command = Command::new(program);
+        command.current_dir(&home);
+        command.args(["-config=tidb.toml", "-socket=tidb.sock"]);
+        command.arg("-temp-dir").arg(home.path());
+        command.args(["-store=tikv", "-path", &pd_endpoints.join(",")]);
+
+        // By default, TiDB opens both ports on all interfaces.
+        let address = free_address();
+        command.args(["-host=127.0.0.1", "-status-host=127.0.0.1"]);
+        command.arg(format!("-P={}", address.port()));
+        command.arg(format!("-status={}", free_address().port()));
+
+        let log = home.path().join("tidb.log");
+        Tidb {
+            process: Process::spawn_command("tidb-server", command, &log).unwrap(),
+            address,
+            home,
+        }
+    }
+
+    /// Returns the address of the MySQL port.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns a directory for the files that statements read and write.
+    pub(crate) fn directory(&self) -> &Path {
+        self.home.path()
+    }
+
+    /// Waits until TiDB accepts a connection.
+    pub(crate) fn connect(&mut self) -> Connection {
+        loop {
+            if let Ok(connection) = Connection::open(self.address) {
+                return connection;
+            }
+
+            // A failing test prints the end of each log.
+            assert_eq!(self.process.exit_status().unwrap(), None, "TiDB has exited");
+            assert!(
+                self.process.started().elapsed() < START_TIME_MAX,
+                "TiDB accepts no connections"
+            );
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+impl Drop for Tidb {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.home.disable_cleanup(true);
+            println!("kept {}", self.home.path().display());
+        }
+    }
+}
