@@ -31,11 +31,17 @@ pub(crate) struct StorageBuilder<N> {
 }
 
 impl<N: NodeEngine> StorageBuilder<N> {
+    /// Returns a source of versions for the raw writes of API V2. It asks PD only when it is used.
+    pub(crate) fn causal_ts(&self, runtime: &Runtime) -> CausalTs {
+        CausalTs::new(tso_source(self.pd.clone()), runtime)
+    }
+
     /// Builds a storage for `F`, which must be the API version of the data.
     pub(crate) fn storage<F: KvFormat>(
         self,
         reads: Pool,
         commands: Pool,
+        causal_ts: CausalTs,
         settings: &storage::Config,
         runtime: &Runtime,
     ) -> Result<Storage<N, Detector, F>> {
@@ -57,7 +63,7 @@ impl<N: NodeEngine> StorageBuilder<N> {
                 .spawn(watch.watch(move || engine.write_pressure())),
         );
         Ok(if F::HAS_VERSIONS {
-            storage.with_causal_ts(CausalTs::new(tso_source(self.pd), runtime))
+            storage.with_causal_ts(causal_ts)
         } else {
             storage
         })

@@ -1,8 +1,8 @@
 //! The state of a store's imports, the admission of their calls, and the checks before an ingest.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
@@ -63,6 +63,7 @@ pub(crate) struct Shared<E: KvEngine> {
     verifications: Semaphore,
     limiter: RateLimiter,
     background: Mutex<Option<BackgroundLimits>>,
+    before_ingest: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The download speed limit of each task, and when it ends.
     speed_limits: Mutex<BTreeMap<String, (u64, Option<Instant>)>>,
     suspended_until: Mutex<Option<Instant>>,
@@ -81,6 +82,7 @@ impl<E: KvEngine> Importer<E> {
         Importer(Arc::new(Shared {
             limiter: RateLimiter::new(&parts.runtime),
             background: Mutex::default(),
+            before_ingest: OnceLock::new(),
             parts,
             streams: Semaphore::new(STREAMS_MAX),
             downloads: Semaphore::new(threads),
@@ -95,6 +97,14 @@ impl<E: KvEngine> Importer<E> {
     #[must_use]
     pub fn with_background_limits(self, limits: BackgroundLimits) -> Self {
         *self.0.background.lock() = Some(limits);
+        self
+    }
+
+    /// Calls `hook` before each ingest is proposed. Only the first call has an effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_before_ingest(self, hook: impl Fn() + Send + Sync + 'static) -> Self {
+        self.0.before_ingest.get_or_init(|| Box::new(hook));
         self
     }
 
@@ -282,6 +292,9 @@ impl<E: KvEngine> Importer<E> {
             return Ok(Some(error));
         }
         self.verify_staged(&ssts).await?;
+        if let Some(hook) = self.0.before_ingest.get() {
+            hook();
+        }
 
         // Clients probe for backpressure with an empty request, which has no context.
         let rejected = self.backpressure(self.0.ingesting.fetch_add(1, Ordering::Relaxed));

@@ -270,8 +270,8 @@ impl WriteExt for FileWriter {
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        // Preallocation shortens the syncs that Raft waits for. Only purges write the rewrite queue,
-        // whose preallocated space would double the size of an idle log.
+        // Preallocation shortens the syncs that Raft waits for. Only purges write the rewrite
+        // queue, whose preallocated space would double the size of an idle log.
         if matches!(self.file.number, Some((Queue::Kept, _))) {
             return Ok(());
         }

@@ -12,6 +12,7 @@
 //!    is applied. So two writes of one key on this store have timestamps in the order in which they
 //!    are applied.
 //! 4. A restart discards the rest of the batch and fetches a new one.
+//! 5. So does an ingest, whose versions have a timestamp that the client has got from PD.
 //!
 //! When leadership moves between stores, the new leader must [`flush`](CausalTs::flush) before its
 //! `max_ts` counts as synced: the previous leader may have used timestamps above those of a batch

@@ -13,6 +13,7 @@ use raft_transport::liveness_service;
 use resource_control::BackgroundLimits;
 use service::{ForwardTargets, HealthService, Service, ServiceIdentity};
 use sst_importer::{Importer, ImporterParts};
+use storage::CausalTs;
 
 use super::Components;
 use crate::bootstrap::Identity;
@@ -46,8 +47,9 @@ impl Components {
         services.push(self.debug_service(config, &storage_builder));
         let (runtime, background) = (self.runtime.clone(), self.background_limits());
         services.push(Box::new(move || diagnostics::service(&runtime)));
+        let causal_ts = storage_builder.causal_ts(&self.runtime);
         services.extend(
-            self.bulk_services(config, &storage_builder, &background)
+            self.bulk_services(config, &storage_builder, &background, causal_ts.clone())
                 .into_iter()
                 .flatten(),
         );
@@ -55,7 +57,8 @@ impl Components {
         let regions = storage_builder.regions.clone();
         let pd = storage_builder.pd.clone();
         let targets = self.forward_targets(config, addr, pd.clone());
-        let storage = storage_builder.storage::<F>(reads, commands, &settings, &self.runtime)?;
+        let storage =
+            storage_builder.storage::<F>(reads, commands, causal_ts, &settings, &self.runtime)?;
         let storage = storage.with_background_limits(background);
         let shutdown = self.heartbeat_shutdown();
         let resolved_ts = ResolvedTs {
@@ -160,6 +163,7 @@ impl Components {
         config: &Config,
         storage_builder: &StorageBuilder<N>,
         background: &BackgroundLimits,
+        causal_ts: CausalTs,
     ) -> Option<[ServiceFactory; 4]> {
         let engine = storage_builder.regions.raft_engine()?;
         let (staged, data_dir) = (engine.meta().staged_ssts()?, self.data_dir.path());
@@ -175,7 +179,9 @@ impl Components {
             before_staging: format_mark::merge_hook(data_dir),
             runtime: self.runtime.clone(),
         };
+        // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
         let importer = Importer::with_threads(parts, config.import.num_threads)
+            .with_before_ingest(move || causal_ts.flush())
             .with_background_limits(background.clone());
         let backup = BackupService::new(BackupParts {
             engine: engine.clone(),

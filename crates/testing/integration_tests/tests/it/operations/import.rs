@@ -63,6 +63,11 @@ fn raw_pairs_are_imported_and_exported(config: &str) {
     assert_eq!(read_raw(&site, config)["key0001"], "new");
     site.run(&format!("{keyspace}import {dir}/b.jsonl --raw --overwrite"));
     assert_eq!(read_raw(&site, config), expected);
+
+    // The store has cached timestamps for the last put, which are older than that of the import.
+    let put = client.put("key0002".to_owned(), "after the import");
+    site.runtime.block_on(put).unwrap();
+    assert_eq!(read_raw(&site, config)["key0002"], "after the import");
 }
 
 #[test]
