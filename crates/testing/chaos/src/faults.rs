@@ -178,6 +178,11 @@ impl FaultInjector {
         self.reserved.is_some()
     }
 
+    /// Like [`FaultInjector::reserve`], but a fault that the server has still runs to its end.
+    pub(crate) fn take_over(&mut self, server: usize) {
+        self.reserved = Some(server);
+    }
+
     pub(crate) fn release(&mut self) {
         self.reserved = None;
     }
@@ -338,6 +343,7 @@ impl FaultInjector {
                 }
                 cluster.restart(server)?;
             }
+            Fault::Paused if process.exit_status()?.is_some() => {}
             Fault::Paused => process.resume()?,
             Fault::CutOff | Fault::Deaf | Fault::Mute | Fault::Slow | Fault::Repeated => {
                 for other in 0..cluster.servers.len() {

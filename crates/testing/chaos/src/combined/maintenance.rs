@@ -8,9 +8,11 @@ use rand::seq::IteratorRandom as _;
 use tokio::time::Instant;
 
 use super::client::pause;
+use super::damage::Damage;
 use super::history::{Interval, NEVER};
 use super::operations::Operation;
 use super::{CATCH_UP_TIMEOUT, Run};
+use crate::POLL_INTERVAL;
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -81,6 +83,44 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Follows the runbook for a store that a corrupt SST keeps from starting. Returns `violation`
+    /// if that is not what has happened.
+    pub(super) async fn replace_victim_or(
+        &mut self,
+        violation: anyhow::Error,
+    ) -> anyhow::Result<()> {
+        let victim = self.world.profile.victim;
+        let process = self.cluster.servers[victim].process();
+        let last_error = process.complaints().pop().unwrap_or_default();
+        let cannot_start = process.exit_status()?.is_some()
+            && last_error.contains("failed to run the server")
+            && last_error.contains("checksum mismatch");
+        if !cannot_start || !self.damages.counts.contains_key(&Damage::FlippedBit) {
+            return Err(violation);
+        }
+
+        // The other faults end first, because the removal needs PD.
+        self.damages.heal(&mut self.cluster, &mut self.faults)?;
+        self.faults.take_over(victim);
+        while !self.faults.heal(&mut self.cluster)? {
+            pause(POLL_INTERVAL).await;
+        }
+        self.cluster.servers[victim].wipe()?;
+
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while let Err(error) = self.declare_destroyed(victim) {
+            ensure!(Instant::now() < deadline, error);
+            pause(RETRY_INTERVAL).await;
+        }
+        self.cluster.join_again(victim)?;
+        self.faults.release();
+
+        self.log(&format!(
+            "server {victim} does not start with its flipped bit, and is replaced"
+        ));
+        Ok(())
+    }
+
     /// Repeats the recovery until PD lists no lost store. An attempt fails if a PD leader that has
     /// lost its quorum has not stepped down yet.
     async fn remove_lost_stores(&self, lost: [usize; 2]) -> anyhow::Result<()> {
@@ -100,22 +140,28 @@ impl Run<'_> {
         ensure!(is_complete, "{}", printed.trim());
 
         // If every region has kept its quorum, the recovery has removed no store.
+        lost.into_iter()
+            .try_for_each(|number| self.declare_destroyed(number))
+    }
+
+    /// Frees the address of a wiped server, unless its store is a tombstone already.
+    fn declare_destroyed(&self, number: usize) -> anyhow::Result<()> {
+        let address = self.cluster.servers[number].store_proxy.to_string();
         let stores = self.cluster.ctl_list(&["store"])?;
-        for number in lost {
-            let address = self.cluster.servers[number].store_proxy.to_string();
-            if stores
-                .iter()
-                .any(|store| store["address"] == address.as_str())
-            {
-                let output = self
-                    .cluster
-                    .ctl(&["decommission", "--destroyed", &address])?;
-                ensure!(
-                    output.status.success(),
-                    "failed to remove {address}: {output:?}"
-                );
-            }
+        if stores
+            .iter()
+            .all(|store| store["address"] != address.as_str())
+        {
+            return Ok(());
         }
+
+        let output = self
+            .cluster
+            .ctl(&["decommission", "--destroyed", &address])?;
+        ensure!(
+            output.status.success(),
+            "failed to remove {address}: {output:?}"
+        );
         Ok(())
     }
 }

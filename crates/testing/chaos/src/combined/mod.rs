@@ -321,24 +321,33 @@ impl<'a> Run<'a> {
     async fn inject_faults_until(&mut self, end: Instant) -> anyhow::Result<()> {
         while Instant::now() < end {
             pause(POLL_INTERVAL).await;
-            let mut events = self.faults.tick(&mut self.cluster).await?;
-            events.extend(
-                self.damages
-                    .tick(&mut self.cluster, &mut self.faults)
-                    .await?,
-            );
-            events.iter().for_each(|event| self.log(event));
-            self.check_world()?;
+            if let Err(violation) = self.tick().await {
+                self.replace_victim_or(violation).await?;
+            }
         }
 
         if let Some(event) = self.damages.heal(&mut self.cluster, &mut self.faults)? {
             self.log(&event);
         }
-        while !self.faults.heal(&mut self.cluster)? {
+        while !self.check_healed().await? {
             pause(POLL_INTERVAL).await;
         }
         self.log("all faults have ended");
         Ok(())
+    }
+
+    async fn tick(&mut self) -> anyhow::Result<()> {
+        for event in self.faults.tick(&mut self.cluster).await? {
+            self.log(&event);
+        }
+        if let Some(event) = self
+            .damages
+            .tick(&mut self.cluster, &mut self.faults)
+            .await?
+        {
+            self.log(&event);
+        }
+        self.check_world()
     }
 
     fn check_world(&mut self) -> anyhow::Result<()> {
@@ -348,10 +357,14 @@ impl<'a> Run<'a> {
         self.usage.sample(&mut self.cluster, &self.world)
     }
 
-    /// Checks a cluster without faults. A server whose disk was full may exit only now.
-    fn check_healed(&mut self) -> anyhow::Result<()> {
-        self.faults.heal(&mut self.cluster)?;
-        self.check_world()
+    /// Ends the faults and checks the cluster. Returns whether no fault is left. A server whose disk
+    /// was full, or has a flipped bit, may exit only now.
+    async fn check_healed(&mut self) -> anyhow::Result<bool> {
+        self.check_world()?;
+        match self.faults.heal(&mut self.cluster) {
+            Ok(is_healed) => Ok(is_healed),
+            Err(violation) => self.replace_victim_or(violation).await.map(|()| true),
+        }
     }
 
     /// Waits for `work` in a cluster without faults, and keeps checking that cluster.
@@ -366,7 +379,7 @@ impl<'a> Run<'a> {
             if let Ok(result) = timeout(POLL_INTERVAL, &mut work).await {
                 return Ok(result);
             }
-            self.check_healed()?;
+            self.check_healed().await?;
             ensure!(Instant::now() < deadline, "{name} did not complete in time");
         }
     }
@@ -374,7 +387,7 @@ impl<'a> Run<'a> {
     async fn until_healthy(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while let Some(problem) = self.cluster.problem(self.cluster.servers.len())? {
-            self.check_healed()?;
+            self.check_healed().await?;
             ensure!(
                 Instant::now() < deadline,
                 "the cluster is not healthy: {problem}"

@@ -1,4 +1,4 @@
-//! Single attempts of the RPCs that a store serves, and what a failed attempt says about its effect.
+//! Single attempts of a store's RPCs, and what a failed attempt says about its effect.
 
 use std::fmt;
 use std::time::Duration;

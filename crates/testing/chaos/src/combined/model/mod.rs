@@ -16,6 +16,7 @@
 //! - A wipe or a flashback removes locks, so a transaction beside it may commit in part.
 //! - An unsafe recovery may lose the writes that the surviving replica had not received.
 //! - A version that is ingested below a delete marker or a flashback may or may not stay hidden.
+//! - A version that is ingested below a rollback record may be hidden by that record.
 //! - A range is undefined while it is being destroyed.
 
 #[cfg(test)]
@@ -65,6 +66,8 @@ struct Version<'a> {
     is_wiped_at: Time,
     /// It may have been ingested after a newer version that does not hide it reliably.
     is_contested: bool,
+    /// It may have been ingested below a rollback record, whose last-change pointer skips it.
+    may_be_skipped: bool,
     /// For [`Content::CopyOf`], the values that it may have copied.
     copied: Allowed,
 }
@@ -144,10 +147,6 @@ fn build(history: &History) -> BTreeMap<Key, KeyModel<'_>> {
             true => Outcome::Undetermined,
             false => write.outcome,
         };
-        if outcome == Outcome::Rejected {
-            continue;
-        }
-
         for (key, content) in &write.contents {
             models
                 .entry(*key)
@@ -157,6 +156,7 @@ fn build(history: &History) -> BTreeMap<Key, KeyModel<'_>> {
     }
 
     for model in models.values_mut() {
+        model.mark_skipped();
         model.mark_contested();
         model.resolve_copies();
     }
@@ -205,6 +205,7 @@ impl<'a> KeyModel<'a> {
             may_be_wiped_at: may_be_wiped_at.unwrap_or(NEVER),
             is_wiped_at: is_wiped_at.unwrap_or(NEVER),
             is_contested: false,
+            may_be_skipped: false,
             copied: Allowed::new(),
         });
     }
@@ -229,6 +230,28 @@ impl<'a> KeyModel<'a> {
             };
             self.versions[index].is_contested = self.versions.iter().any(contests);
         }
+    }
+
+    /// Marks the ingested versions that may have arrived below a rollback record, and then drops
+    /// the rejected writes.
+    fn mark_skipped(&mut self) {
+        for index in 0..self.versions.len() {
+            let ingested = &self.versions[index];
+            let arrival = ingested.write.interval;
+            let is_rollback_above = |other: &Version<'_>| {
+                other.write.path == WritePath::Transaction
+                    && other.outcome != Outcome::Applied
+                    && other.position.end() > ingested.position.start()
+                    && other.write.interval.began <= arrival.ended
+                    && other.is_wiped_at > arrival.began
+            };
+
+            let is_ingested = ingested.write.path == WritePath::Ingest;
+            self.versions[index].may_be_skipped =
+                is_ingested && self.versions.iter().any(is_rollback_above);
+        }
+        self.versions
+            .retain(|version| version.outcome != Outcome::Rejected);
     }
 
     /// Computes the values of the flashbacks and restores. One may copy what another has written,
@@ -333,12 +356,18 @@ impl Version<'_> {
             self.write.path == WritePath::Transaction || self.write.interval.ended < read.began;
 
         self.outcome == Outcome::Applied
+            && !self.may_be_skipped
             && has_arrived
             && *self.position.end() <= ts
             && self.may_be_wiped_at > read.ended
     }
 
     fn add_results(&self, read: Interval, allowed: &mut Allowed) {
+        // GC may have removed the older version that the pointer leads to.
+        if self.may_be_skipped {
+            allowed.insert(None);
+        }
+
         match self.content {
             Content::Put(value) => allowed.extend([Some(value)]),
             Content::Delete => allowed.extend([None]),

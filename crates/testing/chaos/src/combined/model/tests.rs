@@ -146,6 +146,18 @@ fn ingest_below_a_delete_marker_is_undefined_until_the_next_commit() {
 }
 
 #[test]
+fn only_an_earlier_rollback_may_hide_an_ingest() {
+    for (rollback_time, accepted) in [(1..=2, vec![ABSENT, 1]), (5..=6, vec![1])] {
+        let mut history = History::default();
+        history.commit(rollback_time, 20, put(2));
+        history.writes[0].outcome = Outcome::Rejected;
+        history.write(WritePath::Ingest, 3..=4, 10, put(1));
+
+        assert_eq!(history.accepted(7, 30), accepted);
+    }
+}
+
+#[test]
 fn delete_marker_hides_an_earlier_ingest() {
     let mut history = History::default();
     history.write(WritePath::Ingest, 1..=2, 10, put(1));
