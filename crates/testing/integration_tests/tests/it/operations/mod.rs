@@ -4,6 +4,7 @@ mod backup;
 mod deployment;
 mod import;
 mod membership;
+mod missed_merge;
 mod old_copy;
 mod recovery;
 mod recovery_guards;

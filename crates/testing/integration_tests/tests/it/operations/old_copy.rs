@@ -3,8 +3,6 @@
 use std::fs;
 use std::process::Command;
 
-use serde_json::Value;
-
 use super::site::Site;
 
 /// Shortens the wait for the store heartbeats that report quarantined replicas.
@@ -52,23 +50,17 @@ fn restored_store_does_not_vote_and_gets_new_replicas() {
     let [intact, restored, lagging] = [1, 2, 3];
     let mut site = site(1);
     site.start_separate();
-    site.run(&format!(
-        "split-region {} --raw k05",
-        region_id(&site, "k00")
-    ));
+    site.run(&format!("split-region {} --raw k05", site.region_id("k00")));
     site.until_healthy();
     copy_and_restart(&mut site, restored);
 
     // The copy has a region that is merged away, and lacks one that is split off.
     site.run(&format!(
         "merge-region {} {}",
-        region_id(&site, "k00"),
-        region_id(&site, "k09")
+        site.region_id("k00"),
+        site.region_id("k09")
     ));
-    site.run(&format!(
-        "split-region {} --raw k07",
-        region_id(&site, "k09")
-    ));
+    site.run(&format!("split-region {} --raw k07", site.region_id("k09")));
     site.until_healthy();
 
     roll_back_a_write(&mut site, intact, restored, lagging);
@@ -84,13 +76,31 @@ fn restored_store_does_not_vote_and_gets_new_replicas() {
     site.assert_values("2");
 }
 
-fn region_id(site: &Site, key: &str) -> u64 {
-    let mut region = Value::Null;
-    site.until("PD knows the region", || {
-        region = site.json(&format!("region --raw {key}"));
-        region["id"].is_u64()
-    });
-    region["id"].as_u64().unwrap()
+#[test]
+fn replica_with_writes_that_an_undetected_copy_has_lost_is_kept_and_reported() {
+    let [intact, restored, lagging] = [1, 2, 3];
+    let mut site = site(1);
+    site.start_separate();
+    copy_and_restart(&mut site, restored);
+    site.stop(lagging);
+    site.write("2");
+    site.kill(intact);
+    site.kill(restored);
+
+    // With the current counter, the copy looks like a snapshot from the server's last seconds.
+    let dir = &site.machines[restored].dir;
+    let copied_counter = dir.with_extension("copy").join("generation.json");
+    fs::copy(dir.join("generation.json"), copied_counter).unwrap();
+    restore_copy(&mut site, restored);
+    site.restart(restored);
+    site.restart(lagging);
+    site.assert_values("1");
+    site.write("3");
+
+    site.restart(intact);
+    site.until_logged(intact, "data loss");
+    site.until_status("has committed writes that the leaders");
+    site.assert_values("3");
 }
 
 #[test]

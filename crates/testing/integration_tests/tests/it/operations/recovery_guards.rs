@@ -42,6 +42,8 @@ fn store_with_a_full_disk_is_not_taken_for_lost() {
     site.until_healthy();
 
     disk.fill().unwrap();
+    site.until_status("at risk");
+
     let client = site.client().unwrap();
     for number in 0..6 {
         let mut value = vec![0; 1 << 20];

@@ -338,6 +338,16 @@ impl Site {
             .unwrap()
     }
 
+    /// Returns the id of the region that has a raw key.
+    pub(super) fn region_id(&self, key: &str) -> u64 {
+        let mut region = Value::Null;
+        self.until("PD knows the region", || {
+            region = self.json(&format!("region --raw {key}"));
+            region["id"].is_u64()
+        });
+        region["id"].as_u64().unwrap()
+    }
+
     /// Splits the keys of [`Site::write`] into regions.
     pub(super) fn split(&self) {
         let keys: Vec<_> = (1..KEYS)

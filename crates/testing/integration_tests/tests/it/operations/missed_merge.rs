@@ -1,0 +1,50 @@
+//! A store that is down while its regions merge and split again.
+
+use super::site::Site;
+
+/// Short logs, so that the store needs snapshots when it returns.
+const CONFIG: &str = "[raftstore]\nraft-base-tick-interval = '100ms'\n\
+    pd-store-heartbeat-tick-interval = '500ms'\n\
+    raft-log-gc-threshold = 5\nraft-log-gc-count-limit = 10";
+
+fn split(site: &Site, key: &str) {
+    site.run(&format!("split-region {} --raw {key}", site.region_id(key)));
+}
+
+#[test]
+fn store_that_missed_a_merge_and_later_splits_catches_up() {
+    let [other, away] = [2, 3];
+    let mut site = Site::new(1, 3);
+    for machine in &mut site.machines[1..] {
+        machine.config = CONFIG.to_owned();
+    }
+    site.start_separate();
+    split(&site, "m");
+    site.until_healthy();
+    site.run(&format!("drain {}", site.store_id(away)));
+
+    // The target ends up as the region from `p` on, so another lies between its old and new range.
+    let target = site.region_id("a");
+    let source = site.region_id("m");
+    site.kill(away);
+    site.run(&format!("merge-region {source} {target}"));
+    split(&site, "n");
+    split(&site, "p");
+
+    // The large snapshot of the target arrives after that of the region in between.
+    let client = site.client().unwrap();
+    for number in 0..30 {
+        let mut value = vec![0; 1 << 20];
+        rand::fill(&mut value[..]);
+        site.until("a write succeeds", || {
+            let put = client.put(format!("p{number}"), value.clone());
+            site.runtime.block_on(put).is_ok()
+        });
+    }
+
+    site.restart(away);
+    site.until_healthy();
+    site.kill(other);
+    site.write("2");
+    site.assert_values("2");
+}
