@@ -357,8 +357,8 @@ impl<'a> Run<'a> {
         self.usage.sample(&mut self.cluster, &self.world)
     }
 
-    /// Ends the faults and checks the cluster. Returns whether no fault is left. A server whose disk
-    /// was full, or has a flipped bit, may exit only now.
+    /// Ends the faults and checks the cluster. Returns whether no fault is left. A server whose
+    /// disk was full, or has a flipped bit, may exit only now.
     async fn check_healed(&mut self) -> anyhow::Result<bool> {
         self.check_world()?;
         match self.faults.heal(&mut self.cluster) {

@@ -11,8 +11,16 @@ use chaos::{
 /// Each fault lasts up to 9 s, and two are active at a time.
 const LENGTH: Duration = Duration::from_secs(45);
 
+/// This seed and the next pick every operation of a client between them, under API V1 and V2.
+const COMBINED_SEED: u64 = 18;
+
+fn seed_or(default: u64) -> u64 {
+    let parse = |seed: String| seed.parse().expect("CHAOS_SEED is a number");
+    std::env::var("CHAOS_SEED").map_or(default, parse)
+}
+
 fn seed() -> u64 {
-    std::env::var("CHAOS_SEED").map_or(1, |seed| seed.parse().expect("CHAOS_SEED is a number"))
+    seed_or(1)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +51,8 @@ async fn operator_steps_lose_no_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_replica_agrees_with_the_model_of_all_operations() {
-    let plan = CombinedPlan::new(seed()..seed() + 2, Duration::from_secs(60));
+    let first_seed = seed_or(COMBINED_SEED);
+    let plan = CombinedPlan::new(first_seed..first_seed + 2, Duration::from_secs(60));
 
     let report = run_combined(&plan, |line| println!("{line}")).await;
     println!("{report}");

@@ -11,7 +11,7 @@ const ROWS: usize = 1000;
 /// Each row has a record and one index entry.
 const PAIRS: usize = 2 * ROWS;
 
-/// The position of `Total_kvs` in the result of `ADMIN CHECKSUM TABLE`.
+/// The position of "Total_kvs" in the result of `ADMIN CHECKSUM TABLE`.
 const TOTAL_KVS_COLUMN: usize = 3;
 
 /// An import leaves empty regions at both ends of its data, and then verifies the table's checksum.
