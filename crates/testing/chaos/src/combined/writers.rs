@@ -120,7 +120,10 @@ mod tests {
 
     #[test]
     fn every_served_rpc_has_a_row_unless_it_stores_nothing() {
-        let live_rows = COVERAGE.lines().filter(|line| line.contains("| live |"));
+        let (store_services, _) = COVERAGE.split_once("## `pdpb.PD`").unwrap();
+        let live_rows = store_services
+            .lines()
+            .filter(|line| line.contains("| live |"));
         let live = live_rows
             .filter_map(|row| row.split('|').nth(1))
             .map(str::trim);
