@@ -99,7 +99,7 @@ fn restarted_pd_waits_for_the_heartbeats_that_it_has_not_persisted() {
     }
     site.stop(0);
     site.restart(0);
-    site.until_serving(0);
+    site.until("PD serves", || site.ctl("store").0 == 0);
 
     assert_fails(&site, "recover --yes", "it sends heartbeats");
 }
