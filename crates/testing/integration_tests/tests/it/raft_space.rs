@@ -54,9 +54,11 @@ async fn destroying_ranges_under_write_load_keeps_the_raft_log() {
     let is_done = Cell::new(false);
     let destroy = async {
         let mut router = Router::new(&endpoint, APIVersion::V1);
-        for _ in 0..20 {
+        for call in 0..60 {
             // Only the destruction of a large range rewrites the log.
-            router.put(b"m1", &incompressible(2 << 20)).await;
+            if call % 3 == 0 {
+                router.put(b"m1", &incompressible(2 << 20)).await;
+            }
 
             let mut request = UnsafeDestroyRangeRequest::default();
             request.set_start_key(b"m".to_vec());

@@ -3,9 +3,10 @@
 use super::site::Site;
 
 /// Short logs, so that the store needs snapshots when it returns.
-const CONFIG: &str = "[raftstore]\nraft-base-tick-interval = '100ms'\n\
-    pd-store-heartbeat-tick-interval = '500ms'\n\
+const CONFIG: &str = "[raftstore]\npd-store-heartbeat-tick-interval = '2s'\n\
     raft-log-gc-threshold = 5\nraft-log-gc-count-limit = 10";
+
+const MERGE_ATTEMPTS_MAX: usize = 10;
 
 fn split(site: &Site, key: &str) {
     site.run(&format!("split-region {} --raw {key}", site.region_id(key)));
@@ -24,10 +25,26 @@ fn store_that_missed_a_merge_and_later_splits_catches_up() {
     site.run(&format!("drain {}", site.store_id(away)));
 
     // The target ends up as the region from `p` on, so another lies between its old and new range.
-    let target = site.region_id("a");
-    let source = site.region_id("m");
-    site.kill(away);
-    site.run(&format!("merge-region {source} {target}"));
+    let mut target = site.region_id("a");
+    let mut source = site.region_id("m");
+    for attempt in 1.. {
+        site.kill(away);
+        let (code, output) = site.ctl(&format!("merge-region {source} {target}"));
+        if code == 0 {
+            break;
+        }
+
+        // PD cancels a merge that has not begun when it learns that a replica is down.
+        assert!(attempt < MERGE_ATTEMPTS_MAX, "{output}");
+        site.restart(away);
+        site.until_healthy();
+        if site.region_id("m") == target {
+            // The merge had begun after all, and the store has seen it.
+            split(&site, "m");
+            target = site.region_id("a");
+            source = site.region_id("m");
+        }
+    }
     split(&site, "n");
     split(&site, "p");
 
