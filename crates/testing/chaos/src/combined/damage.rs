@@ -113,7 +113,13 @@ impl DamageInjector {
     ) -> anyhow::Result<Option<String>> {
         let now = Instant::now();
         match self.state {
-            State::Idle { until } if now >= until => return self.inject(cluster, faults),
+            State::Idle { until } if now >= until => {
+                // A server that has just been replaced has no data to damage or to copy yet.
+                if cluster.servers[self.victim].is_ready().await {
+                    return self.inject(cluster, faults);
+                }
+                self.rest();
+            }
             State::Idle { .. } => {}
             State::Copied => {
                 cluster.check_running_one(self.victim)?;
