@@ -425,6 +425,7 @@ impl<'a> Run<'a> {
         }
         self.compact_all().await?;
         self.until_space_is_reclaimed().await?;
+        self.log("the space of old data is reclaimed");
 
         for number in 0..self.cluster.servers.len() {
             self.cluster.servers[number].process().kill()?;
@@ -478,6 +479,7 @@ impl<'a> Run<'a> {
             let Some(excess) = self.cluster.servers.iter().find_map(excess_of) else {
                 return Ok(());
             };
+            self.log(&excess);
             ensure!(Instant::now() < deadline, excess);
 
             pause(4 * HEALTH_POLL_INTERVAL).await;

@@ -6,12 +6,20 @@ use std::fmt;
 use super::history::Interval;
 use super::operations::Operation;
 
+/// The keys on which two operations can meet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum KeyRange {
+    /// See `Layout::range_of`.
+    Tables(usize),
+    /// The region with this id. Under API V2, raw and transactional keys share only regions.
+    Region(u64),
+}
+
 /// One operation that took effect on one key range.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Activity {
     pub(super) operation: Operation,
-    /// See `Layout::range_of`.
-    pub(super) range: usize,
+    pub(super) range: KeyRange,
     pub(super) interval: Interval,
 }
 
@@ -90,7 +98,7 @@ mod tests {
     fn pair_needs_the_same_range_and_the_same_time() {
         let activity = |operation, range, began, ended| Activity {
             operation,
-            range,
+            range: KeyRange::Tables(range),
             interval: Interval {
                 began: Duration::from_secs(began),
                 ended: Duration::from_secs(ended),

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of bits of a timestamp's logical part.
 pub(super) const LOGICAL_BITS: u32 = 18;
+const SAFE_POINTS_PATH: &str = "/pd/api/v1/gc/safepoint";
 /// The barrier outlasts every run.
 const BARRIER_TTL: Duration = Duration::from_secs(12 * 3600);
 
@@ -161,7 +162,24 @@ impl Pd {
         .await
     }
 
-    /// Sets the GC safe point. PD's own GC worker never runs again afterwards.
+    /// Deletes the barriers at or below `ts` that stores have set for backups. A store keeps each
+    /// for five minutes, which is longer than a run.
+    pub(super) async fn delete_backup_barriers(&self, ts: u64) -> anyhow::Result<()> {
+        let listing = self.http("GET", SAFE_POINTS_PATH, "").await?;
+        let listing: serde_json::Value = serde_json::from_str(&listing)?;
+        let barriers = listing["service_gc_safe_points"].as_array();
+
+        for barrier in barriers.context("PD lists no barriers")? {
+            let id = barrier["service_id"].as_str().unwrap_or_default();
+            if id.starts_with("backup-") && barrier["safe_point"].as_u64() <= Some(ts) {
+                let path = format!("{SAFE_POINTS_PATH}/{id}");
+                self.http("DELETE", &path, "").await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Advances the GC safe point to `ts`. PD's own GC worker never runs again afterwards.
     pub(super) async fn set_gc_safe_point(&self, ts: u64) -> anyhow::Result<()> {
         self.attempt(async |client, header| {
             let mut request = UpdateGCSafePointRequest::default();
@@ -170,7 +188,9 @@ impl Pd {
             let response = client
                 .update_gc_safe_point_async_opt(&request, option())?
                 .await?;
-            check(response.get_header())
+            check(response.get_header())?;
+            ensure!(response.new_safe_point >= ts, "a barrier holds GC back");
+            Ok(())
         })
         .await
     }
@@ -190,11 +210,19 @@ impl Pd {
 
     /// Asks PD to start an operator. Returns whether it has.
     pub(super) async fn add_operator(&self, operator: &serde_json::Value) -> bool {
-        let (address, _) = self.members[self.current.load(Ordering::Relaxed)];
         let body = operator.to_string();
-        let path = "/pd/api/v1/operators";
+        self.http("POST", "/pd/api/v1/operators", &body)
+            .await
+            .is_ok()
+    }
 
-        let request = integration_tests::request(address, "POST", path, &[], body.as_bytes());
-        matches!(timeout(TIMEOUT, request).await, Ok(Ok(response)) if response.status == 200)
+    /// Sends a request to the HTTP API of the current member, and returns the body of its response.
+    async fn http(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
+        let (address, _) = self.members[self.current.load(Ordering::Relaxed)];
+        let request = integration_tests::request(address, method, path, &[], body.as_bytes());
+        let response = timeout(TIMEOUT, request).await??;
+
+        ensure!(response.status == 200, "{path}: {}", response.body);
+        Ok(response.body)
     }
 }

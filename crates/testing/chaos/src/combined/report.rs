@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::damage::Damage;
 use super::model::Precision;
 use super::operations::Operation;
-use super::overlaps::{Activity, Overlaps};
+use super::overlaps::{Activity, KeyRange, Overlaps};
 use super::writers;
 use crate::faults::Fault;
 
@@ -60,7 +60,8 @@ impl CombinedReport {
             *self.faults.entry(name).or_default() += count;
         }
 
-        for activity in &seed.activities {
+        let is_by_table = |activity: &&Activity| matches!(activity.range, KeyRange::Tables(_));
+        for activity in seed.activities.iter().filter(is_by_table) {
             *self.operations.entry(activity.operation).or_default() += 1;
         }
         self.overlaps.add(seed.activities);

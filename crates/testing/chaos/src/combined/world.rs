@@ -1,6 +1,6 @@
 //! The state that the operations of one run share: the client, the history and the GC holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,7 +13,7 @@ use super::client::{BACKOFF, Client, pause};
 use super::history::{History, Interval, NEVER, Time};
 use super::layout::{Key, Table, Value};
 use super::operations::Operation;
-use super::overlaps::Activity;
+use super::overlaps::{Activity, KeyRange};
 use super::profile::Profile;
 
 /// Transactional values up to 255 bytes are stored in the write record, and longer ones apart.
@@ -134,7 +134,32 @@ impl World {
         let interval = self.since(began);
         let activities = tables.iter().map(|table| Activity {
             operation,
-            range: self.client.layout.range_of(*table),
+            range: KeyRange::Tables(self.client.layout.range_of(*table)),
+            interval,
+        });
+        self.activities.lock().extend(activities);
+    }
+
+    /// Like `note_activity`, for a write whose keys, and so whose regions, are known.
+    pub(super) fn note_write(
+        &self,
+        operation: Operation,
+        keys: impl Iterator<Item = Key>,
+        began: Time,
+    ) {
+        let client = &self.client;
+        let mut ranges = BTreeSet::new();
+        for key in keys {
+            ranges.insert(KeyRange::Tables(client.layout.range_of(key.table)));
+
+            let route = client.cached_route(&client.layout.region_key(key));
+            ranges.extend(route.map(|route| KeyRange::Region(route.region.id)));
+        }
+
+        let interval = self.since(began);
+        let activities = ranges.into_iter().map(|range| Activity {
+            operation,
+            range,
             interval,
         });
         self.activities.lock().extend(activities);

@@ -49,6 +49,7 @@ pub(in crate::combined) async fn advance_safe_point(world: &World, worker: GcWor
 
     let advance = async || {
         client.pd.set_barrier(target).await?;
+        client.pd.delete_backup_barriers(target).await?;
         if worker == GcWorker::Client {
             resolve_locks(client, target).await;
             return client.pd.set_gc_safe_point(target).await;

@@ -149,7 +149,7 @@ fn record(world: &World, import: &Import, rows: &Span, began: Duration, outcome:
             ended: NEVER,
         },
         Outcome::Applied => {
-            world.note_activity(import.operation, &[rows.table], began);
+            world.note_write(import.operation, rows.keys(), began);
             world.since(began)
         }
     };

@@ -152,7 +152,7 @@ pub(super) async fn flash_back(world: &World, rng: &mut StdRng) {
         ts: target.ts,
         read: interval,
     };
-    world.note_activity(Operation::Flashback, &[table], began);
+    world.note_write(Operation::Flashback, span.keys(), began);
     world.history.lock().writes.push(Write {
         operation: Operation::Flashback,
         path: WritePath::Flashback,

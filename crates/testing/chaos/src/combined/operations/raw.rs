@@ -74,7 +74,7 @@ pub(super) async fn run(world: &World, operation: Operation, rng: &mut StdRng) {
         Outcome::Applied | Outcome::Rejected => world.since(began),
     };
     if outcome == Outcome::Applied {
-        world.note_activity(operation, &[table], began);
+        world.note_write(operation, span.keys(), began);
     }
     world.history.lock().writes.push(Write {
         operation,

@@ -75,8 +75,7 @@ pub(super) async fn run(world: &World, mode: Operation, rng: &mut StdRng) {
         }
     };
     if outcome == Outcome::Applied {
-        let tables = Vec::from_iter(contents.iter().map(|(key, _)| key.table));
-        world.note_activity(mode, &tables, began);
+        world.note_write(mode, contents.iter().map(|(key, _)| *key), began);
     }
     world.history.lock().writes.push(Write {
         operation: mode,
