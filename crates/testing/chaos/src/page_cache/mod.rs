@@ -94,6 +94,11 @@ impl PageCache {
         self.journal.with_file_name("uneven-disk")
     }
 
+    /// Returns the file whose existence delays every write to RocksDB's WAL by 1 s.
+    pub(crate) fn stalled_wal_flag(&self) -> PathBuf {
+        self.journal.with_file_name("stalled-wal")
+    }
+
     /// Starts or ends a delay of 200 ms for every fsync.
     pub(crate) fn set_slow(&self, is_slow: bool) -> std::io::Result<()> {
         set_flag(&self.slow_flag(), is_slow)

@@ -4,10 +4,12 @@
  * The environment variable POWER_LOSS_JOURNAL names the journal, which must exist.
  * While the file that SLOW_DISK_FLAG names exists, every sync takes 200 ms longer.
  * While the file that UNEVEN_DISK_FLAG names exists, some syncs and positioned writes are delayed.
+ * While the file that STALLED_WAL_FLAG names exists, every write to RocksDB's WAL takes 1 s longer.
  */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -29,12 +31,14 @@ _Static_assert(sizeof(struct record) == 64, "journal.rs reads records of 64 byte
 static int journal = -1;
 static const char *slow_flag;
 static const char *uneven_flag;
+static const char *stalled_wal_flag;
 
 __attribute__((constructor)) static void open_journal(void) {
     const char *path = getenv("POWER_LOSS_JOURNAL");
     if (path && (journal = open(path, O_WRONLY | O_APPEND | O_CLOEXEC)) < 0) abort();
     slow_flag = getenv("SLOW_DISK_FLAG");
     uneven_flag = getenv("UNEVEN_DISK_FLAG");
+    stalled_wal_flag = getenv("STALLED_WAL_FLAG");
 }
 
 /* Delays one call in three by 10 to 80 ms. */
@@ -42,6 +46,22 @@ static void delay_unevenly(void) {
     int saved_errno = errno;
     if (uneven_flag && access(uneven_flag, F_OK) == 0 && random() % 3 == 0)
         usleep(10000 + random() % 70000);
+    errno = saved_errno;
+}
+
+/* RocksDB names its WAL files by number, as in "db/000004.log". */
+static int is_wal(int fd) {
+    char link[32];
+    char path[4096] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (readlink(link, path, sizeof path - 1) < 0) return 0;
+
+    return fnmatch("*/db/[0-9]*.log", path, 0) == 0;
+}
+
+static void stall_wal(int fd) {
+    int saved_errno = errno;
+    if (stalled_wal_flag && access(stalled_wal_flag, F_OK) == 0 && is_wal(fd)) sleep(1);
     errno = saved_errno;
 }
 
@@ -111,6 +131,7 @@ int fsync(int fd) { return recorded_sync(SYS_fsync, fd); }
 int fdatasync(int fd) { return recorded_sync(SYS_fdatasync, fd); }
 
 ssize_t write(int fd, const void *bytes, size_t length) {
+    stall_wal(fd);
     before_write(fd, -1, length);
     return syscall(SYS_write, fd, bytes, length);
 }

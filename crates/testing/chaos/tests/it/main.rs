@@ -1,6 +1,10 @@
 //! Samples of the campaigns: every fault, a few power losses, every operator step, and two minutes
 //! of the combined test.
 
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "these are tests")]
+
+mod apply_backlog;
+
 use std::time::Duration;
 
 use chaos::{

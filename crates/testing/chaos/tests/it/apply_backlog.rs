@@ -1,0 +1,109 @@
+//! A follower whose RocksDB stalls while the other two stores commit writes to many regions.
+
+use chaos::SlowDisk;
+use futures::future::join_all;
+use integration_tests::{PdServer, TikvServer, anonymous_bytes, get, request};
+use serde_json::{Value, json};
+use tikv_client::RawClient;
+use tokio::time::{Duration, Instant, interval};
+
+const MIB: usize = 1 << 20;
+const REGIONS: usize = 32;
+
+/// Less than the backlog that one region may have, so that only a bound per store can hold.
+const MIB_PER_REGION: usize = 14;
+
+/// The backlog's budget is 64 MiB at this memory limit, and the writes come to 448 MiB.
+const CONFIG: &str = "memory-usage-limit = '512MiB'\n\
+    [raftstore]\nstore-pool-size = 4\napply-pool-size = 4\nstore-io-pool-size = 1";
+const GROWTH_BYTES_MAX: u64 = 224 << 20;
+
+const WRITERS: usize = 4;
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+async fn until(goal: &str, mut is_reached: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut ticks = interval(POLL_INTERVAL);
+
+    while !is_reached().await {
+        assert!(Instant::now() < deadline, "timed out waiting until {goal}");
+        ticks.tick().await;
+    }
+}
+
+async fn post(pd: &PdServer, path: &str, body: Value) {
+    let body = body.to_string();
+    let response = request(pd.address(), "POST", path, &[], body.as_bytes()).await;
+    assert_eq!(response.unwrap().status, 200, "{path}");
+}
+
+async fn until_all_regions_have_three_current_voters(pd: &PdServer) {
+    let is_complete = |region: &Value| {
+        let peers = region["peers"].as_array().into_iter().flatten();
+        let voters = peers.filter(|peer| peer["role_name"] == "Voter");
+        voters.count() == 3 && region["pending_peers"].is_null()
+    };
+
+    until("every region has three current voters", async || {
+        let response = get(pd.address(), "/pd/api/v1/regions").await.unwrap();
+        let listing: Value = serde_json::from_str(&response.body).unwrap();
+        listing["regions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(is_complete)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn memory_of_a_stalled_follower_does_not_follow_the_bytes_written() {
+    let disk = SlowDisk::new().unwrap();
+    let pd = PdServer::start().await.unwrap();
+    let builder = || {
+        let builder = TikvServer::builder().config(CONFIG);
+        builder.pd_endpoints(pd.address().to_string())
+    };
+
+    let leader = builder().start().await.unwrap();
+    post(
+        &pd,
+        "/pd/api/v1/config",
+        json!({ "leader-schedule-limit": 0 }),
+    )
+    .await;
+    let _other = builder().start().await.unwrap();
+    let follower = builder().environment(disk.environment());
+    let follower = follower.start().await.unwrap();
+    until_all_regions_have_three_current_voters(&pd).await;
+
+    // The keys of a region start with its number.
+    let split_keys = Vec::from_iter((1..REGIONS).map(|region| format!("{region:02x}")));
+    let split = json!({ "split_keys": split_keys });
+    post(&pd, "/pd/api/v1/regions/split", split).await;
+    until_all_regions_have_three_current_voters(&pd).await;
+
+    let bytes_before = anonymous_bytes(follower.pid()).unwrap();
+    disk.stall_wal().unwrap();
+
+    let client = RawClient::new(leader.pd_endpoints()).await.unwrap();
+    let write = async |writer: usize| {
+        let mut bytes_max = 0;
+        for number in (writer..REGIONS * MIB_PER_REGION).step_by(WRITERS) {
+            let key = vec![(number % REGIONS) as u8, 0];
+            until("a write succeeds", async || {
+                client.put(key.clone(), vec![0; MIB]).await.is_ok()
+            })
+            .await;
+
+            bytes_max = bytes_max.max(anonymous_bytes(follower.pid()).unwrap());
+        }
+        bytes_max
+    };
+    let samples = join_all((0..WRITERS).map(write)).await;
+
+    let growth = samples.iter().max().unwrap().saturating_sub(bytes_before);
+    println!("the follower has grown by {} MiB", growth >> 20);
+    assert!(growth < GROWTH_BYTES_MAX);
+}
