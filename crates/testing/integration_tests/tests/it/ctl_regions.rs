@@ -8,6 +8,8 @@ use integration_tests::{PdServer, TikvServer, binaries, request};
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval};
 
+use crate::pd_ctl::Admin;
+
 const QUICK: &str = "[raftstore]\nraft-base-tick-interval = \"100ms\"\n";
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// For the tool; a change takes about a second.
@@ -101,7 +103,7 @@ async fn cluster() -> (PdServer, Vec<TikvServer>, Ctl) {
 
 #[tokio::test]
 async fn regions_are_shown_and_changed() {
-    let (_pd, mut servers, ctl) = cluster().await;
+    let (pd, mut servers, ctl) = cluster().await;
     let region = ctl.region("k");
     let id = region["id"].to_string();
     let leader = region["leader-store"].as_u64().unwrap();
@@ -148,6 +150,18 @@ async fn regions_are_shown_and_changed() {
         ctl.says(&remove),
         format!("region {left} is removed from store {last}")
     );
+
+    // PD's rejection has one reason, which is not the quorum here.
+    let again =
+        json!({ "name": "remove-peer", "region_id": ctl.region("a")["id"], "store_id": last });
+    let admin = Admin::http_only(pd.address());
+    let rejection = admin.http(&format!("POST v1/operators {again}")).await;
+    let reason = rejection.unwrap_err();
+    assert!(
+        reason.contains("nothing to do") && !reason.contains("quorum"),
+        "{reason}"
+    );
+
     let unhealthy = ctl.regions(&["--unhealthy"]);
     assert_eq!(unhealthy.len(), 1, "{unhealthy:?}");
     assert_eq!(unhealthy[0]["health"], "few-voters");

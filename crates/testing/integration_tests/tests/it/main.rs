@@ -40,6 +40,7 @@ mod limits;
 mod lock_resolution;
 mod locks;
 mod many_regions;
+mod merge_and_flashback;
 mod merges;
 mod mistakes;
 mod monitoring;

@@ -64,7 +64,7 @@ pub(crate) async fn split_and_merge(server: &TikvServer) {
     until_regions(&admin, 1).await;
 }
 
-fn merge(source: u64, target: u64) -> String {
+pub(crate) fn merge(source: u64, target: u64) -> String {
     let ids = format!(r#""source_region_id":{source},"target_region_id":{target}"#);
     format!(r#"POST v1/operators {{"name":"merge-region",{ids}}}"#)
 }

@@ -148,7 +148,7 @@ fn contains(region: &Region, key: &[u8]) -> bool {
 
 /// Returns the memcomparable encoding of a key: zero-padded groups of 8 bytes, each followed by
 /// 255 minus the length of its padding.
-fn encode(key: &[u8]) -> Vec<u8> {
+pub(crate) fn encode(key: &[u8]) -> Vec<u8> {
     let (groups, rest) = key.as_chunks::<8>();
     let mut encoded = Vec::new();
     for group in groups {
