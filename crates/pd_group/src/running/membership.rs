@@ -122,9 +122,15 @@ impl<E: KvEngine> Running<E> {
         });
         match roster.damage.get()? {
             Damage::OldCopy => Some("its data directory is an old copy".to_owned()),
-            Damage::Corrupt(reason) if another_leads && !self.has_lost_writes(reason) => {
-                Some(reason.clone())
+            // Nothing can read the metadata of a quarantined member. Stopping for its sake would
+            // keep the store from reporting the lost writes of its regions.
+            Damage::Corrupt(reason) if another_leads && self.has_lost_writes(reason) => {
+                tracing::error!(
+                    "data loss: PD lacks changes that this member has committed; check PD's settings and keyspaces"
+                );
+                Some("the PD leader lacks its committed entries".to_owned())
             }
+            Damage::Corrupt(reason) if another_leads => Some(reason.clone()),
             Damage::Corrupt(reason) => {
                 // This may be the last copy of the metadata, so it stays.
                 (self.options.config.on_fatal)(reason);

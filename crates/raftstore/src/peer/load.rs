@@ -12,6 +12,7 @@ use super::{LogWrites, Peer, StoreContext};
 use crate::apply::Apply;
 use crate::lease::Lease;
 use crate::log::RegionLog;
+use crate::old_copy::LOST_WRITES;
 use crate::{Error, Result, StoreMeta, members, old_copy, snapshot, states};
 
 impl<L: RaftLog> Peer<L> {
@@ -23,7 +24,11 @@ impl<L: RaftLog> Peer<L> {
     ) -> Result<Self> {
         let region_id = state.get_region().get_id();
         if state.get_state() == PeerState::Unavailable {
-            return Err(Error::corrupt(region_id, "a consistency check has failed"));
+            let reason = match old_copy::has_lost_writes(engine, region_id)? {
+                true => format!("{LOST_WRITES}: its leader has lacked committed entries"),
+                false => "a consistency check has failed".to_owned(),
+            };
+            return Err(Error::corrupt(region_id, reason));
         }
         let dir = context.restore_dir(region_id);
         let state = snapshot::resume(engine, &context.log, &dir, state)?;
