@@ -11,21 +11,21 @@ thread_local! {
 }
 
 /// Aborts the process after any panic outside [`catch_expected_panic`], even one that the code
-/// would catch. The panic hook that is installed now runs first.
+/// would catch. The panic hook that is installed now runs first, and only for such a panic.
 ///
 /// The hook belongs to the process, so only a `main` function should call this.
 pub fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        report(info);
         if !IS_EXPECTED.get() {
+            report(info);
             std::process::abort();
         }
     }));
 }
 
 /// Calls a library that reports some errors by panicking. The caller must handle such a panic as an
-/// error; [`abort_on_panic`] does not apply to it.
+/// error, which includes logging it; [`abort_on_panic`] does not apply to it.
 ///
 /// # Errors
 ///
@@ -70,5 +70,6 @@ mod tests {
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.signal(), Some(SIGABRT), "{stderr}");
         assert!(stderr.contains("second, fatal"), "{stderr}");
+        assert!(!stderr.contains("first, expected"), "{stderr}");
     }
 }

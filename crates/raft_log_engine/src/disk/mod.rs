@@ -125,7 +125,7 @@ impl DiskLog {
     }
 }
 
-/// Turns a panic of raft-engine into an error. The panic also appears in the process's log.
+/// Turns a panic of raft-engine into an error.
 fn caught<T>(call: impl FnOnce() -> T) -> Result<T> {
     runtime::catch_expected_panic(call).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);

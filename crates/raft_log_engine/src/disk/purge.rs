@@ -164,7 +164,7 @@ impl DiskLog {
 
         caught(rewrite).map_err(|error| {
             if self.shared.disk.times_full() > times_full {
-                return Error::Full(error.to_string());
+                return Error::Full("no space to rewrite the Raft log".to_owned());
             }
 
             self.shared.disk.fail(error.to_string());
