@@ -438,6 +438,9 @@ pub(crate) struct RecoverArgs {
     /// Continue even if a key range has no replica left, and so loses all its data
     #[arg(long)]
     pub(crate) allow_empty_ranges: bool,
+    /// Continue even if that destroys the replicas which a store keeps after reporting data loss
+    #[arg(long)]
+    pub(crate) discard_lost_writes: bool,
     /// Show the next step and what it may lose, and change nothing
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,

@@ -50,6 +50,9 @@ struct Assessment {
     lost_regions: usize,
     corrupt_regions: usize,
     empty_ranges: Vec<(String, String)>,
+    /// The PD of an earlier version does not send this.
+    #[serde(default)]
+    stores_with_lost_writes: BTreeSet<u64>,
 }
 
 #[derive(Deserialize)]
@@ -296,6 +299,14 @@ impl Guide<'_> {
                 "no region was changed: start a store that has the keys without a replica, or pass --allow-empty-ranges to give them up"
             );
         }
+
+        let may_discard = self.args.discard_lost_writes || self.args.dry_run;
+        if !plan.stores_with_lost_writes.is_empty() && !may_discard {
+            tell(&describe(plan));
+            bail!(
+                "no region was changed: stop those stores, copy their data directories, start them again, and pass --discard-lost-writes"
+            );
+        }
         Ok(())
     }
 
@@ -389,6 +400,9 @@ fn describe(found: &Assessment) -> String {
             "{} of them have only a corrupt replica.",
             found.corrupt_regions
         ));
+    }
+    for store_id in &found.stores_with_lost_writes {
+        lines.push(format!("Store {store_id} has the last copy of writes that its regions have lost earlier: that copy will be destroyed."));
     }
     for (start, end) in &found.empty_ranges {
         lines.push(format!("No replica is left of the keys from {start:?} to {end:?} (hexadecimal): the range will be empty."));

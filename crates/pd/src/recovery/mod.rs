@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::store_warnings::StoreWarnings;
 use cluster_control::{Error as CallError, Step, StoreControl};
 use futures::future::{Either, join_all, select};
 use kvproto::metapb::{Region, Store};
@@ -52,6 +53,9 @@ pub struct Assessment {
     pub corrupt_regions: usize,
     /// The key ranges, in hexadecimal, that have no replica and would become empty.
     pub empty_ranges: Vec<(String, String)>,
+    /// The surviving stores on which it would destroy the last copy of writes that a region has
+    /// lost earlier.
+    pub stores_with_lost_writes: BTreeSet<u64>,
 }
 
 /// One stage of a recovery, in the format of PD's progress report.
@@ -197,7 +201,25 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
         lost_regions,
         corrupt_regions,
         empty_ranges: layout.holes.iter().map(in_hex).collect(),
+        stores_with_lost_writes: reports
+            .keys()
+            .copied()
+            .filter(|store_id| discards_lost_writes(shared, &layout, *store_id))
+            .collect(),
     })
+}
+
+/// Returns whether the recovery destroys a replica that a store keeps for its lost writes.
+fn discards_lost_writes(shared: &Shared, layout: &Layout<'_>, store_id: u64) -> bool {
+    let warnings = shared.cluster.read(|state| {
+        let info = state.stores().get(store_id);
+        info.map(|info| StoreWarnings::of(&info.stats))
+    });
+    let region_ids = warnings.unwrap_or_default().regions_with_lost_writes;
+
+    region_ids
+        .into_iter()
+        .any(|region_id| layout.discards(store_id, region_id))
 }
 
 /// Starts a recovery in the background. A rejected request changes nothing.

@@ -218,6 +218,18 @@ impl<'a> Layout<'a> {
         (self.keeping(State::Lost).count(), corrupt.count())
     }
 
+    /// Returns whether the recovery destroys a store's replica of a region without continuing from
+    /// it.
+    pub(super) fn discards(&self, store_id: u64, region_id: u64) -> bool {
+        let Some(candidate) = self.regions.get(&region_id) else {
+            return false;
+        };
+        let (best_store_id, _) = candidate.best;
+        let continues_from_it = best_store_id == store_id && self.kept.contains_key(&region_id);
+
+        candidate.state == State::Lost && !continues_from_it
+    }
+
     pub(super) fn next_round(&self) -> Round {
         let lost = || {
             self.regions
@@ -371,5 +383,13 @@ mod tests {
             }
             other => format!("{other:?}"),
         }
+    }
+
+    #[test_case(&["1 7 - 1 123 9 Q", "2 7 - 1 123 8"] => true; "an intact replica survives")]
+    #[test_case(&["1 7 - 1 134 9 Q"] => false; "it is the only replica")]
+    #[test_case(&["1 7 - 1 134 9 Q", "2 9 - 5 2 6 L"] => true; "its region is superseded")]
+    fn quarantined_replica_is_discarded(replicas: &[&str]) -> bool {
+        let reports = reports(replicas);
+        Layout::new(&reports, &BTreeSet::new()).discards(1, 7)
     }
 }

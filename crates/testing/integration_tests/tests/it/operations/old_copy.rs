@@ -3,6 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use serde_json::json;
+
 use super::site::Site;
 
 /// Shortens the wait for the store heartbeats that report quarantined replicas.
@@ -76,14 +78,15 @@ fn restored_store_does_not_vote_and_gets_new_replicas() {
     site.assert_values("2");
 }
 
-#[test]
-fn replica_with_writes_that_an_undetected_copy_has_lost_is_kept_and_reported() {
-    let [intact, restored, lagging] = [1, 2, 3];
-    let mut site = site(1);
-    site.start_separate();
-    copy_and_restart(&mut site, restored);
+/// Commits the value 2 and a change in PD without `lagging`. Then `lagging` and a copy of
+/// `restored` that is not detected commit the value 3, and `intact` returns.
+fn lose_a_write(site: &mut Site, intact: usize, restored: usize, lagging: usize) {
+    copy_and_restart(site, restored);
     site.stop(lagging);
     site.write("2");
+    for limit in 1..=5 {
+        site.api("POST /config", &json!({ "leader-schedule-limit": limit }));
+    }
     site.kill(intact);
     site.kill(restored);
 
@@ -91,7 +94,7 @@ fn replica_with_writes_that_an_undetected_copy_has_lost_is_kept_and_reported() {
     let dir = &site.machines[restored].dir;
     let copied_counter = dir.with_extension("copy").join("generation.json");
     fs::copy(dir.join("generation.json"), copied_counter).unwrap();
-    restore_copy(&mut site, restored);
+    restore_copy(site, restored);
     site.restart(restored);
     site.restart(lagging);
     site.assert_values("1");
@@ -101,6 +104,38 @@ fn replica_with_writes_that_an_undetected_copy_has_lost_is_kept_and_reported() {
     site.until_logged(intact, "data loss");
     site.until_status("has committed writes that the leaders");
     site.assert_values("3");
+}
+
+#[test]
+fn replica_with_writes_that_an_undetected_copy_has_lost_is_kept_and_reported() {
+    let [intact, restored, lagging] = [1, 2, 3];
+    let mut site = site(1);
+    site.start_separate();
+    lose_a_write(&mut site, intact, restored, lagging);
+
+    site.kill(lagging);
+    site.until("the recovery stops at the kept replica", || {
+        let (code, output) = site.ctl("recover --yes");
+        assert_eq!(code, 1, "{output}");
+        output.contains("--discard-lost-writes")
+    });
+    site.until_status("has committed writes that the leaders");
+
+    site.run("recover --yes --discard-lost-writes");
+    site.assert_values("3");
+}
+
+#[test]
+fn server_whose_pd_member_has_lost_writes_keeps_running() {
+    let [intact, restored, lagging] = [0, 1, 2];
+    let mut site = site(0);
+    site.start_joined(3);
+    site.make_pd_leader(intact);
+    lose_a_write(&mut site, intact, restored, lagging);
+
+    site.until_logged(intact, "PD lacks changes that this member has committed");
+    site.until_logged(intact, "joining PD group");
+    site.until_status("has committed writes that the leaders");
 }
 
 #[test]
