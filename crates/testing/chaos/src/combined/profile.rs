@@ -69,6 +69,9 @@ pub(super) struct Profile {
     pools: Pools,
     log_entries_max: u64,
     write_buffer_bytes: u64,
+    /// Whether the cluster starts with separate regions for raw and transactional keyspaces.
+    /// Without them, a write with a TTL can share a region with a transaction.
+    separates_keyspaces: bool,
 }
 
 fn one_of<T: Copy>(choices: &[T], rng: &mut StdRng) -> T {
@@ -129,6 +132,7 @@ impl Profile {
             pools: one_of(&[Pools::None, Pools::Large], rng),
             log_entries_max: one_of(&[20, 100, 100_000], rng),
             write_buffer_bytes: value_bytes_max.max(32 * KIB) * one_of(&[4, 16], rng),
+            separates_keyspaces: api != Api::V2 || rng.random(),
         }
     }
 
@@ -159,6 +163,10 @@ impl Profile {
             ),
             format!("gc.poll-interval = '{}ms'", GC_POLL_INTERVAL.as_millis()),
             "pd.embedded.gc-run-interval = '10s'".to_owned(),
+            format!(
+                "pd.embedded.separate-keyspaces = {}",
+                self.separates_keyspaces
+            ),
         ];
         for cf in ["defaultcf", "writecf", "lockcf"] {
             let buffer = self.write_buffer_bytes;
