@@ -12,6 +12,7 @@ mod features;
 mod gc;
 mod grammar;
 mod mysql;
+mod new_pd;
 mod recording;
 mod replicated;
 mod soak;

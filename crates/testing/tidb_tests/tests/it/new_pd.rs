@@ -1,0 +1,111 @@
+//! Moves the stores under a TiDB from a separate PD to embedded members, without PD's data. These
+//! are the steps of `docs/coming-from-tikv.md`, with a `pd-server` in the place of TiKV's PD.
+
+use std::process::{Command, Output};
+
+use integration_tests::{PdServer, Process, TikvServer, binaries, free_address};
+
+use crate::dataset::{self, COLUMNS, Dataset};
+use crate::replicated::wait_until;
+use crate::tidb::{self, Tidb};
+
+const STORES: usize = 3;
+
+fn ctl(pd_endpoints: &[String], arguments: &[&str]) -> Output {
+    let mut command = Command::new(binaries::tikv_ctl().unwrap());
+    command.args(["--pd", &pd_endpoints.join(",")]);
+
+    command.args(arguments).output().unwrap()
+}
+
+fn wait_until_healthy(pd_endpoints: &[String]) {
+    // The exit code 3 means that this machine's disk is low on space, and nothing else.
+    wait_until("the cluster is healthy", || {
+        matches!(ctl(pd_endpoints, &["status"]).status.code(), Some(0 | 3))
+    });
+}
+
+/// Starts a stopped store with an embedded PD member at `pd_endpoint`.
+fn start_with_member(store: &TikvServer, pd_endpoint: &str, first_member: &str) -> Process {
+    let mut command = Command::new(binaries::tikv_server().unwrap());
+    command.arg("--data-dir").arg(store.data_dir());
+    command.arg(format!("--addr={}", store.client_address()));
+    command.arg(format!("--status-addr={}", store.status_address()));
+    command.arg(format!("--pd-addr={pd_endpoint}"));
+    command.arg(format!("--pd-peer-addr={}", free_address()));
+    if pd_endpoint != first_member {
+        command.args(["--join", first_member]);
+    }
+
+    let log = store.config_file().with_file_name("embedded.log");
+    Process::spawn_command("tikv-server", command, &log).unwrap()
+}
+
+#[test]
+fn tidb_keeps_its_tables_when_the_stores_leave_their_pd() {
+    let Some(program) = tidb::program_from("TIDB_SERVER") else {
+        return;
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+
+    let mut old_pd = runtime.block_on(PdServer::start()).unwrap();
+    let old_endpoints = [old_pd.address().to_string()];
+    let start_store = |_| {
+        let builder = TikvServer::builder().pd_endpoints(&old_endpoints[0]);
+        runtime.block_on(builder.start()).unwrap()
+    };
+    let mut stores = Vec::from_iter((0..STORES).map(start_store));
+
+    let mut tidb = Tidb::start(&program, &old_endpoints, "");
+    let mut sql = tidb.connect();
+    let dataset = Dataset::generate(0, 1000);
+    sql.run(&format!("create table t {COLUMNS}"));
+    sql.run(&dataset.insert_statement("t"));
+    sql.run("create table serial (id int primary key auto_increment) auto_id_cache 1");
+    sql.run("insert into serial values (), (), ()");
+    let ts_before = sql.current_ts();
+    wait_until("every region has three replicas", || {
+        let listing = ctl(&old_endpoints, &["regions", "--unhealthy"]).stdout;
+        String::from_utf8_lossy(&listing).contains("(0 found)")
+    });
+
+    drop(tidb);
+    for store in &mut stores {
+        runtime.block_on(store.stop()).unwrap();
+    }
+    runtime.block_on(old_pd.stop()).unwrap();
+
+    let endpoints = Vec::from_iter(stores.iter().map(|_| free_address().to_string()));
+    let mut processes = Vec::new();
+    for (store, endpoint) in stores.iter().zip(&endpoints) {
+        processes.push(start_with_member(store, endpoint, &endpoints[0]));
+    }
+    wait_until("every server asks for a recovery", || {
+        let asks = |process: &Process| process.log().contains("tikv-ctl recover");
+        processes.iter().all(asks)
+    });
+
+    let statuses = Vec::from_iter(
+        stores
+            .iter()
+            .map(|store| store.status_address().to_string()),
+    );
+    let recover = ["recover", "--yes", "--stores", &statuses.join(",")];
+    let output = ctl(&endpoints, &recover);
+    assert!(output.status.success(), "{output:?}");
+    wait_until_healthy(&endpoints);
+
+    let mut tidb = Tidb::start(&program, &endpoints, "");
+    let mut sql = tidb.connect();
+    assert!(sql.current_ts() > ts_before);
+    dataset.assert_matches("t", &sql.run(&dataset::select_all("t")));
+
+    // DDL and the allocator of ids elect their owners through etcd keys, which were lost.
+    sql.run("alter table t add index (v(8))");
+    sql.run("admin check table t");
+    sql.run("insert into serial values (), (), ()");
+    assert_eq!(sql.number("select count(*) from serial"), 6);
+}
