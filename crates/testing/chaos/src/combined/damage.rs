@@ -23,6 +23,8 @@ use crate::page_cache::files_below;
 
 const PAUSE_MS: Range<u64> = 1_000..6_000;
 const LENGTH_MS: Range<u64> = 8_000..20_000;
+/// Long enough for the other stores' logs to reach their bound, and to stay there.
+const ABSENCE_MS: Range<u64> = 8_000..40_000;
 /// How long a store runs after it is ready, so that PD learns that its copy is old.
 const COPY_AGE: Duration = Duration::from_secs(3);
 /// The free space of [`Damage::LowSpace`]: a few seconds of writes above the reserve.
@@ -168,9 +170,13 @@ impl DamageInjector {
 
         let server = &mut cluster.servers[self.victim];
         let mut event = format!("server {} has the fault {damage:?}", self.victim);
+        let length_ms = match damage {
+            Damage::LongAbsence => ABSENCE_MS,
+            _ => LENGTH_MS,
+        };
         self.state = State::Active {
             damage,
-            until: self.after(LENGTH_MS),
+            until: self.after(length_ms),
         };
         match damage {
             Damage::UnevenLatency => server.page_cache.set_uneven(true)?,

@@ -17,9 +17,11 @@ use crate::cluster::{Cluster, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// A Raft log may exceed its bound for this long, which covers a fault that stalls its purges.
-const LOG_EXCESS_TIME_MAX: Duration = Duration::from_secs(20);
+const LOG_EXCESS_TIME_MAX: Duration = Duration::from_secs(12);
 /// The space for metadata, the WAL, and the files that are in use.
 const OVERHEAD_BYTES: u64 = 8 * MIB;
+/// The space for the active files of the Raft log.
+const LOG_OVERHEAD_BYTES: u64 = 2 * MIB;
 
 #[derive(Default)]
 struct LogSample {
@@ -50,7 +52,7 @@ fn list(directory: &Path) -> (BTreeSet<OsString>, u64) {
 
 /// The log is compacted at 1.5 times the purge threshold, and a rewrite copies what is left.
 fn log_bytes_max(profile: &Profile) -> u64 {
-    4 * profile.purge_threshold_bytes + OVERHEAD_BYTES
+    3 * profile.purge_threshold_bytes + LOG_OVERHEAD_BYTES
 }
 
 impl Usage {
