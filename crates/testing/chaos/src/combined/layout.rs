@@ -79,11 +79,16 @@ impl Table {
     /// Returns a random row. Half of the picks go to a few rows, so that some keys have many
     /// versions while others keep one long enough for its loss to be noticed.
     pub(super) fn random_key(self, rng: &mut StdRng) -> Key {
-        let row = rng.random_range(0..ROWS);
         match rng.random() {
-            true => self.key(row - row % LARGE_ROW_STRIDE),
-            false => self.key(row),
+            true => self.random_large_key(rng),
+            false => self.key(rng.random_range(0..ROWS)),
         }
+    }
+
+    /// Returns one of the rows that take large values.
+    pub(super) fn random_large_key(self, rng: &mut StdRng) -> Key {
+        let row = rng.random_range(0..ROWS);
+        self.key(row - row % LARGE_ROW_STRIDE)
     }
 
     pub(super) fn random_span(self, rng: &mut StdRng) -> Span {

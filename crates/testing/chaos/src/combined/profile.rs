@@ -20,6 +20,8 @@ pub(super) const GC_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const MEMORY_LIMIT_BYTES: u64 = 512 * MIB;
 pub(super) const RESERVE_BYTES: u64 = 64 * MIB;
 
+const VALUE_BYTES_MAX: u64 = 256 * KIB;
+
 /// The writers that keep the data changing. Every seed has at least one for each key mode.
 const STEADY_WRITERS: [Operation; 2] = [Operation::TwoPhaseCommit, Operation::RawWrite];
 
@@ -107,7 +109,7 @@ impl Profile {
         };
 
         // The record of unsynced writes is too slow for large values.
-        let value_bytes_max = one_of(&[4 * KIB, 64 * KIB, 256 * KIB], rng);
+        let value_bytes_max = one_of(&[4 * KIB, 64 * KIB, VALUE_BYTES_MAX], rng);
         let mut faults = subset(Fault::KINDS, one_of(&[0.1, 0.4], rng), rng);
         faults.retain(|fault| value_bytes_max == 4 * KIB || !fault.loses_unsynced_writes());
 
@@ -138,6 +140,13 @@ impl Profile {
 
     pub(super) fn has(&self, operation: Operation) -> bool {
         self.operations.contains(&operation)
+    }
+
+    /// Returns whether every raw put has a value of the largest size. A Raft log then has few
+    /// entries for its bytes, and raft-engine rewrites them instead of asking for their compaction.
+    /// That needs a seed without transactions, whose entries are many and small.
+    pub(super) fn has_only_large_puts(&self) -> bool {
+        self.api == Api::V1Ttl && self.value_bytes_max as u64 == VALUE_BYTES_MAX
     }
 
     /// Returns the configuration file of every server.

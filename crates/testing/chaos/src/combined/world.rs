@@ -115,13 +115,15 @@ impl World {
 
     /// Returns a value for a transaction or a raw write.
     pub(super) fn random_value(&self, key: Key, rng: &mut StdRng) -> Value {
-        match key.takes_large_values() {
-            true => {
-                let len = rng.random_range(0..=self.profile.value_bytes_max);
-                self.client.layout.new_value(len)
-            }
-            false => self.small_value(rng),
+        if !key.takes_large_values() {
+            return self.small_value(rng);
         }
+
+        let len = match self.profile.has_only_large_puts() {
+            true => self.profile.value_bytes_max,
+            false => rng.random_range(0..=self.profile.value_bytes_max),
+        };
+        self.client.layout.new_value(len)
     }
 
     pub(super) fn small_value(&self, rng: &mut StdRng) -> Value {

@@ -28,7 +28,10 @@ enum Kind {
 
 pub(super) async fn run(world: &World, operation: Operation, rng: &mut StdRng) {
     let table = world.client.layout.random_table(KeyMode::Raw, rng);
-    let first = table.random_key(rng).row;
+    let first = match world.profile.has_only_large_puts() {
+        true => table.random_large_key(rng).row,
+        false => table.random_key(rng).row,
+    };
     let kind = match rng.random_range(0..8) {
         0 => Kind::Delete,
         1 => Kind::CompareAndSwap,
