@@ -37,6 +37,7 @@ impl Run<'_> {
             self.cluster.restart(number)?;
             self.log(&format!("server {number} is upgraded"));
         }
+        self.world.release.set_running(false);
 
         self.until_healthy().await?;
         self.world

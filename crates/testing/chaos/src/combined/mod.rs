@@ -22,6 +22,7 @@ mod overlaps;
 mod pd;
 mod probe;
 mod profile;
+mod release;
 mod report;
 mod rpc;
 mod usage;
@@ -211,9 +212,11 @@ impl<'a> Run<'a> {
         let profile = Profile::pick(&mut rng);
         profile.to_string().lines().for_each(log);
 
-        let program = match &plan.released_server {
-            Some(released) if profile.has(Operation::Upgrade) => released.clone(),
-            _ => binaries::tikv_server()?,
+        let released_server = plan.released_server.as_ref();
+        let released_server = released_server.filter(|_| profile.has(Operation::Upgrade));
+        let program = match released_server {
+            Some(released) => released.clone(),
+            None => binaries::tikv_server()?,
         };
         let mut cluster = Cluster::with_config(home, profile.config(), program)?;
         cluster.tracks_unsynced = profile
@@ -251,6 +254,7 @@ impl<'a> Run<'a> {
         };
 
         run.faults.pause_ms = FAULT_PAUSE_MS;
+        run.world.release.set_running(released_server.is_some());
 
         let world = Arc::clone(&run.world);
         run.within_timeout("the first GC barrier", compaction::hold_gc(&world))

@@ -15,6 +15,7 @@ use super::layout::{Key, Table, Value};
 use super::operations::Operation;
 use super::overlaps::{Activity, KeyRange};
 use super::profile::Profile;
+use super::release::Release;
 
 /// Transactional values up to 255 bytes are stored in the write record, and longer ones apart.
 const SMALL_VALUE_BYTES_MAX: usize = 600;
@@ -49,6 +50,7 @@ pub(super) struct World {
     pub(super) client: Client,
     pub(super) history: Mutex<History>,
     pub(super) activities: Mutex<Vec<Activity>>,
+    pub(super) release: Release,
     /// Where the stores write backups.
     pub(super) backup_directory: PathBuf,
     /// The store address of the only server that may have damaged data.
@@ -72,6 +74,7 @@ impl World {
             client,
             history: Mutex::default(),
             activities: Mutex::default(),
+            release: Release::default(),
             backup_directory,
             victim_address,
             violation: Mutex::default(),

@@ -17,7 +17,7 @@ use rand::rngs::StdRng;
 use super::{Operation, random_pause, ranges};
 use crate::combined::client::Client;
 use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Write, WritePath};
-use crate::combined::layout::{Key, KeyMode, Span, Value};
+use crate::combined::layout::{Api, Key, KeyMode, Span, Value};
 use crate::combined::pd::Route;
 use crate::combined::rpc::{Failure, write_option};
 use crate::combined::world::World;
@@ -37,6 +37,11 @@ pub(super) struct Import {
 
 pub(super) async fn with_new_timestamp(world: &World, rng: &mut StdRng) {
     let span = world.client.layout.any_table(rng).random_span(rng);
+
+    let has_raw_versions = world.profile.api == Api::V2 && span.table.mode == KeyMode::Raw;
+    if has_raw_versions && world.release.is_running() {
+        return;
+    }
     write_and_ingest(world, Operation::Ingest, span, None, rng).await;
 }
 
