@@ -172,5 +172,9 @@ impl<L: RaftLog> Peer<L> {
         self.raft.advance_append_async(ready);
         self.persisted(ready_number, messages);
         self.incoming.is_restored = true;
+
+        // An election can begin before the next round. raft-rs then reads the entries after its
+        // applied index, and panics if the snapshot has replaced them.
+        self.raft.advance_apply_to(at.index);
     }
 }

@@ -102,6 +102,39 @@ fn snapshot_restore_completes_after_a_crash_between_engine_and_log() {
     assert_replicates(&mut cluster, leader, lagging);
 }
 
+#[test]
+fn peer_campaigns_between_a_snapshot_restore_and_its_next_round() {
+    let (mut cluster, leader, lagging) = store_before_snapshot();
+    let Some(Packet::Snapshot(message, files)) = cluster.wire.pop_front() else {
+        unreachable!("it is the next packet");
+    };
+    let now = cluster.now();
+    let store = cluster.store(lagging);
+    assert!(store.receive_snapshot(message, files, now).unwrap());
+    let output = store.run(now).unwrap();
+
+    let node = &cluster.nodes[&lagging];
+    let restored = output.restores[0].run(&node.engine, &node.log).unwrap();
+    cluster.store(lagging).restored(restored).unwrap();
+
+    // This outlasts the vote guard of the restart, and the longest election timeout.
+    for _ in 0..4 * Config::default().election_ticks {
+        cluster.tick(&[], 1);
+        let now = cluster.now();
+        cluster.store(lagging).tick(now);
+    }
+    cluster.run(lagging);
+    let is_pre_vote = |packet: &Packet| {
+        packet.message().get_message().get_msg_type() == MessageType::MsgRequestPreVote
+    };
+    assert!(cluster.wire.iter().any(is_pre_vote));
+
+    let sender = cluster.store(leader).wake(1).unwrap();
+    sender.snapshot_sent(10 + lagging, true);
+    cluster.live(5);
+    assert_replicates(&mut cluster, leader, lagging);
+}
+
 /// Otherwise raft-rs would treat them as part of the suspended round, and panic.
 #[test]
 fn messages_and_ticks_during_a_snapshot_restore_are_dropped() {
