@@ -2,8 +2,10 @@
 
 use std::io::{Cursor, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::executor::block_on;
@@ -17,15 +19,29 @@ use kvproto::tikvpb::{Tikv, create_tikv};
 use runtime::Runtime;
 use server::SnapshotEnd;
 
-use crate::transport::{Cluster, register, snapshot};
+use crate::fixture::MemEngines;
+use crate::transport::{Cluster, Member, TIMEOUT, register, snapshot};
 
 const MIB: usize = 1 << 20;
+/// The bytes that a store may have received, but not written, when its connection is broken.
+const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
 
 fn content(bytes: usize) -> Vec<u8> {
     // No two chunks are alike.
     (0..bytes)
         .map(|at| (at ^ (at >> 8) ^ (at >> 16)) as u8)
         .collect()
+}
+
+/// Returns the length of all files below a directory.
+fn bytes_below(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let bytes_of = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.len()),
+    };
+
+    entries.map(bytes_of).sum()
 }
 
 /// A TCP proxy in front of a store that breaks a connection after a number of bytes.
@@ -35,17 +51,20 @@ struct Proxy {
     passed: AtomicU64,
     /// Only the next connection that forwards this many bytes is broken.
     break_at: AtomicU64,
+    /// The store's data directory.
+    data_dir: PathBuf,
     runtime: Runtime,
 }
 
 impl Proxy {
-    fn start(to: SocketAddr) -> Arc<Proxy> {
+    fn start(to: SocketAddr, data_dir: PathBuf) -> Arc<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let runtime = Runtime::system("proxy", 1).unwrap();
         let proxy = Arc::new(Proxy {
             addr: listener.local_addr().unwrap(),
             passed: AtomicU64::new(0),
             break_at: AtomicU64::new(u64::MAX),
+            data_dir,
             runtime: runtime.clone(),
         });
         let serving = proxy.clone();
@@ -74,7 +93,9 @@ impl Proxy {
         for (from, to, counts) in directions {
             let proxy = self.clone();
             let passing = async move {
-                proxy.pass(&from, &to, counts);
+                if let Some(forwarded) = proxy.pass(&from, &to, counts) {
+                    proxy.until_written(forwarded).await;
+                }
                 for end in [from, to] {
                     // The other thread may have shut it down already.
                     let _ = end.shutdown(Shutdown::Both);
@@ -85,22 +106,36 @@ impl Proxy {
         }
     }
 
-    fn pass(&self, mut from: &TcpStream, mut to: &TcpStream, counts: bool) {
+    /// Waits until the store has written most of what was forwarded. gRPC enlarges its window for a
+    /// store that is slow to read, and drops what it has buffered when the connection breaks.
+    async fn until_written(&self, forwarded: u64) {
+        let Runtime { clock, timer, .. } = &self.runtime;
+        let deadline = clock.now() + TIMEOUT;
+
+        let lags = || bytes_below(&self.data_dir) + UNWRITTEN_BYTES_MAX < forwarded;
+        while lags() && clock.now() < deadline {
+            timer.sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Forwards one direction. Returns the bytes so far if the connection is to be broken.
+    fn pass(&self, mut from: &TcpStream, mut to: &TcpStream, counts: bool) -> Option<u64> {
         let mut buffer = vec![0; 64 << 10];
         let mut brought = 0;
         while let Ok(read @ 1..) = from.read(&mut buffer) {
             if to.write_all(&buffer[..read]).is_err() {
-                return;
+                return None;
             }
             if counts {
                 brought += read as u64;
                 self.passed.fetch_add(read as u64, Ordering::SeqCst);
                 if brought >= self.break_at.load(Ordering::SeqCst) {
                     self.break_at.store(u64::MAX, Ordering::SeqCst);
-                    return;
+                    return Some(brought);
                 }
             }
         }
+        None
     }
 
     /// Stops the proxy's threads; the store behind it must have stopped.
@@ -117,8 +152,11 @@ fn snapshot_resumes_after_a_broken_connection() {
     /// Bytes that gRPC may have buffered without delivering them.
     const BUFFERED_MAX: usize = 24 * MIB;
     let mut cluster = Cluster::start();
-    let (mut from, mut to) = (cluster.join(), cluster.join());
-    let proxy = Proxy::start(to.node.addrs().listen.unwrap());
+    let mut from = cluster.join();
+    let config = cluster.joining();
+    let data_dir = config.storage.data_dir.clone();
+    let mut to = Member::start(config, &MemEngines::new());
+    let proxy = Proxy::start(to.node.addrs().listen.unwrap(), data_dir);
     register(&cluster, to.store_id(), &proxy.addr.to_string());
     let content = content(SIZE);
     let message = snapshot(to.store_id(), &content);
