@@ -1,9 +1,10 @@
-//! Keeps the clients away from two defects of the last release, while a server still runs it.
+//! Keeps the test away from the defects of the last release, while a server still runs it.
 //!
 //! Nothing can fix a released program, so an upgrade would otherwise fail for its sake:
 //!
 //! - Its `KvDeleteRange` can delete a value between the read and the write of a commit.
 //! - Under API V2, its raw put can get an older version than the ingest that precedes it.
+//! - Its Raft log has no bound when the entries are few and large.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
