@@ -22,6 +22,9 @@ use super::world::{Snapshot, World};
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long `status` may say `healthy` while a replica serves no read.
 const UNNOTICED_MAX: Duration = Duration::from_secs(20);
+/// On a busy machine one probe can outlast a server's restart, and so pair a read from before it
+/// with a `status` from after it.
+const UNNOTICED_PROBES_MIN: usize = 4;
 
 /// A replica that has not served a read of some rows.
 pub(super) struct Unread {
@@ -88,8 +91,8 @@ async fn read_replica(
 pub(super) async fn watch_status(world: &World, status: Command) {
     let status = Arc::new(Mutex::new(status));
 
-    // By peer id: since when every probe has failed while `status` has said `healthy`.
-    let mut unnoticed = BTreeMap::<u64, Time>::new();
+    // By peer id: the times of the last probes, which all failed while `status` said `healthy`.
+    let mut unnoticed = BTreeMap::<u64, Vec<Time>>::new();
 
     while !world.is_stopping() {
         pause(PROBE_INTERVAL).await;
@@ -106,8 +109,11 @@ pub(super) async fn watch_status(world: &World, status: Command) {
 
         unnoticed.retain(|peer_id, _| unread.iter().any(|replica| replica.peer_id == *peer_id));
         for replica in unread {
-            let since = *unnoticed.entry(replica.peer_id).or_insert(world.now());
-            if world.now() > since + UNNOTICED_MAX {
+            let probes = unnoticed.entry(replica.peer_id).or_default();
+            probes.push(world.now());
+
+            let since = probes[0];
+            if probes.len() >= UNNOTICED_PROBES_MIN && world.now() > since + UNNOTICED_MAX {
                 let description = replica.description;
                 world.report_violation(format!("`status` keeps saying healthy, but {description}"));
             }
