@@ -5,7 +5,7 @@ use kvproto::eraftpb::{ConfChangeType, MessageType};
 use kvproto::raft_cmdpb::ChangePeerRequest;
 use kvproto::raft_serverpb::{RaftLocalState, RaftMessage};
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog as _};
-use raftstore::Config;
+use raftstore::{Config, Output};
 
 use crate::cluster::requests::{conf_change, split};
 use crate::cluster::{Cluster, Outcome, Packet, peer};
@@ -54,18 +54,24 @@ fn store_before_snapshot() -> (Cluster, u64, u64) {
     (cluster, leader, lagging)
 }
 
+/// Delivers the snapshot of `store_before_snapshot`. The output has its restore, which has not run.
+fn begin_restore(cluster: &mut Cluster, lagging: u64) -> Output {
+    let Some(Packet::Snapshot(message, files)) = cluster.wire.pop_front() else {
+        unreachable!("it is the next packet");
+    };
+
+    let now = cluster.now();
+    let store = cluster.store(lagging);
+    assert!(store.receive_snapshot(message, files, now).unwrap());
+    store.run(now).unwrap()
+}
+
 /// Like `store_before_snapshot`, but the snapshot was received, the log write of its restore
 /// failed, and the store crashed.
 fn interrupted_snapshot() -> (Cluster, u64, u64) {
     let (mut cluster, leader, lagging) = store_before_snapshot();
-    let Some(Packet::Snapshot(message, files)) = cluster.wire.pop_front() else {
-        unreachable!("it is the next packet");
-    };
     cluster.nodes[&lagging].log.fail_writes(true);
-    let now = cluster.now();
-    let store = cluster.store(lagging);
-    assert!(store.receive_snapshot(message, files, now).unwrap());
-    let output = store.run(now).unwrap();
+    let output = begin_restore(&mut cluster, lagging);
     let node = &cluster.nodes[&lagging];
     let restored = output.restores[0].run(&node.engine, &node.log);
     assert!(restored.is_err(), "the log was not written");
@@ -105,13 +111,7 @@ fn snapshot_restore_completes_after_a_crash_between_engine_and_log() {
 #[test]
 fn peer_campaigns_between_a_snapshot_restore_and_its_next_round() {
     let (mut cluster, leader, lagging) = store_before_snapshot();
-    let Some(Packet::Snapshot(message, files)) = cluster.wire.pop_front() else {
-        unreachable!("it is the next packet");
-    };
-    let now = cluster.now();
-    let store = cluster.store(lagging);
-    assert!(store.receive_snapshot(message, files, now).unwrap());
-    let output = store.run(now).unwrap();
+    let output = begin_restore(&mut cluster, lagging);
 
     let node = &cluster.nodes[&lagging];
     let restored = output.restores[0].run(&node.engine, &node.log).unwrap();
@@ -139,19 +139,14 @@ fn peer_campaigns_between_a_snapshot_restore_and_its_next_round() {
 #[test]
 fn messages_and_ticks_during_a_snapshot_restore_are_dropped() {
     let (mut cluster, leader, lagging) = store_before_snapshot();
-    let Some(Packet::Snapshot(message, files)) = cluster.wire.pop_front() else {
-        unreachable!("it is the next packet");
-    };
-    let mut heartbeat = message.clone();
-    let term = message.get_message().term;
+    let mut heartbeat = cluster.wire.front().unwrap().message().clone();
+    let term = heartbeat.get_message().term;
     let inner = heartbeat.mut_message();
     *inner = Default::default();
     inner.set_msg_type(MessageType::MsgHeartbeat);
     (inner.from, inner.to, inner.term) = (10 + leader, 10 + lagging, term);
+    let output = begin_restore(&mut cluster, lagging);
     let now = cluster.now();
-    let store = cluster.store(lagging);
-    assert!(store.receive_snapshot(message, files, now).unwrap());
-    let output = store.run(now).unwrap();
     let node = &cluster.nodes[&lagging];
     let restored = output.restores[0].run(&node.engine, &node.log).unwrap();
     let store = cluster.store(lagging);
