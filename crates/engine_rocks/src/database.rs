@@ -19,7 +19,7 @@ use crate::corruption::CorruptSsts;
 use crate::directory::{self, FENCE};
 use crate::disk_full;
 use crate::disk_usage::DiskUsage;
-use crate::error::{from_open, from_rocks};
+use crate::error::{from_open, from_rocks, is_failed_wal_append};
 use crate::external;
 use crate::ffi;
 use crate::filter::{FilterSource, Slot, SlotFactory};
@@ -304,12 +304,32 @@ impl Database {
 
     /// Makes every earlier write to the WAL durable.
     pub(crate) fn sync_wal(&self) -> Result<()> {
+        if self.live_log.has_last_write_failed() {
+            self.check_wal_is_appendable()?;
+        }
+
         let sync = || {
             self.db()
                 .flush_wal(true)
                 .map_err(|error| self.write_error(&error))
         };
         self.live_log.synced(sync, || self.wal_state())
+    }
+
+    /// Returns the error of a failed append to the WAL, until RocksDB has resumed from it.
+    ///
+    /// RocksDB rejects a sync of such a file, and treats that rejection as a fatal error, from
+    /// which it never resumes. After a failed flush the sync works, and lets the Raft log free its
+    /// space.
+    fn check_wal_is_appendable(&self) -> Result<()> {
+        let sync = false;
+        let disable_wal = false;
+
+        // An engine that has stopped answers every write with the error that has stopped it.
+        match self.write(WriteBatch::default().data(), sync, disable_wal) {
+            Err(error) if is_failed_wal_append(&error) => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 
     /// Returns a number that increases whenever a new WAL file starts: that happens with a new

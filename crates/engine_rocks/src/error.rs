@@ -25,6 +25,12 @@ pub(crate) fn from_message(text: String) -> Error {
     }
 }
 
+/// Returns whether `error` comes from an append to a WAL file. Only its message shows this.
+pub(crate) fn is_failed_wal_append(error: &Error) -> bool {
+    let text = error.to_string();
+    text.contains("While appending to file") && text.contains(".log:")
+}
+
 /// Converts an error from opening, and detects a locked directory.
 pub(crate) fn from_open(path: &Path, error: &rocksdb::Error) -> Error {
     let text = error.to_string();

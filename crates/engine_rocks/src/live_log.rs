@@ -90,6 +90,10 @@ impl LiveLog {
         }
     }
 
+    pub(crate) fn has_last_write_failed(&self) -> bool {
+        self.last_write_failed.load(Ordering::SeqCst)
+    }
+
     /// Runs a write that does not sync the WAL.
     pub(crate) fn unsynced(&self, write: impl FnOnce() -> Result<()>) -> Result<()> {
         self.started.fetch_add(1, Ordering::SeqCst);

@@ -40,6 +40,11 @@ fn fill(directory: &Path) {
         }
     };
     assert!(matches!(error, Error::Io(_)), "{error:?}");
+
+    // The caller tells a full disk from other failures by the error, so a sync must not replace it.
+    let sync_error = engine.sync_wal().unwrap_err();
+    assert_eq!(sync_error.to_string(), error.to_string());
+
     for later in 0..3 {
         assert!(write(&engine, acknowledged + 1 + later).is_err());
     }
