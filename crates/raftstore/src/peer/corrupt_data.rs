@@ -4,8 +4,9 @@
 //! as long as the region cannot do without it:
 //!
 //! 1. The peer reports the corruption to the other peers at every tick, and keeps serving.
-//! 2. The leader grants the quarantine if the other voters form a live quorum, and one of them has
-//!    reported no corruption. It grants one quarantine at a time, possibly its own.
+//! 2. The leader grants the quarantine if the other voters form a quorum that has responded since
+//!    the first report, and one of them has reported no corruption. It grants one quarantine at a
+//!    time, possibly its own.
 //! 3. A leader with corrupt data that has to stay transfers its leadership to an intact voter,
 //!    which can serve all reads and generate snapshots.
 //!
@@ -23,10 +24,16 @@ use crate::members;
 /// What a peer knows about corrupt SSTs under the replicas of its region.
 #[derive(Default)]
 pub(super) struct CorruptData {
-    /// When the last report of each peer expires, by peer id. This peer's own is included.
-    reported_until: BTreeMap<u64, Instant>,
+    /// By peer id. This peer's own reports are included.
+    reports: BTreeMap<u64, Reports>,
     /// The last quarantine that this peer has granted as leader.
     grant: Option<Grant>,
+}
+
+/// An unbroken series of reports from one peer.
+struct Reports {
+    first_at: Instant,
+    expires_at: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -57,9 +64,15 @@ impl<L: RaftLog> Peer<L> {
 
         let config = &self.context.config;
         let after_election_timeout = now + config.tick_interval * config.election_ticks as u32;
-        let reports = &mut self.corrupt_data.get_or_insert_default().reported_until;
-        reports.retain(|_, until| now < *until);
-        reports.insert(peer_id, after_election_timeout);
+        let reports = &mut self.corrupt_data.get_or_insert_default().reports;
+        reports.retain(|_, series| now < series.expires_at);
+
+        let first_at = reports.get(&peer_id).map_or(now, |series| series.first_at);
+        let series = Reports {
+            first_at,
+            expires_at: after_election_timeout,
+        };
+        reports.insert(peer_id, series);
 
         if !self.is_leader() || !self.has_own_entry_applied() {
             return;
@@ -70,6 +83,12 @@ impl<L: RaftLog> Peer<L> {
                 // If the transfer is rejected, the next tick tries again.
                 let _ = self.transfer_leader(transferee);
             }
+            return;
+        }
+
+        // A store that failed just before the first report still looks live for a moment.
+        let has_responded = |voter| self.has_responded_since(voter, first_at, now);
+        if !self.has_quorum_without(peer_id, has_responded) {
             return;
         }
 
@@ -104,12 +123,27 @@ impl<L: RaftLog> Peer<L> {
             return false;
         }
 
+        self.has_quorum_without(peer_id, |_| true) && self.intact_voter(now).is_some()
+    }
+
+    /// Returns whether the replicating voters for which `counts` holds are a quorum without
+    /// `peer_id`.
+    fn has_quorum_without(&self, peer_id: u64, counts: impl Fn(u64) -> bool) -> bool {
         let keeps_quorum = |voters: &BTreeSet<u64>| {
-            let others = voters.iter().filter(|voter| **voter != peer_id);
-            let live = others.filter(|voter| self.is_replicating(**voter)).count();
-            live * 2 > voters.len()
+            let others = voters.iter().copied().filter(|voter| *voter != peer_id);
+            let live = others.filter(|voter| self.is_replicating(*voter) && counts(*voter));
+            live.count() * 2 > voters.len()
         };
-        members::voters(self.region()).iter().all(keeps_quorum) && self.intact_voter(now).is_some()
+        members::voters(self.region()).iter().all(keeps_quorum)
+    }
+
+    /// Returns whether a peer is this leader, or has sent it a message after `since`.
+    fn has_responded_since(&self, peer_id: u64, since: Instant, now: Instant) -> bool {
+        // The current tick is not counted yet.
+        let silent_ticks = self.silent_ticks(peer_id) as u32 + 1;
+        let silence_max = self.context.config.tick_interval * silent_ticks;
+
+        peer_id == self.me.get_id() || since + silence_max <= now
     }
 
     /// Returns a live voter that has reported no corruption.
@@ -134,7 +168,7 @@ impl<L: RaftLog> Peer<L> {
 
     pub(super) fn has_corrupt_data(&self, peer_id: u64, now: Instant) -> bool {
         let state = self.corrupt_data.as_ref();
-        let until = state.and_then(|state| state.reported_until.get(&peer_id));
-        until.is_some_and(|until| now < *until)
+        let series = state.and_then(|state| state.reports.get(&peer_id));
+        series.is_some_and(|series| now < series.expires_at)
     }
 }

@@ -100,12 +100,9 @@ async fn corrupt_replica_stays_for_as_long_as_the_quorum_needs_it() {
     // The restart flushes the rows into an SST of level 0.
     kill(&mut servers[1], &endpoint).await;
     servers[1].restart().await.unwrap();
-    kill(&mut servers[2], &endpoint).await;
-    eventually("the loss of a store", || {
-        text(&ctl(&pd, "status")).contains("a replica is down")
-    })
-    .await;
 
+    // The leader may get the first report before it has noticed the loss of this store.
+    kill(&mut servers[2], &endpoint).await;
     let sst = corrupt_sst_of_rows(&servers[1]);
     eventually("a checksum error", || {
         ctl(&pd, "consistency-check");
