@@ -34,9 +34,16 @@ impl Apply {
         if members::on_store(&region, self.store_id).is_none() {
             self.state.set_state(PeerState::Tombstone);
         }
+
+        let mut removed = self.region().get_peers().to_vec();
+        removed.retain(|peer| members::by_id(&region, peer.get_id()).is_none());
+
         self.state.set_region(region);
         states::put_region_state(batch, &self.state)?;
-        Ok(Outcome::ConfChange(Box::new(change)))
+        Ok(Outcome::ConfChange {
+            change: Box::new(change),
+            removed,
+        })
     }
 }
 

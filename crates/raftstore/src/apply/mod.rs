@@ -23,7 +23,7 @@ use fail::fail_point;
 use kv::region_error;
 use kvproto::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType};
 use kvproto::errorpb;
-use kvproto::metapb::Region;
+use kvproto::metapb::{self, Region};
 use kvproto::raft_cmdpb::{
     AdminCmdType, AdminRequest, BatchSplitRequest, CommitMergeRequest, RaftCmdRequest,
     RaftRequestHeader,
@@ -58,7 +58,11 @@ pub(crate) enum Outcome {
     /// The command was rejected and changed nothing.
     Rejected(Box<errorpb::Error>),
     /// A conf change was applied and must be passed to raft-rs.
-    ConfChange(Box<ConfChangeV2>),
+    ConfChange {
+        change: Box<ConfChangeV2>,
+        /// The peers that were members before the change, and are none after it.
+        removed: Vec<metapb::Peer>,
+    },
     /// The region was split.
     Split {
         /// All resulting regions in key order, including this one.
@@ -115,7 +119,7 @@ impl AppliedEntry {
     pub(crate) fn changes_region(&self) -> bool {
         matches!(
             self.outcome,
-            Outcome::ConfChange(_)
+            Outcome::ConfChange { .. }
                 | Outcome::Split { .. }
                 | Outcome::MergeStateChanged
                 | Outcome::Merged { .. }
@@ -133,7 +137,7 @@ impl AppliedEntry {
     pub(crate) fn needs_sync(&self) -> bool {
         match self.outcome {
             Outcome::Split { .. } | Outcome::Merged { .. } | Outcome::Ingested(_) => true,
-            Outcome::ConfChange(_) => persists_conf_changes(),
+            Outcome::ConfChange { .. } => persists_conf_changes(),
             _ => false,
         }
     }

@@ -64,13 +64,13 @@ impl StoreMeta {
         self.free_space().saturating_sub(self.disk_reserve() / 2)
     }
 
-    /// Returns whether a large append would use more than the first quarter of the reserve.
+    /// Returns whether a large append would use more than the first eighth of the reserve.
     /// Compactions need the rest.
     pub(crate) fn is_tight_for(&self, entry_bytes: u64) -> bool {
         let left = self
             .free_space()
             .saturating_sub(entry_bytes * COPIES_ON_DISK);
-        entry_bytes > SMALL_APPEND_BYTES && left < self.disk_reserve() / 4 * 3
+        entry_bytes > SMALL_APPEND_BYTES && left < self.disk_reserve() / 8 * 7
     }
 
     /// Takes the space for appending and applying entries. Returns `false` if there is too little.

@@ -116,7 +116,8 @@ impl<L: RaftLog> Peer<L> {
         match outcome {
             Outcome::Done => {}
             Outcome::Rejected(error) => return Err(error),
-            Outcome::ConfChange(change) => {
+            Outcome::ConfChange { change, removed } => {
+                self.notify_removed_peers(removed);
                 self.conf_changed(&change, output);
                 return Ok(Done::Regions(vec![self.region().clone()]));
             }

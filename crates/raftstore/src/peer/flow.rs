@@ -175,17 +175,20 @@ impl<L: RaftLog> Peer<L> {
         // `fullest_needed_store` knows only of stores that have failed, not of single peers.
         let has_failed = |id: u64| {
             let is_silent = self.has_missed_heartbeats(id) && !self.is_on_silent_store(id);
-            id != self.me.get_id() && (is_silent || is_stuck_with_space(id))
+            is_silent || is_stuck_with_space(id)
         };
+        // If the follower itself is slow to respond, the quorum needs it even less.
+        let mut other_followers = members::voters(self.region())
+            .into_iter()
+            .flatten()
+            .filter(|id| *id != self.me.get_id() && *id != peer_id);
+
         let needed = || meta.fullest_needed_store(self.region());
         let status = meta.disk_status_of(peer.get_store_id());
 
         status != DiskStatus::Normal
             && needed().is_none_or(|(_, needed_status)| needed_status < status)
-            && !members::voters(self.region())
-                .into_iter()
-                .flatten()
-                .any(has_failed)
+            && !other_followers.any(has_failed)
     }
 
     /// Appends a proposal, which raft-rs sends at once to the followers that can take it.

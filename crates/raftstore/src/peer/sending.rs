@@ -19,7 +19,7 @@ use crate::output::Output;
 #[derive(Default)]
 pub(super) struct Outbox {
     messages: Vec<RaftMessage>,
-    /// The followers from which the commit index was withheld.
+    /// The followers from which the commit index was withheld, and those that were just removed.
     withheld_from: Vec<metapb::Peer>,
     /// The applied index that they were sent instead.
     withheld_at: u64,
@@ -132,6 +132,20 @@ impl<L: RaftLog> Peer<L> {
     fn has_unapplied_change(&self) -> bool {
         fail_point!("raftstore_lease_while_splitting", |_| false);
         self.is_leader() && (self.proposals.changing.is_some() || self.raft.raft.has_pending_conf())
+    }
+
+    /// Makes a leader send tombstone messages. A removed peer that lacks the entry of its removal
+    /// may hibernate, and would keep its data until the next check of hibernated regions.
+    pub(super) fn notify_removed_peers(&mut self, removed: Vec<metapb::Peer>) {
+        if !self.is_leader() {
+            return;
+        }
+
+        for peer in removed {
+            if peer.get_id() != self.me.get_id() && !self.outbox.withheld_from.contains(&peer) {
+                self.outbox.withheld_from.push(peer);
+            }
+        }
     }
 
     fn send_withheld_commit(&mut self, output: &mut Output) {

@@ -78,6 +78,35 @@ fn follower_at_its_reserve_gets_entries_while_the_other_is_stuck() {
 }
 
 #[test]
+fn follower_at_its_reserve_gets_no_entries_because_its_own_responses_are_late() {
+    let mut cluster = led_by_store_1();
+    let meta = cluster.store(3).meta().clone();
+    meta.set_disk_status(kv::DiskStatus::AlmostFull);
+    cluster.live(3);
+
+    let ticks = Config::default().election_ticks as u64 + 2;
+    cluster.live_dropping(ticks, |packet| packet.link() == (3, 1));
+    cluster.put(1, 1, "k", "1");
+
+    assert!(!cluster.wire.iter().any(is_append_to_store_3));
+    cluster.settle();
+    assert_eq!(cluster.value(1, "k").as_deref(), Some("1"));
+}
+
+#[test]
+fn follower_that_lacks_the_entry_of_its_removal_is_destroyed_at_once() {
+    let mut cluster = led_by_store_1();
+    let meta = cluster.store(3).meta().clone();
+    meta.set_disk_status(kv::DiskStatus::AlmostFull);
+    cluster.live(3);
+
+    cluster.administer(1, 1, remove_peer(13, 3));
+    cluster.live(2);
+
+    assert!(cluster.store(3).peer(1).is_none());
+}
+
+#[test]
 fn follower_that_does_not_apply_is_reported_and_can_be_removed() {
     let mut cluster = cluster_with_missing_file();
 
