@@ -84,6 +84,8 @@ fn lose_a_write(site: &mut Site, intact: usize, restored: usize, lagging: usize)
     copy_and_restart(site, restored);
     site.stop(lagging);
     site.write("2");
+    // A follower may store the commit index of a write only with the next one.
+    site.write("2");
     for limit in 1..=5 {
         site.api("POST /config", &json!({ "leader-schedule-limit": limit }));
     }
