@@ -4,6 +4,7 @@
 //! message for each Raft heartbeat.
 
 use engine_traits::KvEngine;
+use kvproto::disk_usage::DiskUsage;
 use kvproto::eraftpb::MessageType;
 use kvproto::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
@@ -36,8 +37,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return false;
         }
 
-        // A full disk takes one append at a time. The response tells the leader of the full disk,
-        // and it continues only if the quorum needs this follower.
+        if self.interrupts_appends(region_id, bytes) {
+            return false;
+        }
+
+        // A full disk takes one append at a time.
         if self.meta.is_tight_for(bytes) && self.has_pending_entries(region_id) {
             return false;
         }
@@ -46,6 +50,18 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             .peer(region_id)
             .is_some_and(Peer::is_stopped_with_backlog);
         !is_stopped && self.meta.take_space_for_entries(bytes)
+    }
+
+    /// Returns `true` for the first large append to a region after the disk has become low on
+    /// space. The gap voids all appends that the leader has sent before it knew of that, and it
+    /// sends them again only if the quorum needs this follower.
+    fn interrupts_appends(&mut self, region_id: u64, bytes: u64) -> bool {
+        if self.meta.disk_usage() == DiskUsage::Normal {
+            self.interrupted_appends.clear();
+            return false;
+        }
+
+        self.meta.is_tight_for(bytes) && self.interrupted_appends.insert(region_id)
     }
 
     fn has_pending_entries(&self, region_id: u64) -> bool {

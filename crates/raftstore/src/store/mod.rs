@@ -84,6 +84,8 @@ pub struct Store<E: KvEngine, L: RaftLog> {
     admissions: Admissions,
     file_healing: FileHealing,
     stuck_notices: StuckNotices,
+    /// The regions of which an append was dropped since the disk became low on space.
+    interrupted_appends: BTreeSet<u64>,
     hasher: RegionHasher<E::Snapshot>,
     output: Output,
 }

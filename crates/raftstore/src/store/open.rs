@@ -58,6 +58,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             admissions: Default::default(),
             file_healing: file_healing.clone(),
             stuck_notices: Default::default(),
+            interrupted_appends: BTreeSet::new(),
             hasher: Arc::new(|view, region, _| hash_all_data(view, region).map(Some)),
             output: Default::default(),
         };

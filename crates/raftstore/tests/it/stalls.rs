@@ -94,6 +94,28 @@ fn follower_at_its_reserve_gets_no_entries_because_its_own_responses_are_late() 
 }
 
 #[test]
+fn follower_at_its_reserve_takes_none_of_the_large_appends_in_flight() {
+    let mut cluster = led_by_store_1();
+    let value = "v".repeat(100 << 10);
+    for key in ["a", "b", "c"] {
+        cluster.put(1, 1, key, &value);
+    }
+
+    let meta = cluster.store(3).meta().clone();
+    meta.set_free_space(8 << 20, 10 << 20);
+    meta.set_disk_status(kv::DiskStatus::AlmostFull);
+    cluster.live(5);
+
+    assert!(cluster.value(2, "c").is_some());
+    assert!(cluster.value(3, "a").is_none());
+
+    // Now the quorum needs it.
+    cluster.crash(2, None);
+    cluster.live(REPORT_TICKS);
+    assert!(cluster.value(3, "c").is_some());
+}
+
+#[test]
 fn follower_that_lacks_the_entry_of_its_removal_is_destroyed_at_once() {
     let mut cluster = led_by_store_1();
     let meta = cluster.store(3).meta().clone();
