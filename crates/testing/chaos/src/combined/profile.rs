@@ -45,6 +45,16 @@ enum Collector {
     Filter,
 }
 
+/// When the write column family is compacted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Compactions {
+    /// After a few flushes, which is every few seconds.
+    Frequent,
+    /// Just before writes would be throttled. As in a large store, deleted versions then stay in
+    /// the SSTs until the safe point has passed them.
+    Late,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pools {
     /// The Raft thread writes the log and applies, as on a small machine.
@@ -68,6 +78,7 @@ pub(super) struct Profile {
     pub(super) value_bytes_max: usize,
     pub(super) purge_threshold_bytes: u64,
     collector: Collector,
+    compactions: Compactions,
     pools: Pools,
     log_entries_max: u64,
     write_buffer_bytes: u64,
@@ -113,6 +124,11 @@ impl Profile {
         let mut faults = subset(Fault::KINDS, one_of(&[0.1, 0.4], rng), rng);
         faults.retain(|fault| value_bytes_max == 4 * KIB || !fault.loses_unsynced_writes());
 
+        let compactions = match operations.contains(&Operation::Compaction) {
+            true => Compactions::Frequent,
+            false => Compactions::Late,
+        };
+
         Profile {
             api,
             servers,
@@ -131,6 +147,7 @@ impl Profile {
                 &[Collector::Passes, Collector::SlowPasses, Collector::Filter],
                 rng,
             ),
+            compactions,
             pools: one_of(&[Pools::None, Pools::Large], rng),
             log_entries_max: one_of(&[20, 100, 100_000], rng),
             write_buffer_bytes: value_bytes_max.max(32 * KIB) * one_of(&[4, 16], rng),
@@ -220,7 +237,11 @@ impl Profile {
             Collector::SlowPasses => &["gc.batch-keys = 2", "gc.max-write-bytes-per-sec = '1KiB'"],
             Collector::Filter => &["gc.batch-keys = 8", "gc.max-write-bytes-per-sec = '100B'"],
         };
-        [api, pools, gc_worker, collector].concat()
+        let compactions: &[_] = match self.compactions {
+            Compactions::Frequent => &[],
+            Compactions::Late => &["rocksdb.writecf.level0-file-num-compaction-trigger = 16"],
+        };
+        [api, pools, gc_worker, collector, compactions].concat()
     }
 }
 
@@ -228,13 +249,14 @@ impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "API {:?}, {} servers, pools: {:?}, GC: {:?} with {:?}, values up to {} KiB, \
-             logs up to {} entries",
+            "API {:?}, {} servers, pools: {:?}, GC: {:?} with {:?}, compactions: {:?}, \
+             values up to {} KiB, logs up to {} entries",
             self.api,
             self.servers,
             self.pools,
             self.gc_worker,
             self.collector,
+            self.compactions,
             self.value_bytes_max as u64 / KIB,
             self.log_entries_max,
         )?;

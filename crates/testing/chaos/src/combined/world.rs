@@ -14,6 +14,7 @@ use super::history::{History, Interval, NEVER, Time};
 use super::layout::{Key, Table, Value};
 use super::operations::Operation;
 use super::overlaps::{Activity, KeyRange};
+use super::pd::Route;
 use super::profile::Profile;
 use super::release::Release;
 
@@ -51,6 +52,8 @@ pub(super) struct World {
     pub(super) history: Mutex<History>,
     pub(super) activities: Mutex<Vec<Activity>>,
     pub(super) release: Release,
+    /// The region that the last merge has removed.
+    pub(super) last_merged: Mutex<Option<Route>>,
     /// Where the stores write backups.
     pub(super) backup_directory: PathBuf,
     /// The store address of the only server that may have damaged data.
@@ -75,6 +78,7 @@ impl World {
             history: Mutex::default(),
             activities: Mutex::default(),
             release: Release::default(),
+            last_merged: Mutex::default(),
             backup_directory,
             victim_address,
             violation: Mutex::default(),

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::Operation;
 use crate::combined::history::Time;
-use crate::combined::layout::{Api, KeyMode, ROWS, Table};
+use crate::combined::layout::{Api, Key, KeyMode, ROWS, Table};
 use crate::combined::pd::Route;
 use crate::combined::world::World;
 
@@ -28,8 +28,7 @@ pub(in crate::combined) async fn split(world: &World, rng: &mut StdRng) {
         return;
     }
 
-    let table = client.layout.any_table(rng);
-    let key = table.key(rng.random_range(0..ROWS));
+    let key = split_key(world, rng);
     let Some(route) = client.cached_route(&client.layout.region_key(key)) else {
         return;
     };
@@ -37,12 +36,32 @@ pub(in crate::combined) async fn split(world: &World, rng: &mut StdRng) {
     let mut request = SplitRegionRequest::default();
     request.mut_split_keys().push(client.layout.key(key));
     // Under API V1 the boundaries are encoded, because transactions share the regions.
-    request.set_is_raw_kv(table.mode == KeyMode::Raw && client.layout.api != Api::V1);
+    request.set_is_raw_kv(key.table.mode == KeyMode::Raw && client.layout.api != Api::V1);
 
     let began = world.now();
     if client.send_to_leader(&route, request).await.is_ok() {
         world.note_activity(Operation::Split, &tables_of(world, &route), began);
     }
+}
+
+/// Most splits follow the last merge, so that a store which is away misses several changes of one
+/// range.
+fn split_key(world: &World, rng: &mut StdRng) -> Key {
+    let layout = &world.client.layout;
+    let anywhere = layout.any_table(rng).key(rng.random_range(0..ROWS));
+
+    let last_merged = world.last_merged.lock().clone();
+    let Some(merged) = last_merged.filter(|_| rng.random_ratio(2, 3)) else {
+        return anywhere;
+    };
+
+    let keys = layout
+        .tables()
+        .into_iter()
+        .flat_map(|table| table.all_rows().keys());
+    keys.filter(|key| merged.contains(&layout.region_key(*key)))
+        .choose(rng)
+        .unwrap_or(anywhere)
 }
 
 pub(super) async fn merge(world: &World, rng: &mut StdRng) {
@@ -64,7 +83,9 @@ pub(super) async fn merge(world: &World, rng: &mut StdRng) {
     });
 
     let is_gone = |now: Option<&Route>| now.is_none();
-    run_operator(world, Operation::Merge, source, &operator, is_gone).await;
+    if run_operator(world, Operation::Merge, source, &operator, is_gone).await {
+        *world.last_merged.lock() = Some(source.clone());
+    }
 }
 
 /// Moves a replica to a store that has none. Without such a store it removes a replica, which PD
@@ -135,26 +156,29 @@ pub(super) async fn transfer_leader(world: &World, rng: &mut StdRng) {
     run_operator(world, Operation::TransferLeader, route, &operator, leads).await;
 }
 
-/// Starts an operator, and waits until `is_done` accepts what PD knows of its region.
+/// Starts an operator, and waits until `is_done` accepts what PD knows of its region. Returns
+/// whether that has happened in time.
 async fn run_operator(
     world: &World,
     operation: Operation,
     route: &Route,
     operator: &serde_json::Value,
     is_done: impl Fn(Option<&Route>) -> bool,
-) {
+) -> bool {
     let began: Time = world.now();
     if !world.client.pd.add_operator(operator).await {
-        return;
+        return false;
     }
 
     while world.now() < began + OPERATOR_TIMEOUT {
         world.client.back_off().await;
         let routes = world.client.routes();
         if is_done(routes.iter().find(|now| now.region.id == route.region.id)) {
-            return world.note_activity(operation, &tables_of(world, route), began);
+            world.note_activity(operation, &tables_of(world, route), began);
+            return true;
         }
     }
+    false
 }
 
 /// Returns the tables that have rows in a region.
