@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::client::{BACKOFF, Client, pause};
 use super::history::{History, Interval, NEVER, Time};
-use super::layout::{Key, Table, Value};
+use super::layout::{Key, Span, Table, Value};
 use super::operations::Operation;
 use super::overlaps::{Activity, KeyRange};
 use super::pd::Route;
@@ -60,6 +60,8 @@ pub(super) struct World {
     victim_address: String,
     /// The first problem that an operation has found.
     violation: Mutex<Option<String>>,
+    /// The span that an operation on a range has picked last.
+    last_span: Mutex<Option<Span>>,
     holds: Mutex<Holds>,
     is_stopping: AtomicBool,
     began: Instant,
@@ -82,6 +84,7 @@ impl World {
             backup_directory,
             victim_address,
             violation: Mutex::default(),
+            last_span: Mutex::default(),
             holds: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             began: Instant::now(),
@@ -118,6 +121,18 @@ impl World {
 
     pub(super) fn violation(&self) -> Option<String> {
         self.violation.lock().clone()
+    }
+
+    /// Returns a random span of `table`. Half of the picks repeat the last span instead, if it has
+    /// the same key mode, so that operations on ranges often meet on the same rows.
+    pub(super) fn pick_span(&self, table: Table, rng: &mut StdRng) -> Span {
+        let mut last_span = self.last_span.lock();
+        let repeated = last_span
+            .take()
+            .filter(|span| span.table.mode == table.mode && rng.random());
+
+        let span = repeated.unwrap_or_else(|| table.random_span(rng));
+        last_span.insert(span).clone()
     }
 
     /// Returns a value for a transaction or a raw write.

@@ -48,10 +48,8 @@ enum Transport {
 
 pub(super) async fn back_up_and_restore(world: &World, rng: &mut StdRng) {
     let client = &world.client;
-    let span = client
-        .layout
-        .random_table(KeyMode::Txn, rng)
-        .random_span(rng);
+    let table = client.layout.random_table(KeyMode::Txn, rng);
+    let span = world.pick_span(table, rng);
     let snapshot = world.snapshot().await;
     let directory = world.backup_directory.join(snapshot.ts.to_string());
 

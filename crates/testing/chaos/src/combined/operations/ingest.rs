@@ -36,7 +36,8 @@ pub(super) struct Import {
 }
 
 pub(super) async fn with_new_timestamp(world: &World, rng: &mut StdRng) {
-    let span = world.client.layout.any_table(rng).random_span(rng);
+    let table = world.client.layout.any_table(rng);
+    let span = world.pick_span(table, rng);
 
     let has_raw_versions = world.profile.api == Api::V2 && span.table.mode == KeyMode::Raw;
     if has_raw_versions && world.release.is_running() {
@@ -47,7 +48,7 @@ pub(super) async fn with_new_timestamp(world: &World, rng: &mut StdRng) {
 
 pub(super) async fn with_old_timestamp(world: &World, rng: &mut StdRng) {
     let table = world.client.layout.random_table(KeyMode::Txn, rng);
-    let span = table.random_span(rng);
+    let span = world.pick_span(table, rng);
 
     let old = world.snapshot().await;
     random_pause(OVERWRITE_TIME_MAX, rng).await;

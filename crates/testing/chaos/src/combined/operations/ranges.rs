@@ -24,7 +24,8 @@ const FLASHBACK_AGE_MAX: Duration = Duration::from_secs(2);
 const DESTROY_CALLS_MAX: usize = 8;
 
 pub(super) async fn delete(world: &World, rng: &mut StdRng) {
-    let span = world.client.layout.any_table(rng).random_span(rng);
+    let table = world.client.layout.any_table(rng);
+    let span = world.pick_span(table, rng);
 
     let began = world.now();
     wipe(world, &span).await;
@@ -75,7 +76,8 @@ async fn complete_wipe(world: &World, span: &Span, kind: WipeKind, began: Time) 
 /// follows before the span counts as empty. The rows around it must be intact throughout.
 pub(super) async fn destroy(world: &World, rng: &mut StdRng) {
     let client = &world.client;
-    let span = client.layout.any_table(rng).random_span(rng);
+    let table = client.layout.any_table(rng);
+    let span = world.pick_span(table, rng);
     let calls = rng.random_range(1..=DESTROY_CALLS_MAX);
 
     let (start, end) = client.layout.bounds(&span);
@@ -110,7 +112,7 @@ pub(super) async fn flash_back(world: &World, rng: &mut StdRng) {
     let table = client.layout.random_table(KeyMode::Txn, rng);
     let span = match rng.random() {
         true => table.all_rows(),
-        false => table.random_span(rng),
+        false => world.pick_span(table, rng),
     };
 
     let target = world.snapshot().await;
