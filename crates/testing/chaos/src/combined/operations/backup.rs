@@ -11,8 +11,8 @@ use kvproto::import_sstpb::{DownloadRequest, ImportSstClient, SSTMeta, UploadReq
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::ingest::{self, Import, OVERWRITE_TIME_MAX, send_all};
-use super::{Operation, locks, random_pause, ranges};
+use super::ingest::{self, Import, send_all};
+use super::{Operation, locks, ranges};
 use crate::combined::client::Client;
 use crate::combined::history::{Content, Order};
 use crate::combined::layout::{KeyMode, Span, memcomparable};
@@ -68,7 +68,7 @@ pub(super) async fn back_up_and_restore(world: &World, rng: &mut StdRng) {
         read: world.since(snapshot.requested),
     };
 
-    random_pause(OVERWRITE_TIME_MAX, rng).await;
+    ingest::overwrite(world, Operation::Restore, &span, rng).await;
     ranges::wipe(world, &span).await;
 
     let import = Import {

@@ -25,7 +25,7 @@ use crate::combined::world::World;
 /// An ingest needs every replica, and holds GC back. So it gives up while a store is down.
 const ATTEMPTS_MAX: usize = 10;
 /// The time in which other clients write the versions that an old timestamp goes below.
-pub(super) const OVERWRITE_TIME_MAX: Duration = Duration::from_secs(3);
+const OVERWRITE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// What an operation ingests, as the model sees it.
 pub(super) struct Import {
@@ -51,10 +51,19 @@ pub(super) async fn with_old_timestamp(world: &World, rng: &mut StdRng) {
     let span = world.pick_span(table, rng);
 
     let old = world.snapshot().await;
-    random_pause(OVERWRITE_TIME_MAX, rng).await;
+    overwrite(world, Operation::IngestOld, &span, rng).await;
 
     ranges::wipe(world, &span).await;
     write_and_ingest(world, Operation::IngestOld, span, Some(old.ts), rng).await;
+}
+
+/// Gives rows of a span newer versions. The other clients reach only a few of them in that time, so
+/// half of the calls also ingest all of them.
+pub(super) async fn overwrite(world: &World, operation: Operation, span: &Span, rng: &mut StdRng) {
+    if rng.random() {
+        write_and_ingest(world, operation, span.clone(), None, rng).await;
+    }
+    random_pause(OVERWRITE_TIME_MAX, rng).await;
 }
 
 async fn write_and_ingest(
