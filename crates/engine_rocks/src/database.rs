@@ -320,7 +320,7 @@ impl Database {
     ///
     /// RocksDB rejects a sync of such a file, and treats that rejection as a fatal error, from
     /// which it never resumes. After a failed flush the sync works, and lets the Raft log free its
-    /// space.
+    /// space. An append that fails between this check and the sync still costs a restart.
     fn check_wal_is_appendable(&self) -> Result<()> {
         let sync = false;
         let disable_wal = false;
@@ -459,7 +459,7 @@ fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Options> {
     options.set_max_bytes_for_level_base(config.max_bytes_for_level_base.0);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_compression_per_level(&COMPRESSION.map(|(compression, _)| compression));
-    pressure::set_stall_triggers(&mut options);
+    pressure::set_stall_triggers(&mut options, config);
     Ok(options)
 }
 

@@ -9,13 +9,15 @@ use rocksdb::{Options, properties};
 use crate::config::CfConfig;
 use crate::database::Database;
 
-/// The numbers of level 0 files at which RocksDB delays and stops writes. Its defaults are where a
+/// The lowest number of level 0 files at which RocksDB delays writes. Its default is where a
 /// server's flow control only starts.
-const LEVEL0_SLOWDOWN: u32 = 32;
-const LEVEL0_STOP: u32 = 48;
-const _: () = assert!(LEVEL0_SLOWDOWN < LEVEL0_STOP);
-/// The same limits for pending compaction bytes. They are above the point at which flow control
-/// rejects writes.
+const LEVEL0_SLOWDOWN_MIN: u32 = 32;
+/// RocksDB stops writes at this many further files.
+const LEVEL0_STOP_DISTANCE: u32 = 16;
+/// The files that concurrent ingests may add to an idle level 0 without waiting.
+const LEVEL0_INGEST_ROOM: u32 = 4;
+/// The pending compaction bytes at which RocksDB delays and stops writes. They are above the point
+/// at which flow control rejects writes.
 const PENDING_COMPACTION_SLOWDOWN: u64 = 3 << 39;
 const PENDING_COMPACTION_STOP: u64 = 4 << 39;
 
@@ -34,7 +36,7 @@ impl StallLimits {
                 // With more than three memtables, writes are delayed one memtable before they are
                 // stopped.
                 immutable_mem_tables: if buffers > 3 { buffers - 1 } else { buffers },
-                level0_files: LEVEL0_SLOWDOWN.into(),
+                level0_files: level0_slowdown(config).into(),
                 pending_compaction_bytes: PENDING_COMPACTION_SLOWDOWN,
             },
             mem_table_bytes: config.write_buffer_size.0,
@@ -42,11 +44,21 @@ impl StallLimits {
     }
 }
 
+/// Returns the number of level 0 files at which RocksDB delays writes. Ingests wait at half of it,
+/// which must be above the compaction trigger: no compaction would end their wait.
+fn level0_slowdown(config: &CfConfig) -> u32 {
+    let trigger = config.level0_file_num_compaction_trigger.unsigned_abs();
+    LEVEL0_SLOWDOWN_MIN.max(2 * (trigger + LEVEL0_INGEST_ROOM))
+}
+
 /// Sets the write stall triggers of a column family.
-pub(crate) fn set_stall_triggers(options: &mut Options) {
+pub(crate) fn set_stall_triggers(options: &mut Options, config: &CfConfig) {
+    let slowdown = level0_slowdown(config);
+    let stop = slowdown + LEVEL0_STOP_DISTANCE;
+    options.set_level_zero_slowdown_writes_trigger(slowdown.cast_signed());
+    options.set_level_zero_stop_writes_trigger(stop.cast_signed());
+
     let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-    options.set_level_zero_slowdown_writes_trigger(LEVEL0_SLOWDOWN.cast_signed());
-    options.set_level_zero_stop_writes_trigger(LEVEL0_STOP.cast_signed());
     options.set_soft_pending_compaction_bytes_limit(bytes(PENDING_COMPACTION_SLOWDOWN));
     options.set_hard_pending_compaction_bytes_limit(bytes(PENDING_COMPACTION_STOP));
 }
@@ -81,5 +93,23 @@ pub(crate) fn of(database: &Database) -> WritePressure {
     WritePressure {
         cfs: Cf::DATA.map(pressure),
         held_back,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn level_0_that_needs_no_compaction_is_below_half_of_its_limit() {
+        for trigger in 1..=20 {
+            let config = CfConfig {
+                level0_file_num_compaction_trigger: trigger,
+                ..CfConfig::default()
+            };
+
+            let limit = StallLimits::of(&config).limit.level0_files;
+            assert!(u64::from(trigger.unsigned_abs()) < limit / 2, "{trigger}");
+        }
     }
 }
