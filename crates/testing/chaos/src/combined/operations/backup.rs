@@ -68,7 +68,7 @@ pub(super) async fn back_up_and_restore(world: &World, rng: &mut StdRng) {
         read: world.since(snapshot.requested),
     };
 
-    ingest::overwrite(world, Operation::Restore, &span, rng).await;
+    ingest::overwrite(world, &span, rng).await;
     ranges::wipe(world, &span).await;
 
     let import = Import {

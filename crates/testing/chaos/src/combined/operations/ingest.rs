@@ -51,7 +51,7 @@ pub(super) async fn with_old_timestamp(world: &World, rng: &mut StdRng) {
     let span = world.pick_span(table, rng);
 
     let old = world.snapshot().await;
-    overwrite(world, Operation::IngestOld, &span, rng).await;
+    overwrite(world, &span, rng).await;
 
     ranges::wipe(world, &span).await;
     write_and_ingest(world, Operation::IngestOld, span, Some(old.ts), rng).await;
@@ -59,9 +59,9 @@ pub(super) async fn with_old_timestamp(world: &World, rng: &mut StdRng) {
 
 /// Gives rows of a span newer versions. The other clients reach only a few of them in that time, so
 /// half of the calls also ingest all of them.
-pub(super) async fn overwrite(world: &World, operation: Operation, span: &Span, rng: &mut StdRng) {
+pub(super) async fn overwrite(world: &World, span: &Span, rng: &mut StdRng) {
     if rng.random() {
-        write_and_ingest(world, operation, span.clone(), None, rng).await;
+        write_and_ingest(world, Operation::Ingest, span.clone(), None, rng).await;
     }
     random_pause(OVERWRITE_TIME_MAX, rng).await;
 }
