@@ -32,8 +32,9 @@ pub(super) struct CorruptData {
 
 /// An unbroken series of reports from one peer.
 struct Reports {
-    first_at: Instant,
     expires_at: Instant,
+    /// On a leader: the peers that have sent it a Raft message since the first report.
+    responders: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -67,12 +68,12 @@ impl<L: RaftLog> Peer<L> {
         let reports = &mut self.corrupt_data.get_or_insert_default().reports;
         reports.retain(|_, series| now < series.expires_at);
 
-        let first_at = reports.get(&peer_id).map_or(now, |series| series.first_at);
-        let series = Reports {
-            first_at,
-            expires_at: after_election_timeout,
-        };
-        reports.insert(peer_id, series);
+        let series = reports.entry(peer_id).or_insert_with(|| Reports {
+            expires_at: now,
+            responders: BTreeSet::from([self.me.get_id()]),
+        });
+        series.expires_at = after_election_timeout;
+        let responders = series.responders.clone();
 
         if !self.is_leader() || !self.has_own_entry_applied() {
             return;
@@ -87,9 +88,8 @@ impl<L: RaftLog> Peer<L> {
         }
 
         // A store that failed just before the first report still looks live for a moment.
-        let has_responded = |voter| self.has_responded_since(voter, first_at, now);
-        if !self.has_quorum_without(peer_id, has_responded) {
-            return;
+        if !self.has_quorum_without(peer_id, |voter| responders.contains(&voter)) {
+            return self.broadcast_heartbeat();
         }
 
         self.corrupt_data.get_or_insert_default().grant = Some(Grant {
@@ -100,6 +100,15 @@ impl<L: RaftLog> Peer<L> {
             self.receive_quarantine_grant(from, now);
         } else {
             self.send_notice(from, Notice::QuarantineGranted);
+        }
+    }
+
+    /// Records that a peer has outlived the corruption reports that this leader has so far.
+    pub(super) fn record_responder(&mut self, peer_id: u64) {
+        if let Some(state) = &mut self.corrupt_data {
+            for series in state.reports.values_mut() {
+                series.responders.insert(peer_id);
+            }
         }
     }
 
@@ -135,15 +144,6 @@ impl<L: RaftLog> Peer<L> {
             live.count() * 2 > voters.len()
         };
         members::voters(self.region()).iter().all(keeps_quorum)
-    }
-
-    /// Returns whether a peer is this leader, or has sent it a message after `since`.
-    fn has_responded_since(&self, peer_id: u64, since: Instant, now: Instant) -> bool {
-        // The current tick is not counted yet.
-        let silent_ticks = self.silent_ticks(peer_id) as u32 + 1;
-        let silence_max = self.context.config.tick_interval * silent_ticks;
-
-        peer_id == self.me.get_id() || since + silence_max <= now
     }
 
     /// Returns a live voter that has reported no corruption.

@@ -93,6 +93,7 @@ impl<L: RaftLog> Peer<L> {
                 self.reset_stall(message.from);
             }
             self.membership.silence.insert(message.from, 0);
+            self.record_responder(message.from);
         }
         if is_from_leader(&message) {
             self.role.leaderless = 0;
