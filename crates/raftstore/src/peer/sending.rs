@@ -19,10 +19,12 @@ use crate::output::Output;
 #[derive(Default)]
 pub(super) struct Outbox {
     messages: Vec<RaftMessage>,
-    /// The followers from which the commit index was withheld, and those that were just removed.
+    /// The followers from which the commit index was withheld.
     withheld_from: Vec<metapb::Peer>,
     /// The applied index that they were sent instead.
     withheld_at: u64,
+    /// The peers that this leader has removed, and that have not got a tombstone message yet.
+    removed: Vec<metapb::Peer>,
 }
 
 impl Outbox {
@@ -103,7 +105,7 @@ impl<L: RaftLog> Peer<L> {
         // A broadcast at the same applied index would only be withheld again.
         let has_news = applied > self.outbox.withheld_at || !self.is_leader();
         if !is_changing && has_news && !self.outbox.withheld_from.is_empty() {
-            self.send_withheld_commit(output);
+            self.send_withheld_commit();
         }
         for mut message in std::mem::take(&mut self.outbox.messages) {
             let inner = message.get_message();
@@ -127,6 +129,10 @@ impl<L: RaftLog> Peer<L> {
             }
             output.messages.push(message);
         }
+
+        if !is_changing {
+            self.send_tombstones(output);
+        }
     }
 
     fn has_unapplied_change(&self) -> bool {
@@ -134,28 +140,32 @@ impl<L: RaftLog> Peer<L> {
         self.is_leader() && (self.proposals.changing.is_some() || self.raft.raft.has_pending_conf())
     }
 
-    /// Makes a leader send tombstone messages. A removed peer that lacks the entry of its removal
+    /// Makes a leader queue tombstone messages. A removed peer that lacks the entry of its removal
     /// may hibernate, and would keep its data until the next check of hibernated regions.
     pub(super) fn notify_removed_peers(&mut self, removed: Vec<metapb::Peer>) {
-        if !self.is_leader() {
-            return;
+        if self.is_leader() {
+            self.outbox.removed.extend(removed);
         }
+    }
 
-        for peer in removed {
-            if peer.get_id() != self.me.get_id() && !self.outbox.withheld_from.contains(&peer) {
-                self.outbox.withheld_from.push(peer);
+    fn send_tombstones(&mut self, output: &mut Output) {
+        for peer in std::mem::take(&mut self.outbox.removed) {
+            if peer.get_id() != self.me.get_id() {
+                let mut tombstone = envelope(self.region(), &self.me, &peer);
+                tombstone.set_is_tombstone(true);
+                output.messages.push(tombstone);
             }
         }
     }
 
-    fn send_withheld_commit(&mut self, output: &mut Output) {
+    fn send_withheld_commit(&mut self) {
         self.raft.ping();
+
         for follower in std::mem::take(&mut self.outbox.withheld_from) {
-            // A removed peer gets no further Raft messages.
-            if members::by_id(self.region(), follower.get_id()).is_none() {
-                let mut tombstone = envelope(self.region(), &self.me, &follower);
-                tombstone.set_is_tombstone(true);
-                output.messages.push(tombstone);
+            // A removed peer gets no further Raft messages, also if another leader has removed it.
+            let is_removed = members::by_id(self.region(), follower.get_id()).is_none();
+            if is_removed && !self.outbox.removed.contains(&follower) {
+                self.outbox.removed.push(follower);
             }
         }
     }

@@ -78,7 +78,7 @@ fn follower_at_its_reserve_gets_entries_while_the_other_is_stuck() {
 }
 
 #[test]
-fn follower_at_its_reserve_gets_no_entries_because_its_own_responses_are_late() {
+fn follower_at_its_reserve_gets_no_entries_even_if_its_own_responses_are_late() {
     let mut cluster = led_by_store_1();
     let meta = cluster.store(3).meta().clone();
     meta.set_disk_status(kv::DiskStatus::AlmostFull);
