@@ -8,6 +8,8 @@
 //! 2. If the log is still too large afterwards, both queues are rewritten.
 //! 3. If that frees little, the rest cannot be compacted: each region keeps its last entry, for
 //!    example. The limit then rises, so that the same data is not copied again and again.
+//! 4. The obstacle may be brief, like a merge or a slow apply. So the higher limit holds only for a
+//!    number of purges, which doubles with each such rewrite.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +18,10 @@ use crate::RaftLog;
 /// The number of purges that name a region before the rewrite. It compacts half of its log each
 /// time.
 const REQUESTS_MAX: usize = 3;
+
+/// The number of purges for which a higher limit holds, the first time and at most.
+const GRACE_PURGES_MIN: usize = 2;
+const GRACE_PURGES_MAX: usize = 1_024;
 
 /// What the log needs after a purge.
 pub(super) enum Remedy {
@@ -36,6 +42,10 @@ pub(super) struct SizeLimit {
     purge_threshold: u64,
     /// The size below which a rewrite has failed to bring the log.
     retained_bytes: u64,
+    /// The number of purges for which `retained_bytes` still counts.
+    grace_purges_left: usize,
+    /// The value of `grace_purges_left` after the next rewrite that frees little.
+    next_grace_purges: usize,
     /// `None` while the log is within its limit.
     compaction: Option<Compaction>,
 }
@@ -60,14 +70,26 @@ impl SizeLimit {
         SizeLimit {
             purge_threshold,
             retained_bytes: 0,
+            grace_purges_left: 0,
+            next_grace_purges: GRACE_PURGES_MIN,
             compaction: None,
         }
     }
 
     /// Returns the next step for a log whose files take `used_bytes` after a purge.
     pub(super) fn check(&mut self, log: &impl RaftLog, used_bytes: u64) -> Remedy {
-        self.retained_bytes = self.retained_bytes.min(used_bytes);
-        let limit = self.purge_threshold.max(self.retained_bytes) / 2 * 3;
+        self.retained_bytes = match self.grace_purges_left {
+            0 => 0,
+            _ => self.retained_bytes.min(used_bytes),
+        };
+        self.grace_purges_left = self.grace_purges_left.saturating_sub(1);
+
+        let normal_limit = self.purge_threshold / 2 * 3;
+        if used_bytes <= normal_limit {
+            self.next_grace_purges = GRACE_PURGES_MIN;
+        }
+
+        let limit = normal_limit.max(self.retained_bytes / 2 * 3);
         if used_bytes <= limit {
             self.compaction = None;
             return Remedy::None;
@@ -94,6 +116,50 @@ impl SizeLimit {
         let has_freed_little = bytes_after > bytes_before / 4 * 3;
         if has_freed_little {
             self.retained_bytes = bytes_after;
+            self.grace_purges_left = self.next_grace_purges;
+            self.next_grace_purges = GRACE_PURGES_MAX.min(2 * self.next_grace_purges);
+        } else {
+            self.next_grace_purges = GRACE_PURGES_MIN;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MemoryLog;
+
+    const THRESHOLD: u64 = 1 << 20;
+
+    /// Returns the numbers of the purges that rewrite a log of which nothing can be freed.
+    fn futile_rewrites(limit: &mut SizeLimit, purges: usize) -> Vec<usize> {
+        let log = MemoryLog::new();
+        let used_bytes = 4 * THRESHOLD;
+
+        let mut rewrites = Vec::new();
+        for number in 0..purges {
+            if matches!(limit.check(&log, used_bytes), Remedy::Rewrite) {
+                limit.rewritten(used_bytes, used_bytes);
+                rewrites.push(number);
+            }
+        }
+        rewrites
+    }
+
+    #[test]
+    fn futile_rewrite_is_repeated_ever_more_rarely() {
+        let mut limit = SizeLimit::new(THRESHOLD);
+
+        assert_eq!(futile_rewrites(&mut limit, 100), [0, 3, 8, 17, 34, 67]);
+    }
+
+    #[test]
+    fn rewrite_that_frees_space_ends_the_backoff() {
+        let mut limit = SizeLimit::new(THRESHOLD);
+        futile_rewrites(&mut limit, 34);
+
+        limit.rewritten(4 * THRESHOLD, THRESHOLD);
+
+        assert_eq!(futile_rewrites(&mut limit, 5), [0, 3]);
     }
 }
