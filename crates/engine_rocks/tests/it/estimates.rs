@@ -4,7 +4,10 @@ use std::ops::Range;
 use std::path::Path;
 
 use engine_rocks::{Config, RocksEngine};
-use engine_traits::{Cf, Compression, KvEngine as _, WriteBatch as _, WriteOptions};
+use engine_traits::{
+    Cf, Compression, EngineIterator as _, IterOptions, Iterable as _, KvEngine as _,
+    WriteBatch as _, WriteOptions,
+};
 use online_config::ReadableSize;
 
 use crate::fixture::Directories;
@@ -92,4 +95,29 @@ fn backup_file_compresses_across_large_rows() {
 
     let bytes = file.metadata().unwrap().len();
     assert!(bytes < 400 * ROW_BYTES as u64 / 4, "{bytes} bytes");
+}
+
+/// TiKV estimates the size of a region from a table property, also in the SSTs of our snapshots.
+#[test]
+fn manual_says_whether_snapshot_files_have_the_range_index_of_tikv() {
+    const DIFFERENCES: &str = include_str!("../../../../docs/differences.md");
+    const PROPERTY: &str = "tikv.range_index";
+
+    let directories = Directories::new();
+    let engine = RocksEngine::open(directories.fresh(), &Config::default()).unwrap();
+    write_rows(&engine, 0..10);
+
+    let file = directories.fresh();
+    let mut entries = engine.iter(Cf::Default, IterOptions::default()).unwrap();
+    entries.seek_to_first().unwrap();
+    engine
+        .write_file(Cf::Default, &file, &mut entries, u64::MAX)
+        .unwrap();
+
+    let bytes = std::fs::read(file).unwrap();
+    let mut windows = bytes.windows(PROPERTY.len());
+    let is_written = windows.any(|window| window == PROPERTY.as_bytes());
+
+    let is_listed_as_missing = DIFFERENCES.contains(&format!("\"{PROPERTY}\" | not written"));
+    assert_eq!(is_listed_as_missing, !is_written);
 }

@@ -37,6 +37,16 @@ fn every_example_warns_about_partial_commits() {
     }
 }
 
+#[test]
+fn page_has_a_section_for_each_official_client() {
+    let headings = Vec::from_iter(PROGRAMS.lines().filter(|line| line.starts_with('#')));
+
+    for client in ["`tikv-client`", "`client-go`", "`client-java`"] {
+        let has_section = headings.iter().any(|heading| heading.contains(client));
+        assert!(has_section, "no section on {client}");
+    }
+}
+
 async fn run(name: &'static str, server: &TikvServer) -> String {
     let program = binaries::example(name).unwrap();
     let output = tokio::task::spawn_blocking({
