@@ -1,5 +1,6 @@
 //! Memory usage of a process and disk usage of a directory.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -64,7 +65,14 @@ fn status_bytes(pid: u32, name: &str) -> anyhow::Result<u64> {
 
 /// Returns the bytes allocated on disk for everything under `path`. Preallocated space counts in
 /// full, and holes do not count.
+///
+/// A file with several hard links, such as an SST that is being ingested, counts once.
 pub fn allocated_bytes(path: &Path) -> anyhow::Result<u64> {
+    uncounted_bytes(path, &mut BTreeSet::new())
+}
+
+/// Sums the files that are not in `counted`, which has the device and inode of each.
+fn uncounted_bytes(path: &Path, counted: &mut BTreeSet<(u64, u64)>) -> anyhow::Result<u64> {
     /// The unit of `st_blocks`, whatever the file system's block size is.
     const BLOCK: u64 = 512;
     let metadata = match fs::symlink_metadata(path) {
@@ -72,10 +80,14 @@ pub fn allocated_bytes(path: &Path) -> anyhow::Result<u64> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(0),
         other => other.with_context(|| format!("stat {}", path.display()))?,
     };
+    if !counted.insert((metadata.dev(), metadata.ino())) {
+        return Ok(0);
+    }
+
     let mut bytes = metadata.blocks() * BLOCK;
     if metadata.is_dir() {
         for entry in fs::read_dir(path).with_context(|| format!("list {}", path.display()))? {
-            bytes += allocated_bytes(&entry?.path())?;
+            bytes += uncounted_bytes(&entry?.path(), counted)?;
         }
     }
     Ok(bytes)
