@@ -166,6 +166,12 @@ impl<L: RaftLog> Peer<L> {
             return false;
         };
 
+        // Every proposal asks this for each follower, so the usual case must not allocate.
+        let status = meta.disk_status_of(peer.get_store_id());
+        if status == DiskStatus::Normal {
+            return false;
+        }
+
         // A spared follower is stuck too, but can be given entries again at any time.
         let is_stuck_with_space = |id: u64| {
             let store_id = members::by_id(self.region(), id).map(|member| member.get_store_id());
@@ -183,11 +189,8 @@ impl<L: RaftLog> Peer<L> {
             .flatten()
             .filter(|id| *id != self.me.get_id() && *id != peer_id);
 
-        let needed = || meta.fullest_needed_store(self.region());
-        let status = meta.disk_status_of(peer.get_store_id());
-
-        status != DiskStatus::Normal
-            && needed().is_none_or(|(_, needed_status)| needed_status < status)
+        let needed = meta.fullest_needed_store(self.region());
+        needed.is_none_or(|(_, needed_status)| needed_status < status)
             && !other_followers.any(has_failed)
     }
 

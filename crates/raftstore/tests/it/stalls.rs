@@ -17,6 +17,15 @@ fn led_by_store_1() -> Cluster {
     cluster
 }
 
+/// Returns a cluster whose leader, on store 1, knows that `store_id` has only its reserve left.
+fn with_store_at_its_reserve(store_id: u64) -> Cluster {
+    let mut cluster = led_by_store_1();
+    let meta = cluster.store(store_id).meta().clone();
+    meta.set_disk_status(kv::DiskStatus::AlmostFull);
+    cluster.live(3);
+    cluster
+}
+
 fn is_append_to_store_3(packet: &Packet) -> bool {
     let kind = packet.message().get_message().get_msg_type();
     kind == MessageType::MsgAppend && packet.link() == (1, 3)
@@ -66,10 +75,7 @@ fn stuck_follower_keeps_its_vote() {
 
 #[test]
 fn follower_at_its_reserve_gets_entries_while_the_other_is_stuck() {
-    let mut cluster = led_by_store_1();
-    let meta = cluster.store(2).meta().clone();
-    meta.set_disk_status(kv::DiskStatus::AlmostFull);
-    cluster.live(3);
+    let mut cluster = with_store_at_its_reserve(2);
 
     cluster.put(1, 1, "k", "1");
     cluster.live_dropping(REPORT_TICKS, is_append_to_store_3);
@@ -79,10 +85,7 @@ fn follower_at_its_reserve_gets_entries_while_the_other_is_stuck() {
 
 #[test]
 fn follower_at_its_reserve_gets_no_entries_even_if_its_own_responses_are_late() {
-    let mut cluster = led_by_store_1();
-    let meta = cluster.store(3).meta().clone();
-    meta.set_disk_status(kv::DiskStatus::AlmostFull);
-    cluster.live(3);
+    let mut cluster = with_store_at_its_reserve(3);
 
     let ticks = Config::default().election_ticks as u64 + 2;
     cluster.live_dropping(ticks, |packet| packet.link() == (3, 1));
@@ -117,10 +120,7 @@ fn follower_at_its_reserve_takes_none_of_the_large_appends_in_flight() {
 
 #[test]
 fn follower_that_lacks_the_entry_of_its_removal_is_destroyed_at_once() {
-    let mut cluster = led_by_store_1();
-    let meta = cluster.store(3).meta().clone();
-    meta.set_disk_status(kv::DiskStatus::AlmostFull);
-    cluster.live(3);
+    let mut cluster = with_store_at_its_reserve(3);
 
     cluster.administer(1, 1, remove_peer(13, 3));
     cluster.live(2);
