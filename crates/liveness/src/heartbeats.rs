@@ -91,6 +91,6 @@ async fn ask(liveness: &Liveness, transport: &dyn Transport, runtime: &Runtime, 
 
 /// Returns the instant from which support is counted.
 fn counted_since(sent_at: Instant, _received_at: Instant) -> Instant {
-    fail_point!("liveness_counted_from_answer", |_| _received_at);
+    fail_point!("liveness_support_counted_from_response", |_| _received_at);
     sent_at
 }

@@ -42,7 +42,7 @@ pub enum Reset {
 
 /// Returns the persisted bound. Timestamps below it may have been allocated.
 fn saved_bound(store: &dyn MetaStore) -> Result<u64> {
-    fail_point!("pd_bound_forgotten", |_| Ok(0));
+    fail_point!("pd_tso_bound_not_loaded", |_| Ok(0));
     let saved = store.get(BOUND_KEY)?;
     saved.map_or(Ok(0), |value| parse_number(BOUND_KEY, &value))
 }
@@ -167,7 +167,7 @@ impl Oracle {
 
     /// Returns whether it is known locally that no other member can allocate timestamps now.
     fn is_sole(&self) -> bool {
-        fail_point!("pd_former_leader_goes_on", |_| true);
+        fail_point!("pd_deposed_leader_allocates_ts", |_| true);
         self.store.is_sole()
     }
 

@@ -131,7 +131,7 @@ impl Tso {
         }
         let now_ms = now_ms.min(PHYSICAL_MAX);
         fail_point!(
-            "pd_clock_followed_back",
+            "pd_tso_follows_clock_back",
             now_ms + BOUND_AHEAD_MS < self.physical,
             |_| {
                 self.physical = now_ms;

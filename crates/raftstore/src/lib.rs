@@ -9,7 +9,6 @@ mod deprecated;
 mod epoch;
 mod error;
 mod features;
-mod lease;
 mod log;
 pub mod members;
 mod meta;
@@ -37,7 +36,6 @@ pub use config::Config;
 pub use deprecated::*;
 pub use error::{Error, Result};
 pub use features::{Feature, store_version};
-pub use lease::SharedLease;
 pub use meta::{MergeHook, ReadLockChecker, StoreMeta, shard_of};
 #[doc(hidden)]
 pub use meta::{StalePeerCheck, StallReport};
@@ -45,7 +43,7 @@ pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
 pub use peer::{
     ConsistencyReply, ConsistencyReport, LeaderProgress, MemberStatus, Peer, PeerStatus,
-    ReplicaProgress, ReplicaReport, StoreContext, TakeLocks,
+    ReplicaProgress, ReplicaReport, SharedLease, StoreContext, TakeLocks,
 };
 pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles};
 pub use staged::{SstId, StagedSsts, TempFile};

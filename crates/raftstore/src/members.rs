@@ -63,6 +63,20 @@ pub(crate) fn voters(region: &Region) -> Vec<BTreeSet<u64>> {
         .collect()
 }
 
+/// Returns whether the voters for which `counts` holds are a majority in each voter set.
+pub(crate) fn is_quorum(region: &Region, counts: impl Fn(u64) -> bool) -> bool {
+    voters(region).iter().all(|voters| {
+        let counted = voters.iter().filter(|voter| counts(**voter)).count();
+        counted * 2 > voters.len()
+    })
+}
+
+/// Returns whether a peer is a voter that remains one after a joint state. Only such a peer may
+/// become leader.
+pub(crate) fn stays_voter(peer: &Peer) -> bool {
+    matches!(peer.get_role(), PeerRole::Voter | PeerRole::IncomingVoter)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

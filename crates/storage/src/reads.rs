@@ -499,7 +499,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         kind: &'static str,
     ) -> Result<()> {
         self.end_reading_at(span, ts)?;
-        fail::fail_point!("storage_read_leaves_no_trace", |_| Ok(()));
+        fail::fail_point!("storage_read_skips_max_ts", |_| Ok(()));
         Ok(self.concurrency_manager.update_max_ts(ts, kind)?)
     }
 

@@ -34,9 +34,9 @@ const SIMULATION: &str = "simulation";
 const VIRTUAL_TIME: [&str; 5] = [SIMULATION, "placement", "raftstore", "mvcc", "engine_mem"];
 
 /// The mutants that run without `--full`: one or two per subsystem, which few seeds detect.
-const SAMPLE_MUTANTS: &str = "pd_bound_forgotten,raftstore_answered_when_proposed,\
-    raftstore_conf_change_unsynced,raftstore_death_unnoticed,raftstore_log_unsynced,\
-    storage_read_leaves_no_trace";
+const SAMPLE_MUTANTS: &str = "pd_tso_bound_not_loaded,raftstore_reply_before_commit,\
+    raftstore_conf_change_unsynced,raftstore_store_failure_ignored,raftstore_log_unsynced,\
+    storage_read_skips_max_ts";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -246,7 +246,7 @@ async fn repeat_waits(
     mut moved: mpsc::Sender<()>,
     timer: Timer,
 ) {
-    fail_point!("lock_manager_move_unnoticed", |_| ());
+    fail_point!("lock_manager_waits_not_resent", |_| ());
     while openings.next().await.is_some() {
         timer.sleep(REPEAT).await;
         let has_sent = detector.upgrade().is_some_and(|it| it.repeat());
@@ -315,7 +315,7 @@ impl LockManager for Detector {
     }
 
     fn forget(&self, waits: Vec<WaitFor>) {
-        fail_point!("lock_manager_end_of_wait_lost", |_| ());
+        fail_point!("lock_manager_ended_wait_kept", |_| ());
         for wait in waits {
             let mut state = self.inner.state.lock();
             state.open.end(&wait);

@@ -40,7 +40,7 @@ pub(crate) use split::split_region;
 
 use crate::epoch::{self, EpochCheck};
 use crate::log::Position;
-use crate::{Result, SstId, StoreMeta, states};
+use crate::{AppliedCommand, Result, SstId, StoreMeta, states};
 
 /// Flags in the header of a command.
 pub(crate) mod flags {
@@ -93,6 +93,18 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
+    /// Returns whether the region's metadata has changed.
+    pub(crate) fn changes_region(&self) -> bool {
+        matches!(
+            self,
+            Outcome::ConfChange { .. }
+                | Outcome::Split { .. }
+                | Outcome::MergeStateChanged
+                | Outcome::Merged { .. }
+                | Outcome::Flashback
+        )
+    }
+
     /// Returns whether the entry was not applied, and is still the next one.
     fn is_pending(&self) -> bool {
         matches!(
@@ -115,16 +127,8 @@ pub(crate) struct AppliedEntry {
 }
 
 impl AppliedEntry {
-    /// Returns whether the region's metadata has changed.
     pub(crate) fn changes_region(&self) -> bool {
-        matches!(
-            self.outcome,
-            Outcome::ConfChange { .. }
-                | Outcome::Split { .. }
-                | Outcome::MergeStateChanged
-                | Outcome::Merged { .. }
-                | Outcome::Flashback
-        )
+        self.outcome.changes_region()
     }
 
     /// Returns whether the changes must be synced before they take effect.
@@ -214,6 +218,20 @@ impl Apply {
         Position {
             index: self.progress.get_applied_index(),
             term: self.term,
+        }
+    }
+
+    /// Passes the command of an applied entry to the store's observer, if there are both.
+    pub(crate) fn notify_observer(&self, entry: &AppliedEntry) {
+        if let Some(command) = &entry.command
+            && let Some(observer) = self.meta.as_ref().and_then(|meta| meta.observer.get())
+        {
+            observer.applied(&AppliedCommand {
+                region: self.region(),
+                index: entry.at.index,
+                term: entry.at.term,
+                command,
+            });
         }
     }
 

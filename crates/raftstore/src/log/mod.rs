@@ -8,7 +8,7 @@
 
 mod terms;
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ use kvproto::raft_serverpb::{RaftLocalState, RaftTruncatedState};
 use raft::{GetEntriesContext, RaftState, StorageError};
 use raft_log_engine::RaftLog;
 
-use crate::snapshot::Outgoing;
+use crate::peer::OutgoingSnapshot;
 use crate::{Error, Result};
 use terms::Terms;
 
@@ -33,6 +33,15 @@ impl From<&Entry> for Position {
         Position {
             index: entry.index,
             term: entry.term,
+        }
+    }
+}
+
+impl From<&Snapshot> for Position {
+    fn from(snapshot: &Snapshot) -> Self {
+        Position {
+            index: snapshot.get_metadata().index,
+            term: snapshot.get_metadata().term,
         }
     }
 }
@@ -62,7 +71,7 @@ pub(crate) struct RegionLog<L> {
     granted: Option<RefCell<Vec<Entry>>>,
     /// The error of a failed read, until the peer takes it.
     damage: RefCell<Option<String>>,
-    pub(crate) snapshot: RefCell<Outgoing>,
+    snapshot: RefCell<OutgoingSnapshot>,
 }
 
 impl<L: RaftLog> RegionLog<L> {
@@ -200,6 +209,10 @@ impl<L: RaftLog> RegionLog<L> {
     /// Returns the error of a read that has failed since the last call.
     pub(crate) fn take_damage(&mut self) -> Option<String> {
         self.damage.get_mut().take()
+    }
+
+    pub(crate) fn outgoing_snapshot(&self) -> RefMut<'_, OutgoingSnapshot> {
+        self.snapshot.borrow_mut()
     }
 
     pub(crate) fn shrink(&mut self) {

@@ -422,7 +422,7 @@ impl Regions {
     }
 
     fn overlaps(&self, region_id: u64, range: &KeyRange) -> bool {
-        fail_point!("raftstore_overlap_unnoticed", |_| false);
+        fail_point!("raftstore_overlap_unchecked", |_| false);
         self.ranges.overlapping(region_id, range).is_some()
     }
 }

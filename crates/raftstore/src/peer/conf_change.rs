@@ -1,88 +1,90 @@
-//! The leader's part of a conf change: the safety checks before it proposes one, and the step-down
-//! after one that demotes it.
+//! The safety checks of a leader before it proposes a conf change.
 //!
 //! A conf change must not cost the region its working quorum, either by removing responsive voters
 //! or by adding voters that first need a snapshot. A region that has already lost its quorum may be
 //! changed: that can only help.
 
-use std::collections::BTreeSet;
-
-use kvproto::metapb::{PeerRole, Region};
+use kvproto::metapb::PeerRole;
 use kvproto::raft_cmdpb::ChangePeerRequest;
-use raft_log_engine::RaftLog;
 
-use super::Peer;
+use super::{Facts, Membership};
 use crate::apply::changed;
 use crate::members;
 
-impl<L: RaftLog> Peer<L> {
-    /// Returns the reason why `changes` cannot be proposed now, if any.
-    pub(super) fn check_conf_change(&self, changes: &[ChangePeerRequest]) -> Option<String> {
-        if self.raft.raft.has_pending_conf() {
-            return Some("another conf change is pending".into());
-        }
-        let region = match changed(self.region(), changes) {
-            Ok(region) => region,
-            Err(what) => return Some(what),
-        };
-        let learners_only = changes.len() > 1 && !members::is_joint(&region);
-        if learners_only {
-            return Some("a joint conf change must change at least one voter".into());
-        }
-        let own_role = members::by_id(&region, self.me.get_id()).map(|me| me.get_role());
-        let stays = match own_role {
-            Some(PeerRole::Voter | PeerRole::IncomingVoter) => true,
-            // Its vote counts until the joint state is left, which requires another leader.
-            Some(PeerRole::DemotingVoter) => true,
-            Some(PeerRole::Learner) | None => false,
-        };
-        if !stays {
-            return Some("cannot remove or demote the leader: transfer leadership first".into());
-        }
-        let works = |region: &Region| {
-            members::voters(region)
-                .iter()
-                .all(|of| self.has_responsive_quorum(of))
-        };
-        if works(self.region()) && !works(&region) {
-            return Some("the new configuration would have no responsive quorum".into());
-        }
-        let is_singleton = self.raft.raft.prs().is_singleton();
-        if !is_singleton
-            && !members::voters(&region)
-                .iter()
-                .all(|of| self.quorum_can_catch_up(of))
-        {
-            return Some("the new voters would need a snapshot first: add them as learners".into());
-        }
-        None
+/// Fails with the reason why `changes` cannot be proposed now.
+pub(super) fn check(
+    facts: &Facts<'_>,
+    membership: &Membership,
+    changes: &[ChangePeerRequest],
+) -> Result<(), String> {
+    if facts.has_pending_conf_change {
+        return Err("another conf change is pending".into());
     }
 
-    /// Steps down after a conf change has made this leader a learner, which raft-rs does not do.
-    /// The change was proposed by an earlier leader.
-    pub(super) fn step_down_if_demoted(&mut self) {
-        if self.is_leader() && self.me.get_role() == PeerRole::Learner {
-            // The next leader must know that the change is committed.
-            self.raft.ping();
-            let term = self.term();
-            self.raft.raft.become_follower(term, raft::INVALID_ID);
-            self.end_lease_if_deposed();
-        }
+    let new_region = changed(facts.region, changes)?;
+    if changes.len() > 1 && !members::is_joint(&new_region) {
+        return Err("a joint conf change must change at least one voter".into());
     }
 
-    /// Returns whether a quorum of `voters` has responded recently.
-    pub(super) fn has_responsive_quorum(&self, voters: &BTreeSet<u64>) -> bool {
-        let silent = |id: &&u64| **id != self.me.get_id() && self.is_silent(**id);
-        voters.iter().filter(silent).count() * 2 < voters.len()
+    // A demoting voter may stay: its vote counts until the joint state is left, which requires
+    // another leader.
+    let new_me = members::by_id(&new_region, facts.peer_id());
+    if new_me.is_none_or(|me| me.get_role() == PeerRole::Learner) {
+        return Err("cannot remove or demote the leader: transfer leadership first".into());
     }
 
-    /// Returns whether a quorum of `voters` can catch up from the log, without a snapshot.
-    fn quorum_can_catch_up(&self, voters: &BTreeSet<u64>) -> bool {
-        let first = self.raft.store().truncated().index + 1;
-        let follows = |id: &&u64| {
-            let progress = self.raft.raft.prs().get(**id);
-            progress.is_some_and(|progress| progress.matched + 1 >= first)
-        };
-        voters.iter().filter(follows).count() * 2 > voters.len()
+    if membership.has_responsive_quorum(facts, facts.region)
+        && !membership.has_responsive_quorum(facts, &new_region)
+    {
+        return Err("the new configuration would have no responsive quorum".into());
+    }
+
+    let can_catch_up_from_log = |voter| {
+        let matched = facts.match_index(voter);
+        matched.is_some_and(|matched| matched >= facts.truncated_index)
+    };
+    if !facts.is_singleton() && !members::is_quorum(&new_region, can_catch_up_from_log) {
+        return Err("the new voters would need a snapshot first: add them as learners".into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kvproto::eraftpb::ConfChangeType;
+
+    use super::*;
+    use crate::peer::facts::fixture::{Fixture, TRUNCATED_INDEX, peer};
+
+    fn change(kind: ConfChangeType, peer_id: u64) -> [ChangePeerRequest; 1] {
+        let mut change = ChangePeerRequest::default();
+        change.set_change_type(kind);
+        change.set_peer(peer(peer_id));
+        [change]
+    }
+
+    #[test]
+    fn responsive_voter_is_not_removed_beside_one_that_is_down() {
+        let fixture = Fixture::new();
+        let facts = fixture.leader();
+        let mut membership = Membership::default();
+        membership.mark_down(&facts, 3);
+
+        let remove = |id| check(&facts, &membership, &change(ConfChangeType::RemoveNode, id));
+        assert!(remove(1).unwrap_err().contains("the leader"));
+        assert!(remove(2).unwrap_err().contains("no responsive quorum"));
+        assert_eq!(remove(3), Ok(()));
+    }
+
+    #[test]
+    fn new_voter_is_rejected_if_the_quorum_would_wait_for_a_snapshot() {
+        let mut fixture = Fixture::new();
+        let membership = Membership::default();
+        let addition = change(ConfChangeType::AddNode, 4);
+        assert_eq!(check(&fixture.leader(), &membership, &addition), Ok(()));
+
+        fixture.set_match_index(3, TRUNCATED_INDEX - 1);
+        let error = check(&fixture.leader(), &membership, &addition).unwrap_err();
+        assert!(error.contains("need a snapshot"), "{error}");
     }
 }

@@ -12,13 +12,9 @@ use std::collections::BTreeMap;
 
 use kv::region_error;
 use kvproto::metapb;
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest};
-use raft_log_engine::RaftLog;
-use runtime::Instant;
 
-use super::{Notice, Peer};
-use crate::apply::HASH_CONTEXT_PREFIX;
-use crate::{Feature, Rejection, members, rejections};
+use super::{Facts, Membership, Notice, Outbox};
+use crate::{Feature, Rejection, rejections};
 
 /// The leader waits for the hashes for this many election timeouts.
 const TIMEOUTS_MAX: usize = 12;
@@ -48,19 +44,23 @@ impl ConsistencyReport {
 /// The callback of a consistency check.
 pub type ConsistencyReply = Box<dyn FnOnce(Result<ConsistencyReport, Rejection>) + Send>;
 
+/// A peer's part in consistency checks. Most peers never have one, and then this takes no memory.
 #[derive(Default)]
-pub(super) struct Consistency {
+pub(super) struct Consistency(Option<Box<State>>);
+
+#[derive(Default)]
+struct State {
     /// The index and context of an applied `ComputeHash`, until the store has started the task.
     requested: Option<(u64, Vec<u8>)>,
     /// The index and the result of the last task.
     own: Option<(u64, Option<u32>)>,
     /// The index and the hash of the last `VerifyHash`.
     expected: Option<(u64, u32)>,
-    /// The check that this peer runs as leader.
     check: Option<Check>,
 }
 
-struct Check {
+/// The check that a peer runs as leader.
+pub(super) struct Check {
     index: u64,
     /// The responses, by peer id.
     hashes: BTreeMap<u64, Option<u32>>,
@@ -68,198 +68,231 @@ struct Check {
     reply: ConsistencyReply,
 }
 
-impl<L: RaftLog> Peer<L> {
-    fn consistency(&mut self) -> &mut Consistency {
-        self.consistency.get_or_insert_default()
+/// The leader's side.
+impl Consistency {
+    fn state(&mut self) -> &mut State {
+        self.0.get_or_insert_default()
     }
 
     fn running_check(&mut self) -> Option<&mut Check> {
-        self.consistency.as_mut()?.check.as_mut()
+        self.0.as_mut()?.check.as_mut()
     }
 
-    pub(super) fn is_checking_consistency(&self) -> bool {
-        self.consistency
-            .as_ref()
-            .is_some_and(|it| it.check.is_some())
+    pub(super) fn is_checking(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| state.check.is_some())
     }
 
-    /// Starts a check. Every replica passes `context` to its hasher.
-    pub(crate) fn check_consistency(
-        &mut self,
-        context: &[u8],
-        reply: ConsistencyReply,
-        now: Instant,
-    ) {
-        let region_id = self.region().get_id();
-        if let Err(error) = self.state().check_leader() {
-            return reply(Err(rejections::of(error)));
+    /// Checks that this peer can start a check now.
+    pub(super) fn admit(&self, facts: &Facts<'_>) -> Result<(), Rejection> {
+        facts.peer_state().check_leader().map_err(rejections::of)?;
+
+        if !facts.supports(Feature::ConsistencyCheck) {
+            let reason = "not all stores support consistency checks: finish the upgrade first";
+            return Err(facts.invalid(reason));
         }
-        if !self.supports(Feature::ConsistencyCheck) {
-            let what = "not all stores support consistency checks: finish the upgrade first";
-            return reply(Err(rejections::invalid(region_id, what)));
+        if self.is_checking() {
+            let reason = "another consistency check of this region is in progress";
+            return Err(region_error::server_is_busy(reason).into());
         }
-        if self.is_checking_consistency() {
-            let what = "another consistency check of this region is in progress";
-            return reply(Err(region_error::server_is_busy(what).into()));
-        }
-        let mut request = AdminRequest::default();
-        request.set_cmd_type(AdminCmdType::ComputeHash);
-        let context = [HASH_CONTEXT_PREFIX, context].concat();
-        request.mut_compute_hash().set_context(context);
-        let Some(at) = self.propose_own(request, now) else {
-            return reply(Err(region_error::not_leader(region_id, None).into()));
-        };
-        // The followers should apply the entry now, not after the next write.
-        self.raft.skip_bcast_commit(false);
-        self.consistency().check = Some(Check {
-            index: at.index,
+        Ok(())
+    }
+
+    /// Starts a check whose `ComputeHash` is proposed at `index`.
+    pub(super) fn begin_check(&mut self, index: u64, reply: ConsistencyReply) {
+        assert!(!self.is_checking(), "a second check at index {index}");
+
+        self.state().check = Some(Check {
+            index,
             hashes: BTreeMap::new(),
             ticks: 0,
             reply,
         });
     }
 
-    pub(super) fn abort_consistency_check(&mut self, error: &Rejection) {
-        if let Some(check) = self.take_check() {
-            (check.reply)(Err(error.clone()));
-        }
-    }
-
-    fn take_check(&mut self) -> Option<Check> {
-        let check = self.consistency.as_mut()?.check.take()?;
-        self.raft
-            .skip_bcast_commit(self.proposals.changing.is_none());
-        Some(check)
-    }
-
-    pub(super) fn request_hash(&mut self, index: u64, context: Vec<u8>) {
-        self.consistency().requested = Some((index, context));
-    }
-
-    /// Returns the index and context for which the data in the engine must be hashed now.
-    pub(crate) fn take_hash_request(&mut self) -> Option<(u64, Vec<u8>)> {
-        let (index, context) = self.consistency.as_mut()?.requested.take()?;
-        assert_eq!(index, self.apply.applied().index, "apply went past a hash");
-        Some((index, context))
-    }
-
-    /// Takes the hash of this replica.
-    pub(crate) fn hashed(&mut self, index: u64, hash: Option<u32>, now: Instant) {
-        // A snapshot or a new peer has replaced the data that was hashed.
-        if self.consistency.is_none() || self.is_restoring() {
-            return;
-        }
-        self.consistency().own = Some((index, hash));
-        match self.leader().cloned() {
-            Some(leader) if !self.is_leader() => self.send_hash(&leader, index),
-            _ => self.record_hash(self.me.get_id(), index, hash, now),
-        }
-        self.verify_hash();
-    }
-
-    pub(super) fn send_hash(&mut self, to: &metapb::Peer, index: u64) {
-        let own = self.consistency.as_ref().and_then(|it| it.own);
-        if let Some((_, hash)) = own.filter(|(at, _)| *at == index) {
-            self.send_notice(to, Notice::Hash(index, hash));
-        }
-    }
-
+    /// Records a replica's hash. Returns whether the running check is complete.
     pub(super) fn record_hash(
         &mut self,
+        facts: &Facts<'_>,
+        membership: &Membership,
         peer_id: u64,
         index: u64,
         hash: Option<u32>,
-        now: Instant,
-    ) {
-        if let Some(check) = self.running_check().filter(|it| it.index == index) {
-            check.hashes.insert(peer_id, hash);
-            if self.awaited_peers().is_empty() {
-                self.finish_consistency_check(now);
-            }
-        }
-    }
-
-    /// Returns the peers that can still respond to the running check.
-    fn awaited_peers(&self) -> Vec<metapb::Peer> {
-        let Some(check) = self.consistency.as_ref().and_then(|it| it.check.as_ref()) else {
-            return Vec::new();
+    ) -> bool {
+        let Some(check) = self.running_check().filter(|check| check.index == index) else {
+            return false;
         };
-        let is_down =
-            |id| id != self.me.get_id() && (self.is_silent(id) || self.is_on_silent_store(id));
-        let peers = self.region().get_peers().iter();
-        let awaited =
-            peers.filter(|it| !check.hashes.contains_key(&it.get_id()) && !is_down(it.get_id()));
-        awaited.cloned().collect()
+
+        check.hashes.insert(peer_id, hash);
+        check.awaited_peers(facts, membership).is_empty()
     }
 
-    /// Asks again for the missing hashes, or ends the check.
-    pub(super) fn tick_consistency_check(&mut self, now: Instant) {
-        let ticks_max = TIMEOUTS_MAX * self.context.config.election_ticks;
+    /// Asks again for the missing hashes. Returns whether the running check must end instead.
+    pub(super) fn tick(
+        &mut self,
+        facts: &Facts<'_>,
+        membership: &Membership,
+        outbox: &mut Outbox,
+    ) -> bool {
         let Some(check) = self.running_check() else {
-            return;
+            return false;
         };
         check.ticks += 1;
-        let (index, ticks) = (check.index, check.ticks);
-        let awaited = self.awaited_peers();
-        if awaited.is_empty() || ticks > ticks_max {
-            return self.finish_consistency_check(now);
+
+        let awaited = check.awaited_peers(facts, membership);
+        if awaited.is_empty() || check.ticks > TIMEOUTS_MAX * facts.config.election_ticks {
+            return true;
         }
-        let own = self.me.get_id();
-        for peer in awaited.iter().filter(|it| it.get_id() != own) {
-            self.send_notice(peer, Notice::HashRequest(index));
+
+        for peer in awaited {
+            if peer.get_id() != facts.peer_id() {
+                outbox.notify(facts, peer, Notice::HashRequest(check.index));
+            }
         }
+        false
     }
 
-    fn finish_consistency_check(&mut self, now: Instant) {
-        let Some(check) = self.take_check() else {
-            return;
+    pub(super) fn take_check(&mut self) -> Option<Check> {
+        self.0.as_mut()?.check.take()
+    }
+}
+
+/// Each replica's side.
+impl Consistency {
+    pub(super) fn request_hash(&mut self, index: u64, context: Vec<u8>) {
+        self.state().requested = Some((index, context));
+    }
+
+    /// Returns the index and context for which the data in the engine must be hashed now.
+    pub(super) fn take_hash_request(&mut self, applied: u64) -> Option<(u64, Vec<u8>)> {
+        let (index, context) = self.0.as_mut()?.requested.take()?;
+        assert_eq!(index, applied, "apply went past a hash");
+
+        Some((index, context))
+    }
+
+    /// Takes the hash of this replica. Returns `false` if a snapshot or a new peer has replaced the
+    /// data that was hashed.
+    pub(super) fn set_own_hash(&mut self, index: u64, hash: Option<u32>) -> bool {
+        let Some(state) = &mut self.0 else {
+            return false;
         };
-        let hash_of = |peer_id: u64| check.hashes.get(&peer_id).copied().flatten();
-        let has_majority = |hash: &u32| {
-            members::voters(self.region()).iter().all(|set| {
-                set.iter().filter(|id| hash_of(**id) == Some(*hash)).count() * 2 > set.len()
-            })
-        };
-        let peers = self.region().get_peers().iter();
-        let report = ConsistencyReport {
-            index: check.index,
-            hashes: peers.map(|it| (it.clone(), hash_of(it.get_id()))).collect(),
-            majority: check.hashes.values().flatten().copied().find(has_majority),
-        };
-        if report.has_mismatch() {
-            let region_id = self.region().get_id();
-            tracing::error!(
-                region_id,
-                ?report,
-                "consistency check found diverged replicas"
-            );
-        }
-        if let Some(hash) = report.majority.filter(|_| report.has_mismatch()) {
-            let mut request = AdminRequest::default();
-            request.set_cmd_type(AdminCmdType::VerifyHash);
-            let verify = request.mut_verify_hash();
-            verify.set_index(check.index);
-            verify.set_hash(hash.to_be_bytes().to_vec());
-            verify.set_context(HASH_CONTEXT_PREFIX.to_vec());
-            self.propose_own(request, now);
-        }
-        (check.reply)(Ok(report));
+
+        state.own = Some((index, hash));
+        true
+    }
+
+    /// Returns the notice with this replica's hash at `index`, if it has computed that.
+    pub(super) fn hash_notice(&self, index: u64) -> Option<Notice> {
+        let (hashed_index, hash) = self.0.as_ref()?.own?;
+
+        (hashed_index == index).then_some(Notice::Hash(index, hash))
     }
 
     pub(super) fn expect_hash(&mut self, index: u64, hash: u32) {
-        self.consistency().expected = Some((index, hash));
-        self.verify_hash();
+        self.state().expected = Some((index, hash));
     }
 
-    fn verify_hash(&mut self) {
-        let Consistency { own, expected, .. } = *self.consistency();
-        if let (Some((index, Some(own))), Some((at, expected))) = (own, expected)
-            && index == at
-            && own != expected
-        {
-            self.quarantine_diverged(format!(
+    /// Describes how this replica differs from the majority, if it does.
+    pub(super) fn divergence(&self) -> Option<String> {
+        let state = self.0.as_ref()?;
+        let (index, own) = state.own?;
+        let own = own?;
+        let (expected_index, expected) = state.expected?;
+
+        (index == expected_index && own != expected).then(|| {
+            format!(
                 "its data at index {index} has hash {own:08x}, but a majority has {expected:08x}"
-            ));
+            )
+        })
+    }
+}
+
+impl Check {
+    /// Returns the peers that can still respond.
+    fn awaited_peers<'a>(
+        &self,
+        facts: &Facts<'a>,
+        membership: &Membership,
+    ) -> Vec<&'a metapb::Peer> {
+        let members = facts.region.get_peers().iter();
+
+        members
+            .filter(|member| !self.hashes.contains_key(&member.get_id()))
+            .filter(|member| !membership.is_down(facts, member.get_id()))
+            .collect()
+    }
+
+    pub(super) fn abort(self, error: &Rejection) {
+        (self.reply)(Err(error.clone()));
+    }
+
+    /// Replies with the report. Returns the index and the majority's hash for a `VerifyHash`, if a
+    /// replica differs from that.
+    pub(super) fn finish(self, facts: &Facts<'_>) -> Option<(u64, u32)> {
+        let hash_of = |peer_id: u64| self.hashes.get(&peer_id).copied().flatten();
+        let has_majority = |hash: &u32| facts.is_quorum(|voter| hash_of(voter) == Some(*hash));
+
+        let members = facts.region.get_peers().iter();
+        let hashes = members.map(|member| (member.clone(), hash_of(member.get_id())));
+        let report = ConsistencyReport {
+            index: self.index,
+            hashes: hashes.collect(),
+            majority: self.hashes.values().flatten().copied().find(has_majority),
+        };
+
+        let mut verification = None;
+        if report.has_mismatch() {
+            tracing::error!(
+                region_id = facts.region_id(),
+                ?report,
+                "consistency check found diverged replicas"
+            );
+            verification = report.majority.map(|hash| (self.index, hash));
         }
+
+        (self.reply)(Ok(report));
+        verification
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+    use crate::peer::facts::fixture::Fixture;
+
+    #[test_case([Some(1), Some(1), Some(1)] => None; "all agree")]
+    #[test_case([Some(2), Some(1), Some(1)] => Some((50, 1)); "the leader differs")]
+    #[test_case([Some(1), Some(2), None] => None; "no majority")]
+    fn hash_to_verify(hashes: [Option<u32>; 3]) -> Option<(u64, u32)> {
+        let fixture = Fixture::new();
+        let facts = fixture.leader();
+        let membership = Membership::default();
+
+        let mut consistency = Consistency::default();
+        consistency.begin_check(50, Box::new(|report| assert!(report.is_ok())));
+        assert!(consistency.admit(&facts).is_err());
+
+        for (peer_id, hash) in (1..).zip(hashes) {
+            assert!(!consistency.record_hash(&facts, &membership, peer_id, 49, hash));
+
+            let is_complete = consistency.record_hash(&facts, &membership, peer_id, 50, hash);
+            assert_eq!(is_complete, peer_id == 3);
+        }
+        consistency.take_check().unwrap().finish(&facts)
+    }
+
+    #[test]
+    fn replica_diverges_only_from_a_hash_of_the_same_index() {
+        let mut consistency = Consistency::default();
+        assert!(!consistency.set_own_hash(50, Some(1)), "none was requested");
+
+        consistency.expect_hash(40, 2);
+        assert!(consistency.set_own_hash(50, Some(1)));
+        assert_eq!(consistency.divergence(), None);
+
+        consistency.expect_hash(50, 2);
+        assert!(consistency.divergence().is_some());
     }
 }

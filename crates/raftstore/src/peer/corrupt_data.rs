@@ -14,16 +14,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvproto::metapb;
-use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::{Notice, Peer};
-use crate::members;
+use super::{Facts, Membership};
 
-/// What a peer knows about corrupt SSTs under the replicas of its region.
+/// What a peer knows about corrupt SSTs under the replicas of its region. Without a report it takes
+/// no memory.
 #[derive(Default)]
-pub(super) struct CorruptData {
+pub(super) struct CorruptData(Option<Box<State>>);
+
+#[derive(Default)]
+struct State {
     /// By peer id. This peer's own reports are included.
     reports: BTreeMap<u64, Reports>,
     /// The last quarantine that this peer has granted as leader.
@@ -44,131 +45,146 @@ struct Grant {
     exclusive_until: Instant,
 }
 
-impl<L: RaftLog> Peer<L> {
-    /// Reports that this replica overlaps a corrupt SST. The store calls it at every tick.
-    pub(crate) fn report_corrupt_data(&mut self, now: Instant) {
-        if self.is_quarantined() || !self.is_initialized() {
-            return;
-        }
+/// What a peer does about a report of corrupt data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Response {
+    Wait,
+    /// The leader has corrupt data but has to stay, and this voter is intact.
+    TransferLeader(u64),
+    /// The leader must first see that the other voters are alive.
+    BroadcastHeartbeat,
+    GrantQuarantine,
+}
 
-        for other in self.known_peers() {
-            self.send_notice(&other, Notice::CorruptData);
-        }
-        self.receive_corruption_report(&self.me.clone(), now);
-    }
+impl CorruptData {
+    pub(super) fn is_reported_by(&self, peer_id: u64, now: Instant) -> bool {
+        let state = self.0.as_ref();
 
-    pub(super) fn receive_corruption_report(&mut self, from: &metapb::Peer, now: Instant) {
-        let peer_id = from.get_id();
-        if members::by_id(self.region(), peer_id).is_none() {
-            return;
-        }
-
-        let config = &self.context.config;
-        let after_election_timeout = now + config.tick_interval * config.election_ticks as u32;
-        let reports = &mut self.corrupt_data.get_or_insert_default().reports;
-        reports.retain(|_, series| now < series.expires_at);
-
-        let series = reports.entry(peer_id).or_insert_with(|| Reports {
-            expires_at: now,
-            responders: BTreeSet::from([self.me.get_id()]),
-        });
-        series.expires_at = after_election_timeout;
-        let responders = series.responders.clone();
-
-        if !self.is_leader() || !self.has_own_entry_applied() {
-            return;
-        }
-        let is_own_report = peer_id == self.me.get_id();
-        if !self.can_do_without(peer_id, now) {
-            if is_own_report && let Some(transferee) = self.intact_voter(now) {
-                // If the transfer is rejected, the next tick tries again.
-                let _ = self.transfer_leader(transferee);
-            }
-            return;
-        }
-
-        // A store that failed just before the first report still looks live for a moment.
-        if !self.has_quorum_without(peer_id, |voter| responders.contains(&voter)) {
-            return self.broadcast_heartbeat();
-        }
-
-        self.corrupt_data.get_or_insert_default().grant = Some(Grant {
-            peer_id,
-            exclusive_until: after_election_timeout,
-        });
-        if is_own_report {
-            self.receive_quarantine_grant(from, now);
-        } else {
-            self.send_notice(from, Notice::QuarantineGranted);
-        }
+        state.is_some_and(|state| state.is_reported_by(peer_id, now))
     }
 
     /// Records that a peer has outlived the corruption reports that this leader has so far.
     pub(super) fn record_responder(&mut self, peer_id: u64) {
-        if let Some(state) = &mut self.corrupt_data {
+        if let Some(state) = &mut self.0 {
             for series in state.reports.values_mut() {
                 series.responders.insert(peer_id);
             }
         }
     }
 
-    pub(super) fn receive_quarantine_grant(&mut self, from: &metapb::Peer, now: Instant) {
-        let is_from_leader = from.get_id() == self.raft.raft.leader_id;
-        // A restore cannot be interrupted. The leader grants the quarantine again afterwards.
-        let has_snapshot = self.is_restoring() || self.incoming_region().is_some();
-
-        if is_from_leader && !has_snapshot && self.has_corrupt_data(self.me.get_id(), now) {
-            self.quarantine("its range overlaps a corrupt SST".to_owned());
-        }
-    }
-
-    /// Returns whether the region keeps a live quorum and an intact replica without `peer_id`.
-    fn can_do_without(&self, peer_id: u64, now: Instant) -> bool {
-        let grant = self.corrupt_data.as_ref().and_then(|state| state.grant);
-        let is_another_leaving =
-            grant.is_some_and(|grant| grant.peer_id != peer_id && now < grant.exclusive_until);
-        let is_region_changing = self.raft.raft.has_pending_conf() || self.merge_state().is_some();
-        if is_another_leaving || is_region_changing {
-            return false;
+    /// Takes the report of a member, which may be this peer.
+    pub(super) fn receive_report(
+        &mut self,
+        facts: &Facts<'_>,
+        membership: &Membership,
+        peer_id: u64,
+        now: Instant,
+    ) -> Response {
+        if facts.member(peer_id).is_none() {
+            return Response::Wait;
         }
 
-        self.has_quorum_without(peer_id, |_| true) && self.intact_voter(now).is_some()
-    }
+        let config = facts.config;
+        let after_election_timeout = now + config.tick_interval * config.election_ticks as u32;
+        let state = self.0.get_or_insert_default();
+        state.reports.retain(|_, series| now < series.expires_at);
 
-    /// Returns whether the replicating voters for which `counts` holds are a quorum without
-    /// `peer_id`.
-    fn has_quorum_without(&self, peer_id: u64, counts: impl Fn(u64) -> bool) -> bool {
-        let keeps_quorum = |voters: &BTreeSet<u64>| {
-            let others = voters.iter().copied().filter(|voter| *voter != peer_id);
-            let live = others.filter(|voter| self.is_replicating(*voter) && counts(*voter));
-            live.count() * 2 > voters.len()
-        };
-        members::voters(self.region()).iter().all(keeps_quorum)
-    }
+        let series = state.reports.entry(peer_id).or_insert_with(|| Reports {
+            expires_at: now,
+            responders: BTreeSet::from([facts.peer_id()]),
+        });
+        series.expires_at = after_election_timeout;
 
-    /// Returns a live voter that has reported no corruption.
-    fn intact_voter(&self, now: Instant) -> Option<u64> {
-        let mut voters = members::voters(self.region()).into_iter().flatten();
-        voters.find(|voter| self.is_replicating(*voter) && !self.has_corrupt_data(*voter, now))
-    }
-
-    /// Returns whether a peer is this leader, or follows its log. A peer that has not responded in
-    /// this term has a match index of 0, and so counts as pending.
-    fn is_replicating(&self, peer_id: u64) -> bool {
-        if peer_id == self.me.get_id() {
-            return true;
+        if !facts.has_own_entry_applied() {
+            return Response::Wait;
         }
 
-        let is_responsive = self.silent_ticks(peer_id) <= self.context.config.election_ticks / 2
-            && !self.is_on_silent_store(peer_id);
-        let is_stalled = self.is_stuck(peer_id) || self.membership.stalls.has_apply_lag(peer_id);
-
-        is_responsive && !is_stalled && self.pending_peers().all(|peer| peer.get_id() != peer_id)
+        let response = state.decide(facts, membership, peer_id, now);
+        if response == Response::GrantQuarantine {
+            state.grant = Some(Grant {
+                peer_id,
+                exclusive_until: after_election_timeout,
+            });
+        }
+        response
     }
+}
 
-    pub(super) fn has_corrupt_data(&self, peer_id: u64, now: Instant) -> bool {
-        let state = self.corrupt_data.as_ref();
-        let series = state.and_then(|state| state.reports.get(&peer_id));
+impl State {
+    fn is_reported_by(&self, peer_id: u64, now: Instant) -> bool {
+        let series = self.reports.get(&peer_id);
+
         series.is_some_and(|series| now < series.expires_at)
+    }
+
+    fn decide(
+        &self,
+        facts: &Facts<'_>,
+        membership: &Membership,
+        peer_id: u64,
+        now: Instant,
+    ) -> Response {
+        let is_live = |voter| membership.is_replicating(facts, voter);
+        let stays_live = |voter| voter != peer_id && is_live(voter);
+
+        let mut voters = facts.voter_sets().into_iter().flatten();
+        let intact_voter =
+            voters.find(|voter| is_live(*voter) && !self.is_reported_by(*voter, now));
+        let Some(intact_voter) = intact_voter else {
+            return Response::Wait;
+        };
+
+        let is_another_leaving = self
+            .grant
+            .is_some_and(|grant| grant.peer_id != peer_id && now < grant.exclusive_until);
+        let is_region_changing = facts.has_pending_conf_change || facts.is_merging;
+        if is_another_leaving || is_region_changing || !facts.is_quorum(stays_live) {
+            return match peer_id == facts.peer_id() {
+                true => Response::TransferLeader(intact_voter),
+                false => Response::Wait,
+            };
+        }
+
+        // A store that failed just before the first report still looks live for a moment.
+        let responders = &self.reports[&peer_id].responders;
+        match facts.is_quorum(|voter| stays_live(voter) && responders.contains(&voter)) {
+            true => Response::GrantQuarantine,
+            false => Response::BroadcastHeartbeat,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::facts::fixture::{Fixture, second};
+
+    #[test]
+    fn one_quarantine_at_a_time_is_granted_after_the_other_voters_have_responded() {
+        let fixture = Fixture::new();
+        let facts = fixture.leader();
+        let membership = Membership::default();
+        let mut corrupt_data = CorruptData::default();
+
+        let response = corrupt_data.receive_report(&facts, &membership, 3, second(0));
+        assert_eq!(response, Response::BroadcastHeartbeat);
+
+        corrupt_data.record_responder(2);
+        let response = corrupt_data.receive_report(&facts, &membership, 3, second(1));
+        assert_eq!(response, Response::GrantQuarantine);
+
+        let response = corrupt_data.receive_report(&facts, &membership, 2, second(2));
+        assert_eq!(response, Response::Wait);
+    }
+
+    #[test]
+    fn leader_that_the_quorum_needs_transfers_its_leadership_to_an_intact_voter() {
+        let fixture = Fixture::new();
+        let facts = fixture.leader();
+        let mut membership = Membership::default();
+        membership.mark_down(&facts, 2);
+
+        let response = CorruptData::default().receive_report(&facts, &membership, 1, second(0));
+        assert_eq!(response, Response::TransferLeader(3));
     }
 }

@@ -18,19 +18,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv::DiskStatus;
 use kvproto::eraftpb::{Entry, Message};
 use raft::{Progress, ProgressState};
-use raft_log_engine::RaftLog;
 
-use super::Peer;
-use crate::members;
+use super::{Facts, Membership};
 use crate::meta::SendWindow;
-use crate::tasks::Fetch;
 
 /// The bytes charged for an entry in addition to its data.
 const ENTRY_BYTES: u64 = 128;
 
 /// The followers to which this leader has sent entries since it last hibernated.
 #[derive(Default)]
-pub(super) struct Flow(Vec<Follower>);
+pub(super) struct Flow {
+    followers: Vec<Follower>,
+}
 
 struct Follower {
     peer_id: u64,
@@ -50,35 +49,47 @@ enum CatchUp {
     Fetching(u64),
 }
 
+/// The part of a window that a message is charged to.
+#[derive(Clone, Copy)]
+enum Traffic {
+    NewEntries,
+    CatchUp,
+}
+
 struct Charge {
     last_index: u64,
     bytes: u64,
-    is_catch_up: bool,
+    traffic: Traffic,
     ticks: usize,
 }
 
 impl Charge {
     fn counter<'a>(&self, window: &'a SendWindow) -> &'a AtomicU64 {
-        match self.is_catch_up {
-            true => &window.catch_up,
-            false => &window.new,
+        match self.traffic {
+            Traffic::NewEntries => &window.new,
+            Traffic::CatchUp => &window.catch_up,
         }
     }
 }
 
 impl Follower {
-    fn charge(&mut self, entries: &[Entry], is_catch_up: bool) {
-        let charged = self.inflight.back().map_or(0, |it| it.last_index);
-        let Some(last) = entries.last().filter(|last| last.index > charged) else {
+    /// Charges a message, unless its last entry is charged already.
+    fn charge(&mut self, entries: &[Entry], traffic: Traffic) {
+        let charged_index = self.inflight.back().map_or(0, |charge| charge.last_index);
+        let Some(last) = entries.last().filter(|last| last.index > charged_index) else {
             return;
         };
-        let sizes = entries.iter().map(|it| it.data.len() as u64 + ENTRY_BYTES);
+
+        let sizes = entries
+            .iter()
+            .map(|entry| entry.data.len() as u64 + ENTRY_BYTES);
         let charge = Charge {
             last_index: last.index,
             bytes: sizes.sum(),
-            is_catch_up,
+            traffic,
             ticks: 0,
         };
+
         let counter = charge.counter(&self.window);
         counter.fetch_add(charge.bytes, Ordering::Relaxed);
         self.inflight.push_back(charge);
@@ -86,12 +97,13 @@ impl Follower {
 
     /// Releases the oldest charges for as long as `is_over` holds.
     fn release(&mut self, is_over: impl Fn(&Charge) -> bool) {
-        while let Some(charge) = self.inflight.pop_front_if(|it| is_over(it)) {
+        while let Some(charge) = self.inflight.pop_front_if(|charge| is_over(charge)) {
             let counter = charge.counter(&self.window);
             counter.fetch_sub(charge.bytes, Ordering::Relaxed);
         }
     }
 
+    /// Releases what the follower has acknowledged, or raft-rs considers lost.
     fn follow(&mut self, progress: &Progress) {
         let is_reset = match progress.state {
             ProgressState::Replicate => {
@@ -101,6 +113,7 @@ impl Follower {
             ProgressState::Probe => !progress.paused,
             ProgressState::Snapshot => true,
         };
+
         self.release(|charge| is_reset || charge.last_index <= progress.matched);
     }
 
@@ -123,11 +136,155 @@ impl Drop for Follower {
 }
 
 impl Flow {
+    /// Returns a member's state, or `None` if no store runs this peer.
+    fn follower(&mut self, facts: &Facts<'_>, peer_id: u64) -> Option<&mut Follower> {
+        let mut followers = self.followers.iter();
+        if let Some(place) = followers.position(|follower| follower.peer_id == peer_id) {
+            return Some(&mut self.followers[place]);
+        }
+
+        let meta = facts.meta?;
+        let store_id = facts.member(peer_id)?.get_store_id();
+        self.followers.push(Follower {
+            peer_id,
+            store_id,
+            window: meta.window(meta.shard_of(facts.region_id()), store_id),
+            inflight: VecDeque::new(),
+            catch_up: CatchUp::Idle,
+        });
+        self.followers.last_mut()
+    }
+
+    /// Returns the followers that must not be sent a new entry now.
+    pub(super) fn paused_followers(
+        &mut self,
+        facts: &Facts<'_>,
+        membership: &Membership,
+    ) -> Vec<u64> {
+        let Some(meta) = facts.meta.filter(|_| facts.is_leader()) else {
+            return Vec::new();
+        };
+
+        let bytes_max = meta.share_of(facts.config.inflight_max_bytes);
+        let is_full = |follower: &mut Follower| {
+            let window = &follower.window;
+            window.new.load(Ordering::Relaxed) >= bytes_max
+        };
+
+        let followers = facts.other_members().map(|member| member.get_id());
+        followers
+            .filter(|peer_id| {
+                self.follower(facts, *peer_id).is_some_and(is_full)
+                    || is_spared(facts, membership, *peer_id)
+            })
+            .collect()
+    }
+
+    /// Charges a `MsgAppend`, unless that was done when its entries were granted.
+    pub(super) fn charge_new_entries(&mut self, facts: &Facts<'_>, message: &Message) {
+        if !message.entries.is_empty()
+            && facts.is_leader()
+            && let Some(follower) = self.follower(facts, message.to)
+        {
+            follower.charge(&message.entries, Traffic::NewEntries);
+        }
+    }
+
+    /// Charges the entries that the store has granted to a follower that is behind.
+    pub(super) fn charge_granted(&mut self, facts: &Facts<'_>, peer_id: u64, entries: &[Entry]) {
+        self.release_acknowledged(facts);
+
+        if let Some(follower) = self.follower(facts, peer_id) {
+            follower.charge(entries, Traffic::CatchUp);
+        }
+    }
+
+    /// Also forgets the followers that have been removed.
+    pub(super) fn release_acknowledged(&mut self, facts: &Facts<'_>) {
+        self.followers.retain_mut(|follower| {
+            let Some(progress) = facts.progress.get(follower.peer_id) else {
+                return false;
+            };
+
+            follower.follow(progress);
+            true
+        });
+    }
+
+    pub(super) fn tick(&mut self, facts: &Facts<'_>) {
+        let ticks_max = facts.config.election_ticks / 2;
+
+        for follower in &mut self.followers {
+            for charge in &mut follower.inflight {
+                charge.ticks += 1;
+            }
+            follower.release(|charge| charge.ticks > ticks_max);
+        }
+    }
+
+    /// Passes the store id and peer id of each follower that has fallen behind to `enqueue`.
+    pub(super) fn queue_followers_behind(
+        &mut self,
+        facts: &Facts<'_>,
+        membership: &Membership,
+        mut enqueue: impl FnMut(u64, u64),
+    ) {
+        // The order of the progress map differs between runs.
+        let all = facts.progress.iter().map(|(peer_id, _)| *peer_id);
+        let is_behind = |peer_id: &u64| next_index_if_behind(facts, membership, *peer_id).is_some();
+        let mut behind: Vec<u64> = all.filter(is_behind).collect();
+        behind.sort_unstable();
+
+        for peer_id in behind {
+            if let Some(follower) = self.follower(facts, peer_id)
+                && follower.catch_up == CatchUp::Idle
+            {
+                follower.set_catch_up(CatchUp::Queued);
+                enqueue(follower.store_id, peer_id);
+            }
+        }
+    }
+
+    /// Returns whether a follower waits for its turn among the regions that catch up on its store.
+    pub(super) fn is_queued(&self, peer_id: u64) -> bool {
+        let mut followers = self.followers.iter();
+
+        followers.any(|follower| follower.peer_id == peer_id && follower.catch_up != CatchUp::Idle)
+    }
+
+    /// Takes a follower out of the queue. Returns `false` if it has not been waiting for its turn.
+    pub(super) fn take_turn(&mut self, peer_id: u64) -> bool {
+        let queued = self
+            .followers
+            .iter_mut()
+            .find(|follower| follower.peer_id == peer_id && follower.catch_up == CatchUp::Queued);
+        let Some(follower) = queued else {
+            return false;
+        };
+
+        follower.set_catch_up(CatchUp::Idle);
+        true
+    }
+
+    /// Reserves one message of the window for the entries that a task reads.
+    pub(super) fn begin_fetch(&mut self, facts: &Facts<'_>, peer_id: u64) {
+        if let Some(follower) = self.follower(facts, peer_id) {
+            follower.set_catch_up(CatchUp::Fetching(facts.config.message_max_bytes));
+        }
+    }
+
+    pub(super) fn end_fetch(&mut self, facts: &Facts<'_>, peer_id: u64) {
+        if let Some(follower) = self.follower(facts, peer_id) {
+            follower.set_catch_up(CatchUp::Idle);
+        }
+    }
+
     /// Adds the bytes that the followers hold in their windows to `sum`, with the store's id.
     pub(super) fn charged(&self, mut sum: impl FnMut(u64, u64)) {
-        for follower in &self.0 {
+        for follower in &self.followers {
             let inflight = follower.inflight.iter().map(|charge| charge.bytes);
             sum(follower.store_id, inflight.sum());
+
             if let CatchUp::Fetching(bytes) = follower.catch_up {
                 sum(follower.store_id, bytes);
             }
@@ -135,197 +292,124 @@ impl Flow {
     }
 }
 
-impl<L: RaftLog> Peer<L> {
-    /// Returns a member's flow control state, or `None` if no store runs this peer.
-    fn follower(&mut self, peer_id: u64) -> Option<&mut Follower> {
-        if let Some(place) = self.flow.0.iter().position(|it| it.peer_id == peer_id) {
-            return Some(&mut self.flow.0[place]);
-        }
-        let (meta, region) = (self.meta()?, self.region());
-        let store_id = members::by_id(region, peer_id)?.get_store_id();
-        let window = meta.window(meta.shard_of(region.get_id()), store_id);
-        self.flow.0.push(Follower {
-            peer_id,
-            store_id,
-            window,
-            inflight: VecDeque::new(),
-            catch_up: CatchUp::Idle,
-        });
-        self.flow.0.last_mut()
+/// Returns the next index of a follower to which raft-rs would send entries of the log now, if it
+/// had them.
+pub(super) fn next_index_if_behind(
+    facts: &Facts<'_>,
+    membership: &Membership,
+    peer_id: u64,
+) -> Option<u64> {
+    let progress = facts.progress.get(peer_id)?;
+    let log_indexes = facts.truncated_index + 1..=facts.appended_index;
+
+    let is_behind = log_indexes.contains(&progress.next_idx)
+        && peer_id != facts.peer_id()
+        && facts.is_leader()
+        && !progress.is_paused()
+        && progress.pending_request_snapshot == raft::INVALID_INDEX
+        && !is_spared(facts, membership, peer_id);
+    is_behind.then_some(progress.next_idx)
+}
+
+/// Returns whether a follower gets no entries because its disk has only its reserve left.
+pub(super) fn is_spared(facts: &Facts<'_>, membership: &Membership, peer_id: u64) -> bool {
+    let Some(meta) = facts.meta else {
+        return false;
+    };
+    let disk_status_of = |peer_id| {
+        let member = facts.member(peer_id)?;
+        Some(meta.disk_status_of(member.get_store_id()))
+    };
+
+    // Every proposal asks this for each follower, so the usual case must not allocate.
+    let Some(status) = disk_status_of(peer_id).filter(|status| *status != DiskStatus::Normal)
+    else {
+        return false;
+    };
+
+    // `fullest_needed_store` knows only of stores that have failed, not of single peers. A spared
+    // follower is stuck too, but can be given entries again at any time.
+    let has_failed = |voter: u64| {
+        let is_silent =
+            membership.has_missed_heartbeats(facts, voter) && !facts.is_on_silent_store(voter);
+        let has_space = disk_status_of(voter) == Some(DiskStatus::Normal);
+
+        is_silent || (has_space && membership.is_stuck(facts, voter))
+    };
+
+    // If the follower itself is slow to respond, the quorum needs it even less.
+    let voters = facts.voter_sets().into_iter().flatten();
+    let mut other_followers = voters.filter(|voter| *voter != facts.peer_id() && *voter != peer_id);
+
+    let needed = meta.fullest_needed_store(facts.region);
+    needed.is_none_or(|(_, needed_status)| needed_status < status)
+        && !other_followers.any(has_failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvproto::disk_usage::DiskUsage;
+
+    use super::*;
+    use crate::peer::facts::fixture::{Fixture, LAST_INDEX};
+
+    #[test]
+    fn full_window_pauses_its_follower_until_the_entries_are_acknowledged() {
+        let mut fixture = Fixture::new();
+        let membership = Membership::default();
+        let mut flow = Flow::default();
+
+        let mut entry = Entry::default();
+        entry.index = LAST_INDEX + 1;
+        entry.data = vec![0; fixture.leader().config.inflight_max_bytes as usize].into();
+        let mut append = Message::default();
+        append.to = 2;
+        append.entries.push(entry);
+
+        fixture.progress_mut(2).next_idx = LAST_INDEX + 2;
+        flow.charge_new_entries(&fixture.leader(), &append);
+        flow.release_acknowledged(&fixture.leader());
+        assert_eq!(flow.paused_followers(&fixture.leader(), &membership), [2]);
+
+        fixture.set_match_index(2, LAST_INDEX + 1);
+        flow.release_acknowledged(&fixture.leader());
+        let paused = flow.paused_followers(&fixture.leader(), &membership);
+        assert!(paused.is_empty());
     }
 
-    /// Returns whether a follower waits for its turn among the regions that catch up on its store.
-    pub(super) fn is_queued_for_entries(&self, peer_id: u64) -> bool {
-        let mut followers = self.flow.0.iter();
-        followers.any(|follower| follower.peer_id == peer_id && follower.catch_up != CatchUp::Idle)
-    }
+    #[test]
+    fn follower_that_is_behind_is_queued_once_for_each_turn() {
+        let mut fixture = Fixture::new();
+        fixture.set_match_index(3, LAST_INDEX - 5);
 
-    /// Returns whether a follower gets no entries because its disk has only its reserve left.
-    pub(super) fn is_spared(&self, peer_id: u64) -> bool {
-        let (Some(meta), Some(peer)) = (self.meta(), members::by_id(self.region(), peer_id)) else {
-            return false;
+        let queue = |flow: &mut Flow| {
+            let mut queued = Vec::new();
+            let enqueue = |_, peer_id| queued.push(peer_id);
+            flow.queue_followers_behind(&fixture.leader(), &Membership::default(), enqueue);
+            queued
         };
 
-        // Every proposal asks this for each follower, so the usual case must not allocate.
-        let status = meta.disk_status_of(peer.get_store_id());
-        if status == DiskStatus::Normal {
-            return false;
-        }
+        let mut flow = Flow::default();
+        assert_eq!(queue(&mut flow), [3]);
+        assert!(queue(&mut flow).is_empty());
 
-        // A spared follower is stuck too, but can be given entries again at any time.
-        let is_stuck_with_space = |id: u64| {
-            let store_id = members::by_id(self.region(), id).map(|member| member.get_store_id());
-            self.is_stuck(id)
-                && store_id.is_some_and(|id| meta.disk_status_of(id) == DiskStatus::Normal)
-        };
-        // `fullest_needed_store` knows only of stores that have failed, not of single peers.
-        let has_failed = |id: u64| {
-            let is_silent = self.has_missed_heartbeats(id) && !self.is_on_silent_store(id);
-            is_silent || is_stuck_with_space(id)
-        };
-        // If the follower itself is slow to respond, the quorum needs it even less.
-        let mut other_followers = members::voters(self.region())
-            .into_iter()
-            .flatten()
-            .filter(|id| *id != self.me.get_id() && *id != peer_id);
-
-        let needed = meta.fullest_needed_store(self.region());
-        needed.is_none_or(|(_, needed_status)| needed_status < status)
-            && !other_followers.any(has_failed)
+        assert!(flow.take_turn(3));
+        assert!(!flow.take_turn(3));
+        assert_eq!(queue(&mut flow), [3]);
     }
 
-    /// Appends a proposal, which raft-rs sends at once to the followers that can take it.
-    pub(super) fn propose_within_windows(&mut self, data: Vec<u8>) -> raft::Result<()> {
-        let config = &self.context.config;
-        let inflight_messages = config.inflight_messages;
-        let limit = self.meta().map(|it| it.share_of(config.inflight_max_bytes));
-        let mut paused = Vec::new();
-        for place in 0..self.region().get_peers().len() {
-            let peer_id = self.region().get_peers()[place].get_id();
-            let is_full = |it: &mut Follower| Some(it.window.new.load(Ordering::Relaxed)) >= limit;
-            if peer_id != self.me.get_id()
-                && (self.follower(peer_id).is_some_and(is_full) || self.is_spared(peer_id))
-            {
-                self.raft.raft.adjust_max_inflight_msgs(peer_id, 0);
-                paused.push(peer_id);
-            }
-        }
-        let proposed = self.raft.propose(Vec::new(), data);
-        for peer_id in paused {
-            let raft = &mut self.raft.raft;
-            raft.adjust_max_inflight_msgs(peer_id, inflight_messages);
-        }
-        proposed
-    }
+    #[test]
+    fn follower_with_a_full_disk_is_spared_unless_the_other_one_has_failed() {
+        let fixture = Fixture::new();
+        let facts = fixture.leader();
+        let meta = facts.meta.unwrap();
+        meta.record_disk_usage(3, DiskUsage::AlreadyFull);
 
-    /// Charges a `MsgAppend`, unless that was done when its entries were granted.
-    pub(super) fn charge_new_entries(&mut self, message: &Message) {
-        if !message.entries.is_empty()
-            && self.is_leader()
-            && let Some(follower) = self.follower(message.to)
-        {
-            follower.charge(&message.entries, false);
-        }
-    }
+        let mut membership = Membership::default();
+        assert!(is_spared(&facts, &membership, 3));
+        assert!(!is_spared(&facts, &membership, 2));
 
-    pub(super) fn release_acknowledged(&mut self) {
-        let progress = self.raft.raft.prs();
-        self.flow.0.retain_mut(|follower| {
-            let progress = progress.get(follower.peer_id);
-            progress.inspect(|it| follower.follow(it)).is_some()
-        });
-    }
-
-    pub(super) fn tick_flow(&mut self) {
-        let ticks_max = self.context.config.election_ticks / 2;
-        for follower in &mut self.flow.0 {
-            follower.inflight.iter_mut().for_each(|it| it.ticks += 1);
-            follower.release(|charge| charge.ticks > ticks_max);
-        }
-    }
-
-    /// Returns whether raft-rs would send entries of the log to a follower now, if it had them.
-    fn is_behind(&self, peer_id: u64, progress: &Progress) -> bool {
-        let log = self.raft.store();
-        (log.truncated().index + 1..=log.last().index).contains(&progress.next_idx)
-            && peer_id != self.me.get_id()
-            && self.is_leader()
-            && !progress.is_paused()
-            && progress.pending_request_snapshot == raft::INVALID_INDEX
-            && !self.is_paused()
-            && !self.is_spared(peer_id)
-    }
-
-    /// Returns the next index of a follower that is behind.
-    fn next_index_if_behind(&self, peer_id: u64) -> Option<u64> {
-        let progress = self.raft.raft.prs().get(peer_id)?;
-        self.is_behind(peer_id, progress)
-            .then_some(progress.next_idx)
-    }
-
-    /// Passes the store id and peer id of each follower that has fallen behind to `enqueue`.
-    pub(crate) fn queue_followers_behind(&mut self, mut enqueue: impl FnMut(u64, u64)) {
-        if !self.is_leader() {
-            return;
-        }
-        let all = self.raft.raft.prs().iter();
-        let behind = all.filter(|(id, progress)| self.is_behind(**id, progress));
-        let mut behind: Vec<u64> = behind.map(|(id, _)| *id).collect();
-        behind.sort_unstable();
-        for peer_id in behind {
-            let follower = self.follower(peer_id);
-            if let Some(follower) = follower.filter(|it| it.catch_up == CatchUp::Idle) {
-                follower.set_catch_up(CatchUp::Queued);
-                enqueue(follower.store_id, peer_id);
-            }
-        }
-    }
-
-    /// Sends one message to a queued follower, or returns the task that reads its entries.
-    pub(crate) fn catch_up(&mut self, peer_id: u64) -> Option<Fetch> {
-        let mut followers = self.flow.0.iter_mut();
-        let queued = followers.find(|it| it.peer_id == peer_id && it.catch_up == CatchUp::Queued);
-        queued?.set_catch_up(CatchUp::Idle);
-        let low = self.next_index_if_behind(peer_id)?;
-        let max_bytes = self.context.config.message_max_bytes;
-        if let Some(entries) = self.raft.store().entries_in_memory(low, max_bytes) {
-            self.send_granted(peer_id, entries);
-            return None;
-        }
-        let follower = self.follower(peer_id)?;
-        follower.set_catch_up(CatchUp::Fetching(max_bytes));
-        Some(Fetch {
-            region_id: self.region().get_id(),
-            follower: peer_id,
-            term: self.term(),
-            indexes: low..self.raft.store().first_unpersisted(),
-            max_bytes,
-        })
-    }
-
-    /// Takes the result of a fetch. Meanwhile the log may have been compacted or overwritten.
-    pub(crate) fn fetched(&mut self, fetch: &Fetch, entries: raft_log_engine::Result<Vec<Entry>>) {
-        if !self.is_leader() || self.term() != fetch.term {
-            return;
-        }
-        if let Some(follower) = self.follower(fetch.follower) {
-            follower.set_catch_up(CatchUp::Idle);
-        }
-        if self.next_index_if_behind(fetch.follower) == Some(fetch.indexes.start) {
-            match entries {
-                Ok(entries) => self.send_granted(fetch.follower, entries),
-                Err(error) => self.quarantine(error.to_string()),
-            }
-        }
-    }
-
-    fn send_granted(&mut self, peer_id: u64, entries: Vec<Entry>) {
-        self.release_acknowledged();
-        if let Some(follower) = self.follower(peer_id) {
-            follower.charge(&entries, true);
-        }
-        self.raft.mut_store().grant(entries);
-        self.raft.raft.send_append(peer_id);
-        self.raft.mut_store().grant(Vec::new());
+        membership.mark_down(&facts, 2);
+        assert!(!is_spared(&facts, &membership, 3));
     }
 }

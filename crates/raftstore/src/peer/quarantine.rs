@@ -7,13 +7,13 @@
 //! 3. PD removes the peer and adds a new one. The removal needs a quorum of the other peers, so the
 //!    data stays on disk for as long as it may be the last copy.
 
-use raft_log_engine::RaftLog;
+use crate::Config;
 
-use super::{Notice, Outbox, Peer};
-use crate::old_copy::LOST_WRITES;
-use crate::output::{Event, Output};
+/// Empty for a peer that is intact. A quarantine never ends.
+#[derive(Default)]
+pub(super) struct Quarantine(Option<Box<State>>);
 
-pub(super) struct Quarantine {
+struct State {
     /// The description of the corruption, until `Event::Corrupt` has reported it.
     unreported: Option<String>,
     /// Loading the peer would not find the corruption, and the region state does not record it yet.
@@ -23,104 +23,85 @@ pub(super) struct Quarantine {
     ticks: usize,
 }
 
-impl<L: RaftLog> Peer<L> {
-    /// Returns whether the peer is corrupt and waits to be replaced.
-    pub fn is_quarantined(&self) -> bool {
-        self.quarantine.is_some()
+impl Quarantine {
+    pub(super) fn is_active(&self) -> bool {
+        self.0.is_some()
     }
 
-    /// Returns whether the peer only stands in for a replica that has no usable state.
-    pub(crate) fn is_stand_in(&self) -> bool {
-        self.is_quarantined() && self.apply.applied().index == 0
-    }
-
-    /// Stops the peer at once. The next round reports it.
-    pub(crate) fn quarantine(&mut self, what: String) {
-        if self.is_quarantined() {
-            return;
+    /// Returns `false` if the peer is quarantined already. The first description is kept.
+    pub(super) fn begin(&mut self, what: String) -> bool {
+        if self.is_active() {
+            return false;
         }
-        self.quarantine = Some(Box::new(Quarantine {
+
+        self.0 = Some(Box::new(State {
             unreported: Some(what),
             needs_mark: false,
             has_lost_writes: false,
             ticks: 0,
         }));
-        self.fail_pending_requests();
-        let term = self.term();
-        self.raft.raft.become_follower(term, raft::INVALID_ID);
-        self.end_leader_work();
-        self.outbox = Outbox::default();
-        self.incoming = Default::default();
+        true
     }
 
-    /// Quarantines a peer whose data differs from that of the other replicas.
-    pub(super) fn quarantine_diverged(&mut self, what: String) {
-        self.quarantine(what);
-        self.quarantine
-            .iter_mut()
-            .for_each(|it| it.needs_mark = true);
+    fn state(&mut self) -> &mut State {
+        self.0.as_mut().expect("the peer is quarantined")
     }
 
-    /// Quarantines a peer whose committed entry at `index` the leader does not have.
-    pub(super) fn quarantine_with_lost_writes(&mut self, index: u64) {
-        self.quarantine_diverged(format!(
-            "{LOST_WRITES}: the leader lacks committed entry {index}, so this replica is kept; another store may have been restored from an old copy"
-        ));
-        if let Some(quarantine) = &mut self.quarantine {
-            quarantine.has_lost_writes = true;
-        }
+    /// Records that the data differs from that of the other replicas, which a restart would forget.
+    pub(super) fn set_diverged(&mut self) {
+        self.state().needs_mark = true;
     }
 
-    /// Returns whether the peer has found since its start that the leader lacks committed entries.
-    pub(crate) fn has_lost_writes(&self) -> bool {
-        self.quarantine
-            .as_ref()
-            .is_some_and(|quarantine| quarantine.has_lost_writes)
+    /// Records that this replica has diverged because the leader lacks its committed entries.
+    pub(super) fn set_lost_writes(&mut self) {
+        self.set_diverged();
+        self.state().has_lost_writes = true;
     }
 
-    /// Returns whether the quarantine must be persisted now: no apply task would overwrite it.
-    pub(crate) fn needs_quarantine_mark(&self) -> bool {
-        self.quarantine.as_ref().is_some_and(|it| it.needs_mark) && !self.is_applying()
+    pub(super) fn has_lost_writes(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| state.has_lost_writes)
     }
 
-    pub(crate) fn quarantine_marked(&mut self) {
-        self.quarantine
-            .iter_mut()
-            .for_each(|it| it.needs_mark = false);
+    /// Returns whether the quarantine has yet to be persisted.
+    pub(super) fn needs_mark(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| state.needs_mark)
     }
 
-    pub(super) fn announce_quarantine(&mut self, output: &mut Output) {
-        let Some(what) = self.quarantine.as_mut().and_then(|it| it.unreported.take()) else {
-            return;
-        };
-        let region_id = self.region().get_id();
-        tracing::error!(
-            region_id,
-            error = what,
-            "region is corrupt and does not serve; PD replaces this replica if the others have a quorum"
-        );
-        output.events.push(Event::Corrupt { region_id, what });
-        if let Some(led) = self.role.led.take() {
-            self.release_followers(led, output);
-        }
-        self.notify_other_peers();
+    pub(super) fn marked(&mut self) {
+        self.state().needs_mark = false;
     }
 
-    pub(super) fn tick_quarantine(&mut self) {
-        let interval = self.context.config.heartbeat_ticks;
-        let is_due = self.quarantine.as_mut().is_some_and(|it| {
-            it.ticks += 1;
-            it.ticks.is_multiple_of(interval)
-        });
-        if is_due {
-            self.notify_other_peers();
-        }
+    /// Returns the description of the corruption, once.
+    pub(super) fn take_unreported(&mut self) -> Option<String> {
+        self.0.as_mut()?.unreported.take()
     }
 
-    /// Once this peer is removed, the others respond with a tombstone message.
-    fn notify_other_peers(&mut self) {
-        for other in self.known_peers() {
-            self.send_notice(&other, Notice::Quarantined);
-        }
+    /// Counts a tick. Returns whether the other peers must be notified again.
+    pub(super) fn tick(&mut self, config: &Config) -> bool {
+        let state = self.state();
+        state.ticks += 1;
+
+        state.ticks.is_multiple_of(config.heartbeat_ticks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_cause_is_reported_once_and_a_later_divergence_is_still_persisted() {
+        let mut quarantine = Quarantine::default();
+        assert!(quarantine.begin("unreadable log".to_owned()));
+        assert!(!quarantine.needs_mark());
+
+        assert!(!quarantine.begin("lost writes".to_owned()));
+        quarantine.set_lost_writes();
+        assert!(quarantine.needs_mark());
+
+        quarantine.marked();
+        assert!(!quarantine.needs_mark() && quarantine.has_lost_writes());
+        assert_eq!(quarantine.take_unreported().unwrap(), "unreadable log");
+        assert_eq!(quarantine.take_unreported(), None);
     }
 }

@@ -1,14 +1,12 @@
-//! The Raft status of a peer, for diagnostics and for the leader checks of other stores.
+//! The Raft status of a peer, for diagnostics and for PD.
 
 use kvproto::eraftpb::HardState;
-use kvproto::kvrpcpb::LeaderInfo;
 use kvproto::metapb;
-use kvproto::pdpb::PeerStats;
+use kvproto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use kvproto::raft_serverpb::RaftApplyState;
 use raft::{ProgressState, StateRole};
-use raft_log_engine::RaftLog;
 
-use super::Peer;
+use super::{Facts, Membership};
 
 /// The Raft status of one peer.
 #[derive(Clone, Debug, PartialEq)]
@@ -83,72 +81,99 @@ pub struct ReplicaProgress {
     pub has_apply_lag: bool,
 }
 
-impl<L: RaftLog> Peer<L> {
-    /// Returns the progress of the replicas, or `None` unless this peer is a leader that serves.
-    pub fn progress(&self) -> Option<LeaderProgress> {
-        let raft = &self.raft.raft;
-        let replica = |peer: &metapb::Peer| {
-            let id = peer.get_id();
-            ReplicaProgress {
-                store_id: peer.get_store_id(),
-                role: peer.get_role(),
-                matched: raft.prs().get(id).map_or(0, |it| it.matched),
-                is_down: id != raft.id && (self.is_silent(id) || self.is_on_silent_store(id)),
-                has_apply_lag: self.membership.stalls.has_apply_lag(id),
-            }
-        };
-        self.has_own_entry_applied().then(|| LeaderProgress {
-            region_id: self.region().get_id(),
-            committed: raft.raft_log.committed,
-            replicas: self.region().get_peers().iter().map(replica).collect(),
-        })
+/// Returns the progress of the replicas, or `None` unless the peer is a leader that serves.
+pub(super) fn leader_progress(
+    facts: &Facts<'_>,
+    membership: &Membership,
+) -> Option<LeaderProgress> {
+    if !facts.has_own_entry_applied() {
+        return None;
     }
 
-    /// Returns the peer's Raft status.
-    pub fn status(&self) -> PeerStatus {
-        let raft = &self.raft.raft;
-        let mut members = Vec::new();
-        if self.is_leader() {
-            let voters = raft.prs().conf().voters();
-            members.extend(raft.prs().iter().map(|(id, progress)| MemberStatus {
-                peer_id: *id,
-                votes: voters.contains(*id),
-                matched: progress.matched,
-                next: progress.next_idx,
-                state: match progress.state {
-                    ProgressState::Probe => "Probe",
-                    ProgressState::Replicate => "Replicate",
-                    ProgressState::Snapshot => "Snapshot",
-                },
-                paused: progress.paused,
-                snapshot: progress.pending_snapshot,
-                active: progress.recent_active,
-            }));
-            members.sort_by_key(|member| member.peer_id);
+    let replicas = facts.region.get_peers().iter().map(|member| {
+        let peer_id = member.get_id();
+        ReplicaProgress {
+            store_id: member.get_store_id(),
+            role: member.get_role(),
+            matched: facts.match_index(peer_id).unwrap_or(0),
+            is_down: membership.is_down(facts, peer_id),
+            has_apply_lag: membership.has_apply_lag(peer_id),
         }
-        let heartbeat = self.region_heartbeat().unwrap_or_default();
-        PeerStatus {
-            peer_id: self.me.get_id(),
-            role: match raft.state {
-                StateRole::Leader => "Leader",
-                StateRole::Follower => "Follower",
-                StateRole::Candidate => "Candidate",
-                StateRole::PreCandidate => "PreCandidate",
-            },
-            leader_id: raft.leader_id,
-            hard_state: raft.hard_state(),
-            apply_state: self.apply.progress().clone(),
-            log: self.log_span(),
-            members,
-            pending: heartbeat.get_pending_peers().to_vec(),
-            down: heartbeat.get_down_peers().to_vec(),
-        }
+    });
+
+    Some(LeaderProgress {
+        region_id: facts.region_id(),
+        committed: facts.commit_index,
+        replicas: replicas.collect(),
+    })
+}
+
+/// Returns the region heartbeat for PD, or `None` unless the peer is the leader.
+pub(super) fn region_heartbeat(
+    facts: &Facts<'_>,
+    membership: &Membership,
+) -> Option<RegionHeartbeatRequest> {
+    if !facts.is_leader() {
+        return None;
     }
 
-    /// Returns whether another store's `leader` matches the local leader, term and region epoch.
-    pub fn agrees_on(&self, leader: &LeaderInfo) -> bool {
-        self.raft.raft.leader_id == leader.get_peer_id()
-            && self.term() == leader.get_term()
-            && self.region().get_region_epoch() == leader.get_region_epoch()
+    let mut heartbeat = RegionHeartbeatRequest::default();
+    heartbeat.set_region(facts.region.clone());
+    heartbeat.set_leader(facts.me.clone());
+    heartbeat.set_term(facts.term);
+    heartbeat.set_down_peers(membership.down_peers(facts).into());
+    heartbeat.set_pending_peers(facts.pending_peers().cloned().collect());
+    Some(heartbeat)
+}
+
+pub(super) fn peer_status(
+    facts: &Facts<'_>,
+    membership: &Membership,
+    hard_state: HardState,
+    apply_state: RaftApplyState,
+) -> PeerStatus {
+    let heartbeat = region_heartbeat(facts, membership).unwrap_or_default();
+
+    PeerStatus {
+        peer_id: facts.peer_id(),
+        role: match facts.role {
+            StateRole::Leader => "Leader",
+            StateRole::Follower => "Follower",
+            StateRole::Candidate => "Candidate",
+            StateRole::PreCandidate => "PreCandidate",
+        },
+        leader_id: facts.leader_id,
+        hard_state,
+        apply_state,
+        log: (facts.truncated_index + 1, facts.appended_index),
+        members: member_statuses(facts),
+        pending: heartbeat.get_pending_peers().to_vec(),
+        down: heartbeat.get_down_peers().to_vec(),
     }
+}
+
+fn member_statuses(facts: &Facts<'_>) -> Vec<MemberStatus> {
+    if !facts.is_leader() {
+        return Vec::new();
+    }
+
+    let voters = facts.progress.conf().voters();
+    let statuses = facts.progress.iter().map(|(id, progress)| MemberStatus {
+        peer_id: *id,
+        votes: voters.contains(*id),
+        matched: progress.matched,
+        next: progress.next_idx,
+        state: match progress.state {
+            ProgressState::Probe => "Probe",
+            ProgressState::Replicate => "Replicate",
+            ProgressState::Snapshot => "Snapshot",
+        },
+        paused: progress.paused,
+        snapshot: progress.pending_snapshot,
+        active: progress.recent_active,
+    });
+
+    let mut statuses: Vec<_> = statuses.collect();
+    statuses.sort_by_key(|status| status.peer_id);
+    statuses
 }

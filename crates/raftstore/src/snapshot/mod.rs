@@ -10,7 +10,6 @@
 
 mod files;
 mod make;
-mod outgoing;
 mod restore;
 
 use std::path::Path;
@@ -24,7 +23,6 @@ use kvproto::raft_serverpb::RaftSnapshotData;
 
 pub use files::SnapshotFiles;
 pub use make::{MadeSnapshot, MakeSnapshot};
-pub(crate) use outgoing::{Outgoing, Stage};
 pub use restore::{Restore, Restored};
 pub(crate) use restore::{Unusable, resume};
 
@@ -79,7 +77,7 @@ pub(crate) fn data_range(region: &Region) -> EngineRange {
 
 /// Adds the deletion of all of a region's data to `batch`.
 pub(crate) fn clear(region: &Region, batch: &mut impl WriteBatch) {
-    fail_point!("raftstore_old_data_left", |_| ());
+    fail_point!("raftstore_range_not_cleared", |_| ());
     let range = data_range(region);
     for cf in Cf::DATA {
         batch.delete_range(cf, &range.start, &range.end);

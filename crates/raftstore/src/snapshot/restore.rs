@@ -264,7 +264,7 @@ fn ingest_files(
 }
 
 fn has_data(engine: &impl KvEngine, cf: Cf, start: &[u8], end: &[u8]) -> Result<bool> {
-    fail_point!("raftstore_old_data_left", |_| Ok(false));
+    fail_point!("raftstore_range_not_cleared", |_| Ok(false));
     let within = IterOptions::between(start.to_vec(), end.to_vec());
     Ok(engine.iter(cf, within)?.seek_to_first()?)
 }

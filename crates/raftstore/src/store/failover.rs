@@ -237,7 +237,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return;
         };
         let changes = self.meta.take_support_changes(self.shard, liveness);
-        fail_point!("raftstore_death_unnoticed", |_| ());
+        fail_point!("raftstore_store_failure_ignored", |_| ());
         self.failover
             .partition
             .handle_changes(&changes.changed, liveness, now);

@@ -47,7 +47,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 !peer.holds_snapshot_slot() || self.snapshot_slots.is_held_by(*id),
                 "region {id} sends a snapshot without a slot"
             );
-            let own = (peer.is_initialized() && !peer.is_frozen()).then(|| peer.region());
+            let own =
+                (peer.is_initialized() && !peer.merge_source().is_frozen()).then(|| peer.region());
             for region in own.into_iter().chain(peer.incoming_region()) {
                 let claim = self.meta.claim_of(*id);
                 assert!(

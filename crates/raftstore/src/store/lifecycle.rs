@@ -195,7 +195,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         // The claim of a destroyed peer ends with its data. A quarantined peer may not know what
         // the engine has, and the claim of a frozen one passes to its merge target.
         let peer = self.peers.get(&region_id);
-        let Some(peer) = peer.filter(|it| !it.is_quarantined() && !it.is_frozen()) else {
+        let Some(peer) = peer.filter(|it| !it.is_quarantined() && !it.merge_source().is_frozen())
+        else {
             return;
         };
         let own = peer.is_initialized().then(|| peer.region());
@@ -307,7 +308,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let keeps_log = !peer.is_initialized() && !peer.is_quarantined();
         Ok(Destroy {
             keeps_log,
-            merged_into: peer.merged_into().cloned(),
+            merged_into: peer.merge_source().merged_into().cloned(),
             ..Destroy::of(region)
         })
     }

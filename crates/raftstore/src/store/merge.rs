@@ -112,7 +112,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let state = state.filter(|it| it.get_state() == PeerState::Normal);
         let target = state.map(|mut it| it.take_region());
         match self.serving(region_id) {
-            Some(peer) => peer.prepare_merge(command, (target, take_locks), now),
+            Some(peer) => peer.prepare_merge(command, target, take_locks, now),
             None => {
                 let error = self.missing(&command.envelope);
                 command.reply.finish(Err(error));
@@ -172,10 +172,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Some(peer) = self.peers.get_mut(&region_id) else {
             return;
         };
-        if peer.take_merge_due() || peer.is_awaited_by_merge_target() {
+        if peer.take_merge_due() || peer.merge_source().awaited_index().is_some() {
             self.lifecycle.merges_due.insert(region_id);
         }
-        if let Some(source_id) = peer.take_merged_source() {
+        if let Some(source_id) = peer.merge_target().take_merged_source() {
             self.submit_merge_step(source_id, Step::Taken);
         }
     }
@@ -200,10 +200,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return;
         };
         peer.request_snapshot_if_source_is_lost();
-        let awaited = peer
-            .awaited_merge_source()
-            .filter(|_| !peer.is_quarantined());
-        let catch_up = awaited.map(|it| (Box::new(peer.region().clone()), Box::new(it.clone())));
+
+        let awaited = peer.merge_target().awaited_source().cloned();
+        let catch_up = awaited
+            .filter(|_| !peer.is_quarantined())
+            .map(|request| (Box::new(peer.region().clone()), Box::new(request)));
         if peer.has_work() {
             self.wake(region_id);
         }
@@ -219,7 +220,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let Some(peer) = self.peers.get_mut(&region_id) else {
             return Ok(());
         };
-        if let Some(target) = peer.merged_into().cloned() {
+        if let Some(target) = peer.merge_source().merged_into().cloned() {
             if let Some(commit) = peer.freeze_for_merge(now) {
                 self.meta.offer_merge_source(region_id, commit);
                 self.wake(region_id);
@@ -264,7 +265,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let can_take_over = local.is_some_and(|it| {
             it.get_state() != PeerState::Tombstone && version(it.get_region()) <= version(target)
         });
-        if self.peers[&region_id].is_frozen() && own.get_state() == PeerState::Tombstone {
+        if self.peers[&region_id].merge_source().is_frozen()
+            && own.get_state() == PeerState::Tombstone
+        {
             // `Step::Taken` follows once the target has the source's claim.
             return Ok(());
         }
@@ -288,15 +291,15 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             (Step::Cancel(epoch), Some(peer)) => peer.cancel_merge(&epoch, now),
             (Step::CatchUp(target, request), peer) => {
                 let target_id = target.get_id();
-                let can_catch_up = peer.is_some_and(|peer| {
-                    peer.set_merged_into(*target);
-                    peer.catch_up_for_merge(&request, now)
-                });
+                let can_catch_up =
+                    peer.is_some_and(|peer| peer.catch_up_for_merge(*target, &request, now));
                 if !can_catch_up && !self.meta.is_splitting(region_id) {
                     self.submit_merge_step(target_id, Step::SourceLost(region_id));
                 }
             }
-            (Step::SourceReady(source_id), Some(peer)) => peer.merge_source_ready(source_id),
+            (Step::SourceReady(source_id), Some(peer)) => {
+                peer.merge_target().source_ready(source_id);
+            }
             (Step::SourceLost(source_id), Some(peer)) => peer.merge_source_lost(source_id, now),
             (Step::Taken, Some(_)) => self.remove_merged_peer(region_id),
             (
@@ -308,7 +311,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 Some(peer),
             ) => {
                 let is_newer = version > peer.region().get_region_epoch().get_version();
-                match peer.merged_into().map(Region::get_id) {
+                match peer.merge_source().merged_into().map(Region::get_id) {
                     None if is_newer => self.output.messages.extend(peer.ask_whether_stale()),
                     Some(target_id) if is_newer && (has_snapshot || target_id == by) => {
                         self.destroy_stale_peer(region_id)?;

@@ -1,6 +1,6 @@
 //! The store's report of its stuck replicas and of merges that stay prepared.
 //!
-//! A leader finds a stuck follower (`peer/stall`), but cannot tell it from one whose store has just
+//! A leader finds a stuck follower (`Stalls`), but cannot tell it from one whose store has just
 //! returned or is restoring its snapshot. So the store reports the replica only after the leader's
 //! notices have arrived for an election timeout, and only for as long as they continue.
 

@@ -84,7 +84,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return;
         }
         partition.in_grace.retain(|_, end| now < *end);
-        fail_point!("raftstore_cut_unnoticed", |_| ());
+        fail_point!("raftstore_partitioned_leader_stays", |_| ());
         partition.unreachable = liveness.missing_supporters();
         partition
             .unreachable

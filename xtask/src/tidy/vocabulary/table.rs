@@ -91,8 +91,6 @@ pub(super) const KEPT: &[(&str, &str)] = &[
     // Values of metric labels, which dashboards match.
     ("crates/pd/src/service/", "count(\"refused\")"),
     ("crates/storage/src/flow_control/", "\"refuse\""),
-    // The name of a fail point.
-    ("", "raftstore_bond_forgotten"),
     // A key and a value in the JSON of PD's GC status, which `tikv-ctl gc --json` prints too.
     ("crates/", "\"who\""),
     ("crates/pd/src/http/", "\"nobody\""),

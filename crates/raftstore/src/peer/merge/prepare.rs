@@ -5,16 +5,14 @@
 //! the wait repeats. So `PrepareMerge` is the only entry that a replica can lack.
 
 use fail::fail_point;
-use kv::region_error;
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::{AdminCmdType, Request};
-use raft_log_engine::RaftLog;
-use runtime::Instant;
+use kvproto::metapb::{self, Region};
+use kvproto::raft_cmdpb::Request;
 
-use super::{Peer, Repeated};
+use super::IgnoredReply;
 use crate::apply::precedes;
 use crate::command::{AdminCommand, Rejection, WriteCommand};
-use crate::{Feature, members, rejections};
+use crate::peer::{Facts, Membership, Proposals};
+use crate::{Feature, members};
 
 /// A merge does not start while a replica lacks more entries than this.
 const LOG_GAP_MAX: u64 = 64;
@@ -24,160 +22,233 @@ const TICKS_MAX: usize = 2;
 /// Stops new in-memory locks of a region, and returns the writes that persist the existing ones.
 pub type TakeLocks = Box<dyn FnOnce() -> Vec<Request> + Send>;
 
-pub(super) struct Preparing {
+/// The `PrepareMerge` that a leader has admitted but not proposed yet, if there is one.
+#[derive(Default)]
+pub(in crate::peer) struct MergePreparation(Option<Box<Preparing>>);
+
+struct Preparing {
     command: AdminCommand,
+    /// `None` once the locks are written.
     take_locks: Option<TakeLocks>,
     term: u64,
     ticks: usize,
 }
 
-impl Preparing {
-    pub(super) fn tick(&mut self) {
-        self.ticks += 1;
-    }
+/// What the leader does for its merge after a round.
+pub(in crate::peer) enum PrepareStep {
+    Wait,
+    /// It proposes the in-memory locks, and waits again.
+    WriteLocks(Box<WriteCommand>),
+    /// It proposes `PrepareMerge`, and resubmits the held writes.
+    Propose(Box<AdminCommand>),
+    /// The command has been rejected. The leader resubmits the held writes.
+    GiveUp,
 }
 
-/// Returns why `source` cannot be merged into `target`, judging by their metadata.
-fn mismatch(source: &Region, target: &Region) -> Option<&'static str> {
-    let has_twin = |peer: &kvproto::metapb::Peer| {
-        let twin = members::on_store(target, peer.get_store_id());
-        twin.is_some_and(|twin| twin.get_role() == peer.get_role())
-    };
-    let peers = source.get_peers();
-    if !precedes(source, target) && !precedes(target, source) {
-        Some("the regions are not adjacent")
-    } else if members::is_joint(source) || members::is_joint(target) {
-        Some("a region is in a joint state")
-    } else if peers.len() != target.get_peers().len() || !peers.iter().all(has_twin) {
-        Some("the regions are not on the same stores with the same roles")
-    } else if source.get_is_in_flashback() || target.get_is_in_flashback() {
-        Some("a region is in flashback")
-    } else {
-        None
+impl MergePreparation {
+    pub(in crate::peer) fn is_active(&self) -> bool {
+        self.0.is_some()
     }
-}
 
-impl<L: RaftLog> Peer<L> {
-    /// Starts a merge. `target` is this store's state of the target, if it can take part.
-    pub(crate) fn prepare_merge(
+    pub(in crate::peer) fn begin(
         &mut self,
-        mut command: AdminCommand,
-        (target, take_locks): (Option<Region>, TakeLocks),
-        now: Instant,
+        facts: &Facts<'_>,
+        command: AdminCommand,
+        take_locks: TakeLocks,
     ) {
-        self.propose_batch(now);
-        let checked = self.check_admin_context(&command.envelope, AdminCmdType::PrepareMerge, now);
-        let wanted = command.request.mut_prepare_merge().mut_target();
-        match checked.and_then(|()| self.check_merge(wanted, target)) {
-            Ok(target) => *wanted = target,
-            Err(error) => return command.reply.finish(Err(error)),
-        }
-        self.merge_mut().preparing = Some(Preparing {
+        assert!(facts.is_leader(), "only a leader prepares a merge");
+        assert!(!self.is_active(), "a second merge is being prepared");
+
+        self.0 = Some(Box::new(Preparing {
             command,
             take_locks: Some(take_locks),
-            term: self.term(),
+            term: facts.term,
             ticks: 0,
-        });
+        }));
     }
 
-    fn check_merge(&self, wanted: &Region, local: Option<Region>) -> Result<Region, Rejection> {
-        let reject = |what: &str| {
-            let what = format!("cannot merge into region {}: {what}", wanted.get_id());
-            Err(rejections::invalid(self.region().get_id(), what))
-        };
-        if !self.supports(Feature::Merge) {
-            return reject("not all stores support merges: finish the upgrade first");
-        }
-        if let Some(what) = mismatch(self.region(), wanted) {
-            return reject(what);
-        }
-        let Some(target) = local.filter(|it| it.region_epoch == wanted.region_epoch) else {
-            return reject("this store has the target in another state");
-        };
-        if let Some(what) = mismatch(self.region(), &target) {
-            return reject(what);
-        }
-        let (raft, truncated) = (&self.raft.raft, self.raft.store().truncated().index);
-        if raft.has_pending_conf() || raft.lead_transferee.is_some() {
-            return reject("a conf change or a leader transfer is pending");
-        }
-        let least = truncated.max(raft.raft_log.last_index().saturating_sub(LOG_GAP_MAX));
-        let is_down =
-            |id: u64| id != raft.id && (self.is_silent(id) || self.is_on_silent_store(id));
-        match raft
-            .prs()
-            .iter()
-            .any(|(id, it)| it.matched < least || is_down(*id))
-        {
-            true => reject("a replica is down or lags behind"),
-            false => Ok(target),
+    pub(in crate::peer) fn tick(&mut self) {
+        if let Some(preparing) = &mut self.0 {
+            preparing.ticks += 1;
         }
     }
 
-    pub(in crate::peer) fn is_preparing_merge(&self) -> bool {
-        self.merge.as_ref().is_some_and(|it| it.preparing.is_some())
-    }
-
-    pub(in crate::peer) fn abort_prepare_merge(&mut self, error: &Rejection) {
-        if let Some(preparing) = self.merge.as_mut().and_then(|it| it.preparing.take()) {
+    pub(in crate::peer) fn abort(&mut self, error: &Rejection) {
+        if let Some(preparing) = self.0.take() {
             preparing.command.reply.finish(Err(error.clone()));
         }
     }
 
-    /// Takes the next step after a round, if there is one.
-    pub(in crate::peer) fn continue_prepare_merge(&mut self, now: Instant) {
-        let Some(mut preparing) = self.merge.as_mut().and_then(|it| it.preparing.take()) else {
-            return;
+    pub(in crate::peer) fn next_step(
+        &mut self,
+        facts: &Facts<'_>,
+        proposals: &Proposals,
+    ) -> PrepareStep {
+        let Some(preparing) = &mut self.0 else {
+            return PrepareStep::Wait;
         };
-        let region_id = self.region().get_id();
-        if !self.is_leader() || self.term() != preparing.term {
-            let error = region_error::not_leader(region_id, self.leader());
-            preparing.command.reply.finish(Err(error.into()));
-        } else if preparing.ticks >= TICKS_MAX {
-            let error = rejections::invalid(region_id, "cannot merge: a replica lags behind");
-            preparing.command.reply.finish(Err(error));
-        } else if !self.is_log_everywhere() || self.write_locks(&mut preparing, now) {
-            self.merge_mut().preparing = Some(preparing);
-            return;
-        } else {
-            let AdminCommand {
-                mut request, reply, ..
-            } = preparing.command;
-            let index = self.raft.raft.raft_log.last_index() + 1;
-            request.mut_prepare_merge().set_min_index(index);
-            self.propose_admin(request, reply, now);
+
+        if !facts.is_leader() || facts.term != preparing.term {
+            self.abort(&facts.not_leader());
+            return PrepareStep::GiveUp;
         }
-        self.resubmit_held(now);
+        if preparing.ticks >= TICKS_MAX {
+            self.abort(&facts.invalid("cannot merge: a replica lags behind"));
+            return PrepareStep::GiveUp;
+        }
+        if proposals.has_batch() || !is_log_everywhere(facts) {
+            return PrepareStep::Wait;
+        }
+
+        let take_locks = preparing.take_locks.take();
+        let locks = take_locks.map_or_else(Vec::new, |take_locks| take_locks());
+        if !locks.is_empty() {
+            return PrepareStep::WriteLocks(Box::new(WriteCommand {
+                envelope: preparing.command.envelope.clone(),
+                requests: locks,
+                one_pc: false,
+                // A lost lock fails its transaction's prewrite, and corrupts nothing.
+                reply: Box::new(IgnoredReply),
+            }));
+        }
+
+        let mut command = self.0.take().expect("a merge is being prepared").command;
+        let request = command.request.mut_prepare_merge();
+        request.set_min_index(facts.last_index + 1);
+        PrepareStep::Propose(Box::new(command))
+    }
+}
+
+/// Returns whether the leader has applied its whole log, and every replica has it.
+fn is_log_everywhere(facts: &Facts<'_>) -> bool {
+    let has_log = |(peer_id, progress): (&u64, &raft::Progress)| {
+        progress.matched == facts.last_index || !waits_for(facts, *peer_id)
+    };
+
+    facts.applied.index == facts.last_index && facts.progress.iter().all(has_log)
+}
+
+/// Returns true, except in the mutant with which the simulator proves its check.
+#[allow(unused_variables, reason = "only the mutant tells the peers apart")]
+fn waits_for(facts: &Facts<'_>, peer_id: u64) -> bool {
+    fail_point!("raftstore_merge_without_learners", |_| {
+        facts.progress.conf().voters().contains(peer_id)
+    });
+    true
+}
+
+/// Checks that this leader can merge its region into the `requested` target. `local` is this
+/// store's state of the target, if that can take part, and is returned.
+pub(in crate::peer) fn check_prepare(
+    facts: &Facts<'_>,
+    membership: &Membership,
+    requested: &Region,
+    local: Option<Region>,
+) -> Result<Region, Rejection> {
+    let reject = |reason: &str| {
+        let target_id = requested.get_id();
+        facts.invalid(format!("cannot merge into region {target_id}: {reason}"))
+    };
+
+    if !facts.supports(Feature::Merge) {
+        let reason = "not all stores support merges: finish the upgrade first";
+        return Err(reject(reason));
     }
 
-    fn is_log_everywhere(&self) -> bool {
-        let raft = &self.raft.raft;
-        let last = raft.raft_log.last_index();
-        let is_applied = self.apply.applied().index == last && self.proposals.batch.is_empty();
-        fail_point!("raftstore_merge_without_learners", |_| {
-            let mut voters = raft
-                .prs()
-                .iter()
-                .filter(|(id, _)| raft.prs().conf().voters().contains(**id));
-            is_applied && voters.all(|(_, it)| it.matched == last)
-        });
-        is_applied && raft.prs().iter().all(|(_, it)| it.matched == last)
+    check_regions(facts.region, requested).map_err(reject)?;
+    let target = local
+        .filter(|local| local.region_epoch == requested.region_epoch)
+        .ok_or_else(|| reject("this store has the target in another state"))?;
+    check_regions(facts.region, &target).map_err(reject)?;
+
+    if facts.has_pending_conf_change || facts.transferee.is_some() {
+        return Err(reject("a conf change or a leader transfer is pending"));
     }
 
-    /// Proposes the in-memory locks, unless that was done. Returns whether there were any.
-    fn write_locks(&mut self, preparing: &mut Preparing, now: Instant) -> bool {
-        let requests = preparing.take_locks.take().map_or_else(Vec::new, |it| it());
-        if requests.is_empty() {
-            return false;
+    let oldest_tolerated = facts.last_index.saturating_sub(LOG_GAP_MAX);
+    let match_index_min = facts.truncated_index.max(oldest_tolerated);
+    for (peer_id, progress) in facts.progress.iter() {
+        if progress.matched < match_index_min || membership.is_down(facts, *peer_id) {
+            return Err(reject("a replica is down or lags behind"));
         }
-        let command = WriteCommand {
-            envelope: preparing.command.envelope.clone(),
-            requests,
-            one_pc: false,
-            // A lost lock fails its transaction's prewrite, and corrupts nothing.
-            reply: Box::new(Repeated),
+    }
+    Ok(target)
+}
+
+/// Fails with the reason why `source` cannot be merged into `target`, judging by their metadata.
+fn check_regions(source: &Region, target: &Region) -> Result<(), &'static str> {
+    let has_twin = |peer: &metapb::Peer| {
+        let twin = members::on_store(target, peer.get_store_id());
+        twin.is_some_and(|twin| twin.get_role() == peer.get_role())
+    };
+    let peers = source.get_peers();
+
+    if !precedes(source, target) && !precedes(target, source) {
+        Err("the regions are not adjacent")
+    } else if members::is_joint(source) || members::is_joint(target) {
+        Err("a region is in a joint state")
+    } else if peers.len() != target.get_peers().len() || !peers.iter().all(has_twin) {
+        Err("the regions are not on the same stores with the same roles")
+    } else if source.get_is_in_flashback() || target.get_is_in_flashback() {
+        Err("a region is in flashback")
+    } else {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::facts::fixture::{Calls, Fixture, LAST_INDEX, context};
+
+    /// Returns a preparation whose region has one in-memory lock.
+    fn preparation(facts: &Facts<'_>, calls: &Calls) -> MergePreparation {
+        let command = AdminCommand {
+            envelope: context(facts),
+            request: Default::default(),
+            reply: calls.reply("merge"),
         };
-        self.add_to_batch(command, now);
-        true
+
+        let mut preparation = MergePreparation::default();
+        preparation.begin(facts, command, Box::new(|| vec![Request::default()]));
+        preparation
+    }
+
+    #[test]
+    fn locks_are_written_after_every_replica_has_the_log_and_before_the_proposal() {
+        let mut fixture = Fixture::new();
+        let proposals = Proposals::default();
+        let mut preparation = preparation(&fixture.leader(), &Calls::default());
+
+        fixture.set_match_index(3, LAST_INDEX - 1);
+        let step = preparation.next_step(&fixture.leader(), &proposals);
+        assert!(matches!(step, PrepareStep::Wait));
+
+        fixture.set_match_index(3, LAST_INDEX);
+        let step = preparation.next_step(&fixture.leader(), &proposals);
+        assert!(matches!(step, PrepareStep::WriteLocks(_)));
+
+        let step = preparation.next_step(&fixture.leader(), &proposals);
+        let PrepareStep::Propose(command) = step else {
+            panic!("the merge is not proposed");
+        };
+        let min_index = command.request.get_prepare_merge().get_min_index();
+        assert_eq!(min_index, LAST_INDEX + 1);
+        assert!(!preparation.is_active());
+    }
+
+    #[test]
+    fn merge_is_given_up_after_a_timeout_or_a_step_down() {
+        let fixture = Fixture::new();
+        let calls = Calls::default();
+
+        for (ticks, facts) in [(TICKS_MAX, fixture.leader()), (0, fixture.follower())] {
+            let mut preparation = preparation(&fixture.leader(), &calls);
+            (0..ticks).for_each(|_| preparation.tick());
+
+            let step = preparation.next_step(&facts, &Proposals::default());
+            assert!(matches!(step, PrepareStep::GiveUp));
+            assert_eq!(calls.take(), ["merge rejected"]);
+        }
     }
 }

@@ -1,21 +1,237 @@
 //! The source of a merge after `PrepareMerge`: it asks for the commit or the rollback, and catches
 //! up for its target.
 
+use std::collections::BTreeSet;
+
 use fail::fail_point;
+use kvproto::eraftpb::Entry;
 use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, CommitMergeRequest};
-use kvproto::raft_serverpb::{ExtraMessageType, MergeState, RaftMessage};
-use raft::{GetEntriesContext, Storage as _};
-use raft_log_engine::RaftLog;
-use runtime::Instant;
+use kvproto::raft_cmdpb::CommitMergeRequest;
+use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
 
-use super::Peer;
-use crate::members;
-use crate::peer::extra_message;
+use crate::peer::wire::ExtraCtxType;
+use crate::peer::{Facts, extra_message};
 
-/// The `extra_ctx` of a rollback request whose sender knows that the merge cannot commit. TiKV's
-/// peers only suspect it, so a quorum of them must agree.
-const CERTAIN: &[u8] = &[19];
+/// The part of a source's state that is not persisted. Whether the merge is prepared is in the
+/// region state.
+#[derive(Default)]
+pub(crate) struct MergeSource {
+    state: State,
+    /// The ticks since the peer applied `PrepareMerge`, or was loaded.
+    prepared_ticks: usize,
+    /// On the leader: the peers of TiKV that have asked for a rollback.
+    rollback_votes: BTreeSet<u64>,
+    /// The store must look at the merge after the next round.
+    is_due: bool,
+}
+
+#[derive(Default)]
+enum State {
+    /// No merge is known to be committed.
+    #[default]
+    Undecided,
+    /// The merge into `target`, which is the target before the merge, is committed.
+    Committed { target: Box<Region>, stage: Stage },
+}
+
+/// How far the source of a committed merge is with handing over its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The local target has not reached `CommitMerge`.
+    Waiting,
+    /// The local target needs the source to apply this index.
+    CatchingUp { index: u64 },
+    /// The peer has stopped, so that its target can take over its data. The target repeats its
+    /// request until it learns that.
+    Frozen { repeated_request: Option<u64> },
+}
+
+impl MergeSource {
+    fn stage(&self) -> Option<Stage> {
+        match self.state {
+            State::Undecided => None,
+            State::Committed { stage, .. } => Some(stage),
+        }
+    }
+
+    fn set_stage(&mut self, next: Stage) {
+        match &mut self.state {
+            State::Undecided => panic!("{next:?} for a merge that is not committed"),
+            State::Committed { stage, .. } => *stage = next,
+        }
+    }
+
+    /// Returns the target as it was before the merge, if this source is known to be merged.
+    pub(crate) fn merged_into(&self) -> Option<&Region> {
+        match &self.state {
+            State::Undecided => None,
+            State::Committed { target, .. } => Some(target),
+        }
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        matches!(self.stage(), Some(Stage::Frozen { .. }))
+    }
+
+    /// Returns the index that the local target waits for.
+    pub(crate) fn awaited_index(&self) -> Option<u64> {
+        match self.stage()? {
+            Stage::Waiting => None,
+            Stage::CatchingUp { index } => Some(index),
+            Stage::Frozen { repeated_request } => repeated_request,
+        }
+    }
+
+    /// Returns whether the peer is the source of a merge, which needs its ticks.
+    pub(in crate::peer) fn is_active(&self, facts: &Facts<'_>) -> bool {
+        facts.is_merging || self.merged_into().is_some()
+    }
+
+    pub(in crate::peer) fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    pub(in crate::peer) fn take_due(&mut self) -> bool {
+        std::mem::take(&mut self.is_due)
+    }
+
+    pub(in crate::peer) fn tick(&mut self, facts: &Facts<'_>) {
+        if facts.is_merging {
+            self.prepared_ticks += 1;
+        }
+        self.is_due |= self.is_active(facts);
+    }
+
+    /// Returns for how many whole election timeouts this source has been merging.
+    pub(in crate::peer) fn prepared_timeouts(&self, facts: &Facts<'_>) -> usize {
+        self.prepared_ticks / facts.config.election_ticks
+    }
+
+    /// Handles an applied `PrepareMerge` or `RollbackMerge`.
+    pub(in crate::peer) fn merge_state_changed(&mut self) {
+        self.rollback_votes.clear();
+        self.prepared_ticks = 0;
+        self.is_due = true;
+    }
+
+    /// Records that the merge into `target` is committed.
+    pub(in crate::peer) fn set_merged_into(&mut self, target: Region) {
+        self.is_due |= self.merged_into().is_none();
+
+        self.state = State::Committed {
+            target: Box::new(target),
+            stage: self.stage().unwrap_or(Stage::Waiting),
+        };
+    }
+
+    /// Records that the local target has reached `CommitMerge`, and waits for `index`.
+    pub(in crate::peer) fn await_index(&mut self, index: u64) {
+        let repeated_request = Some(index);
+
+        self.set_stage(match self.is_frozen() {
+            true => Stage::Frozen { repeated_request },
+            false => Stage::CatchingUp { index },
+        });
+        self.is_due = true;
+    }
+
+    /// Freezes the source if it has applied what its target waits for. Returns that index.
+    pub(in crate::peer) fn freeze(&mut self, applied_index: u64) -> Option<u64> {
+        let index = self.awaited_index()?;
+        if applied_index < index && catches_up() {
+            return None;
+        }
+
+        self.set_stage(Stage::Frozen {
+            repeated_request: None,
+        });
+        Some(index)
+    }
+
+    /// Takes a follower's request to roll back the `PrepareMerge` at `prepare_index`. Returns
+    /// whether this leader should propose the rollback.
+    pub(in crate::peer) fn receive_rollback_request(
+        &mut self,
+        facts: &Facts<'_>,
+        prepare_index: u64,
+        request: &RaftMessage,
+    ) -> bool {
+        if !facts.is_leader() || request.get_extra_msg().get_index() != prepare_index {
+            return false;
+        }
+        self.rollback_votes.insert(request.get_from_peer().get_id());
+
+        // TiKV's peers only suspect that the merge cannot commit, so a quorum of them must agree.
+        request.get_extra_ctx() == ExtraCtxType::RollbackIsCertain.encode(&[])
+            || facts.is_quorum(|voter| self.rollback_votes.contains(&voter))
+    }
+
+    pub(in crate::peer) fn check_invariants(&self, facts: &Facts<'_>) {
+        let region_id = facts.region_id();
+
+        assert!(
+            !self.is_frozen() || !facts.is_leader(),
+            "region {region_id} leads while it is frozen for a merge"
+        );
+        assert!(
+            facts.is_merging || self.rollback_votes.is_empty() || facts.has_pending_snapshot,
+            "region {region_id} has rollback votes without a prepared merge"
+        );
+    }
+}
+
+/// Returns a follower's request to roll back the `PrepareMerge` at `prepare_index`, which it knows
+/// cannot commit.
+pub(in crate::peer) fn rollback_request(
+    facts: &Facts<'_>,
+    prepare_index: u64,
+) -> Option<RaftMessage> {
+    let kind = ExtraMessageType::MsgWantRollbackMerge;
+
+    let mut request = extra_message(facts.region, facts.me, facts.leader()?, kind);
+    request.mut_extra_msg().set_index(prepare_index);
+    request.set_extra_ctx(ExtraCtxType::RollbackIsCertain.encode(&[]));
+    Some(request)
+}
+
+/// How a source completes its log from a committed `CommitMerge`.
+#[derive(Debug, PartialEq)]
+pub(in crate::peer) enum CatchUp<'a> {
+    /// The log is committed far enough, or a snapshot is about to replace it. The target asks again
+    /// after that.
+    Wait,
+    /// These entries follow `previous_index`, and end with `PrepareMerge`.
+    Append {
+        previous_index: u64,
+        entries: &'a [Entry],
+    },
+    /// The request lacks entries that the source needs.
+    Impossible,
+}
+
+pub(in crate::peer) fn plan_catch_up<'a>(
+    facts: &Facts<'_>,
+    request: &'a CommitMergeRequest,
+) -> CatchUp<'a> {
+    let commit = request.get_commit();
+    if facts.commit_index >= commit || facts.has_pending_snapshot || !catches_up() {
+        return CatchUp::Wait;
+    }
+
+    let carried = request.get_entries();
+    let first_needed = carried.partition_point(|entry| entry.index <= facts.commit_index);
+    let entries = &carried[first_needed..];
+    let previous_index = entries.first().map_or(commit, |first| first.index - 1);
+
+    let indexes = entries.iter().map(|entry| entry.index);
+    match indexes.eq(previous_index + 1..=commit) {
+        true => CatchUp::Append {
+            previous_index,
+            entries,
+        },
+        false => CatchUp::Impossible,
+    }
+}
 
 /// Returns true, except in the mutant with which the simulator proves its check.
 fn catches_up() -> bool {
@@ -23,134 +239,70 @@ fn catches_up() -> bool {
     true
 }
 
-impl<L: RaftLog> Peer<L> {
-    pub(crate) fn merge_state(&self) -> Option<&MergeState> {
-        self.apply.merge_state()
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::facts::fixture::{Fixture, LAST_INDEX, peer};
+
+    #[test]
+    fn source_freezes_at_the_awaited_index_and_responds_to_each_request_once() {
+        let mut source = MergeSource::default();
+        source.set_merged_into(Region::default());
+        assert_eq!(source.freeze(LAST_INDEX), None, "the target has not asked");
+
+        source.await_index(LAST_INDEX);
+        assert_eq!(source.freeze(LAST_INDEX - 1), None);
+        assert!(!source.is_frozen());
+        assert_eq!(source.freeze(LAST_INDEX), Some(LAST_INDEX));
+        assert_eq!(source.freeze(LAST_INDEX), None);
+
+        source.set_merged_into(Region::default());
+        source.await_index(LAST_INDEX);
+        assert!(source.is_frozen());
+        assert_eq!(source.freeze(LAST_INDEX), Some(LAST_INDEX));
     }
 
-    /// Returns for how many whole election timeouts this source has been merging.
-    pub(crate) fn merging_timeouts(&self) -> usize {
-        let ticks = self.merge.as_ref().map_or(0, |merge| merge.prepared_ticks);
-        ticks / self.context.config.election_ticks
+    #[test]
+    fn rollback_needs_one_certain_request_or_a_quorum_of_tikv_peers() {
+        let fixture = Fixture::new();
+        let leader = fixture.leader();
+        let certain = rollback_request(&fixture.follower(), 50).unwrap();
+
+        let mut source = MergeSource::default();
+        assert!(!source.receive_rollback_request(&leader, 60, &certain));
+        assert!(source.receive_rollback_request(&leader, 50, &certain));
+
+        source.merge_state_changed();
+        let decisions = [2, 2, 3].map(|peer_id| {
+            let mut suspicion = certain.clone();
+            suspicion.clear_extra_ctx();
+            suspicion.set_from_peer(peer(peer_id));
+            source.receive_rollback_request(&leader, 50, &suspicion)
+        });
+        assert_eq!(decisions, [false, false, true]);
     }
 
-    /// Returns the target as it was before the merge, if this source is known to be merged.
-    pub(crate) fn merged_into(&self) -> Option<&Region> {
-        self.merge.as_ref()?.merged_into.as_ref()
-    }
+    #[test]
+    fn catch_up_appends_only_uncommitted_entries_without_a_gap() {
+        let fixture = Fixture::new();
+        let facts = fixture.follower();
 
-    pub(crate) fn set_merged_into(&mut self, target: Region) {
-        let merge = self.merge_mut();
-        merge.is_due |= merge.merged_into.replace(target).is_none();
-    }
-
-    /// Returns whether the peer has stopped, so that its target can take over its data.
-    pub(crate) fn is_frozen(&self) -> bool {
-        self.merge.as_ref().is_some_and(|it| it.is_frozen)
-    }
-
-    /// Returns the `CommitMerge` for the target, unless the entries that it carries are compacted.
-    pub(crate) fn commit_merge_request(&self) -> Option<CommitMergeRequest> {
-        let state = self.merge_state()?;
-        let (low, commit) = (state.get_min_index(), state.get_commit());
         let mut request = CommitMergeRequest::default();
-        request.set_source(self.region().clone());
-        request.set_commit(commit);
-        if low <= commit {
-            let context = GetEntriesContext::empty(false);
-            let entries = self.raft.store().entries(low, commit + 1, None, context);
-            request.set_entries(entries.ok()?.into());
+        for index in LAST_INDEX..=LAST_INDEX + 2 {
+            request.mut_entries().push_default().index = index;
         }
-        Some(request)
-    }
 
-    /// Asks for the rollback of a merge that can no longer commit.
-    pub(crate) fn request_rollback(&mut self, now: Instant) {
-        let Some(commit) = self.merge_state().map(MergeState::get_commit) else {
-            return;
+        request.set_commit(LAST_INDEX);
+        assert_eq!(plan_catch_up(&facts, &request), CatchUp::Wait);
+
+        request.set_commit(LAST_INDEX + 2);
+        let expected = CatchUp::Append {
+            previous_index: LAST_INDEX,
+            entries: &request.get_entries()[1..],
         };
-        if self.is_leader() {
-            let mut request = AdminRequest::default();
-            request.set_cmd_type(AdminCmdType::RollbackMerge);
-            request.mut_rollback_merge().set_commit(commit);
-            self.propose_merge_command(request, now);
-        } else if let Some(leader) = self.leader() {
-            let kind = ExtraMessageType::MsgWantRollbackMerge;
-            let mut message = extra_message(self.region(), &self.me, leader, kind);
-            message.mut_extra_msg().set_index(commit);
-            message.set_extra_ctx(CERTAIN.to_vec());
-            self.outbox.push(message);
-        }
-    }
+        assert_eq!(plan_catch_up(&facts, &request), expected);
 
-    pub(crate) fn receive_rollback_request(&mut self, message: &RaftMessage, now: Instant) {
-        let commit = self.merge_state().map(MergeState::get_commit);
-        if !self.is_leader() || commit != Some(message.get_extra_msg().get_index()) {
-            return;
-        }
-        let sets = members::voters(self.region());
-        let votes = &mut self.merge_mut().rollback_votes;
-        votes.insert(message.get_from_peer().get_id());
-        let has_quorum = sets
-            .iter()
-            .all(|set| set.intersection(votes).count() * 2 > set.len());
-        if has_quorum || message.get_extra_ctx() == CERTAIN {
-            self.request_rollback(now);
-        }
-    }
-
-    /// Completes and commits the log with the entries of a committed `CommitMerge`. Returns `false`
-    /// if this replica cannot reach the merge.
-    pub(crate) fn catch_up_for_merge(
-        &mut self,
-        request: &CommitMergeRequest,
-        now: Instant,
-    ) -> bool {
-        if self.is_quarantined() || !self.is_initialized() || self.has_given_up_log() {
-            return false;
-        }
-        let commit = request.get_commit();
-        let merge = self.merge_mut();
-        (merge.awaited_index, merge.is_due) = (Some(commit), true);
-        let committed = self.raft.raft.raft_log.committed;
-        // The target asks again after a snapshot is restored.
-        if committed >= commit || !catches_up() || self.is_restoring() || self.raft.snap().is_some()
-        {
-            return true;
-        }
-        let all = request.get_entries();
-        let entries = &all[all.partition_point(|it| it.index <= committed)..];
-        let before = entries.first().map_or(commit, |first| first.index - 1);
-        let is_whole = entries.iter().map(|it| it.index).eq(before + 1..=commit);
-        let term = self.raft.raft.raft_log.term(before).unwrap_or_default();
-        if !is_whole || term == 0 {
-            return false;
-        }
-        self.step_down(now);
-        if let Some(last) = entries.last().filter(|last| last.term > self.term()) {
-            self.raft.raft.become_follower(last.term, raft::INVALID_ID);
-            self.set_election_timeout();
-        }
-        let log = &mut self.raft.raft.raft_log;
-        log.maybe_append(before, term, commit, entries).is_some()
-    }
-
-    pub(crate) fn is_awaited_by_merge_target(&self) -> bool {
-        self.merge
-            .as_ref()
-            .is_some_and(|it| it.awaited_index.is_some())
-    }
-
-    /// Freezes the peer if it has applied what its target waits for. Returns that index.
-    pub(crate) fn freeze_for_merge(&mut self, now: Instant) -> Option<u64> {
-        let index = self.merge.as_ref()?.awaited_index?;
-        let is_idle = !self.is_applying() && self.takes_snapshot();
-        if !is_idle || (self.apply.applied().index < index && catches_up()) {
-            return None;
-        }
-        self.step_down(now);
-        let merge = self.merge_mut();
-        (merge.awaited_index, merge.is_frozen) = (None, true);
-        Some(index)
+        request.set_commit(LAST_INDEX + 3);
+        assert_eq!(plan_catch_up(&facts, &request), CatchUp::Impossible);
     }
 }

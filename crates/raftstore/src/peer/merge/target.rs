@@ -1,128 +1,156 @@
-//! The target of a merge: it proposes `CommitMerge`, and waits for its source before it applies it.
+//! The target of a merge, which waits for its source before it applies `CommitMerge`.
 
-use kvproto::metapb::RegionEpoch;
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, CommitMergeRequest};
-use raft_log_engine::RaftLog;
-use runtime::Instant;
+use kvproto::raft_cmdpb::CommitMergeRequest;
 
-use super::Peer;
-use crate::Feature;
-use crate::apply::CANCELLED_BY_TARGET;
-use crate::output::{Event, Output};
-use crate::peer::Notice;
+use crate::peer::Facts;
 
-impl<L: RaftLog> Peer<L> {
-    /// Proposes `CommitMerge`, if this peer is the leader and still has the epoch that the source
-    /// has named.
-    pub(crate) fn propose_commit_merge(
-        &mut self,
-        epoch: &RegionEpoch,
-        commit_merge: CommitMergeRequest,
-        now: Instant,
-    ) {
-        // Waiting would deadlock: a flashback client prepares all regions before it finishes
-        // any, and the source rejects that while it is merging.
-        if self.region().get_is_in_flashback() {
-            return self.cancel_merge(epoch, now);
-        }
+/// The part of a target's state that is not persisted.
+#[derive(Default)]
+pub(crate) struct MergeTarget {
+    state: State,
+    /// The source that the target has taken over, until the store has removed its peer.
+    taken_source: Option<u64>,
+    /// The epoch version after the last merge, or 0.
+    merged_version: u64,
+    /// The store must look at the merge after the next round.
+    is_due: bool,
+}
 
-        if self.region().get_region_epoch() == epoch {
-            let mut request = AdminRequest::default();
-            request.set_cmd_type(AdminCmdType::CommitMerge);
-            request.set_commit_merge(commit_merge);
-            self.propose_merge_command(request, now);
-        }
-    }
+#[derive(Default)]
+enum State {
+    #[default]
+    Applying,
+    /// Apply has stopped before this command, until its source is frozen.
+    AwaitsSource(Box<CommitMergeRequest>),
+    /// This store no longer has the data of the source. Only a snapshot ends this state.
+    LostSource,
+}
 
-    /// Cancels the merges that have named `epoch` of this region, or asks the leader to. That is
-    /// always safe: of this command and `CommitMerge`, only the first in the log takes effect.
-    pub(crate) fn cancel_merge(&mut self, epoch: &RegionEpoch, now: Instant) {
-        if self.region().get_region_epoch() != epoch || !self.supports(Feature::CancelMerge) {
-            return;
-        }
-
-        if self.is_leader() {
-            let mut request = AdminRequest::default();
-            request.set_cmd_type(AdminCmdType::RollbackMerge);
-            request.mut_rollback_merge().set_commit(CANCELLED_BY_TARGET);
-            self.propose_merge_command(request, now);
-        } else if let Some(leader) = self.leader().cloned() {
-            self.send_notice(&leader, Notice::CancelMerge);
-        }
-    }
-
-    pub(in crate::peer) fn await_merge_source(&mut self, request: CommitMergeRequest) {
-        let merge = self.merge_mut();
-        (merge.awaited_source, merge.is_due) = (Some(request), true);
-    }
-
+impl MergeTarget {
     /// Returns the `CommitMerge` whose source must catch up.
-    pub(crate) fn awaited_merge_source(&self) -> Option<&CommitMergeRequest> {
-        let merge = self.merge.as_ref().filter(|it| !it.has_lost_source)?;
-        merge.awaited_source.as_ref()
+    pub(crate) fn awaited_source(&self) -> Option<&CommitMergeRequest> {
+        match &self.state {
+            State::AwaitsSource(request) => Some(request),
+            _ => None,
+        }
     }
 
     fn awaits(&self, source_id: u64) -> bool {
-        let awaited = self.awaited_merge_source();
-        awaited.is_some_and(|it| it.get_source().get_id() == source_id)
+        let awaited = self.awaited_source();
+
+        awaited.is_some_and(|request| request.get_source().get_id() == source_id)
     }
 
-    /// Lets apply continue.
-    pub(crate) fn merge_source_ready(&mut self, source_id: u64) {
+    pub(in crate::peer) fn stops_apply(&self) -> bool {
+        !matches!(self.state, State::Applying)
+    }
+
+    pub(in crate::peer) fn has_lost_source(&self) -> bool {
+        matches!(self.state, State::LostSource)
+    }
+
+    pub(in crate::peer) fn merged_version(&self) -> u64 {
+        self.merged_version
+    }
+
+    pub(in crate::peer) fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    pub(in crate::peer) fn take_due(&mut self) -> bool {
+        std::mem::take(&mut self.is_due)
+    }
+
+    pub(in crate::peer) fn tick(&mut self) {
+        self.is_due |= self.stops_apply();
+    }
+
+    /// Stops apply before a `CommitMerge`.
+    pub(in crate::peer) fn await_source(&mut self, request: Box<CommitMergeRequest>) {
+        assert!(!self.stops_apply(), "apply has passed a pending merge");
+
+        self.state = State::AwaitsSource(request);
+        self.is_due = true;
+    }
+
+    /// Lets apply continue if it waits for this source.
+    pub(crate) fn source_ready(&mut self, source_id: u64) {
         if self.awaits(source_id) {
-            self.merge_mut().awaited_source = None;
+            self.state = State::Applying;
         }
     }
 
-    /// Gives up on the log, because this store no longer has the data of the source.
-    pub(crate) fn merge_source_lost(&mut self, source_id: u64, now: Instant) {
-        if self.awaits(source_id) {
-            let region_id = self.region().get_id();
-            tracing::info!(
-                region_id,
-                source_id,
-                "merge source is gone, requesting a snapshot"
-            );
-            let merge = self.merge_mut();
-            (merge.has_lost_source, merge.is_due) = (true, true);
-            self.unapplied.discard_waiting();
-            self.step_down(now);
+    /// Returns whether the target has waited for this source, and now gives up on its log.
+    pub(in crate::peer) fn source_lost(&mut self, facts: &Facts<'_>, source_id: u64) -> bool {
+        if !self.awaits(source_id) {
+            return false;
         }
-    }
 
-    pub(in crate::peer) fn has_lost_merge_source(&self) -> bool {
-        self.merge.as_ref().is_some_and(|it| it.has_lost_source)
-    }
-
-    pub(crate) fn request_snapshot_if_source_is_lost(&mut self) {
-        if self.has_lost_merge_source() && self.takes_snapshot() {
-            // raft-rs rejects this without a leader, or if it has asked already.
-            let _ = self.raft.request_snapshot();
-        }
+        tracing::info!(
+            region_id = facts.region_id(),
+            source_id,
+            "merge source is gone, requesting a snapshot"
+        );
+        self.state = State::LostSource;
+        self.is_due = true;
+        true
     }
 
     /// Handles an applied `CommitMerge`.
-    pub(in crate::peer) fn merged(&mut self, source_id: u64, output: &mut Output) {
-        if let Some(meta) = self.meta() {
-            meta.merge_claims(source_id, self.region());
-        }
-        let version = self.region().get_region_epoch().get_version();
-        let merge = self.merge_mut();
-        (merge.taken_source, merge.merged_version) = (Some(source_id), version);
-        self.range_changed(output);
-        if self.is_leader() {
-            let region_id = self.region().get_id();
-            tracing::info!(region_id, source_id, "merged a region");
-            // The peer has become the leader of the source's range.
-            output.events.push(Event::Role {
-                region_id,
-                term: self.term(),
-                leads: true,
-            });
-        }
+    pub(in crate::peer) fn merged(&mut self, facts: &Facts<'_>, source_id: u64) {
+        let version = facts.region.get_region_epoch().get_version();
+        assert!(
+            version > self.merged_version,
+            "a merge keeps version {version}"
+        );
+
+        self.merged_version = version;
+        self.taken_source = Some(source_id);
     }
 
+    /// Returns the source whose peer the store must remove.
     pub(crate) fn take_merged_source(&mut self) -> Option<u64> {
-        self.merge.as_mut()?.taken_source.take()
+        self.taken_source.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::facts::fixture::Fixture;
+
+    fn awaiting(source_id: u64) -> MergeTarget {
+        let mut request = CommitMergeRequest::default();
+        request.mut_source().set_id(source_id);
+
+        let mut target = MergeTarget::default();
+        target.await_source(Box::new(request));
+        target
+    }
+
+    #[test]
+    fn only_the_awaited_source_lets_apply_continue() {
+        let mut target = awaiting(4);
+        assert!(target.take_due());
+
+        target.source_ready(5);
+        assert!(!target.source_lost(&Fixture::new().follower(), 5));
+        assert!(target.stops_apply());
+
+        target.source_ready(4);
+        target.tick();
+        assert!(!target.stops_apply() && !target.is_due());
+    }
+
+    #[test]
+    fn lost_source_stops_apply_for_good_and_keeps_the_store_looking() {
+        let mut target = awaiting(4);
+        assert!(target.source_lost(&Fixture::new().follower(), 4));
+        target.take_due();
+
+        target.source_ready(4);
+        target.tick();
+        assert!(target.stops_apply() && target.has_lost_source() && target.is_due());
+        assert_eq!(target.awaited_source(), None);
     }
 }

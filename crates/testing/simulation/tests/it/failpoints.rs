@@ -13,7 +13,7 @@ const SEEDS: u64 = 400;
 /// The fail point and the description of each mutant that [`Scenario::Faults`] detects.
 const FAULT_MUTANTS: [(&str, &str); 32] = [
     (
-        "liveness_counted_from_answer",
+        "liveness_support_counted_from_response",
         "a store counts liveness support from the response instead of from the request",
     ),
     (
@@ -25,35 +25,35 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
         "a leader transfer drops the in-memory locks",
     ),
     (
-        "lock_manager_end_of_wait_lost",
+        "lock_manager_ended_wait_kept",
         "a finished lock wait closes a cycle",
     ),
     (
-        "lock_manager_move_unnoticed",
+        "lock_manager_waits_not_resent",
         "stores report lock waits to a former deadlock detector leader",
     ),
     (
-        "pd_clock_followed_back",
+        "pd_tso_follows_clock_back",
         "timestamps follow a wall clock that jumps back",
     ),
     (
-        "pd_bound_forgotten",
+        "pd_tso_bound_not_loaded",
         "a new PD leader starts from its own clock, not above its predecessor's timestamps",
     ),
     (
-        "pd_former_leader_goes_on",
+        "pd_deposed_leader_allocates_ts",
         "a paused or partitioned PD leader allocates timestamps after it was replaced",
     ),
     (
-        "raftstore_answer_to_another_question",
+        "raftstore_read_state_of_another_request",
         "a read index is confirmed by responses to an earlier request",
     ),
     (
-        "raftstore_answered_when_proposed",
+        "raftstore_reply_before_commit",
         "a write is acknowledged before a quorum has it",
     ),
     (
-        "raftstore_bond_forgotten",
+        "raftstore_binding_ignored",
         "a follower votes for another peer while its store still supports the leader's store",
     ),
     (
@@ -65,11 +65,11 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
         "the first voter of a region forgets its conf changes in a crash and leads alone",
     ),
     (
-        "raftstore_cut_unnoticed",
+        "raftstore_partitioned_leader_stays",
         "a partitioned leader keeps its clients waiting",
     ),
     (
-        "raftstore_death_unnoticed",
+        "raftstore_store_failure_ignored",
         "a hibernated region misses the crash of its leader",
     ),
     (
@@ -85,7 +85,7 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
         "a new leader serves reads before it knows the commit index",
     ),
     (
-        "raftstore_lease_goes_on",
+        "raftstore_lease_kept_after_step_down",
         "a leader serves lease reads after it has sent MsgTimeoutNow",
     ),
     (
@@ -105,15 +105,15 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
         "log entries are acknowledged before they are persisted",
     ),
     (
-        "raftstore_old_data_left",
+        "raftstore_range_not_cleared",
         "applying a snapshot or removing a replica leaves stale data",
     ),
     (
-        "raftstore_overlap_unnoticed",
+        "raftstore_overlap_unchecked",
         "a replica is created although another region overlaps its range",
     ),
     (
-        "raftstore_readers_left",
+        "raftstore_reads_kept_after_step_down",
         "pending reads never complete when their leader is replaced",
     ),
     (
@@ -137,7 +137,7 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
         "a transaction commits after its lock was lost and another transaction wrote the key",
     ),
     (
-        "storage_read_leaves_no_trace",
+        "storage_read_skips_max_ts",
         "a transaction commits below a read that has not seen it",
     ),
 ];

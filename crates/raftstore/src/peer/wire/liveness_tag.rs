@@ -1,9 +1,10 @@
 //! The tag that peers with store liveness attach to their Raft messages.
 //!
-//! It is carried in `extra_ctx`, a field that TiKV neither reads nor writes: one type byte,
-//! followed by big-endian `u64` values. A tag that cannot be decoded is ignored.
+//! It is carried in `extra_ctx`. A tag that cannot be decoded is ignored.
 
 use liveness::HeartbeatResponse;
+
+use super::{ExtraCtxType, take_number};
 
 /// The store liveness information on a Raft message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,42 +25,49 @@ pub(crate) enum LivenessTag {
 
 impl LivenessTag {
     pub(crate) fn to_bytes(self) -> Vec<u8> {
-        let (kind, numbers) = match self {
-            LivenessTag::UsesSupport(incarnation) => (1, vec![incarnation]),
-            LivenessTag::RequestsBinding(incarnation) => (2, vec![incarnation]),
-            LivenessTag::Bound(support) => (3, vec![support.life, support.generation]),
-            LivenessTag::LeaderProbe(term) => (4, vec![term]),
-            LivenessTag::Released(term) => (5, vec![term]),
-        };
-        let numbers = numbers.into_iter().flat_map(u64::to_be_bytes);
-        std::iter::once(kind).chain(numbers).collect()
+        match self {
+            Self::UsesSupport(incarnation) => ExtraCtxType::UsesSupport.encode(&[incarnation]),
+            Self::RequestsBinding(incarnation) => {
+                ExtraCtxType::RequestsBinding.encode(&[incarnation])
+            }
+            Self::Bound(support) => ExtraCtxType::Bound.encode(&[support.life, support.generation]),
+            Self::LeaderProbe(term) => ExtraCtxType::LeaderProbe.encode(&[term]),
+            Self::Released(term) => ExtraCtxType::Released.encode(&[term]),
+        }
     }
 
     /// Returns whether `bytes` is the tag of a leader with a support-based lease.
     pub(crate) fn leader_uses_support(bytes: &[u8]) -> bool {
-        matches!(
-            LivenessTag::from_bytes(bytes),
-            Some(LivenessTag::UsesSupport(_) | LivenessTag::RequestsBinding(_))
-        )
+        let tag = LivenessTag::from_bytes(bytes);
+
+        tag.and_then(LivenessTag::leader_incarnation).is_some()
+    }
+
+    /// Returns the incarnation of the sender's store, if the sender declares a support-based lease.
+    pub(in crate::peer) fn leader_incarnation(self) -> Option<u64> {
+        match self {
+            Self::UsesSupport(incarnation) | Self::RequestsBinding(incarnation) => {
+                Some(incarnation)
+            }
+            _ => None,
+        }
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (kind, numbers) = bytes.split_first()?;
-        let number = |place: usize| {
-            let (numbers, _) = numbers.as_chunks::<8>();
-            numbers.get(place).map(|number| u64::from_be_bytes(*number))
-        };
-        Some(match kind {
-            1 => LivenessTag::UsesSupport(number(0)?),
-            2 => LivenessTag::RequestsBinding(number(0)?),
-            3 => LivenessTag::Bound(HeartbeatResponse {
-                life: number(0)?,
-                generation: number(1)?,
-            }),
-            4 => LivenessTag::LeaderProbe(number(0)?),
-            5 => LivenessTag::Released(number(0)?),
-            _ => return None,
-        })
+        let (kind, mut payload) = ExtraCtxType::split(bytes)?;
+        let first_number = take_number(&mut payload)?;
+
+        match kind {
+            ExtraCtxType::UsesSupport => Some(Self::UsesSupport(first_number)),
+            ExtraCtxType::RequestsBinding => Some(Self::RequestsBinding(first_number)),
+            ExtraCtxType::Bound => Some(Self::Bound(HeartbeatResponse {
+                life: first_number,
+                generation: take_number(&mut payload)?,
+            })),
+            ExtraCtxType::LeaderProbe => Some(Self::LeaderProbe(first_number)),
+            ExtraCtxType::Released => Some(Self::Released(first_number)),
+            _ => None,
+        }
     }
 }
 

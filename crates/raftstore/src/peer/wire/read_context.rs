@@ -3,6 +3,7 @@
 //! A 16-byte id is followed by optional parts, each a tag, a length and a message. Decoding stops
 //! at an unknown tag.
 
+use kvproto::eraftpb::{self, MessageType};
 use kvproto::kvrpcpb::LockInfo;
 use kvproto::raft_cmdpb::ReadIndexRequest;
 use protobuf::{CodedInputStream, Message};
@@ -11,19 +12,47 @@ const REQUEST_TAG: u8 = b'r';
 const LOCK_TAG: u8 = b'l';
 
 /// Identifies a read index request.
-pub(super) type ReadId = [u8; 16];
+pub(in crate::peer) type ReadId = [u8; 16];
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct ReadContext {
-    pub(super) id: ReadId,
+pub(in crate::peer) struct ReadContext {
+    pub(in crate::peer) id: ReadId,
     /// From the follower: the timestamp and the ranges to check for memory locks.
-    pub(super) request: Option<ReadIndexRequest>,
+    pub(in crate::peer) request: Option<ReadIndexRequest>,
     /// From the leader: the lock that blocks the read.
-    pub(super) lock: Option<LockInfo>,
+    pub(in crate::peer) lock: Option<LockInfo>,
 }
 
 impl ReadContext {
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
+    /// Returns the payload of a valid read index message.
+    pub(in crate::peer) fn of(message: &eraftpb::Message) -> Option<ReadContext> {
+        match (message.get_msg_type(), message.get_entries()) {
+            (MessageType::MsgReadIndex | MessageType::MsgReadIndexResp, [entry]) => {
+                ReadContext::from_bytes(&entry.data)
+            }
+            _ => None,
+        }
+    }
+
+    /// Builds a message with this payload.
+    pub(in crate::peer) fn to_message(
+        &self,
+        kind: MessageType,
+        from: u64,
+        to: u64,
+    ) -> eraftpb::Message {
+        let mut entry = eraftpb::Entry::default();
+        entry.data = self.to_bytes().into();
+
+        let mut message = eraftpb::Message::default();
+        message.set_msg_type(kind);
+        message.from = from;
+        message.to = to;
+        message.entries.push(entry);
+        message
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
         fn part(bytes: &mut Vec<u8>, tag: u8, message: Option<&impl Message>) {
             if let Some(message) = message {
                 bytes.push(tag);
@@ -37,7 +66,7 @@ impl ReadContext {
         bytes
     }
 
-    pub(super) fn from_bytes(bytes: &[u8]) -> Option<ReadContext> {
+    fn from_bytes(bytes: &[u8]) -> Option<ReadContext> {
         let (id, parts) = bytes.split_first_chunk()?;
         let mut context = ReadContext {
             id: *id,
