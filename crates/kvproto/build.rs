@@ -1,114 +1,37 @@
-//! Compiles `proto/*.proto` into Rust messages and gRPC stubs under `OUT_DIR`.
+//! Generates the gRPC stubs under `OUT_DIR`, with `grpcio-compiler`.
 //!
-//! No `protoc` is needed: `protox` parses, `protobuf-codegen` writes the messages and
-//! `grpcio-compiler` the service traits and clients. The descriptor set is written too, for
-//! reflection and for the tests that compare the schema with the reference schema.
+//! The descriptor set is written too, for reflection and for the tests that compare the schema with
+//! the reference schema.
 
-use std::collections::BTreeMap;
-use std::error::Error;
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::fs;
 
-use protobuf::Message as _;
-use protobuf::descriptor::FileDescriptorSet;
-use protobuf_codegen::Customize;
+use kvproto_codegen::internal::{Modules, Result, Schema, out_dir};
 
-/// Parsed because others import it, but never generated: its Rust types come from the `raft` crate.
-const TYPES_FROM_RAFT: &str = "eraftpb.proto";
+fn main() -> Result<()> {
+    let schema = Schema::parse()?;
+    fs::write(out_dir()?.join("descriptor_set.bin"), schema.encoded())?;
 
-/// The packages that the workspace uses, which this crate compiles once for all callers. The
-/// functions of the others are `#[inline]`, so only a crate that calls them compiles them. The list
-/// affects nothing but build times.
-const PRECOMPILED: [&str; 14] = [
-    "deadlock",
-    "errorpb",
-    "etcdserverpb",
-    "healthpb",
-    "keyspacepb",
-    "kvrpcpb",
-    "meta_storagepb",
-    "metapb",
-    "mvccpb",
-    "pdpb",
-    "raft_cmdpb",
-    "raft_serverpb",
-    "resource_manager",
-    "tikvpb",
-];
+    let files = schema.modules().map(|module| format!("{module}.proto"));
+    let files: Vec<String> = files.collect();
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let proto_dir = Path::new("proto");
-    println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed={}", proto_dir.display());
-    let out_dir = PathBuf::from(env::var("OUT_DIR")?);
+    // The module of a package with a service hides the one that has only its messages.
+    let mut modules = Modules::default();
+    for file in grpcio_compiler::codegen::r#gen(schema.files(), &files) {
+        let module = file.name.trim_end_matches("_grpc.rs");
+        let stubs = with_bounded_requests(std::str::from_utf8(&file.content)?)?;
+        let stubs = with_shared_registration(&stubs)?;
 
-    let mut files = Vec::new();
-    for entry in fs::read_dir(proto_dir)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|ext| ext == "proto") {
-            files.push(path);
-        }
+        let code = format!("{stubs}\npub use kvproto_messages::{module}::*;\n");
+        modules.add(module, &code)?;
     }
-    files.sort();
-
-    let mut compiler = protox::Compiler::new([proto_dir])?;
-    compiler.include_imports(true).open_files(&files)?;
-    let encoded = compiler.encode_file_descriptor_set();
-    fs::write(out_dir.join("descriptor_set.bin"), &encoded)?;
-
-    let set = FileDescriptorSet::parse_from_bytes(&encoded)?;
-    let names: Vec<String> = set
-        .file
-        .iter()
-        .map(|file| file.get_name().to_owned())
-        .filter(|name| name != TYPES_FROM_RAFT)
-        .collect();
-
-    let messages = protobuf_codegen::r#gen(&set.file, &names, &Customize::default());
-    let services: BTreeMap<String, Vec<u8>> = grpcio_compiler::codegen::r#gen(&set.file, &names)
-        .into_iter()
-        .map(|file| (file.name.replace("_grpc.rs", ".rs"), file.content))
-        .collect();
-
-    let mut modules = String::new();
-    for file in messages {
-        let stem = file.name.trim_end_matches(".rs");
-        let mut content = String::from_utf8(file.content)?;
-        if let Some(service) = services.get(&file.name) {
-            let service = with_bounded_requests(&without_inner_attributes(service)?)?;
-            write!(content, "\n{}", with_shared_registration(&service)?)?;
-        }
-        let mut content = with_inline_accessors(&content);
-        if !PRECOMPILED.contains(&stem) {
-            content = with_inline_functions(&content);
-        }
-        let path = out_dir.join(&file.name);
-        fs::write(&path, &content)?;
-        writeln!(modules, "#[path = {path:?}]\npub mod {stem};")?;
-    }
-    fs::write(out_dir.join("modules.rs"), modules)?;
-    Ok(())
-}
-
-/// Strips inner attributes from the generated services, so that they can follow the messages in the
-/// same module. Inner attributes are allowed only at the top of a file, which has those of the
-/// messages already.
-fn without_inner_attributes(generated: &[u8]) -> Result<String, std::str::Utf8Error> {
-    let mut text = String::new();
-    for line in std::str::from_utf8(generated)?.lines() {
-        if !line.starts_with("#![") {
-            text.push_str(line);
-            text.push('\n');
-        }
-    }
-    Ok(text)
+    modules.finish()
 }
 
 /// Makes the generated services decode requests with `bounded`, which checks the decoded size
 /// before it allocates. Clients keep the default decoder, because they decode responses from
 /// trusted servers.
-fn with_bounded_requests(generated: &str) -> Result<String, Box<dyn Error>> {
+fn with_bounded_requests(generated: &str) -> Result<String> {
     const REQUEST: &str =
         "req_mar: ::grpcio::Marshaller { ser: ::grpcio::pb_ser, de: ::grpcio::pb_de }";
     const BOUNDED: &str =
@@ -123,7 +46,7 @@ fn with_bounded_requests(generated: &str) -> Result<String, Box<dyn Error>> {
 /// Makes each `create_…` function box its service and register the handlers in a function that is
 /// not generic. Otherwise every type that implements a service compiles the gRPC code of all its
 /// methods again. The price is one virtual call per RPC.
-fn with_shared_registration(generated: &str) -> Result<String, Box<dyn Error>> {
+fn with_shared_registration(generated: &str) -> Result<String> {
     let mut text = String::new();
     for line in generated.lines() {
         writeln!(text, "{line}")?;
@@ -143,18 +66,4 @@ fn with_shared_registration(generated: &str) -> Result<String, Box<dyn Error>> {
         )?;
     }
     Ok(text)
-}
-
-/// Marks the field accessors of the messages and the methods of the clients `#[inline]`. There are
-/// 17,000 of them and most are never called, so this crate does not compile them; a caller compiles
-/// those it uses.
-fn with_inline_accessors(generated: &str) -> String {
-    generated.replace("\n    pub fn ", "\n    #[inline]\n    pub fn ")
-}
-
-/// Marks all other functions `#[inline]`, for a package that is not [`PRECOMPILED`].
-fn with_inline_functions(generated: &str) -> String {
-    generated
-        .replace("\n    fn ", "\n    #[inline]\n    fn ")
-        .replace("\nfn register_", "\n#[inline]\nfn register_")
 }

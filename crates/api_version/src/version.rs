@@ -1,6 +1,6 @@
 //! The API versions.
 
-use kvproto::kvrpcpb::APIVersion;
+use kvproto_core::kvrpcpb::APIVersion;
 
 /// A format of keys and values. The names appear in errors that clients see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kvproto::brpb::StorageBackend;
+use kvproto_messages::brpb::StorageBackend;
 
 use crate::local::Local;
 use crate::s3::S3;

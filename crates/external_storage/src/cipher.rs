@@ -1,7 +1,7 @@
 //! The encryption of backup files: AES in CTR mode over the whole file, without a header.
 
-use kvproto::brpb::CipherInfo;
-use kvproto::encryptionpb::EncryptionMethod;
+use kvproto_messages::brpb::CipherInfo;
+use kvproto_messages::encryptionpb::EncryptionMethod;
 use openssl::symm::{self, Crypter, Mode};
 
 use crate::{Error, Result};

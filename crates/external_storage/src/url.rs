@@ -1,6 +1,6 @@
 //! The URL syntax for a storage, as BR has it.
 
-use kvproto::brpb::{S3, StorageBackend};
+use kvproto_messages::brpb::{S3, StorageBackend};
 use percent_encoding::percent_decode_str;
 
 use crate::{Error, Result};

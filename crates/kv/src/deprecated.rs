@@ -1,7 +1,7 @@
 //! Deprecated aliases of renamed public items.
 
 use engine_traits::KvEngine;
-use kvproto::metapb;
+use kvproto_core::metapb;
 
 use crate::space::DestroyQueue;
 use crate::{DiskStatus, Error, LocalEngine, WriteOutcome};

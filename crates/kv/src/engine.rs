@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use engine_traits::{Cf, EngineIterator, IterOptions, ReadOptions};
 use futures::{Future, Stream, StreamExt as _};
-use kvproto::{kvrpcpb, metapb};
+use kvproto_core::{kvrpcpb, metapb};
 use runtime::Instant;
 use txn_types::{Key, TimeStamp, Value};
 

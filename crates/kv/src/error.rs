@@ -5,7 +5,7 @@
 //! one error; [`Error::write_outcome`] does. It must never report a definite outcome for a write
 //! that could still take effect.
 
-use kvproto::{errorpb, kvrpcpb};
+use kvproto_core::{errorpb, kvrpcpb};
 
 /// The result of a snapshot or a write.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -102,7 +102,7 @@ mod tests {
     use std::fmt::Write as _;
     use std::path::Path;
 
-    use kvproto::metapb;
+    use kvproto_core::metapb;
 
     use super::*;
     use crate::region_error;

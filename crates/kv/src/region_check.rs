@@ -5,7 +5,7 @@
 //! mismatch and decides from it what to refresh: store, region, peer, leader, term, epoch, keys.
 //! The checked state must not change before the result is used.
 
-use kvproto::{kvrpcpb, metapb};
+use kvproto_core::{kvrpcpb, metapb};
 use txn_types::Key;
 
 use crate::{Modify, Result, region_error};
@@ -75,7 +75,7 @@ impl PeerState<'_> {
 }
 
 /// Returns the error for a request to a region that store `store_id` does not have.
-pub fn missing_region(store_id: u64, ctx: &kvrpcpb::Context) -> kvproto::errorpb::Error {
+pub fn missing_region(store_id: u64, ctx: &kvrpcpb::Context) -> kvproto_core::errorpb::Error {
     match ctx.get_peer().get_store_id() {
         asked if asked != store_id => region_error::store_not_match(asked, store_id),
         _ => region_error::region_not_found(ctx.get_region_id()),
@@ -135,7 +135,7 @@ pub fn end_ranges(region: &metapb::Region, modifies: &mut [Modify]) {
 #[cfg(test)]
 mod tests {
     use engine_traits::Cf;
-    use kvproto::errorpb;
+    use kvproto_core::errorpb;
 
     use super::*;
     use crate::LocalRegion;

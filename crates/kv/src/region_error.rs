@@ -3,7 +3,7 @@
 //! Each error sets exactly one sub-message: clients choose their reaction by it, and display only
 //! the text.
 
-use kvproto::{errorpb, metapb};
+use kvproto_core::{errorpb, metapb};
 
 /// The default backoff: a write group completes in about this time.
 const BUSY_BACKOFF_MS: u64 = 100;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use engine_traits::{Cf, EngineIterator, Error, IterOptions, Iterable, Peekable, ReadOptions};
 use keys::{DATA_PREFIX, DATA_PREFIX_KEY};
-use kvproto::metapb;
-use kvproto::raft_serverpb::RaftApplyState;
+use kvproto_core::metapb;
+use kvproto_core::raft_serverpb::RaftApplyState;
 use protobuf::Message as _;
 use txn_types::{Key, TimeStamp};
 

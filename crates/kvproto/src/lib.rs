@@ -5,9 +5,9 @@
 pub mod bounded;
 mod boxed;
 
-pub use raft::eraftpb;
+pub use kvproto_messages::eraftpb;
 
-/// Every schema file of `proto/`, encoded as a `google.protobuf.FileDescriptorSet`.
+/// Every schema file, encoded as a `google.protobuf.FileDescriptorSet`.
 ///
 /// `eraftpb.proto` is in it too, although its Rust types are [`eraftpb`].
 pub const FILE_DESCRIPTOR_SET: &[u8] =
@@ -15,7 +15,7 @@ pub const FILE_DESCRIPTOR_SET: &[u8] =
 
 #[allow(warnings, clippy::all, clippy::restriction, clippy::pedantic)]
 mod generated {
-    use raft::eraftpb;
+    pub use kvproto_messages::*;
 
     include!(concat!(env!("OUT_DIR"), "/modules.rs"));
 }

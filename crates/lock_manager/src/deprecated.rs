@@ -1,6 +1,6 @@
 //! Deprecated aliases of public items that were renamed.
 
-use kvproto::deadlock::WaitForEntry;
+use kvproto_core::deadlock::WaitForEntry;
 use runtime::Runtime;
 
 use crate::{Deadlock, Detector, DetectorLimits};

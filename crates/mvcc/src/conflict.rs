@@ -3,7 +3,7 @@
 //! A container of shared locks never does: it only excludes writers. So the check applies to single
 //! locks only.
 
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use txn_types::{Key, Lock, LockType, TimeStamp, TsSet};
 
 use crate::{Error, Result, WriteConflictReason};

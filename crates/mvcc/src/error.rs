@@ -4,7 +4,7 @@
 //! it), so it includes timestamps and keys but never values.
 
 use engine_traits::Cf;
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use txn_types::{Assertion, TimeStamp};
 
 /// Result of this crate.
@@ -218,7 +218,7 @@ pub enum Error {
         /// The hash of a key that it holds and another transaction of the cycle waits for.
         deadlock_key_hash: u64,
         /// The waits of the cycle, with the rejected one last.
-        wait_chain: Vec<kvproto::deadlock::WaitForEntry>,
+        wait_chain: Vec<kvproto_core::deadlock::WaitForEntry>,
     },
     /// A rollback found the transaction committed.
     #[error(

@@ -2,7 +2,7 @@
 
 use engine_traits::{Cf, IterOptions, ReadOptions};
 use kv::Snapshot;
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use txn_types::{Key, LastChange, Lock, LockValue, TimeStamp, Value, Write, WriteType};
 
 use crate::cursor::{Cursor, append_after_versions};

@@ -4,7 +4,7 @@
 //! big-endian, so that reading in key order replays history. All records of a transaction are in
 //! one batch.
 
-use kvproto::mvccpb::{Event, Event_EventType, KeyValue};
+use kvproto_messages::mvccpb::{Event, Event_EventType, KeyValue};
 use pd_meta::meta_store::{MetaBatch, corrupt, number_value, parse_number};
 use pd_meta::{Error, Result};
 use protobuf::Message as _;

@@ -1,6 +1,6 @@
 //! Watch events: the log from a given revision on, filtered by key range and event type.
 
-use kvproto::mvccpb::{Event, Event_EventType};
+use kvproto_messages::mvccpb::{Event, Event_EventType};
 
 use super::key_range::KeyRange;
 use super::store::{EtcdState, Found, Version, write_bytes};
@@ -101,7 +101,8 @@ impl EtcdState {
 /// Returns the approximate size of an event.
 #[doc(hidden)]
 pub fn event_bytes(event: &Event) -> usize {
-    let weigh =
-        |kv: &kvproto::mvccpb::KeyValue| write_bytes(kv.get_key().len(), kv.get_value().len());
+    let weigh = |kv: &kvproto_messages::mvccpb::KeyValue| {
+        write_bytes(kv.get_key().len(), kv.get_value().len())
+    };
     weigh(event.get_kv()) + weigh(event.get_prev_kv())
 }

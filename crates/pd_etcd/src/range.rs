@@ -1,6 +1,6 @@
 //! Reads: ranges at a revision, their filters and sort orders, and comparisons.
 
-use kvproto::etcdserverpb::{
+use kvproto_messages::etcdserverpb::{
     Compare, Compare_CompareResult, Compare_CompareTarget, Compare_oneof_target_union,
     RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget, RangeResponse,
 };

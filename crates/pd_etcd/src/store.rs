@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use kvproto::mvccpb::KeyValue;
+use kvproto_messages::mvccpb::KeyValue;
 use runtime::Instant;
 
 use super::change::{EtcdChange, KeyWrite, Position};

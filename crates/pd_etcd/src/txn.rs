@@ -8,11 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvproto::etcdserverpb::{
+use kvproto_messages::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, RequestOp_oneof_request, ResponseOp, TxnRequest, TxnResponse,
 };
-use kvproto::mvccpb::KeyValue;
+use kvproto_messages::mvccpb::KeyValue;
 
 use super::change::{EtcdChange, KeyWrite, Position};
 use super::key_range::KeyRange;

@@ -1,7 +1,7 @@
 //! A batch of changes to the logs of several regions, written atomically.
 
-use kvproto::eraftpb::Entry;
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::eraftpb::Entry;
+use kvproto_core::raft_serverpb::RaftLocalState;
 
 use crate::{Error, Result};
 

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvproto::eraftpb::Entry;
+use kvproto_core::eraftpb::Entry;
 use parking_lot::Mutex;
 
 use crate::LogChange;

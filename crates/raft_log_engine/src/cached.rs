@@ -3,8 +3,8 @@
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use kvproto::eraftpb::Entry;
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::eraftpb::Entry;
+use kvproto_core::raft_serverpb::RaftLocalState;
 
 use crate::cache::EntryCache;
 use crate::metrics::{FETCHES_HIT, FETCHES_MISS};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use kvproto::eraftpb::Entry;
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::eraftpb::Entry;
+use kvproto_core::raft_serverpb::RaftLocalState;
 use parking_lot::Mutex;
 
 use crate::batch::payload;

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::ops::{Range, RangeInclusive};
 
-use kvproto::eraftpb::Entry;
+use kvproto_core::eraftpb::Entry;
 
 use crate::{LogBatch, LogChange};
 

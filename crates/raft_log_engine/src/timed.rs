@@ -2,8 +2,8 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use kvproto::eraftpb::Entry;
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::eraftpb::Entry;
+use kvproto_core::raft_serverpb::RaftLocalState;
 use prometheus::Histogram;
 use runtime::Clock;
 

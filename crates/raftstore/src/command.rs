@@ -2,10 +2,10 @@
 
 use std::num::NonZeroU64;
 
-use kvproto::import_sstpb::SSTMeta;
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::{AdminRequest, Request};
-use kvproto::{errorpb, kvrpcpb};
+use kvproto_messages::import_sstpb::SSTMeta;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_cmdpb::{AdminRequest, Request};
+use kvproto_messages::{errorpb, kvrpcpb};
 use runtime::Instant;
 
 /// The request context: the state of the region for which a command was built.

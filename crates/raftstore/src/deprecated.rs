@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
-use kvproto::metapb;
-use kvproto::pdpb::RegionHeartbeatRequest;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::metapb;
+use kvproto_messages::pdpb::RegionHeartbeatRequest;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use liveness::Liveness;
 use raft_log_engine::RaftLog;
 use runtime::Instant;

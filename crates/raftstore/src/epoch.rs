@@ -3,8 +3,8 @@
 //! Every replica uses this table when it applies an entry, so it must never change for an existing
 //! command: replicas of different versions would diverge.
 
-use kvproto::metapb::{Region, RegionEpoch};
-use kvproto::raft_cmdpb::AdminCmdType;
+use kvproto_messages::metapb::{Region, RegionEpoch};
+use kvproto_messages::raft_cmdpb::AdminCmdType;
 
 /// The parts of a command's epoch that must equal those of the region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,7 +9,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use kvproto::metapb::Store;
+use kvproto_messages::metapb::Store;
 use parking_lot::RwLock;
 
 /// The revision of this implementation: that of its newest [`Feature`].

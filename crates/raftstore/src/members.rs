@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kvproto::eraftpb::ConfState;
-use kvproto::metapb::{Peer, PeerRole, Region};
+use kvproto_messages::eraftpb::ConfState;
+use kvproto_messages::metapb::{Peer, PeerRole, Region};
 
 /// Returns the peer of `region` on a store.
 #[must_use]

@@ -1,7 +1,7 @@
 //! The hook through which other components follow the commands that regions apply.
 
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::RaftCmdRequest;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_cmdpb::RaftCmdRequest;
 
 /// A command that has taken effect in a region.
 #[derive(Debug)]

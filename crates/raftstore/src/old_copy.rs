@@ -10,7 +10,7 @@
 //! quarantined, and only an operator removes its data.
 
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch, WriteOptions};
-use kvproto::raft_serverpb::PeerState;
+use kvproto_messages::raft_serverpb::PeerState;
 
 use crate::{Error, Result, states};
 

@@ -1,7 +1,7 @@
 //! The output of a round: the messages, events and snapshot work that the caller must handle.
 
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::RaftMessage;
 
 use crate::snapshot::{Restore, SnapshotFiles};
 

@@ -1,7 +1,7 @@
 //! Builds the region errors that reject a command. Those that clients act on are in
 //! [`kv::region_error`].
 
-use kvproto::errorpb;
+use kvproto_messages::errorpb;
 
 use crate::Rejection;
 

@@ -4,7 +4,7 @@
 //! Messages queue up for the next round during the sync, so a slower disk leads to larger batches.
 
 use engine_traits::{KvEngine, WriteBatch as _, WriteOptions};
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::{LogBatch, RaftLog};
 use runtime::Instant;
 

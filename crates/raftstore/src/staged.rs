@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use engine_traits::{Cf, KvEngine};
 use kv::region_error;
-use kvproto::import_sstpb::SSTMeta;
-use kvproto::metapb::RegionEpoch;
+use kvproto_messages::import_sstpb::SSTMeta;
+use kvproto_messages::metapb::RegionEpoch;
 use parking_lot::Mutex;
 use runtime::Instant;
 

@@ -3,8 +3,8 @@
 //! The encoding is TiKV's. All replicas of a region write the same region state, byte for byte.
 
 use engine_traits::{Cf, EngineIterator, IterOptions, KvEngine, Peekable, WriteBatch};
-use kvproto::metapb;
-use kvproto::raft_serverpb::{
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::{
     PeerState, RaftApplyState, RaftLocalState, RaftTruncatedState, RegionLocalState,
 };
 use protobuf::Message;

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
-use kvproto::kvrpcpb::Context;
-use kvproto::resource_manager::{BackgroundSettings, ResourceGroup};
+use kvproto_core::kvrpcpb::Context;
+use kvproto_core::resource_manager::{BackgroundSettings, ResourceGroup};
 use parking_lot::{Mutex, RwLock};
 use runtime::{Instant, Runtime, Sleep};
 

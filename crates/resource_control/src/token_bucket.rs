@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvproto::resource_manager::TokenLimitSettings;
+use kvproto_core::resource_manager::TokenLimitSettings;
 use runtime::Instant;
 
 /// The time between two requests of a throttled TiDB.

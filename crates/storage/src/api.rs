@@ -7,7 +7,7 @@
 
 use api_version::{ApiVersion, CommandKind, KvFormat, check_api_version, check_api_version_ranges};
 use kv::Engine;
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use txn_types::Key;
 

@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use runtime::{Clock, Instant, Timer};
 
 use crate::{Error, Result};

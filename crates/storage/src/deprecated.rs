@@ -1,6 +1,6 @@
 //! Deprecated aliases of public items that were renamed.
 
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use txn_types::TimeStamp;
 
 use crate::txn::large_txns::{LargeTxnStatus, LargeTxns};

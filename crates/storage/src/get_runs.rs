@@ -33,7 +33,7 @@ use api_version::{CommandKind, KvFormat};
 use concurrency_manager::KeySpan;
 use futures::FutureExt as _;
 use kv::{Engine, MeteredRead};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::{PointGetter, ReadView, ValueEntry};
 use runtime::Instant;

@@ -8,7 +8,7 @@
 
 use api_version::KvFormat;
 use kv::Engine;
-use kvproto::{errorpb, metapb};
+use kvproto_core::{errorpb, metapb};
 use lock_manager::LockManager;
 use txn_types::TimeStamp;
 

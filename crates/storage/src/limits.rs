@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kvproto::kvrpcpb::LockInfo;
+use kvproto_core::kvrpcpb::LockInfo;
 use mvcc::KvPair;
 use online_config::ReadableSize;
 use txn_types::{Key, TimeStamp};

@@ -10,7 +10,7 @@
 use api_version::KvFormat;
 use concurrency_manager::MemoryLock;
 use kv::Engine;
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::{IsolationLevel, ReplicaRead, check_lock_conflict};
 use txn_types::{Key, TimeStamp, TsSet};

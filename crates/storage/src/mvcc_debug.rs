@@ -9,7 +9,7 @@ use std::future::Future;
 
 use api_version::{CommandKind, KvFormat};
 use kv::{Engine, Snapshot};
-use kvproto::kvrpcpb::{self, Context};
+use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
 use mvcc::{Search, StartTsSearch, Statistics};
 use tracker::TrackerHandle;

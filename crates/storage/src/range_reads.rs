@@ -9,7 +9,7 @@ use std::task::{self, Poll};
 use api_version::{CommandKind, KvFormat, check_api_version_ranges};
 use concurrency_manager::KeySpan;
 use kv::{Engine, MeteredRead, Snapshot};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::{Direction, IsolationLevel, PointGetter, ReadView, Scanner, Statistics, Stop};
 use tracker::TrackerHandle;

@@ -8,7 +8,7 @@ use std::future::Future;
 
 use api_version::KvFormat;
 use kv::{Engine, SnapshotContext};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use txn_types::{Key, TimeStamp};
 

@@ -21,7 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use resource_control::{BackgroundLimits, Throttle};
 use runtime::{Clock, Runtime, Timer};
 use tracker::TrackerHandle;

@@ -17,7 +17,7 @@ use std::task::Poll;
 use api_version::{CommandKind, KvFormat};
 use concurrency_manager::KeySpan;
 use kv::{Engine, MeteredRead, Snapshot as _, SnapshotContext};
-use kvproto::kvrpcpb::{Context, LockInfo};
+use kvproto_core::kvrpcpb::{Context, LockInfo};
 use lock_manager::LockManager;
 use mvcc::{
     Direction, KvPair, PointGetter, ReadView, ReplicaRead, Row, ScannedLocks, Scanner,

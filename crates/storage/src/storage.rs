@@ -12,7 +12,7 @@ use std::sync::Arc;
 use api_version::{CommandKind, KvFormat};
 use concurrency_manager::ConcurrencyManager;
 use kv::{Engine, Modify, SnapshotContext};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use runtime::Runtime;
 use tracker::TrackerHandle;
@@ -66,7 +66,7 @@ use crate::{Config, Result};
 /// use concurrency_manager::ConcurrencyManager;
 /// use engine_mem::MemEngine;
 /// use kv::{LocalEngine, LocalRegion};
-/// use kvproto::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
+/// use kvproto_core::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
 /// use lock_manager::NoDetector;
 /// use runtime::Stepper;
 /// use storage::{Commit, Config, Error, Prewrite, Storage};
@@ -219,7 +219,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
 
     /// Returns the current lock waits of this store with their wait times, truncated to
     /// `max-read-size`.
-    pub fn lock_wait_info(&self) -> Vec<kvproto::deadlock::WaitForEntry> {
+    pub fn lock_wait_info(&self) -> Vec<kvproto_core::deadlock::WaitForEntry> {
         self.scheduler.lock_wait_info(self.limits.max_read_size())
     }
 

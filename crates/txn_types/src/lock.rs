@@ -6,7 +6,7 @@
 
 use codec::bytes::{decode_compact_bytes, encode_compact_bytes};
 use codec::number::{decode_u64, decode_var_u64, encode_u64, encode_var_u64};
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 
 use crate::{Error, LastChange, Result, TimeStamp, Value, is_short_value};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use codec::bytes::{decode_compact_bytes, encode_compact_bytes};
 use codec::number::{decode_var_u64, encode_var_u64};
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 
 use crate::{Error, Lock, LockType, Result, TimeStamp};
 

@@ -1,6 +1,6 @@
 //! The mutations of a transaction.
 
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 
 use crate::{Key, LockType, Value};
 

@@ -45,6 +45,12 @@ impl Scope {
             Some(import) => [import, &path[1..]].concat(),
             None => path.to_vec(),
         };
+
+        // `kvproto` re-exports the generated messages, which the lists know under that name.
+        if matches!(full[0].as_str(), "kvproto_core" | "kvproto_messages") {
+            full[0] = "kvproto".to_owned();
+        }
+
         let root = full[0].clone();
         // Keep the path from the first type on, as in `E::Snapshot`. Modules do not affect a
         // caller.

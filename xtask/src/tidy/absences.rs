@@ -44,7 +44,7 @@ const RESERVED: &[Reserved] = &[
     },
     Reserved {
         library: "raft",
-        users: &["kvproto", "raftstore"],
+        users: &["raftstore"],
     },
     Reserved {
         library: "rocksdb",
@@ -64,12 +64,10 @@ const RESERVED: &[Reserved] = &[
     },
 ];
 
-/// A member that must not depend on a crate, not even transitively, except through the given
-/// crates.
+/// A member that must not depend on a crate, not even transitively.
 struct Unreachable {
     from: &'static str,
     to: &'static str,
-    except_through: &'static [&'static str],
     reason: &'static str,
 }
 
@@ -77,37 +75,41 @@ const UNREACHABLE: &[Unreachable] = &[
     Unreachable {
         from: "storage",
         to: "grpcio",
-        except_through: &["kvproto"],
         reason: "the transaction layer must not depend on the network",
     },
     Unreachable {
         from: "storage",
+        to: "openssl-sys",
+        reason: "the transaction layer must build without native libraries",
+    },
+    Unreachable {
+        from: "kvproto_messages",
+        to: "grpcio",
+        reason: "the messages must build without gRPC",
+    },
+    Unreachable {
+        from: "storage",
         to: "raft",
-        except_through: &["kvproto"],
         reason: "the transaction layer must not depend on replication",
     },
     Unreachable {
         from: "storage",
         to: "librocksdb-sys",
-        except_through: &[],
         reason: "the transaction layer must run on any engine",
     },
     Unreachable {
         from: "engine_rocks",
-        to: "kvproto",
-        except_through: &[],
-        reason: "an engine must be usable without gRPC and Raft",
+        to: "kvproto_core",
+        reason: "an engine must be usable without the protocol",
     },
     Unreachable {
         from: "engine_mem",
-        to: "kvproto",
-        except_through: &[],
-        reason: "an engine must be usable without gRPC and Raft",
+        to: "kvproto_core",
+        reason: "an engine must be usable without the protocol",
     },
     Unreachable {
         from: "service",
         to: "librocksdb-sys",
-        except_through: &[],
         reason: "only the node chooses an engine",
     },
 ];
@@ -138,7 +140,7 @@ pub(super) fn check(graph: &Graph) -> Vec<Finding> {
             findings.push(Finding::new("xtask/src/tidy/absences.rs", message));
             continue;
         };
-        if let Some(path) = graph.path(rule.from, rule.to, rule.except_through) {
+        if let Some(path) = graph.path(rule.from, rule.to) {
             let message = format!("{}: {}", path.join(" → "), rule.reason);
             findings.push(Finding::new(
                 format!("{}/Cargo.toml", member.directory),
@@ -155,7 +157,7 @@ mod tests {
     use super::*;
 
     const MEMBERS: &[(&str, Layer)] = &[
-        ("kvproto", Layer::Level(1)),
+        ("kvproto_messages", Layer::Level(1)),
         ("engine_rocks", Layer::Level(2)),
         ("engine_mem", Layer::Level(2)),
         ("storage", Layer::Level(4)),
@@ -164,11 +166,9 @@ mod tests {
 
     fn found(more: &[(&str, &str, Purpose)]) -> Vec<String> {
         let mut edges = vec![
-            ("kvproto", "grpcio", Purpose::Normal),
-            ("kvproto", "raft", Purpose::Normal),
             ("engine_rocks", "rocksdb", Purpose::Normal),
             ("rocksdb", "librocksdb-sys", Purpose::Normal),
-            ("storage", "kvproto", Purpose::Normal),
+            ("storage", "kvproto_core", Purpose::Normal),
             ("storage", "engine_rocks", Purpose::Dev),
         ];
         edges.extend(more);

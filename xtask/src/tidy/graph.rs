@@ -137,14 +137,13 @@ impl Graph {
             .map(|(name, purpose)| (name.as_str(), *purpose))
     }
 
-    /// Returns a shortest chain of normal and build dependencies from `from` to `to` that avoids
-    /// the crates in `except`.
-    pub(super) fn path(&self, from: &str, to: &str, except: &[&str]) -> Option<Vec<String>> {
+    /// Returns a shortest chain of normal and build dependencies from `from` to `to`.
+    pub(super) fn path(&self, from: &str, to: &str) -> Option<Vec<String>> {
         let mut reached_from: BTreeMap<&str, &str> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
         while let Some(here) = queue.pop_front() {
             for (next, purpose) in self.direct(here) {
-                if purpose == Purpose::Dev || except.contains(&next) || next == from {
+                if purpose == Purpose::Dev || next == from {
                     continue;
                 }
                 if reached_from.contains_key(next) {
@@ -197,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn path_avoids_excepted_crates_and_dev_dependencies() {
+    fn path_is_shortest_and_avoids_dev_dependencies() {
         let edges = [
             ("a", "b", Purpose::Normal),
             ("b", "c", Purpose::Build),
@@ -207,9 +206,7 @@ mod tests {
             ("a", "f", Purpose::Dev),
         ];
         let graph = Graph::of(&[], &edges);
-        assert_eq!(graph.path("a", "c", &[]).unwrap(), ["a", "b", "c"]);
-        assert_eq!(graph.path("a", "c", &["b"]).unwrap(), ["a", "d", "e", "c"]);
-        assert_eq!(graph.path("a", "c", &["b", "e"]), None);
-        assert_eq!(graph.path("a", "f", &[]), None);
+        assert_eq!(graph.path("a", "c").unwrap(), ["a", "b", "c"]);
+        assert_eq!(graph.path("a", "f"), None);
     }
 }

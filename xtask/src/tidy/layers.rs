@@ -7,8 +7,14 @@ use super::graph::{Graph, Layer, Purpose};
 /// `documents` checks that the code map in docs/ARCHITECTURE.md has the same arrows.
 pub(super) const WITHIN: &[(&str, &str)] = &[
     ("runtime", "yatp"),
-    ("kvproto", "txn_types"),
-    ("kvproto", "api_version"),
+    ("kvproto_codegen", "kvproto_core"),
+    ("kvproto_codegen", "kvproto_messages"),
+    ("kvproto_codegen", "kvproto"),
+    ("kvproto_core", "kvproto_messages"),
+    ("kvproto_core", "kvproto"),
+    ("kvproto_messages", "kvproto"),
+    ("kvproto_core", "txn_types"),
+    ("kvproto_core", "api_version"),
     ("txn_types", "api_version"),
     ("engine_traits", "engine_rocks"),
     ("engine_traits", "engine_mem"),
@@ -30,6 +36,8 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     // The load generator starts servers as the tests do.
     ("integration_tests", "bench"),
     ("chaos", "bench"),
+    ("test_util", "test_support"),
+    ("test_util", "integration_tests"),
     ("test_support", "simulation"),
     ("integration_tests", "chaos"),
     ("test_support", "chaos"),

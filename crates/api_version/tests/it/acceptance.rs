@@ -2,7 +2,7 @@
 
 use api_version::ApiVersion::{V1, V1ttl, V2, V3};
 use api_version::{ApiVersion, CommandKind, Error, check_api_version, check_api_version_ranges};
-use kvproto::kvrpcpb::APIVersion;
+use kvproto_core::kvrpcpb::APIVersion;
 use test_case::test_case;
 
 /// One key of each mode. A command on it is accepted, rejected for its version, or rejected for the

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use coprocessor::{DAG, Job, Progress, Result};
-use kvproto::coprocessor::Request;
+use kvproto_messages::coprocessor::Request;
 use protobuf::Message as _;
 use runtime::Rng;
 use tipb::{DAGRequest, EncodeType, ExecType, SelectResponse};

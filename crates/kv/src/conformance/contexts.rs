@@ -1,7 +1,7 @@
 //! A request whose context names another region, or another state of this one, is rejected by every
 //! entry point and changes nothing.
 
-use kvproto::{errorpb, kvrpcpb};
+use kvproto_core::{errorpb, kvrpcpb};
 use runtime::Stepper;
 use txn_types::TimeStamp;
 
@@ -91,7 +91,7 @@ fn mismatches_have_their_errors<E: Engine>(subject: &Subject<E>) {
             if error.has_epoch_not_match() {
                 // The client updates its region cache from these.
                 let current = error.get_epoch_not_match().get_current_regions();
-                let is_this = |region: &kvproto::metapb::Region| region.get_id() == 2;
+                let is_this = |region: &kvproto_core::metapb::Region| region.get_id() == 2;
                 assert!(current.iter().any(is_this), "{what}: {error:?}");
             }
         }

@@ -1,7 +1,7 @@
 //! A region in flashback serves only the flashback and reads at older timestamps.
 
 use engine_traits::Cf;
-use kvproto::errorpb;
+use kvproto_core::errorpb;
 use runtime::Stepper;
 use txn_types::TimeStamp;
 

@@ -26,7 +26,7 @@ mod writes;
 use std::time::Duration;
 
 use engine_traits::{Cf, EngineIterator as _, IterOptions};
-use kvproto::{errorpb, kvrpcpb, metapb};
+use kvproto_core::{errorpb, kvrpcpb, metapb};
 use runtime::Stepper;
 use txn_types::{Key, Value};
 

@@ -1,7 +1,7 @@
 //! Region splits, if the engine supports them, and range destruction.
 
 use engine_traits::{Cf, IterOptions};
-use kvproto::metapb;
+use kvproto_core::metapb;
 use runtime::Stepper;
 use txn_types::Key;
 

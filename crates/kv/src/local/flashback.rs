@@ -13,7 +13,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use keys::region_state_key;
-use kvproto::{metapb, raft_serverpb};
+use kvproto_core::{metapb, raft_serverpb};
 use protobuf::Message;
 use txn_types::TimeStamp;
 

@@ -20,7 +20,7 @@ use engine_traits::{Cf, CompactionFilterFactory, KvEngine};
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared};
 use futures::{Future, Stream, future};
-use kvproto::{kvrpcpb, metapb};
+use kvproto_core::{kvrpcpb, metapb};
 use runtime::{Clock, Runtime};
 use txn_types::{Key, TimeStamp};
 

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use kvproto::{kvrpcpb, metapb};
+use kvproto_core::{kvrpcpb, metapb};
 
 use crate::Result;
 use crate::in_memory_locks::RegionStamp;
@@ -78,7 +78,7 @@ impl LocalRegion {
 
 #[cfg(test)]
 mod tests {
-    use kvproto::errorpb;
+    use kvproto_core::errorpb;
 
     use super::*;
     use crate::Error;

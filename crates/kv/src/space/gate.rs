@@ -25,7 +25,7 @@ use std::task::Poll;
 use api_version::ApiV2;
 use engine_traits::Cf;
 use futures::task::AtomicWaker;
-use kvproto::kvrpcpb::DiskFullOpt;
+use kvproto_core::kvrpcpb::DiskFullOpt;
 use txn_types::{Lock, LockType, WriteRef, WriteType};
 
 use crate::{Modify, Result, region_error};

@@ -59,7 +59,7 @@ pub(crate) fn put(text: &str, value: &str) -> WriteData {
     WriteData::new(vec![Modify::Put(Cf::Default, key(text), value.into())])
 }
 
-pub(crate) fn region_error(result: kv::Result<()>) -> kvproto::errorpb::Error {
+pub(crate) fn region_error(result: kv::Result<()>) -> kvproto_core::errorpb::Error {
     match result.as_ref().map_err(kv::Error::region_error) {
         Err(Some(error)) => error.clone(),
         _ => panic!("not a region error: {result:?}"),

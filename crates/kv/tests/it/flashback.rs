@@ -5,7 +5,7 @@ use engine_mem::MemEngine;
 use engine_traits::{Cf, Peekable};
 use kv::in_memory_locks::LockTableStatus;
 use kv::{Config, Engine, LocalEngine, LocalRegion, Snapshot, SnapshotContext, WriteData};
-use kvproto::{metapb, raft_serverpb};
+use kvproto_core::{metapb, raft_serverpb};
 use protobuf::Message;
 use runtime::{Runtime, Stepper};
 use txn_types::TimeStamp;

@@ -194,7 +194,7 @@ fn filling_disk_rejects_new_data_and_serves_reads() {
     let error = region_error(stepper.block_on(fixture.write(put("k", "2"))));
     assert_eq!(error.get_disk_full().get_store_id(), [1]);
     let mut ctx = region().context();
-    ctx.set_disk_full_opt(kvproto::kvrpcpb::DiskFullOpt::AllowedOnAlmostFull);
+    ctx.set_disk_full_opt(kvproto_core::kvrpcpb::DiskFullOpt::AllowedOnAlmostFull);
     stepper
         .block_on(kv::write(&fixture.local, ctx.clone(), put("k", "3")))
         .unwrap();

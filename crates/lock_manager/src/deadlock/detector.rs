@@ -20,7 +20,9 @@ use fail::fail_point;
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
-use kvproto::deadlock::{DeadlockRequest, DeadlockRequestType, DeadlockResponse, WaitForEntry};
+use kvproto_core::deadlock::{
+    DeadlockRequest, DeadlockRequestType, DeadlockResponse, WaitForEntry,
+};
 use parking_lot::Mutex;
 use runtime::{Clock, Runtime, Timer};
 

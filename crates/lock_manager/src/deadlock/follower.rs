@@ -26,7 +26,7 @@ use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Fuse};
 use futures::{FutureExt as _, StreamExt as _};
-use kvproto::deadlock::{DeadlockRequest, DeadlockRequestType, DeadlockResponse};
+use kvproto_core::deadlock::{DeadlockRequest, DeadlockRequestType, DeadlockResponse};
 use runtime::{Clock, Instant};
 
 /// Number of messages that are resent when their stream ends; earlier ones were received.

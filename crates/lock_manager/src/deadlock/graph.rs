@@ -19,7 +19,7 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvproto::deadlock::WaitForEntry as WireEntry;
+use kvproto_core::deadlock::WaitForEntry as WireEntry;
 use runtime::Instant;
 use txn_types::TimeStamp;
 

@@ -18,7 +18,7 @@ pub use detector::{Detector, DetectorLimits, NotLeader, Role};
 pub use follower::{DetectStream, DetectorPeers, StreamEnd};
 pub use graph::{Found, WaitForGraph};
 
-use kvproto::deadlock::{
+use kvproto_core::deadlock::{
     DeadlockRequest, DeadlockRequestType, DeadlockResponse, WaitForEntry as WireEntry,
 };
 use txn_types::TimeStamp;

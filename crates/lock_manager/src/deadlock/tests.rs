@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
-use kvproto::deadlock::DeadlockRequest;
+use kvproto_core::deadlock::DeadlockRequest;
 use parking_lot::Mutex;
 use runtime::{Instant, Stepper, VirtualClock};
 

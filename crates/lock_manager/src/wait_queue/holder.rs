@@ -1,7 +1,7 @@
 //! The holder of a lock that requests wait for.
 //! Must never: choose the next holder.
 
-use kvproto::kvrpcpb::LockInfo;
+use kvproto_core::kvrpcpb::LockInfo;
 use txn_types::{LockValue, TimeStamp};
 
 /// The lock that requests wait for, and the transactions that hold it.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvproto::kvrpcpb::LockInfo;
+use kvproto_core::kvrpcpb::LockInfo;
 use runtime::Instant;
 use txn_types::{Key, TimeStamp};
 

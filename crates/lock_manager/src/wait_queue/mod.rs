@@ -39,7 +39,7 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvproto::kvrpcpb::LockInfo;
+use kvproto_core::kvrpcpb::LockInfo;
 use runtime::Instant;
 use txn_types::{Key, TimeStamp};
 

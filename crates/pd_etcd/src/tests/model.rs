@@ -1,11 +1,11 @@
 //! A naive model of the etcd store: a list of all writes, searched linearly.
 
-use kvproto::etcdserverpb::{
+use kvproto_messages::etcdserverpb::{
     Compare, Compare_CompareResult, Compare_CompareTarget, DeleteRangeRequest, DeleteRangeResponse,
     PutRequest, PutResponse, RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget,
     RangeResponse, RequestOp, RequestOp_oneof_request, ResponseOp, TxnRequest, TxnResponse,
 };
-use kvproto::mvccpb::{Event, Event_EventType, KeyValue};
+use kvproto_messages::mvccpb::{Event, Event_EventType, KeyValue};
 
 use crate::{EtcdError, EtcdResult};
 

@@ -1,7 +1,7 @@
 //! Random histories: every response, every watch and every restart after a crash agrees with the
 //! model.
 
-use kvproto::etcdserverpb::{
+use kvproto_messages::etcdserverpb::{
     Compare, Compare_CompareResult, Compare_CompareTarget, DeleteRangeRequest, PutRequest,
     RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget, RequestOp, TxnRequest,
 };

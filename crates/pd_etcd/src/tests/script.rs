@@ -8,12 +8,12 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use kvproto::etcdserverpb::{
+use kvproto_messages::etcdserverpb::{
     Compare, Compare_CompareResult, Compare_CompareTarget, DeleteRangeRequest, PutRequest,
     RangeRequest, RangeRequest_SortOrder, RangeRequest_SortTarget, RequestOp,
     ResponseOp_oneof_response, TxnRequest, TxnResponse,
 };
-use kvproto::mvccpb::{Event_EventType, KeyValue};
+use kvproto_messages::mvccpb::{Event_EventType, KeyValue};
 use runtime::VirtualClock;
 
 use super::disk::Disk;

@@ -15,8 +15,8 @@ mod model;
 mod reads;
 mod reclaim;
 
-use kvproto::eraftpb::Entry;
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::eraftpb::Entry;
+use kvproto_core::raft_serverpb::RaftLocalState;
 
 use crate::{Durability, LogBatch, LogChange, RaftLog};
 

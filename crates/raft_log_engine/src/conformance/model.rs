@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kvproto::eraftpb::Entry;
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::eraftpb::Entry;
+use kvproto_core::raft_serverpb::RaftLocalState;
 
 use crate::{LogBatch, LogChange, RaftLog};
 

@@ -26,7 +26,7 @@ fn nothing_is_there(log: &impl RaftLog) {
 
 fn entry_round_trips(log: &impl RaftLog) {
     let mut full = entry(7, 3, &[0, 255, 1]);
-    full.set_entry_type(kvproto::eraftpb::EntryType::EntryConfChangeV2);
+    full.set_entry_type(kvproto_core::eraftpb::EntryType::EntryConfChangeV2);
     full.context = vec![9; 300].into();
     let empty = entry(8, 3, b"");
     let appended = LogChange::Append(vec![full.clone(), empty.clone()]);

@@ -10,7 +10,7 @@
 
 use std::ops::RangeInclusive;
 
-use kvproto::eraftpb::Entry;
+use kvproto_core::eraftpb::Entry;
 use raft_engine::{Command, MessageExt};
 
 use crate::span::{Span, Spans};

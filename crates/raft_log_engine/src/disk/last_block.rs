@@ -9,7 +9,7 @@
 
 use std::cell::Cell;
 
-use kvproto::eraftpb::Entry;
+use kvproto_core::eraftpb::Entry;
 
 use super::encode::{Indexed, STORE};
 use super::purge::Purge;

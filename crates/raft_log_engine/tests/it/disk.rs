@@ -48,7 +48,7 @@ fn logs_of_one_thread_do_not_see_each_other() {
         let log = DiskLog::open(&small(homes.next())).unwrap();
         let data = move |index: u64| vec![byte.wrapping_add(index as u8); 100];
         for index in 1..200_u64 {
-            let mut entry = kvproto::eraftpb::Entry::default();
+            let mut entry = kvproto_core::eraftpb::Entry::default();
             entry.index = index;
             entry.data = data(index).into();
             write(&log, 1, LogChange::Append(vec![entry])).unwrap();

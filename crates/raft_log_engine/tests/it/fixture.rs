@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvproto::eraftpb::Entry;
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::eraftpb::Entry;
+use kvproto_core::raft_serverpb::RaftLocalState;
 use online_config::ReadableSize;
 use parking_lot::Mutex;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog, Result};

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use kvproto::raft_serverpb::RaftLocalState;
+use kvproto_core::raft_serverpb::RaftLocalState;
 use online_config::ReadableSize;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog};
 

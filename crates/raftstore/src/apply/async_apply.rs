@@ -5,7 +5,7 @@
 //! ahead of the peer's region metadata.
 
 use engine_traits::{KvEngine, WriteBatch as _, WriteOptions};
-use kvproto::eraftpb::{Entry, EntryType};
+use kvproto_messages::eraftpb::{Entry, EntryType};
 use protobuf::CodedInputStream;
 
 use super::{AppliedEntry, Apply, Committed};
@@ -142,7 +142,7 @@ fn has_only_data(command: &[u8]) -> protobuf::ProtobufResult<bool> {
 
 #[cfg(test)]
 mod tests {
-    use kvproto::raft_cmdpb::{AdminRequest, RaftCmdRequest, Request};
+    use kvproto_messages::raft_cmdpb::{AdminRequest, RaftCmdRequest, Request};
     use protobuf::Message as _;
 
     use super::*;

@@ -6,10 +6,10 @@
 //! appended, and the others keep their order.
 
 use engine_traits::WriteBatch;
-use kvproto::eraftpb::{ConfChangeType, ConfChangeV2};
-use kvproto::metapb::{Peer, PeerRole, Region};
-use kvproto::raft_cmdpb::{AdminCmdType, ChangePeerRequest, RaftCmdRequest};
-use kvproto::raft_serverpb::PeerState;
+use kvproto_messages::eraftpb::{ConfChangeType, ConfChangeV2};
+use kvproto_messages::metapb::{Peer, PeerRole, Region};
+use kvproto_messages::raft_cmdpb::{AdminCmdType, ChangePeerRequest, RaftCmdRequest};
+use kvproto_messages::raft_serverpb::PeerState;
 
 use super::{Apply, Outcome};
 use crate::epoch::EpochCheck;

@@ -2,9 +2,9 @@
 
 use engine_traits::{Cf, WriteBatch};
 use kv::region_error;
-use kvproto::errorpb;
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest, Request};
+use kvproto_messages::errorpb;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_cmdpb::{CmdType, RaftCmdRequest, Request};
 use protobuf::Message as _;
 
 type Rejected = Box<errorpb::Error>;

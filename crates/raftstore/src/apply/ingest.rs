@@ -14,10 +14,10 @@
 use engine_traits::{Cf, KvEngine};
 use fail::fail_point;
 use kv::region_error;
-use kvproto::eraftpb::{Entry, EntryType};
-use kvproto::import_sstpb::SSTMeta;
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest};
+use kvproto_messages::eraftpb::{Entry, EntryType};
+use kvproto_messages::import_sstpb::SSTMeta;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_cmdpb::{CmdType, RaftCmdRequest};
 use protobuf::{CodedInputStream, ProtobufResult};
 
 use super::data::{CMD_TYPE_FIELD, check_key};

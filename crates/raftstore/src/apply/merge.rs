@@ -4,9 +4,9 @@
 //! stops before the entry until the source on this store has applied its whole log.
 
 use engine_traits::WriteBatch;
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::{CommitMergeRequest, PrepareMergeRequest, RollbackMergeRequest};
-use kvproto::raft_serverpb::{MergeState, PeerState, RegionLocalState};
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_cmdpb::{CommitMergeRequest, PrepareMergeRequest, RollbackMergeRequest};
+use kvproto_messages::raft_serverpb::{MergeState, PeerState, RegionLocalState};
 
 use super::{Apply, Outcome};
 use crate::{Error, Result, states};

@@ -21,14 +21,14 @@ use std::sync::Arc;
 use engine_traits::KvEngine;
 use fail::fail_point;
 use kv::region_error;
-use kvproto::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType};
-use kvproto::errorpb;
-use kvproto::metapb::{self, Region};
-use kvproto::raft_cmdpb::{
+use kvproto_messages::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType};
+use kvproto_messages::errorpb;
+use kvproto_messages::metapb::{self, Region};
+use kvproto_messages::raft_cmdpb::{
     AdminCmdType, AdminRequest, BatchSplitRequest, CommitMergeRequest, RaftCmdRequest,
     RaftRequestHeader,
 };
-use kvproto::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState};
+use kvproto_messages::raft_serverpb::{PeerState, RaftApplyState, RegionLocalState};
 
 pub use async_apply::{Applied, ApplyTask, Applying};
 pub(crate) use async_apply::{ApplyResult, writes_data};

@@ -6,8 +6,8 @@
 //! is left unchanged.
 
 use engine_traits::KvEngine;
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::BatchSplitRequest;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_cmdpb::BatchSplitRequest;
 
 use super::{Apply, Outcome};
 use crate::{Result, states};

@@ -12,8 +12,8 @@ use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use kvproto::eraftpb::{ConfState, Entry, HardState, Snapshot};
-use kvproto::raft_serverpb::{RaftLocalState, RaftTruncatedState};
+use kvproto_messages::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use kvproto_messages::raft_serverpb::{RaftLocalState, RaftTruncatedState};
 use raft::{GetEntriesContext, RaftState, StorageError};
 use raft_log_engine::RaftLog;
 

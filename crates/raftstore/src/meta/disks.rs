@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use kv::DiskStatus;
-use kvproto::disk_usage::DiskUsage;
-use kvproto::metapb::Region;
+use kvproto_messages::disk_usage::DiskUsage;
+use kvproto_messages::metapb::Region;
 use parking_lot::RwLock;
 
 use super::StoreMeta;

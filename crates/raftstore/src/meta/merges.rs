@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kvproto::metapb::Region;
+use kvproto_messages::metapb::Region;
 
 use super::{KeyRange, StoreMeta};
 

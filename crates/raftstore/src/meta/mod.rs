@@ -27,9 +27,9 @@ use std::sync::{Arc, OnceLock};
 
 use engine_traits::internal::CorruptFile;
 use fail::fail_point;
-use kvproto::kvrpcpb::LockInfo;
-use kvproto::metapb::{Region, Store};
-use kvproto::pdpb::StoreStats;
+use kvproto_messages::kvrpcpb::LockInfo;
+use kvproto_messages::metapb::{Region, Store};
+use kvproto_messages::pdpb::StoreStats;
 use liveness::{Liveness, SupportChanges};
 use parking_lot::Mutex;
 use runtime::Instant;

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use kvproto::metapb::Region;
+use kvproto_messages::metapb::Region;
 
 /// A key range. An empty end is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::RaftMessage;
 
 use super::StoreMeta;
 use crate::store::stale_peer_response;

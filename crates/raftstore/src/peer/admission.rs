@@ -7,7 +7,7 @@
 //! and rejects admin commands.
 
 use kv::region_error;
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, CmdType, Request};
+use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest, CmdType, Request};
 use runtime::Instant;
 
 use super::proposal_batch::{ENTRY_OVERHEAD_BYTES, size_in_entry};

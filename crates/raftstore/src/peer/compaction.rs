@@ -3,7 +3,7 @@
 //! Entries that all peers have are no longer needed. The leader does not wait indefinitely for a
 //! lagging follower: a snapshot is cheaper than a log that keeps growing.
 
-use kvproto::eraftpb::Entry;
+use kvproto_messages::eraftpb::Entry;
 
 use super::{Facts, Membership, flow};
 use crate::Feature;

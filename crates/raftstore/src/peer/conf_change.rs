@@ -4,8 +4,8 @@
 //! or by adding voters that first need a snapshot. A region that has already lost its quorum may be
 //! changed: that can only help.
 
-use kvproto::metapb::PeerRole;
-use kvproto::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::metapb::PeerRole;
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 
 use super::{Facts, Membership};
 use crate::apply::changed;
@@ -51,7 +51,7 @@ pub(super) fn check(
 
 #[cfg(test)]
 mod tests {
-    use kvproto::eraftpb::ConfChangeType;
+    use kvproto_messages::eraftpb::ConfChangeType;
 
     use super::*;
     use crate::peer::facts::fixture::{Fixture, TRUNCATED_INDEX, peer};

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use kv::region_error;
-use kvproto::metapb;
+use kvproto_messages::metapb;
 
 use super::{Facts, Membership, Notice, Outbox};
 use crate::{Feature, Rejection, rejections};

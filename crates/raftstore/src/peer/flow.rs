@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv::DiskStatus;
-use kvproto::eraftpb::{Entry, Message};
+use kvproto_messages::eraftpb::{Entry, Message};
 use raft::{Progress, ProgressState};
 
 use super::{Facts, Membership};
@@ -348,7 +348,7 @@ pub(super) fn is_spared(facts: &Facts<'_>, membership: &Membership, peer_id: u64
 
 #[cfg(test)]
 mod tests {
-    use kvproto::disk_usage::DiskUsage;
+    use kvproto_messages::disk_usage::DiskUsage;
 
     use super::*;
     use crate::peer::facts::fixture::{Fixture, LAST_INDEX};

@@ -5,9 +5,9 @@
 
 use std::path::PathBuf;
 
-use kvproto::eraftpb::{Entry, HardState, Snapshot};
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::{PeerState, RaftSnapshotData, RegionLocalState};
+use kvproto_messages::eraftpb::{Entry, HardState, Snapshot};
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::{PeerState, RaftSnapshotData, RegionLocalState};
 use raft::Ready;
 use raft_log_engine::{LogBatch, LogChange};
 

@@ -27,9 +27,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use fail::fail_point;
-use kvproto::eraftpb::Message;
-use kvproto::metapb;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::Message;
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use liveness::{HeartbeatResponse, Supporter};
 use parking_lot::RwLock;
 use runtime::Instant;

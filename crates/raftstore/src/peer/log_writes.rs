@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use fail::fail_point;
-use kvproto::eraftpb::{Entry, HardState};
-use kvproto::raft_serverpb::{RaftLocalState, RaftMessage};
+use kvproto_messages::eraftpb::{Entry, HardState};
+use kvproto_messages::raft_serverpb::{RaftLocalState, RaftMessage};
 use raft_log_engine::LogChange;
 
 use super::Facts;

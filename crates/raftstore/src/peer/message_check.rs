@@ -4,7 +4,7 @@
 //! come from a store that has lost its disk, from another program, or from a fault. It is dropped
 //! and logged here.
 
-use kvproto::eraftpb::{Message, MessageType};
+use kvproto_messages::eraftpb::{Message, MessageType};
 use raft::{Raft, StateRole, Storage};
 
 use super::wire::ReadContext;
@@ -184,7 +184,7 @@ pub(super) fn correct_rejection<S: Storage>(raft: &Raft<S>, message: &mut Messag
 
 #[cfg(test)]
 mod tests {
-    use kvproto::eraftpb::Entry;
+    use kvproto_messages::eraftpb::Entry;
 
     use super::*;
     use crate::peer::facts::fixture::{Fixture, TERM, raft_node};

@@ -52,8 +52,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
-use kvproto::metapb;
-use kvproto::raft_serverpb::{RaftLocalState, RegionLocalState};
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::{RaftLocalState, RegionLocalState};
 use raft_log_engine::RaftLog;
 
 use crate::{Config, Result};

@@ -10,9 +10,9 @@
 //! a region change it broadcasts the real one at once.
 
 use fail::fail_point;
-use kvproto::eraftpb::MessageType;
-use kvproto::metapb;
-use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
+use kvproto_messages::eraftpb::MessageType;
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 
 use super::wire::{self, Notice};
 use super::{Facts, Proposals};
@@ -201,7 +201,7 @@ fn withholds_commits() -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kvproto::eraftpb::Message;
+    use kvproto_messages::eraftpb::Message;
 
     use super::*;
     use crate::peer::facts::fixture::{Fixture, LAST_INDEX, peer, position};

@@ -10,9 +10,9 @@
 use std::sync::{Arc, Weak};
 
 use engine_traits::{Cf, KvEngine, Peekable};
-use kvproto::eraftpb::Snapshot;
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
+use kvproto_messages::eraftpb::Snapshot;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 
 use super::{Facts, Membership, extra_message};
 use crate::log::Position;

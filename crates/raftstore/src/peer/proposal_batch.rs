@@ -4,7 +4,7 @@
 //! rejected together, and each gets its own response. So a write gets its own entry if it is large,
 //! or could be rejected when the others would not be.
 
-use kvproto::raft_cmdpb::{RaftCmdRequest, RaftRequestHeader, Request};
+use kvproto_messages::raft_cmdpb::{RaftCmdRequest, RaftRequestHeader, Request};
 
 use super::Facts;
 use super::wire::commands;

@@ -3,8 +3,8 @@
 //! A fenced peer ignores all Raft messages and never campaigns, so its log stays as PD has seen it.
 //! The fence is not persisted: PD sees that it is gone after a restart, and sets it again.
 
-use kvproto::eraftpb::{ConfChange, ConfChangeType, ConfChangeV2, Entry, EntryType};
-use kvproto::metapb::Region;
+use kvproto_messages::eraftpb::{ConfChange, ConfChangeType, ConfChangeV2, Entry, EntryType};
+use kvproto_messages::metapb::Region;
 use protobuf::Message as _;
 
 /// The state of a replica, from which PD plans a recovery.

@@ -1,9 +1,9 @@
 //! The Raft status of a peer, for diagnostics and for PD.
 
-use kvproto::eraftpb::HardState;
-use kvproto::metapb;
-use kvproto::pdpb::{PeerStats, RegionHeartbeatRequest};
-use kvproto::raft_serverpb::RaftApplyState;
+use kvproto_messages::eraftpb::HardState;
+use kvproto_messages::metapb;
+use kvproto_messages::pdpb::{PeerStats, RegionHeartbeatRequest};
+use kvproto_messages::raft_serverpb::RaftApplyState;
 use raft::{ProgressState, StateRole};
 
 use super::{Facts, Membership};

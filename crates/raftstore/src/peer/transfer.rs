@@ -6,7 +6,7 @@
 //! followed by a `TransferLeader` command, and transfers leadership when the transferee reports
 //! that it has applied the command.
 
-use kvproto::eraftpb::{Message, MessageType};
+use kvproto_messages::eraftpb::{Message, MessageType};
 
 use super::{Facts, Lease, Membership, Proposals};
 use crate::command::Rejection;

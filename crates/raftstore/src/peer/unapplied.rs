@@ -6,7 +6,7 @@
 //! needs all of the region's data.
 
 use engine_traits::KvEngine;
-use kvproto::eraftpb::Entry;
+use kvproto_messages::eraftpb::Entry;
 
 use super::Facts;
 use super::membership::{ApplyProgress, ApplyWatch};

@@ -24,9 +24,9 @@
 //! elect new leaders for all its regions at once.
 
 use fail::fail_point;
-use kvproto::eraftpb::{Message, MessageType};
-use kvproto::metapb;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::{Message, MessageType};
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use liveness::HeartbeatResponse;
 
 use super::{Facts, LivenessTag, is_transfer_vote, tagged_message};

@@ -7,9 +7,9 @@ use std::sync::Weak;
 
 use codec::bytes::encode_compact_bytes;
 use engine_traits::{Cf, EngineIterator, IterOptions, Iterable, KvEngine};
-use kvproto::eraftpb::Snapshot;
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::{RaftSnapshotData, SnapshotCFFile};
+use kvproto_messages::eraftpb::Snapshot;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::{RaftSnapshotData, SnapshotCFFile};
 
 use super::VERSION;
 use super::files::{self, OwnedDir, SnapshotFiles};

@@ -17,9 +17,9 @@ use std::path::Path;
 use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, WriteBatch};
 use fail::fail_point;
-use kvproto::eraftpb::Snapshot;
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::RaftSnapshotData;
+use kvproto_messages::eraftpb::Snapshot;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::RaftSnapshotData;
 
 pub use files::SnapshotFiles;
 pub use make::{MadeSnapshot, MakeSnapshot};

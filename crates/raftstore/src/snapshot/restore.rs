@@ -23,8 +23,8 @@ use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
 use fail::fail_point;
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::{
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::{
     PeerState, RaftApplyState, RaftLocalState, RaftSnapshotData, RegionLocalState,
 };
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog};

@@ -4,9 +4,9 @@
 //! message for each Raft heartbeat.
 
 use engine_traits::KvEngine;
-use kvproto::disk_usage::DiskUsage;
-use kvproto::eraftpb::MessageType;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::disk_usage::DiskUsage;
+use kvproto_messages::eraftpb::MessageType;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 
 use super::Store;

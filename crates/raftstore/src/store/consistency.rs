@@ -2,7 +2,7 @@
 
 use engine_traits::{KvEngine, WriteOptions};
 use kv::region_error;
-use kvproto::raft_serverpb::PeerState;
+use kvproto_messages::raft_serverpb::PeerState;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -7,9 +7,9 @@
 
 use engine_traits::KvEngine;
 use fail::fail_point;
-use kvproto::eraftpb::MessageType;
-use kvproto::metapb::{Peer as PeerMeta, Region};
-use kvproto::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
+use kvproto_messages::eraftpb::MessageType;
+use kvproto_messages::metapb::{Peer as PeerMeta, Region};
+use kvproto_messages::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

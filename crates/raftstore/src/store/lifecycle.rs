@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine_traits::{KvEngine, WriteOptions};
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::{PeerState, RaftMessage};
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::{PeerState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

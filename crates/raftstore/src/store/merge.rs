@@ -10,9 +10,9 @@
 //! is destroyed earlier only when a newer region needs its range for a snapshot.
 
 use engine_traits::{KvEngine, Peekable};
-use kvproto::metapb::{Region, RegionEpoch};
-use kvproto::raft_cmdpb::CommitMergeRequest;
-use kvproto::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
+use kvproto_messages::metapb::{Region, RegionEpoch};
+use kvproto_messages::raft_cmdpb::CommitMergeRequest;
+use kvproto_messages::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

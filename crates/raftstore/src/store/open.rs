@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
-use kvproto::raft_serverpb::{PeerState, RegionLocalState};
+use kvproto_messages::raft_serverpb::{PeerState, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use engine_traits::KvEngine;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

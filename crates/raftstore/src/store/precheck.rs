@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use engine_traits::KvEngine;
-use kvproto::disk_usage::DiskUsage;
-use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
+use kvproto_messages::disk_usage::DiskUsage;
+use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 use raft_log_engine::RaftLog;
 
 use super::Store;

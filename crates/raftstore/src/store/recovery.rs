@@ -6,8 +6,8 @@
 //! the replica, and the tombstone has no epoch, so that its removal deletes no data.
 
 use engine_traits::{KvEngine, WriteOptions};
-use kvproto::metapb::{PeerRole, Region};
-use kvproto::raft_serverpb::{PeerState, RegionLocalState};
+use kvproto_messages::metapb::{PeerRole, Region};
+use kvproto_messages::raft_serverpb::{PeerState, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

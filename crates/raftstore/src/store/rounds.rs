@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use engine_traits::KvEngine;
-use kvproto::disk_usage::DiskUsage;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::disk_usage::DiskUsage;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use engine_traits::KvEngine;
-use kvproto::raft_serverpb::PeerState;
+use kvproto_messages::raft_serverpb::PeerState;
 use raft_log_engine::RaftLog;
 
 use super::Store;

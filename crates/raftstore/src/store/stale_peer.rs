@@ -5,8 +5,8 @@
 //! current peers, which the stale peer can ask next. All their stores may be gone, so it asks PD
 //! too.
 
-use kvproto::metapb::{self, Region};
-use kvproto::raft_serverpb::{ExtraMessageType, PeerState, RaftMessage};
+use kvproto_messages::metapb::{self, Region};
+use kvproto_messages::raft_serverpb::{ExtraMessageType, PeerState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use engine_traits::KvEngine;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 
 use super::Store;

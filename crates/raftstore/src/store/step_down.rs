@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use engine_traits::KvEngine;
 use fail::fail_point;
-use kvproto::metapb::Region;
+use kvproto_messages::metapb::Region;
 use liveness::Liveness;
 use raft_log_engine::RaftLog;
 use runtime::Instant;

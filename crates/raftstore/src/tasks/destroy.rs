@@ -4,8 +4,8 @@
 //! restart that finds a log beside a tombstone repeats the task.
 
 use engine_traits::{KvEngine, WriteOptions};
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::{PeerState, RegionLocalState};
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::{PeerState, RegionLocalState};
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog};
 
 use crate::{Result, snapshot, states};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, EngineIterator as _, IterOptions, Iterable, KvEngine};
-use kvproto::metapb::Region;
+use kvproto_messages::metapb::Region;
 
 use super::JobResult;
 

@@ -13,8 +13,8 @@ use std::ops::Range;
 
 use engine_traits::KvEngine;
 use fail::fail_point;
-use kvproto::eraftpb::Entry;
-use kvproto::metapb::Region;
+use kvproto_messages::eraftpb::Entry;
+use kvproto_messages::metapb::Region;
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog};
 
 use crate::Result;

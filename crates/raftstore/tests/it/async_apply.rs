@@ -1,7 +1,7 @@
 //! Async apply, with the test deciding when each task runs.
 
-use kvproto::eraftpb::ConfChangeType;
-use kvproto::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raftstore::{Config, Done};
 
 use crate::cluster::requests::{conf_change, split};

@@ -1,7 +1,7 @@
 //! The limits per store: bytes in flight to a follower, log size, and snapshots.
 
-use kvproto::eraftpb::MessageType;
-use kvproto::pdpb::StoreStats;
+use kvproto_messages::eraftpb::MessageType;
+use kvproto_messages::pdpb::StoreStats;
 use raft_log_engine::RaftLog;
 use raftstore::Config;
 use test_case::test_case;

@@ -1,7 +1,7 @@
 //! Early send: the messages that followers receive before the leader has persisted its round.
 
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest};
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest};
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raftstore::Config;
 
 use crate::cluster::requests::split;

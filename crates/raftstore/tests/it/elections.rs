@@ -1,7 +1,7 @@
 //! Elections of which a store sees only some messages.
 
-use kvproto::eraftpb::{Entry, MessageType};
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::{Entry, MessageType};
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raftstore::Config;
 
 use crate::cluster::requests::{Found, put};

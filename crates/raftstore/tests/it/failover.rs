@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kvproto::eraftpb::{ConfChangeType, MessageType};
-use kvproto::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::eraftpb::{ConfChangeType, MessageType};
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raftstore::Config;
 
 use crate::cluster::liveness::{LivenessCluster, SOON, STEP};

@@ -13,14 +13,14 @@ use std::sync::Arc;
 
 use engine_mem::MemEngine;
 use engine_traits::{Cf, EngineIterator, IterOptions, Iterable};
-use kvproto::eraftpb::ConfChangeType;
-use kvproto::metapb::{PeerRole, Region};
-use kvproto::pdpb::StoreStats;
-use kvproto::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::metapb::{PeerRole, Region};
+use kvproto_messages::pdpb::StoreStats;
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use parking_lot::Mutex;
 use raftstore::{Config, ConsistencyReport, Offload, members, states};
 use runtime::Rng;
-use test_support::registers::Register;
+use test_util::registers::Register;
 
 use crate::cluster::requests::{Found, conf_change, split};
 use crate::cluster::{Cluster, Outcome, peer, show};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvproto::kvrpcpb::LockInfo;
+use kvproto_messages::kvrpcpb::LockInfo;
 use raftstore::{Config, ReadLockChecker};
 
 use crate::cluster::Cluster;

@@ -1,9 +1,9 @@
 //! A region grows from one voter to three, and its first store loses power.
 
 use engine_traits::KvEngine as _;
-use kvproto::eraftpb::ConfChangeType;
-use kvproto::metapb::PeerRole;
-use kvproto::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::metapb::PeerRole;
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raft_log_engine::RaftLog as _;
 use raftstore::Config;
 

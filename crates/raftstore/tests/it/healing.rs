@@ -1,9 +1,9 @@
 //! Replicas that have lost state: they stop voting, report themselves, and can be replaced.
 
 use engine_mem::MemEngine;
-use kvproto::eraftpb::ConfChangeType;
-use kvproto::pdpb::StoreStats;
-use kvproto::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::pdpb::StoreStats;
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raft_log_engine::MemoryLog;
 use raftstore::{Config, RecoveryStep, old_copy};
 use test_case::test_case;

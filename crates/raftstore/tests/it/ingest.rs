@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, Compression, KvEngine as _};
-use kvproto::import_sstpb::SSTMeta;
+use kvproto_messages::import_sstpb::SSTMeta;
 use parking_lot::Mutex;
 use raftstore::{Config, IngestCommand, RecoveryStep, SstId, StagedSsts};
 use test_case::test_case;
@@ -69,7 +69,7 @@ fn ingest(cluster: &mut Cluster, store_id: u64, ssts: &[&SSTMeta]) -> Arc<Mutex<
     outcome
 }
 
-fn write(cluster: &mut Cluster, request: kvproto::raft_cmdpb::Request) {
+fn write(cluster: &mut Cluster, request: kvproto_messages::raft_cmdpb::Request) {
     let context = cluster.request_context(1, 1);
     cluster.write(1, 1, context, vec![request]);
 }

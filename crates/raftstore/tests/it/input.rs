@@ -1,7 +1,7 @@
 //! Invalid messages and snapshots: they are dropped, and the region keeps working.
 
-use kvproto::eraftpb::{Entry, MessageType};
-use kvproto::raft_serverpb::{RaftMessage, RaftSnapshotData};
+use kvproto_messages::eraftpb::{Entry, MessageType};
+use kvproto_messages::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use protobuf::Message as _;
 use raftstore::{Config, SnapshotFiles};
 
@@ -151,8 +151,8 @@ fn awaited_snapshot() -> (Cluster, RaftMessage, SnapshotFiles) {
     let mut cluster = Cluster::new(2, 1, Config::default(), 1);
     cluster.live(1);
     cluster.put(1, 1, "k", "1");
-    let mut change = kvproto::raft_cmdpb::ChangePeerRequest::default();
-    change.set_change_type(kvproto::eraftpb::ConfChangeType::AddLearnerNode);
+    let mut change = kvproto_messages::raft_cmdpb::ChangePeerRequest::default();
+    change.set_change_type(kvproto_messages::eraftpb::ConfChangeType::AddLearnerNode);
     change.set_peer(crate::cluster::peer(12, 2));
     let request = crate::cluster::requests::conf_change(vec![change]);
     cluster.administer(1, 1, request);

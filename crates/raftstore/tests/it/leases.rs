@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kvproto::eraftpb::MessageType;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::MessageType;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use liveness::SUPPORT_DURATION_MAX;
 use raftstore::Config;
 

@@ -1,9 +1,9 @@
 //! Conf changes and peer removals that overlap with an election or with each other.
 
-use kvproto::eraftpb::{ConfChangeType, MessageType};
-use kvproto::metapb::PeerRole;
-use kvproto::raft_cmdpb::ChangePeerRequest;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::{ConfChangeType, MessageType};
+use kvproto_messages::metapb::PeerRole;
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raftstore::Config;
 
 use crate::cluster::requests::conf_change;

@@ -1,7 +1,7 @@
 //! Region merges with stores that crash, miss the merge, or are not upgraded. The transcripts
 //! `merge` and `merge_rollback` show the messages.
 
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest};
+use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest};
 use raftstore::Config;
 
 use crate::cluster::requests::{put, remove_peer, split};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvproto::eraftpb::MessageType;
+use kvproto_messages::eraftpb::MessageType;
 use parking_lot::Mutex;
 use raftstore::{AppliedCommand, ApplyObserver, Config};
 use test_case::test_case;

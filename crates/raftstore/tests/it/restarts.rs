@@ -1,9 +1,9 @@
 //! Crashes at chosen points, and the recovery after a restart.
 
 use engine_traits::{Cf, KvEngine, Peekable, WriteBatch as _, WriteOptions};
-use kvproto::eraftpb::{ConfChangeType, MessageType};
-use kvproto::raft_cmdpb::ChangePeerRequest;
-use kvproto::raft_serverpb::{RaftLocalState, RaftMessage};
+use kvproto_messages::eraftpb::{ConfChangeType, MessageType};
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
+use kvproto_messages::raft_serverpb::{RaftLocalState, RaftMessage};
 use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog as _};
 use raftstore::{Config, Output};
 

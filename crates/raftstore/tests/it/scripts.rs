@@ -4,10 +4,10 @@
 //! A peer id combines region and store: 12 is the replica of region 1 on store 2.
 //! `BLESS=1 cargo test -p raftstore` rewrites the transcripts.
 
-use kvproto::eraftpb::ConfChangeType;
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, ChangePeerRequest};
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest, ChangePeerRequest};
 use raftstore::Config;
-use test_support::script::{self, Args};
+use test_util::script::{self, Args};
 
 use crate::cluster::requests::{conf_change, delete_range, put, split};
 use crate::cluster::{Cluster, peer, show};

@@ -1,6 +1,6 @@
 //! Replicas that make no progress: when they are reported to PD, and when they are not.
 
-use kvproto::eraftpb::MessageType;
+use kvproto_messages::eraftpb::MessageType;
 use raftstore::Config;
 
 use crate::cluster::requests::remove_peer;

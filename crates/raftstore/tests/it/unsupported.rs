@@ -3,7 +3,7 @@
 //! Skipping one would make the replica diverge, so the replica stops before it.
 
 use engine_traits::{Cf, Peekable as _};
-use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest, Request};
+use kvproto_messages::raft_cmdpb::{CmdType, RaftCmdRequest, Request};
 use protobuf::Message as _;
 use raftstore::Config;
 

@@ -11,7 +11,7 @@ use api_version::{CommandKind, KvFormat};
 use engine_traits::Cf;
 use futures::future::{Either, ready};
 use kv::{Engine, Snapshot};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use tracker::TrackerHandle;
 use txn_types::Key;

@@ -6,7 +6,7 @@ use std::future::Future;
 use api_version::{CommandKind, KvFormat};
 use engine_traits::Cf;
 use kv::Engine;
-use kvproto::kvrpcpb::{ChecksumAlgorithm, Context, KeyRange};
+use kvproto_core::kvrpcpb::{ChecksumAlgorithm, Context, KeyRange};
 use lock_manager::LockManager;
 use mvcc::Direction;
 use tracker::TrackerHandle;

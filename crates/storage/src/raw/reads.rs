@@ -7,7 +7,7 @@ use std::future::Future;
 use api_version::{CommandKind, KvFormat};
 use engine_traits::Cf;
 use kv::{Engine, MeteredRead, Snapshot};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::Direction;
 use tracker::TrackerHandle;

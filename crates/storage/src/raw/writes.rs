@@ -10,7 +10,7 @@ use api_version::{CommandKind, KvFormat};
 use engine_traits::Cf;
 use futures::future::{Either, ready};
 use kv::{Engine, Modify};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use tracker::TrackerHandle;
 use txn_types::Key;

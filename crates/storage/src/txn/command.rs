@@ -9,7 +9,7 @@ use std::future::Future;
 use api_version::ApiVersion;
 use concurrency_manager::{ConcurrencyManager, LockGuard};
 use kv::{Engine, Modify, Snapshot};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::{LockManager, ReleasedLock};
 use mvcc::{MvccTxn, SnapshotReader, Statistics};
 use runtime::Clock;

@@ -14,7 +14,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use futures::{Stream, StreamExt as _};
 use kv::{Engine, Subscribed, WriteData, WriteEvent, region_error};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 
 use super::command::WriteCommand;
 use crate::{Error, Result};

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use concurrency_manager::KeySpan;
 use kv::{Engine, Modify, Snapshot, SnapshotContext, WriteData};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::Statistics;
 use runtime::Instant;

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};
 use txn_types::TimeStamp;

@@ -12,7 +12,7 @@
 use std::pin::pin;
 
 use kv::{Engine, SnapshotContext};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use txn_types::TimeStamp;
 

@@ -15,7 +15,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use kv::{Engine, Snapshot as _, SnapshotContext};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 
 use super::scheduler::Scheduler;

@@ -31,7 +31,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use concurrency_manager::ConcurrencyManager;
 use futures::future::{Either, ready};
 use kv::{Engine, Modify};
-use kvproto::kvrpcpb::{CommandPri, Context};
+use kvproto_core::kvrpcpb::{CommandPri, Context};
 use lock_manager::LockManager;
 use runtime::{Clock, Runtime};
 use tracker::TrackerHandle;

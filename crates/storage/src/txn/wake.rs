@@ -8,7 +8,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use kv::Engine;
-use kvproto::{errorpb, metapb};
+use kvproto_core::{errorpb, metapb};
 use lock_manager::{
     Deadlock, DeadlockListener, Effects, LockManager, ReleasedLock, Wait, WaitFor, Waiter,
 };
@@ -101,9 +101,10 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         if payload.responder.is_canceled() {
             return (guard, KeyState::Free);
         }
-        let request = kvproto::kvrpcpb::PessimisticLockRequest::parse_from_bytes(&payload.request)
-            .map_err(|error| Error::InvalidRequest(error.to_string()))
-            .and_then(AcquirePessimisticLock::try_from);
+        let request =
+            kvproto_core::kvrpcpb::PessimisticLockRequest::parse_from_bytes(&payload.request)
+                .map_err(|error| Error::InvalidRequest(error.to_string()))
+                .and_then(AcquirePessimisticLock::try_from);
         let request = match request {
             Ok(request) => request,
             Err(error) => {
@@ -204,7 +205,10 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     }
 
     /// Returns the current waits, ordered by key and age, up to `max_bytes`.
-    pub(crate) fn lock_wait_info(&self, max_bytes: usize) -> Vec<kvproto::deadlock::WaitForEntry> {
+    pub(crate) fn lock_wait_info(
+        &self,
+        max_bytes: usize,
+    ) -> Vec<kvproto_core::deadlock::WaitForEntry> {
         let now = self.shared.clock.now();
         let waits = self.shared.waits.with(|queues| queues.waits(max_bytes));
         let entry = |(wait, since)| {

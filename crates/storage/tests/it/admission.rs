@@ -19,7 +19,7 @@ use futures::{FutureExt, Stream, StreamExt as _};
 use kv::{
     Engine, LocalEngine, LocalSnapshot, Modify, SnapshotContext, Subscribed, WriteData, WriteEvent,
 };
-use kvproto::kvrpcpb::{CommandPri, CommitRequest, Context, Mutation, Op, PrewriteRequest};
+use kvproto_core::kvrpcpb::{CommandPri, CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use lock_manager::NoDetector;
 use online_config::ReadableSize;
 use runtime::{Instant, Stepper, VirtualClock};

@@ -2,7 +2,7 @@
 
 use concurrency_manager::{LockGuard, MemoryLock};
 use futures::FutureExt as _;
-use kvproto::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
+use kvproto_core::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
 use storage::{Config, Error, Prewrite, PrewriteResult, Result, ScanOptions};
 use txn_types::{Key, Lock, LockType, TimeStamp};
 
@@ -100,7 +100,7 @@ fn a_lock_in_memory_blocks_reads_as_a_written_one() {
     bypassing.set_resolved_locks(vec![10]);
     assert!(!get(&world, bypassing, 11.into()).unwrap());
     let mut read_committed = world.context();
-    read_committed.set_isolation_level(kvproto::kvrpcpb::IsolationLevel::RC);
+    read_committed.set_isolation_level(kvproto_core::kvrpcpb::IsolationLevel::RC);
     assert!(!get(&world, read_committed, 11.into()).unwrap());
     let options = ScanOptions {
         limit: 10,

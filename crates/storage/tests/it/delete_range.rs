@@ -1,7 +1,7 @@
 //! `KvDeleteRange` beside a commit in its range.
 
 use futures::future::join;
-use kvproto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
+use kvproto_core::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
 use storage::{Commit, Prewrite};
 use txn_types::Key;
 

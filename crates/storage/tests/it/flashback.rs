@@ -17,7 +17,7 @@ use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use futures::future::{Either, ready, select};
 use kv::LocalEngine;
-use kvproto::kvrpcpb::{
+use kvproto_core::kvrpcpb::{
     self, CommitRequest, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
 };
 use lock_manager::Detector;

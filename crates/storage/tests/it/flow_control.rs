@@ -84,7 +84,7 @@ impl Scene {
     }
 
     fn rollback(&self) -> storage::Result<()> {
-        let mut request = kvproto::kvrpcpb::BatchRollbackRequest::default();
+        let mut request = kvproto_core::kvrpcpb::BatchRollbackRequest::default();
         request.set_context(self.world.context());
         request.set_start_version(7);
         request.mut_keys().push(b"k".to_vec());
@@ -95,13 +95,13 @@ impl Scene {
 
     /// The two commands that take the locks of a transaction from a whole region.
     fn end_in_region(&self) -> storage::Result<()> {
-        let mut request = kvproto::kvrpcpb::ResolveLockRequest::default();
+        let mut request = kvproto_core::kvrpcpb::ResolveLockRequest::default();
         request.set_context(self.world.context());
         request.set_start_version(7);
         let command = ResolveLock::try_from(request)?;
         let resolved = self.world.storage.sched_txn_command(command, tracker());
         self.world.run(resolved)?;
-        let mut request = kvproto::kvrpcpb::PessimisticRollbackRequest::default();
+        let mut request = kvproto_core::kvrpcpb::PessimisticRollbackRequest::default();
         request.set_context(self.world.context());
         request.set_start_version(7);
         request.set_for_update_ts(8);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use storage::{GetCommand, RawGetCommand, Readiness, Result, RunConsumer};

@@ -4,7 +4,7 @@ use engine_mem::MemEngine;
 use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 use futures::FutureExt as _;
-use kvproto::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
+use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
 use storage::{AcquirePessimisticLock, Error, PessimisticLocked, Result, ValueEntry};
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
@@ -209,7 +209,7 @@ fn a_command_that_must_read_a_file_begins_again_in_the_pool() {
     let account = tracker();
     let mut locks = Box::pin(lock(&world, 10, 2));
     let rollback = {
-        let mut req = kvproto::kvrpcpb::BatchRollbackRequest::default();
+        let mut req = kvproto_core::kvrpcpb::BatchRollbackRequest::default();
         req.set_context(world.context());
         req.set_start_version(20);
         req.mut_keys().push(b"k".to_vec());

@@ -1,7 +1,7 @@
 //! Invalid requests: each gets its own error, and the store keeps serving.
 
 use engine_traits::Cf;
-use kvproto::kvrpcpb::{self, APIVersion, Op};
+use kvproto_core::kvrpcpb::{self, APIVersion, Op};
 use storage::{
     AcquirePessimisticLock, CheckSecondaryLocks, Commit, Error, Flush, Prewrite, RawScanRequest,
     ScanOptions,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Either, LocalBoxFuture, join_all, select};
-use kvproto::kvrpcpb::{self, Op, PessimisticLockWakeUpMode};
+use kvproto_core::kvrpcpb::{self, Op, PessimisticLockWakeUpMode};
 use online_config::{ReadableDuration, ReadableSize};
 use storage::{AcquirePessimisticLock, Error, PessimisticLocked, PessimisticRollback, Result};
 

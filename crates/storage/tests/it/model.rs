@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use engine_mem::MemEngine;
 use engine_traits::KvEngine;
 use futures::future::join_all;
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use mvcc::Error as MvccError;
 use runtime::Rng;
 use storage::{

@@ -12,7 +12,7 @@ use api_version::{ApiV1, ApiV1Ttl, ApiV2, KvFormat};
 use engine_mem::MemEngine;
 use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine};
-use kvproto::kvrpcpb::{ChecksumAlgorithm, KeyRange};
+use kvproto_core::kvrpcpb::{ChecksumAlgorithm, KeyRange};
 use runtime::Rng;
 use storage::{CasRequest, Checksum, Config, RawKvPair, RawScanRequest, Storage};
 

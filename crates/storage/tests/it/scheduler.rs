@@ -6,7 +6,7 @@ use engine_mem::MemEngine;
 use engine_traits::{Cf, Peekable};
 use futures::FutureExt as _;
 use futures::future::join_all;
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use online_config::ReadableSize;
 use storage::{Commit, Config, Error, Prewrite, ResolveLock};
 use txn_types::{Key, TimeStamp};

@@ -8,7 +8,7 @@ use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
 use futures::executor::block_on;
 use kv::LocalEngine;
-use kvproto::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
+use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
 use lock_manager::{DeadlockListener, LockManager, WaitFor};
 use parking_lot::Mutex;
 use runtime::Runtime;

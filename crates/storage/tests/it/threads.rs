@@ -17,7 +17,7 @@ use engine_mem::MemEngine;
 use futures::Stream;
 use interleave::{Thread, point};
 use kv::{Engine, LocalEngine, LocalRegion, SnapshotContext, Subscribed, WriteData, WriteEvent};
-use kvproto::kvrpcpb::{self, Op, PrewriteRequest_PessimisticAction as Action};
+use kvproto_core::kvrpcpb::{self, Op, PrewriteRequest_PessimisticAction as Action};
 use lock_manager::{DeadlockListener, Detector, LockManager, WaitFor};
 use mvcc::Error as MvccError;
 use online_config::ReadableDuration;

@@ -9,7 +9,7 @@ use std::mem;
 
 use kv::LocalRegion;
 use kv::in_memory_locks::{LockTableLimits, LockTableQuota};
-use kvproto::metapb;
+use kvproto_core::metapb;
 use runtime::Clock;
 use txn_types::Key;
 

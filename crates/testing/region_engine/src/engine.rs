@@ -14,8 +14,8 @@ use kv::{
     Engine, LocalRegion, Modify, RegionSnapshot, Result, SnapshotContext, Subscribed, WriteData,
     WriteEvent,
 };
-use kvproto::kvrpcpb::Context;
-use kvproto::metapb;
+use kvproto_core::kvrpcpb::Context;
+use kvproto_core::metapb;
 use parking_lot::Mutex;
 use runtime::Clock;
 use txn_types::{Key, TimeStamp};

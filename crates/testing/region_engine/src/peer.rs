@@ -7,8 +7,8 @@ use engine_mem::MemSnapshot;
 use kv::in_memory_locks::{LockTableQuota, RegionLocks, RegionStamp};
 use kv::region_check::PeerState;
 use kv::{LocalRegion, RegionBounds, RegionSnapshot, Result};
-use kvproto::kvrpcpb::Context;
-use kvproto::metapb;
+use kvproto_core::kvrpcpb::Context;
+use kvproto_core::metapb;
 
 use crate::Behaviour;
 use crate::write::{Proposal, Request};

@@ -1,6 +1,6 @@
 //! Random region faults, so that a seed finds cases that no scripted test covers.
 
-use kvproto::metapb;
+use kvproto_core::metapb;
 use runtime::Rng;
 use txn_types::Key;
 

@@ -16,8 +16,8 @@ use engine_traits::KvEngine as _;
 use kv::in_memory_locks::LockTableQuota;
 use kv::region_check::{check_modifies, end_ranges};
 use kv::{Error, Modify, RegionSnapshot, Result, region_error};
-use kvproto::kvrpcpb::Context;
-use kvproto::metapb;
+use kvproto_core::kvrpcpb::Context;
+use kvproto_core::metapb;
 use runtime::Clock;
 use txn_types::TimeStamp;
 

@@ -5,7 +5,7 @@ use engine_traits::{Cf, KvEngine as _, WriteBatch as _, WriteOptions};
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use kv::in_memory_locks::LocksInWrite;
 use kv::{Error, Modify, Result, Subscribed, WriteData, WriteEvent, WriteOutcome};
-use kvproto::kvrpcpb::Context;
+use kvproto_core::kvrpcpb::Context;
 
 /// Sends the events of a write. If it is dropped before `finish`, the outcome of the write is
 /// unknown.

@@ -1,6 +1,6 @@
 //! Values of the lock column family, as TiKV stores them.
 
-use kvproto::kvrpcpb::Op;
+use kvproto_core::kvrpcpb::Op;
 use test_case::test_case;
 use txn_types::{Error, LastChange, Lock, LockType, LockValue, SharedLocks, TimeStamp};
 

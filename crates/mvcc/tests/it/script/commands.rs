@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use engine_mem::{MemEngine, MemSnapshot};
 use engine_traits::Cf;
-use kvproto::kvrpcpb::LockInfo;
+use kvproto_core::kvrpcpb::LockInfo;
 use mvcc::{
     Direction, Error, IsolationLevel, PointGetter, ReadView, ReplicaRead, Scanner, Search,
     SnapshotReader, StartTsSearch, Statistics, TxnCommitRecord, ValueEntry, WriteConflictReason,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvproto::metapb;
+use kvproto_messages::metapb;
 use liveness::{HeartbeatResponse, Liveness};
 use parking_lot::Mutex;
 use raft::storage::MemStorage;

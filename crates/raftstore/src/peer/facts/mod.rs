@@ -11,7 +11,7 @@ use std::fmt::Display;
 
 use kv::region_check::PeerState;
 use kv::region_error;
-use kvproto::{kvrpcpb, metapb};
+use kvproto_messages::{kvrpcpb, metapb};
 use liveness::Liveness;
 use raft::{ProgressState, ProgressTracker, StateRole};
 

@@ -3,7 +3,7 @@
 //! Each of them ends by overriding the randomized election timeout. raft-rs draws that from the
 //! system's randomness whenever the role changes, and a run would not be reproducible.
 
-use kvproto::eraftpb::{Message, MessageType};
+use kvproto_messages::eraftpb::{Message, MessageType};
 use raft::StateRole;
 use raft_log_engine::RaftLog;
 

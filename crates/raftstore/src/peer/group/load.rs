@@ -1,8 +1,10 @@
 //! Creates a Raft group from its persisted state, or without any.
 
 use engine_traits::KvEngine;
-use kvproto::metapb;
-use kvproto::raft_serverpb::{PeerState, RaftApplyState, RaftLocalState, RegionLocalState};
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::{
+    PeerState, RaftApplyState, RaftLocalState, RegionLocalState,
+};
 use raft::RawNode;
 use raft_log_engine::RaftLog;
 

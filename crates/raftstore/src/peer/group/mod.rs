@@ -12,8 +12,8 @@ use std::cell::RefMut;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvproto::eraftpb::HardState;
-use kvproto::metapb;
+use kvproto_messages::eraftpb::HardState;
+use kvproto_messages::metapb;
 use liveness::Liveness;
 use raft::{Raft, RawNode, StateRole};
 use raft_log_engine::RaftLog;

@@ -1,9 +1,9 @@
 //! The operations of a Raft group on its log: proposals, `Ready`s, commits, snapshots, compaction.
 
-use kvproto::eraftpb::{
+use kvproto_messages::eraftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeV2, Entry, Message,
 };
-use kvproto::raft_cmdpb::{AdminCmdType, CommitMergeRequest, RaftCmdRequest};
+use kvproto_messages::raft_cmdpb::{AdminCmdType, CommitMergeRequest, RaftCmdRequest};
 use protobuf::Message as _;
 use raft::{GetEntriesContext, Ready, SnapshotStatus, Storage as _};
 use raft_log_engine::RaftLog;

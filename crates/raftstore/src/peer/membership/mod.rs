@@ -5,8 +5,8 @@ mod stalls;
 
 use std::collections::BTreeMap;
 
-use kvproto::metapb;
-use kvproto::pdpb::PeerStats;
+use kvproto_messages::metapb;
+use kvproto_messages::pdpb::PeerStats;
 
 use super::Facts;
 use crate::members;

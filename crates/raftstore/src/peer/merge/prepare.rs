@@ -5,8 +5,8 @@
 //! the wait repeats. So `PrepareMerge` is the only entry that a replica can lack.
 
 use fail::fail_point;
-use kvproto::metapb::{self, Region};
-use kvproto::raft_cmdpb::Request;
+use kvproto_messages::metapb::{self, Region};
+use kvproto_messages::raft_cmdpb::Request;
 
 use super::IgnoredReply;
 use crate::apply::precedes;

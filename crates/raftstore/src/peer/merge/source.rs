@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use fail::fail_point;
-use kvproto::eraftpb::Entry;
-use kvproto::metapb::Region;
-use kvproto::raft_cmdpb::CommitMergeRequest;
-use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
+use kvproto_messages::eraftpb::Entry;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_cmdpb::CommitMergeRequest;
+use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 
 use crate::peer::wire::ExtraCtxType;
 use crate::peer::{Facts, extra_message};

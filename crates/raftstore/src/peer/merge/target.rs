@@ -1,6 +1,6 @@
 //! The target of a merge, which waits for its source before it applies `CommitMerge`.
 
-use kvproto::raft_cmdpb::CommitMergeRequest;
+use kvproto_messages::raft_cmdpb::CommitMergeRequest;
 
 use crate::peer::Facts;
 

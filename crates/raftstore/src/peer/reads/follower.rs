@@ -14,8 +14,8 @@
 //! served is visible to every later read on the leader.
 
 use fail::fail_point;
-use kvproto::eraftpb::{Message, MessageType};
-use kvproto::raft_cmdpb::ReadIndexRequest;
+use kvproto_messages::eraftpb::{Message, MessageType};
+use kvproto_messages::raft_cmdpb::ReadIndexRequest;
 use runtime::Instant;
 
 use crate::command::{FollowerRead, Rejection};
@@ -293,7 +293,7 @@ fn lock_check(facts: &Facts<'_>, reads: &[FollowerRead]) -> Option<ReadIndexRequ
 
 #[cfg(test)]
 mod tests {
-    use kvproto::kvrpcpb::LockInfo;
+    use kvproto_messages::kvrpcpb::LockInfo;
 
     use super::*;
     use crate::peer::facts::fixture::{Calls, Fixture, LAST_INDEX, TERM, position, second};

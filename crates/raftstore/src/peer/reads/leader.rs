@@ -8,9 +8,9 @@
 use std::collections::VecDeque;
 
 use fail::fail_point;
-use kvproto::eraftpb::{Message, MessageType};
-use kvproto::kvrpcpb::LockInfo;
-use kvproto::raft_cmdpb::ReadIndexRequest;
+use kvproto_messages::eraftpb::{Message, MessageType};
+use kvproto_messages::kvrpcpb::LockInfo;
+use kvproto_messages::raft_cmdpb::ReadIndexRequest;
 use runtime::Instant;
 
 use crate::command::{ReadCommand, Rejection};

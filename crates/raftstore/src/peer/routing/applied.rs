@@ -1,7 +1,7 @@
 //! Routes the second half of a round: the effects of applied entries on the peer and its callers.
 
-use kvproto::eraftpb::ConfChangeV2;
-use kvproto::metapb::PeerRole;
+use kvproto_messages::eraftpb::ConfChangeV2;
+use kvproto_messages::metapb::PeerRole;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -1,7 +1,7 @@
 //! Routes what finds a damaged replica and what follows: consistency checks, corrupt SSTs, the
 //! quarantine and unsafe recovery.
 
-use kvproto::metapb;
+use kvproto_messages::metapb;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

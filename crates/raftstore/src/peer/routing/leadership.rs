@@ -1,6 +1,6 @@
 //! Routes what begins and ends a leadership: campaigns, transfers, step-downs and the vote guard.
 
-use kvproto::metapb;
+use kvproto_messages::metapb;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

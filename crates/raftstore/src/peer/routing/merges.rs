@@ -1,8 +1,8 @@
 //! Routes the steps of a merge, on its source and on its target. `merge` has the protocol.
 
-use kvproto::metapb::{Region, RegionEpoch};
-use kvproto::raft_cmdpb::{AdminCmdType, AdminRequest, CommitMergeRequest};
-use kvproto::raft_serverpb::{MergeState, RaftMessage};
+use kvproto_messages::metapb::{Region, RegionEpoch};
+use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest, CommitMergeRequest};
+use kvproto_messages::raft_serverpb::{MergeState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -1,8 +1,8 @@
 //! Routes the messages from other peers, and wraps those of raft-rs for sending.
 
-use kvproto::eraftpb::{Message, MessageType};
-use kvproto::metapb;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::{Message, MessageType};
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -16,8 +16,8 @@ mod ticks;
 
 use std::sync::Arc;
 
-use kvproto::pdpb::RegionHeartbeatRequest;
-use kvproto::{kvrpcpb, metapb};
+use kvproto_messages::pdpb::RegionHeartbeatRequest;
+use kvproto_messages::{kvrpcpb, metapb};
 use liveness::Liveness;
 use raft::StateRole;
 use raft_log_engine::RaftLog;

@@ -1,6 +1,6 @@
 //! Routes the store's work on the log: catching followers up, and compaction.
 
-use kvproto::eraftpb::Entry;
+use kvproto_messages::eraftpb::Entry;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -1,6 +1,6 @@
 //! Routes the requests of clients: writes, admin commands, ingests and reads.
 
-use kvproto::raft_cmdpb::{AdminRequest, RaftCmdRequest};
+use kvproto_messages::raft_cmdpb::{AdminRequest, RaftCmdRequest};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 

@@ -1,9 +1,9 @@
 //! Routes the steps of a snapshot, on the leader that sends it and on the follower that gets it.
 
 use engine_traits::KvEngine;
-use kvproto::eraftpb::Snapshot;
-use kvproto::metapb::Region;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::Snapshot;
+use kvproto_messages::metapb::Region;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use raft::{Ready, SnapshotStatus};
 use raft_log_engine::RaftLog;
 

@@ -1,7 +1,7 @@
 //! Builds the commands that a leader proposes.
 
-use kvproto::import_sstpb::SSTMeta;
-use kvproto::raft_cmdpb::{
+use kvproto_messages::import_sstpb::SSTMeta;
+use kvproto_messages::raft_cmdpb::{
     AdminCmdType, AdminRequest, CmdType, CommitMergeRequest, RaftCmdRequest, RaftRequestHeader,
     Request,
 };

@@ -6,9 +6,9 @@ mod liveness_tag;
 mod notice;
 mod read_context;
 
-use kvproto::eraftpb::{Message, MessageType};
-use kvproto::metapb;
-use kvproto::raft_serverpb::{ExtraMessageType, RaftMessage};
+use kvproto_messages::eraftpb::{Message, MessageType};
+use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 
 use super::Facts;
 pub(crate) use liveness_tag::LivenessTag;

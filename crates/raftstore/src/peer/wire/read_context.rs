@@ -3,9 +3,9 @@
 //! A 16-byte id is followed by optional parts, each a tag, a length and a message. Decoding stops
 //! at an unknown tag.
 
-use kvproto::eraftpb::{self, MessageType};
-use kvproto::kvrpcpb::LockInfo;
-use kvproto::raft_cmdpb::ReadIndexRequest;
+use kvproto_messages::eraftpb::{self, MessageType};
+use kvproto_messages::kvrpcpb::LockInfo;
+use kvproto_messages::raft_cmdpb::ReadIndexRequest;
 use protobuf::{CodedInputStream, Message};
 
 const REQUEST_TAG: u8 = b'r';

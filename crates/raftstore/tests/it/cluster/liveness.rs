@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvproto::eraftpb::MessageType;
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::MessageType;
+use kvproto_messages::raft_serverpb::RaftMessage;
 use liveness::{Liveness, Settings};
 use raftstore::Config;
 use runtime::Instant;

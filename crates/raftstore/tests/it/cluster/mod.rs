@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine, Peekable, WriteOptions};
-use kvproto::metapb::{Peer, Region};
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::metapb::{Peer, Region};
+use kvproto_messages::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use raft_log_engine::MemoryLog;
 use raftstore::{

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, KvEngine, Peekable};
-use kvproto::eraftpb::ConfChangeType;
-use kvproto::kvrpcpb::KeyRange;
-use kvproto::raft_cmdpb::{
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::kvrpcpb::KeyRange;
+use kvproto_messages::raft_cmdpb::{
     AdminCmdType, AdminRequest, ChangePeerRequest, CmdType, Request, SplitRequest,
 };
 use parking_lot::Mutex;

@@ -1,9 +1,9 @@
 //! Formats messages, events and results for transcripts.
 
-use kvproto::eraftpb::{Message, MessageType};
-use kvproto::errorpb;
-use kvproto::metapb::{PeerRole, Region};
-use kvproto::raft_cmdpb::{CmdType, Request};
+use kvproto_messages::eraftpb::{Message, MessageType};
+use kvproto_messages::errorpb;
+use kvproto_messages::metapb::{PeerRole, Region};
+use kvproto_messages::raft_cmdpb::{CmdType, Request};
 use raftstore::{Done, Event, Rejection};
 
 use super::{Outcome, Packet};

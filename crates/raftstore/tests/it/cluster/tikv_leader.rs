@@ -2,9 +2,9 @@
 //!
 //! They are sent in the name of a stopped store, so that no other messages come from it.
 
-use kvproto::eraftpb::{Entry, Message, MessageType};
-use kvproto::raft_cmdpb::{AdminRequest, RaftCmdRequest};
-use kvproto::raft_serverpb::RaftMessage;
+use kvproto_messages::eraftpb::{Entry, Message, MessageType};
+use kvproto_messages::raft_cmdpb::{AdminRequest, RaftCmdRequest};
+use kvproto_messages::raft_serverpb::RaftMessage;
 use protobuf::Message as _;
 
 use super::{Cluster, Packet, peer};

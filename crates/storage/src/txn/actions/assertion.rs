@@ -24,9 +24,9 @@ pub enum AssertionLevel {
     Strict,
 }
 
-impl From<kvproto::kvrpcpb::AssertionLevel> for AssertionLevel {
-    fn from(level: kvproto::kvrpcpb::AssertionLevel) -> Self {
-        use kvproto::kvrpcpb::AssertionLevel as Wire;
+impl From<kvproto_core::kvrpcpb::AssertionLevel> for AssertionLevel {
+    fn from(level: kvproto_core::kvrpcpb::AssertionLevel) -> Self {
+        use kvproto_core::kvrpcpb::AssertionLevel as Wire;
         match level {
             Wire::Off => Self::Off,
             Wire::Fast => Self::Fast,

@@ -3,7 +3,7 @@
 //! lock's `rollback_ts`.
 
 use kv::Snapshot;
-use kvproto::kvrpcpb::CommitRole;
+use kvproto_core::kvrpcpb::CommitRole;
 use mvcc::{Error, MvccTxn, Result, SnapshotReader, TxnCommitRecord};
 use txn_types::{Key, Lock, LockType, LockValue, TimeStamp, Write, WriteType};
 

@@ -47,7 +47,7 @@ const DEBUG_RECORDS: usize = 100;
 pub fn debug_info<S: Snapshot>(
     reader: &SnapshotReader<S>,
     key: &Key,
-) -> Result<Box<kvproto::kvrpcpb::MvccInfo>> {
+) -> Result<Box<kvproto_core::kvrpcpb::MvccInfo>> {
     let mut records = 0;
     let fits = |_: usize| {
         records += 1;

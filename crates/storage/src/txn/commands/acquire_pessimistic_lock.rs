@@ -10,7 +10,7 @@ use std::future::Future;
 
 use api_version::{ApiVersion, CommandKind};
 use kv::{Engine, Modify, Snapshot};
-use kvproto::kvrpcpb::{self, Assertion, Context, Op, PessimisticLockWakeUpMode};
+use kvproto_core::kvrpcpb::{self, Assertion, Context, Op, PessimisticLockWakeUpMode};
 use lock_manager::{LockManager, WakeUpMode};
 use mvcc::{MvccTxn, SnapshotReader};
 use tracker::TrackerHandle;

@@ -9,7 +9,7 @@
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto::kvrpcpb::{self, Context, LockInfo};
+use kvproto_core::kvrpcpb::{self, Context, LockInfo};
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, LockValue, TimeStamp};
 

@@ -3,7 +3,7 @@
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto::kvrpcpb::{self, Context};
+use kvproto_core::kvrpcpb::{self, Context};
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, TimeStamp};
 

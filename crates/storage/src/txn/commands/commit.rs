@@ -6,7 +6,7 @@
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto::kvrpcpb::{self, CommitRole, Context};
+use kvproto_core::kvrpcpb::{self, CommitRole, Context};
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, TimeStamp};
 

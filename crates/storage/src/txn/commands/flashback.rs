@@ -31,7 +31,7 @@ use std::future::Future;
 use api_version::{ApiVersion, CommandKind};
 use concurrency_manager::KeySpan;
 use kv::{Engine, Snapshot, SnapshotContext, region_error};
-use kvproto::kvrpcpb::{self, Context};
+use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
 use mvcc::{ChangedKeys, ScannedLocks, SnapshotReader};
 use tracker::TrackerHandle;

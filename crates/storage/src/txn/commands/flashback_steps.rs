@@ -3,7 +3,7 @@
 //! region leaves the flashback state before the write, the engine rejects it.
 
 use kv::Snapshot;
-use kvproto::kvrpcpb::{CommitRole, Context};
+use kvproto_core::kvrpcpb::{CommitRole, Context};
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, Lock, LockType, LockValue, TimeStamp, Value, Write, WriteType};
 

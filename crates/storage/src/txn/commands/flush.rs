@@ -13,7 +13,7 @@
 
 use api_version::{ApiVersion, CommandKind};
 use kv::Snapshot;
-use kvproto::kvrpcpb::{self, Context, LockInfo};
+use kvproto_core::kvrpcpb::{self, Context, LockInfo};
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, MutationOp, TimeStamp};
 

@@ -41,7 +41,7 @@ pub use super::actions::check_txn_status::TxnStatus;
 
 use std::collections::HashSet;
 
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use txn_types::Key;
 
 use crate::{Error, Result};

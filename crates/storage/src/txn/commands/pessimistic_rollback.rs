@@ -10,7 +10,7 @@ use std::future::Future;
 
 use concurrency_manager::ConcurrencyManager;
 use kv::{Engine, Snapshot, SnapshotContext};
-use kvproto::kvrpcpb::{self, Context};
+use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
 use mvcc::{MvccTxn, ScannedLocks, SnapshotReader};
 use tracker::TrackerHandle;

@@ -19,7 +19,7 @@ use std::collections::HashSet;
 
 use api_version::{ApiVersion, CommandKind};
 use kv::Snapshot;
-use kvproto::kvrpcpb::{Context, LockInfo};
+use kvproto_core::kvrpcpb::{Context, LockInfo};
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, TimeStamp};
 

@@ -1,7 +1,9 @@
 //! Converts a prewrite request into the command, and rejects inconsistent requests.
 //! Must never: read data or configuration.
 
-use kvproto::kvrpcpb::{self, Op, PrewriteRequest, PrewriteRequest_PessimisticAction as Action};
+use kvproto_core::kvrpcpb::{
+    self, Op, PrewriteRequest, PrewriteRequest_PessimisticAction as Action,
+};
 use txn_types::{Key, Mutation, MutationOp, TimeStamp};
 
 use super::prewrite::Prewrite;

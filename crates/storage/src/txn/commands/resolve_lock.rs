@@ -16,7 +16,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use kv::{Engine, SnapshotContext};
-use kvproto::kvrpcpb::{self, Context};
+use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
 use mvcc::{ScannedLocks, SnapshotReader};
 use tracker::TrackerHandle;

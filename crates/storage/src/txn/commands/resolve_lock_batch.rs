@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto::kvrpcpb::{CommitRole, Context};
+use kvproto_core::kvrpcpb::{CommitRole, Context};
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, Lock, LockValue, TimeStamp};
 

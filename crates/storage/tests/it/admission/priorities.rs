@@ -2,7 +2,7 @@
 
 use std::task::Poll;
 
-use kvproto::kvrpcpb::{CommandPri, Context};
+use kvproto_core::kvrpcpb::{CommandPri, Context};
 use storage::{CasRequest, Config, Error, RawGetCommand, Readiness, RunConsumer};
 
 use super::Scene;

@@ -6,7 +6,7 @@ use api_version::KvFormat;
 use engine_mem::MemEngine;
 use engine_traits::{Cf, Peekable};
 use kv::{Engine, LocalRegion};
-use kvproto::{kvrpcpb, metapb, raft_serverpb};
+use kvproto_core::{kvrpcpb, metapb, raft_serverpb};
 use protobuf::Message;
 use storage::txn::commands::{Flashback, PrepareFlashback};
 use storage::{Config, Result};

@@ -11,7 +11,7 @@ use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use kv::in_memory_locks::LockTableLimits;
 use kv::{Engine, Snapshot as _, SnapshotContext};
-use kvproto::kvrpcpb::{self, Op, PessimisticLockWakeUpMode};
+use kvproto_core::kvrpcpb::{self, Op, PessimisticLockWakeUpMode};
 use online_config::ReadableDuration;
 use storage::{AcquirePessimisticLock, KeyLocked, PessimisticLocked, PessimisticRollback, Result};
 use txn_types::Key;

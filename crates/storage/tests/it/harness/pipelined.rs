@@ -2,7 +2,7 @@
 
 use api_version::KvFormat;
 use engine_mem::MemEngine;
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use storage::{Flush, Result};
 use txn_types::Key;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api_version::KvFormat;
 use engine_mem::MemEngine;
 use engine_traits::{Cf, KvEngine};
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use storage::txn::command::TxnCommand;
 use storage::{
     BatchRollback, CasRequest, CheckSecondaryLocks, CheckTxnStatus, Cleanup, CleanupResult, Commit,

@@ -1,6 +1,6 @@
 //! How scripts show keys, timestamps, records, locks and errors.
 
-use kvproto::kvrpcpb::LockInfo;
+use kvproto_core::kvrpcpb::LockInfo;
 use mvcc::MvccInfo;
 use storage::Error;
 use txn_types::{LastChange, Lock, LockType, LockValue, TimeStamp, Write, WriteType};
@@ -265,7 +265,7 @@ pub(crate) fn error(error: &Error) -> String {
             deadlock_key_hash,
             wait_chain,
         } => {
-            let step = |wait: &kvproto::deadlock::WaitForEntry| {
+            let step = |wait: &kvproto_core::deadlock::WaitForEntry| {
                 let by_hash = if wait.get_key_hash() == *deadlock_key_hash {
                     "!"
                 } else {

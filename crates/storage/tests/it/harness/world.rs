@@ -16,7 +16,7 @@ use engine_traits::{
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kv::{Engine, LocalEngine, LocalRegion, SnapshotContext};
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use lock_manager::{Detector, DetectorLimits};
 use runtime::Stepper;
 use storage::{CausalTs, Config, Storage, TsoSource, expiry_filter};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engine_traits::KvEngine;
-use kvproto::kvrpcpb::{self, PrewriteRequest_PessimisticAction as Action};
+use kvproto_core::kvrpcpb::{self, PrewriteRequest_PessimisticAction as Action};
 use mvcc::{Error as MvccError, WriteConflictReason};
 use runtime::{Rng, Runtime};
 use storage::{

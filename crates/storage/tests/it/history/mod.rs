@@ -29,7 +29,7 @@ use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
 use futures::FutureExt as _;
 use futures::future::{join_all, select};
 use kv::{Engine as _, Snapshot as _, SnapshotContext};
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use online_config::ReadableDuration;
 use runtime::Rng;
 use storage::Config;

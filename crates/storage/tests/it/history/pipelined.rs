@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine_traits::KvEngine;
-use kvproto::kvrpcpb;
+use kvproto_core::kvrpcpb;
 use mvcc::Error as MvccError;
 use storage::{Error, Flush};
 use txn_types::{Key, TimeStamp};

@@ -3,7 +3,7 @@
 //! Must never: roll back a live transaction.
 
 use engine_traits::KvEngine;
-use kvproto::kvrpcpb::{self, LockInfo};
+use kvproto_core::kvrpcpb::{self, LockInfo};
 use mvcc::Error as MvccError;
 use storage::{
     CheckSecondaryLocks, CheckTxnStatus, Error, PessimisticRollback, ResolveLock,

@@ -17,8 +17,8 @@ use kv::{
     Engine, LocalEngine, LocalSnapshot, Snapshot, SnapshotContext, Subscribed, WriteData,
     WriteEvent, region_error,
 };
-use kvproto::errorpb;
-use kvproto::kvrpcpb::Context;
+use kvproto_core::errorpb;
+use kvproto_core::kvrpcpb::Context;
 use parking_lot::Mutex;
 use txn_types::{Key, TimeStamp};
 

@@ -2,7 +2,7 @@
 
 use engine::not_leader;
 use kv::in_memory_locks::RegionStamp;
-use kvproto::metapb;
+use kvproto_core::metapb;
 
 use super::*;
 

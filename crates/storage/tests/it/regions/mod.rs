@@ -17,8 +17,8 @@ use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kv::{LocalEngine, LocalRegion};
-use kvproto::errorpb;
-use kvproto::kvrpcpb::{self, Context, Mutation, Op};
+use kvproto_core::errorpb;
+use kvproto_core::kvrpcpb::{self, Context, Mutation, Op};
 use lock_manager::Detector;
 use runtime::Stepper;
 use storage::{

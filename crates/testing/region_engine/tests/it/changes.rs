@@ -4,7 +4,7 @@ use engine_mem::MemEngine;
 use engine_traits::Cf;
 use kv::Snapshot as _;
 use kv::in_memory_locks::PessimisticLock;
-use kvproto::metapb;
+use kvproto_core::metapb;
 use region_engine::{RegionEngine, Writes};
 use txn_types::{Key, LastChange};
 

@@ -7,8 +7,8 @@ use kv::{
     Engine, Error, LocalRegion, Modify, Result, Snapshot as _, SnapshotContext, Subscribed,
     WriteData, WriteEvent, WriteOutcome,
 };
-use kvproto::errorpb;
-use kvproto::kvrpcpb::Context;
+use kvproto_core::errorpb;
+use kvproto_core::kvrpcpb::Context;
 use region_engine::RegionEngine;
 use runtime::VirtualClock;
 use txn_types::Key;

@@ -1,0 +1,7 @@
+//! Generates the messages that `kvproto_core` lacks.
+
+use kvproto_codegen::internal::{Packages, Result, generate_messages};
+
+fn main() -> Result<()> {
+    generate_messages(Packages::Rest)
+}
