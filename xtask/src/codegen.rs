@@ -12,13 +12,19 @@ use crate::{compile, process};
 
 /// Examples and the document they print.
 pub(crate) const DOCUMENTS: &[(&[&str], &str)] = &[
-    (&["rpc_coverage", "pd_rpc_coverage"], "docs/rpc-coverage.md"),
-    (&["config_reference"], "docs/config.md"),
+    (
+        &["rpc_coverage", "pd_rpc_coverage"],
+        "docs/reference/rpc-coverage.md",
+    ),
+    (&["config_reference"], "docs/reference/config.md"),
     (&["config_sample"], "crates/tikv-server/package/tikv.toml"),
-    (&["metrics_reference"], "docs/metrics.md"),
-    (&["alert_rules"], "docs/monitoring/alerts.yml"),
-    (&["grafana_dashboard"], "docs/monitoring/grafana.json"),
-    (&["ctl_reference"], "docs/tikv-ctl.md"),
+    (&["metrics_reference"], "docs/reference/metrics.md"),
+    (&["alert_rules"], "docs/operate/monitoring/alerts.yml"),
+    (
+        &["grafana_dashboard"],
+        "docs/operate/monitoring/grafana.json",
+    ),
+    (&["ctl_reference"], "docs/reference/tikv-ctl.md"),
 ];
 
 /// Whether the documents are written or compared.

@@ -1,4 +1,4 @@
-//! Prints PD's part of `docs/rpc-coverage.md`, for `cargo xtask codegen`.
+//! Prints PD's part of `docs/reference/rpc-coverage.md`, for `cargo xtask codegen`.
 
 use std::io::Write as _;
 

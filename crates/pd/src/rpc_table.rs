@@ -1,7 +1,8 @@
 //! Every RPC of the services on PD's port: which are implemented, which are not, and why.
 //!
-//! Names and streaming types come from the schema; this file adds the rest. `docs/rpc-coverage.md`
-//! is generated from it, and the integration tests call every RPC over the wire and compare.
+//! Names and streaming types come from the schema; this file adds the rest.
+//! `docs/reference/rpc-coverage.md` is generated from it, and the integration tests call every RPC
+//! over the wire and compare.
 
 use std::fmt::Write as _;
 
@@ -118,7 +119,7 @@ const REMARKS: &[(&str, &str, &str)] = &[
     (
         "ResourceManager",
         "AcquireTokenBuckets",
-        "shares the rate of each [resource group](tidb.md#resource-groups)",
+        "shares the rate of each [resource group](../start/tidb.md#resource-groups)",
     ),
 ];
 
@@ -163,7 +164,7 @@ fn row(service: &str, method: &MethodDescriptorProto) -> Row {
     }
 }
 
-/// Returns PD's part of `docs/rpc-coverage.md`.
+/// Returns PD's part of `docs/reference/rpc-coverage.md`.
 pub fn coverage() -> String {
     let mut text = "\n# Placement driver (PD)\n\n\
         Generated from `crates/pd/src/rpc_table.rs`. These services share PD's port with its HTTP \

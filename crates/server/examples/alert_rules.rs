@@ -1,4 +1,4 @@
-//! Prints `docs/monitoring/alerts.yml`; `cargo xtask codegen` writes it to its place.
+//! Prints `docs/operate/monitoring/alerts.yml`; `cargo xtask codegen` writes it to its place.
 
 use std::io::Write as _;
 

@@ -1,4 +1,4 @@
-//! Prints `docs/config.md`; `cargo xtask codegen` writes it to its place.
+//! Prints `docs/reference/config.md`; `cargo xtask codegen` writes it to its place.
 
 use std::io::Write as _;
 

@@ -1,4 +1,4 @@
-//! Prints `docs/monitoring/grafana.json`; `cargo xtask codegen` writes it to its place.
+//! Prints `docs/operate/monitoring/grafana.json`; `cargo xtask codegen` writes it to its place.
 
 use std::io::Write as _;
 

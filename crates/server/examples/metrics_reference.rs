@@ -1,4 +1,4 @@
-//! Prints `docs/metrics.md`; `cargo xtask codegen` writes it to its place.
+//! Prints `docs/reference/metrics.md`; `cargo xtask codegen` writes it to its place.
 
 use std::io::Write as _;
 

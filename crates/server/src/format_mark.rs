@@ -61,7 +61,7 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
             if *subdir != RAFT {
                 return Err(format!(
                     "it looks like a directory of TiKV: it holds a Raft log in {subdir}, which this server cannot read. \
-                     Start this server with an empty directory in TiKV's cluster, and let PD move the replicas: see docs/coming-from-tikv.md"
+                     Start this server with an empty directory in TiKV's cluster, and let PD move the replicas: see docs/start/coming-from-tikv.md"
                 ));
             }
             return Err(format!(

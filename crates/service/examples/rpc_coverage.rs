@@ -1,4 +1,4 @@
-//! Prints `docs/rpc-coverage.md`; `cargo xtask codegen` writes it to its place.
+//! Prints `docs/reference/rpc-coverage.md`; `cargo xtask codegen` writes it to its place.
 
 use std::io::Write as _;
 

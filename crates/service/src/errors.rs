@@ -1,10 +1,10 @@
 //! Maps `storage::Error` to kvproto errors. This is the only place where errors become protobuf.
 //!
 //! Clients act on these messages, some by matching their text, so each mapping is part of the
-//! protocol. `testdata/errors.txt` lists every variant, and `docs/errors.md` gives, for every
-//! request, the field that carries the error and the clients that read it. A key error sets one
-//! field, except where old clients read a second one. A response never has both a region error and
-//! a key error.
+//! protocol. `testdata/errors.txt` lists every variant, and `docs/reference/errors.md` gives, for
+//! every request, the field that carries the error and the clients that read it. A key error sets
+//! one field, except where old clients read a second one. A response never has both a region error
+//! and a key error.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! Each response type reports failures in its own field: one `error`, a list of `errors`, an error
 //! in each pair, plain text, or only the region error. The choice follows the fields that clients
-//! check, which `docs/errors.md` lists.
+//! check, which `docs/reference/errors.md` lists.
 
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{

@@ -1,9 +1,9 @@
 //! The table of all `tikvpb.Tikv` RPCs: name, shape, whether this server implements it, and a
 //! remark.
 //!
-//! The handlers of [`crate::Service`], the request metrics and `docs/rpc-coverage.md` all read
-//! [`RPCS`]; nothing else may list RPCs. Unit tests compare it with the descriptors of `kvproto`,
-//! and the integration tests call every row over the wire.
+//! The handlers of [`crate::Service`], the request metrics and `docs/reference/rpc-coverage.md` all
+//! read [`RPCS`]; nothing else may list RPCs. Unit tests compare it with the descriptors of
+//! `kvproto`, and the integration tests call every row over the wire.
 
 mod bulk;
 
@@ -270,7 +270,7 @@ pub const RPCS: &[Rpc] = &[
     live_unary(
         "Coprocessor",
         "coprocessor",
-        "DAG, analyze and checksum requests of [TiDB](tidb.md)",
+        "DAG, analyze and checksum requests of [TiDB](../start/tidb.md)",
     ),
     live_stream(
         Shape::ServerStream,
@@ -381,7 +381,7 @@ pub const RPCS: &[Rpc] = &[
     ),
 ];
 
-/// Returns the text of `docs/rpc-coverage.md`.
+/// Returns the text of `docs/reference/rpc-coverage.md`.
 pub fn coverage() -> String {
     let live = RPCS.iter().filter(|rpc| rpc.state == State::Live).count();
     let mut text = format!(

@@ -1,4 +1,5 @@
-//! Prints `docs/tikv-ctl.md` from the clap definitions; `cargo xtask codegen` writes the page.
+//! Prints `docs/reference/tikv-ctl.md` from the clap definitions; `cargo xtask codegen` writes the
+//! page.
 
 #[allow(dead_code, reason = "only the definitions are used, not parsed values")]
 #[path = "../src/flags.rs"]

@@ -121,10 +121,19 @@ fn provided(tree: &Tree) -> anyhow::Result<Provided> {
     for program in ["tikv-server", "pd-server", "tikv-ctl"] {
         add("flags", flags::accepted(tree, program)?);
     }
-    add("settings", tables::settings(document("docs/config.md")));
+    add(
+        "settings",
+        tables::settings(document("docs/reference/config.md")),
+    );
     add("settings", tables::listed_settings(tree, "pd-server")?);
-    add("metrics", tables::metrics(document("docs/metrics.md")));
-    add("rpcs", tables::rpcs(document("docs/rpc-coverage.md")));
+    add(
+        "metrics",
+        tables::metrics(document("docs/reference/metrics.md")),
+    );
+    add(
+        "rpcs",
+        tables::rpcs(document("docs/reference/rpc-coverage.md")),
+    );
     add("http", tables::routes(tree, "server"));
     add("http", tables::routes(tree, "pd"));
     add("examples", examples(tree));

@@ -100,7 +100,7 @@ fn backup_file_compresses_across_large_rows() {
 /// TiKV estimates the size of a region from a table property, also in the SSTs of our snapshots.
 #[test]
 fn manual_says_whether_snapshot_files_have_the_range_index_of_tikv() {
-    const DIFFERENCES: &str = include_str!("../../../../docs/differences.md");
+    const DIFFERENCES: &str = include_str!("../../../../docs/reference/differences.md");
     const PROPERTY: &str = "tikv.range_index";
 
     let directories = Directories::new();

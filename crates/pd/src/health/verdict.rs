@@ -230,7 +230,7 @@ fn check_identity(survey: &Survey, found: &mut Findings) {
         );
         found.problem(Condition::TWO_CLUSTERS, 1, text);
         found.advise(remedy);
-        found.advise(format!("keep the data directories of cluster {theirs}; if most of its servers were wiped, stop those, and follow docs/recovery.md on the rest"));
+        found.advise(format!("keep the data directories of cluster {theirs}; if most of its servers were wiped, stop those, and follow docs/operate/recovery.md on the rest"));
     }
     if survey.stores.is_empty() {
         found.problem(

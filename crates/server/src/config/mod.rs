@@ -1,8 +1,8 @@
 //! The node configuration: sections, defaults and validation.
 //!
 //! A key has TiKV's name where it has the same meaning. A key exists only if something reads it. A
-//! field's doc comment is its entry in `docs/config.md`, which the example `config_reference`
-//! prints. [`Config::validate`] returns all problems at once.
+//! field's doc comment is its entry in `docs/reference/config.md`, which the example
+//! `config_reference` prints. [`Config::validate`] returns all problems at once.
 
 mod backup;
 mod file;

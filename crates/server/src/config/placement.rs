@@ -35,8 +35,8 @@ pub struct EmbeddedPdConfig {
     /// the member's address.
     pub name: String,
     /// Continues the cluster with this server as its only PD member, after the quorum is lost for
-    /// good: see [recovery](recovery.md). It acts at one start, and is rejected while a quorum
-    /// runs.
+    /// good: see [recovery](../operate/recovery.md). It acts at one start, and is rejected
+    /// while a quorum runs.
     pub force_new_cluster: bool,
     /// Address on which the embedded PD listens for clients.
     pub addr: String,

@@ -1,5 +1,5 @@
-//! Generates `docs/config.md` and a commented sample configuration from the doc comments of the
-//! configuration fields.
+//! Generates `docs/reference/config.md` and a commented sample configuration from the doc comments
+//! of the configuration fields.
 //!
 //! The comments are read from the source files, so each key has one description, and a key without
 //! one fails a test.
@@ -70,7 +70,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("security", &["SecurityConfig", "security::Config"]),
 ];
 
-/// Returns the text of `docs/config.md`.
+/// Returns the text of `docs/reference/config.md`.
 pub fn text() -> String {
     let docs = field_docs();
     let sections = sections(&Config::default());
@@ -141,7 +141,8 @@ pub fn sample(config: &Config) -> String {
     text
 }
 
-/// Rewrites each `[words](target)` for use outside `docs/config.md`, as the words and the page.
+/// Rewrites each `[words](target)` for use outside `docs/reference/config.md`, as the words and the
+/// page.
 fn without_links(doc: &str) -> String {
     let mut text = String::new();
     let mut rest = doc;
@@ -157,8 +158,15 @@ fn without_links(doc: &str) -> String {
                     None | Some("") => "config.md",
                     Some(page) => page,
                 };
+
+                // A link is relative to the directory of the configuration reference.
+                let path = match page.strip_prefix("../") {
+                    Some(page) => format!("docs/{page}"),
+                    None => format!("docs/reference/{page}"),
+                };
+
                 // Writing to a String cannot fail.
-                let _ = write!(text, "{words} (docs/{page})");
+                let _ = write!(text, "{words} ({path})");
                 after
             }
             None => {
@@ -266,8 +274,15 @@ mod tests {
     #[test]
     fn links_are_spelled_out() {
         for (doc, words) in [
-            ("see [Memory](#memory).", "see Memory (docs/config.md)."),
-            ("`[a]` and [b](c.md#d), [e", "`[a]` and b (docs/c.md), [e"),
+            (
+                "see [Memory](#memory).",
+                "see Memory (docs/reference/config.md).",
+            ),
+            (
+                "`[a]` and [b](c.md#d), [e",
+                "`[a]` and b (docs/reference/c.md), [e",
+            ),
+            ("[b](../operate/c.md)", "b (docs/operate/c.md)"),
         ] {
             assert_eq!(without_links(doc), words);
         }

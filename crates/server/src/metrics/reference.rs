@@ -1,5 +1,5 @@
-//! Generates `docs/metrics.md` from the registered metrics, plus what the registry does not record:
-//! each metric's unit and whether TiKV or PD has the same series.
+//! Generates `docs/reference/metrics.md` from the registered metrics, plus what the registry does
+//! not record: each metric's unit and whether TiKV or PD has the same series.
 //!
 //! Must never: list a metric that does not exist, or omit one; tests check both directions.
 
@@ -235,7 +235,7 @@ const OF_THE_PROCESS: &str = "\n## Process metrics\n\n\
     `process_virtual_memory_bytes`.\n";
 
 const ALERTS: &str = "\n## Alert rules of TiKV and PD\n\n\
-    [monitoring.md](monitoring.md) has alert rules written for this server. Of the rules that TiKV and PD \
+    [monitoring.md](../operate/monitoring.md) has alert rules written for this server. Of the rules that TiKV and PD \
     publish, these find their metrics here:\n\n\
     | rules | metric |\n|---|---|\n\
     | `PD_cluster_down_tikv_nums`, `PD_cluster_lost_connect_tikv_nums`, `PD_cluster_unhealthy_tikv_nums`, `PD_cluster_low_space`, `PD_cluster_slow_tikv_nums`, `TiKV_space_used_more_than_80%` | `pd_cluster_status` |\n\
@@ -264,7 +264,7 @@ const ALERTS: &str = "\n## Alert rules of TiKV and PD\n\n\
     `PD_miss_peer_region_count` selects the type `miss_peer_region_count`; change it to \
     `miss-peer-region-count`.\n";
 
-/// Returns the text of `docs/metrics.md`.
+/// Returns the text of `docs/reference/metrics.md`.
 pub fn text() -> String {
     let mut text = String::from(
         "# Metrics\n\n\

@@ -69,7 +69,7 @@ pub(super) fn explain(error: Error) -> Error {
     let (cluster, ours) = (cluster.trim(), crate::COMPATIBLE_VERSION);
     Error::Rejected(format!(
         "the cluster version is {cluster}, and this server, which is compatible with TiKV {ours}, can join only clusters of that minor version or an older one; \
-         read docs/coming-from-tikv.md, and then lower it: pd-ctl config set cluster-version {ours}"
+         read docs/start/coming-from-tikv.md, and then lower it: pd-ctl config set cluster-version {ours}"
     ))
 }
 

@@ -1,5 +1,5 @@
 //! The HTTP status server for operators and monitoring: status, readiness, metrics, configuration
-//! and profiles. `docs/status-server.md` documents every path.
+//! and profiles. `docs/reference/status-server.md` documents every path.
 //!
 //! It runs on a current-thread tokio runtime in a dedicated thread, separate from the data path.
 //! This file has the server and the routes; `connection` has the connection limits, and the other

@@ -1,5 +1,5 @@
-//! Generates and checks `docs/errors.md`: for every request and every error, the fields that carry
-//! the error and the clients that read them. `BLESS=1` rewrites the page.
+//! Generates and checks `docs/reference/errors.md`: for every request and every error, the fields
+//! that carry the error and the clients that read them. `BLESS=1` rewrites the page.
 //!
 //! The fields come from the responses that the handlers build. The fields that each client reads
 //! are listed here, taken from the clients' sources. The test fails if a client that sends a
@@ -234,7 +234,7 @@ fn every_client_sees_every_error_of_its_requests() {
 
 #[test]
 fn errors_page_matches_the_code() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/errors.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/errors.md");
     let text = page();
     if std::env::var_os("BLESS").is_some() {
         std::fs::write(&path, &text).unwrap();

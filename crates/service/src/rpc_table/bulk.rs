@@ -22,7 +22,10 @@ const IMPORT_SST: &[Served] = &[
     ("SuspendImportRPC", "for at most 6 hours"),
 ];
 
-const BACKUP: &[Served] = &[("backup", "to a directory or S3; see [backup.md](backup.md)")];
+const BACKUP: &[Served] = &[(
+    "backup",
+    "to a directory or S3; see [backup.md](../operate/backup.md)",
+)];
 
 /// Returns a section of the coverage page for each service.
 pub(super) fn coverage() -> String {

@@ -3,7 +3,7 @@
 //!
 //! Warning: with `tikv-client` 0.4, `commit` can report success for a transaction that is only
 //! partly committed, or not at all, while PD has no leader or changes leaders. See
-//! `docs/programs.md` for workarounds.
+//! `docs/programs/clients.md` for workarounds.
 
 #![allow(clippy::print_stdout, reason = "the example prints its result")]
 #![allow(

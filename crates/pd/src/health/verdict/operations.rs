@@ -31,7 +31,8 @@ fn check_lost_writes(survey: &Survey, found: &mut Findings) {
             store.name()
         );
         if found.problem(Condition::WRITES_LOST, region_ids.len() as u64, text) {
-            found.advise("keep the data directory of that server, and see docs/failures.md");
+            found
+                .advise("keep the data directory of that server, and see docs/operate/failures.md");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Intentional differences from TiKV: each rule is a row of `docs/differences.md`.
+//! Intentional differences from TiKV: each rule is a row of `docs/reference/differences.md`.
 
 use serde_json::Value;
 

@@ -51,7 +51,7 @@ fn head(text: &mut String, report: &Report) {
         text,
         "# Benchmark report\n\n\
          Written by `cargo xtask bench`; do not edit. How to read it: \
-         [benchmarks](../benchmarks.md).\n\n\
+         [benchmarks](../internals/benchmarks.md).\n\n\
          - Date: {}, commit {}, mode: {}\n\
          - Machine: {} × {}, {gib:.0} GiB, Linux {}; server and load generator share it\n\
          - Load average before the measurement: {:.2}\n",

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     /// Generated from the servers' own tables of RPCs.
-    const COVERAGE: &str = include_str!("../../../../../docs/rpc-coverage.md");
+    const COVERAGE: &str = include_str!("../../../../../docs/reference/rpc-coverage.md");
 
     /// The RPCs that carry other requests or Raft messages, which have rows of their own.
     const CARRIERS: &[&str] = &["BatchCommands", "Raft", "BatchRaft", "Snapshot"];

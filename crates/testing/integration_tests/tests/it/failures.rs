@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/failures.md` against the failures that they are for.
+//! Runs the commands of `docs/operate/failures.md` against the failures that they are for.
 
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, interval};
 use crate::clients;
 use crate::replicas::{FIRST_REGIONS, until, voters};
 
-const PAGE: &str = include_str!("../../../../../docs/failures.md");
+const PAGE: &str = include_str!("../../../../../docs/operate/failures.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Server {

@@ -1,12 +1,12 @@
-//! Checks that the programs in the top-level README and in `docs/programs.md` match the examples,
-//! and runs the examples.
+//! Checks that the programs in the top-level README and in `docs/programs/clients.md` match the
+//! examples, and runs the examples.
 
 use std::process::Command;
 
 use integration_tests::{TikvServer, binaries};
 
 const README: &str = include_str!("../../../../../README.md");
-const PROGRAMS: &str = include_str!("../../../../../docs/programs.md");
+const PROGRAMS: &str = include_str!("../../../../../docs/programs/clients.md");
 const OPTIMISTIC: &str = include_str!("../../examples/first_program.rs");
 const PESSIMISTIC: &str = include_str!("../../examples/pessimistic_program.rs");
 

@@ -1,4 +1,4 @@
-//! The alert rules and the Grafana dashboard of docs/monitoring.md, against real servers.
+//! The alert rules and the Grafana dashboard of docs/operate/monitoring.md, against real servers.
 //!
 //! The tests that evaluate them need the Prometheus binary that `PROMETHEUS` names.
 
@@ -18,9 +18,9 @@ use tokio::time::{Instant, interval};
 
 use crate::clients;
 
-const PAGE: &str = include_str!("../../../../../docs/monitoring.md");
-const RULES: &str = include_str!("../../../../../docs/monitoring/alerts.yml");
-const DASHBOARD: &str = include_str!("../../../../../docs/monitoring/grafana.json");
+const PAGE: &str = include_str!("../../../../../docs/operate/monitoring.md");
+const RULES: &str = include_str!("../../../../../docs/operate/monitoring/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../../../docs/operate/monitoring/grafana.json");
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the window of the latency alerts, so that one slow write cannot fail a test.
@@ -226,7 +226,7 @@ async fn cluster_gauges_move_with_the_pd_leader() {
     until_only_leader_reports(&cluster, next).await;
 }
 
-/// A Prometheus server with the configuration of docs/monitoring.md.
+/// A Prometheus server with the configuration of docs/operate/monitoring.md.
 struct Prometheus {
     address: SocketAddr,
     _process: Process,

@@ -139,7 +139,7 @@ async fn ten_thousand_streams_on_a_connection_do_not_affect_other_clients() {
     let streams: Vec<_> = (0..10_000).map(|_| pd.tso().unwrap()).collect();
     measured.check("10,000 streams");
     // The queued streams end first. Otherwise each would be opened and reset at once, and gRPC does
-    // not bound the backlog of those (docs/limits.md).
+    // not bound the backlog of those (docs/reference/limits.md).
     streams.into_iter().rev().for_each(drop);
     measured.check("10,000 streams that ended");
     measured.server.stop().await.unwrap();

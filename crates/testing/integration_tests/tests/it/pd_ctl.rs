@@ -1,5 +1,6 @@
-//! The commands of docs/pd-ctl.md and their effects on four servers. One scenario runs twice: with
-//! the HTTP requests that `pd-ctl` sends, and with the `pd-ctl` that `TIKV_TEST_PD_CTL` names.
+//! The commands of docs/reference/pd-ctl.md and their effects on four servers. One scenario runs
+//! twice: with the HTTP requests that `pd-ctl` sends, and with the `pd-ctl` that `TIKV_TEST_PD_CTL`
+//! names.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The example of docs/placement-rules.md on five servers in three zones.
+//! The example of docs/operate/placement-rules.md on five servers in three zones.
 
 use integration_tests::TikvServer;
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::clients;
 use crate::failures::{ctl, eventually, text};
 use crate::pd_ctl::{Admin, QUICK};
 
-const PAGE: &str = include_str!("../../../../../docs/placement-rules.md");
+const PAGE: &str = include_str!("../../../../../docs/operate/placement-rules.md");
 const ZONES: [&str; 5] = ["us", "us", "eu1", "eu2", "eu2"];
 
 fn example() -> Value {

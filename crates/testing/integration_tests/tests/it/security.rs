@@ -1,5 +1,5 @@
-//! TLS end to end: the exact commands of docs/security.md, unauthenticated clients at each port,
-//! and certificate rotation under load.
+//! TLS end to end: the exact commands of docs/operate/security.md, unauthenticated clients at each
+//! port, and certificate rotation under load.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use tokio::time::{Instant, interval};
 use crate::clients;
 use crate::failures::{eventually, text};
 
-const PAGE: &str = include_str!("../../../../../docs/security.md");
+const PAGE: &str = include_str!("../../../../../docs/operate/security.md");
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the page's fenced blocks of one language, in order.

@@ -78,7 +78,10 @@ async fn implemented_rpcs_are_served() {
 
 /// Returns the part of the coverage page from the name of a service to the next heading.
 fn published_section(service: &str) -> String {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/rpc-coverage.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../../docs/reference/rpc-coverage.md"
+    );
     let page = std::fs::read_to_string(path).unwrap();
     let (_, rest) = page.split_once(&format!("`{service}`: ")).unwrap();
     let (section, _) = rest.split_once("\n#").unwrap();

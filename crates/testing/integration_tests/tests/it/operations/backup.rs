@@ -1,4 +1,4 @@
-//! `tikv-ctl backup` and `restore` between clusters, and the drill of `docs/backup.md`.
+//! `tikv-ctl backup` and `restore` between clusters, and the drill of `docs/operate/backup.md`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use tikv_client::{RawClient, TransactionClient};
 use super::site::Site;
 use crate::clients;
 
-const PAGE: &str = include_str!("../../../../../../docs/backup.md");
+const PAGE: &str = include_str!("../../../../../../docs/operate/backup.md");
 const SMALL_FILES: &str = "[backup]\nsst-max-size = \"16KiB\"\n";
 pub(super) const V1_TTL: &str = "[storage]\nenable-ttl = true\n";
 pub(super) const V2: &str = "[storage]\napi-version = 2\nenable-ttl = true\n";

@@ -306,7 +306,7 @@ fn names_are_resolved_by_the_system() {
 
 #[test]
 fn documented_deployment_commands_are_valid() {
-    const PAGE: &str = include_str!("../../../../../../docs/deployment.md");
+    const PAGE: &str = include_str!("../../../../../../docs/operate/deployment.md");
     let blocks = |language: &str| {
         let blocks = PAGE.split("```").filter_map(|it| it.strip_prefix(language));
         blocks.map(str::trim).collect::<Vec<_>>()

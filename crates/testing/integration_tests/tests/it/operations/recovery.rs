@@ -1,8 +1,8 @@
-//! Runs the runbooks of `docs/recovery.md`.
+//! Runs the runbooks of `docs/operate/recovery.md`.
 
 use super::site::Site;
 
-const PAGE: &str = include_str!("../../../../../../docs/recovery.md");
+const PAGE: &str = include_str!("../../../../../../docs/operate/recovery.md");
 
 fn commands(chapter: &str) -> Vec<&'static str> {
     let (_, rest) = PAGE.split_once(&format!("## {chapter}\n")).unwrap();
@@ -173,7 +173,7 @@ fn all_data_of_the_embedded_pd_is_lost() {
     assert_eq!(site.members("answers"), [0, 1, 2]);
 }
 
-/// The steps of `docs/coming-from-tikv.md`, with a `pd-server` in the place of TiKV's PD.
+/// The steps of `docs/start/coming-from-tikv.md`, with a `pd-server` in the place of TiKV's PD.
 #[test]
 fn stores_move_from_a_separate_pd_to_embedded_members() {
     let mut site = Site::new(1, 3);
