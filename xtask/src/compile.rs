@@ -1,18 +1,15 @@
 //! Builds targets of the workspace so that all commands share one debug build.
 //!
 //! Cargo unifies the features of the packages that one command selects, so a command with another
-//! selection compiles shared dependencies a second time. Every debug build therefore selects the
-//! whole workspace with the same features, and differs only in its targets.
+//! selection would compile shared dependencies a second time. Every debug build therefore also
+//! selects `workspace_features`, whose dev-dependencies have the features of the whole workspace.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::process;
 use crate::setup::Machine;
-use crate::{codegen, process};
-
-/// The features of every debug build: the fail points that some tests switch on.
-const FEATURES: &str =
-    "bench/failpoints,kv/failpoints,raft_log_engine/failpoints,storage/failpoints";
+use crate::workspace::FEATURES_CRATE;
 
 /// The cargo profile of a build.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,11 +27,22 @@ impl Profile {
     }
 }
 
-/// Returns `cargo SUBCOMMAND` with the shared selection. The caller adds targets, and among them a
-/// test or an example: only then does cargo include the features of dev-dependencies.
+/// Returns `cargo SUBCOMMAND` for all crates. The caller adds targets, and among them tests or
+/// examples: only then does cargo include the features of dev-dependencies.
 pub(crate) fn workspace(machine: &Machine, subcommand: &str) -> Command {
     let mut command = cargo(machine);
-    command.args([subcommand, "--workspace", "--features", FEATURES]);
+    command.args([subcommand, "--workspace"]);
+    command
+}
+
+/// Like [`workspace`], but cargo builds only `packages` and what they depend on.
+pub(crate) fn packages(machine: &Machine, subcommand: &str, packages: &[&str]) -> Command {
+    let mut command = cargo(machine);
+    command.arg(subcommand);
+
+    for package in packages.iter().chain([&FEATURES_CRATE]) {
+        command.args(["--package", package]);
+    }
     command
 }
 
@@ -54,22 +62,22 @@ pub(crate) fn programs(
     profile: Profile,
     programs: &[&str],
 ) -> anyhow::Result<PathBuf> {
-    let (mut build, flag, directory) = match profile {
+    let directory = match profile {
         Profile::Dev => {
-            let mut build = workspace(machine, "build");
-            let (examples, _) = codegen::DOCUMENTS[0];
-            build.args(["--example", examples[0]]);
-            (build, "--bin", "debug")
+            let mut build = packages(machine, "build", programs);
+            process::run(build.args(["--bins", "--examples"]))?;
+            "debug"
         }
         Profile::Release => {
             let mut build = cargo(machine);
             build.args(["build", "--release"]);
-            (build, "--package", "release")
+            for program in programs {
+                build.args(["--package", program]);
+            }
+            process::run(&mut build)?;
+            "release"
         }
     };
-    for program in programs {
-        build.args([flag, program]);
-    }
-    process::run(&mut build)?;
+
     Ok(machine.target_directory().join(directory))
 }

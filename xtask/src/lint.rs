@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::compile;
-use crate::process::{ask, run};
+use crate::process::{ask, find_program, run};
 use crate::setup::Machine;
 
 /// The version of cargo-deny that CI installs.
@@ -16,16 +16,40 @@ const DOCUMENTED_BINARIES: [&str; 4] = ["tikv-server", "pd-server", "tikv-ctl", 
 /// The only JavaScript of the repository. Its types are JSDoc comments.
 const DASHBOARD_SCRIPT: &str = "crates/pd/dashboard/app.js";
 
-/// The checks of the script: a program, its npm package, and its flags.
-const SCRIPT_CHECKS: [(&str, &str, &str); 2] = [
-    (
-        "tsc",
-        "typescript",
-        "--allowJs --checkJs --strict --noEmit --noUncheckedIndexedAccess --noImplicitReturns \
-         --noUnusedLocals --noUnusedParameters --target es2022 --moduleDetection force",
-    ),
-    ("oxlint", "oxlint", "--deny-warnings --deny suspicious"),
+/// A check of that script.
+pub(crate) struct ScriptCheck {
+    program: &'static str,
+    /// The npm package of the program. A newer version may find more, so it is fixed.
+    pub(crate) package: &'static str,
+    flags: &'static str,
+}
+
+pub(crate) const SCRIPT_CHECKS: [ScriptCheck; 2] = [
+    ScriptCheck {
+        program: "tsc",
+        package: "typescript@5.9.3",
+        flags: "--allowJs --checkJs --strict --noEmit --noUncheckedIndexedAccess \
+                --noImplicitReturns --noUnusedLocals --noUnusedParameters --target es2022 \
+                --moduleDetection force",
+    },
+    ScriptCheck {
+        program: "oxlint",
+        package: "oxlint@1.16.0",
+        flags: "--deny-warnings --deny suspicious",
+    },
 ];
+
+impl ScriptCheck {
+    /// Returns the program that CI has installed, or else the user's.
+    pub(crate) fn find(&self, machine: &Machine) -> Option<PathBuf> {
+        let installed = machine.tools_directory().join("bin").join(self.program);
+
+        match installed.is_file() {
+            true => Some(installed),
+            false => find_program(self.program),
+        }
+    }
+}
 
 /// What to do on a machine without cargo-deny.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +63,7 @@ pub(crate) enum Deny {
 /// Checks formatting, the script, clippy over every target, rustdoc, and then the dependencies.
 pub(crate) fn lint(machine: &Machine, deny: Deny) -> anyhow::Result<()> {
     run(machine.cargo().args(["fmt", "--all", "--check"]))?;
-    check_script(machine.repo().root())?;
+    check_script(machine)?;
     run(compile::workspace(machine, "clippy").args(["--all-targets", "--", "--deny", "warnings"]))?;
     // With the examples, the dependencies are those that clippy has just checked.
     run(compile::workspace(machine, "doc")
@@ -62,18 +86,20 @@ pub(crate) fn lint(machine: &Machine, deny: Deny) -> anyhow::Result<()> {
 }
 
 /// Type-checks and lints the dashboard's script. A check whose program is missing is skipped.
-fn check_script(root: &Path) -> anyhow::Result<()> {
-    for (program, package, flags) in SCRIPT_CHECKS {
-        if ask(Command::new(program).arg("--version")).is_none() {
+fn check_script(machine: &Machine) -> anyhow::Result<()> {
+    for check in SCRIPT_CHECKS {
+        let Some(program) = check.find(machine) else {
             println!(
-                "lint: SKIPPED {program} on {DASHBOARD_SCRIPT}, because it is not installed; \
-                 run `npm install --global {package}`"
+                "lint: SKIPPED {} on {DASHBOARD_SCRIPT}, because it is not installed; run `npm \
+                 install --global {}`",
+                check.program, check.package
             );
             continue;
-        }
+        };
+
         run(Command::new(program)
-            .current_dir(root)
-            .args(flags.split_whitespace())
+            .current_dir(machine.repo().root())
+            .args(check.flags.split_whitespace())
             .arg(DASHBOARD_SCRIPT))?;
     }
     Ok(())

@@ -28,6 +28,7 @@ mod test;
 mod tidy;
 mod timings;
 mod tree;
+mod workspace;
 
 use compile::Profile;
 use repo::Repo;
@@ -61,7 +62,7 @@ enum Command {
         #[arg(last = true)]
         flags: Vec<String>,
     },
-    /// Set the machine up, build everything and run the tests.
+    /// Build and run the tests: all of them, or those of some crates.
     Test(test::Selection),
     /// Install missing system packages, compile RocksDB once, and write .cargo/native.toml.
     Setup,
@@ -115,7 +116,7 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
         Command::Playground { release, flags } => {
             run::playground(&setup::setup(repo)?, Profile::of(release), &flags)
         }
-        Command::Test(selection) => test::test(&setup::setup(repo)?, &selection),
+        Command::Test(selection) => test::test(repo, &selection),
         Command::Setup => setup::setup(repo).map(drop),
         Command::Lint => lint::lint(&setup::setup(repo)?, lint::Deny::IfInstalled),
         Command::Tidy => tidy::tidy(repo),
@@ -135,7 +136,7 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
             };
             codegen::codegen(&setup::setup(repo)?, mode)
         }
-        Command::Bless(selection) => test::bless(&setup::setup(repo)?, &selection),
+        Command::Bless(selection) => test::bless(repo, &selection),
         Command::Bench(plan) => bench::bench(&setup::setup(repo)?, &plan),
         Command::Fuzz(fuzzing) => fuzz::fuzz(&setup::setup(repo)?, &fuzzing),
         Command::Sim(seeds) => sim::sim(&setup::setup(repo)?, &seeds),

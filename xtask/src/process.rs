@@ -1,8 +1,9 @@
 //! Runs child processes: prints each command first, and reports a failure in one line.
 
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{panic, thread};
+use std::{env, panic, thread};
 
 use anyhow::{Context, bail};
 
@@ -46,6 +47,15 @@ pub(crate) fn read(command: &mut Command) -> anyhow::Result<Vec<u8>> {
         bail!("`{shown}` failed: {}", output.status);
     }
     Ok(output.stdout)
+}
+
+/// Returns the path of a program on the `PATH`.
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+    let path = env::var_os("PATH")?;
+
+    env::split_paths(&path)
+        .map(|directory| directory.join(name))
+        .find(|program| program.is_file())
 }
 
 /// Formats `command` as a user would type it.

@@ -70,10 +70,14 @@ pub(crate) fn dist(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns whether the machine has dpkg-shlibdeps, which maps shared libraries to Debian packages.
+pub(crate) fn has_debian_tools() -> bool {
+    ask(Command::new("dpkg-shlibdeps").arg("--version")).is_some()
+}
+
 /// Installs the packaging tools, and returns the path of cargo-deb.
 pub(crate) fn tools(machine: &Machine) -> anyhow::Result<PathBuf> {
-    // dpkg-shlibdeps maps shared libraries to Debian packages.
-    if ask(Command::new("dpkg-shlibdeps").arg("--version")).is_none() {
+    if !has_debian_tools() {
         println!("dist: installing dpkg-dev, which determines the package's dependencies");
         setup::install_packages(&["dpkg-dev"])?;
     }

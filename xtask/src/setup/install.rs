@@ -73,10 +73,7 @@ impl Manager {
             (Manager::Pacman | Manager::Apk | Manager::Brew, Missing::PkgConfig) => "pkgconf",
             (_, Missing::Make) => "make",
             (_, Missing::Cmake) => "cmake",
-            (_, Missing::Curl) => "curl",
             (_, Missing::Ccache) => "ccache",
-            (Manager::Brew, Missing::OpenSslProgram) => "openssl@3",
-            (_, Missing::OpenSslProgram) => "openssl",
             // Only apt's candidate version is probed, so elsewhere this is never missing.
             (_, Missing::Grpc) => "grpc",
         }
@@ -110,6 +107,11 @@ fn root() -> Root {
     } else {
         Root::No
     }
+}
+
+/// Returns whether this user can install packages with apt, without a prompt.
+pub(crate) fn can_install() -> bool {
+    Manager::detect() == Some(Manager::Apt) && !matches!(root(), Root::No)
 }
 
 /// Fetches apt's package lists if that is possible: without them a bare machine cannot report which

@@ -22,41 +22,75 @@ use cargo_metadata::MetadataCommand;
 
 use crate::process;
 use crate::repo::Repo;
-pub(crate) use install::{install_packages, system};
+pub(crate) use install::{can_install, install_packages, system};
 pub(crate) use native::{Machine, host};
+pub(crate) use plan::Needs;
 use plan::{Grpc, Missing};
 use probe::Found;
 
-/// Installs what is missing and returns the machine, ready to build.
+/// Installs what is missing and returns the machine, ready to build everything.
 pub(crate) fn setup(repo: &Repo) -> anyhow::Result<Machine> {
-    let mut found = Found::look();
-    let mut plan = plan::plan(&found);
-    if !plan.missing.is_empty() {
-        install::refresh();
-        found = Found::look();
-        plan = plan::plan(&found);
-        // Optional, so it is installed only along with required packages.
-        plan.missing
-            .extend((!found.ccache).then_some(Missing::Ccache));
-        print_missing(&plan.missing);
-        install::install(&plan.missing)?;
-        found = Found::look();
-        plan = plan::plan(&found);
-        if !plan.missing.is_empty() {
-            print_missing(&plan.missing);
-            bail!("these are still missing after the installation");
-        }
+    setup_for(repo, Needs::ALL)
+}
+
+/// Like [`setup`], for a build that links only some of the native libraries.
+pub(crate) fn setup_for(repo: &Repo, needs: Needs) -> anyhow::Result<Machine> {
+    if needs.is_pure_rust() {
+        return Ok(Machine::unchanged(repo));
     }
-    let rocksdb = build_rocksdb(repo)?;
-    let machine = native::write(repo, plan.grpc, &found, rocksdb.as_deref())?;
-    match plan.grpc {
+    if !cfg!(target_os = "linux") {
+        println!(
+            "setup: the servers build and run only on Linux, and this is {}; the libraries below \
+             them may work",
+            system()
+        );
+    }
+
+    let found = install_missing(needs)?;
+    let grpc = plan::plan(&found, needs).grpc;
+
+    let rocksdb = match needs.rocksdb {
+        true => build_rocksdb(repo)?,
+        false => native::rocksdb_directory(repo),
+    };
+    let machine = native::write(repo, grpc, &found, rocksdb.as_deref())?;
+
+    match grpc {
+        _ if !needs.grpc => println!("setup: ready"),
         Grpc::Linked => println!("setup: ready; gRPC is the system's"),
         Grpc::FromSource => println!(
             "setup: ready; gRPC is built from source once (about 15 minutes on two cores), \
-             because the system's does not fit"
+             because the system has none that fits"
         ),
     }
     Ok(machine)
+}
+
+/// Returns the probe results of a machine that has all that `needs` requires.
+fn install_missing(needs: Needs) -> anyhow::Result<Found> {
+    let found = Found::look();
+    if plan::plan(&found, needs).missing.is_empty() {
+        return Ok(found);
+    }
+
+    install::refresh();
+    let found = Found::look();
+    let mut missing = plan::plan(&found, needs).missing;
+
+    // Optional, so it is installed only along with required packages.
+    if found.can_install && !found.ccache {
+        missing.push(Missing::Ccache);
+    }
+    print_missing(&missing);
+    install::install(&missing)?;
+
+    let found = Found::look();
+    let missing = plan::plan(&found, needs).missing;
+    if !missing.is_empty() {
+        print_missing(&missing);
+        bail!("these are still missing after the installation");
+    }
+    Ok(found)
 }
 
 /// Compiles RocksDB unless the cache has it, and returns its directory. Returns `None` if cargo is

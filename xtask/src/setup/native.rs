@@ -24,6 +24,14 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    /// Returns the machine as the last `setup` has left it, if there was one.
+    pub(super) fn unchanged(repo: &Repo) -> Machine {
+        Machine {
+            repo: repo.clone(),
+            changes: BTreeMap::new(),
+        }
+    }
+
     pub(crate) fn repo(&self) -> &Repo {
         &self.repo
     }
@@ -108,6 +116,19 @@ const JEMALLOC: [(&str, &str); 2] = [
     ),
 ];
 
+const FILE: &str = ".cargo/native.toml";
+
+fn read(repo: &Repo) -> Environment {
+    let text = fs::read_to_string(repo.root().join(FILE));
+
+    parse(&text.unwrap_or_default())
+}
+
+/// Returns the directory into which an earlier `setup` has compiled RocksDB.
+pub(super) fn rocksdb_directory(repo: &Repo) -> Option<PathBuf> {
+    read(repo).remove("ROCKSDB_LIB_DIR").map(PathBuf::from)
+}
+
 /// Writes the file if it has changed, and returns the machine.
 pub(super) fn write(
     repo: &Repo,
@@ -115,10 +136,9 @@ pub(super) fn write(
     found: &Found,
     rocksdb: Option<&Path>,
 ) -> anyhow::Result<Machine> {
-    let path = repo.root().join(".cargo/native.toml");
-    let before = fs::read_to_string(&path)
-        .map(|text| parse(&text))
-        .unwrap_or_default();
+    let path = repo.root().join(FILE);
+    let before = read(repo);
+
     let mut wanted = decide(grpc, found.ccache, &host()?);
     wanted.extend(prebuilt(rocksdb));
     wanted.extend(JEMALLOC.map(|(name, value)| (name.to_owned(), value.to_owned())));

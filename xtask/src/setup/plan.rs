@@ -1,5 +1,7 @@
 //! Decides from the probe results what to install and which gRPC to use. It does no IO.
 
+use std::collections::BTreeSet;
+
 use super::probe::Found;
 
 /// The gRPC core versions whose C interface `grpcio` 0.13 can be linked against: 29 (gRPC 1.51) to
@@ -31,8 +33,6 @@ pub(crate) enum Missing {
     LibClang,
     Grpc,
     Cmake,
-    Curl,
-    OpenSslProgram,
     Ccache,
 }
 
@@ -46,8 +46,6 @@ impl Missing {
             Missing::LibClang => "libclang with headers",
             Missing::Grpc => "gRPC's headers",
             Missing::Cmake => "cmake",
-            Missing::Curl => "curl",
-            Missing::OpenSslProgram => "the openssl program",
             Missing::Ccache => "ccache",
         }
     }
@@ -63,12 +61,44 @@ impl Missing {
             Missing::LibClang => "generates the binding to RocksDB",
             Missing::Grpc => "linking the system's gRPC saves building it, a quarter of an hour",
             Missing::Cmake => "builds gRPC, since the system has none that fits",
-            Missing::Curl => "used by documented commands that the tests run",
-            Missing::OpenSslProgram => "makes certificates in the documents, as the tests do",
             Missing::Ccache => {
                 "shares the C++ part of the gRPC binding between profiles (optional)"
             }
         }
+    }
+}
+
+/// The native libraries that a build links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Needs {
+    pub(crate) grpc: bool,
+    pub(crate) rocksdb: bool,
+    pub(crate) openssl: bool,
+    pub(crate) jemalloc: bool,
+}
+
+impl Needs {
+    pub(crate) const ALL: Needs = Needs {
+        grpc: true,
+        rocksdb: true,
+        openssl: true,
+        jemalloc: true,
+    };
+
+    /// Returns the needs of a build whose members depend directly on `crates`.
+    pub(crate) fn of(crates: &BTreeSet<&str>) -> Needs {
+        let grpc = crates.contains("grpcio");
+
+        Needs {
+            grpc,
+            rocksdb: crates.contains("rocksdb"),
+            openssl: grpc || crates.contains("openssl") || crates.contains("reqwest"),
+            jemalloc: crates.contains("tikv-jemallocator"),
+        }
+    }
+
+    pub(crate) fn is_pure_rust(self) -> bool {
+        !(self.grpc || self.rocksdb || self.openssl || self.jemalloc)
     }
 }
 
@@ -80,13 +110,14 @@ pub(crate) struct Plan {
 }
 
 /// Decides. An installed gRPC that fits is linked; otherwise one that the distribution offers and
-/// that fits is installed; otherwise it is built from source, for which cmake is needed.
-pub(crate) fn plan(found: &Found) -> Plan {
+/// that fits is installed, if this user can; otherwise it is built from source, with cmake.
+pub(crate) fn plan(found: &Found, needs: Needs) -> Plan {
     let installed = found.grpc_core.is_some_and(|core| {
         let range = GRPC_CORE_FIRST..=GRPC_CORE_LAST;
         range.contains(&core)
     });
-    let offered = found.grpc_core.is_none()
+    let offered = found.can_install
+        && found.grpc_core.is_none()
         && found.grpc_offered.is_some_and(|(major, minor)| {
             major == 1 && (GRPC_MINOR_FIRST..=GRPC_MINOR_LAST).contains(&minor)
         });
@@ -96,17 +127,21 @@ pub(crate) fn plan(found: &Found) -> Plan {
         Grpc::FromSource
     };
 
+    let needs_compiler = needs.grpc || needs.rocksdb;
+    let builds_grpc = needs.grpc && grpc == Grpc::FromSource;
     let wanted = [
-        (Missing::Compiler, !found.compiler),
-        (Missing::Make, !found.make),
-        (Missing::PkgConfig, !found.pkg_config),
-        (Missing::OpenSsl, !found.openssl),
-        (Missing::LibClang, !found.libclang),
-        (Missing::Grpc, offered),
-        (Missing::Cmake, grpc == Grpc::FromSource && !found.cmake),
-        (Missing::Curl, !found.curl),
-        (Missing::OpenSslProgram, !found.openssl_program),
+        (Missing::Compiler, needs_compiler && !found.compiler),
+        (
+            Missing::Make,
+            (needs.jemalloc || builds_grpc) && !found.make,
+        ),
+        (Missing::PkgConfig, needs.openssl && !found.pkg_config),
+        (Missing::OpenSsl, needs.openssl && !found.openssl),
+        (Missing::LibClang, needs.rocksdb && !found.libclang),
+        (Missing::Grpc, needs.grpc && offered),
+        (Missing::Cmake, builds_grpc && !found.cmake),
     ];
+
     let missing = wanted
         .into_iter()
         .filter_map(|(part, lacks)| lacks.then_some(part))
@@ -117,6 +152,10 @@ pub(crate) fn plan(found: &Found) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn plan(found: &Found) -> Plan {
+        super::plan(found, Needs::ALL)
+    }
 
     fn complete() -> Found {
         Found {
@@ -129,8 +168,7 @@ mod tests {
             grpc_core: Some(29),
             grpc_offered: Some((1, 51)),
             ccache: false,
-            curl: true,
-            openssl_program: true,
+            can_install: true,
         }
     }
 
@@ -153,8 +191,6 @@ mod tests {
             openssl: false,
             libclang: false,
             grpc_core: None,
-            curl: false,
-            openssl_program: false,
             ..complete()
         };
         let missing = vec![
@@ -163,8 +199,6 @@ mod tests {
             Missing::OpenSsl,
             Missing::LibClang,
             Missing::Grpc,
-            Missing::Curl,
-            Missing::OpenSslProgram,
         ];
         assert_eq!(
             plan(&bare),
@@ -241,6 +275,37 @@ mod tests {
             ..complete()
         };
         assert_eq!(plan(&found).grpc, Grpc::FromSource);
+    }
+
+    #[test]
+    fn user_without_root_builds_grpc_although_the_distribution_offers_it() {
+        let found = Found {
+            can_install: false,
+            grpc_core: None,
+            cmake: true,
+            ..complete()
+        };
+
+        let expected = Plan {
+            missing: vec![],
+            grpc: Grpc::FromSource,
+        };
+        assert_eq!(plan(&found), expected);
+    }
+
+    #[test]
+    fn build_needs_only_the_tools_of_the_libraries_that_it_links() {
+        let found = Found {
+            openssl: false,
+            libclang: false,
+            grpc_core: None,
+            ..complete()
+        };
+        let missing_for = |name| super::plan(&found, Needs::of(&BTreeSet::from([name]))).missing;
+
+        assert_eq!(missing_for("thiserror"), []);
+        assert_eq!(missing_for("rocksdb"), [Missing::LibClang]);
+        assert_eq!(missing_for("grpcio"), [Missing::OpenSsl, Missing::Grpc]);
     }
 
     #[test]

@@ -23,14 +23,15 @@ pub(crate) struct Found {
     /// Version (major, minor) of the gRPC that apt would install.
     pub(crate) grpc_offered: Option<(u32, u32)>,
     pub(crate) ccache: bool,
-    pub(crate) curl: bool,
-    /// The program; `openssl` is about the headers.
-    pub(crate) openssl_program: bool,
+    /// Whether this user can install packages with apt, without a prompt.
+    pub(crate) can_install: bool,
 }
 
 impl Found {
     pub(crate) fn look() -> Found {
         let pkg_config = ask(Command::new("pkg-config").arg("--version")).is_some();
+        let grpc_core = pkg_config.then(installed_grpc).flatten();
+
         Found {
             compiler: compiles_cpp20(),
             make: ask(Command::new("make").arg("--version")).is_some(),
@@ -39,11 +40,11 @@ impl Found {
                 && ask(Command::new("pkg-config").args(["--exists", "openssl"])).is_some(),
             libclang: has_libclang(),
             cmake: ask(Command::new("cmake").arg("--version")).is_some(),
-            grpc_core: if pkg_config { installed_grpc() } else { None },
-            grpc_offered: offered_grpc(),
+            grpc_core,
+            // Asking apt takes most of a second.
+            grpc_offered: grpc_core.is_none().then(offered_grpc).flatten(),
             ccache: ask(Command::new("ccache").arg("--version")).is_some(),
-            curl: ask(Command::new("curl").arg("--version")).is_some(),
-            openssl_program: ask(Command::new("openssl").arg("version")).is_some(),
+            can_install: super::can_install(),
         }
     }
 }

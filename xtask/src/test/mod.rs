@@ -1,193 +1,268 @@
-//! `cargo xtask test` and `cargo xtask bless`: builds everything once, then runs the selected test
-//! programs directly, so that a selection never causes another build.
+//! `cargo xtask test` and `cargo xtask bless`: prepares the machine for the selected crates, builds
+//! their tests, and runs the test programs directly.
 
-mod disk_space;
+mod build;
+mod outcome;
 mod passes;
 mod plan;
+mod scratch;
+mod selection;
 
+use std::ffi::OsString;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use cargo_metadata::{Message, TargetKind};
-use clap::Args;
 
-use crate::setup::Machine;
+use crate::ci::tools::{self, TestTools};
+use crate::compile::{self, Profile};
+use crate::repo::Repo;
+use crate::setup::{self, Machine, Needs};
 use crate::timings::{Timings, timed};
-use crate::{compile, dist, process};
-use passes::Passes;
-use plan::{Job, Kind, Program};
+use crate::workspace::Workspace;
+use crate::{dist, process};
+use build::Program;
+pub(crate) use build::build_all;
+use outcome::Outcome;
+use passes::{Passes, Record};
+use plan::Job;
+pub(crate) use selection::Selection;
+use selection::{END_TO_END, SERVERS, Scope};
 
 /// The number of test programs whose time is printed.
 const SLOWEST: usize = 10;
 
-/// The tests to run; all of them by default.
-#[derive(Args, Default)]
-pub(crate) struct Selection {
-    /// Run only tests whose name contains this text.
-    filter: Option<String>,
-    /// Run only the tests of this crate. Can be repeated.
-    #[arg(short, long = "package", value_name = "CRATE")]
-    packages: Vec<String>,
-    /// Skip the tests that start real servers, the mutants, the doctests and the test programs that
-    /// have not changed since they passed, and simulate 20 seeds.
-    #[arg(long)]
-    quick: bool,
-    /// Run 500 seeds, all mutants, 100 kills and 256 scheduled clusters, not a sample of each.
-    #[arg(long, conflicts_with = "quick")]
-    full: bool,
-}
-
 /// Builds and runs the tests.
-pub(crate) fn test(machine: &Machine, selection: &Selection) -> anyhow::Result<()> {
-    run(machine, selection, &[])
+pub(crate) fn test(repo: &Repo, selection: &Selection) -> anyhow::Result<()> {
+    run(repo, selection, Vec::new())
 }
 
 /// Builds and runs the tests with `BLESS=1`.
-pub(crate) fn bless(machine: &Machine, selection: &Selection) -> anyhow::Result<()> {
+pub(crate) fn bless(repo: &Repo, selection: &Selection) -> anyhow::Result<()> {
     println!("bless: review the diff before you commit it");
-    run(machine, selection, &[("BLESS", "1")])
+
+    run(repo, selection, vec![("BLESS", "1".into())])
 }
 
-/// Builds every target, and returns the test programs and examples.
-pub(crate) fn build(machine: &Machine) -> anyhow::Result<Vec<Program>> {
-    let mut command = compile::workspace(machine, "build");
-    command.args(["--lib", "--bins", "--tests", "--examples"]);
-    println!("$ {}", process::show(&command));
-    let messages = process::read(command.arg("--message-format=json-render-diagnostics"))?;
-    let mut programs = Vec::new();
-    for message in Message::parse_stream(messages.as_slice()) {
-        let Message::CompilerArtifact(artifact) = message? else {
-            continue;
-        };
-        let kind = match artifact.target.kind.as_slice() {
-            [TargetKind::Example] => Kind::Example,
-            [TargetKind::Test] => Kind::Integration,
-            [TargetKind::Bin] if artifact.profile.test => Kind::Binary,
-            _ if artifact.profile.test => Kind::Unit,
-            _ => continue,
-        };
-        // tidy ensures that a crate's directory is named like its package.
-        let directory = artifact.manifest_path.parent().context("no directory")?;
-        programs.extend(artifact.executable.map(|executable| Program {
-            package: directory.file_name().unwrap_or_default().to_owned(),
-            target: artifact.target.name,
-            kind,
-            directory: directory.into(),
-            executable: executable.into(),
-        }));
+fn run(
+    repo: &Repo,
+    selection: &Selection,
+    mut variables: Vec<(&'static str, OsString)>,
+) -> anyhow::Result<()> {
+    let workspace = Workspace::read(repo)?;
+    let scope = selection.scope(repo, &workspace)?;
+    if scope.crates.is_empty() {
+        println!(
+            "the selection has no crate\n{}",
+            Outcome::default().summary()
+        );
+        return Ok(());
     }
-    programs.sort_by(|a, b| (&a.package, &a.target).cmp(&(&b.package, &b.target)));
-    Ok(programs)
-}
 
-fn run(machine: &Machine, selection: &Selection, vars: &[(&str, &str)]) -> anyhow::Result<()> {
-    let programs = build(machine)?;
-    let mut jobs = plan::jobs(&programs, selection)?;
-    if selection.filter.is_none() && jobs.iter().any(Job::makes_packages) {
-        // Otherwise the test of the packages would compile the tool while other tests run.
-        dist::tools(machine)?;
+    let scratch = scratch::directory(&repo.target_directory())?;
+    let (machine, programs) = prepare(repo, &workspace, &scope, &scratch)?;
+    let tools = prepare_tools(&machine, selection, &scope);
+
+    variables.push(("TMPDIR", scratch.into()));
+    for (variable, program) in &tools.variables {
+        variables.push((variable, program.into()));
     }
-    if jobs.iter().any(Job::starts_clusters) {
-        disk_space::ensure_enough(&machine.target_directory())?;
-    }
+
     let logs = machine.target_directory().join("test-logs");
     fs::create_dir_all(&logs)?;
-
-    let passes = Passes::open(machine.repo(), &logs)?;
-    let prepare = |job: &Job<'_>| {
-        let mut command = job.command(machine);
-        command.envs(vars.iter().copied());
-        let executable = job.only_executable(&programs);
-        let record = executable.map(|it| passes.record(&job.name(), it, &command));
-        (command, record)
+    let runner = Runner {
+        passes: Passes::open(repo, &logs)?,
+        machine: &machine,
+        programs: &programs,
+        variables,
+        logs,
     };
+
+    let mut jobs = plan::jobs(&workspace, &programs, selection, &scope);
     let selected = jobs.len();
     if selection.quick && selection.filter.is_none() {
-        jobs.retain(|job| !prepare(job).1.is_some_and(|record| record.has_passed()));
+        jobs.retain(|job| !runner.has_passed(job));
     }
     let unchanged = selected - jobs.len();
 
-    let execute = |job: &Job<'_>| {
-        let (command, record) = prepare(job);
-        let passed = run_logged(&job.name(), command, &logs)?;
-        record.map(|it| it.set(passed.is_some())).transpose()?;
-        anyhow::Ok(passed)
-    };
-    let execute = |job: &Job<'_>| (job.name(), timed(|| execute(job)));
-    let (exclusive, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(Job::is_exclusive);
-    let mut results = vec![exclusive.iter().map(execute).collect()];
-    let lanes = plan::lanes(jobs);
-    results.extend(process::in_parallel(&lanes, lanes.len(), |lane| {
-        process::in_parallel(&lane.jobs, lane.width, execute)
-    }));
-
-    let mut timings = Timings::default();
-    let (mut passed, mut failed) = (0, Vec::new());
-    for (name, (result, time)) in results.into_iter().flatten() {
-        timings.add(&name, time);
-        match result? {
-            Some(tests) => passed += tests,
-            None => failed.push(name),
-        }
-    }
-    println!(
-        "{}",
-        timings.slowest(SLOWEST).table("slowest test programs")
-    );
-    ensure!(
-        failed.is_empty(),
-        "tests failed in {}; their output is above and in {}",
-        failed.join(", "),
-        logs.display()
-    );
-    ensure!(
-        passed + unchanged as u64 > 0,
-        "no test matches the selection"
-    );
+    let outcome = runner.run_all(jobs)?;
     if unchanged > 0 {
-        println!("skipped {unchanged} test programs that have not changed since they passed");
+        println!("{unchanged} test programs have not changed since they passed, and did not run");
     }
-    println!("{passed} passed, 0 failed");
+    println!("{}", outcome.summary());
+
+    ensure!(!outcome.has_failed(), "tests failed");
+    if let Some(filter) = &selection.filter {
+        // Another shard may have the test.
+        let may_be_empty = selection.shard.is_some();
+        ensure!(
+            may_be_empty || !outcome.is_empty(),
+            "no test matches `{filter}`"
+        );
+    }
+
+    let unexpected = outcome.unexpected_needs(&tools.unavailable);
+    ensure!(
+        !selection.ci || unexpected.is_empty(),
+        "tests were skipped without {unexpected:?}, which this machine should have"
+    );
     Ok(())
 }
 
-/// Runs one program with its output in a file, and prints that output in one piece when it has
-/// ended. Returns the number of tests that passed, or `None` if the program failed.
-fn run_logged(name: &str, mut command: Command, logs: &Path) -> anyhow::Result<Option<u64>> {
-    let path = logs.join(name.replace(' ', "-")).with_extension("log");
-    let log = File::create(&path)?;
-    println!("running {name}");
-    command.stdin(Stdio::null());
-    let status = command.stdout(log.try_clone()?).stderr(log).status();
-    let status = status.with_context(|| format!("failed to start {name}"))?;
-    let output = fs::read(&path)?;
-    let output = String::from_utf8_lossy(&output);
-    if !status.success() {
-        println!("---- {name} FAILED: {status}\n{output}");
-        return Ok(None);
+/// Sets the machine up as far as `scope` needs it, and builds its tests.
+fn prepare(
+    repo: &Repo,
+    workspace: &Workspace,
+    scope: &Scope<'_>,
+    scratch: &Path,
+) -> anyhow::Result<(Machine, Vec<Program>)> {
+    let crates = Vec::from_iter(scope.crates.iter().copied());
+
+    if !scope.starts_servers() {
+        let built = crates
+            .iter()
+            .flat_map(|name| workspace.built_for_tests_of(name));
+        let machine = setup::setup_for(repo, Needs::of(&built.collect()))?;
+        let programs = build::build_crates(&machine, &crates)?;
+        return Ok((machine, programs));
     }
-    // Individual passes are in the log file. Anything else, such as SKIPPED, has to be seen.
-    let notable = |line: &&str| {
-        !(line.is_empty()
-            || line.starts_with("running ")
-            || line.ends_with(" ... ok")
-            || line.starts_with("test result: ok. 0 passed"))
-    };
-    let lines = output.lines().filter(notable);
-    let lines: String = lines.map(|line| format!("\n{line}")).collect();
-    println!("---- {name}{lines}");
-    Ok(Some(passed(&output)))
+
+    // The first check saves a user the wait for the build, which then takes space itself.
+    scratch::ensure_space(scratch, &repo.target_directory())?;
+    let machine = setup::setup(repo)?;
+    let programs = build::build_crates(&machine, &crates)?;
+    if !SERVERS.iter().all(|server| crates.contains(server)) {
+        compile::programs(&machine, Profile::Dev, &SERVERS)?;
+    }
+    scratch::ensure_space(scratch, &repo.target_directory())?;
+
+    Ok((machine, programs))
 }
 
-/// Returns the number of passed tests in the output of libtest.
-fn passed(output: &str) -> u64 {
-    let counts = output.lines().filter_map(|line| {
-        let count = line.strip_prefix("test result: ok. ")?.split(' ').next()?;
-        count.parse::<u64>().ok()
-    });
-    counts.sum()
+/// Prepares the optional programs. One that is missing only makes its tests skip.
+fn prepare_tools(machine: &Machine, selection: &Selection, scope: &Scope<'_>) -> TestTools {
+    let tools = match selection.ci && scope.starts_servers() {
+        true => tools::install_for_tests(machine),
+        false => TestTools::default(),
+    };
+
+    // Otherwise the test of the packages would compile cargo-deb while other tests run.
+    let makes_packages = scope.crates.contains(END_TO_END) && selection.filter.is_none();
+    if makes_packages
+        && dist::has_debian_tools()
+        && let Err(error) = dist::tools(machine)
+    {
+        println!("the test of the packages will fail: {error:#}");
+    }
+    tools
+}
+
+/// Runs test programs, each with its output in a file.
+struct Runner<'a> {
+    machine: &'a Machine,
+    programs: &'a [Program],
+    variables: Vec<(&'static str, OsString)>,
+    logs: PathBuf,
+    passes: Passes,
+}
+
+impl Runner<'_> {
+    fn command(&self, job: &Job<'_>) -> anyhow::Result<(Command, Option<Record>)> {
+        let mut command = job.command(self.machine)?;
+        command.envs(self.variables.iter().cloned());
+
+        let record = job
+            .only_executable(self.programs)
+            .map(|executable| self.passes.record(&job.name(), executable, &command));
+        Ok((command, record))
+    }
+
+    /// Returns whether the job has passed before, with the same inputs.
+    fn has_passed(&self, job: &Job<'_>) -> bool {
+        matches!(self.command(job), Ok((_, Some(record))) if record.has_passed())
+    }
+
+    fn run_job(&self, job: &Job<'_>) -> anyhow::Result<Outcome> {
+        let (command, record) = self.command(job)?;
+        let outcome = run_logged(&job.name(), command, &self.logs)?;
+
+        if let Some(record) = record {
+            record.set(!outcome.has_failed() && !outcome.has_skips())?;
+        }
+        Ok(outcome)
+    }
+
+    fn run_all(&self, jobs: Vec<Job<'_>>) -> anyhow::Result<Outcome> {
+        let run_timed = |job: &Job<'_>| (job.name(), timed(|| self.run_job(job)));
+        let lanes = plan::lanes(jobs, process::cores());
+        let results = process::in_parallel(&lanes, lanes.len(), |lane| {
+            process::in_parallel(&lane.jobs, lane.width, run_timed)
+        });
+
+        let mut timings = Timings::default();
+        let mut total = Outcome::default();
+        let mut failed_jobs = Vec::new();
+        for (name, (outcome, time)) in results.into_iter().flatten() {
+            let outcome = outcome?;
+            timings.add(&name, time);
+            if outcome.has_failed() {
+                failed_jobs.push(name);
+            }
+            total.add(outcome);
+        }
+
+        println!(
+            "{}",
+            timings.slowest(SLOWEST).table("slowest test programs")
+        );
+        if !failed_jobs.is_empty() {
+            let names = failed_jobs.join(", ");
+            println!(
+                "== failed: {names}; the output is above and in {}",
+                self.logs.display()
+            );
+        }
+        Ok(total)
+    }
+}
+
+/// Runs one program with its output in a file, and prints that output in one piece when it has
+/// ended.
+fn run_logged(name: &str, mut command: Command, logs: &Path) -> anyhow::Result<Outcome> {
+    let path = logs.join(name.replace(' ', "-")).with_extension("log");
+    let log = File::create(&path)?;
+
+    println!("running {name}");
+    let status = command
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .status()
+        .with_context(|| format!("failed to start {name}"))?;
+
+    let output = fs::read(&path)?;
+    let output = String::from_utf8_lossy(&output);
+    match status.success() {
+        true => println!("---- {name}{}", notable_lines(&output)),
+        false => println!("---- {name} FAILED: {status}\n{output}"),
+    }
+    Ok(Outcome::parse(name, &output, status.success()))
+}
+
+/// Returns the output of a program that has passed, without what only its log file needs.
+fn notable_lines(output: &str) -> String {
+    let is_routine = |line: &str| {
+        line.is_empty()
+            || line.starts_with("running ")
+            || line.starts_with("SKIPPED ")
+            || line.ends_with(" ... ok")
+            || line.ends_with(" has been running for over 60 seconds")
+            || line.starts_with("test result: ok. 0 passed")
+    };
+
+    let lines = output.lines().filter(|line| !is_routine(line));
+    lines.map(|line| format!("\n{line}")).collect()
 }
 
 #[cfg(test)]
@@ -195,21 +270,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passed_tests_are_summed_over_all_result_lines() {
-        let output = "test a ... ok\ntest result: ok. 12 passed; 0 failed\n\
-                      test result: ok. 1 passed; 0 failed\n";
-        assert_eq!(passed(output), 13);
-        assert_eq!(passed("an example's output"), 0);
-    }
-
-    #[test]
     fn failing_program_is_reported_and_its_output_kept() {
         let logs = std::env::temp_dir().join(format!("xtask-logs-{}", std::process::id()));
         fs::create_dir_all(&logs).unwrap();
+
         let mut failing = Command::new("sh");
         failing.args(["-c", "echo expected >&2; exit 1"]);
-        assert_eq!(run_logged("a b", failing, &logs).unwrap(), None);
+        assert!(run_logged("a b", failing, &logs).unwrap().has_failed());
         assert_eq!(fs::read(logs.join("a-b.log")).unwrap(), b"expected\n");
+
         fs::remove_dir_all(logs).unwrap();
     }
 }

@@ -118,7 +118,7 @@ fn character(rest: &str) -> Option<usize> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Function {
     pub(super) name: String,
-    /// The number of lines from `fn` to the closing brace, inclusive.
+    /// The number of lines with code from `fn` to the closing brace, inclusive.
     pub(super) lines: usize,
     /// The line number of `fn`, starting at 1.
     pub(super) line: usize,
@@ -134,7 +134,7 @@ pub(super) fn functions(code: &str) -> Vec<Function> {
         let Some(name) = function_name(line) else {
             continue;
         };
-        if let Some(lines) = lines_to_close(&code[start..]) {
+        if let Some(lines) = block_lines(&code[start..]) {
             found.push(Function {
                 name,
                 lines,
@@ -163,30 +163,32 @@ fn function_name(line: &str) -> Option<String> {
     None
 }
 
-/// Counts the lines up to the brace that closes the first opening brace. Returns `None` if a `;`
-/// outside brackets comes first.
-fn lines_to_close(code: &str) -> Option<usize> {
-    let (mut braces, mut brackets, mut lines) = (0, 0, 1);
-    for c in code.chars() {
-        match c {
-            '\n' => lines += 1,
-            '(' | '[' => brackets += 1,
-            ')' | ']' => brackets -= 1,
-            ';' if braces == 0 && brackets == 0 => return None,
-            '{' => braces += 1,
-            '}' => {
-                braces -= 1;
-                if braces == 0 {
-                    return Some(lines);
-                }
-            }
+/// Counts the lines with code up to the brace that closes the first opening brace. Returns `None`
+/// if a `;` outside brackets comes first.
+pub(super) fn block_lines(code: &str) -> Option<usize> {
+    let mut open_braces = 0;
+    let mut open_brackets = 0;
+
+    for (offset, character) in code.char_indices() {
+        match character {
+            '(' | '[' => open_brackets += 1,
+            ')' | ']' => open_brackets -= 1,
+            ';' if open_braces == 0 && open_brackets == 0 => return None,
+            '{' => open_braces += 1,
+            '}' if open_braces == 1 => return Some(count_code_lines(code[..=offset].lines())),
+            '}' => open_braces -= 1,
             _ => {}
         }
     }
     None
 }
 
-/// Returns the number of lines before the inline test module.
+/// Blank lines and comments count towards no limit, so that a limit is no reason to leave them out.
+fn count_code_lines<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
+    lines.filter(|line| !line.trim().is_empty()).count()
+}
+
+/// Returns the number of lines with code before the inline test module.
 pub(super) fn product_lines(code: &str) -> usize {
     let lines: Vec<&str> = code.lines().collect();
     let tests = (0..lines.len()).find(|&at| {
@@ -195,7 +197,8 @@ pub(super) fn product_lines(code: &str) -> usize {
                 .get(at + 1)
                 .is_some_and(|next| next.starts_with("mod ") && next.ends_with('{'))
     });
-    tests.unwrap_or(lines.len())
+
+    count_code_lines(lines[..tests.unwrap_or(lines.len())].iter().copied())
 }
 
 #[cfg(test)]

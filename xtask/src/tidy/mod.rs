@@ -7,9 +7,11 @@
 mod absences;
 mod code;
 mod documents;
+mod features;
 mod graph;
 mod layers;
 mod layout;
+mod peer;
 mod references;
 mod sizes;
 mod sources;
@@ -21,6 +23,7 @@ use anyhow::bail;
 
 use crate::repo::Repo;
 use crate::tree::Tree;
+use crate::workspace::Workspace;
 use graph::Graph;
 
 /// One violation of a rule: its location, and how to fix it.
@@ -44,7 +47,9 @@ pub(crate) fn tidy(repo: &Repo) -> anyhow::Result<()> {
     let tree = Tree::read(repo)?;
     let graph = Graph::read(repo)?;
     let ratchet_before = sizes::ratchet_of_parent(repo);
-    let findings = check(&tree, &graph, ratchet_before.as_deref());
+    let workspace = Workspace::read(repo)?;
+
+    let findings = check(&tree, &graph, &workspace, ratchet_before.as_deref());
     for finding in &findings {
         println!("{}: {}", finding.place, finding.message);
     }
@@ -62,10 +67,17 @@ pub(crate) fn tidy(repo: &Repo) -> anyhow::Result<()> {
 }
 
 /// Runs all rules.
-fn check(tree: &Tree, graph: &Graph, ratchet_before: Option<&str>) -> Vec<Finding> {
+fn check(
+    tree: &Tree,
+    graph: &Graph,
+    workspace: &Workspace,
+    ratchet_before: Option<&str>,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(layers::check(graph));
     findings.extend(absences::check(graph));
+    findings.extend(features::check(workspace));
+    findings.extend(peer::check(tree));
     findings.extend(layout::check(tree, graph));
     findings.extend(sources::check(tree));
     findings.extend(sizes::check(tree, ratchet_before));

@@ -1,4 +1,5 @@
-//! A file has at most 1,000 lines of product code, and a function at most 120 lines.
+//! A file has at most 1,000 lines of product code, and a function at most 120. Blank lines and
+//! comments do not count.
 //!
 //! `RATCHET` lists the existing exceptions with their sizes, one per line. An entry must state the
 //! exact size. Compared with the parent commit, an entry may only shrink or be removed, and none
@@ -134,6 +135,15 @@ mod tests {
             found(&function(121), "", None),
             ["121 lines, more than 120: split it by topic"]
         );
+    }
+
+    #[test]
+    fn blank_lines_and_comments_do_not_count() {
+        let spaced = |text: String| text.replace(";\n", ";\n\n    // The reason.\n");
+
+        assert!(found(&spaced(file(1000)), "", None).is_empty());
+        assert!(found(&spaced(function(120)), "", None).is_empty());
+        assert_eq!(found(&spaced(function(121)), "", None).len(), 1);
     }
 
     #[test]

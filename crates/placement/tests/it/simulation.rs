@@ -351,8 +351,7 @@ mod failpoints {
     #[test]
     fn second_operator_on_a_region_is_detected() {
         if !fail::has_failpoints() {
-            println!("SKIPPED: built without the features of `cargo xtask test`");
-            return;
+            return test_util::skip::skip(test_util::skip::Missing::FailPoints);
         }
         let voter = Some(Role::Voter);
         let scenario = Scenario {

@@ -108,6 +108,8 @@ impl Drop for Disk {
 mod tests {
     use std::io::Write as _;
 
+    use test_support::skip::{Missing, skip};
+
     use super::*;
 
     #[test]
@@ -115,8 +117,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("data");
         let Ok(mut disk) = Disk::mount(&home.path().join("image"), &dir) else {
-            println!("skipped: this user may not mount file systems");
-            return;
+            return skip(Missing::Mount);
         };
         let write = |name: &str| File::create(dir.join(name))?.write_all(&[0xa5; 1 << 20]);
         write("before").unwrap();

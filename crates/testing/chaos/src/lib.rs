@@ -279,6 +279,7 @@ async fn run_in(
     };
     if run.cluster.servers.iter().any(|it| it.disk.is_none()) {
         run.log("this user may not mount file systems: disk faults are skipped");
+        test_support::skip::skip(test_support::skip::Missing::Mount);
     }
     let splits = has_merges.then(|| merges::keep_splitting(&run.cluster, plan.seed));
     if has_merges {

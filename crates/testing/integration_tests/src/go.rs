@@ -1,11 +1,11 @@
 //! Runs the tests of the Go client, which are in the directory `go`.
 
 use std::fs::File;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use test_util::skip::{Missing, skip};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
@@ -26,15 +26,15 @@ pub async fn run(words: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<S
     Ok(printed)
 }
 
-/// Returns whether Go or its modules are unavailable, and if so prints that `what` is skipped.
+/// Returns whether Go or its modules are unavailable, and if so reports `what` as skipped.
 pub async fn skips(what: &str) -> bool {
     let Err(obstacle) = run(&["go", "mod", "download"], &[]).await else {
         // A compile error shows in the test itself.
         let _ = compile().await;
         return false;
     };
-    // Write directly, because libtest captures `eprintln!` in passing tests.
-    let _ = writeln!(std::io::stderr(), "SKIPPED: {what}; {obstacle:#}");
+
+    skip(Missing::Go(&format!("{what}: {obstacle:#}")));
     true
 }
 

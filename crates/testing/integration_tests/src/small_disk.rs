@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
+use test_util::skip::{Missing, skip};
 
 use crate::tikv_server::data_dir;
 
@@ -18,7 +19,8 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Creates a home whose data directory has `mib` MiB. Returns `None` if the user may not mount.
+    /// Creates a home whose data directory has `mib` MiB. If the user may not mount, reports the
+    /// test as skipped and returns `None`.
     pub fn mount(mib: u64) -> anyhow::Result<Option<(SmallDisk, TempDir)>> {
         SmallDisk::mount_for_files(mib, 0)
     }
@@ -46,7 +48,10 @@ impl SmallDisk {
                 Ok(Some((disk, home)))
             }
             // `mount` is missing, or the user may not run it.
-            Ok(_) | Err(_) => Ok(None),
+            Ok(_) | Err(_) => {
+                skip(Missing::Mount);
+                Ok(None)
+            }
         }
     }
 

@@ -33,7 +33,7 @@ pub fn skip(missing: Missing<'_>) {
         Missing::Variable(variable) => (variable, "set it to the path of the program"),
         Missing::Program(program) => (program, "install the program"),
         Missing::Go(error) => ("go", error.lines().next().unwrap_or_default()),
-        Missing::Mount => ("mount", "run as root, or allow user namespaces"),
+        Missing::Mount => ("mount", "run as root"),
         Missing::FailPoints => ("failpoints", "run it with `cargo xtask test`"),
     };
 
@@ -56,4 +56,20 @@ pub fn program(variable: &str) -> Option<PathBuf> {
     }
 
     path.map(PathBuf::from)
+}
+
+/// Returns whether all `programs` are on the `PATH`, or reports the calling test as skipped.
+#[must_use]
+pub fn has_programs(programs: &[&str]) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = |program: &str| {
+        let mut directories = std::env::split_paths(&path);
+        directories.any(|directory| directory.join(program).is_file())
+    };
+
+    let missing = programs.iter().find(|program| !is_installed(program));
+    if let Some(program) = missing {
+        skip(Missing::Program(program));
+    }
+    missing.is_none()
 }

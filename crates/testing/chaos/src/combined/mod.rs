@@ -233,6 +233,7 @@ impl<'a> Run<'a> {
         cluster.until_ready().await?;
         if cluster.servers.iter().any(|server| server.disk.is_none()) {
             log("this user may not mount file systems: disk faults are skipped");
+            test_support::skip::skip(test_support::skip::Missing::Mount);
         }
 
         let pd_addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.pd));

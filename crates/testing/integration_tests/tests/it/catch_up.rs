@@ -205,7 +205,6 @@ async fn fill(server: &TikvServer, count: usize, mut after_each: impl FnMut()) {
 async fn follower_with_a_small_disk_keeps_its_reserve_and_recovers() {
     const DISK_MIB: u64 = 240;
     let Some((disk, home)) = SmallDisk::mount(DISK_MIB).unwrap() else {
-        println!("skipped: this user may not mount a file system");
         return;
     };
     let (pd, mut servers) = three_stores_with_last_in(home, CONFIG).await;

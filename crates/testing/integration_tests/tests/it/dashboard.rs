@@ -153,8 +153,8 @@ async fn overview_redacts_keys_with_redact_info_log() {
 
 #[tokio::test]
 async fn page_shows_the_verdict_and_keys_as_text() {
-    let Some(chromium) = std::env::var_os("CHROMIUM") else {
-        return println!("SKIPPED: rendering the dashboard, because CHROMIUM is not set");
+    let Some(chromium) = test_util::skip::program("CHROMIUM") else {
+        return;
     };
     let (mut server, pd) = server_with_split().await;
     // A single server has no redundancy.

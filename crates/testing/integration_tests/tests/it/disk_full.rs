@@ -124,7 +124,6 @@ fn key(number: u32) -> Vec<u8> {
 #[tokio::test]
 async fn writes_resume_after_another_process_fills_and_frees_the_disk() {
     let Some((disk, home)) = SmallDisk::mount(192).unwrap() else {
-        println!("skipped: this user may not mount a file system");
         return;
     };
     let mut server = TikvServer::builder()
@@ -213,7 +212,6 @@ async fn a_store_that_has_filled_itself_is_emptied_by_deletions() {
 #[tokio::test]
 async fn a_small_disk_is_emptied_by_deletions() {
     let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
-        println!("skipped: this user may not mount a file system");
         return;
     };
     let mut server = TikvServer::builder()
@@ -236,7 +234,6 @@ async fn a_small_disk_is_emptied_by_deletions() {
 #[tokio::test]
 async fn a_disk_without_free_inodes() {
     let Some((disk, home)) = SmallDisk::mount_for_files(512, 600).unwrap() else {
-        println!("skipped: this user may not mount a file system");
         return;
     };
     let mut server = TikvServer::builder()
@@ -262,7 +259,6 @@ async fn a_disk_without_free_inodes() {
 #[tokio::test]
 async fn failed_wal_creation_ends_the_process_once_space_is_free() {
     let Some((disk, home)) = SmallDisk::mount_for_files(512, 600).unwrap() else {
-        println!("skipped: this user may not mount a file system");
         return;
     };
     // RocksDB needs a new file before the Raft log does.

@@ -235,11 +235,7 @@ struct Prometheus {
 
 impl Prometheus {
     fn binary() -> Option<PathBuf> {
-        let binary = std::env::var_os("PROMETHEUS");
-        if binary.is_none() {
-            println!("SKIPPED: the evaluation of the alert rules, because PROMETHEUS is not set");
-        }
-        binary.map(PathBuf::from)
+        test_util::skip::program("PROMETHEUS")
     }
 
     /// Starts Prometheus with short intervals, and with rules that fire after at most 2 s.

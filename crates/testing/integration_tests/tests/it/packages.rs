@@ -28,10 +28,10 @@ fn only(directory: &Path, end: &str) -> PathBuf {
 
 #[tokio::test]
 async fn packages_bring_a_server_that_starts_from_its_sample_configuration() {
-    if Command::new("dpkg").arg("--version").output().is_err() {
-        println!("SKIPPED: packages are made on Debian and its relatives only");
+    if !test_util::skip::has_programs(&["dpkg-shlibdeps"]) {
         return;
     }
+
     let home = TempDir::with_prefix("tikv-packages-").unwrap();
     let programs = binaries::tikv_server().unwrap();
     let mut dist = binaries::xtask().unwrap();

@@ -362,9 +362,8 @@ async fn the_requests_of_pd_ctl_take_effect() {
 
 #[tokio::test]
 async fn the_commands_of_pd_ctl_take_effect() {
-    let Some(pd_ctl) = std::env::var_os("TIKV_TEST_PD_CTL") else {
-        println!("SKIPPED: TIKV_TEST_PD_CTL does not name a pd-ctl binary");
+    let Some(pd_ctl) = test_util::skip::program("TIKV_TEST_PD_CTL") else {
         return;
     };
-    scenario(Some(pd_ctl)).await;
+    scenario(Some(pd_ctl.into())).await;
 }

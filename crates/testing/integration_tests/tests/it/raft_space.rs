@@ -23,11 +23,7 @@ use crate::wire::Wire;
 const DISK_MIB: u64 = 240;
 
 fn small_disk() -> Option<(SmallDisk, TempDir)> {
-    let mounted = SmallDisk::mount(DISK_MIB).unwrap();
-    if mounted.is_none() {
-        println!("skipped: this user may not mount a file system");
-    }
-    mounted
+    SmallDisk::mount(DISK_MIB).unwrap()
 }
 
 fn incompressible(bytes: usize) -> Vec<u8> {

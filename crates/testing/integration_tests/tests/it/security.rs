@@ -51,12 +51,17 @@ struct Site {
 }
 
 impl Site {
-    fn new() -> Site {
+    /// Skips the test on a machine without the programs that the page's commands use.
+    fn new() -> Option<Site> {
+        if !test_util::skip::has_programs(&["openssl", "curl"]) {
+            return None;
+        }
+
         let site = Site {
             dir: TempDir::with_prefix("tikv-tls-").unwrap(),
         };
         site.run(&block("openssl req -x509"));
-        site
+        Some(site)
     }
 
     fn cert(&self, name: &str) -> PathBuf {
@@ -135,7 +140,9 @@ fn with_addresses(block: &str, server: &TikvServer) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_documented_commands_work() {
-    let site = Site::new();
+    let Some(site) = Site::new() else {
+        return;
+    };
     let mode = fs::metadata(site.cert("server-key.pem")).unwrap();
     assert_eq!(mode.permissions().mode() & 0o077, 0);
     let mut server = site.start().await;
@@ -172,7 +179,9 @@ async fn the_documented_commands_work() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standalone_pd_uses_tls_too() {
-    let site = Site::new();
+    let Some(site) = Site::new() else {
+        return;
+    };
     let command = block("pd-server").replace("certs/", &format!("{}/", site.cert("").display()));
     let flags = command.split_whitespace().skip(1).map(str::to_owned);
     let often = "--gc-life-time 10s --gc-run-interval 10s".split_whitespace();
@@ -236,7 +245,9 @@ fn raw_get(server: SocketAddr, files: Option<[Vec<u8>; 3]>) -> Result<(), RpcSta
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unauthenticated_clients_are_rejected_at_every_port() {
-    let site = Site::new();
+    let Some(site) = Site::new() else {
+        return;
+    };
     site.run(
         "openssl req -newkey rsa:2048 -nodes -subj /CN=other -keyout certs/other-key.pem \
          -out certs/other.csr && \
@@ -336,7 +347,9 @@ const VERSION_1_CLIENT: &str = "openssl genrsa -out certs/old-key.pem 2048
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn version_1_client_certificate_is_accepted_at_every_port() {
-    let site = Site::new();
+    let Some(site) = Site::new() else {
+        return;
+    };
     site.run(VERSION_1_CLIENT);
     site.run("mv certs/old.pem certs/client.pem; mv certs/old-key.pem certs/client-key.pem");
     let mut server = site.start().await;
@@ -363,7 +376,9 @@ async fn version_1_client_certificate_is_accepted_at_every_port() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn rotation_under_load_fails_no_request() {
     const ROUNDS: usize = 8;
-    let site = Arc::new(Site::new());
+    let Some(site) = Site::new().map(Arc::new) else {
+        return;
+    };
     let mut server = site.start().await;
     let endpoints = server.pd_endpoints();
     let done = Arc::new(AtomicBool::new(false));
@@ -435,7 +450,9 @@ async fn rotation_under_load_fails_no_request() {
 
 #[tokio::test]
 async fn invalid_certificates_fail_the_start_with_a_clear_error() {
-    let site = Site::new();
+    let Some(site) = Site::new() else {
+        return;
+    };
     let text = site.config().replace("server-key.pem", "client-key.pem");
     let config = site.dir.path().join("server.toml");
     fs::write(&config, text).unwrap();
@@ -463,7 +480,9 @@ fn start_error(config: &Path, data: &Path) -> String {
 
 #[tokio::test]
 async fn pd_follower_forwards_http_requests() {
-    let site = Site::new();
+    let Some(site) = Site::new() else {
+        return;
+    };
     let leader = site.start().await;
     let builder = TikvServer::builder().config(&site.config()).join(&leader);
     let follower = builder.trust(site.anonymous()).start().await.unwrap();
@@ -481,7 +500,9 @@ async fn pd_follower_forwards_http_requests() {
 
 #[tokio::test]
 async fn health_check_reports_a_certificate_until_it_is_renewed() {
-    let site = Site::new();
+    let Some(site) = Site::new() else {
+        return;
+    };
     let renewal = block("mv certs/server.new");
     site.run(&renewal.replace("-days 365", "-days 1"));
     let builder = TikvServer::builder()

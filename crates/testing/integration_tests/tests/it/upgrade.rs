@@ -11,8 +11,8 @@ use crate::replicas::{FIRST_REGIONS, until, voters};
 
 #[tokio::test]
 async fn no_request_fails_while_each_server_is_upgraded() {
-    let Some(released) = std::env::var_os("TIKV_RELEASED_SERVER") else {
-        return println!("SKIPPED: the rolling upgrade, because TIKV_RELEASED_SERVER is not set");
+    let Some(released) = test_util::skip::program("TIKV_RELEASED_SERVER") else {
+        return;
     };
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("tikv-server");

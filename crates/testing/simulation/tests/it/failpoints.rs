@@ -261,10 +261,7 @@ pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'stati
 #[test]
 fn simulation_detects_every_mutant() {
     if !fail::has_failpoints() {
-        println!(
-            "SKIPPED: built without the features of `cargo xtask test`, which enable the mutants"
-        );
-        return;
+        return test_support::skip::skip(test_support::skip::Missing::FailPoints);
     }
     let mutant = |name: &str| {
         let found = mutants().find(|(_, point, _)| *point == name);

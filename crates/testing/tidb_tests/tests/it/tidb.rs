@@ -12,16 +12,6 @@ use crate::mysql::Connection;
 
 const START_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// Returns the path in an environment variable, or reports the test as skipped.
-pub(crate) fn program_from(variable: &str) -> Option<PathBuf> {
-    let program = std::env::var_os(variable).map(PathBuf::from);
-    if program.is_none() {
-        println!("SKIPPED: a test with TiDB, because {variable} is not set");
-    }
-
-    program
-}
-
 /// A running TiDB. Dropping it kills it, and removes its files unless the test is failing.
 pub(crate) struct Tidb {
     // Declared before `home`: the process must be dead before its directory is removed.

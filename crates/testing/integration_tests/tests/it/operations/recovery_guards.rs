@@ -29,7 +29,6 @@ fn start_store(site: &mut Site, number: usize, flags: &str) {
 #[test]
 fn store_with_a_full_disk_is_not_taken_for_lost() {
     let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
-        println!("SKIPPED: this user may not mount a file system");
         return;
     };
     let mut site = Site::new(1, 4);

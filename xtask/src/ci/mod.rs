@@ -2,6 +2,8 @@
 //!
 //! The cheap checks come first. `codegen --check` follows the build that the tests need anyway.
 
+pub(crate) mod tools;
+
 use anyhow::ensure;
 
 use crate::repo::Repo;
@@ -29,12 +31,13 @@ fn steps(repo: &Repo, timings: &mut Timings) -> anyhow::Result<()> {
     timings.step("promises --check", || {
         promises::promises(repo, promises::Mode::Check)
     })?;
+    timings.step("tools", || tools::install_linters(&machine));
     timings.step("lint", || lint::lint(&machine, lint::Deny::Install))?;
-    timings.step("build", || test::build(&machine))?;
+    timings.step("build", || test::build_all(&machine))?;
     timings.step("codegen --check", || {
         codegen::codegen(&machine, codegen::Mode::Check)
     })?;
-    timings.step("test", || test::test(&machine, &test::Selection::default()))
+    timings.step("test", || test::test(repo, &test::Selection::all_in_ci()))
 }
 
 fn git_status(repo: &Repo) -> anyhow::Result<Vec<u8>> {

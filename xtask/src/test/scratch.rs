@@ -1,9 +1,9 @@
-//! Makes sure that the servers which the tests start have enough free disk space.
+//! The directory in which the tests keep their data, and its free space.
 //!
-//! PD places no replica on a store that is low on space, so on a nearly full disk every cluster
-//! test times out. Cargo never deletes old build products, which is how the disk usually fills up.
+//! It is below the target directory, because `/tmp` is often a small tmpfs. PD places no replica on
+//! a store that is low on space, so on a nearly full disk every cluster test would time out.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
@@ -14,21 +14,37 @@ use crate::process;
 /// PD's limit of 8 GiB for a small store, and room for the data of the tests.
 const REQUIRED_GIB: u64 = 10;
 
-/// Fails if the directory for temporary files is short of space. Before that, it deletes the
-/// incremental compilation cache in `target_directory` if it may help.
-pub(super) fn ensure_enough(target_directory: &Path) -> anyhow::Result<()> {
-    let temporary = env::temp_dir();
+/// Names another directory for the data of the tests.
+const VARIABLE: &str = "TIKV_TEST_TMPDIR";
+
+/// Creates the directory, and returns it.
+pub(super) fn directory(target_directory: &Path) -> anyhow::Result<PathBuf> {
+    let directory = match env::var_os(VARIABLE) {
+        Some(directory) => std::path::absolute(directory)?,
+        None => target_directory.join("test-data"),
+    };
+
+    fs::create_dir_all(&directory)
+        .with_context(|| format!("failed to create {}", directory.display()))?;
+    Ok(directory)
+}
+
+/// Fails if `directory` has too little space for clusters. Cargo never deletes old build products,
+/// which is how the disk usually fills up, so the incremental cache on the same disk goes first.
+pub(super) fn ensure_space(directory: &Path, target_directory: &Path) -> anyhow::Result<()> {
     let cache = target_directory.join("debug/incremental");
-    if free_gib(&temporary)? < REQUIRED_GIB && cache.exists() {
+    let can_free_space = directory.starts_with(target_directory) && cache.exists();
+    if can_free_space && free_gib(directory)? < REQUIRED_GIB {
         println!("the disk is nearly full: deleting {}", cache.display());
         fs::remove_dir_all(&cache)?;
     }
-    let free = free_gib(&temporary)?;
+
+    let free = free_gib(directory)?;
     ensure!(
         free >= REQUIRED_GIB,
         "{} has {free} GiB free, and the cluster tests need {REQUIRED_GIB} GiB: free some space, \
-         or set TMPDIR to a directory on another disk",
-        temporary.display()
+         set {VARIABLE} to a directory on another disk, or leave them out with --quick",
+        directory.display()
     );
     Ok(())
 }

@@ -1,0 +1,127 @@
+//! The optional programs that CI installs, and the skips that it expects.
+//!
+//! CI expects a skip only if this machine has no way to get what the test needs. So an installation
+//! that fails, or a test that stops running for a new reason, fails the run.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::lint::SCRIPT_CHECKS;
+use crate::process::{self, ask};
+use crate::setup::{self, Machine};
+
+/// The variables of programs that no registry offers.
+const NEVER_INSTALLED: [&str; 4] = [
+    "GO_TPC",
+    "TIDB_SERVER",
+    "TIKV_RELEASED_SERVER",
+    "TIKV_TEST_PD_CTL",
+];
+
+/// Programs from conda-forge: the variable for the path, the program, and its package.
+const FROM_CONDA: [(&str, &str, &str); 2] = [
+    ("MINIO", "minio", "minio-server"),
+    ("PROMETHEUS", "prometheus", "prometheus"),
+];
+
+/// Programs from Debian: the name under which a test needs it, the program, and its package.
+const FROM_APT: [(&str, &str, &str); 4] = [
+    ("CHROMIUM", "chromium", "chromium"),
+    ("curl", "curl", "curl"),
+    ("dpkg-shlibdeps", "dpkg-shlibdeps", "dpkg-dev"),
+    ("openssl", "openssl", "openssl"),
+];
+
+/// What the tests get on this machine, and what they cannot get.
+#[derive(Default)]
+pub(crate) struct TestTools {
+    /// The variables that name the installed programs.
+    pub(crate) variables: Vec<(&'static str, PathBuf)>,
+    /// The needs for which a test may be skipped.
+    pub(crate) unavailable: BTreeSet<&'static str>,
+}
+
+/// Installs the outside programs of the end-to-end tests. A failure shows as an unexpected skip.
+pub(crate) fn install_for_tests(machine: &Machine) -> TestTools {
+    let mut tools = TestTools::default();
+    tools.unavailable.extend(NEVER_INSTALLED);
+
+    install_from_conda(machine, &mut tools);
+    install_from_apt(&mut tools);
+
+    if process::find_program("go").is_none() {
+        tools.unavailable.insert("go");
+    }
+    if ask(Command::new("unshare").args(["--mount", "true"])).is_none() {
+        tools.unavailable.insert("mount");
+    }
+
+    // The user's own programs win.
+    tools
+        .variables
+        .retain(|(variable, _)| env::var_os(variable).is_none());
+    tools
+}
+
+fn install_from_conda(machine: &Machine, tools: &mut TestTools) {
+    for (variable, program, package) in FROM_CONDA {
+        let prefix = machine.tools_directory().join(package);
+        let path = prefix.join("bin").join(program);
+
+        if !path.is_file() && env::var_os(variable).is_none() {
+            if process::find_program("micromamba").is_none() {
+                tools.unavailable.insert(variable);
+                continue;
+            }
+
+            let mut create = Command::new("micromamba");
+            create.args(["create", "--quiet", "--yes", "--channel", "conda-forge"]);
+            report(process::run(
+                create.arg("--prefix").arg(&prefix).arg(package),
+            ));
+        }
+
+        if path.is_file() {
+            tools.variables.push((variable, path));
+        }
+    }
+}
+
+fn install_from_apt(tools: &mut TestTools) {
+    let missing = FROM_APT.into_iter().filter(|(need, program, _)| {
+        env::var_os(need).is_none() && process::find_program(program).is_none()
+    });
+    let (needs, packages): (Vec<_>, Vec<_>) =
+        missing.map(|(need, _, package)| (need, package)).unzip();
+
+    if !setup::can_install() {
+        tools.unavailable.extend(needs);
+    } else if !packages.is_empty() {
+        report(setup::install_packages(&packages));
+    }
+
+    if let Some(chromium) = process::find_program("chromium") {
+        tools.variables.push(("CHROMIUM", chromium));
+    }
+}
+
+/// Installs the checks of the dashboard's script, if the machine has npm.
+pub(super) fn install_linters(machine: &Machine) {
+    for check in SCRIPT_CHECKS {
+        if check.find(machine).is_none() && process::find_program("npm").is_some() {
+            let mut install = Command::new("npm");
+            install.args(["install", "--silent", "--global", "--prefix"]);
+            report(process::run(
+                install.arg(machine.tools_directory()).arg(check.package),
+            ));
+        }
+    }
+}
+
+fn report(installation: anyhow::Result<()>) {
+    if let Err(error) = installation {
+        println!("ci: an optional program is not installed: {error:#}");
+    }
+}

@@ -1,0 +1,173 @@
+//! Counts the tests that passed, failed or were skipped, from the output of the test programs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+/// A test that did not run, or not all of it. `test_util::skip` writes the line for it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Skip {
+    /// The program and the name of the test.
+    test: String,
+    /// What the machine lacks.
+    need: String,
+    advice: String,
+}
+
+impl Skip {
+    fn parse(job: &str, line: &str) -> Option<Skip> {
+        let (test, reason) = line.strip_prefix("SKIPPED ")?.split_once(": needs ")?;
+        let (need, advice) = reason.split_once(": ")?;
+
+        Some(Skip {
+            test: format!("{job}: {test}"),
+            need: need.to_owned(),
+            advice: advice.to_owned(),
+        })
+    }
+}
+
+/// The result of one or more test programs.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Outcome {
+    /// libtest counts a skipped test as passed, and so does this number.
+    not_failed: usize,
+    failed: usize,
+    skips: BTreeSet<Skip>,
+}
+
+impl Outcome {
+    /// Reads the output of the program `job`.
+    pub(super) fn parse(job: &str, output: &str, has_succeeded: bool) -> Outcome {
+        let mut outcome = Outcome::default();
+        let mut is_libtest = false;
+
+        for line in output.lines() {
+            outcome.skips.extend(Skip::parse(job, line));
+
+            if let Some(counts) = line.strip_prefix("test result: ") {
+                is_libtest = true;
+                outcome.not_failed += count_before(counts, " passed");
+                outcome.failed += count_before(counts, " failed");
+            }
+        }
+
+        if !has_succeeded {
+            // The program may have crashed before its result line.
+            outcome.failed = outcome.failed.max(1);
+        } else if !is_libtest {
+            // An example that checks itself is one test.
+            outcome.not_failed = 1;
+        }
+        outcome
+    }
+
+    pub(super) fn add(&mut self, other: Outcome) {
+        self.not_failed += other.not_failed;
+        self.failed += other.failed;
+        self.skips.extend(other.skips);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed > 0
+    }
+
+    pub(super) fn has_skips(&self) -> bool {
+        !self.skips.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.not_failed + self.failed == 0
+    }
+
+    /// Returns the needs for which tests were skipped, except the `expected` ones.
+    pub(super) fn unexpected_needs(&self, expected: &BTreeSet<&str>) -> BTreeSet<&str> {
+        let needs = self.skips.iter().map(|skip| skip.need.as_str());
+
+        needs.filter(|need| !expected.contains(need)).collect()
+    }
+
+    /// Returns the skipped tests under their reasons, and the closing line.
+    pub(super) fn summary(&self) -> String {
+        let mut by_reason: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for skip in &self.skips {
+            let reason = (&skip.need, &skip.advice);
+            by_reason.entry(reason).or_default().push(&skip.test);
+        }
+
+        let mut text = String::new();
+        for ((need, advice), tests) in &by_reason {
+            let _ = writeln!(text, "== skipped without {need}: {advice}");
+            for test in tests {
+                let _ = writeln!(text, "    {test}");
+            }
+        }
+
+        // A test may lack several things.
+        let skipped_tests: BTreeSet<_> = by_reason.values().flatten().collect();
+        let skipped = skipped_tests.len();
+        let passed = self.not_failed.saturating_sub(skipped);
+
+        format!(
+            "{text}{passed} passed, {} failed, {skipped} skipped",
+            self.failed
+        )
+    }
+}
+
+/// Returns the number that precedes `word` in a result line, as in `ok. 12 passed; 0 failed`.
+fn count_before(counts: &str, word: &str) -> usize {
+    let before = counts.split_once(word).map_or("", |(before, _)| before);
+    let number = before.rsplit(' ').next().unwrap_or_default();
+
+    number.parse().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WITH_SKIPS: &str = "\
+test soak ...
+SKIPPED soak: needs GO_TPC: set it
+SKIPPED soak: needs TIDB_SERVER: set it
+ok
+SKIPPED disk::full: needs mount: run as root
+test result: ok. 12 passed; 0 failed; 0 ignored
+";
+
+    #[test]
+    fn skipped_test_counts_once_and_not_as_passed() {
+        let mut outcome = Outcome::parse("a it", WITH_SKIPS, true);
+        let failure = "test result: FAILED. 3 passed; 2 failed; 0 ignored";
+        outcome.add(Outcome::parse("b unit", failure, false));
+
+        let expected = "\
+== skipped without GO_TPC: set it
+    a it: soak
+== skipped without TIDB_SERVER: set it
+    a it: soak
+== skipped without mount: run as root
+    a it: disk::full
+13 passed, 2 failed, 2 skipped";
+        assert_eq!(outcome.summary(), expected);
+    }
+
+    #[test]
+    fn skip_for_another_need_is_unexpected() {
+        let outcome = Outcome::parse("a it", WITH_SKIPS, true);
+        let expected = BTreeSet::from(["GO_TPC", "TIDB_SERVER", "MINIO"]);
+
+        assert_eq!(
+            outcome.unexpected_needs(&expected),
+            BTreeSet::from(["mount"])
+        );
+    }
+
+    #[test]
+    fn program_without_a_result_line_is_one_test() {
+        let summary = |has_succeeded| Outcome::parse("a", "output", has_succeeded).summary();
+
+        assert_eq!(summary(true), "1 passed, 0 failed, 0 skipped");
+        assert_eq!(summary(false), "0 passed, 1 failed, 0 skipped");
+    }
+}
