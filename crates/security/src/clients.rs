@@ -166,7 +166,7 @@ mod tests {
     use std::time::Duration;
 
     use rustls::pki_types::pem::PemObject as _;
-    use test_util::log::logged;
+    use test_tools::log::logged;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// A test that did not run, or not all of it. `test_util::skip` writes the line for it.
+/// A test that did not run, or not all of it. `test_tools::skip` writes the line for it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Skip {
     /// The program and the name of the test.

@@ -264,10 +264,10 @@ mod tests {
     fn workspace() -> Workspace {
         Workspace::of(&[
             ("codec", ""),
-            ("mvcc", "codec dev:test_util"),
+            ("mvcc", "codec dev:test_tools"),
             ("storage", "mvcc"),
             ("placement", ""),
-            ("test_util", ""),
+            ("test_tools", ""),
             ("tikv-server", "storage"),
             (END_TO_END, ""),
             (FEATURES_CRATE, "dev:storage"),
@@ -290,7 +290,10 @@ mod tests {
             "integration_tests mvcc storage tikv-server"
         );
         assert_eq!(affected_by("crates/mvcc/tests/it/main.rs"), "mvcc");
-        assert_eq!(affected_by("crates/test_util/src/lib.rs"), "mvcc test_util");
+        assert_eq!(
+            affected_by("crates/test_tools/src/lib.rs"),
+            "mvcc test_tools"
+        );
         assert_eq!(affected_by("Cargo.lock").split(' ').count(), 7);
     }
 

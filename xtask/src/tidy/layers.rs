@@ -36,8 +36,8 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     // The load generator starts servers as the tests do.
     ("integration_tests", "bench"),
     ("chaos", "bench"),
-    ("test_util", "test_support"),
-    ("test_util", "integration_tests"),
+    ("test_tools", "test_support"),
+    ("test_tools", "integration_tests"),
     ("test_support", "simulation"),
     ("integration_tests", "chaos"),
     ("test_support", "chaos"),

@@ -1,4 +1,4 @@
-//! Golden scripts: `testdata/*.txt`, each one history, in the form that [`test_util::script`]
+//! Golden scripts: `testdata/*.txt`, each one history, in the form that [`test_tools::script`]
 //! describes.
 //!
 //! Values of keys may be written as `x*300`, which is 300 times `x`. `BLESS=1 cargo test -p mvcc`
@@ -7,7 +7,7 @@
 mod commands;
 
 use engine_mem::MemEngine;
-use test_util::script::{self, Args};
+use test_tools::script::{self, Args};
 
 use crate::store::Store;
 

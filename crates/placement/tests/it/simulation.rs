@@ -351,7 +351,7 @@ mod failpoints {
     #[test]
     fn second_operator_on_a_region_is_detected() {
         if !fail::has_failpoints() {
-            return test_util::skip::skip(test_util::skip::Missing::FailPoints);
+            return test_tools::skip::skip(test_tools::skip::Missing::FailPoints);
         }
         let voter = Some(Role::Voter);
         let scenario = Scenario {

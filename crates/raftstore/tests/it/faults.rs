@@ -20,7 +20,7 @@ use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use parking_lot::Mutex;
 use raftstore::{Config, ConsistencyReport, Offload, members, states};
 use runtime::Rng;
-use test_util::registers::Register;
+use test_tools::registers::Register;
 
 use crate::cluster::requests::{Found, conf_change, split};
 use crate::cluster::{Cluster, Outcome, peer, show};

@@ -7,7 +7,7 @@
 use kvproto_messages::eraftpb::ConfChangeType;
 use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest, ChangePeerRequest};
 use raftstore::Config;
-use test_util::script::{self, Args};
+use test_tools::script::{self, Args};
 
 use crate::cluster::requests::{conf_change, delete_range, put, split};
 use crate::cluster::{Cluster, peer, show};

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use security::{AllowList, Config, PeerNames, Security};
-use test_util::log::logged;
+use test_tools::log::logged;
 
 use crate::authority::{Authority, Dir};
 

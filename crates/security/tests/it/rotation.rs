@@ -9,7 +9,7 @@ use futures::executor::block_on;
 use grpcio::Environment;
 use rustls::ClientConnection;
 use security::Security;
-use test_util::log::logged;
+use test_tools::log::logged;
 
 use crate::authority::{Authority, Dir, Pair};
 use crate::echo::{Echo, EchoClient, exchange};

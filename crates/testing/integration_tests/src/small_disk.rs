@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
-use test_util::skip::{Missing, skip};
+use test_tools::skip::{Missing, skip};
 
 use crate::tikv_server::data_dir;
 

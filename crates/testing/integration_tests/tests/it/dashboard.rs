@@ -153,7 +153,7 @@ async fn overview_redacts_keys_with_redact_info_log() {
 
 #[tokio::test]
 async fn page_shows_the_verdict_and_keys_as_text() {
-    let Some(chromium) = test_util::skip::program("CHROMIUM") else {
+    let Some(chromium) = test_tools::skip::program("CHROMIUM") else {
         return;
     };
     let (mut server, pd) = server_with_split().await;

@@ -235,7 +235,7 @@ struct Prometheus {
 
 impl Prometheus {
     fn binary() -> Option<PathBuf> {
-        test_util::skip::program("PROMETHEUS")
+        test_tools::skip::program("PROMETHEUS")
     }
 
     /// Starts Prometheus with short intervals, and with rules that fire after at most 2 s.

@@ -28,7 +28,7 @@ fn only(directory: &Path, end: &str) -> PathBuf {
 
 #[tokio::test]
 async fn packages_bring_a_server_that_starts_from_its_sample_configuration() {
-    if !test_util::skip::has_programs(&["dpkg-shlibdeps"]) {
+    if !test_tools::skip::has_programs(&["dpkg-shlibdeps"]) {
         return;
     }
 

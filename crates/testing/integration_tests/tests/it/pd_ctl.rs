@@ -362,7 +362,7 @@ async fn the_requests_of_pd_ctl_take_effect() {
 
 #[tokio::test]
 async fn the_commands_of_pd_ctl_take_effect() {
-    let Some(pd_ctl) = test_util::skip::program("TIKV_TEST_PD_CTL") else {
+    let Some(pd_ctl) = test_tools::skip::program("TIKV_TEST_PD_CTL") else {
         return;
     };
     scenario(Some(pd_ctl.into())).await;

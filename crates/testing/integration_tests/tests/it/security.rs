@@ -53,7 +53,7 @@ struct Site {
 impl Site {
     /// Skips the test on a machine without the programs that the page's commands use.
     fn new() -> Option<Site> {
-        if !test_util::skip::has_programs(&["openssl", "curl"]) {
+        if !test_tools::skip::has_programs(&["openssl", "curl"]) {
             return None;
         }
 

@@ -11,7 +11,7 @@ use crate::replicas::{FIRST_REGIONS, until, voters};
 
 #[tokio::test]
 async fn no_request_fails_while_each_server_is_upgraded() {
-    let Some(released) = test_util::skip::program("TIKV_RELEASED_SERVER") else {
+    let Some(released) = test_tools::skip::program("TIKV_RELEASED_SERVER") else {
         return;
     };
     let dir = tempfile::tempdir().unwrap();

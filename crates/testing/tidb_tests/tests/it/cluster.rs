@@ -23,7 +23,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Returns `None` if there is no TiDB to start.
     pub(crate) fn start() -> Option<Cluster> {
-        let program = test_util::skip::program("TIDB_SERVER")?;
+        let program = test_tools::skip::program("TIDB_SERVER")?;
 
         let tap_listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let tap_address = tap_listener.local_addr().unwrap();

@@ -43,7 +43,7 @@ fn start_with_member(store: &TikvServer, pd_endpoint: &str, first_member: &str) 
 
 #[test]
 fn tidb_keeps_its_tables_when_the_stores_leave_their_pd() {
-    let Some(program) = test_util::skip::program("TIDB_SERVER") else {
+    let Some(program) = test_tools::skip::program("TIDB_SERVER") else {
         return;
     };
     let runtime = tokio::runtime::Builder::new_current_thread()

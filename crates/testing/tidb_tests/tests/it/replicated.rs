@@ -34,7 +34,7 @@ impl ReplicatedCluster {
     /// Starts the servers with the TOML in `server_config`, and waits until the cluster tolerates
     /// the failure of any one. Returns `None` if there is no TiDB to start.
     pub(crate) fn start(server_config: &str) -> Option<ReplicatedCluster> {
-        let program = test_util::skip::program("TIDB_SERVER")?;
+        let program = test_tools::skip::program("TIDB_SERVER")?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

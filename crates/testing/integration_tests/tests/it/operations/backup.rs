@@ -413,7 +413,7 @@ fn an_incremental_backup_needs_the_versions_that_its_barrier_keeps() {
 #[test]
 fn a_backup_passes_through_s3_and_no_log_has_the_secret() {
     const SECRET: &str = "secret-of-this-test";
-    let Some(minio) = test_util::skip::program("MINIO") else {
+    let Some(minio) = test_tools::skip::program("MINIO") else {
         return;
     };
     let (source, target, (_dir, dir)) = (cluster(1, ""), cluster(3, ""), directory());

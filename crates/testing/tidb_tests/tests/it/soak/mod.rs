@@ -109,7 +109,7 @@ fn count_payments(sql: &mut Connection) -> u64 {
 #[test]
 fn tpcc_and_bulk_jobs_keep_their_data_under_gc_and_kills() {
     let length = soak_length();
-    let Some(go_tpc) = test_util::skip::program("GO_TPC") else {
+    let Some(go_tpc) = test_tools::skip::program("GO_TPC") else {
         return;
     };
     let Some(mut cluster) = ReplicatedCluster::start(SERVER_CONFIG) else {
