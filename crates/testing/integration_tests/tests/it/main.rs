@@ -61,6 +61,7 @@ mod replica_reads;
 mod replicas;
 mod router;
 mod security;
+mod shared;
 mod slow_log;
 mod status;
 mod three_servers;

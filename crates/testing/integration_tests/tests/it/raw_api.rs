@@ -10,6 +10,7 @@ use kvproto::kvrpcpb::{ChecksumAlgorithm, RawChecksumRequest, RawScanRequest};
 use tikv_client::{ColumnFamily, Key, RawClient};
 
 use crate::clients::{self, owned, texts};
+use crate::shared::SharedServer;
 use crate::wire::{self, Wire};
 
 fn key(text: &str) -> Vec<u8> {
@@ -28,15 +29,15 @@ async fn put_all(client: &RawClient, pairs: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn put_get_and_delete() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::raw(&server).await;
-    assert_eq!(client.get(key("k")).await.unwrap(), None);
-    client.put(key("k"), key("1")).await.unwrap();
-    client.put(key("k"), key("2")).await.unwrap();
-    assert_eq!(client.get(key("k")).await.unwrap(), Some(key("2")));
-    client.delete(key("k")).await.unwrap();
-    client.delete(key("k")).await.unwrap();
-    assert_eq!(client.get(key("k")).await.unwrap(), None);
+    assert_eq!(client.get(key("put/k")).await.unwrap(), None);
+    client.put(key("put/k"), key("1")).await.unwrap();
+    client.put(key("put/k"), key("2")).await.unwrap();
+    assert_eq!(client.get(key("put/k")).await.unwrap(), Some(key("2")));
+    client.delete(key("put/k")).await.unwrap();
+    client.delete(key("put/k")).await.unwrap();
+    assert_eq!(client.get(key("put/k")).await.unwrap(), None);
 
     // An empty value is a value, and any byte may be in a key.
     client
@@ -53,12 +54,12 @@ async fn put_get_and_delete() {
     let large = vec![7; 3 << 20];
     client.put(key("large"), large.clone()).await.unwrap();
     assert_eq!(client.get(key("large")).await.unwrap(), Some(large));
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test]
 async fn batches() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::raw(&server).await;
     // Several requests: the client splits a batch at 16 KiB.
     let pairs: Vec<(String, String)> = (0..2_000)
@@ -75,7 +76,7 @@ async fn batches() {
     client.batch_delete(asked[..1_999].to_vec()).await.unwrap();
     let left = texts(client.batch_get(asked).await.unwrap());
     assert_eq!(left, pairs[1_999..]);
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test]
@@ -164,7 +165,7 @@ async fn delete_range_takes_its_start_and_leaves_its_end() {
 
 #[tokio::test]
 async fn column_families_are_separate() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::raw(&server).await;
     let families = [
         ColumnFamily::Default,
@@ -173,34 +174,38 @@ async fn column_families_are_separate() {
     ];
     for family in families.clone() {
         let value = format!("{family:?}").into_bytes();
-        client.with_cf(family).put(key("k"), value).await.unwrap();
+        client
+            .with_cf(family)
+            .put(key("cf/k"), value)
+            .await
+            .unwrap();
     }
     assert_eq!(
-        client.get(key("k")).await.unwrap(),
+        client.get(key("cf/k")).await.unwrap(),
         Some(b"Default".to_vec())
     );
     client
         .with_cf(ColumnFamily::Lock)
-        .delete(key("k"))
+        .delete(key("cf/k"))
         .await
         .unwrap();
     for (family, expected) in families
         .into_iter()
         .zip([Some("Default"), None, Some("Write")])
     {
-        let found = client.with_cf(family).get(key("k")).await.unwrap();
+        let found = client.with_cf(family).get(key("cf/k")).await.unwrap();
         assert_eq!(found.as_deref(), expected.map(str::as_bytes));
     }
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test]
 async fn compare_and_swap() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::raw(&server).await.with_atomic_for_cas();
     let swap = async |previous: Option<&str>, new: &str| {
         client
-            .compare_and_swap(key("k"), previous.map(key), key(new))
+            .compare_and_swap(key("cas/k"), previous.map(key), key(new))
             .await
             .unwrap()
     };
@@ -209,10 +214,10 @@ async fn compare_and_swap() {
     assert_eq!(swap(None, "2").await, (Some(key("1")), false));
     assert_eq!(swap(Some("1"), "2").await, (Some(key("1")), true));
     assert_eq!(swap(Some("1"), "3").await, (Some(key("2")), false));
-    assert_eq!(client.get(key("k")).await.unwrap(), Some(key("2")));
-    client.delete(key("k")).await.unwrap();
+    assert_eq!(client.get(key("cas/k")).await.unwrap(), Some(key("2")));
+    client.delete(key("cas/k")).await.unwrap();
     assert_eq!(swap(None, "4").await, (None, true));
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -249,47 +254,47 @@ fn number_of(bytes: &[u8]) -> u64 {
 /// swap was sent decides whether it succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swap_sees_plain_writers() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let plain = clients::raw(&server).await;
     let atomic = plain.with_atomic_for_cas();
     for round in 0..50 {
         let ours = format!("swap {round}").into_bytes();
         let theirs = format!("put {round}").into_bytes();
-        plain.put(key("k"), key("start")).await.unwrap();
+        plain.put(key("swap/k"), key("start")).await.unwrap();
         let (swap, put) = futures::join!(
-            atomic.compare_and_swap(key("k"), Some(key("start")), ours.clone()),
-            plain.put(key("k"), theirs.clone()),
+            atomic.compare_and_swap(key("swap/k"), Some(key("start")), ours.clone()),
+            plain.put(key("swap/k"), theirs.clone()),
         );
         put.unwrap();
         let (previous, swapped) = swap.unwrap();
-        let found = plain.get(key("k")).await.unwrap().unwrap();
+        let found = plain.get(key("swap/k")).await.unwrap().unwrap();
         // Either the swap came first and the put covered it, or the put came first and the swap
         // failed. A swap that succeeded over the put would have lost it.
         assert_eq!(found, theirs, "swapped: {swapped}, previous: {previous:?}");
         assert_eq!(swapped, previous == Some(key("start")));
     }
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test]
 async fn ttl_is_rejected_in_v1() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::raw(&server).await;
     let error = client
-        .put_with_ttl(key("k"), key("v"), 10)
+        .put_with_ttl(key("ttl/k"), key("v"), 10)
         .await
         .unwrap_err();
     assert!(
         format!("{error:?}").to_lowercase().contains("ttl"),
         "{error:?}"
     );
-    assert_eq!(client.get(key("k")).await.unwrap(), None);
-    let error = client.get_key_ttl_secs(key("k")).await.unwrap_err();
+    assert_eq!(client.get(key("ttl/k")).await.unwrap(), None);
+    let error = client.get_key_ttl_secs(key("ttl/k")).await.unwrap_err();
     assert!(
         format!("{error:?}").contains("ttl is not enabled"),
         "{error:?}"
     );
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test]

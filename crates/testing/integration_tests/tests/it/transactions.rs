@@ -7,6 +7,7 @@ use tikv_client::{
 };
 
 use crate::clients::{self, begin, optimistic, read, timestamp, write};
+use crate::shared::SharedServer;
 
 fn text(bytes: impl Into<Vec<u8>>) -> String {
     String::from_utf8(bytes.into()).unwrap()
@@ -24,31 +25,37 @@ fn keys(keys: impl Iterator<Item = Key>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_commit_is_visible_to_later_transactions() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::transactional(&server).await;
     let mut early = begin(&client).await;
 
     let mut writer = begin(&client).await;
-    writer.put("a".to_owned(), "1".to_owned()).await.unwrap();
-    writer.put("b".to_owned(), "2".to_owned()).await.unwrap();
+    writer
+        .put("visible/a".to_owned(), "1".to_owned())
+        .await
+        .unwrap();
+    writer
+        .put("visible/b".to_owned(), "2".to_owned())
+        .await
+        .unwrap();
     assert_eq!(
-        writer.get("a".to_owned()).await.unwrap(),
+        writer.get("visible/a".to_owned()).await.unwrap(),
         Some(b"1".to_vec())
     );
-    assert_eq!(read(&client, "a").await, None);
+    assert_eq!(read(&client, "visible/a").await, None);
     let commit_ts = writer.commit().await.unwrap().unwrap();
     assert!(commit_ts.version() > writer.start_timestamp().version());
 
-    assert_eq!(read(&client, "a").await.as_deref(), Some("1"));
-    assert_eq!(read(&client, "b").await.as_deref(), Some("2"));
-    assert_eq!(early.get("a".to_owned()).await.unwrap(), None);
+    assert_eq!(read(&client, "visible/a").await.as_deref(), Some("1"));
+    assert_eq!(read(&client, "visible/b").await.as_deref(), Some("2"));
+    assert_eq!(early.get("visible/a".to_owned()).await.unwrap(), None);
     early.rollback().await.unwrap();
 
     let mut deleter = begin(&client).await;
-    deleter.delete("a".to_owned()).await.unwrap();
+    deleter.delete("visible/a".to_owned()).await.unwrap();
     deleter.commit().await.unwrap();
-    assert_eq!(read(&client, "a").await, None);
-    server.stop().await.unwrap();
+    assert_eq!(read(&client, "visible/a").await, None);
+    server.leave().await;
 }
 
 #[tokio::test]
@@ -73,15 +80,15 @@ async fn a_rollback_leaves_nothing() {
 
 #[tokio::test]
 async fn the_second_writer_of_a_key_gets_a_conflict() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::transactional(&server).await;
-    write(&client, &[("k", "0")]).await;
+    write(&client, &[("conflict/k", "0")]).await;
     let mut first = begin(&client).await;
     let mut second = begin(&client).await;
     for (transaction, value) in [(&mut first, "1"), (&mut second, "2")] {
-        transaction.get("k".to_owned()).await.unwrap();
+        transaction.get("conflict/k".to_owned()).await.unwrap();
         transaction
-            .put("k".to_owned(), value.to_owned())
+            .put("conflict/k".to_owned(), value.to_owned())
             .await
             .unwrap();
         transaction
@@ -97,9 +104,9 @@ async fn the_second_writer_of_a_key_gets_a_conflict() {
     assert_eq!(conflict.2, committed);
     second.rollback().await.unwrap();
 
-    assert_eq!(read(&client, "k").await.as_deref(), Some("1"));
+    assert_eq!(read(&client, "conflict/k").await.as_deref(), Some("1"));
     assert_eq!(read(&client, "of 2").await, None);
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 /// Start of the loser, start and commit of the winner.
@@ -194,29 +201,36 @@ async fn scans_go_in_both_directions_and_see_buffered_writes() {
 
 #[tokio::test]
 async fn batch_get_returns_what_exists() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::transactional(&server).await;
     // Longer than what a lock or write record holds itself.
     let long = "x".repeat(1_000);
-    write(&client, &[("a", "1"), ("b", &long), ("c", "")]).await;
+    write(
+        &client,
+        &[("batch/a", "1"), ("batch/b", &long), ("batch/c", "")],
+    )
+    .await;
     let mut deleter = begin(&client).await;
-    deleter.delete("c".to_owned()).await.unwrap();
+    deleter.delete("batch/c".to_owned()).await.unwrap();
     deleter.commit().await.unwrap();
     let mut reader = begin(&client).await;
-    let asked = ["a", "b", "c", "d"].map(str::to_owned);
+    let asked = ["batch/a", "batch/b", "batch/c", "batch/d"].map(str::to_owned);
     let mut found = texts(reader.batch_get(asked).await.unwrap());
     found.sort();
     assert_eq!(
         found,
-        [("a".to_owned(), "1".to_owned()), ("b".to_owned(), long)]
+        [
+            ("batch/a".to_owned(), "1".to_owned()),
+            ("batch/b".to_owned(), long)
+        ]
     );
     reader.rollback().await.unwrap();
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test]
 async fn insert_rejects_a_key_that_exists() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::transactional(&server).await;
     let insert = async |key: &str| {
         let mut transaction = begin(&client).await;
@@ -230,15 +244,15 @@ async fn insert_rejects_a_key_that_exists() {
         }
         result
     };
-    insert("k").await.unwrap();
-    let error = insert("k").await.unwrap_err();
+    insert("insert/k").await.unwrap();
+    let error = insert("insert/k").await.unwrap_err();
     assert!(format!("{error:?}").contains("AlreadyExist"), "{error:?}");
     let mut deleter = begin(&client).await;
-    deleter.delete("k".to_owned()).await.unwrap();
+    deleter.delete("insert/k".to_owned()).await.unwrap();
     deleter.commit().await.unwrap();
-    insert("k").await.unwrap();
-    assert_eq!(read(&client, "k").await.as_deref(), Some("inserted"));
-    server.stop().await.unwrap();
+    insert("insert/k").await.unwrap();
+    assert_eq!(read(&client, "insert/k").await.as_deref(), Some("inserted"));
+    server.leave().await;
 }
 
 #[tokio::test]
@@ -329,40 +343,43 @@ fn server_commits() -> [TransactionOptions; 3] {
 
 #[tokio::test]
 async fn async_and_one_pc_commits_are_visible_to_later_transactions() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::transactional(&server).await;
     for (round, options) in server_commits().into_iter().enumerate() {
         let value = round.to_string();
         let mut early = begin(&client).await;
         let mut writer = client.begin_with_options(options.clone()).await.unwrap();
         for n in 0..40 {
-            writer.put(format!("k{n}"), value.clone()).await.unwrap();
+            writer
+                .put(format!("async/k{n}"), value.clone())
+                .await
+                .unwrap();
         }
         // A read above the start of the writer: the commit has to land above it.
         let mut between = begin(&client).await;
-        let before = between.get("k7".to_owned()).await.unwrap();
+        let before = between.get("async/k7".to_owned()).await.unwrap();
         let commit_ts = writer.commit().await.unwrap().unwrap();
         let read_at = between.start_timestamp().version();
         assert!(commit_ts.version() > read_at, "{options:?}");
-        for key in ["k0", "k7", "k39"] {
+        for key in ["async/k0", "async/k7", "async/k39"] {
             assert_eq!(
                 read(&client, key).await.as_deref(),
                 Some(&*value),
                 "{options:?}"
             );
         }
-        let again = between.get("k39".to_owned()).await.unwrap();
+        let again = between.get("async/k39".to_owned()).await.unwrap();
         assert_eq!(again, before, "{options:?}");
-        assert_eq!(early.get("k39".to_owned()).await.unwrap(), before);
+        assert_eq!(early.get("async/k39".to_owned()).await.unwrap(), before);
         between.rollback().await.unwrap();
         early.rollback().await.unwrap();
     }
-    server.stop().await.unwrap();
+    server.leave().await;
 }
 
 #[tokio::test]
 async fn the_second_writer_gets_a_conflict_with_async_and_one_pc_commits() {
-    let mut server = TikvServer::start().await.unwrap();
+    let server = SharedServer::join().await;
     let client = clients::transactional(&server).await;
     for options in server_commits() {
         let mut first = client.begin_with_options(options.clone()).await.unwrap();
@@ -370,8 +387,11 @@ async fn the_second_writer_gets_a_conflict_with_async_and_one_pc_commits() {
         for writer in [&mut first, &mut second] {
             // Without its read the second could come after the first: the server may choose any
             // timestamp that no read has passed.
-            writer.get("k".to_owned()).await.unwrap();
-            writer.put("k".to_owned(), "v".to_owned()).await.unwrap();
+            writer.get("1pc/k".to_owned()).await.unwrap();
+            writer
+                .put("1pc/k".to_owned(), "v".to_owned())
+                .await
+                .unwrap();
         }
         let commit_ts = first.commit().await.unwrap().unwrap();
         let error = second.commit().await.unwrap_err();
@@ -379,5 +399,5 @@ async fn the_second_writer_gets_a_conflict_with_async_and_one_pc_commits() {
         assert_eq!(conflict_commit_ts, commit_ts.version(), "{options:?}");
         second.rollback().await.unwrap();
     }
-    server.stop().await.unwrap();
+    server.leave().await;
 }
