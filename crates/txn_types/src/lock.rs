@@ -251,40 +251,70 @@ impl Lock {
     /// Converts the lock on the user key `raw_key` to the `LockInfo` sent to clients.
     #[must_use]
     pub fn into_lock_info(self, raw_key: Vec<u8>) -> kvrpcpb::LockInfo {
-        let mut info = kvrpcpb::LockInfo::default();
-        info.set_primary_lock(self.primary);
-        info.set_lock_version(self.ts.into_inner());
-        info.set_key(raw_key);
-        info.set_lock_ttl(self.ttl);
-        info.set_txn_size(self.txn_size);
-        info.set_lock_type(self.lock_type.to_op());
-        info.set_lock_for_update_ts(self.for_update_ts.into_inner());
-        info.set_use_async_commit(self.use_async_commit);
-        info.set_min_commit_ts(self.min_commit_ts.into_inner());
-        info.set_secondaries(self.secondaries.into());
-        info
+        kvrpcpb::LockInfo {
+            // The key, and what the holder does with it.
+            key: raw_key,
+            lock_type: self.lock_type.to_op(),
+
+            // The holder.
+            lock_version: self.ts.into_inner(),
+            lock_for_update_ts: self.for_update_ts.into_inner(),
+
+            // What a client needs to determine the holder's status and to resolve its locks.
+            primary_lock: self.primary,
+            secondaries: self.secondaries.into(),
+            use_async_commit: self.use_async_commit,
+            min_commit_ts: self.min_commit_ts.into_inner(),
+            lock_ttl: self.ttl,
+            txn_size: self.txn_size,
+
+            ..kvrpcpb::LockInfo::default()
+        }
     }
 }
 
 /// Shows everything but user data, of which only the length appears.
 impl std::fmt::Debug for Lock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The pattern has no `..`, so that each new field is checked for user data.
+        let Self {
+            lock_type,
+            primary,
+            ts,
+            ttl,
+            short_value,
+            for_update_ts,
+            txn_size,
+            min_commit_ts,
+            use_async_commit,
+            secondaries,
+            rollback_ts,
+            last_change,
+            txn_source,
+            is_locked_with_conflict,
+            generation,
+        } = self;
+
+        let primary_len = primary.len();
+        let short_value_len = short_value.as_ref().map(Vec::len);
+        let secondary_count = secondaries.len();
+
         f.debug_struct("Lock")
-            .field("lock_type", &self.lock_type)
-            .field("primary_len", &self.primary.len())
-            .field("ts", &self.ts)
-            .field("ttl", &self.ttl)
-            .field("short_value_len", &self.short_value.as_ref().map(Vec::len))
-            .field("for_update_ts", &self.for_update_ts)
-            .field("txn_size", &self.txn_size)
-            .field("min_commit_ts", &self.min_commit_ts)
-            .field("use_async_commit", &self.use_async_commit)
-            .field("secondaries", &self.secondaries.len())
-            .field("rollback_ts", &self.rollback_ts)
-            .field("last_change", &self.last_change)
-            .field("txn_source", &self.txn_source)
-            .field("is_locked_with_conflict", &self.is_locked_with_conflict)
-            .field("generation", &self.generation)
+            .field("lock_type", lock_type)
+            .field("primary_len", &primary_len)
+            .field("ts", ts)
+            .field("ttl", ttl)
+            .field("short_value_len", &short_value_len)
+            .field("for_update_ts", for_update_ts)
+            .field("txn_size", txn_size)
+            .field("min_commit_ts", min_commit_ts)
+            .field("use_async_commit", use_async_commit)
+            .field("secondaries", &secondary_count)
+            .field("rollback_ts", rollback_ts)
+            .field("last_change", last_change)
+            .field("txn_source", txn_source)
+            .field("is_locked_with_conflict", is_locked_with_conflict)
+            .field("generation", generation)
             .finish()
     }
 }

@@ -195,15 +195,7 @@ impl Write {
 /// Shows everything but the value, of which only the length appears.
 impl std::fmt::Debug for Write {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Write")
-            .field("write_type", &self.write_type)
-            .field("start_ts", &self.start_ts)
-            .field("short_value_len", &self.short_value.as_ref().map(Vec::len))
-            .field("has_overlapped_rollback", &self.has_overlapped_rollback)
-            .field("gc_fence", &self.gc_fence)
-            .field("last_change", &self.last_change)
-            .field("txn_source", &self.txn_source)
-            .finish()
+        self.as_ref().fmt(f)
     }
 }
 
@@ -322,8 +314,30 @@ impl<'a> WriteRef<'a> {
     }
 }
 
+/// Shows the same text as the [`Write`] that it borrows from.
 impl std::fmt::Debug for WriteRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.to_owned().fmt(f)
+        // The pattern has no `..`, so that each new field is checked for user data.
+        let Self {
+            write_type,
+            start_ts,
+            short_value,
+            has_overlapped_rollback,
+            gc_fence,
+            last_change,
+            txn_source,
+        } = self;
+
+        let short_value_len = short_value.map(<[u8]>::len);
+
+        f.debug_struct("Write")
+            .field("write_type", write_type)
+            .field("start_ts", start_ts)
+            .field("short_value_len", &short_value_len)
+            .field("has_overlapped_rollback", has_overlapped_rollback)
+            .field("gc_fence", gc_fence)
+            .field("last_change", last_change)
+            .field("txn_source", txn_source)
+            .finish()
     }
 }
