@@ -43,11 +43,18 @@ impl TxnCommitRecord {
     /// Returns the timestamp and type of the record, if there is one.
     #[must_use]
     pub fn status(&self) -> Option<(TimeStamp, WriteType)> {
-        match self {
-            Self::None { .. } => None,
-            Self::SingleRecord { commit_ts, write } => Some((*commit_ts, write.write_type)),
-            Self::OverlappedRollback { commit_ts } => Some((*commit_ts, WriteType::Rollback)),
-        }
+        let (Self::SingleRecord { commit_ts, .. } | Self::OverlappedRollback { commit_ts }) = self
+        else {
+            return None;
+        };
+
+        // A rollback that is noted on another transaction's record has no write type of its own.
+        let write_type = match self {
+            Self::SingleRecord { write, .. } => write.write_type,
+            _ => WriteType::Rollback,
+        };
+
+        Some((*commit_ts, write_type))
     }
 
     /// Returns the commit timestamp, if the transaction committed.
@@ -65,29 +72,39 @@ impl<S: Snapshot> SnapshotReader<S> {
     /// its commit or rollback record.
     pub fn get_txn_commit_record(&mut self, key: &Key) -> Result<TxnCommitRecord> {
         let start_ts = self.start_ts;
+
+        // Skip the records that other transactions wrote after this one started. The oldest data
+        // version among them is the GC fence of a record at `start_ts`.
         let mut gc_fence = TimeStamp::zero();
-        let mut seek_ts = TimeStamp::max();
-        while let Some((commit_ts, write)) = self.seek_write(key, seek_ts)? {
-            if write.start_ts == start_ts {
-                return Ok(TxnCommitRecord::SingleRecord { commit_ts, write });
+        let mut next_record = self.seek_write(key, TimeStamp::max())?;
+        while let Some((record_ts, record)) = &next_record
+            && *record_ts > start_ts
+            && record.start_ts != start_ts
+        {
+            if record.write_type.is_data() {
+                gc_fence = *record_ts;
             }
-            if commit_ts == start_ts {
-                return Ok(if write.has_overlapped_rollback {
-                    TxnCommitRecord::OverlappedRollback { commit_ts }
-                } else {
-                    TxnCommitRecord::None {
-                        overlapped: Some(OverlappedWrite { write, gc_fence }),
-                    }
-                });
-            }
-            if commit_ts < start_ts {
-                break;
-            }
-            if write.write_type.is_data() {
-                gc_fence = commit_ts;
-            }
-            seek_ts = commit_ts.prev();
+            next_record = self.seek_write(key, record_ts.prev())?;
         }
-        Ok(TxnCommitRecord::None { overlapped: None })
+
+        // The record at which the scan has stopped decides.
+        let Some((commit_ts, write)) = next_record else {
+            return Ok(TxnCommitRecord::None { overlapped: None });
+        };
+        let is_own = write.start_ts == start_ts;
+        let is_older = commit_ts < start_ts;
+
+        let found = if is_own {
+            TxnCommitRecord::SingleRecord { commit_ts, write }
+        } else if is_older {
+            TxnCommitRecord::None { overlapped: None }
+        } else if write.has_overlapped_rollback {
+            TxnCommitRecord::OverlappedRollback { commit_ts }
+        } else {
+            // Another transaction has committed at `start_ts`, where a rollback record would go.
+            let overlapped = Some(OverlappedWrite { write, gc_fence });
+            TxnCommitRecord::None { overlapped }
+        };
+        Ok(found)
     }
 }
