@@ -84,6 +84,7 @@ pub fn decode_f64(input: &mut &[u8]) -> Result<f64> {
 }
 
 /// Appends `value` as LEB128: seven bits a byte, least significant first.
+#[inline]
 pub fn encode_var_u64(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         // Truncation is the point: the low seven bits, plus the flag that more follow.

@@ -9,6 +9,7 @@
 //!
 //! A test compares the result with batches that RocksDB builds.
 
+use codec::number::{decode_var_u64, encode_var_u64};
 use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, Error, Result, WriteBatch};
 
@@ -88,12 +89,12 @@ impl RocksWriteBatch {
             0 => self.rep.push(tags.default_cf),
             id => {
                 self.rep.push(tags.other_cf);
-                push_varint(&mut self.rep, id);
+                encode_var_u64(&mut self.rep, id.into());
             }
         }
         for string in strings {
-            // Below 2^32: see above.
-            push_varint(&mut self.rep, string.len() as u32);
+            // RocksDB reads a 32-bit varint here. The length fits: see the check above.
+            encode_var_u64(&mut self.rep, string.len() as u64);
             self.rep.extend_from_slice(string);
         }
         self.count += 1;
@@ -106,30 +107,18 @@ impl RocksWriteBatch {
     }
 }
 
-fn push_varint(out: &mut Vec<u8>, mut number: u32) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 /// Extracts the column family id from a batch with one empty put that RocksDB built.
 pub(crate) fn cf_id_of_probe(rep: &[u8]) -> Option<u32> {
     let (tag, mut rest) = rep.get(HEADER_LEN..)?.split_first()?;
     if *tag == PUT.default_cf {
         return Some(0);
     }
-    let mut id = 0;
-    for shift in (0..32).step_by(7) {
-        let (byte, tail) = rest.split_first()?;
-        id |= u32::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return (*tag == PUT.other_cf).then_some(id);
-        }
-        rest = tail;
+    if *tag != PUT.other_cf {
+        return None;
     }
-    None
+
+    let id = decode_var_u64(&mut rest).ok()?;
+    u32::try_from(id).ok()
 }
 
 impl WriteBatch for RocksWriteBatch {

@@ -118,16 +118,5 @@ impl BlockHandle {
 }
 
 fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    const CONTINUATION_BIT: u8 = 0x80;
-    const PAYLOAD_BITS: usize = 7;
-
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(PAYLOAD_BITS) {
-        let byte = bytes.split_off_first()?;
-        number |= u64::from(byte & !CONTINUATION_BIT) << shift;
-        if byte & CONTINUATION_BIT == 0 {
-            return Some(number);
-        }
-    }
-    None
+    codec::number::decode_var_u64(bytes).ok()
 }

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use codec::number::encode_var_u64;
 use kvproto::kvrpcpb::{KvPair, ScanResponse};
 use protobuf::{Message as _, UnknownValues};
 use storage::{Error, Row, ScanRows};
@@ -27,25 +28,18 @@ pub(crate) struct EncodedRows {
     locked: Vec<(usize, Error)>,
 }
 
-fn put_varint(buffer: &mut Vec<u8>, tag: u8, mut number: u64) {
-    buffer.push(tag);
-    while number >= 0x80 {
-        buffer.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    buffer.push(number as u8);
-}
-
 fn encode_pair(key: &[u8], value: &[u8], commit_ts: u64) -> Vec<u8> {
     let mut pair = Vec::with_capacity(key.len() + value.len() + FRAME_BYTES_MAX);
     for (tag, bytes) in [(KEY_TAG, key), (VALUE_TAG, value)] {
         if !bytes.is_empty() {
-            put_varint(&mut pair, tag, bytes.len() as u64);
+            pair.push(tag);
+            encode_var_u64(&mut pair, bytes.len() as u64);
             pair.extend_from_slice(bytes);
         }
     }
     if commit_ts != 0 {
-        put_varint(&mut pair, COMMIT_TS_TAG, commit_ts);
+        pair.push(COMMIT_TS_TAG);
+        encode_var_u64(&mut pair, commit_ts);
     }
     pair
 }

@@ -2,12 +2,8 @@
 //! messages on purpose.
 
 /// Appends a varint.
-pub fn put_varint(mut number: u64, to: &mut Vec<u8>) {
-    while number >= 0x80 {
-        to.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    to.push(number as u8);
+pub fn put_varint(number: u64, to: &mut Vec<u8>) {
+    codec::number::encode_var_u64(to, number);
 }
 
 /// Encodes a varint.
