@@ -8,6 +8,6 @@ pub struct ConfigProblem {
     pub key: &'static str,
     /// The rejected value.
     pub value: String,
-    /// The allowed values, worded to follow "must be".
+    /// The allowed values, or the rule that the value breaks.
     pub allowed: String,
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use online_config::ConfigProblem;
 use serde::{Deserialize, Serialize};
 
 /// Certificate paths and client allow lists.
@@ -29,17 +30,6 @@ pub struct Config {
     /// of the client certificates that may connect; one match is enough. Empty, the default, allows
     /// any name. If `cert-allowed-cn` is also set, a client must pass both lists.
     pub cert_allowed_san: BTreeSet<String>,
-}
-
-/// An invalid setting.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfigProblem {
-    /// The key without its section.
-    pub key: &'static str,
-    /// The rejected value.
-    pub value: String,
-    /// The allowed values.
-    pub allowed: String,
 }
 
 impl Config {

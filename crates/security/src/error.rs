@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::config::ConfigProblem;
+use online_config::ConfigProblem;
 
 /// An error from loading certificates.
 #[derive(Debug, thiserror::Error)]

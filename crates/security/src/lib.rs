@@ -16,9 +16,10 @@ mod resolver;
 mod version_1;
 
 pub use client_provider::client_crypto_provider;
-pub use config::{Config, ConfigProblem};
+pub use config::Config;
 pub use error::{Error, Result};
 pub use handle::Security;
 pub use http::{Accepted, ClientCertificate, HttpAcceptor, HttpVersions, Peer};
 pub use names::{AllowList, PeerNames};
+pub use online_config::ConfigProblem;
 pub use resolver::use_system_resolver;
