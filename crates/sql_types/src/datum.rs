@@ -11,21 +11,12 @@ use codec::number::{
 
 use crate::decimal::ShortLayout;
 use crate::field_type::tp;
+use crate::internal::datum_flag::{
+    BYTES, COMPACT_BYTES, DECIMAL, DURATION, FLOAT, INT, JSON, NULL, UINT, VAR_INT, VAR_UINT,
+    VECTOR,
+};
 use crate::time::{Kind, Zone};
 use crate::{Column, Decimal, Error, EvalType, FieldType, Json, Result, Time, Value};
-
-const NULL: u8 = 0;
-const BYTES: u8 = 1;
-const COMPACT_BYTES: u8 = 2;
-const INT: u8 = 3;
-const UINT: u8 = 4;
-const FLOAT: u8 = 5;
-const DECIMAL: u8 = 6;
-const DURATION: u8 = 7;
-const VAR_INT: u8 = 8;
-const VAR_UINT: u8 = 9;
-const JSON: u8 = 10;
-const VECTOR: u8 = 20;
 
 /// Takes `length` bytes from the start of `input`.
 #[inline]

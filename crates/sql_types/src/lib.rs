@@ -9,6 +9,8 @@ pub mod datum;
 pub mod decimal;
 mod error;
 pub mod field_type;
+#[doc(hidden)]
+pub mod internal;
 pub mod json;
 mod real;
 pub mod time;

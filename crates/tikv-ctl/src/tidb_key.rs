@@ -7,7 +7,10 @@
 
 use std::fmt;
 
+use codec::bytes::{decode_bytes, decode_compact_bytes};
 use serde::Serialize;
+use sql_types::datum;
+use sql_types::internal::datum_flag as flag;
 
 use crate::decimal;
 use crate::escape::escape;
@@ -94,10 +97,10 @@ fn decode_table(mut rest: &[u8]) -> Option<TidbKey> {
 }
 
 fn decode_meta(mut rest: &[u8]) -> Option<TidbKey> {
-    let key = codec::bytes::decode_bytes(&mut rest).ok()?;
+    let key = decode_bytes(&mut rest).ok()?;
     // Skip the structure type (string, list or hash) between key and field.
     codec::number::decode_u64(&mut rest).ok()?;
-    let field = codec::bytes::decode_bytes(&mut rest).ok();
+    let field = decode_bytes(&mut rest).ok();
     Some(TidbKey::Meta {
         key: escape(&key),
         field: field.map(|field| escape(&field)),
@@ -108,7 +111,7 @@ fn datums(mut rest: &[u8]) -> Vec<Datum> {
     let mut found = Vec::new();
     while !rest.is_empty() {
         let before = rest;
-        match datum(&mut rest) {
+        match take_datum(&mut rest) {
             Some(datum) => found.push(datum),
             None => {
                 found.push(Datum::Rest(escape(before)));
@@ -119,21 +122,28 @@ fn datums(mut rest: &[u8]) -> Vec<Datum> {
     found
 }
 
-fn datum(rest: &mut &[u8]) -> Option<Datum> {
-    let (&flag, tail) = rest.split_first()?;
-    *rest = tail;
-    Some(match flag {
-        0 => Datum::Null,
-        1 => Datum::Bytes(escape(&codec::bytes::decode_bytes(rest).ok()?)),
-        2 => Datum::Bytes(escape(codec::bytes::decode_compact_bytes(rest).ok()?)),
-        3 => Datum::Int(codec::number::decode_i64(rest).ok()?),
-        4 => Datum::Uint(codec::number::decode_u64(rest).ok()?),
-        5 => Datum::Float(codec::number::decode_f64(rest).ok()?),
-        6 => Datum::Decimal(decimal::decode(rest)?),
-        7 => Datum::Duration(codec::number::decode_i64(rest).ok()?),
-        8 => Datum::Int(codec::number::decode_var_i64(rest).ok()?),
-        9 => Datum::Uint(codec::number::decode_var_u64(rest).ok()?),
-        250 => Datum::Max,
+/// Takes one datum. The key does not name the type of its column, so the flag alone decides how the
+/// value is shown.
+fn take_datum(rest: &mut &[u8]) -> Option<Datum> {
+    // `sql_types` reads only stored datums, and this one occurs only in the bounds of ranges.
+    if let Some(after_max) = rest.strip_prefix(&[flag::MAX]) {
+        *rest = after_max;
+        return Some(Datum::Max);
+    }
+
+    let encoded = datum::split(rest).ok()?;
+    let (&datum_flag, mut payload) = encoded.split_first()?;
+    let integer_bits = || datum::integer(encoded).ok();
+
+    Some(match datum_flag {
+        flag::NULL => Datum::Null,
+        flag::BYTES => Datum::Bytes(escape(&decode_bytes(&mut payload).ok()?)),
+        flag::COMPACT_BYTES => Datum::Bytes(escape(decode_compact_bytes(&mut payload).ok()?)),
+        flag::INT | flag::VAR_INT => Datum::Int(integer_bits()?.cast_signed()),
+        flag::UINT | flag::VAR_UINT => Datum::Uint(integer_bits()?),
+        flag::DURATION => Datum::Duration(integer_bits()?.cast_signed()),
+        flag::FLOAT => Datum::Float(codec::number::decode_f64(&mut payload).ok()?),
+        flag::DECIMAL => Datum::Decimal(decimal::decode(&mut payload)?),
         _ => return None,
     })
 }
@@ -201,6 +211,8 @@ mod tests {
     #[test_case("74800000000000002d5f698000000000000002038000000000000007", "table 45, index 2 (7)"; "integer index")]
     #[test_case("74800000000000002d5f6980000000000000020004000000000000000 9fa".replace(' ', "").as_str(), "table 45, index 2 (NULL, 9, MAX)"; "null, unsigned, max")]
     #[test_case("74800000000000002d5f69800000000000000205bff8000000000000", "table 45, index 2 (1.5)"; "float")]
+    #[test_case("74800000000000002d5f720604028c22078000000000000005", "table 45, row (12.34, 5ns)"; "decimal and duration")]
+    #[test_case("74800000000000002d5f7208d70409ac0202046162", "table 45, row (-300, 300, \"ab\")"; "compact forms")]
     #[test_case("6d44424c697374000000fc0000000000000068", "none"; "truncated")]
     #[test_case("6d44427300000000000 0f90000000000000068".replace(' ', "").as_str(), "none"; "wrong padding")]
     #[test_case("7a", "none"; "another key")]
