@@ -3,12 +3,12 @@
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto_core::kvrpcpb::{self, Context};
+use kvproto_core::kvrpcpb;
 use mvcc::{MvccTxn, SnapshotReader};
 use txn_types::{Key, TimeStamp};
 
-use super::{encode_keys, reject_txn_file, take_context};
-use crate::limits::check_ts;
+use super::reject_txn_file;
+use super::txn_keys::TxnKeys;
 use crate::txn::actions::raw_key;
 use crate::txn::actions::rollback::{Collapse, MissingLockAction, MissingLockStatus, rollback_key};
 use crate::txn::command::{KeyedCommand, TxnTarget};
@@ -17,9 +17,7 @@ use crate::{Error, Result};
 /// The KvBatchRollback command, which rolls back a transaction on the given keys.
 #[derive(Clone, Debug)]
 pub struct BatchRollback {
-    ctx: Context,
-    keys: Vec<Key>,
-    start_ts: TimeStamp,
+    target: TxnKeys,
 }
 
 impl TryFrom<kvrpcpb::BatchRollbackRequest> for BatchRollback {
@@ -27,14 +25,10 @@ impl TryFrom<kvrpcpb::BatchRollbackRequest> for BatchRollback {
 
     fn try_from(mut req: kvrpcpb::BatchRollbackRequest) -> Result<Self> {
         reject_txn_file(req.get_is_txn_file())?;
-        let start_ts = TimeStamp::from(req.get_start_version());
-        check_ts("start_version", start_ts)?;
-        let keys = encode_keys(req.take_keys());
-        Ok(Self {
-            ctx: take_context(req.context.take()),
-            keys,
-            start_ts,
-        })
+
+        let target =
+            TxnKeys::from_request(req.context.take(), req.get_start_version(), req.take_keys())?;
+        Ok(Self { target })
     }
 }
 
@@ -72,11 +66,7 @@ impl KeyedCommand for BatchRollback {
     const KIND: &'static str = "batch_rollback";
 
     fn target(&self) -> TxnTarget<'_> {
-        TxnTarget {
-            ctx: &self.ctx,
-            start_ts: self.start_ts,
-            keys: &self.keys,
-        }
+        self.target.as_target()
     }
 
     fn decide<S: Snapshot>(
@@ -85,8 +75,9 @@ impl KeyedCommand for BatchRollback {
         reader: &mut SnapshotReader<S>,
         concurrency_manager: &ConcurrencyManager,
     ) -> Result<()> {
-        self.keys
-            .iter()
-            .try_for_each(|key| rollback_unprotected(txn, reader, key, concurrency_manager))
+        for key in &self.target.keys {
+            rollback_unprotected(txn, reader, key, concurrency_manager)?;
+        }
+        Ok(())
     }
 }

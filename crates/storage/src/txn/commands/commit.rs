@@ -6,11 +6,12 @@
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto_core::kvrpcpb::{self, CommitRole, Context};
+use kvproto_core::kvrpcpb::{self, CommitRole};
 use mvcc::{MvccTxn, SnapshotReader};
-use txn_types::{Key, TimeStamp};
+use txn_types::TimeStamp;
 
-use super::{encode_keys, reject_txn_file, take_context};
+use super::reject_txn_file;
+use super::txn_keys::TxnKeys;
 use crate::limits::check_ts;
 use crate::txn::actions::commit::commit_key;
 use crate::txn::command::{KeyedCommand, TxnTarget};
@@ -19,9 +20,7 @@ use crate::{Error, Result};
 /// The KvCommit command, which commits the prewritten keys of a transaction.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    ctx: Context,
-    keys: Vec<Key>,
-    start_ts: TimeStamp,
+    target: TxnKeys,
     commit_ts: TimeStamp,
     role: CommitRole,
 }
@@ -31,9 +30,11 @@ impl TryFrom<kvrpcpb::CommitRequest> for Commit {
 
     fn try_from(mut req: kvrpcpb::CommitRequest) -> Result<Self> {
         reject_txn_file(req.get_is_txn_file())?;
-        let start_ts = TimeStamp::from(req.get_start_version());
+        let target =
+            TxnKeys::from_request(req.context.take(), req.get_start_version(), req.take_keys())?;
+
+        let start_ts = target.start_ts;
         let commit_ts = TimeStamp::from(req.get_commit_version());
-        check_ts("start_version", start_ts)?;
         if commit_ts <= start_ts {
             return Err(mvcc::Error::InvalidTxnTso {
                 start_ts,
@@ -42,14 +43,11 @@ impl TryFrom<kvrpcpb::CommitRequest> for Commit {
             .into());
         }
         check_ts("commit_version", commit_ts)?;
-        let keys = encode_keys(req.take_keys());
-        let role = req.get_commit_role();
+
         Ok(Self {
-            ctx: take_context(req.context.take()),
-            keys,
-            start_ts,
+            target,
             commit_ts,
-            role,
+            role: req.get_commit_role(),
         })
     }
 }
@@ -61,11 +59,7 @@ impl KeyedCommand for Commit {
     const KIND: &'static str = "commit";
 
     fn target(&self) -> TxnTarget<'_> {
-        TxnTarget {
-            ctx: &self.ctx,
-            start_ts: self.start_ts,
-            keys: &self.keys,
-        }
+        self.target.as_target()
     }
 
     fn decide<S: Snapshot>(
@@ -74,13 +68,13 @@ impl KeyedCommand for Commit {
         reader: &mut SnapshotReader<S>,
         _: &ConcurrencyManager,
     ) -> Result<TimeStamp> {
-        for key in &self.keys {
+        for key in &self.target.keys {
             commit_key(txn, reader, key, self.commit_ts, self.role)?;
         }
         Ok(self.commit_ts)
     }
 
     fn committed_at(&self, output: &TimeStamp) -> Option<TimeStamp> {
-        Some(*output).filter(|_| !self.keys.is_empty())
+        Some(*output).filter(|_| !self.target.keys.is_empty())
     }
 }

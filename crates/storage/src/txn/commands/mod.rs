@@ -20,6 +20,7 @@ mod resolve_lock;
 mod resolve_lock_batch;
 mod resolve_lock_lite;
 mod txn_heart_beat;
+mod txn_keys;
 
 pub use acquire_pessimistic_lock::{AcquirePessimisticLock, PessimisticLocked};
 pub(super) use acquire_pessimistic_lock::{Granted, KIND as ACQUIRE_KIND, LockDecision};

@@ -10,15 +10,14 @@ use std::future::Future;
 
 use concurrency_manager::ConcurrencyManager;
 use kv::{Engine, Snapshot, SnapshotContext};
-use kvproto_core::kvrpcpb::{self, Context};
+use kvproto_core::kvrpcpb;
 use lock_manager::LockManager;
 use mvcc::{MvccTxn, ScannedLocks, SnapshotReader};
 use tracker::TrackerHandle;
 use txn_types::{Key, Lock, LockValue, TimeStamp};
 
-use super::{encode_keys, take_context};
+use super::txn_keys::TxnKeys;
 use crate::deadline::Deadline;
-use crate::limits::check_ts;
 use crate::reads::yield_now;
 use crate::txn::actions::current_lock;
 use crate::txn::command::{KeyedCommand, TxnCommand, TxnTarget};
@@ -35,37 +34,34 @@ const SCAN_LOCKS: usize = 256;
 /// keys or, without keys, in the whole region.
 #[derive(Debug)]
 pub struct PessimisticRollback {
-    keys: RollbackKeys,
+    rollback: RollbackKeys,
 }
 
 /// The removal of the locks of one transaction on given keys.
 #[derive(Clone, Debug)]
 struct RollbackKeys {
-    ctx: Context,
-    start_ts: TimeStamp,
+    target: TxnKeys,
     for_update_ts: TimeStamp,
-    keys: Vec<Key>,
 }
 
 impl TryFrom<kvrpcpb::PessimisticRollbackRequest> for PessimisticRollback {
     type Error = Error;
 
     fn try_from(mut req: kvrpcpb::PessimisticRollbackRequest) -> Result<Self> {
-        let start_ts = TimeStamp::from(req.get_start_version());
-        check_ts("start_version", start_ts)?;
-        let keys = RollbackKeys {
-            ctx: take_context(req.context.take()),
-            start_ts,
+        let target =
+            TxnKeys::from_request(req.context.take(), req.get_start_version(), req.take_keys())?;
+        let rollback = RollbackKeys {
+            target,
             for_update_ts: req.get_for_update_ts().into(),
-            keys: encode_keys(req.take_keys()),
         };
-        Ok(Self { keys })
+
+        Ok(Self { rollback })
     }
 }
 
 impl RollbackKeys {
     fn takes_back(&self, lock: &Lock) -> bool {
-        lock.ts == self.start_ts
+        lock.ts == self.target.start_ts
             && lock.is_pessimistic()
             && lock.for_update_ts <= self.for_update_ts
     }
@@ -77,11 +73,7 @@ impl KeyedCommand for RollbackKeys {
     const KIND: &'static str = "pessimistic_rollback";
 
     fn target(&self) -> TxnTarget<'_> {
-        TxnTarget {
-            ctx: &self.ctx,
-            start_ts: self.start_ts,
-            keys: &self.keys,
-        }
+        self.target.as_target()
     }
 
     fn decide<S: Snapshot>(
@@ -90,16 +82,18 @@ impl KeyedCommand for RollbackKeys {
         reader: &mut SnapshotReader<S>,
         _: &ConcurrencyManager,
     ) -> Result<()> {
-        for key in &self.keys {
+        let start_ts = self.target.start_ts;
+
+        for key in &self.target.keys {
             match current_lock(txn, reader, key)? {
                 Some(LockValue::Exclusive(lock)) if self.takes_back(&lock) => {
                     txn.unlock(key.clone(), lock.ts, None);
                 }
                 Some(LockValue::Shared(mut locks)) => {
-                    let own = locks.get(self.start_ts);
+                    let own = locks.get(start_ts);
                     if own.is_some_and(|own| self.takes_back(own)) {
-                        locks.remove(self.start_ts);
-                        txn.put_shared_locks(key.clone(), &locks, Some((self.start_ts, None)));
+                        locks.remove(start_ts);
+                        txn.put_shared_locks(key.clone(), &locks, Some((start_ts, None)));
                     }
                 }
                 Some(LockValue::Exclusive(_)) | None => {}
@@ -118,15 +112,15 @@ impl TxnCommand for PessimisticRollback {
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L> {
         let scheduler = scheduler.clone();
-        let keys = self.keys;
+        let rollback = self.rollback;
         async move {
-            if !keys.keys.is_empty() {
-                return scheduler.run(keys, tracker).await;
+            if !rollback.target.keys.is_empty() {
+                return scheduler.run(rollback, tracker).await;
             }
             // Run as a separate task, so that a client that disconnects does not leave the region
             // half done.
-            let series_ctx = keys.ctx.clone();
-            let work = rollback_region(scheduler.clone(), keys, tracker);
+            let series_ctx = rollback.target.ctx.clone();
+            let work = rollback_region(scheduler.clone(), rollback, tracker);
             scheduler.run_series(SERIES, &series_ctx, work).await
         }
     }
@@ -134,18 +128,18 @@ impl TxnCommand for PessimisticRollback {
 
 async fn rollback_region<E: Engine, L: LockManager>(
     scheduler: Scheduler<E, L>,
-    keys: RollbackKeys,
+    rollback: RollbackKeys,
     tracker: TrackerHandle,
 ) -> Result<()> {
-    let deadline = Deadline::of(&keys.ctx, scheduler.clock());
+    let deadline = Deadline::of(&rollback.target.ctx, scheduler.clock());
     let mut start = None;
     loop {
         deadline.check(scheduler.clock())?;
-        let view = SnapshotContext::new(keys.ctx.clone());
+        let view = SnapshotContext::new(rollback.target.ctx.clone());
         let snapshot = scheduler.snapshot(view, &deadline).await?;
-        let fill_cache = !keys.ctx.get_not_fill_cache();
-        let mut reader = SnapshotReader::new(keys.start_ts, snapshot, fill_cache);
-        let filter = |_: &Key, lock: &Lock| keys.takes_back(lock);
+        let fill_cache = !rollback.target.ctx.get_not_fill_cache();
+        let mut reader = SnapshotReader::new(rollback.target.start_ts, snapshot, fill_cache);
+        let filter = |_: &Key, lock: &Lock| rollback.takes_back(lock);
         let scanned = reader.scan_all_locks(start.as_ref(), None, filter, SCAN_LOCKS);
         crate::statistics::record(RollbackKeys::KIND, &reader.take_statistics(), &tracker);
         drop(reader);
@@ -153,10 +147,8 @@ async fn rollback_region<E: Engine, L: LockManager>(
         if locks.is_empty() {
             yield_now().await;
         } else {
-            let round = RollbackKeys {
-                keys: locks.into_iter().map(|(key, _)| key).collect(),
-                ..keys.clone()
-            };
+            let mut round = rollback.clone();
+            round.target.keys = locks.into_iter().map(|(key, _)| key).collect();
             scheduler
                 .run_until(deadline, round, tracker.clone())
                 .await?;

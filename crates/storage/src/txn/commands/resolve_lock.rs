@@ -23,6 +23,7 @@ use tracker::TrackerHandle;
 use txn_types::TimeStamp;
 
 use super::resolve_lock_batch::ResolveLockBatch;
+use super::txn_keys::TxnKeys;
 use super::{ResolveLockLite, encode_keys, reject_txn_file, take_context};
 use crate::deadline::Deadline;
 use crate::limits::check_ts;
@@ -70,12 +71,13 @@ impl TryFrom<kvrpcpb::ResolveLockRequest> for ResolveLock {
                 }
                 .into());
             }
-            return Ok(Self::Lite(ResolveLockLite {
+
+            let target = TxnKeys {
                 ctx,
                 start_ts,
-                commit_ts,
                 keys,
-            }));
+            };
+            return Ok(Self::Lite(ResolveLockLite { target, commit_ts }));
         }
         let mut status = HashMap::new();
         for info in req.get_txn_infos() {

@@ -3,11 +3,12 @@
 
 use concurrency_manager::ConcurrencyManager;
 use kv::Snapshot;
-use kvproto_core::kvrpcpb::{CommitRole, Context};
+use kvproto_core::kvrpcpb::CommitRole;
 use mvcc::{MvccTxn, SnapshotReader};
-use txn_types::{Key, TimeStamp};
+use txn_types::TimeStamp;
 
 use super::batch_rollback::rollback_unprotected;
+use super::txn_keys::TxnKeys;
 use crate::Result;
 use crate::txn::actions::commit::commit_key;
 use crate::txn::command::{KeyedCommand, TxnTarget};
@@ -15,11 +16,9 @@ use crate::txn::command::{KeyedCommand, TxnTarget};
 /// A resolve request for given keys.
 #[derive(Clone, Debug)]
 pub struct ResolveLockLite {
-    pub(super) ctx: Context,
-    pub(super) start_ts: TimeStamp,
+    pub(super) target: TxnKeys,
     /// Zero: the transaction was rolled back.
     pub(super) commit_ts: TimeStamp,
-    pub(super) keys: Vec<Key>,
 }
 
 impl KeyedCommand for ResolveLockLite {
@@ -28,11 +27,7 @@ impl KeyedCommand for ResolveLockLite {
     const KIND: &'static str = "resolve_lock_lite";
 
     fn target(&self) -> TxnTarget<'_> {
-        TxnTarget {
-            ctx: &self.ctx,
-            start_ts: self.start_ts,
-            keys: &self.keys,
-        }
+        self.target.as_target()
     }
 
     fn decide<S: Snapshot>(
@@ -41,7 +36,7 @@ impl KeyedCommand for ResolveLockLite {
         reader: &mut SnapshotReader<S>,
         concurrency_manager: &ConcurrencyManager,
     ) -> Result<()> {
-        for key in &self.keys {
+        for key in &self.target.keys {
             if self.commit_ts.is_zero() {
                 rollback_unprotected(txn, reader, key, concurrency_manager)?;
             } else {
