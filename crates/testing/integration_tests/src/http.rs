@@ -1,10 +1,15 @@
-//! A minimal HTTP client for single requests to a status server.
+//! Single HTTP requests to a server: well-formed ones through `ureq`, and arbitrary bytes through a
+//! raw socket.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use ureq::Agent;
+use ureq::http::Request;
+use ureq::tls::TlsConfig;
 
 /// Timeout of a request, so that a server that never responds does not block a test.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,30 +48,78 @@ pub async fn request(
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> anyhow::Result<Response> {
-    let head = head(method, address, path, headers, body.len());
-    let response = exchange(address, &[head.as_bytes(), body].concat())
-        .await
-        .with_context(|| format!("{method} {path}"))?;
-    parse(&response)
+    send(None, address, method, path, headers, body).await
 }
 
-/// Formats a request head with `Connection: close`.
-pub(crate) fn head(
-    method: &str,
+/// Sends one request on a new connection, with TLS if `tls` is given.
+pub(crate) async fn send(
+    tls: Option<&TlsConfig>,
     address: SocketAddr,
+    method: &str,
     path: &str,
     headers: &[(&str, &str)],
-    body_bytes: usize,
-) -> String {
-    let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
-    if body_bytes > 0 {
-        head.push_str(&format!("Content-Length: {body_bytes}\r\n"));
-    }
+    body: &[u8],
+) -> anyhow::Result<Response> {
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    let mut builder = Request::builder()
+        .method(method)
+        .uri(format!("{scheme}://{address}{path}"))
+        .header("Connection", "close");
     for (name, value) in headers {
-        head.push_str(&format!("{name}: {value}\r\n"));
+        builder = builder.header(*name, *value);
     }
-    head.push_str("\r\n");
-    head
+
+    let description = || format!("{method} {path}");
+    let request = builder.body(body.to_vec()).with_context(description)?;
+    let agent = agent(tls);
+
+    // ureq blocks. A runtime waits for its blocking tasks when it is dropped, so a request that its
+    // caller has abandoned would delay the end of the test. Nothing waits for a plain thread.
+    let (sender, receiver) = oneshot::channel();
+    #[allow(clippy::disallowed_methods, reason = "the harness runs in real time")]
+    std::thread::spawn(move || {
+        // The caller may have stopped waiting.
+        let _ = sender.send(run(&agent, request));
+    });
+
+    receiver.await?.with_context(description)
+}
+
+/// Returns a client that reports every response as the server has sent it.
+fn agent(tls: Option<&TlsConfig>) -> Agent {
+    let mut config = Agent::config_builder()
+        .timeout_global(Some(TIMEOUT))
+        // The servers are local, whatever proxy the environment names.
+        .proxy(None)
+        // Tests check the responses of errors and redirects too.
+        .http_status_as_error(false)
+        .max_redirects(0);
+    if let Some(tls) = tls {
+        config = config.tls_config(tls.clone());
+    }
+
+    config.build().new_agent()
+}
+
+/// Sends `request`, and blocks until the whole response has arrived.
+fn run(agent: &Agent, request: Request<Vec<u8>>) -> anyhow::Result<Response> {
+    let (head, mut body) = agent.run(request)?.into_parts();
+
+    let mut headers = Vec::new();
+    for (name, value) in &head.headers {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        headers.push((name.to_string(), value.into_owned()));
+    }
+
+    // ureq's default limit is 10 MiB, which a list of many regions exceeds.
+    let bytes = body.with_config().limit(u64::MAX).read_to_vec()?;
+
+    Ok(Response {
+        status: head.status.as_u16(),
+        headers,
+        body: String::from_utf8_lossy(&bytes).into_owned(),
+        bytes,
+    })
 }
 
 /// Sends arbitrary bytes and returns everything the server sends until it closes the connection.
@@ -114,76 +167,59 @@ async fn read_to_end(stream: &TcpStream) -> anyhow::Result<Vec<u8>> {
     }
 }
 
-pub(crate) fn parse(response: &[u8]) -> anyhow::Result<Response> {
-    let end = response
-        .windows(4)
-        .position(|window| window == b"\r\n\r\n")
-        .context("a response without end of headers")?;
-    let head = String::from_utf8_lossy(&response[..end]);
-    let mut lines = head.lines();
-    let status = lines
-        .next()
-        .and_then(|line| line.split_whitespace().nth(1))
-        .and_then(|code| code.parse().ok())
-        .with_context(|| format!("no status in {head:?}"))?;
-    let headers: Vec<(String, String)> = lines
-        .filter_map(|line| line.split_once(':'))
-        .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
-        .collect();
-    let rest = &response[end + 4..];
-    let chunked = headers
-        .iter()
-        .any(|(name, value)| name == "transfer-encoding" && value == "chunked");
-    let bytes = if chunked {
-        unchunk(rest)?
-    } else {
-        rest.to_owned()
-    };
-    Ok(Response {
-        status,
-        headers,
-        body: String::from_utf8_lossy(&bytes).into_owned(),
-        bytes,
-    })
-}
-
-fn unchunk(mut body: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let mut whole = Vec::new();
-    loop {
-        let line = body
-            .windows(2)
-            .position(|window| window == b"\r\n")
-            .context("a chunk without size")?;
-        let size = std::str::from_utf8(&body[..line]).context("size of a chunk")?;
-        let size = usize::from_str_radix(size.trim(), 16).context("size of a chunk")?;
-        if size == 0 {
-            return Ok(whole);
-        }
-        let rest = &body[line + 2..];
-        let Some(chunk) = rest.get(..size) else {
-            bail!("a truncated chunk")
-        };
-        whole.extend_from_slice(chunk);
-        body = rest[size..]
-            .strip_prefix(b"\r\n")
-            .context("a chunk without end")?;
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::*;
 
-    #[test]
-    fn status_and_body_are_found() {
-        let response = parse(b"HTTP/1.1 503 Service Unavailable\r\nA: b\r\n\r\nnot yet").unwrap();
+    /// Sends a GET request to a server that responds with `reply`.
+    async fn get_from_server_with(reply: &[u8]) -> anyhow::Result<Response> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+
+            // Closing a socket with unread bytes would reset the connection.
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(stream.read_u8().await.unwrap());
+            }
+
+            stream.write_all(reply).await.unwrap();
+        };
+
+        let (response, ()) = tokio::join!(get(address, "/"), serve);
+        response
+    }
+
+    #[tokio::test]
+    async fn status_and_body_are_found() {
+        let unavailable = b"HTTP/1.1 503 Service Unavailable\r\nA: b\r\n\r\nnot yet";
+        let response = get_from_server_with(unavailable).await.unwrap();
         assert_eq!((response.status, response.body.as_str()), (503, "not yet"));
+
         let chunked =
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
-        assert_eq!(parse(chunked).unwrap().body, "abcd");
-        let binary = parse(b"HTTP/1.1 200 OK\r\nX-Y:  z \r\n\r\n\xff\r\n\r\n\x00").unwrap();
-        assert_eq!(binary.bytes, b"\xff\r\n\r\n\x00");
-        assert_eq!(binary.header("x-y"), "z");
-        assert!(parse(b"no http").is_err());
+        let response = get_from_server_with(chunked).await.unwrap();
+        assert_eq!(response.body, "abcd");
+
+        let binary = b"HTTP/1.1 200 OK\r\nX-Y:  z \r\n\r\n\xff\r\n\r\n\x00";
+        let response = get_from_server_with(binary).await.unwrap();
+        assert_eq!(response.bytes, b"\xff\r\n\r\n\x00");
+        assert_eq!(response.header("x-y"), "z");
+
+        assert!(get_from_server_with(b"no http").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn redirect_is_not_followed() {
+        let redirect =
+            b"HTTP/1.1 307 Temporary Redirect\r\nLocation: /a\r\nContent-Length: 0\r\n\r\n";
+        let response = get_from_server_with(redirect).await.unwrap();
+
+        assert_eq!((response.status, response.header("location")), (307, "/a"));
     }
 }

@@ -3,24 +3,25 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
+use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig, TlsProvider};
 
 use crate::http::{self, Response};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
-
 /// A TLS client configuration: the trusted CAs and an optional client certificate.
 #[derive(Clone)]
-pub struct Trust(TlsConnector);
+pub struct Trust {
+    /// For requests.
+    http: TlsConfig,
+    /// For [`Trust::shown_by`], because `ureq` does not expose the server's certificate.
+    connector: TlsConnector,
+}
 
 impl std::fmt::Debug for Trust {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -32,15 +33,26 @@ impl Trust {
     /// Trusts the CAs in a PEM file and presents no client certificate.
     pub fn anonymous(ca: &Path) -> anyhow::Result<Trust> {
         let config = trusting(ca)?.with_no_client_auth();
-        Ok(Trust(TlsConnector::from(Arc::new(config))))
+
+        Ok(Trust {
+            http: http_config(ca, None)?,
+            connector: TlsConnector::from(Arc::new(config)),
+        })
     }
 
     /// Trusts the CAs in a PEM file and presents a client certificate.
     pub fn certified(ca: &Path, cert: &Path, key: &Path) -> anyhow::Result<Trust> {
         let chain = certificates(cert)?;
-        let key = PrivateKeyDer::from_pem_file(key)?;
-        let config = trusting(ca)?.with_client_auth_cert(chain, key)?;
-        Ok(Trust(TlsConnector::from(Arc::new(config))))
+        let http_key = PrivateKey::from_pem(&std::fs::read(key)?)?;
+        let client_cert = ClientCert::new_with_certs(&for_ureq(&chain), http_key);
+
+        let connector_key = PrivateKeyDer::from_pem_file(key)?;
+        let config = trusting(ca)?.with_client_auth_cert(chain, connector_key)?;
+
+        Ok(Trust {
+            http: http_config(ca, Some(client_cert))?,
+            connector: TlsConnector::from(Arc::new(config)),
+        })
     }
 
     /// Sends one GET request on a new TLS connection.
@@ -56,33 +68,38 @@ impl Trust {
         path: &str,
         body: &[u8],
     ) -> anyhow::Result<Response> {
-        let exchange = async {
-            let mut stream = self.connect(address).await?;
-            let head = http::head(method, address, path, &[], body.len());
-            stream.write_all(head.as_bytes()).await?;
-            stream.write_all(body).await?;
-            let mut response = Vec::new();
-            stream.read_to_end(&mut response).await?;
-            http::parse(&response)
-        };
-        tokio::time::timeout(TIMEOUT, exchange)
-            .await
-            .with_context(|| format!("{address} did not respond within {TIMEOUT:?}"))?
+        http::send(Some(&self.http), address, method, path, &[], body).await
     }
 
     /// Returns the certificate that the server presents to a new connection.
     pub async fn shown_by(&self, address: SocketAddr) -> anyhow::Result<Vec<u8>> {
-        let stream = self.connect(address).await?;
+        let name = ServerName::from(address.ip());
+        let socket = TcpStream::connect(address).await?;
+        let stream = self.connector.connect(name, socket).await?;
+
         let (_, connection) = stream.get_ref();
         let shown = connection.peer_certificates().and_then(<[_]>::first);
         Ok(shown.context("no certificate was shown")?.to_vec())
     }
+}
 
-    async fn connect(&self, address: SocketAddr) -> anyhow::Result<TlsStream<TcpStream>> {
-        let name = ServerName::from(address.ip());
-        let stream = TcpStream::connect(address).await?;
-        Ok(self.0.connect(name, stream).await?)
-    }
+fn http_config(ca: &Path, client_cert: Option<ClientCert>) -> anyhow::Result<TlsConfig> {
+    let authorities = for_ureq(&certificates(ca)?);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+
+    Ok(TlsConfig::builder()
+        .provider(TlsProvider::Rustls)
+        .unversioned_rustls_crypto_provider(provider)
+        .root_certs(RootCerts::new_with_certs(&authorities))
+        .client_cert(client_cert)
+        .build())
+}
+
+fn for_ureq(certificates: &[CertificateDer<'_>]) -> Vec<Certificate<'static>> {
+    certificates
+        .iter()
+        .map(|certificate| Certificate::from_der(certificate).to_owned())
+        .collect()
 }
 
 type WantsIdentity = rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>;

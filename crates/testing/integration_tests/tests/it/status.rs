@@ -224,7 +224,16 @@ async fn junk_gets_an_error_and_does_not_affect_other_clients() {
         assert_eq!(response.status, expected, "{path} {:.40}", body);
     }
     let long = format!("{{\"log.level\": \"{}\"}}", "x".repeat(200 << 10));
-    assert_eq!(post(address, "/config", &long).await.status, 413);
+    // The server responds and closes before it has read the body. An HTTP client may then report
+    // the failed write instead of the response, so this request uses a raw socket.
+    let oversized = format!(
+        "POST /config HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{long}",
+        long.len()
+    );
+    let response = exchange(address, oversized.as_bytes()).await.unwrap();
+    let text = String::from_utf8_lossy(&response);
+    assert!(text.starts_with("HTTP/1.1 413"), "{text}");
+
     for path in [
         "/debug/pprof/profile?seconds=0",
         "/debug/pprof/profile?seconds=100000",
