@@ -1,5 +1,6 @@
 //! The lifecycle of a command: admission, latches, deadline, limits, and clients that disconnect.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engine_mem::MemEngine;
@@ -79,6 +80,70 @@ fn prewrites_on_overlapping_keys_are_atomic() {
         }
         assert_idle(&world);
     }
+}
+
+/// Runs concurrent transactions of 3,000 keys each, and returns how many of their prewrites and
+/// commits have waited for a latch. Each transaction writes the keys with one of `prefixes`.
+fn latch_waiters_of_bulk_loads(prefixes: &[&str]) -> usize {
+    const KEYS: usize = 3_000;
+
+    let world = World::new(1);
+    let mut trackers = Vec::new();
+    let mut loads = Vec::new();
+
+    for (start_ts, prefix) in (10..).zip(prefixes) {
+        let keys: Vec<_> = (0..KEYS)
+            .map(|number| format!("{prefix} {number:05}"))
+            .collect();
+        let keys: Vec<_> = keys.iter().map(String::as_bytes).collect();
+        let prewrite = prewrite(world.context(), start_ts, &keys, b"v");
+        let commit = commit(world.context(), start_ts, start_ts + 100, &keys);
+
+        let prewrite_tracker = tracker();
+        let commit_tracker = tracker();
+        trackers.extend([prewrite_tracker.clone(), commit_tracker.clone()]);
+
+        let storage = world.storage.clone();
+        loads.push(world.start(async move {
+            storage
+                .sched_txn_command(prewrite, prewrite_tracker)
+                .await?;
+            storage.sched_txn_command(commit, commit_tracker).await
+        }));
+    }
+
+    // Time passes only between steps, so a latch that is free is acquired in no time.
+    while world.stepper.step() {
+        world
+            .stepper
+            .virtual_clock()
+            .advance(Duration::from_millis(1));
+    }
+
+    // Of the transactions on the same keys, only one can commit.
+    let outcomes = world.run(join_all(loads));
+    let committed = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
+    assert_eq!(
+        committed,
+        BTreeSet::from_iter(prefixes).len(),
+        "{outcomes:?}"
+    );
+
+    trackers
+        .iter()
+        .filter(|tracker| tracker.snapshot().write.latch_wait_ns > 0)
+        .count()
+}
+
+#[test]
+fn bulk_loads_of_different_keys_do_not_wait_for_each_other() {
+    assert_eq!(
+        latch_waiters_of_bulk_loads(&["a", "b", "c", "d", "e", "f"]),
+        0
+    );
+
+    // Loads of the same keys do wait, which shows that a wait would be counted.
+    assert!(latch_waiters_of_bulk_loads(&["a", "a", "a"]) > 0);
 }
 
 #[test]

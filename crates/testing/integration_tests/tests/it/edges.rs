@@ -1,8 +1,7 @@
 //! Edge cases through `tikv-client`: oversized keys, the empty key, inverted ranges, responses
-//! larger than any buffer, many concurrent writers, and a clock jump.
+//! larger than any buffer, and a clock jump.
 
-use futures::future::join_all;
-use integration_tests::{TikvServer, get, request};
+use integration_tests::{TikvServer, request};
 use serde_json::json;
 use tikv_client::{Timestamp, TimestampExt, TransactionClient};
 
@@ -144,35 +143,6 @@ async fn large_responses_are_complete_or_an_error() {
         assert_eq!(found.count(), COUNT, "values are missing");
     }
     reader.rollback().await.unwrap();
-    server.stop().await.unwrap();
-}
-
-/// Two commands wait for each other only where they touch the same key.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bulk_loads_of_different_keys_do_not_wait_for_each_other() {
-    const LOADS: usize = 6;
-    const KEYS: usize = 3_000;
-    let mut server = TikvServer::start().await.unwrap();
-    let client = clients::transactional(&server).await;
-    let load = async |load: usize| {
-        let mut writer = begin(&client).await;
-        for number in 0..KEYS {
-            let pair = (format!("{load} {number:05}"), number.to_string());
-            writer.put(pair.0, pair.1).await.unwrap();
-        }
-        writer.commit().await.unwrap();
-    };
-    join_all((0..LOADS).map(load)).await;
-    let metrics = get(server.status_address(), "/metrics").await.unwrap().body;
-    let seconds = |metric: &str| {
-        let name = format!("{metric}_seconds_sum{{");
-        let lines = metrics.lines().filter(|line| line.starts_with(&name));
-        let sums = lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap());
-        sums.sum::<f64>()
-    };
-    let all = seconds("tikv_scheduler_command_duration");
-    let waited = seconds("tikv_scheduler_latch_wait_duration");
-    assert!(all > 0.0 && waited < all / 4.0, "{waited} s of {all} s");
     server.stop().await.unwrap();
 }
 
