@@ -69,6 +69,9 @@ pub(crate) struct Database {
     pub(crate) writes: AtomicU64,
     pub(crate) sst_indexes: SstIndexes,
     pub(crate) sst_totals: SstTotals,
+    /// The number of calls into RocksDB that have visited every SST.
+    #[cfg(test)]
+    pub(crate) sst_scans: AtomicU64,
     disk_usage: DiskUsage,
     disk_full: disk_full::DiskFull,
     pub(crate) range_latches: RangeLatches,
@@ -162,6 +165,8 @@ impl Database {
             writes: AtomicU64::new(0),
             sst_indexes: SstIndexes::default(),
             sst_totals: SstTotals::default(),
+            #[cfg(test)]
+            sst_scans: AtomicU64::new(0),
             disk_usage: DiskUsage::default(),
             disk_full: Default::default(),
             range_latches: RangeLatches::default(),
@@ -204,6 +209,9 @@ impl Database {
 
     /// Lists the SSTs of `cf` by level, and within level 0 from the newest to the oldest.
     pub(crate) fn live_files(&self, cf: Cf) -> Result<Vec<LiveFile>> {
+        #[cfg(test)]
+        self.sst_scans.fetch_add(1, Ordering::Relaxed);
+
         let mut files = self.db().live_files().map_err(|error| from_rocks(&error))?;
         files.retain(|file| file.column_family_name == cf.name());
         Ok(files)
@@ -267,6 +275,11 @@ impl Database {
 
     /// An integer property of a column family; 0 when the engine does not know it.
     pub(crate) fn property(&self, cf: Cf, name: &rocksdb::properties::PropName) -> u64 {
+        #[cfg(test)]
+        if crate::sst_totals::SCANNING_PROPERTIES.contains(&name) {
+            self.sst_scans.fetch_add(1, Ordering::Relaxed);
+        }
+
         self.db()
             .property_int_value_cf(self.cf(cf), name)
             .ok()

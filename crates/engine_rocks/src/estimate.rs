@@ -157,7 +157,50 @@ fn share(whole: u64, piece: u64, total: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::share;
+    use std::sync::atomic::Ordering;
+
+    use rocksdb::FlushOptions;
+
+    use super::*;
+    use crate::Config;
+
+    /// A store estimates each region for its heartbeats. If each estimate visited all SSTs, an idle
+    /// store would need time for regions times files.
+    #[test]
+    fn estimates_of_many_regions_visit_all_ssts_no_more_often_than_those_of_one() {
+        const REGIONS: u8 = 200;
+
+        let directory = tempfile::tempdir().unwrap();
+        let database =
+            Arc::new(Database::open(directory.path(), &Config::default(), false).unwrap());
+
+        // One SST starts no compaction, so the set of SSTs stays the same.
+        let cf = database.cf(Cf::Default);
+        for region in 0..REGIONS {
+            database.db().put_cf(cf, [region], b"v").unwrap();
+        }
+        database
+            .db()
+            .flush_cf_opt(cf, &FlushOptions::default())
+            .unwrap();
+
+        let estimate = |region: u8| {
+            let start = [region];
+            let end = [region + 1];
+            range_bytes(&database, Cf::Default, &start, &end).unwrap();
+            range_data_bytes(&database, Cf::Default, &start, &end).unwrap();
+            range_keys(&database, Cf::Default, &start, &end).unwrap();
+        };
+        let sst_scans = || database.sst_scans.load(Ordering::Relaxed);
+
+        let scans_at_start = sst_scans();
+        estimate(0);
+        let scans_after_one = sst_scans();
+        assert!(scans_after_one > scans_at_start);
+
+        (1..REGIONS).for_each(estimate);
+        assert_eq!(sst_scans(), scans_after_one);
+    }
 
     #[test]
     fn shares_never_exceed_the_whole() {

@@ -10,6 +10,11 @@ use rocksdb::properties::{
 
 use crate::database::Database;
 
+/// The properties that visit every SST.
+#[cfg(test)]
+pub(crate) const SCANNING_PROPERTIES: [&PropName; 2] =
+    [LIVE_SST_FILES_SIZE, ESTIMATE_TABLE_READERS_MEM];
+
 /// The value for each column family, with the super version that it belongs to.
 type Cached = [Mutex<Option<(u64, u64)>>; Cf::ALL.len()];
 

@@ -32,15 +32,14 @@ fn is_periodic(thread: &str) -> bool {
     !REQUEST_THREADS.iter().any(|it| thread.starts_with(it))
 }
 
-/// Returns the largest share of a core that the counted threads of a store use during `run`.
+/// Returns the largest share of a core that the periodic threads of a store use during `run`.
 fn cpu_share<T>(
     trio: &Trio,
-    is_counted: impl Fn(&str) -> bool,
     length: Duration,
     run: impl FnOnce(Duration) -> T,
 ) -> anyhow::Result<(f64, T)> {
     let times = || -> anyhow::Result<Vec<Duration>> {
-        let of = |pid| procfs::cpu_time_of(pid, &is_counted);
+        let of = |pid| procfs::cpu_time_of(pid, is_periodic);
         trio.pids().into_iter().map(of).collect()
     };
     let (before, result, after) = (times()?, run(length), times()?);
@@ -67,7 +66,7 @@ pub(super) fn large_store(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         &format!("large-store: write steadily for {length:?}"),
         || {
             let write = |length| trio.write_paced(tokio, WRITES, Some(PACE), length);
-            let (share, latencies) = cpu_share(&trio, is_periodic, length, write)?;
+            let (share, latencies) = cpu_share(&trio, length, write)?;
             Ok((share, latencies?))
         },
         |(_, latencies)| format!("{} writes", latencies.len()),
@@ -88,52 +87,4 @@ pub(super) fn large_store(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
             .value(periodic * 100.0, "%")
             .target(Target::AtMost(2.0)),
     ])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::target::until;
-    use crate::{Programs, Progress, Settings};
-
-    /// Waits until PD has received `rounds` further heartbeats per region.
-    fn until_heartbeat_rounds(lab: &Lab, trio: &Trio, rounds: u64) {
-        let received = || -> u64 {
-            let metrics = integration_tests::get(trio.pd_server().status_address(), "/metrics");
-            let metrics = lab.tokio.block_on(metrics).unwrap().body;
-            let series = metrics
-                .lines()
-                .filter(|it| it.starts_with("pd_region_heartbeats_total"));
-            series
-                .map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
-                .sum()
-        };
-        let wanted = received() + rounds * trio.regions() as u64;
-        let missing = || "PD gets no region heartbeats".to_owned();
-        let has_all = || Ok((received() >= wanted).then_some(()).ok_or_else(missing));
-        until(Duration::from_secs(60), has_all).unwrap();
-    }
-
-    /// A size estimate that lists all SSTs for each region costs regions times files.
-    #[test]
-    fn cost_of_region_heartbeats_does_not_grow_with_the_ssts() {
-        let lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
-        let config = format!(
-            "{}\nwrite-buffer-size = '4MiB'\n[raftstore]\npd-heartbeat-tick-interval = '1s'",
-            Trio::SMALL_FILES
-        );
-        let trio = Trio::start_with(&lab.tokio, &lab.env, 200, &config).unwrap();
-        let idle_share = |files| {
-            trio.fill(files).unwrap();
-            // The two heartbeats after a write estimate the size anew.
-            until_heartbeat_rounds(&lab, &trio, 2);
-            // The status server responds to the polls of this test.
-            let is_counted = |name: &str| is_periodic(name) && name != "status-server";
-            let length = Duration::from_secs(4);
-            let idle = |length: Duration| until_heartbeat_rounds(&lab, &trio, length.as_secs());
-            cpu_share(&trio, is_counted, length, idle).unwrap().0
-        };
-        let (few, many) = (idle_share(0), idle_share(600));
-        assert!(many < 2.0 * few + 0.02, "{few} of a core, then {many}");
-    }
 }

@@ -18,17 +18,6 @@ impl Trio {
         &self.members[&self.leader].server
     }
 
-    /// Returns the server that runs PD.
-    #[cfg(test)]
-    pub(crate) fn pd_server(&self) -> &TikvServer {
-        &self
-            .members
-            .values()
-            .next()
-            .expect("there are three")
-            .server
-    }
-
     /// Returns the process id of each server. The follower's is the last.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.values().map(|it| it.server.pid()).collect()
