@@ -52,6 +52,29 @@ pub(super) fn pd_scale(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 /// Returns the leader's memory growth, unless the leader has changed, and the times from its kill
 /// until a timestamp and until a region lookup.
 fn measure(lab: &Lab, regions: u64) -> anyhow::Result<(Option<u64>, Duration, Duration)> {
+    let failover = fail_over(lab, regions)?;
+
+    until_known(&failover.survivor, &failover.header, regions, TIMEOUT)?;
+    let loaded = failover.killed_at.elapsed();
+
+    Ok((failover.leader_growth_bytes, failover.tso_outage, loaded))
+}
+
+/// A PD group whose new leader has just served its first timestamp.
+struct Failover {
+    /// The processes, which end when they are dropped.
+    _members: Vec<PdServer>,
+    /// A client of a member that is still running.
+    survivor: PdClient,
+    header: RequestHeader,
+    /// The memory that the old leader took for the regions, unless the leader changed meanwhile.
+    leader_growth_bytes: Option<u64>,
+    killed_at: Instant,
+    tso_outage: Duration,
+}
+
+/// Reports `regions` to a new PD group, kills its leader, and waits for a timestamp.
+fn fail_over(lab: &Lab, regions: u64) -> anyhow::Result<Failover> {
     let mut members: Vec<PdServer> = Vec::new();
     for name in NAMES {
         let mut arguments = vec![
@@ -93,12 +116,19 @@ fn measure(lab: &Lab, regions: u64) -> anyhow::Result<(Option<u64>, Duration, Du
         Ok(leader.ok_or_else(|| "PD has no leader".to_owned()))
     })?;
     let survivor = client(&members[(leader + 2) % NAMES.len()]);
-    let killed = Instant::now();
+
+    let killed_at = Instant::now();
     members[leader].kill()?;
     next_timestamp(&survivor)?;
-    let outage = killed.elapsed();
-    until_known(&survivor, &header, regions, TIMEOUT)?;
-    Ok(((leader == 0).then_some(bytes), outage, killed.elapsed()))
+
+    Ok(Failover {
+        _members: members,
+        survivor,
+        header,
+        leader_growth_bytes: (leader == 0).then_some(bytes),
+        killed_at,
+        tso_outage: killed_at.elapsed(),
+    })
 }
 
 fn store(id: u64) -> Store {
@@ -186,6 +216,8 @@ fn until_known(
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
     use crate::{Programs, Progress, Settings};
 
@@ -193,9 +225,31 @@ mod tests {
     /// With many regions it is deposed during that load, and so is each of its successors.
     #[test]
     fn new_pd_leader_serves_timestamps_before_it_has_loaded_the_regions() {
+        // A leader loads 16,384 regions before it serves, and the others while it serves.
+        const REGIONS: u64 = 40_000;
+        // A timestamp takes two RPCs. A lookup that did not have to wait would not outlast four.
+        const TIMESTAMPS_MIN: usize = 2;
+
         let lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
-        let (_, outage, loaded) = measure(&lab, 64_000).unwrap();
-        let times = format!("timestamps after {outage:?}, lookups after {loaded:?}");
-        assert!(loaded - outage > Duration::from_millis(100), "{times}");
+        let failover = fail_over(&lab, REGIONS).unwrap();
+        let pd = &failover.survivor;
+
+        // PD responds to a lookup once it has loaded all regions.
+        let mut request = pdpb::GetRegionByIDRequest::default();
+        request.set_header(failover.header.clone());
+        request.set_region_id(region(REGIONS, 3).get_id());
+        let mut lookup = pd.get_region_by_id_async(&request).unwrap();
+
+        for served in 0..TIMESTAMPS_MIN {
+            timestamp(pd).unwrap();
+
+            let response = (&mut lookup).now_or_never();
+            assert!(
+                response.is_none(),
+                "after {served} timestamps: {response:?}"
+            );
+        }
+
+        until_known(pd, &failover.header, REGIONS, TIMEOUT).unwrap();
     }
 }
