@@ -1,35 +1,28 @@
 //! Flow control throttles individual writes before the engine stalls all of them.
 //!
-//! The first tests use synthetic engine metrics in virtual time. The last uses RocksDB with small
-//! memtables, which must hardly stall.
+//! All tests run in virtual time. Most use synthetic engine metrics; the last reads RocksDB's. The
+//! `flow-control` scenario of `cargo xtask bench` floods RocksDB in real time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use api_version::ApiV1;
-use concurrency_manager::ConcurrencyManager;
 use engine_mem::MemEngine;
-use engine_rocks::{CfConfig, RocksEngine};
+use engine_rocks::RocksEngine;
 use engine_traits::{
     Backlog, Cf, CfPressure, CompactionFilterFactory, KvEngine, Verdict, WritePressure, WriteStall,
 };
-use futures::executor::block_on;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
-use kv::LocalEngine;
-use lock_manager::NoDetector;
-use online_config::ReadableSize;
-use parking_lot::Mutex;
-use runtime::Runtime;
-use storage::{
-    BatchRollback, Config, Error, FlowControlConfig, PessimisticRollback, ResolveLock, Storage,
-};
-use txn_types::TimeStamp;
+use parking_lot::RwLock;
+use storage::{BatchRollback, Config, Error, FlowControlConfig, PessimisticRollback, ResolveLock};
 
-use crate::harness::{World, local_region, tracker};
+use crate::harness::{World, tracker};
 
 const MS: Duration = Duration::from_millis(1);
 const KIB: usize = 1024;
+
+/// The number of L0 files at which the engine of a [`Scene`] stalls writes.
+const LEVEL0_STALL_FILES: u64 = 32;
 
 /// A store whose engine has the backlog that the test says.
 struct Scene {
@@ -57,7 +50,7 @@ impl Scene {
                 },
                 limit: Backlog {
                     immutable_mem_tables: 4,
-                    level0_files: 32,
+                    level0_files: LEVEL0_STALL_FILES,
                     pending_compaction_bytes: 3 << 39,
                 },
                 mem_table_bytes: 32 << 20,
@@ -301,146 +294,139 @@ fn idle_store_is_not_sampled() {
     assert!((1..=2).contains(&looked), "{looked}");
 }
 
+/// How long a flood lasts, in virtual time.
+const FLOOD_MS: u64 = 4_000;
+
 /// The result of a write flood.
 #[derive(Debug)]
 struct Flood {
-    /// Time that the engine held writers back.
-    stalled: Duration,
-    p99: Duration,
-    written: usize,
+    /// The time for which the engine has stalled all writers.
+    stalled_ms: u64,
+    p99_ms: u64,
+    writes: usize,
 }
 
-/// How long a flood lasts.
-const LENGTH: Duration = Duration::from_secs(4);
+/// Offers 16 KiB per millisecond to an engine whose compactions take away a quarter of that.
+fn flood(flow_control: FlowControlConfig) -> Flood {
+    const IN_FLIGHT_MAX: usize = 16;
+    const VALUE_BYTES: usize = 16 * KIB;
+    const COMPACTED_BYTES_PER_MS: usize = VALUE_BYTES / 4;
+    const FILE_BYTES: usize = 512 * KIB;
 
-/// Runs continuous writers on small memtables.
-fn flood(enable: bool) -> Flood {
-    const WRITERS: usize = 16;
-    const VALUE: usize = 16 * KIB;
-    const VALUES_A_MS: u32 = 4;
+    let scene = Scene::new(&Config {
+        flow_control,
+        ..Config::default()
+    });
+    let mut in_flight: Vec<(u64, BoxFuture<'static, storage::Result<()>>)> = Vec::new();
+    let mut latencies_ms = Vec::new();
+    let mut level0_bytes = 0;
+    let mut stalled_ms = 0;
 
-    let directory = tempfile::TempDir::new().unwrap();
-    let cf = CfConfig {
-        write_buffer_size: ReadableSize::mb(1),
-        target_file_size_base: ReadableSize::mb(1),
-        max_write_buffer_number: 6,
-        ..CfConfig::default()
-    };
-    let settings = engine_rocks::Config {
-        max_background_jobs: 2,
-        defaultcf: cf.clone(),
-        writecf: cf.clone(),
-        lockcf: cf.clone(),
-        raftcf: cf,
-        ..engine_rocks::Config::default()
-    };
-    let engine = RocksEngine::open(directory.path().join("kv"), &settings).unwrap();
-    let runtime = Runtime::system("flood", 2).unwrap();
-    // Merging is as slow as on a poor disk.
-    let over = Arc::new(AtomicBool::new(false));
-    let (timer, ends) = (runtime.timer.clone(), over.clone());
-    let slow: CompactionFilterFactory = Arc::new(move || {
-        let (timer, ends, mut judged) = (timer.clone(), ends.clone(), 0_u32);
-        Box::new(move |_, _| {
-            judged += 1;
-            if judged.is_multiple_of(VALUES_A_MS) && !ends.load(Ordering::Relaxed) {
-                block_on(timer.sleep(MS));
+    for now_ms in 0..FLOOD_MS {
+        // Finished writes add to level 0.
+        in_flight.retain_mut(|(started_ms, put)| {
+            let Some(outcome) = put.now_or_never() else {
+                return true;
+            };
+            match outcome {
+                Ok(()) => {
+                    latencies_ms.push(now_ms - *started_ms);
+                    level0_bytes += VALUE_BYTES;
+                }
+                Err(Error::FlowControl { .. }) => {}
+                Err(error) => panic!("{error}"),
             }
+            false
+        });
+
+        // Compactions take from it.
+        level0_bytes = level0_bytes.saturating_sub(COMPACTED_BYTES_PER_MS);
+        let level0_files = (level0_bytes / FILE_BYTES) as u64;
+        scene.level0_files.store(level0_files, Ordering::Relaxed);
+
+        if level0_files >= LEVEL0_STALL_FILES {
+            stalled_ms += 1;
+        } else if in_flight.len() < IN_FLIGHT_MAX {
+            let put = scene.world.start(scene.put(VALUE_BYTES, 0));
+            in_flight.push((now_ms, put));
+        }
+
+        scene.advance(MS);
+    }
+
+    latencies_ms.sort_unstable();
+    Flood {
+        stalled_ms,
+        p99_ms: latencies_ms[latencies_ms.len() * 99 / 100],
+        writes: latencies_ms.len(),
+    }
+}
+
+#[test]
+fn flood_does_not_stall_the_engine() {
+    let uncontrolled = flood(FlowControlConfig {
+        enable: false,
+        ..FlowControlConfig::default()
+    });
+    let controlled = flood(FlowControlConfig::default());
+    let both = format!("without control {uncontrolled:?}, with control {controlled:?}");
+
+    assert!(
+        uncontrolled.stalled_ms > FLOOD_MS / 20,
+        "the flood causes no stall: {both}"
+    );
+    assert_eq!(controlled.stalled_ms, 0, "{both}");
+
+    // Throttled writes still make progress.
+    assert!(controlled.p99_ms < 2_000, "{both}");
+    assert!(controlled.writes * 3 >= uncontrolled.writes, "{both}");
+}
+
+#[test]
+fn writes_are_throttled_before_rocksdb_stalls() {
+    let directory = tempfile::TempDir::new().unwrap();
+    let engine = RocksEngine::open(directory.path(), &engine_rocks::Config::default()).unwrap();
+    let config = Config::default();
+    let world = World::over(engine.clone(), 1, &config);
+
+    let flow_control = world.storage.flow_control();
+    let watched = engine.clone();
+    drop(world.start(flow_control.clone().watch(move || watched.write_pressure())));
+
+    // No compaction gets past its first key while the gate is closed, so each flush adds one file
+    // to level 0. The guard is dropped before the engine, which waits for its compactions.
+    let gate = Arc::new(RwLock::new(()));
+    let _closed_gate = gate.write();
+    let gate_of_filters = gate.clone();
+    let wait_at_gate: CompactionFilterFactory = Arc::new(move || {
+        let gate = gate_of_filters.clone();
+        Box::new(move |_key, _value| {
+            drop(gate.read());
             Verdict::Keep
         })
     });
-    engine.filter_compactions(Cf::Default, slow).unwrap();
-    let local = LocalEngine::new(
-        engine.clone(),
-        local_region(),
-        &runtime,
-        kv::Config::default(),
-        Arc::new(|reason: &str| panic!("the engine failed: {reason}")),
-    );
-    let pool = |name: &str| {
-        let pool = yatp::Builder::new(name).threads(1).build(&runtime);
-        pool.unwrap()
-    };
-    let config = Config {
-        flow_control: FlowControlConfig {
-            enable,
-            ..FlowControlConfig::default()
-        },
-        ..Config::default()
-    };
-    let (reads, commands) = (pool("reads"), pool("commands"));
-    let storage: Storage<_, _, ApiV1> = Storage::new(
-        local,
-        NoDetector,
-        ConcurrencyManager::new(TimeStamp::zero()),
-        &runtime,
-        reads.clone(),
-        commands.clone(),
-        &config,
-    );
-    let (watch, watched) = (storage.flow_control().clone(), engine.clone());
-    let watch = watch.watch(move || watched.write_pressure());
-    drop(runtime.spawner.spawn(watch));
-    let took = Arc::new(Mutex::new(Vec::new()));
-    let writers = (0..WRITERS).map(|writer| {
-        let (storage, took, over) = (storage.clone(), took.clone(), over.clone());
-        let clock = runtime.clock.clone();
-        let write = async move {
-            for n in 0_u64.. {
-                if over.load(Ordering::Relaxed) {
-                    return;
-                }
-                // Scattered, so that files of level 0 lie over each other.
-                let key = (n.wrapping_mul(0x9e37_79b9_7f4a_7c15)).to_be_bytes();
-                let key = [&key[..], &writer.to_be_bytes()].concat();
-                let begin = clock.now();
-                let value = (key, vec![b'v'; VALUE]);
-                let ctx = local_region().context();
-                let put = storage.raw_put(ctx, String::new(), value, 0, tracker());
-                match put.await {
-                    Ok(()) => took.lock().push(clock.now() - begin),
-                    Err(Error::FlowControl { .. }) => {}
-                    Err(error) => panic!("{error}"),
-                }
-            }
-        };
-        runtime.spawner.spawn(write)
-    });
-    let writers: Vec<_> = writers.collect();
-    block_on(runtime.timer.sleep(LENGTH));
-    over.store(true, Ordering::Relaxed);
-    for ended in block_on(join_all(writers)) {
-        ended.unwrap();
-    }
-    let mut took = std::mem::take(&mut *took.lock());
-    took.sort();
-    let flood = Flood {
-        stalled: Duration::from_micros(engine.stats().stall_micros),
-        p99: took[took.len() * 99 / 100],
-        written: took.len(),
-    };
-    block_on(storage.engine().close());
-    reads.shutdown();
-    commands.shutdown();
-    runtime.shutdown();
-    flood
-}
+    engine
+        .filter_compactions(Cf::Default, wait_at_gate)
+        .unwrap();
 
-mod exclusive {
-    use super::*;
+    for files in 1..=config.flow_control.l0_files_threshold {
+        assert_eq!(flow_control.rate(), None, "before file {files}");
 
-    #[test]
-    fn rocksdb_hardly_stalls_under_a_flood() {
-        let (free, held) = (flood(false), flood(true));
-        println!("without control {free:?}, with control {held:?}");
-        let both = format!("without control {free:?}, with control {held:?}");
-        assert!(
-            free.stalled > LENGTH / 20,
-            "the flood causes no stall: {both}"
-        );
-        assert!(held.stalled * 4 <= free.stalled, "{both}");
-        assert!(held.p99 < Duration::from_secs(2), "{both}");
-        // Writes still make progress. Without flow control, part of the data only reaches level 0.
-        assert!(held.written * 3 >= free.written, "{both}");
+        // All files have the same key. RocksDB would move disjoint ones down without a compaction.
+        let pair = (b"k".to_vec(), b"v".to_vec());
+        let put = world
+            .storage
+            .raw_put(world.context(), String::new(), pair, 0, tracker());
+        world.run(put).unwrap();
+        engine.flush(&[Cf::Default]).unwrap();
+
+        // Flow control samples the engine within 100 ms of a write.
+        world.stepper.run_until_stalled();
+        world.stepper.advance(200 * MS);
+        world.stepper.run_until_stalled();
     }
+
+    assert!(flow_control.rate().is_some());
+    assert_eq!(engine.write_pressure().unwrap().held_back, WriteStall::Free);
+    assert_eq!(engine.stats().stall_micros, 0);
 }

@@ -8,6 +8,7 @@ mod bulk_load;
 mod cluster;
 mod experiment;
 mod failover;
+mod flow_control;
 mod garbage;
 mod large_store;
 mod latency;
@@ -285,6 +286,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "garbage",
         about: "space reclaimed by GC, and read latency during GC",
         run: |lab| repeated(lab, garbage::garbage),
+    },
+    Scenario {
+        name: "flow-control",
+        about: "write stalls of RocksDB under a flood, with flow control and without",
+        run: |lab| repeated(lab, flow_control::flow_control),
     },
     Scenario {
         name: "lock-memory",
