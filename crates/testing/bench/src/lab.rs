@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::sample::Sample;
 use crate::scenario::{Line, Run, Target};
 use crate::sequential::{self, Estimate, ROUNDS_MAX, ROUNDS_PER_LOOK};
-use crate::target::{Fsync, Redis, Rocks, Tikv};
+use crate::target::{Fsync, KEYS, Redis, Rocks, Tikv};
 use crate::window::Timing;
 
 /// The longest run within a round. Short runs keep both sides of a ratio close in time.
@@ -25,6 +25,12 @@ const ROUND_TIMING: Timing = Timing {
     warmup: Duration::from_millis(250),
     window: Duration::from_secs(1),
 };
+
+/// The window of a load in smoke mode. It stays open longer if no operation has ended by then.
+const SMOKE_LOAD_WINDOW: Duration = Duration::from_millis(50);
+
+/// The keys of the shared servers in smoke mode: more than the longest scan of `overload` reads.
+const SMOKE_KEYS: u64 = 11_000;
 
 /// The durations and sizes of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +58,25 @@ impl Settings {
         }
     }
 
+    /// Returns the number of keys with which a shared server is loaded.
+    fn keys(&self) -> u64 {
+        match *self == Settings::SMOKE {
+            true => SMOKE_KEYS,
+            false => KEYS,
+        }
+    }
+
+    /// Returns the timing of a load that runs once.
+    fn load_timing(&self) -> Timing {
+        match *self == Settings::SMOKE {
+            true => Timing {
+                window: SMOKE_LOAD_WINDOW,
+                ..self.timing
+            },
+            false => self.timing,
+        }
+    }
+
     /// Returns the budget of rounds for one measurement.
     pub(crate) fn rounds_max(&self) -> usize {
         if *self == Settings::SMOKE {
@@ -65,7 +90,7 @@ impl Settings {
 
     /// Returns the timing of a run in `round`. Only the first round has the full warm-up.
     fn round_timing(&self, round: usize) -> Timing {
-        let Timing { warmup, window } = self.timing;
+        let Timing { warmup, window } = self.load_timing();
         Timing {
             warmup: match round {
                 1 => warmup,
@@ -103,7 +128,7 @@ impl Settings {
     pub const SMOKE: Settings = Settings {
         timing: Timing {
             warmup: Duration::from_millis(20),
-            // A debug build on a busy machine must complete an operation within the window.
+            // Scenarios derive their own durations from this. Loads use `SMOKE_LOAD_WINDOW`.
             window: Duration::from_millis(500),
         },
         starts: 1,
@@ -191,7 +216,7 @@ impl Lab {
         let (tokio, env) = (&self.tokio, &self.env);
         let tikv = self.progress.during(
             "start tikv-server and load it",
-            || Tikv::start_loaded(tokio, env),
+            || Tikv::start_loaded(tokio, env, self.settings.keys()),
             |tikv| format!("pid {}", tikv.pid()),
         )?;
         Ok(self.tikv.insert(Rc::new(tikv)).clone())
@@ -205,7 +230,7 @@ impl Lab {
         let (tokio, env) = (&self.tokio, &self.env);
         let alone = self.progress.during(
             "start a server without replication and load it",
-            || Tikv::start_loaded_alone(tokio, env),
+            || Tikv::start_loaded_alone(tokio, env, self.settings.keys()),
             |alone| format!("pid {}", alone.pid()),
         )?;
         Ok(self.alone.insert(Rc::new(alone)).clone())
@@ -237,7 +262,7 @@ impl Lab {
         load: &Load<'_>,
         place: &str,
     ) -> anyhow::Result<Sample> {
-        self.run_load(scenario, load, place, self.settings.timing)
+        self.run_load(scenario, load, place, self.settings.load_timing())
     }
 
     /// Runs a load as side `side` (A, B or C) of `round`.

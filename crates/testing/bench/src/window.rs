@@ -2,9 +2,12 @@
 //!
 //! Workers run through all phases without a pause. Only operations that complete while the window
 //! is open count. The CPU time of the server and the client is sampled at both edges of the window.
+//!
+//! A window stays open beyond its duration until it has something to report: one operation has
+//! ended, and the server's CPU time has advanced. So a short window works on a slow machine too.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -16,12 +19,17 @@ use crate::sample::{Percentiles, Recorder, Sample};
 /// How long workers may take to end after the window has closed.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a window may stay open beyond its duration.
+const EXTENSION_MAX: Duration = Duration::from_secs(60);
+/// How often an extended window is checked.
+const EXTENSION_POLL: Duration = Duration::from_millis(5);
+
 /// The duration of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// The time before measuring starts, in which caches fill and connections open.
     pub warmup: Duration,
-    /// The time during which operations are counted.
+    /// The minimum time during which operations are counted.
     pub window: Duration,
 }
 
@@ -29,17 +37,21 @@ pub struct Timing {
 const OPEN: u8 = 1;
 const OVER: u8 = 2;
 
-/// The phase, as workers see it.
+/// The state that the workers of a run share.
 #[derive(Debug, Default)]
-pub(crate) struct Window(AtomicU8);
+pub(crate) struct Window {
+    phase: AtomicU8,
+    /// Whether an operation has succeeded or failed while the window was open.
+    has_outcome: AtomicBool,
+}
 
 impl Window {
     fn is_open(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == OPEN
+        self.phase.load(Ordering::Relaxed) == OPEN
     }
 
     fn is_over(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == OVER
+        self.phase.load(Ordering::Relaxed) == OVER
     }
 }
 
@@ -67,6 +79,12 @@ impl Worker {
             }
             return;
         }
+
+        // The load spares the workers a write to a shared cache line for each operation.
+        if !self.window.has_outcome.load(Ordering::Relaxed) {
+            self.window.has_outcome.store(true, Ordering::Relaxed);
+        }
+
         match outcome {
             Ok(items) => self.recorder.done(started.elapsed(), items),
             Err(error) => self.recorder.failed(&error),
@@ -116,6 +134,15 @@ impl Meter {
         })
     }
 
+    /// Returns whether the CPU time of the server has advanced, or there is no server. The kernel
+    /// reports it in ticks of 10 ms.
+    fn has_server_cpu(&self) -> anyhow::Result<bool> {
+        match self.server {
+            Some(pid) => Ok(procfs::cpu_time(pid)? > self.server_cpu),
+            None => Ok(true),
+        }
+    }
+
     /// A sample that has everything but the counts.
     pub(crate) fn stop(self) -> anyhow::Result<Sample> {
         let micros = |spent: Duration| spent.as_secs_f64() * 1e6;
@@ -163,17 +190,37 @@ pub(crate) fn measure(
         hand_in,
     });
     if let Err(error) = started {
-        window.0.store(OVER, Ordering::Relaxed);
+        window.phase.store(OVER, Ordering::Relaxed);
         return Err(error);
     }
     // This thread only opens and closes the window.
     std::thread::sleep(timing.warmup);
     let meter = Meter::start(server)?;
-    window.0.store(OPEN, Ordering::Relaxed);
+    window.phase.store(OPEN, Ordering::Relaxed);
     std::thread::sleep(timing.window);
-    window.0.store(OVER, Ordering::Relaxed);
+    let extended = extend_while_empty(&window, &meter);
+    window.phase.store(OVER, Ordering::Relaxed);
+    extended?;
+
     let sample = meter.stop()?;
     Ok(sample.with(collect(&handed_in)?))
+}
+
+/// Waits until the open window has something to report, or can get nothing more.
+fn extend_while_empty(window: &Arc<Window>, meter: &Meter) -> anyhow::Result<()> {
+    let deadline = Instant::now() + EXTENSION_MAX;
+
+    loop {
+        let has_result = window.has_outcome.load(Ordering::Relaxed) && meter.has_server_cpu()?;
+
+        // Each worker holds a reference to the window, and the caller holds one.
+        let has_workers = Arc::strong_count(window) > 1;
+
+        if has_result || !has_workers || Instant::now() >= deadline {
+            return Ok(());
+        }
+        std::thread::sleep(EXTENSION_POLL);
+    }
 }
 
 fn collect(handed_in: &Receiver<Recorder>) -> anyhow::Result<Recorder> {
@@ -237,6 +284,29 @@ mod tests {
         assert!(sample.errors > 0);
         assert!(sample.server_cpu_us.is_some());
         assert!(sample.clean().unwrap_err().to_string().ends_with("no"));
+    }
+
+    #[test]
+    fn window_stays_open_until_an_operation_has_ended() {
+        const NO_TIME: Timing = Timing {
+            warmup: Duration::ZERO,
+            window: Duration::ZERO,
+        };
+
+        let sample = measure(NO_TIME, None, |workers| {
+            let mut worker = workers.worker();
+            std::thread::spawn(move || {
+                while worker.goes_on() {
+                    let started = Instant::now();
+                    std::thread::sleep(SHORT.window);
+                    worker.done(started, Ok(1));
+                }
+            });
+            Ok(())
+        })
+        .unwrap();
+
+        assert!(sample.ops > 0);
     }
 
     #[test]

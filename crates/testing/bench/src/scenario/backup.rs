@@ -11,7 +11,7 @@ use super::line::{Line, Target};
 use super::loads;
 use crate::lab::{Lab, Load};
 use crate::procfs;
-use crate::target::{BULK_PREFIX, BULK_ROW_BYTES, Tikv, Usage, write_bulk_csv};
+use crate::target::{BULK_PREFIX, BULK_ROW_BYTES, KEYS, Tikv, Usage, write_bulk_csv};
 
 const SCENARIO: &str = "backup";
 const DATA_BYTES: u64 = 2_000_000_000;
@@ -73,7 +73,7 @@ pub(super) fn backup(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         bytes / BULK_ROW_BYTES,
         TempDir::with_prefix("bench-backup-")?,
     );
-    let source = Tikv::start_loaded(&lab.tokio, &lab.env)?;
+    let source = Tikv::start_loaded(&lab.tokio, &lab.env, KEYS)?;
     let loaded = lab.progress.during(
         "backup: load the rows by transactions",
         || source.load_by_transactions(rows),

@@ -93,16 +93,18 @@ pub(super) fn one_hot_key(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 pub(super) fn rolled_back(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     const SCENARIO: &str = "rolled-back";
     let tikv = lab.tikv()?;
+    let rollbacks = lab.settings.amount(ROLLED_BACK);
+
     let mut lines = Vec::new();
     for (how, target) in [
         (mode_loads::RolledBack::Secondary, Some(Target::AtMost(3.0))),
         (mode_loads::RolledBack::Primary, None),
     ] {
-        let (crowded, plain) = mode_loads::prepare_rolled_back(&tikv, how, ROLLED_BACK)?;
+        let (crowded, plain) = mode_loads::prepare_rolled_back(&tikv, how, rollbacks)?;
         let among = mode_loads::get_one(&tikv, &crowded, how.word());
         let alone = mode_loads::get_one(&tikv, &plain, "none");
         let what = format!(
-            "median point get latency after {ROLLED_BACK} rollbacks as {} key ÷ without rollbacks",
+            "median point get latency after {rollbacks} rollbacks as {} key ÷ without rollbacks",
             how.word()
         );
         let line = Line::new(SCENARIO, what);

@@ -18,7 +18,7 @@ use crate::load;
 use crate::random::Random;
 use crate::sample::Sample;
 use crate::target::lineitem::{self, index_key, row_key};
-use crate::target::{Rocks, Tikv};
+use crate::target::{KEYS, Rocks, Tikv};
 
 const SCENARIO: &str = "coprocessor";
 
@@ -107,7 +107,7 @@ pub(super) fn coprocessor(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let (all, rocks) = (lab.settings.amount(1_000_000), Arc::new(Rocks::open()?));
     let start = || {
         let (tikv, rows) = (
-            Tikv::start_loaded(&lab.tokio, &lab.env)?,
+            Tikv::start_loaded(&lab.tokio, &lab.env, KEYS)?,
             (0..all).map(lineitem::row),
         );
         rocks.load(rows.clone())?;

@@ -8,7 +8,7 @@ use kvproto::{kvrpcpb, metapb};
 
 use crate::random::Random;
 
-/// The number of keys. They fit into every cache, so reads hit cached values.
+/// The default number of keys. They fit into every cache, so reads hit cached values.
 pub(crate) const KEYS: u64 = 100_000;
 /// The length of a value.
 pub(crate) const VALUE_BYTES: usize = 100;
@@ -31,6 +31,8 @@ pub(crate) fn key(prefix: u8, number: u64) -> Vec<u8> {
 pub(crate) struct Keyspace {
     context: Arc<kvrpcpb::Context>,
     value: Arc<Vec<u8>>,
+    /// The number of keys in each family of the initial data.
+    pub(super) keys: u64,
     /// The timestamp of reads.
     read_ts: u64,
     next_ts: Arc<AtomicU64>,
@@ -45,6 +47,7 @@ impl Keyspace {
         Keyspace {
             context: Arc::new(context),
             value: Arc::new(Random::new(0).bytes(VALUE_BYTES)),
+            keys: KEYS,
             read_ts: now,
             next_ts: Arc::new(AtomicU64::new(now + 1)),
         }
@@ -100,20 +103,20 @@ impl Keyspace {
 
     /// Returns a random key of the initial transactional data.
     pub(crate) fn any_key(&self, random: &mut Random) -> Vec<u8> {
-        key(b't', random.below(KEYS))
+        key(b't', random.below(self.keys))
     }
 
     pub(crate) fn raw_get(&self, random: &mut Random) -> kvrpcpb::RawGetRequest {
         let mut request = kvrpcpb::RawGetRequest::default();
         request.set_context(self.context());
-        request.set_key(key(b'r', random.below(KEYS)));
+        request.set_key(key(b'r', random.below(self.keys)));
         request
     }
 
     pub(crate) fn kv_get(&self, random: &mut Random) -> kvrpcpb::GetRequest {
         let mut request = kvrpcpb::GetRequest::default();
         request.set_context(self.context());
-        request.set_key(key(b't', random.below(KEYS)));
+        request.set_key(key(b't', random.below(self.keys)));
         request.set_version(self.read_ts);
         request
     }
@@ -121,7 +124,7 @@ impl Keyspace {
     pub(crate) fn raw_put(&self, random: &mut Random) -> kvrpcpb::RawPutRequest {
         let mut request = kvrpcpb::RawPutRequest::default();
         request.set_context(self.context());
-        request.set_key(key(b'p', random.below(KEYS)));
+        request.set_key(key(b'p', random.below(self.keys)));
         request.set_value(self.value.to_vec());
         request
     }
@@ -143,7 +146,7 @@ impl Keyspace {
     pub(crate) fn kv_scan(&self, random: &mut Random) -> kvrpcpb::ScanRequest {
         let mut request = kvrpcpb::ScanRequest::default();
         request.set_context(self.context());
-        request.set_start_key(key(b't', random.below(KEYS - SCAN_ROWS)));
+        request.set_start_key(key(b't', random.below(self.keys - SCAN_ROWS)));
         request.set_limit(u32::try_from(SCAN_ROWS).unwrap_or(u32::MAX));
         request.set_version(self.read_ts);
         request
@@ -153,7 +156,7 @@ impl Keyspace {
     /// client.
     pub(crate) fn kv_sample(&self, random: &mut Random, rows: u64) -> kvrpcpb::ScanRequest {
         let mut request = self.kv_scan(random);
-        request.set_start_key(key(b't', random.below(KEYS - rows)));
+        request.set_start_key(key(b't', random.below(self.keys - rows)));
         // Every client reads at its own timestamp, which the server uses to distinguish clients.
         request.set_version(self.timestamp());
         request.set_limit(3);

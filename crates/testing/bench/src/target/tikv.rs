@@ -18,7 +18,7 @@ use kvproto::tikvpb::TikvClient;
 use tokio::runtime::Runtime;
 use txn_types::TimeStamp;
 
-use super::keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
+use super::keyspace::{Keyspace, VALUE_BYTES, key};
 use super::ready::until;
 use super::replicated::NO_LOAD_SPLITS;
 use crate::client::{CONNECTIONS, Connections, connect};
@@ -72,29 +72,41 @@ impl Tikv {
         Tikv::over(tokio.block_on(builder.start())?, env, false)
     }
 
-    /// Starts a server, writes all keys and restarts it, so that the data is in SSTs as in a
-    /// long-running server.
-    pub(crate) fn start_loaded(tokio: &Runtime, env: &Arc<Environment>) -> anyhow::Result<Tikv> {
-        Tikv::start(tokio, env)?.loaded(tokio, env)
+    /// Starts a server, writes `keys` keys of each family and restarts it, so that the data is in
+    /// SSTs as in a long-running server. `keys` is a multiple of [`LOAD_BATCH`].
+    pub(crate) fn start_loaded(
+        tokio: &Runtime,
+        env: &Arc<Environment>,
+        keys: u64,
+    ) -> anyhow::Result<Tikv> {
+        Tikv::start(tokio, env)?.loaded(tokio, env, keys)
     }
 
     /// Like [`Tikv::start_loaded`], for a server without replication.
     pub(crate) fn start_loaded_alone(
         tokio: &Runtime,
         env: &Arc<Environment>,
+        keys: u64,
     ) -> anyhow::Result<Tikv> {
         let program = std::env::current_exe().context("failed to find the current executable")?;
         let builder = TikvServer::builder().program(program, "serve-alone");
         let server = tokio.block_on(builder.config(CONFIG).start())?;
-        Tikv::over(server, env, true)?.loaded(tokio, env)
+        Tikv::over(server, env, true)?.loaded(tokio, env, keys)
     }
 
-    fn loaded(self, tokio: &Runtime, env: &Arc<Environment>) -> anyhow::Result<Tikv> {
-        let tikv = self;
-        let client = TikvClient::new(tikv.connections.channel(0));
-        load(&client, &tikv.keyspace).context("failed to load the data")?;
+    fn loaded(
+        mut self,
+        tokio: &Runtime,
+        env: &Arc<Environment>,
+        keys: u64,
+    ) -> anyhow::Result<Tikv> {
+        self.keyspace.keys = keys;
+
+        let client = TikvClient::new(self.connections.channel(0));
+        load(&client, &self.keyspace).context("failed to load the data")?;
         drop(client);
-        tikv.restarted(tokio, env)
+
+        self.restarted(tokio, env)
     }
 
     /// Restarts the server on its data.
@@ -102,6 +114,7 @@ impl Tikv {
         let Tikv {
             mut server,
             connections,
+            keyspace,
             has_one_region,
             ..
         } = self;
@@ -110,7 +123,10 @@ impl Tikv {
             server.stop().await?;
             server.restart().await
         })?;
-        Tikv::over(server, env, has_one_region)
+
+        let mut restarted = Tikv::over(server, env, has_one_region)?;
+        restarted.keyspace.keys = keyspace.keys;
+        Ok(restarted)
     }
 
     /// Writes a version of the keys `g` below `keys`, `batch` at a time. The values of every other
@@ -329,7 +345,7 @@ async fn timestamp(client: &pdpb::PdClient, cluster_id: u64) -> anyhow::Result<T
 }
 
 pub(super) fn load(client: &TikvClient, keyspace: &Keyspace) -> anyhow::Result<()> {
-    for first in (0..KEYS).step_by(LOAD_BATCH as usize) {
+    for first in (0..keyspace.keys).step_by(LOAD_BATCH as usize) {
         let response = client.raw_batch_put(&keyspace.raw_batch_put(first, LOAD_BATCH))?;
         let rejected = response.has_region_error() || !response.get_error().is_empty();
         ensure!(!rejected, "RawBatchPut: {response:?}");

@@ -21,7 +21,10 @@ fn sigterm_kills_the_child_servers() {
     let server = binaries::tikv_server().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"))
-        .args(["--mode", "quick", "--only", "kv-get", "--out"])
+        // The server of `kv-get` outlives it, and `large-store` keeps the program busy for more
+        // than half a minute on any machine.
+        .args(["--mode", "smoke", "--only", "kv-get", "--only", "large-store"])
+        .arg("--out")
         .arg(directory.path())
         .env("TIKV_TEST_BINARIES", server.parent().unwrap())
         .env("TMPDIR", directory.path())

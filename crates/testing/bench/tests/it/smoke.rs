@@ -1,5 +1,5 @@
-//! Runs the loads against the server with 500 ms windows. Checks that they produce results, but not
-//! the values.
+//! Runs each load against the server until it has completed an operation. Checks that the loads
+//! produce results, but not the values.
 
 use bench::{Lab, Programs, Progress, Settings, Verdict, run_scenario};
 use integration_tests::binaries;
@@ -37,6 +37,19 @@ fn every_load_produces_a_result() {
         }
     }
     assert!(lab.runs().iter().all(|run| run.sample.ops > 0));
+}
+
+/// A smoke run is too short for a write stall, so the values may be zero.
+#[test]
+fn flood_produces_results() {
+    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+
+    let lines = run_scenario(&mut lab, "flow-control").unwrap();
+
+    assert_eq!(lines.len(), 4);
+    for line in lines {
+        assert!(line.value.is_some_and(f64::is_finite), "{line:?}");
+    }
 }
 
 /// Memory usage is deterministic, so this test checks the verdicts.
