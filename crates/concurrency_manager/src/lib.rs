@@ -360,10 +360,10 @@ mod tests {
         LimitSource,
         mpsc::UnboundedReceiver<oneshot::Sender<Option<TimeStamp>>>,
     ) {
-        let (asked, requests) = mpsc::unbounded();
+        let (request_sender, requests) = mpsc::unbounded();
         let ask = move || {
             let (response, received) = oneshot::channel();
-            asked.unbounded_send(response).unwrap();
+            request_sender.unbounded_send(response).unwrap();
             received.map(|response| response.ok().flatten()).boxed()
         };
         (Arc::new(ask), requests)

@@ -194,8 +194,8 @@ impl<E: KvEngine> Collector<E> {
         Error: std::fmt::Display,
     {
         let source = || {
-            let asked = source();
-            async { asked.await.map(SafePoints::from) }
+            let lookup = source();
+            async { lookup.await.map(SafePoints::from) }
         };
         self.run_by_keyspace(source, stop).await;
     }

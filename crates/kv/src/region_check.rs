@@ -77,7 +77,7 @@ impl PeerState<'_> {
 /// Returns the error for a request to a region that store `store_id` does not have.
 pub fn missing_region(store_id: u64, ctx: &kvrpcpb::Context) -> kvproto_core::errorpb::Error {
     match ctx.get_peer().get_store_id() {
-        asked if asked != store_id => region_error::store_not_match(asked, store_id),
+        requested if requested != store_id => region_error::store_not_match(requested, store_id),
         _ => region_error::region_not_found(ctx.get_region_id()),
     }
 }

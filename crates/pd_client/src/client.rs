@@ -126,11 +126,11 @@ pub trait PdClient: Send + Sync + 'static {
     /// Returns the GC state of every keyspace, without barriers. The id `u32::MAX` stands for all
     /// data without its own safe point. The default implementation returns only that state.
     fn get_gc_states(&self) -> BoxFuture<Result<Vec<pdpb::GCState>>> {
-        let asked = self.get_gc_safe_point();
+        let lookup = self.get_gc_safe_point();
         Box::pin(async move {
             let mut common = pdpb::GCState::default();
             common.mut_keyspace_scope().set_keyspace_id(u32::MAX);
-            common.set_gc_safe_point(asked.await?.into_inner());
+            common.set_gc_safe_point(lookup.await?.into_inner());
             Ok(vec![common])
         })
     }

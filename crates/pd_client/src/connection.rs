@@ -138,14 +138,15 @@ impl Connector {
     ) -> Result<Connection> {
         let candidates = self.candidates(known);
         let (mut last_problem, mut mismatch) = ("no endpoint was tried".to_owned(), None);
-        let (mut untried, mut asked) = (candidates.iter(), FuturesUnordered::new());
+        let mut untried = candidates.iter();
+        let mut attempts = FuturesUnordered::new();
         loop {
-            asked.extend(
+            attempts.extend(
                 untried
                     .next()
                     .map(|it| self.ask(it, cluster_id, generation)),
             );
-            let Ok(response) = self.timer.timeout(STAGGER, asked.next()).await else {
+            let Ok(response) = self.timer.timeout(STAGGER, attempts.next()).await else {
                 continue;
             };
             match response {
@@ -167,10 +168,10 @@ impl Connector {
         let (known, leader_id) = (former.members(), former.leader_id());
         let others = known.get_members().iter();
         let others = others.filter(|member| member.get_member_id() != leader_id);
-        let mut asked = FuturesUnordered::new();
+        let mut attempts = FuturesUnordered::new();
         for member in others {
             for url in member.get_client_urls() {
-                asked.push(async move {
+                attempts.push(async move {
                     let response =
                         self.members_of(dial_address(url).ok()?, Some(former.cluster_id()));
                     let (channel, response) = response.await.ok()?.ok()?;
@@ -180,7 +181,7 @@ impl Connector {
             }
         }
         loop {
-            if let Some(found) = asked.next().await? {
+            if let Some(found) = attempts.next().await? {
                 return Some(found);
             }
         }

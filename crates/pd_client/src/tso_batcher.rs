@@ -121,11 +121,11 @@ impl TsoBatcher {
             let error = response.get_header().get_error();
             return Err(Error::from_header(METHOD, error));
         }
-        let asked: u32 = batch.iter().map(|waiter| waiter.count).sum();
-        if response.get_count() != asked {
+        let requested: u32 = batch.iter().map(|waiter| waiter.count).sum();
+        if response.get_count() != requested {
             let got = response.get_count();
             return Err(bad_response(format!(
-                "requested {asked} timestamps, got {got}"
+                "requested {requested} timestamps, got {got}"
             )));
         }
         let timestamp = response.get_timestamp();
@@ -134,12 +134,12 @@ impl TsoBatcher {
         let (Some(physical), Some(logical)) = (physical, logical) else {
             return Err(bad_response(format!("negative timestamp {timestamp:?}")));
         };
-        let fits = physical < 1 << 46 && logical < 1 << 18 && logical + 1 >= u64::from(asked);
+        let fits = physical < 1 << 46 && logical < 1 << 18 && logical + 1 >= u64::from(requested);
         if !fits {
             return Err(bad_response(format!("impossible timestamp {timestamp:?}")));
         }
         let highest = TimeStamp::compose(physical, logical).into_inner();
-        let first = highest - u64::from(asked) + 1;
+        let first = highest - u64::from(requested) + 1;
         if first <= self.last {
             return Err(Error::TsoRegressed {
                 last: self.last,

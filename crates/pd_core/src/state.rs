@@ -315,12 +315,13 @@ impl PdState {
         // A region just created by a split may ask before its first heartbeat arrives. Nothing
         // newer is known then.
         if let Some(known) = self.regions.find(region.get_start_key()) {
-            let (asked, current) = (region.get_region_epoch(), known.region.get_region_epoch());
-            if asked.get_version() < current.get_version()
-                || asked.get_conf_ver() < current.get_conf_ver()
+            let requested = region.get_region_epoch();
+            let current = known.region.get_region_epoch();
+            if requested.get_version() < current.get_version()
+                || requested.get_conf_ver() < current.get_conf_ver()
             {
                 return Err(Error::Refused(format!(
-                    "region {} with epoch {asked:?} is behind region {} with epoch {current:?}",
+                    "region {} with epoch {requested:?} is behind region {} with epoch {current:?}",
                     region.get_id(),
                     known.region.get_id()
                 )));

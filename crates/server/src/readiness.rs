@@ -54,9 +54,9 @@ impl Readiness {
 
     /// Returns the result of a check that starts after this call. Concurrent calls share one.
     pub(crate) async fn check(&self) -> Standing {
-        let asked = self.runtime.clock.now();
+        let requested_at = self.runtime.clock.now();
         let (stores, last) = &mut *self.last.lock().await;
-        if let Some((_, standing)) = last.filter(|(began, _)| *began > asked) {
+        if let Some((_, standing)) = last.filter(|(began, _)| *began > requested_at) {
             return standing;
         }
         let began = self.runtime.clock.now();

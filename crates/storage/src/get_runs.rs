@@ -42,7 +42,7 @@ use txn_types::{Key, TimeStamp};
 use yatp::TaskOptions;
 
 use crate::read_pool::ReadTicket;
-use crate::reads::{asked_for, point_range, read_view};
+use crate::reads::{point_range, read_view, with_requested_fields};
 use crate::{Result, Storage, statistics};
 
 /// One get of a run: the arguments of [`Storage::get`].
@@ -169,7 +169,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> PointRead<E, L, F> for GetCommand {
             self.key.clone()
         });
         metered.finish();
-        Ok(found.map(|entry| asked_for(entry, self.need_commit_ts)))
+        Ok(found.map(|entry| with_requested_fields(entry, self.need_commit_ts)))
     }
 }
 

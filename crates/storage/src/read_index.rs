@@ -46,11 +46,11 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                     this.check_memory_lock_range(&of_replica, ts, range)?;
                 }
             }
-            let asked = SnapshotContext {
+            let leader_ctx = SnapshotContext {
                 start_ts: ts,
                 ..SnapshotContext::new(to_leader(of_replica))
             };
-            Ok(this.engine.read_index(asked).await?)
+            Ok(this.engine.read_index(leader_ctx).await?)
         }
     }
 }

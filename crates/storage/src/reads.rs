@@ -121,7 +121,7 @@ fn key_ranges(keys: &[Key]) -> Vec<(Key, Key)> {
 
 /// Clears the commit timestamp unless the client requested it: a value read through a lock has
 /// none.
-pub(crate) fn asked_for(entry: ValueEntry, need_commit_ts: bool) -> ValueEntry {
+pub(crate) fn with_requested_fields(entry: ValueEntry, need_commit_ts: bool) -> ValueEntry {
     let commit_ts = entry.commit_ts.filter(|_| need_commit_ts);
     ValueEntry { commit_ts, ..entry }
 }
@@ -226,7 +226,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 Ok(None) => continue,
                 Ok(Some(entry)) => {
                     let raw = key.to_raw().map_err(mvcc::Error::InvalidKey)?;
-                    Ok((raw, asked_for(entry, need_commit_ts)))
+                    Ok((raw, with_requested_fields(entry, need_commit_ts)))
                 }
                 // Under `RcCheckTs`, write conflicts are also reported per key.
                 Err(error @ (mvcc::Error::KeyIsLocked(_) | mvcc::Error::WriteConflict { .. })) => {

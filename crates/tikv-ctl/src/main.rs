@@ -93,6 +93,12 @@ pub(crate) fn print(text: &str) {
     }
 }
 
+/// Prints a line to stderr, where it does not mix with a command's result.
+pub(crate) fn print_notice(text: &str) {
+    // A closed stderr is not worth failing for.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
 fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let Flags {
         target,

@@ -2,7 +2,6 @@
 //! regions. Before each of the two steps it shows what may be lost, and asks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use crate::pd_api::PdApi;
 use crate::pd_http::{PdEndpoints, addr_of};
 use crate::status::{Request, Status};
 use crate::survey::{self, Floors, PdSelf};
-use crate::{print, verdict};
+use crate::{print, print_notice, verdict};
 
 const PAUSE: Duration = Duration::from_millis(300);
 
@@ -201,15 +200,10 @@ pub(crate) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-fn tell(text: &str) {
-    // A closed stderr is not worth failing for.
-    let _ = writeln!(std::io::stderr(), "{text}");
-}
-
 impl Guide<'_> {
     /// Shows a plan. Returns whether to execute it, and fails if the operator declines.
     fn confirm(&self, plan: &str) -> anyhow::Result<bool> {
-        tell(plan);
+        print_notice(plan);
         if !self.args.dry_run
             && !self.args.yes
             && !is_confirmed(&mut std::io::stdin().lock(), &mut std::io::stderr())?
@@ -254,7 +248,7 @@ impl Guide<'_> {
             "/pd/api/v1/admin/unsafe/force-new-cluster",
         )?;
         response.map_err(|rejection| anyhow!("{addr} rejected the recovery: {rejection}"))?;
-        tell("PD has a leader; waiting for the stores to connect");
+        print_notice("PD has a leader; waiting for the stores to connect");
         let target = Target {
             pd: vec![addr.clone()],
             ..target.clone()
@@ -294,7 +288,7 @@ impl Guide<'_> {
 
         let may_empty = self.args.allow_empty_ranges || self.args.dry_run;
         if !plan.empty_ranges.is_empty() && !may_empty {
-            tell(&describe(plan));
+            print_notice(&describe(plan));
             bail!(
                 "no region was changed: start a store that has the keys without a replica, or pass --allow-empty-ranges to give them up"
             );
@@ -302,7 +296,7 @@ impl Guide<'_> {
 
         let may_discard = self.args.discard_lost_writes || self.args.dry_run;
         if !plan.stores_with_lost_writes.is_empty() && !may_discard {
-            tell(&describe(plan));
+            print_notice(&describe(plan));
             bail!(
                 "no region was changed: stop those stores, copy their data directories, start them again, and pass --discard-lost-writes"
             );
@@ -355,7 +349,7 @@ impl Guide<'_> {
                 if info.starts_with("Unsafe recovery failed") {
                     bail!("{info}; run this command again");
                 }
-                tell(info);
+                print_notice(info);
             }
             shown = stages.len();
             match stages.last().map_or("", |it| &it.info) {

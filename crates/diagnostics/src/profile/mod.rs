@@ -202,16 +202,16 @@ mod tests {
 
     #[test]
     fn format_follows_type_parameter_and_accept_header() {
-        let asked = |kind: &str, accept: &'static str| {
+        let requested_form = |kind: &str, accept: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::ACCEPT, HeaderValue::from_static(accept));
             form(kind, &headers).ok()
         };
-        assert!(asked("", "*/*") == Some(Form::Pprof));
-        assert!(asked("", "text/html,application/xhtml+xml") == Some(Form::Svg));
-        assert!(asked("", "image/svg+xml") == Some(Form::Svg));
-        assert!(asked("svg", "*/*") == Some(Form::Svg));
-        assert!(asked("pprof", "text/html") == Some(Form::Pprof));
-        assert!(asked("pdf", "*/*").is_none());
+        assert!(requested_form("", "*/*") == Some(Form::Pprof));
+        assert!(requested_form("", "text/html,application/xhtml+xml") == Some(Form::Svg));
+        assert!(requested_form("", "image/svg+xml") == Some(Form::Svg));
+        assert!(requested_form("svg", "*/*") == Some(Form::Svg));
+        assert!(requested_form("pprof", "text/html") == Some(Form::Pprof));
+        assert!(requested_form("pdf", "*/*").is_none());
     }
 }

@@ -42,7 +42,7 @@ fn conforms_when_it_crashes() {
 }
 
 #[test]
-fn every_write_is_synced_when_asked() {
+fn every_write_is_synced_on_request() {
     let directories = Directories::new();
     let engine = RocksEngine::open(directories.fresh(), &tiny()).unwrap();
     for sync in [true, false] {

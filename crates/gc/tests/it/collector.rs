@@ -56,10 +56,11 @@ impl Scene {
         );
         let (given, polls) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let (stop, stopped) = shutdown_pair();
-        let (asked, counted) = (Arc::clone(&given), Arc::clone(&polls));
+        let given_to_source = Arc::clone(&given);
+        let counted = Arc::clone(&polls);
         let source = move || {
             counted.fetch_add(1, Ordering::SeqCst);
-            let ts = TimeStamp::new(asked.load(Ordering::SeqCst));
+            let ts = TimeStamp::new(given_to_source.load(Ordering::SeqCst));
             futures::future::ready(Ok::<_, String>(ts))
         };
         drop(runtime.spawner.spawn(collector.run(source, stopped)));

@@ -103,26 +103,26 @@ impl DiskGate {
     }
 
     /// Rejects a write to `store_id` that the disk status does not allow.
-    pub fn check(&self, store_id: u64, asked: DiskFullOpt, modifies: &[Modify]) -> Result<()> {
-        let (reason, asked_enough) = match self.status() {
+    pub fn check(&self, store_id: u64, requested: DiskFullOpt, modifies: &[Modify]) -> Result<()> {
+        let (reason, is_allowed_by_request) = match self.status() {
             DiskStatus::Normal => return Ok(()),
             DiskStatus::AlmostFull => (
                 "the disk is almost full",
-                asked != DiskFullOpt::NotAllowedOnFull,
+                requested != DiskFullOpt::NotAllowedOnFull,
             ),
             DiskStatus::Full => (
                 "the disk is full",
-                asked == DiskFullOpt::AllowedOnAlreadyFull,
+                requested == DiskFullOpt::AllowedOnAlreadyFull,
             ),
             DiskStatus::Exhausted => {
-                if asked == DiskFullOpt::AllowedOnAlreadyFull {
+                if requested == DiskFullOpt::AllowedOnAlreadyFull {
                     return Ok(());
                 }
                 let reason = "the disk is full, with no space left even for deletions";
                 return Err(region_error::disk_full(store_id, reason).into());
             }
         };
-        if asked_enough || !brings_data(modifies) {
+        if is_allowed_by_request || !brings_data(modifies) {
             return Ok(());
         }
         Err(region_error::disk_full(store_id, reason).into())
@@ -182,7 +182,7 @@ mod tests {
         };
         let raw_deletion = vec![Modify::Put(Cf::Default, key(), ApiV2::DELETED.to_vec())];
         let gate = DiskGate::default();
-        for (status, asked, brings, ends) in [
+        for (status, requested, brings, ends) in [
             (Normal, NotAllowedOnFull, true, true),
             (AlmostFull, NotAllowedOnFull, false, true),
             (AlmostFull, AllowedOnAlmostFull, true, true),
@@ -208,11 +208,11 @@ mod tests {
                 (&one_step(WriteType::Delete), ends),
                 (&raw_deletion, ends),
             ] {
-                let checked = gate.check(7, asked, modifies);
+                let checked = gate.check(7, requested, modifies);
                 assert_eq!(
                     checked.is_ok(),
                     allowed,
-                    "{status:?} {asked:?} {modifies:?}"
+                    "{status:?} {requested:?} {modifies:?}"
                 );
                 if let Err(error) = checked {
                     let Error::Region(error) = error else {

@@ -614,17 +614,20 @@ fn the_lowest_of_all_live_stores_is_resolved() {
 #[test]
 fn the_size_of_the_cluster_changes_and_its_id_does_not() {
     let mut disk = Disk::bootstrapped();
-    let mut asked = disk.state.cluster().unwrap().clone();
-    assert_eq!((asked.get_id(), asked.get_max_peer_count()), (77, 3));
-    asked.set_max_peer_count(5);
-    let changes = disk.state.plan_put_cluster(&asked).unwrap();
+    let mut requested = disk.state.cluster().unwrap().clone();
+    assert_eq!(
+        (requested.get_id(), requested.get_max_peer_count()),
+        (77, 3)
+    );
+    requested.set_max_peer_count(5);
+    let changes = disk.state.plan_put_cluster(&requested).unwrap();
     disk.commit(changes);
     disk.restart();
-    assert_eq!(disk.state.cluster().unwrap(), &asked);
-    asked.set_max_peer_count(0);
-    assert!(disk.state.plan_put_cluster(&asked).is_err());
-    asked.set_id(78);
-    assert!(disk.state.plan_put_cluster(&asked).is_err());
+    assert_eq!(disk.state.cluster().unwrap(), &requested);
+    requested.set_max_peer_count(0);
+    assert!(disk.state.plan_put_cluster(&requested).is_err());
+    requested.set_id(78);
+    assert!(disk.state.plan_put_cluster(&requested).is_err());
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn one_start_after_another_does_not_run_away_from_the_clock() {
 }
 
 #[test]
-fn a_start_far_ahead_of_the_clock_hands_out_as_many_as_are_asked_for() {
+fn tso_far_ahead_of_the_clock_allocates_all_requested_timestamps() {
     let mut tso = Tso::new(3_600_000);
     let most = u32::try_from(LOGICAL_END - 1).unwrap();
     for _ in 0..3 * START_WINDOW_MS {

@@ -315,10 +315,10 @@ fn locks_are_resolved_before_the_gc_safe_point_advances() {
     assert_eq!(during.gc, before.gc, "locks are not resolved yet");
     assert!(during.txn > start_ts, "no transaction may start below it");
     // It is tried again and again, with pauses.
-    let asked = world.calls();
+    let calls_before = world.calls();
     world.pass(200 * SECOND);
     assert_eq!(world.points().gc, before.gc);
-    let tries = world.calls() - asked;
+    let tries = world.calls() - calls_before;
     assert!((40..120).contains(&tries), "{tries} tries in 200 seconds");
     let report = world.reports.last().unwrap();
     assert_eq!(report["result"], "failed");
@@ -346,10 +346,10 @@ fn a_transaction_that_is_alive_holds_it_until_it_ends() {
     assert_eq!(report["held_by"]["start_ts"], start_ts);
     assert_eq!(report["held_by"]["primary"], "6B");
     // The others' runs go on in their time, not more often.
-    let asked = world.calls();
+    let calls_before = world.calls();
     world.pass(100 * SECOND);
-    let asked = world.calls() - asked;
-    assert!((18..=22).contains(&asked), "{asked} calls in ten runs");
+    let calls = world.calls() - calls_before;
+    assert!((18..=22).contains(&calls), "{calls} calls in ten runs");
     world.stores.state.lock().locks.clear();
     world.pass(12 * SECOND);
     assert!((60..=72).contains(&world.seconds_behind()));

@@ -131,13 +131,13 @@ impl LockResolver {
     /// The locks from `cursor` on, at most `limit`, which shrinks when that is too much.
     async fn page(&self, target: u64, cursor: &[u8], limit: &mut u32) -> Result<Page, CallError> {
         loop {
-            let asked = *limit;
+            let requested = *limit;
             let build = |location: &Location| {
                 let mut request = ScanLockRequest::default();
                 request.set_max_version(target);
                 request.set_start_key(decoded(cursor));
                 request.set_end_key(decoded(&location.end));
-                request.set_limit(asked);
+                request.set_limit(requested);
                 request
             };
             let result = self.caller.call(cursor, build).await;
@@ -145,8 +145,8 @@ impl LockResolver {
                 Ok((_, response)) => is_too_large(response.get_error()),
                 Err(error) => matches!(error, CallError::TooLarge(_)),
             };
-            if too_large && asked > 1 {
-                *limit = asked / 2;
+            if too_large && requested > 1 {
+                *limit = requested / 2;
                 continue;
             }
             let (location, mut response) = result?;
@@ -159,7 +159,7 @@ impl LockResolver {
             }
             let locks = response.take_locks().into_vec();
             let (count, last) = extent(&locks);
-            let is_full = count >= asked as usize;
+            let is_full = count >= requested as usize;
             let next = last.filter(|_| is_full).map(|last| {
                 // The smallest key above it.
                 let mut next = last.to_vec();

@@ -339,7 +339,7 @@ fn each_holder_of_a_shared_lock_ends_by_itself() {
 }
 
 #[test]
-fn many_locks_are_taken_in_pages_and_each_transaction_is_asked_once() {
+fn many_locks_are_scanned_in_pages_and_each_transaction_is_checked_once() {
     let mut world = World::new(14);
     world.resolver.page_locks = 8;
     let start_ts = ts(100_000);

@@ -166,11 +166,11 @@ impl LockResolver {
         keys.dedup();
         let mut rest = keys.as_slice();
         while let Some(first) = rest.first() {
-            let mut asked = 0;
+            let mut requested_count = 0;
             let build = |location: &super::Location| {
-                asked = within(rest, &location.end).clamp(1, SECONDARIES_AT_A_TIME);
+                requested_count = within(rest, &location.end).clamp(1, SECONDARIES_AT_A_TIME);
                 let mut request = CheckSecondaryLocksRequest::default();
-                request.set_keys(rest[..asked].to_vec().into());
+                request.set_keys(rest[..requested_count].to_vec().into());
                 request.set_start_version(start_ts);
                 request
             };
@@ -179,7 +179,7 @@ impl LockResolver {
                 return Ok(Secondaries::Resolved(unknown_status(response.get_error())));
             }
             let locks = response.get_locks();
-            if locks.len() < asked {
+            if locks.len() < requested_count {
                 let status = match response.get_commit_ts() {
                     0 => TxnStatus::RolledBack,
                     commit_ts => TxnStatus::Committed(commit_ts),
@@ -191,7 +191,7 @@ impl LockResolver {
             }
             let latest = locks.iter().map(LockInfo::get_min_commit_ts).max();
             commit_ts = commit_ts.max(latest.unwrap_or_default());
-            rest = &rest[asked..];
+            rest = &rest[requested_count..];
         }
         Ok(Secondaries::Resolved(if commit_ts > start_ts {
             TxnStatus::Committed(commit_ts)

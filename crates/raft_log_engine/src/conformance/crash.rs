@@ -35,9 +35,9 @@ fn possible_states(
     first_term: u64,
 ) -> Vec<Model> {
     let mut survivors = vec![model.clone()];
-    let mut asked = Vec::new();
+    let mut regions_to_compact = Vec::new();
     for (term, action) in (first_term..).zip(history) {
-        act(log, &mut model, &mut asked, action, term);
+        act(log, &mut model, &mut regions_to_compact, action, term);
         if matches!(action, Action::Sync | Action::Write(_, Durability::Synced)) {
             survivors.clear();
         }

@@ -29,7 +29,7 @@ pub(super) enum Action {
     Sync,
     Reclaim,
     /// Compacts the regions that the last reclaim returned.
-    CompactAsAsked,
+    CompactAsRequested,
 }
 
 fn change() -> impl Strategy<Value = Change> {
@@ -56,7 +56,7 @@ pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
         20 => write,
         1 => Just(Action::Sync),
         2 => Just(Action::Reclaim),
-        2 => Just(Action::CompactAsAsked),
+        2 => Just(Action::CompactAsRequested),
     ];
     vec(action, 1..60)
 }
@@ -100,7 +100,7 @@ fn build(model: &mut Model, changes: &[(u64, Change)], term: u64) -> LogBatch {
 pub(super) fn act(
     log: &impl RaftLog,
     model: &mut Model,
-    asked: &mut Vec<u64>,
+    regions_to_compact: &mut Vec<u64>,
     action: &Action,
     term: u64,
 ) {
@@ -110,10 +110,10 @@ pub(super) fn act(
             log.write(batch, *durability).unwrap();
         }
         Action::Sync => log.sync().unwrap(),
-        Action::Reclaim => *asked = log.reclaim().unwrap(),
-        Action::CompactAsAsked => {
+        Action::Reclaim => *regions_to_compact = log.reclaim().unwrap(),
+        Action::CompactAsRequested => {
             let compact = |region_id| (region_id, Change::Compact(1));
-            let changes: Vec<_> = asked.drain(..).map(compact).collect();
+            let changes: Vec<_> = regions_to_compact.drain(..).map(compact).collect();
             let batch = build(model, &changes, term);
             log.write(batch, Durability::Buffered).unwrap();
         }
@@ -123,9 +123,10 @@ pub(super) fn act(
 pub(super) fn run<L: RaftLog>(make: &impl Fn() -> L, cases: u32) {
     check(cases, &actions(), |history| {
         let log = make();
-        let (mut model, mut asked) = (Model::default(), Vec::new());
+        let mut model = Model::default();
+        let mut regions_to_compact = Vec::new();
         for (term, action) in (1..).zip(&history) {
-            act(&log, &mut model, &mut asked, action, term);
+            act(&log, &mut model, &mut regions_to_compact, action, term);
             assert_eq!(Model::of(&log), model, "after {action:?}");
         }
     });

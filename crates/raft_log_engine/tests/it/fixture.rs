@@ -196,12 +196,12 @@ impl RaftLog for Crashable {
     fn reclaim(&self) -> Result<Vec<u64>> {
         let mut before = files(&self.dir, "raftlog");
         before.extend(files(&self.dir, "rewrite"));
-        let asked = self.log.reclaim()?;
+        let regions_to_compact = self.log.reclaim()?;
         if before.iter().any(|file| !file.exists()) {
             // Deleting a file, of either queue, begins with a sync.
             self.note_sync();
         }
-        Ok(asked)
+        Ok(regions_to_compact)
     }
 
     fn disk_usage(&self) -> u64 {

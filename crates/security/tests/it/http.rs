@@ -106,9 +106,13 @@ async fn meet(
         assert_eq!(response, "pong");
         Ok::<_, io::Error>(())
     };
-    let (served, asked) = futures::join!(serve, ask);
+    let (served, client_outcome) = futures::join!(serve, ask);
     // A TLS 1.3 client may not notice a rejected handshake until it reads.
-    assert_eq!(served.is_ok(), asked.is_ok(), "{served:?} {asked:?}");
+    assert_eq!(
+        served.is_ok(),
+        client_outcome.is_ok(),
+        "{served:?} {client_outcome:?}"
+    );
     served
 }
 

@@ -37,7 +37,7 @@ use yatp::Pool;
 use super::admission::{self, Admission};
 use super::embedded_pd::EmbeddedPd;
 use super::first_region::wait_for_split;
-use super::pd_link::{PdLink, patiently};
+use super::pd_link::{PdLink, retry_until_pd_responds};
 use super::peer_port::PeerPort;
 use super::{Addrs, NodeBuilder};
 use crate::bootstrap::{Identity, bootstrap, highest_id, read_ident};
@@ -177,12 +177,12 @@ impl Components {
             .await?;
         let generations = &self.state.cluster_file.generations;
         let check_generation = || generations.check(identity.store_id, &engine, &client);
-        patiently(&self.runtime, check_generation).await?;
-        let concurrency = patiently(&self.runtime, || {
+        retry_until_pd_responds(&self.runtime, check_generation).await?;
+        let concurrency = retry_until_pd_responds(&self.runtime, || {
             self.concurrency_manager(&config, pd.as_ref())
         })
         .await?;
-        patiently(&self.runtime, || {
+        retry_until_pd_responds(&self.runtime, || {
             load_safe_point(pd.as_ref(), &concurrency, format)
         })
         .await?;
@@ -210,7 +210,7 @@ impl Components {
         })?;
         self.register_engine(&regions);
         let register = || async { Ok(pd.put_store(store.clone()).await?) };
-        patiently(&self.runtime, register)
+        retry_until_pd_responds(&self.runtime, register)
             .await
             .map_err(admission::explain)?;
         self.start_heartbeats(&config, store, &concurrency, pd.clone(), &regions);
@@ -440,7 +440,7 @@ impl Components {
             }
             Ok(identity)
         };
-        let identity = patiently(&self.runtime, attempt)
+        let identity = retry_until_pd_responds(&self.runtime, attempt)
             .await
             .map_err(admission::explain)?;
         store.set_id(identity.store_id);

@@ -18,7 +18,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_REMINDER: Duration = Duration::from_secs(2);
 
 /// Repeats a step of the startup for as long as it fails for lack of a PD leader.
-pub(super) async fn patiently<T, F: Future<Output = Result<T>>>(
+pub(super) async fn retry_until_pd_responds<T, F: Future<Output = Result<T>>>(
     runtime: &Runtime,
     step: impl Fn() -> F,
 ) -> Result<T> {
@@ -51,7 +51,7 @@ pub(super) struct PdLink<'a> {
 
 impl PdLink<'_> {
     pub(super) async fn connect(&self) -> Result<RpcClient> {
-        patiently(self.runtime, || self.attempt()).await
+        retry_until_pd_responds(self.runtime, || self.attempt()).await
     }
 
     async fn attempt(&self) -> Result<RpcClient> {

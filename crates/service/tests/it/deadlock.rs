@@ -101,8 +101,9 @@ impl Cluster {
         let client = self.client(store);
         let all = async {
             loop {
-                let asked = client.get_wait_for_entries_async(&WaitForEntriesRequest::default());
-                let entries = asked.unwrap().await.unwrap();
+                let pending_call =
+                    client.get_wait_for_entries_async(&WaitForEntriesRequest::default());
+                let entries = pending_call.unwrap().await.unwrap();
                 if entries.get_entries().len() == count {
                     return;
                 }

@@ -265,7 +265,7 @@ fn status_of_a_transaction() {
 }
 
 #[test]
-fn status_asked_on_a_secondary_names_the_primary() {
+fn status_check_on_a_secondary_names_the_primary() {
     let fixture = Fixture::new();
     let mut prewrite = PrewriteRequest::default();
     prewrite.set_context(fixture.context());

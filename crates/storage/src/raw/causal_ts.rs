@@ -154,7 +154,7 @@ impl State {
     }
 
     /// Replaces the batch, if the new one is above it.
-    fn accept(&mut self, last: TimeStamp, size: u32, asked_at: Instant) -> Result<()> {
+    fn accept(&mut self, last: TimeStamp, size: u32, requested_at: Instant) -> Result<()> {
         let last = last.into_inner();
         let first = (last + 1).saturating_sub(u64::from(size));
         if first <= self.last || last == u64::MAX {
@@ -165,7 +165,7 @@ impl State {
         }
         self.next = first;
         self.last = last;
-        self.since = Some(asked_at);
+        self.since = Some(requested_at);
         Ok(())
     }
 }
@@ -235,7 +235,7 @@ impl CausalTs {
             let batch = Batch {
                 shared: Some(self.shared.clone()),
                 size,
-                asked_at: now,
+                requested_at: now,
                 flushes: state.flushes,
             };
             drop(state);
@@ -250,7 +250,7 @@ struct Batch {
     /// Taken on completion.
     shared: Option<Arc<Shared>>,
     size: u32,
-    asked_at: Instant,
+    requested_at: Instant,
     flushes: u64,
 }
 
@@ -259,8 +259,13 @@ impl Batch {
         let Some(shared) = self.shared.clone() else {
             return;
         };
-        let asked = (shared.source)(self.size);
-        let fetched = match shared.runtime.timer.timeout(FETCH_TIMEOUT, asked).await {
+        let pending_batch = (shared.source)(self.size);
+        let fetched = match shared
+            .runtime
+            .timer
+            .timeout(FETCH_TIMEOUT, pending_batch)
+            .await
+        {
             Ok(fetched) => fetched,
             Err(_) => Err(format!("no response in {} s", FETCH_TIMEOUT.as_secs())),
         };
@@ -278,7 +283,7 @@ impl Batch {
                 return Ok(());
             }
             state.size = self.size;
-            state.accept(last, self.size, self.asked_at)
+            state.accept(last, self.size, self.requested_at)
         });
         let failed_before = state.refill == Refill::Again;
         state.refill = match &result {

@@ -161,12 +161,12 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             let keys = attempt.request.keys.iter();
             let keys = keys.map(|locked| locked.key.as_encoded());
             let latches = self.shared.latches.set_for(keys);
-            let asked = self.shared.clock.now();
+            let latch_requested_at = self.shared.clock.now();
             let guard = match self.latch(latches, &attempt.deadline).await {
                 Ok(guard) => guard,
                 Err(error) => return attempt.responder.send(Err(error)),
             };
-            waited += self.shared.clock.now() - asked;
+            waited += self.shared.clock.now() - latch_requested_at;
             attempt.departures = self.shared.waits.departures();
             let checked = match place.is_pool() {
                 true => Some(self.check_keys(&attempt).await),

@@ -142,10 +142,10 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         let mut waited = Duration::ZERO;
         if !place.is_pool() {
             let latches = self.shared.latches.set_for(command.keys());
-            let asked = self.shared.clock.now();
+            let latch_requested_at = self.shared.clock.now();
             let guard = self.latch(latches, deadline).await?;
             let begun = self.shared.clock.now();
-            waited = begun - asked;
+            waited = begun - latch_requested_at;
             if let Some(processed) = self.decide_inline(&command, ctx, (begun, tracker)) {
                 self.latched(C::KIND, waited, tracker);
                 return Ok((guard, begun, processed?));
@@ -154,10 +154,10 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             place.enter_pool().await;
         }
         let latches = self.shared.latches.set_for(command.keys());
-        let asked = self.shared.clock.now();
+        let latch_requested_at = self.shared.clock.now();
         let guard = self.latch(latches, deadline).await?;
         let begun = self.shared.clock.now();
-        self.latched(C::KIND, waited + (begun - asked), tracker);
+        self.latched(C::KIND, waited + (begun - latch_requested_at), tracker);
         // Skip a command that has waited and would finish too late. Otherwise, under overload,
         // every command would start at the last moment and miss its deadline. Allow 25% more than
         // the mean, which many commands exceed.
@@ -246,9 +246,9 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         latches: LatchSet,
         place: Place,
     ) -> Result<()> {
-        let asked = self.shared.clock.now();
+        let latch_requested_at = self.shared.clock.now();
         let mut guard = self.latch(latches, &env.deadline).await?;
-        let waited = self.shared.clock.now() - asked;
+        let waited = self.shared.clock.now() - latch_requested_at;
         self.latched(env.kind, waited, &env.tracker);
         let term = match stamp {
             Stamp::None => None,

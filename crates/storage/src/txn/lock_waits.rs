@@ -195,7 +195,7 @@ impl LockWaits {
         let longest = self.wait_timeout_ms.load(Ordering::Relaxed);
         let millis = match u64::try_from(wait_timeout) {
             Ok(0) => longest,
-            Ok(asked) => asked.min(longest),
+            Ok(requested) => requested.min(longest),
             Err(_) => return None,
         };
         Some(Duration::from_millis(millis))

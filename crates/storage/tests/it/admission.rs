@@ -549,16 +549,16 @@ fn transactions(seed: u64, times: f64) -> f64 {
             let (committed, start_ts) = (committed.clone(), begun * 2);
             let key = begun.to_be_bytes().to_vec();
             clients.push(async move {
-                let asked = clock.now();
+                let requested_at = clock.now();
                 let prewrite = prewrite(ctx.clone(), &key, start_ts);
                 let done = storage.sched_txn_command(prewrite, tracker()).await;
-                if done.is_err() || clock.now() - asked > CLIENT_TIMEOUT {
+                if done.is_err() || clock.now() - requested_at > CLIENT_TIMEOUT {
                     return;
                 }
-                let asked = clock.now();
+                let requested_at = clock.now();
                 let commit = commit(ctx, key, start_ts);
                 let done = storage.sched_txn_command(commit, tracker()).await;
-                if done.is_ok() && clock.now() - asked <= CLIENT_TIMEOUT {
+                if done.is_ok() && clock.now() - requested_at <= CLIENT_TIMEOUT {
                     committed.fetch_add(1, Ordering::Relaxed);
                 }
             });

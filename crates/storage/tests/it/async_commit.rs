@@ -126,8 +126,8 @@ fn a_lock_in_memory_keeps_replicas_from_reading() {
     let _guard = publish(&world, "k", LockType::Put, false);
     let index = |ts: TimeStamp, start: &str, end: Option<&str>| {
         let ranges = vec![(key(start), end.map(key))];
-        let asked = world.storage.read_index(world.context(), ts, ranges);
-        world.run(asked)
+        let pending_read = world.storage.read_index(world.context(), ts, ranges);
+        world.run(pending_read)
     };
     assert!(is_locked(&index(60.into(), "a", Some("z"))));
     assert!(is_locked(&index(60.into(), "a", None)));

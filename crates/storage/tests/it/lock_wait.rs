@@ -224,13 +224,13 @@ fn run_crowd(seed: u64, crowd: Crowd) {
                     assert!(attempt < 1000, "seed {seed}: client {client} starves");
                     let start = ts.fetch_add(1, Ordering::Relaxed);
                     let req = lock_request(&world, start, b"k", (client + seed).is_multiple_of(2));
-                    let asked = acquire(&world, req);
+                    let pending_lock = acquire(&world, req);
                     let outcome = if crowd.impatient && (client + attempt).is_multiple_of(3) {
                         let timeout = timer.sleep(Duration::from_micros(300 * (attempt + 1)));
-                        match select(Box::pin(asked), timeout).await {
+                        match select(Box::pin(pending_lock), timeout).await {
                             Either::Left((outcome, _)) => outcome,
-                            Either::Right(((), asked)) => {
-                                drop(asked);
+                            Either::Right(((), pending_lock)) => {
+                                drop(pending_lock);
                                 // It may have the lock without knowing, now or in a moment.
                                 for _ in 0..4 {
                                     give_back(&world, start, b"k").await.unwrap();
@@ -240,7 +240,7 @@ fn run_crowd(seed: u64, crowd: Crowd) {
                             }
                         }
                     } else {
-                        asked.await
+                        pending_lock.await
                     };
                     if outcome.is_ok() {
                         let others = holding.fetch_add(1, Ordering::SeqCst);
@@ -377,23 +377,24 @@ fn fast_releaser_does_not_starve_waiters() {
         start: u64,
         /// In which round it asked first.
         since: usize,
-        asked: Option<BoxFuture<'static, Result<PessimisticLocked>>>,
+        pending_lock: Option<BoxFuture<'static, Result<PessimisticLocked>>>,
     }
     for in_memory in [true, false] {
         let world = World::new(1);
         set(&world, FOR_EVER, in_memory);
         let mut last_ts = 10;
         let ask = |start| {
-            let asked = world.start(acquire(&world, lock_request(&world, start, b"k", false)));
+            let pending_lock =
+                world.start(acquire(&world, lock_request(&world, start, b"k", false)));
             world.stepper.run_until_stalled();
-            asked
+            pending_lock
         };
         let mut next_client = |since| {
             last_ts += 10;
             Client {
                 start: last_ts,
                 since,
-                asked: Some(ask(last_ts)),
+                pending_lock: Some(ask(last_ts)),
             }
         };
         let mut clients: Vec<_> = (0..CLIENTS).map(|_| next_client(0)).collect();
@@ -402,17 +403,24 @@ fn fast_releaser_does_not_starve_waiters() {
             let mut holder = None;
             // The woken clients retry one after the other, and only now.
             for (number, client) in clients.iter_mut().enumerate() {
-                match client.asked.as_mut().and_then(|asked| asked.now_or_never()) {
+                match client
+                    .pending_lock
+                    .as_mut()
+                    .and_then(|pending_lock| pending_lock.now_or_never())
+                {
                     Some(Ok(_)) => assert_eq!(holder.replace(number), None, "two hold the lock"),
                     Some(outcome) => {
                         assert!(is_conflict(&outcome), "{outcome:?}");
-                        client.asked = None;
+                        client.pending_lock = None;
                     }
                     None => {}
                 }
             }
-            for client in clients.iter_mut().filter(|client| client.asked.is_none()) {
-                client.asked = Some(ask(client.start));
+            for client in clients
+                .iter_mut()
+                .filter(|client| client.pending_lock.is_none())
+            {
+                client.pending_lock = Some(ask(client.start));
             }
             if let Some(number) = holder {
                 had += 1;
@@ -443,13 +451,13 @@ fn a_turn_is_given_up_by_one_that_waits_elsewhere() {
     let world = World::new(1);
     set(&world, FOR_EVER, true);
     let ask = |req| {
-        let asked = world.start(acquire(&world, req));
+        let pending_lock = world.start(acquire(&world, req));
         world.stepper.run_until_stalled();
-        asked
+        pending_lock
     };
-    let must_retry = |asked: BoxFuture<'static, Result<PessimisticLocked>>| {
+    let must_retry = |pending_lock: BoxFuture<'static, Result<PessimisticLocked>>| {
         world.stepper.run_until_stalled();
-        assert!(is_conflict(&asked.now_or_never().unwrap()));
+        assert!(is_conflict(&pending_lock.now_or_never().unwrap()));
     };
     let one = |start, key: &[u8]| lock_request(&world, start, key, false);
     let both = || {

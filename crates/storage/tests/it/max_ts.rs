@@ -16,10 +16,10 @@ fn world() -> (World, Arc<AtomicUsize>) {
     let questions = Arc::new(AtomicUsize::new(0));
     let cm = world.storage.concurrency_manager();
     cm.set_max_ts_limit(TimeStamp::new(100));
-    let asked = questions.clone();
+    let source_calls = questions.clone();
     let spawner = world.stepper.runtime().spawner;
     cm.set_limit_source(Arc::new(move || {
-        asked.fetch_add(1, Ordering::SeqCst);
+        source_calls.fetch_add(1, Ordering::SeqCst);
         // In a task of its own, so not at once.
         let response = spawner.spawn(async { TimeStamp::new(1000) });
         response.map(|response| response.ok()).boxed()

@@ -14,7 +14,7 @@ const ENDED_BY_SIGNAL: i32 = 128;
 
 /// Installs handlers for SIGINT and SIGTERM that kill all child processes and then exit. The
 /// servers' data directories are not removed.
-pub fn end_children_when_asked() -> io::Result<()> {
+pub fn kill_children_on_signal() -> io::Result<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let ender = move || {
         if let Some(signal) = signals.forever().next() {

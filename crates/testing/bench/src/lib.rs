@@ -8,6 +8,7 @@
 
 mod client;
 mod compare;
+mod deprecated;
 mod interrupt;
 mod lab;
 mod load;
@@ -22,7 +23,8 @@ mod target;
 mod window;
 
 pub use compare::{Abba, Repeats};
-pub use interrupt::end_children_when_asked;
+pub use deprecated::*;
+pub use interrupt::kill_children_on_signal;
 pub use lab::{Lab, Programs, Settings};
 pub use progress::Progress;
 pub use report::{Amendment, Machine, Report, Saved, table};

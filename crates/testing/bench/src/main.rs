@@ -117,7 +117,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     }
     let names = chosen(&flags.only)?;
     let earlier = flags.amend.then(|| saved(&flags.out)).transpose()?;
-    bench::end_children_when_asked().context("failed to install signal handlers")?;
+    bench::kill_children_on_signal().context("failed to install signal handlers")?;
     let machine = Machine::look();
     let progress = Progress::of_stderr();
     if machine.load_before > 0.5 {

@@ -36,10 +36,10 @@ impl Callers {
 
     /// Returns the server that owns this connection, or `None` for a client's connection.
     pub(crate) async fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         if let Some(inode) = socket_inode(from, to) {
             let (owners, scanned) = &mut *self.sockets.lock().await;
-            if scanned.is_none_or(|scanned| scanned <= asked) {
+            if scanned.is_none_or(|scanned| scanned <= requested_at) {
                 *scanned = Some(Instant::now());
                 let pids = self.pids.lock().clone();
                 *owners = spawn_blocking(move || owners_by_inode(&pids)).await.ok()?;
@@ -48,7 +48,7 @@ impl Callers {
         }
 
         let (owners, read) = &mut *self.table.lock().await;
-        if read.is_none_or(|read| read <= asked) {
+        if read.is_none_or(|read| read <= requested_at) {
             *read = Some(Instant::now());
             let pids = self.pids.lock().clone();
             *owners = spawn_blocking(move || read_owners(&pids)).await.ok()??;

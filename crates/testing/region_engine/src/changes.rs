@@ -95,7 +95,7 @@ impl RegionEngine {
                 lock_quota,
                 last_id: state.last_id,
                 is_closed: false,
-                asked: Vec::new(),
+                request_contexts: Vec::new(),
                 waiting: Vec::new(),
             });
             region_ids.into_iter().for_each(|id| restarted.elect(id));

@@ -1,6 +1,7 @@
 //! Former names of public items, kept for compatibility.
 
 use kv::WriteOutcome;
+use kvproto_core::kvrpcpb::Context;
 use runtime::Rng;
 use txn_types::Key;
 
@@ -20,6 +21,13 @@ impl Loss {
 }
 
 impl RegionEngine {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `take_request_contexts`")]
+    #[must_use]
+    pub fn asked(&self) -> Vec<Context> {
+        self.take_request_contexts()
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "renamed to `perturb`")]
     pub fn stir(&self, rng: &Rng, keys: &[Key]) {

@@ -46,7 +46,7 @@ impl RegionEngine {
             lock_quota: LockTableQuota::new(LockTableLimits::default()),
             last_id: FIRST_ID,
             is_closed: false,
-            asked: Vec::new(),
+            request_contexts: Vec::new(),
             waiting: Vec::new(),
         };
         let engine = RegionEngine::from_state(state);
@@ -116,8 +116,8 @@ impl RegionEngine {
 
     /// Returns the request contexts of the snapshots requested since the last call.
     #[must_use]
-    pub fn asked(&self) -> Vec<Context> {
-        mem::take(&mut self.state.lock().asked)
+    pub fn take_request_contexts(&self) -> Vec<Context> {
+        mem::take(&mut self.state.lock().request_contexts)
     }
 
     /// Rejects all further requests. Writes that are committed but not applied never get a result.
@@ -153,7 +153,7 @@ impl Engine for RegionEngine {
         ctx: SnapshotContext,
     ) -> impl Future<Output = Result<Self::Snap>> + Send + 'static + use<> {
         let state = self.state.clone();
-        state.lock().asked.push(ctx.ctx.clone());
+        state.lock().request_contexts.push(ctx.ctx.clone());
         poll_fn(move |cx| {
             let mut state = state.lock();
             if state.lets_wait(&ctx.ctx) {
@@ -175,7 +175,7 @@ impl Engine for RegionEngine {
         if state.lets_wait(ctx) || ctx.get_replica_read() || ctx.get_stale_read() {
             return None;
         }
-        state.asked.push(ctx.clone());
+        state.request_contexts.push(ctx.clone());
         let check = |region: &metapb::Region| match key {
             Some(key) => check_key(region, key.as_encoded()),
             None => Ok(()),

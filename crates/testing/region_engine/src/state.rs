@@ -36,7 +36,7 @@ pub(crate) struct State {
     /// Whether all requests are rejected.
     pub(crate) is_closed: bool,
     /// The request contexts of the snapshots requested so far.
-    pub(crate) asked: Vec<Context>,
+    pub(crate) request_contexts: Vec<Context>,
     /// The snapshot requests that wait for a region to change.
     pub(crate) waiting: Vec<Waker>,
 }

@@ -198,13 +198,11 @@ impl Admin {
     /// entries that were committed before the request.
     pub(crate) async fn health(&self) -> Report {
         let cluster = &self.cluster;
-        let (asked, mut unconfirmed) = (
-            cluster.runtime.clock.now(),
-            ground_truth::committed(cluster),
-        );
+        let requested_at = cluster.runtime.clock.now();
+        let mut unconfirmed = ground_truth::committed(cluster);
         let mut response = Box::pin(self.request(async |pd| pd.health().await));
         let report = loop {
-            self.confirm_quorums(asked, &mut unconfirmed);
+            self.confirm_quorums(requested_at, &mut unconfirmed);
             match select(&mut response, cluster.runtime.timer.sleep(SAMPLE_INTERVAL)).await {
                 Either::Left((report, _)) => break report.unwrap(),
                 Either::Right(_) => {}
@@ -212,7 +210,7 @@ impl Admin {
         };
         let verdict = report.verdict;
         cluster.log_event(format!("verdict {verdict:?} {:?}", report.problems));
-        if let Some(risk) = self.confirm_quorums(asked, &mut unconfirmed) {
+        if let Some(risk) = self.confirm_quorums(requested_at, &mut unconfirmed) {
             assert!(
                 verdict > Verdict::Degraded,
                 "the verdict is {verdict:?}, but {risk}"
@@ -227,7 +225,7 @@ impl Admin {
     /// Removes the regions that are safe now from `unconfirmed`. Returns the risk of another one.
     fn confirm_quorums(
         &self,
-        asked: Instant,
+        requested_at: Instant,
         unconfirmed: &mut BTreeMap<u64, Committed>,
     ) -> Option<String> {
         if unconfirmed.is_empty() {
@@ -239,7 +237,8 @@ impl Admin {
             .iter()
             .any(|id| cluster.lacks_liveness(*id));
         let partitioned = *self.partitioned.lock();
-        let detected = partitioned.filter(|(_, since)| has_liveness && *since + DETECTION < asked);
+        let detected =
+            partitioned.filter(|(_, since)| has_liveness && *since + DETECTION < requested_at);
         let (regions, mut first) = (ground_truth::regions(cluster), None);
         unconfirmed.retain(|region_id, committed| {
             // An unsafe recovery may have replaced the region.

@@ -12,10 +12,11 @@ use txn_types::{KeyRange, TimeStamp};
 use super::archive::{Archive, META, Manifest, WRITER, backend_of};
 use super::scan::Scan;
 use super::scope::Scope;
-use super::session::{BARRIER_TTL, Session, advise, tell};
+use super::session::{BARRIER_TTL, Session, advise};
 use super::workers::Phase;
 use crate::flags::bulk::{BackupArgs, Compression};
 use crate::output::Output;
+use crate::print_notice;
 
 /// The metadata of an unfinished backup. Its `ranges` are the finished parts.
 const CHECKPOINT: &str = "backup.checkpoint";
@@ -107,7 +108,7 @@ fn begin(session: &Session, archive: &Archive, mut meta: BackupMeta) -> anyhow::
             "{name} holds an unfinished backup of other keys or another cluster; choose another destination"
         );
     }
-    tell(&format!(
+    print_notice(&format!(
         "resuming the backup in {name} after {} parts",
         saved.ranges.len()
     ));
@@ -177,7 +178,7 @@ pub(super) fn run(session: &Session, args: &BackupArgs) -> anyhow::Result<Output
     }
     record_success(session, scope.is_raw);
     if meta.get_files().is_empty() && since == 0 {
-        tell(&format!(
+        print_notice(&format!(
             "warning: the range has no {} keys; see --raw",
             scope.kind()
         ));
@@ -195,7 +196,7 @@ fn record_success(session: &Session, is_raw: bool) {
         )?)
     });
     if let Err(error) = recorded {
-        tell(&format!(
+        print_notice(&format!(
             "warning: the backup is complete, but PD has not recorded it: {error:#}"
         ));
     }

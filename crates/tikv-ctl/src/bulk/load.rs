@@ -10,8 +10,9 @@ use kvproto::import_sstpb::{ImportSstClient, MultiIngestRequest, SSTMeta};
 use txn_types::{KeyRange, TimeStamp};
 
 use super::scope::Scope;
-use super::session::{Route, Session, check_region_error, tell};
+use super::session::{Route, Session, check_region_error};
 use super::totals::Totals;
+use crate::print_notice;
 
 /// A new region starts after about this many bytes of keys and values.
 pub(super) const REGION_BYTES: u64 = 48 << 20;
@@ -39,7 +40,7 @@ impl Session {
         for keys in keys.chunks(SPLITS_PER_CALL) {
             self.check_stop()?;
             if let Err(error) = block_on(self.pd().split_and_scatter(keys.to_vec())) {
-                tell(&format!(
+                print_notice(&format!(
                     "warning: failed to split regions in advance: {error}"
                 ));
             }

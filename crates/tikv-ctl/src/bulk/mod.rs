@@ -46,7 +46,7 @@ pub(crate) fn run(command: BulkCommand, style: Style, target: &Target) -> anyhow
             Ok(ExitCode::SUCCESS)
         }
         Err(error) if error.is::<Interrupted>() => {
-            session::tell(&format!("tikv-ctl: {error:#}"));
+            crate::print_notice(&format!("tikv-ctl: {error:#}"));
             Ok(INTERRUPTED.into())
         }
         Err(error) => Err(error),

@@ -26,11 +26,12 @@ use txn_types::{KeyRange, TS_LEN, TimeStamp};
 use super::archive::{Archive, Manifest, Part, parts};
 use super::load::{Comparison, REGION_BYTES, STAGING_TIME_MAX};
 use super::scope::Scope;
-use super::session::{BARRIER_TTL, Session, advise, check_region_error, tell};
+use super::session::{BARRIER_TTL, Session, advise, check_region_error};
 use super::totals::Totals;
 use super::workers::Phase;
 use crate::flags::bulk::RestoreArgs;
 use crate::output::Output;
+use crate::print_notice;
 
 /// The state of an unfinished restore.
 #[derive(Default, Serialize, Deserialize)]
@@ -184,7 +185,7 @@ impl<'a> Restore<'a> {
         let saved = saved.filter(|it| it.saved_at_ms > oldest_ms && it.overwrites >= overwrites);
         *self.checkpoint.lock() = match saved {
             Some(saved) => {
-                tell(&format!(
+                print_notice(&format!(
                     "resuming the restore after {} parts",
                     saved.done.len()
                 ));

@@ -1,7 +1,6 @@
 //! The connection of a bulk command to its cluster, and its retries.
 
 use std::collections::HashMap;
-use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -80,12 +79,6 @@ impl Route {
         context.set_peer(self.leader.clone());
         context
     }
-}
-
-/// Prints a line to stderr.
-pub(super) fn tell(text: &str) {
-    // A closed stderr is not worth failing for.
-    let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Turns the region error of a response into a transient error.

@@ -118,8 +118,8 @@ fn all_keys_determine_the_status_of_an_async_commit(other: Secondary, expected: 
         info: MvccInfo::default(),
         secondaries: vec![locked(b"s", 5), other],
     };
-    let asked = |now| undecided(&own, primary.lock.as_ref(), at(now)).len();
-    assert_eq!((asked(3000), asked(3001)), (0, 2));
+    let undecided_count = |now| undecided(&own, primary.lock.as_ref(), at(now)).len();
+    assert_eq!((undecided_count(3000), undecided_count(3001)), (0, 2));
     assert_eq!(&TxnStatus::of(&own, &primary, at(3001)), expected);
     let alive = TxnStatus::Alive { ttl_left_ms: 0 };
     assert_eq!(TxnStatus::of(&own, &primary, at(3000)), alive);

@@ -324,7 +324,7 @@ fn scan(state: &State, region: &FakeRegion, request: &ScanLockRequest) -> ScanLo
     for (key, locks) in &state.locks {
         let location = encoded(key);
         let inside = region.start <= location && (region.end.is_empty() || location < region.end);
-        let asked = request.get_start_key() <= key.as_slice()
+        let is_requested = request.get_start_key() <= key.as_slice()
             && (request.get_end_key().is_empty() || key.as_slice() < request.get_end_key());
         let old = |lock: &&FakeLock| lock.start_ts <= request.get_max_version();
         let mut all: Vec<LockInfo> = locks
@@ -332,7 +332,7 @@ fn scan(state: &State, region: &FakeRegion, request: &ScanLockRequest) -> ScanLo
             .filter(old)
             .map(|lock| info(key, lock))
             .collect();
-        if !inside || !asked || all.is_empty() {
+        if !inside || !is_requested || all.is_empty() {
             continue;
         }
         count += all.len();

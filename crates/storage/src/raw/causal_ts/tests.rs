@@ -14,7 +14,7 @@ use super::*;
 #[derive(Clone, Default)]
 struct Oracle {
     last: Arc<AtomicU64>,
-    asked: Arc<AtomicU64>,
+    request_count: Arc<AtomicU64>,
     silent: Arc<AtomicBool>,
     failing: Arc<AtomicBool>,
 }
@@ -23,7 +23,7 @@ impl Oracle {
     fn source(&self, runtime: &Runtime) -> TsoSource {
         let (oracle, timer) = (self.clone(), runtime.timer.clone());
         Arc::new(move |count| {
-            oracle.asked.fetch_add(1, Ordering::SeqCst);
+            oracle.request_count.fetch_add(1, Ordering::SeqCst);
             let (oracle, timer) = (oracle.clone(), timer.clone());
             async move {
                 timer.sleep(Duration::from_millis(1)).await;
@@ -41,8 +41,8 @@ impl Oracle {
         })
     }
 
-    fn asked(&self) -> u64 {
-        self.asked.load(Ordering::SeqCst)
+    fn request_count(&self) -> u64 {
+        self.request_count.load(Ordering::SeqCst)
     }
 }
 
@@ -72,9 +72,9 @@ fn timestamps_increase_across_batches_and_restarts() {
     }
     // Batches grew with the load: far fewer than of the smallest size.
     assert!(
-        oracle.asked() < 3 * 5 * 8192 / 128 / 4,
+        oracle.request_count() < 3 * 5 * 8192 / 128 / 4,
         "{}",
-        oracle.asked()
+        oracle.request_count()
     );
 }
 
@@ -105,18 +105,18 @@ fn an_old_batch_is_renewed_in_use_and_never_used_when_too_old() {
     let (stepper, oracle) = (Stepper::new(2), Oracle::default());
     let provider = provider(&stepper, &oracle);
     take(&stepper, &provider).unwrap();
-    assert_eq!(oracle.asked(), 1);
+    assert_eq!(oracle.request_count(), 1);
     stepper.advance(RENEW_AFTER / 2);
     take(&stepper, &provider).unwrap();
-    assert_eq!(oracle.asked(), 1, "still fresh");
+    assert_eq!(oracle.request_count(), 1, "still fresh");
     // An idle store fetches nothing.
     stepper.advance(USABLE_MAX / 2);
-    assert_eq!(oracle.asked(), 1);
+    assert_eq!(oracle.request_count(), 1);
     // Older than it should be: the batch serves while the next is fetched.
     let before = take(&stepper, &provider).unwrap();
     assert_eq!(before, 7 + 3);
     stepper.advance(Duration::from_millis(2));
-    assert_eq!(oracle.asked(), 2);
+    assert_eq!(oracle.request_count(), 2);
     assert!(take(&stepper, &provider).unwrap() > 128 + 7);
     // Too old to be used at all.
     oracle.failing.store(true, Ordering::SeqCst);
@@ -193,5 +193,5 @@ fn nothing_from_before_a_flush_is_used_after_it() {
     });
     let (ts, ()) = stepper.block_on(waiting);
     assert!(ts.unwrap().into_inner() > 1_000_000);
-    assert_eq!(oracle.asked(), 4);
+    assert_eq!(oracle.request_count(), 4);
 }

@@ -274,9 +274,9 @@ impl BlockingLocks {
 /// transaction as complete.
 fn already_committed(
     commit_ts: TimeStamp,
-    (asked, kind): (CommitKind, CommitKind),
+    (requested, kind): (CommitKind, CommitKind),
 ) -> PrewriteResult {
-    if kind != asked {
+    if kind != requested {
         return PrewriteResult::default();
     }
     PrewriteResult {

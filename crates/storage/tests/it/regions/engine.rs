@@ -67,7 +67,7 @@ struct State {
     /// Writes whose results were lost, by region.
     late: HashMap<u64, Vec<(Context, WriteData)>>,
     /// The request contexts of all snapshots.
-    asked: Vec<Context>,
+    request_contexts: Vec<Context>,
     waiting: Vec<Waker>,
 }
 
@@ -113,8 +113,8 @@ impl Regions {
     }
 
     /// Returns the request contexts of the snapshots since the last call.
-    pub(super) fn asked(&self) -> Vec<Context> {
-        std::mem::take(&mut self.state.lock().asked)
+    pub(super) fn take_request_contexts(&self) -> Vec<Context> {
+        std::mem::take(&mut self.state.lock().request_contexts)
     }
 
     fn behaviour(&self, region_id: u64) -> Behaviour {
@@ -241,7 +241,7 @@ impl Engine for Regions {
         mut ctx: SnapshotContext,
     ) -> impl Future<Output = kv::Result<RegionView>> + Send + 'static + use<> {
         let this = self.clone();
-        this.state.lock().asked.push(ctx.ctx.clone());
+        this.state.lock().request_contexts.push(ctx.ctx.clone());
         async move {
             let region_id = ctx.ctx.get_region_id();
             this.clone()
@@ -266,7 +266,7 @@ impl Engine for Regions {
         if behaviour.snapshots_wait {
             return None;
         }
-        self.state.lock().asked.push(ctx.clone());
+        self.state.lock().request_contexts.push(ctx.clone());
         if let Err(error) = self.check_leader(ctx) {
             return Some(Err(error));
         }

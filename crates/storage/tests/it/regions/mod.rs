@@ -219,10 +219,13 @@ fn commands_are_never_processed_on_a_follower() {
         ctx
     };
     let to_leader = |what: &str| {
-        let asked = store.regions.asked();
-        assert!(!asked.is_empty(), "{what} took no snapshot");
+        let request_contexts = store.regions.take_request_contexts();
+        assert!(!request_contexts.is_empty(), "{what} took no snapshot");
         let follower = |ctx: &Context| ctx.get_replica_read() || ctx.get_stale_read();
-        assert!(!asked.iter().any(follower), "{what} asked a follower");
+        assert!(
+            !request_contexts.iter().any(follower),
+            "{what} asked a follower"
+        );
     };
     let _: PessimisticLocked = store
         .call(command::<_, AcquirePessimisticLock>(lock(ctx(), 5, b"l")))
@@ -282,8 +285,11 @@ fn commands_are_never_processed_on_a_follower() {
     let key = Key::from_raw(b"a");
     let read = store.storage.get(ctx(), key, 25.into(), false, tracker());
     assert!(store.run(read).unwrap().is_some());
-    let asked = store.regions.asked();
-    assert!(asked.iter().all(Context::get_replica_read), "a read may");
+    let request_contexts = store.regions.take_request_contexts();
+    assert!(
+        request_contexts.iter().all(Context::get_replica_read),
+        "a read may"
+    );
 }
 
 /// The deletion of a range stops every compare-and-swap of its region, and of no other.
@@ -348,14 +354,14 @@ fn gets_of_a_run_share_a_snapshot_only_with_their_own_kind() {
     let (leader, follower, stale) = ((false, false), (true, false), (false, true));
     let kinds = [follower, follower, follower, stale, stale, leader, leader];
     let gets = kinds.into_iter().zip([u64::MAX, 7, 9, 7, 9, 7, u64::MAX]);
-    store.regions.asked();
+    store.regions.take_request_contexts();
     store
         .storage
         .get_run(gets.map(|(kind, ts)| get(kind, ts)).collect(), Succeeds);
     store.stepper.run_until_stalled();
-    let asked = store.regions.asked().into_iter();
-    let asked: Vec<_> = asked
+    let request_contexts = store.regions.take_request_contexts().into_iter();
+    let request_contexts: Vec<_> = request_contexts
         .map(|it| (it.get_replica_read(), it.get_stale_read()))
         .collect();
-    assert_eq!(asked, [follower, follower, stale, leader]);
+    assert_eq!(request_contexts, [follower, follower, stale, leader]);
 }

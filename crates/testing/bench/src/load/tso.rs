@@ -14,7 +14,7 @@ struct Timestamps {
     cluster_id: u64,
     batch: u32,
     /// The server responds in request order.
-    asked: VecDeque<usize>,
+    pending_slots: VecDeque<usize>,
 }
 
 impl Conversation for Timestamps {
@@ -23,7 +23,7 @@ impl Conversation for Timestamps {
     type Response = pdpb::TsoResponse;
 
     fn ask(&mut self, slots: &[usize]) -> pdpb::TsoRequest {
-        self.asked.extend(slots);
+        self.pending_slots.extend(slots);
         let mut request = pdpb::TsoRequest::default();
         request.mut_header().set_cluster_id(self.cluster_id);
         request.set_count(self.batch);
@@ -41,7 +41,7 @@ impl Conversation for Timestamps {
             "Tso: {response:?}"
         );
         responded.extend(
-            self.asked
+            self.pending_slots
                 .pop_front()
                 .map(|slot| (slot, Ok(u64::from(self.batch)))),
         );
@@ -65,7 +65,7 @@ pub(crate) fn timestamps(
             let talk = Timestamps {
                 cluster_id,
                 batch,
-                asked: VecDeque::new(),
+                pending_slots: VecDeque::new(),
             };
             let worker = workers.worker();
             connections.spawn(number, async move {

@@ -14,7 +14,7 @@ use crate::target::{Fault, Trio};
 /// Regions that are led by the server that is killed.
 pub(super) const LED: u64 = 1_000;
 /// The number of those regions that receive writes.
-pub(super) const ASKED: usize = 200;
+pub(super) const WRITTEN_REGIONS: usize = 200;
 /// Regions that are written to while servers are restarted.
 const RESTARTED: u64 = 64;
 /// The number of idle regions.
@@ -45,7 +45,7 @@ fn gaps_when(lab: &mut Lab, how: &str, fault: Fault) -> anyhow::Result<Vec<Line>
         || {
             let mut trio = Trio::start(tokio, env, regions)?;
             let (before, after) = (Duration::from_secs(2), Duration::from_secs(5));
-            trio.lose_leader(tokio, fault, ASKED, before, after)
+            trio.lose_leader(tokio, fault, WRITTEN_REGIONS, before, after)
         },
         |gaps| format!("{} regions were written to", gaps.len()),
     )?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use integration_tests::{ServerBuilder, TikvServer};
 
-use super::failover::{ASKED, LED, quantile};
+use super::failover::{LED, WRITTEN_REGIONS, quantile};
 use super::line::{Line, Target};
 use super::loads;
 use crate::lab::{Lab, Load};
@@ -110,7 +110,7 @@ fn idle_then_failover(lab: &Lab, server: &dyn Fn() -> ServerBuilder) -> anyhow::
             std::thread::sleep(settings.settle);
             let bytes: u64 = trio.resident_bytes()?.iter().sum();
             let (before, after) = (Duration::from_secs(1), Duration::from_secs(2));
-            let gaps = trio.lose_leader(tokio, TikvServer::kill, ASKED, before, after)?;
+            let gaps = trio.lose_leader(tokio, TikvServer::kill, WRITTEN_REGIONS, before, after)?;
             let gap = quantile(gaps, 0.5).context("no regions")?;
             Ok([bytes as f64 / 1_048_576.0, gap.as_secs_f64() * 1e3])
         },

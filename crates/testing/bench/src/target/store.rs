@@ -101,10 +101,10 @@ impl Store {
         mutation.set_key(key.to_vec());
         request.mut_mutations().push(mutation);
         let command = AcquirePessimisticLock::try_from(request)?;
-        let asked = self
+        let pending_lock = self
             .storage
             .sched_txn_command(command, self.tracker.clone());
-        Ok(asked.boxed())
+        Ok(pending_lock.boxed())
     }
 
     /// Polls a request for the first time, and runs what it starts.

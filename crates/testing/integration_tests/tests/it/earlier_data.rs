@@ -166,13 +166,13 @@ async fn compare<R: Recorded>(router: &mut Router, recorded: &RecordedRead) -> O
     let expected = R::Response::parse_from_bytes(&recorded.response).unwrap();
     let mut response = router.call(&recorded.key, request.clone()).await;
     R::strip(&mut response);
-    let asked = || {
+    let describe_mismatch = || {
         format!(
             "{} {request:?}\nthen: {expected:?}\nnow: {response:?}",
             R::PATH
         )
     };
-    (response != expected).then(asked)
+    (response != expected).then(describe_mismatch)
 }
 
 async fn stores(server: &TikvServer) -> BTreeSet<u64> {

@@ -21,12 +21,12 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
 #[tokio::test]
 async fn keys_that_cannot_exist_are_not_found() {
     let mut server = TikvServer::start().await.unwrap();
-    let asked = || ["a".to_owned(), impossible(), String::new(), "b".to_owned()];
+    let requested_keys = || ["a".to_owned(), impossible(), String::new(), "b".to_owned()];
     let expected = pairs(&[("a", "1"), ("b", "2")]);
 
     let raw = clients::raw(&server).await;
     raw.batch_put(expected.clone()).await.unwrap();
-    let mut found = texts(raw.batch_get(asked()).await.unwrap());
+    let mut found = texts(raw.batch_get(requested_keys()).await.unwrap());
     found.sort();
     assert_eq!(found, expected);
     assert_eq!(raw.get(impossible()).await.unwrap(), None);
@@ -37,7 +37,7 @@ async fn keys_that_cannot_exist_are_not_found() {
     let client = clients::transactional(&server).await;
     write(&client, &[("a", "1"), ("b", "2")]).await;
     let mut reader = begin(&client).await;
-    let mut found = texts(reader.batch_get(asked()).await.unwrap().collect());
+    let mut found = texts(reader.batch_get(requested_keys()).await.unwrap().collect());
     found.sort();
     assert_eq!(found, expected);
     assert_eq!(reader.get(impossible()).await.unwrap(), None);

@@ -240,8 +240,8 @@ async fn documented_commands_name_a_full_disk() {
     let leads = || ctl(&pd_addrs, &lead).status.success();
     // Otherwise the leader balancer could move the leader.
     let unbalanced = br#"{"leader-schedule-limit": 0}"#;
-    let asked = pd_addrs[0].parse().unwrap();
-    let set = request(asked, "POST", "/pd/api/v1/config", &[], unbalanced).await;
+    let pd_address = pd_addrs[0].parse().unwrap();
+    let set = request(pd_address, "POST", "/pd/api/v1/config", &[], unbalanced).await;
     assert_eq!(set.unwrap().status, 200);
     eventually("it leads", leads).await;
 
@@ -344,9 +344,9 @@ async fn a_lost_pd_member_is_replaced() {
     let stores = |cluster: &Cluster| text(&cluster.ctl("store")).matches("store ").count();
     eventually("a fourth store", || stores(&cluster) == 4).await;
     assert_eq!(cluster.members().0.len(), 3);
-    let asked = cluster.pd_addrs()[0].parse().unwrap();
+    let pd_address = cluster.pd_addrs()[0].parse().unwrap();
     let soon = br#"{"max-store-down-time": "5s"}"#;
-    let set = request(asked, "POST", "/pd/api/v1/config", &[], soon).await;
+    let set = request(pd_address, "POST", "/pd/api/v1/config", &[], soon).await;
     assert_eq!(set.unwrap().status, 200);
 
     cluster.servers[1].process.kill().unwrap();

@@ -150,9 +150,9 @@ async fn a_store_that_floods_the_detector_costs_a_bounded_amount() {
     }
     // A small cycle is found once old edges have expired, because waiters resend their edges.
     let (first, second) = (EDGES + 10, EDGES + 11);
-    let mut asked = interval(Duration::from_millis(200));
+    let mut poll_interval = interval(Duration::from_millis(200));
     let found = loop {
-        asked.tick().await;
+        poll_interval.tick().await;
         for request in [wait(first, second), wait(second, first)] {
             let sent = requests.send((request, WriteFlags::default())).await;
             sent.unwrap();

@@ -170,7 +170,7 @@ async fn a_server_that_waits_for_pd_can_be_stopped() {
     ];
     let (program, log) = (binaries::tikv_server().unwrap(), home.path().join("log"));
     let mut server = Process::spawn("a server", &program, &arguments, &log).unwrap();
-    let _asked = tokio::time::timeout(STOP, silent.accept()).await.unwrap();
+    let _connection = tokio::time::timeout(STOP, silent.accept()).await.unwrap();
     server.terminate().unwrap();
     assert!(server.wait(STOP).await.unwrap().success());
     assert!(server.log().contains("before it was ready"));

@@ -104,14 +104,14 @@ async fn an_expired_transaction_is_rolled_back_by_a_reader() {
 async fn a_reader_waits_for_a_transaction_that_may_live() {
     const TTL: Duration = Duration::from_millis(600);
     let scene = Scene::new().await;
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     let start_ts = scene
         .prewritten(u64::try_from(TTL.as_millis()).unwrap())
         .await;
     assert_eq!(scene.read_both().await, both("old"));
     // Its time is counted in timestamps, whose clock advances in steps.
     const STEP: Duration = Duration::from_millis(100);
-    let lived = asked.elapsed();
+    let lived = requested_at.elapsed();
     assert!(
         lived + STEP >= TTL,
         "transaction {start_ts} was rolled back after {lived:?}"
@@ -199,9 +199,9 @@ async fn scans_and_batches_resolve_what_they_meet() {
 
     let start_ts = scene.prewritten(1).await;
     let mut reader = begin(&scene.client).await;
-    let asked = ["primary", "secondary", "missing"].map(str::to_owned);
+    let requested_keys = ["primary", "secondary", "missing"].map(str::to_owned);
     assert_eq!(
-        reader.batch_get(asked).await.unwrap().count(),
+        reader.batch_get(requested_keys).await.unwrap().count(),
         2,
         "{start_ts}"
     );

@@ -175,8 +175,8 @@ async fn a_removed_member_cannot_restart() {
     let leader = client.until_members_are(&all).await;
     let leading = [&first, &second, &third][all.iter().position(|it| *it == leader).unwrap()];
     let address = leading.address();
-    let asked = request(address, "DELETE", "/pd/api/v1/members/name/c", &[], b"").await;
-    let response = asked.unwrap();
+    let removal = request(address, "DELETE", "/pd/api/v1/members/name/c", &[], b"").await;
+    let response = removal.unwrap();
     assert_eq!(response.status, 200, "{}", response.body);
     client.until_members_are(&["a", "b"]).await;
     third.kill().unwrap();

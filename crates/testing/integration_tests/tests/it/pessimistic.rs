@@ -86,8 +86,8 @@ async fn until_a_request_waits(server: &TikvServer) {
     let tikv = TikvClient::new(channel);
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
-        let asked = tikv.get_lock_wait_info_async(&GetLockWaitInfoRequest::default());
-        let response = asked.unwrap().await.unwrap();
+        let pending_call = tikv.get_lock_wait_info_async(&GetLockWaitInfoRequest::default());
+        let response = pending_call.unwrap().await.unwrap();
         if !response.get_entries().is_empty() {
             return;
         }

@@ -67,14 +67,17 @@ async fn batches() {
         .collect();
     client.batch_put(pairs.clone()).await.unwrap();
 
-    let mut asked: Vec<String> = pairs.iter().map(|(key, _)| key.clone()).collect();
-    asked.push("missing".to_owned());
-    let mut found = texts(client.batch_get(asked.clone()).await.unwrap());
+    let mut requested_keys: Vec<String> = pairs.iter().map(|(key, _)| key.clone()).collect();
+    requested_keys.push("missing".to_owned());
+    let mut found = texts(client.batch_get(requested_keys.clone()).await.unwrap());
     found.sort();
     assert_eq!(found, pairs);
 
-    client.batch_delete(asked[..1_999].to_vec()).await.unwrap();
-    let left = texts(client.batch_get(asked).await.unwrap());
+    client
+        .batch_delete(requested_keys[..1_999].to_vec())
+        .await
+        .unwrap();
+    let left = texts(client.batch_get(requested_keys).await.unwrap());
     assert_eq!(left, pairs[1_999..]);
     server.leave().await;
 }

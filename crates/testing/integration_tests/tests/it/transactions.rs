@@ -214,8 +214,8 @@ async fn batch_get_returns_what_exists() {
     deleter.delete("batch/c".to_owned()).await.unwrap();
     deleter.commit().await.unwrap();
     let mut reader = begin(&client).await;
-    let asked = ["batch/a", "batch/b", "batch/c", "batch/d"].map(str::to_owned);
-    let mut found = texts(reader.batch_get(asked).await.unwrap());
+    let requested_keys = ["batch/a", "batch/b", "batch/c", "batch/d"].map(str::to_owned);
+    let mut found = texts(reader.batch_get(requested_keys).await.unwrap());
     found.sort();
     assert_eq!(
         found,

@@ -92,12 +92,12 @@ fn snapshots_wait_only_in_the_affected_region() {
     let taken = waiting.now_or_never().unwrap().unwrap();
     assert!(taken.get(Cf::Default, &key("k")).unwrap().is_some());
     assert!(!taken.max_ts_synced());
-    let asked: Vec<_> = engine
-        .asked()
+    let requested_regions: Vec<_> = engine
+        .take_request_contexts()
         .iter()
         .map(|ctx| ctx.get_region_id())
         .collect();
-    assert_eq!(asked, [FIRST, parts[1].get_id()]);
+    assert_eq!(requested_regions, [FIRST, parts[1].get_id()]);
 }
 
 #[test]

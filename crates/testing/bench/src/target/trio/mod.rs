@@ -272,12 +272,12 @@ impl Trio {
     pub(crate) fn restart_each(
         &mut self,
         tokio: &Runtime,
-        asked: usize,
+        written_regions: usize,
         rest: Duration,
     ) -> anyhow::Result<(Vec<Duration>, usize)> {
         let stores: Vec<_> = self.members.keys().copied().collect();
         let clients = self.clients();
-        let step = (self.regions.len() / asked).max(1);
+        let step = (self.regions.len() / written_regions).max(1);
         let is_over = AtomicBool::new(false);
         let leader = self.leader;
         let writers = (0..self.regions.len()).step_by(step).map(|number| {
@@ -382,13 +382,13 @@ impl Trio {
         &mut self,
         tokio: &Runtime,
         fault: Fault,
-        asked: usize,
+        written_regions: usize,
         before: Duration,
         after: Duration,
     ) -> anyhow::Result<Gaps> {
         let stores: Vec<_> = self.members.keys().copied().collect();
         let clients = self.clients();
-        let step = (self.regions.len() / asked).max(1);
+        let step = (self.regions.len() / written_regions).max(1);
         let turn = 2 * self.turn_at_capacity(tokio, step, before)?;
         let begin = Instant::now();
         let killed = begin + before;

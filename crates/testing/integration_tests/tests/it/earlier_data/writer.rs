@@ -63,14 +63,14 @@ impl Writer {
 
     /// Sends a read and records its response.
     async fn read<R: Recorded>(&mut self, request: R) {
-        let asked = request.write_to_bytes().unwrap();
+        let encoded_request = request.write_to_bytes().unwrap();
         let mut response = self.wire.call(request).await;
         R::strip(&mut response);
         let rpc = R::PATH.rsplit('/').next().unwrap().to_owned();
         self.reads.push(RecordedRead {
             rpc,
             key: Vec::new(),
-            request: asked,
+            request: encoded_request,
             response: response.write_to_bytes().unwrap(),
         });
     }

@@ -128,8 +128,8 @@ fn a_second_cluster_at_the_address_of_a_member_is_the_worst_verdict() {
     site.wipe(0);
     site.restart(0);
     site.until_serving(0);
-    for asked in [0..3, 1..3, 0..1] {
-        let pd = site.pd_list(asked);
+    for members in [0..3, 1..3, 0..1] {
+        let pd = site.pd_list(members);
         site.until(&format!("{pd} names both clusters"), || {
             let (code, output) = ctl(&pd, "status", "");
             code == 5 && output.matches("cluster ").count() >= 2 && output.contains("--join")
