@@ -9,7 +9,3 @@ pub const KINDS: [&str; 2] = ["txn", "raw"];
 pub fn config_name(kind: &str) -> String {
     format!("last-backup-{kind}")
 }
-
-/// The prefix of the names in PD's global configuration that record an unfinished restore.
-#[doc(hidden)]
-pub const RESTORE_PREFIX: &str = "tikv-ctl-restore-";

@@ -16,3 +16,10 @@ pub use probe::{Floors, LockWait, Probe, ProbeRequest, RegionGroup, Traffic, id_
 pub use recovery::{Replica, Replicas, Step, WireRegion};
 pub use rpc::{Error, Result};
 pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};
+
+/// Items that only the workspace needs. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    /// The prefix of the names in PD's global configuration that record an unfinished restore.
+    pub const RESTORE_PREFIX: &str = "tikv-ctl-restore-";
+}

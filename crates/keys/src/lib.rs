@@ -19,8 +19,12 @@ pub use local::{
     raft_log_prefix, raft_state_key, region_meta_prefix, region_raft_prefix, region_state_key,
     restored_version_key, snapshot_raft_state_key,
 };
+
+/// Items that only the workspace needs. They are not part of the public API.
 #[doc(hidden)]
-pub use local::{LOST_WRITES_PREFIX, TRUSTED_PEER_ID_MIN_KEY};
+pub mod internal {
+    pub use crate::local::{LOST_WRITES_PREFIX, TRUSTED_PEER_ID_MIN_KEY};
+}
 
 const _: () = assert!(
     LOCAL_MAX_KEY[0] <= DATA_MIN_KEY[0],

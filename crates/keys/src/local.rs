@@ -29,11 +29,9 @@ pub const GC_PROGRESS_KEY: &[u8] = &[LOCAL_PREFIX, 0x80];
 pub const SHORT_VOTE_GUARD_KEY: &[u8] = &[LOCAL_PREFIX, 0x81];
 /// The lowest peer id that a store trusts after it was restored from an old copy, a big-endian
 /// `u64`. TiKV has no such key.
-#[doc(hidden)]
 pub const TRUSTED_PEER_ID_MIN_KEY: &[u8] = &[LOCAL_PREFIX, 0x88];
 /// Followed by a region id, it marks a replica with committed entries that its region has lost.
 /// TiKV has no such key.
-#[doc(hidden)]
 pub const LOST_WRITES_PREFIX: &[u8] = &[LOCAL_PREFIX, 0x89];
 
 const REGION_RAFT_PREFIX: u8 = 0x02;

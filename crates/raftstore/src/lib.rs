@@ -13,8 +13,7 @@ mod log;
 pub mod members;
 mod meta;
 mod observer;
-#[doc(hidden)]
-pub mod old_copy;
+mod old_copy;
 mod output;
 mod peer;
 mod raft_logger;
@@ -37,8 +36,6 @@ pub use deprecated::*;
 pub use error::{Error, Result};
 pub use features::{Feature, store_version};
 pub use meta::{MergeHook, ReadLockChecker, StoreMeta, shard_of};
-#[doc(hidden)]
-pub use meta::{StalePeerCheck, StallReport};
 pub use observer::{AppliedCommand, ApplyObserver};
 pub use output::{Event, Output};
 pub use peer::{
@@ -49,3 +46,14 @@ pub use snapshot::{MadeSnapshot, MakeSnapshot, Restore, Restored, SnapshotFiles}
 pub use staged::{SstId, StagedSsts, TempFile};
 pub use store::{MergeTask, NewPeer, Offload, RecoveryStep, Store, Work};
 pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_data};
+
+/// Items that only the workspace needs. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::meta::{StalePeerCheck, StallReport};
+
+    /// What a store records about a data directory that was restored from an old copy.
+    pub mod old_copy {
+        pub use crate::old_copy::{LOST_WRITES, distrust_peers_below, regions_with_lost_writes};
+    }
+}

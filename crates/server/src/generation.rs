@@ -121,7 +121,7 @@ impl Generations {
             self.record(store_id, generation_in_pd(pd, store_id).await?);
 
             if self.is_old_copy(store_id) {
-                raftstore::old_copy::distrust_peers_below(engine, pd.alloc_id(1).await?)?;
+                raftstore::internal::old_copy::distrust_peers_below(engine, pd.alloc_id(1).await?)?;
                 tracing::warn!(
                     store_id,
                     "data directory is an old copy; its replicas neither vote nor serve until PD has replaced them"

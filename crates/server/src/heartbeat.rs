@@ -253,7 +253,8 @@ impl<N: NodeEngine> Heartbeats<N> {
     }
 
     fn warnings(&self) -> StoreWarnings {
-        let lost_writes = raftstore::old_copy::regions_with_lost_writes(self.regions.kv_engine());
+        let lost_writes =
+            raftstore::internal::old_copy::regions_with_lost_writes(self.regions.kv_engine());
         let meta = self.regions.store_meta();
         let stalls = meta.map(|meta| meta.stall_report()).unwrap_or_default();
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_control::last_backup::RESTORE_PREFIX;
+use cluster_control::internal::RESTORE_PREFIX;
 use pd_core::gc::FOREVER;
 
 use crate::http::evictions;

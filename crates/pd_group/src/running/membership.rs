@@ -12,7 +12,7 @@ use raft_transport::{
     ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
 };
 use raftkv::Inbox;
-use raftstore::old_copy;
+use raftstore::internal::old_copy;
 use runtime::{Shutdown, shutdown_pair};
 
 use super::waiting::Search;

@@ -9,7 +9,6 @@ use super::StoreMeta;
 use crate::store::stale_peer_response;
 
 /// The regions of a store, or of one shard, that do not advance.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StallReport {
     /// The regions whose local replica makes no progress.
@@ -19,7 +18,6 @@ pub struct StallReport {
 }
 
 /// The question to PD whether a peer that has long been without a leader is still a member.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct StalePeerCheck(RaftMessage);
 

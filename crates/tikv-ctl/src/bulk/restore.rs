@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, bail, ensure};
 use api_version::ApiVersion;
-use cluster_control::last_backup::RESTORE_PREFIX;
+use cluster_control::internal::RESTORE_PREFIX;
 use cluster_control::transfer::{Frame, PUSH};
 use external_storage::{ExternalStorage, sha256};
 use futures::SinkExt as _;
