@@ -23,7 +23,7 @@ use self::components::Components;
 use crate::bootstrap::Identity;
 use crate::builder::ServiceFactory;
 use crate::cluster_file::ClusterFile;
-use crate::config::Config;
+use crate::config::{Config, ExtraConfig, NodeConfig};
 use crate::data_dir::DataDir;
 use crate::engines::{Engines, FencedRocks};
 use crate::grpc_threads::GrpcThreads;
@@ -105,6 +105,7 @@ pub struct Addrs {
 /// ```
 pub struct NodeBuilder {
     config: Config,
+    extra_config: ExtraConfig,
     services: Vec<ServiceFactory>,
     on_fatal: OnFatal,
     log: Option<Arc<logger::Guard>>,
@@ -124,12 +125,21 @@ impl NodeBuilder {
         });
         NodeBuilder {
             config,
+            extra_config: ExtraConfig::default(),
             services: Vec::new(),
             on_fatal,
             log: None,
             config_file: None,
             heap: None,
         }
+    }
+
+    /// Sets the settings that [`Config`] has no field for, which otherwise have their defaults.
+    /// [`NodeConfig`] reads both from one file, and has an example.
+    #[must_use]
+    pub fn extra_config(mut self, extra_config: ExtraConfig) -> Self {
+        self.extra_config = extra_config;
+        self
     }
 
     /// Applies online changes of `log.level` and `security.redact-info-log` to this logger. Without
@@ -228,15 +238,20 @@ impl NodeBuilder {
         E: Engines,
         N: NodeEngine<Kv = E::Kv>,
     {
-        let problems = self.config.validate();
+        let config = NodeConfig {
+            base: self.config.clone(),
+            extra: self.extra_config.clone(),
+        };
+        let problems = config.validate();
         if !problems.is_empty() {
             return Err(Error::Config(problems));
         }
+
         let security = Security::new(&self.config.security.tls)?;
         let data_dir = DataDir::open(&self.config.storage.data_dir)?;
         let threads = self.config.server.background_thread_count;
         let runtime = Runtime::system("node", threads).map_err(Error::Thread)?;
-        let config = ConfigController::new(self.config.clone(), self.config_file.clone());
+        let config = ConfigController::new(config, self.config_file.clone());
         let state = NodeState::new(config, ClusterFile::new(data_dir.path()));
         let threads = GrpcThreads::new(self.config.server.grpc_threads());
         let mut components = Components::new(runtime, security, data_dir, state, threads);

@@ -19,7 +19,7 @@ use online_config::{ConfigChange, ConfigValue, OnlineConfig as _};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
-use crate::config::{Config, Problem, nearest_key, write_keys};
+use crate::config::{Config, NodeConfig, Problem, nearest_key, write_keys};
 use crate::{Error, Result};
 
 /// Whether a change survives a restart.
@@ -32,7 +32,7 @@ pub(crate) enum Persist {
 }
 
 /// Applies a new configuration to a component.
-type Handler = Box<dyn Fn(&Config) + Send + Sync>;
+type Handler = Box<dyn Fn(&NodeConfig) + Send + Sync>;
 
 struct Subscriber {
     keys: Vec<&'static str>,
@@ -40,7 +40,7 @@ struct Subscriber {
 }
 
 struct State {
-    config: Config,
+    config: NodeConfig,
     parts: Vec<Subscriber>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct ConfigController {
 
 impl ConfigController {
     /// Creates a controller for the initial `config`, which was read from `file` if that is set.
-    pub(crate) fn new(config: Config, file: Option<PathBuf>) -> Self {
+    pub(crate) fn new(config: NodeConfig, file: Option<PathBuf>) -> Self {
         ConfigController {
             state: Mutex::new(State {
                 config,
@@ -70,19 +70,19 @@ impl ConfigController {
     }
 
     /// Returns the current configuration.
-    pub(crate) fn config(&self) -> Config {
+    pub(crate) fn config(&self) -> NodeConfig {
         self.state.lock().config.clone()
     }
 
     /// Calls `handler` after every change of one of `keys`. The handler must not call the
     /// controller.
-    pub(crate) fn register(
+    pub(crate) fn subscribe(
         &self,
         keys: &[&'static str],
-        handler: impl Fn(&Config) + Send + Sync + 'static,
+        handler: impl Fn(&NodeConfig) + Send + Sync + 'static,
     ) {
         debug_assert!(
-            keys.iter().all(|key| Config::ONLINE_KEYS.contains(key)),
+            keys.iter().all(|key| NodeConfig::ONLINE_KEYS.contains(key)),
             "{keys:?}"
         );
         self.state.lock().parts.push(Subscriber {
@@ -91,7 +91,16 @@ impl ConfigController {
         });
     }
 
-    /// Calls `handler` after every change of an online key that starts with `prefix`.
+    /// Like [`subscribe`](Self::subscribe), for a handler that reads only the base settings.
+    pub(crate) fn register(
+        &self,
+        keys: &[&'static str],
+        handler: impl Fn(&Config) + Send + Sync + 'static,
+    ) {
+        self.subscribe(keys, move |config| handler(&config.base));
+    }
+
+    /// Calls `handler` after every change of an online key of `Config` that starts with `prefix`.
     pub(crate) fn register_prefix(
         &self,
         prefix: &str,
@@ -119,7 +128,7 @@ impl ConfigController {
                 "(file)", "(none)", allowed,
             )]));
         };
-        let loaded = Config::from_file(file)?;
+        let loaded = NodeConfig::from_file(file)?;
         for warning in loaded.warnings {
             tracing::warn!("{warning}");
         }
@@ -163,7 +172,7 @@ impl ConfigController {
 fn attempt(
     state: &State,
     change: &serde_json::Map<String, Json>,
-) -> Result<(Config, ConfigChange)> {
+) -> Result<(NodeConfig, ConfigChange)> {
     let mut candidate = state.config.clone();
     let known = candidate.to_value().unwrap_or_default();
     let mut problems = Vec::new();

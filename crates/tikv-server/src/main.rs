@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
-use server::config::{Config, Loaded};
+use server::config::{Loaded, NodeConfig};
 use server::signal::StopSignals;
 use server::{Error, NodeBuilder, signal};
 
@@ -74,7 +74,7 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     if flags.print_sample_config {
         print_line(
             &mut std::io::stdout(),
-            Config::default().to_toml().trim_end(),
+            NodeConfig::default().to_toml().trim_end(),
         );
         return Ok(SUCCESS);
     }
@@ -84,7 +84,7 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     } = match &flags.config {
         Some(path) => read(path)?,
         None => Loaded {
-            config: Config::default(),
+            config: NodeConfig::default(),
             warnings: Vec::new(),
         },
     };
@@ -94,7 +94,7 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     let check_only = flags.config_check;
     let info = flags.config_info;
     let config_file = flags.config.clone();
-    flags.apply(&mut config);
+    flags.apply(&mut config.base);
     let problems = config.validate();
     if !problems.is_empty() {
         return Err(Error::Config(problems).into());
@@ -111,14 +111,14 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
         return Ok(SUCCESS);
     }
 
-    let log = logger::init(config.logger()).context("cannot open the log")?;
+    let log = logger::init(config.base.logger()).context("cannot open the log")?;
     let log = Arc::new(log);
     logger::log_panics();
     runtime::abort_on_panic();
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let log_is_elsewhere = !config.log.file.filename.is_empty();
+    let log_is_elsewhere = !config.base.log.file.filename.is_empty();
     if let Err(error) = serve(config, config_file, log) {
         let error = logger::with_causes(&*error);
         tracing::error!(error, "failed to run the server");
@@ -130,8 +130,8 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     Ok(SUCCESS)
 }
 
-fn read(path: &Path) -> anyhow::Result<Loaded<Config>> {
-    Config::from_file(path).map_err(|error| match error {
+fn read(path: &Path) -> anyhow::Result<Loaded<NodeConfig>> {
+    NodeConfig::from_file(path).map_err(|error| match error {
         // This error already names the file.
         Error::ReadConfig { .. } => error.into(),
         _ => anyhow::Error::new(error).context(format!("configuration file {}", path.display())),
@@ -165,12 +165,12 @@ fn watch_signals(
 }
 
 fn serve(
-    config: Config,
+    config: NodeConfig,
     config_file: Option<PathBuf>,
     log: Arc<logger::Guard>,
 ) -> anyhow::Result<()> {
-    let stop_within = config.server.graceful_shutdown_timeout.0 * 2 + Duration::from_secs(1);
-    let data_dir = config.storage.data_dir.clone();
+    let stop_within = config.base.server.graceful_shutdown_timeout.0 * 2 + Duration::from_secs(1);
+    let data_dir = config.base.storage.data_dir.clone();
     server::raise_open_file_limit();
     // TiDB finds restarts in the log by these words.
     tracing::info!("Welcome to tikv-server");
@@ -182,7 +182,8 @@ fn serve(
     );
     let (starting, started) = mpsc::channel();
     let signals = watch_signals(started).context("cannot handle signals")?;
-    let mut builder = NodeBuilder::new(config)
+    let mut builder = NodeBuilder::new(config.base)
+        .extra_config(config.extra)
         .log(log)
         .heap_profiler(Arc::new(heap::Heap));
     if let Some(path) = config_file {

@@ -6,11 +6,14 @@
 //! that request an unsupported guarantee (encryption at rest, another engine) are rejected instead
 //! of ignored.
 
+use std::path::Path;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::{Table, Value};
 
 use super::{Problem, tikv};
+use crate::Error;
 
 /// Keys that request an unsupported feature and are unsafe to ignore: the key, the one value that
 /// is accepted, and the error message.
@@ -38,6 +41,14 @@ pub struct Loaded<C> {
     pub config: C,
     /// One line for each unknown key and for each value that was adjusted or ignored.
     pub warnings: Vec<String>,
+}
+
+/// Returns the text of a configuration file.
+pub(super) fn read(path: &Path) -> crate::Result<String> {
+    online_config::read_text(path).map_err(|error| Error::ReadConfig {
+        path: path.to_owned(),
+        error,
+    })
 }
 
 /// Parses `text` on top of the defaults of `C`.

@@ -3,13 +3,18 @@
 //! A key has TiKV's name where it has the same meaning. A key exists only if something reads it. A
 //! field's doc comment is its entry in `docs/reference/config.md`, which the example
 //! `config_reference` prints. [`Config::validate`] returns all problems at once.
+//!
+//! [`Config`] and its sections never gain a field. A new setting goes into [`ExtraConfig`], and
+//! [`NodeConfig`] reads both from one file.
 
 mod backup;
+mod extra;
 mod file;
 mod info;
 mod load;
 mod load_split;
 mod memory;
+mod node;
 mod placement;
 pub mod reference;
 mod regions;
@@ -24,11 +29,13 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::backup::{BackupConfig, ImportConfig};
+pub use self::extra::{ExtraConfig, ExtraServerConfig};
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;
 pub(crate) use self::load::nearest_key;
 pub use self::load_split::LoadSplitConfig;
 pub use self::memory::MemoryPlan;
+pub use self::node::NodeConfig;
 pub use self::placement::{EmbeddedEtcdConfig, EmbeddedPdConfig, PdConfig};
 pub use self::regions::CoprocessorConfig;
 pub use self::resolved_ts::ResolvedTsConfig;
@@ -43,7 +50,7 @@ use online_config::{OnlineConfig, ReadableDuration, ReadableSize};
 /// Upper bound of the bytes in a write request besides its keys and values.
 const MESSAGE_OVERHEAD: u64 = 1 << 20;
 
-/// The complete configuration of a node.
+/// The base settings of a node. [`NodeConfig`] has all of them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
@@ -224,23 +231,23 @@ impl std::fmt::Display for Problem {
 }
 
 impl Config {
-    /// Parses a configuration from TOML text, on top of the defaults.
+    /// Parses a configuration from TOML text, on top of the defaults. The keys of [`ExtraConfig`]
+    /// are unknown here and cause a warning: [`NodeConfig::from_toml`] reads them too.
     pub fn from_toml(text: &str) -> Result<Loaded<Config>> {
         let mut loaded: Loaded<Config> = load::load(text).map_err(Error::Config)?;
-        tikv::reconcile(&mut loaded.config, &mut loaded.warnings);
-        loaded
-            .config
-            .pd_settings(&mut loaded.warnings, &mut Vec::new());
+        loaded.config.reconcile(&mut loaded.warnings);
         Ok(loaded)
     }
 
     /// Reads a configuration file.
     pub fn from_file(path: &Path) -> Result<Loaded<Config>> {
-        let text = online_config::read_text(path).map_err(|error| Error::ReadConfig {
-            path: path.to_owned(),
-            error,
-        })?;
-        Config::from_toml(&text)
+        Config::from_toml(&load::read(path)?)
+    }
+
+    /// Adjusts the values of a file that conflict, and warns about those that have no effect.
+    fn reconcile(&mut self, warnings: &mut Vec<String>) {
+        tikv::reconcile(self, warnings);
+        self.pd_settings(warnings, &mut Vec::new());
     }
 
     /// Returns all invalid values; the list is empty if the configuration is valid.

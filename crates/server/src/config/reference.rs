@@ -10,13 +10,14 @@ use std::fmt::Write as _;
 use online_config::OnlineConfig as _;
 use toml::{Table, Value};
 
-use super::{Config, load, memory};
+use super::{Config, NodeConfig, load, memory};
 
 /// The source files that declare configuration structs, each with the prefix that its `Config`
 /// struct has in `SECTIONS`.
 const SOURCES: &[(&str, &str)] = &[
     ("", include_str!("mod.rs")),
     ("", include_str!("sections.rs")),
+    ("", include_str!("extra.rs")),
     ("", include_str!("placement.rs")),
     ("", include_str!("regions.rs")),
     ("", include_str!("load_split.rs")),
@@ -41,10 +42,10 @@ const SOURCES: &[(&str, &str)] = &[
 
 /// The structs that describe each section, from the most specific to the least.
 const SECTIONS: &[(&str, &[&str])] = &[
-    ("", &["Config"]),
+    ("", &["Config", "ExtraConfig"]),
     ("log", &["LogConfig"]),
     ("log.file", &["LogFileConfig"]),
-    ("server", &["ServerConfig"]),
+    ("server", &["ServerConfig", "ExtraServerConfig"]),
     ("storage", &["StorageConfig", "storage::Config"]),
     ("storage.block-cache", &["BlockCacheConfig"]),
     ("storage.flow-control", &["FlowControlConfig"]),
@@ -73,7 +74,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
 /// Returns the text of `docs/reference/config.md`.
 pub fn text() -> String {
     let docs = field_docs();
-    let sections = sections(&Config::default());
+    let sections = sections(&NodeConfig::default());
     let mut text = String::from(
         "# Configuration\n\n\
          Generated from the doc comments of the configuration by `cargo xtask codegen`; do not \
@@ -97,7 +98,7 @@ pub fn text() -> String {
                 "" => name.clone(),
                 section => format!("{section}.{name}"),
             };
-            let online = if Config::ONLINE_KEYS.contains(&full.as_str()) {
+            let online = if NodeConfig::ONLINE_KEYS.contains(&full.as_str()) {
                 " · changes online"
             } else {
                 ""
@@ -114,12 +115,12 @@ pub fn text() -> String {
 /// defaults of later versions.
 pub fn sample(config: &Config) -> String {
     let docs = field_docs();
-    let defaults = sections(&Config::default());
+    let defaults = sections(&NodeConfig::default());
     let mut text = String::from(
         "# Configuration of tikv-server. A commented-out key shows its default; uncomment it to change it.\n\
          # Validate a file with `tikv-server --config-check --config FILE`.\n",
     );
-    for (section, keys) in sections(config) {
+    for (section, keys) in sections(&config.clone().into()) {
         if !section.is_empty() {
             // Writing to a String cannot fail.
             let _ = write!(text, "\n\n[{section}]\n");
@@ -179,7 +180,7 @@ fn without_links(doc: &str) -> String {
 }
 
 /// Returns the keys and values of each section, the top level first.
-fn sections(config: &Config) -> BTreeMap<String, Vec<(String, Value)>> {
+fn sections(config: &NodeConfig) -> BTreeMap<String, Vec<(String, Value)>> {
     let table = Table::try_from(config).unwrap_or_default();
     let mut sections: BTreeMap<String, Vec<(String, Value)>> = BTreeMap::new();
     for (key, value) in load::leaves(&table) {
@@ -259,15 +260,18 @@ mod tests {
             })
             .collect();
         let shown = shown.replace("\"/data\"", "\"./tikv-data\"");
-        let loaded = Config::from_toml(&shown).unwrap();
+        let loaded = NodeConfig::from_toml(&shown).unwrap();
         assert_eq!(
             (loaded.config, loaded.warnings),
-            (Config::default(), Vec::new())
+            (NodeConfig::default(), Vec::new())
         );
         let keys = shown
             .lines()
             .filter(|line| line.contains(" = ") && !line.starts_with('#'));
-        let all: usize = sections(&Config::default()).values().map(Vec::len).sum();
+        let all: usize = sections(&NodeConfig::default())
+            .values()
+            .map(Vec::len)
+            .sum();
         assert_eq!(keys.count(), all);
     }
 
@@ -293,5 +297,8 @@ mod tests {
         let text = super::text();
         assert!(!text.contains("(undocumented)"), "{text}");
         assert!(text.contains("**`scheduler-concurrency`**"), "{text}");
+
+        let extra_key = "**`status-max-body-size`** = `\"64KiB\"` · changes online\nMaximum size";
+        assert!(text.contains(extra_key), "{text}");
     }
 }

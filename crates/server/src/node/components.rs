@@ -606,13 +606,8 @@ impl Components {
             return;
         };
         self.leaving.0.trigger();
-        let limit = self
-            .state
-            .config()
-            .config()
-            .server
-            .graceful_shutdown_timeout
-            .0;
+        let config = self.state.config().config().base;
+        let limit = config.server.graceful_shutdown_timeout.0;
         match self.runtime.timer.timeout(limit, transfer_leaders).await {
             Ok(0) => {}
             Ok(regions) => tracing::info!(regions, "transferred leaders to other stores"),

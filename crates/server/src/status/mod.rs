@@ -19,6 +19,7 @@ mod symbols;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -34,10 +35,9 @@ use security::{HttpAcceptor, Peer};
 
 pub use self::heap::HeapProfiler;
 use crate::node_state::NodeState;
+use crate::online::ConfigController;
 use crate::{Error, Result};
 
-/// Maximum size of a request body: a configuration change or the addresses of a stack.
-const BODY_BYTES_MAX: usize = 64 << 10;
 /// Timeout for receiving a request body.
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -50,6 +50,8 @@ struct Shared {
     node: Arc<NodeState>,
     runtime: Runtime,
     heap: Option<Arc<dyn HeapProfiler>>,
+    /// The current value of `server.status-max-body-size`.
+    body_bytes_max: Arc<AtomicU64>,
 }
 
 /// A running status server.
@@ -91,6 +93,7 @@ impl StatusServer {
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let router = router(Shared {
+            body_bytes_max: watch_body_limit(options.node.config()),
             node: options.node,
             runtime: runtime.clone(),
             heap: options.heap,
@@ -124,6 +127,20 @@ impl StatusServer {
         drop(self.stop.take());
         let _ = self.ended.await;
     }
+}
+
+/// Returns the limit on request bodies, which follows online changes.
+fn watch_body_limit(controller: &ConfigController) -> Arc<AtomicU64> {
+    let initial = controller.config().extra.server.status_max_body_size;
+    let limit = Arc::new(AtomicU64::new(initial.0));
+
+    let shared_limit = limit.clone();
+    controller.subscribe(&["server.status-max-body-size"], move |config| {
+        let size = config.extra.server.status_max_body_size;
+        shared_limit.store(size.0, Ordering::Relaxed);
+    });
+
+    limit
 }
 
 /// Builds the routes: public paths, and paths that require a client certificate when TLS is
@@ -195,12 +212,15 @@ fn error_response(status: StatusCode, text: impl Into<String>) -> Response {
 
 /// Reads a request body within the size and time limits.
 async fn body(shared: &Shared, request: Request) -> std::result::Result<Bytes, Response> {
-    let reading = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX);
+    let bytes_max = shared.body_bytes_max.load(Ordering::Relaxed);
+    let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+
+    let reading = axum::body::to_bytes(request.into_body(), bytes_max);
     match shared.runtime.timer.timeout(BODY_TIME_MAX, reading).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(error)) => Err(error_response(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("the request body must be at most {BODY_BYTES_MAX} bytes: {error}"),
+            format!("the request body must be at most {bytes_max} bytes: {error}"),
         )),
         Err(_) => Err(error_response(
             StatusCode::REQUEST_TIMEOUT,

@@ -4,7 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
-use server::NodeBuilder;
+use online_config::ReadableSize;
+use server::config::{ExtraConfig, NodeConfig};
+use server::{Error, NodeBuilder};
 
 use crate::fixture::{config, get, http_get, start, stop};
 
@@ -163,6 +165,79 @@ fn node_without_logger_and_heap_profiler_rejects_their_requests() {
     assert!(line.contains("501"), "{line}");
     assert!(body.contains("no heap profiler"), "{body}");
     stop(node);
+}
+
+/// Returns the HTTP status of a `POST /config` that changes nothing, with a body of `length` bytes.
+fn status_of_body(addr: SocketAddr, length: usize) -> String {
+    let (head, _) = post(addr, "/config", &format!("{:length$}", "{}"));
+    head.split(' ').nth(1).unwrap().to_owned()
+}
+
+#[test]
+fn extra_setting_is_set_by_the_program_changed_online_and_reloaded() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("tikv.toml");
+    std::fs::write(&file, "").unwrap();
+
+    let mut extra = ExtraConfig::default();
+    extra.server.status_max_body_size = ReadableSize::kb(1);
+    let node = NodeBuilder::new(config(&dir.path().join("data")))
+        .extra_config(extra)
+        .config_file(file.clone())
+        .start()
+        .unwrap();
+    let addr = node.addrs().status.unwrap();
+
+    assert_eq!(status_of_body(addr, 1024), "200");
+    assert_eq!(status_of_body(addr, 1025), "413");
+
+    // A change takes effect, shows in `/config` and reaches the file.
+    let (head, body) = post(
+        addr,
+        "/config",
+        r#"{"server.status-max-body-size": "2KiB"}"#,
+    );
+    assert!(head.contains("200"), "{head} {body}");
+    assert_eq!(status_of_body(addr, 1025), "200");
+
+    for path in ["/config", "/config?full=true"] {
+        let (_, body) = http_get(addr, path);
+        let shown: serde_json::Value = serde_json::from_str(&body).unwrap();
+        assert_eq!(shown["server"]["status-max-body-size"], "2KiB");
+    }
+
+    let saved = NodeConfig::from_file(&file).unwrap().config;
+    assert_eq!(saved.extra.server.status_max_body_size, ReadableSize::kb(2));
+
+    // A change is validated.
+    let (head, body) = post(addr, "/config", r#"{"server.status-max-body-size": "1B"}"#);
+    assert!(head.contains("400"), "{head}");
+    assert!(body.contains("must be from 1KiB to 1MiB"), "{body}");
+
+    // A reload reads the key from the file.
+    std::fs::write(&file, "server.status-max-body-size = '1KiB'").unwrap();
+    let reload = "PUT /config/reload HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+    let (head, _) = http(addr, reload);
+    assert!(head.contains("200"), "{head}");
+    assert_eq!(status_of_body(addr, 1025), "413");
+
+    stop(node);
+}
+
+#[test]
+fn invalid_extra_setting_fails_the_startup() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut extra = ExtraConfig::default();
+    extra.server.status_max_body_size = ReadableSize::gb(1);
+
+    let started = NodeBuilder::new(config(dir.path()))
+        .extra_config(extra)
+        .start();
+
+    let Err(Error::Config(problems)) = started else {
+        panic!("the configuration was accepted");
+    };
+    assert_eq!(problems[0].key, "server.status-max-body-size");
 }
 
 /// Two nodes in one process share the log but have separate configurations.

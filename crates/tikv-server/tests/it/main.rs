@@ -67,6 +67,16 @@ fn sample_configuration_is_valid() {
 }
 
 #[test]
+fn extra_setting_is_read_and_validated() {
+    let valid = check(b"server.status-max-body-size = '1MiB'");
+    assert_eq!(valid, (0, String::new()));
+
+    let (status, stderr) = check(b"server.status-max-body-size = '2MiB'");
+    assert_eq!(status, 1);
+    assert!(stderr.contains("must be from 1KiB to 1MiB"), "{stderr}");
+}
+
+#[test]
 fn config_info_prints_json() {
     let (status, printed, _) = run(&["--config-info", "json", "--log-level", "warn"]);
     assert_eq!(status, 0);

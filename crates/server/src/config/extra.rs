@@ -1,0 +1,84 @@
+//! The settings that [`Config`](super::Config) has no field for. Every new setting goes here.
+//!
+//! `Config` and its sections are exhaustive: a new field would break each program that builds one
+//! with a literal. The structs of this file are `#[non_exhaustive]`, so they may grow. They mirror
+//! the sections of the file, and a section may have keys on both sides: `server.addr` is a field of
+//! `Config`, and `server.status-max-body-size` one of [`ExtraConfig`].
+
+use online_config::{OnlineConfig, ReadableSize};
+use serde::{Deserialize, Serialize};
+
+use super::Problem;
+use super::sections::within;
+
+/// Leaves room for the `POST /config` that raises the limit again.
+const STATUS_BODY_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
+/// Each connection of the status server may buffer one body, outside the memory plan.
+const STATUS_BODY_SIZE_MAX: ReadableSize = ReadableSize::mb(1);
+
+/// The settings of a node beyond those of [`Config`](super::Config).
+///
+/// Start from the defaults, assign fields, and pass the result to
+/// [`NodeBuilder::extra_config`](crate::NodeBuilder::extra_config).
+///
+/// # Examples
+///
+/// ```
+/// use online_config::ReadableSize;
+/// use server::NodeBuilder;
+/// use server::config::{Config, ExtraConfig};
+///
+/// let mut extra = ExtraConfig::default();
+/// extra.server.status_max_body_size = ReadableSize::kb(256);
+///
+/// let builder = NodeBuilder::new(Config::default()).extra_config(extra);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExtraConfig {
+    /// More keys of `[server]`.
+    pub server: ExtraServerConfig,
+}
+
+/// The keys that `POST /config` can change. Each is applied by the component that subscribed to it.
+impl OnlineConfig for ExtraConfig {
+    const ONLINE_KEYS: &'static [&'static str] = &["server.status-max-body-size"];
+}
+
+impl ExtraConfig {
+    pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
+        self.server.validate(problems);
+    }
+}
+
+/// The keys of `[server]` beyond those of [`ServerConfig`](super::ServerConfig).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExtraServerConfig {
+    /// Maximum size of a request body on the status server, from 1 KiB to 1 MiB. A larger request
+    /// fails with status 413. Raise it if a profiler sends more addresses to `/debug/pprof/symbol`
+    /// than fit.
+    pub status_max_body_size: ReadableSize,
+}
+
+impl Default for ExtraServerConfig {
+    fn default() -> Self {
+        ExtraServerConfig {
+            status_max_body_size: ReadableSize::kb(64),
+        }
+    }
+}
+
+impl ExtraServerConfig {
+    fn validate(&self, problems: &mut Vec<Problem>) {
+        within(
+            problems,
+            "server.status-max-body-size",
+            &self.status_max_body_size,
+            &STATUS_BODY_SIZE_MIN,
+            &STATUS_BODY_SIZE_MAX,
+        );
+    }
+}
