@@ -72,7 +72,7 @@ enum Command {
     Tidy,
     /// Check the public API against the compatibility lists, and add new items to them.
     Promises {
-        /// Write nothing; only fail if a listed item is gone or has changed.
+        /// Write nothing; fail if a listed item is gone or has changed, or an item is not listed.
         #[arg(long)]
         check: bool,
     },

@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use syn::{Attribute, GenericParam, Item, Type};
+use syn::{GenericParam, Item, Type};
 
 use super::Line;
+use super::hidden::Marking;
 use super::modules::Definition;
 use super::signature::{Scope, paths};
 
@@ -135,24 +136,9 @@ pub(super) fn alias_target(item: &Item, scope: &Scope) -> Option<Vec<String>> {
         });
     let parameters = parameters.collect::<Vec<_>>().join(", ");
     let arguments = scope.text(&target.path.segments.last()?.arguments);
-    let is_rename =
-        alias.attrs.iter().any(is_deprecated) && arguments.trim_matches(['<', '>']) == parameters;
+    let is_rename = Marking::of(&alias.attrs) == Marking::Deprecated
+        && arguments.trim_matches(['<', '>']) == parameters;
     paths(&target.path).into_iter().next().filter(|_| is_rename)
-}
-
-/// Returns whether `attributes` include `#[doc(hidden)]` or `#[deprecated]`.
-pub(super) fn is_unlisted(attributes: &[Attribute]) -> bool {
-    attributes.iter().any(|attribute| {
-        let is_hidden = attribute.path().is_ident("doc")
-            && attribute
-                .parse_args::<syn::Path>()
-                .is_ok_and(|argument| argument.is_ident("hidden"));
-        is_hidden || is_deprecated(attribute)
-    })
-}
-
-fn is_deprecated(attribute: &Attribute) -> bool {
-    attribute.path().is_ident("deprecated")
 }
 
 #[cfg(test)]

@@ -12,13 +12,14 @@ use proc_macro2::TokenStream;
 use syn::punctuated::Punctuated;
 use syn::{
     Attribute, Fields, GenericParam, Generics, ImplItem, Item, ItemImpl, ItemTrait, Token,
-    TraitItem, Type, Visibility,
+    TraitItem, Type, Variant, Visibility,
 };
 
-use super::Line;
-use super::aliases::{Aliases, alias_target, is_unlisted};
+use super::aliases::{Aliases, alias_target};
+use super::hidden::{Marking, is_internal_module};
 use super::modules::{Definition, Modules, Place, attributes, leaves};
 use super::signature::{Scope, paths};
+use super::{Line, exhaustive};
 use crate::tree::Tree;
 
 /// The public API of all libraries.
@@ -26,6 +27,8 @@ use crate::tree::Tree;
 pub(super) struct Api {
     /// The lines of each crate, by the crate's name.
     pub(super) lines: BTreeMap<String, Vec<Line>>,
+    /// The paths of each crate's hidden items outside `internal`, by the crate's name.
+    pub(super) hidden: BTreeMap<String, Vec<Line>>,
     pub(super) aliases: Aliases,
 }
 
@@ -41,6 +44,7 @@ pub(super) fn api(tree: &Tree) -> anyhow::Result<Api> {
         let export = Export {
             path: root.clone(),
             listable: true,
+            marking: Marking::None,
         };
         libraries.export_module(root, &export);
     }
@@ -52,17 +56,23 @@ pub(super) fn api(tree: &Tree) -> anyhow::Result<Api> {
 #[derive(Clone)]
 struct Export {
     path: Vec<String>,
-    /// False if the path leads through a hidden or deprecated item.
+    /// False if the path leads through a hidden or deprecated module.
     listable: bool,
+    /// The marking of the last segment: that of the `pub use`, or else that of the item.
+    marking: Marking,
 }
 
 impl Export {
+    /// Returns the path of `name` in this module, or for `None` that of a glob import.
     fn child(&self, name: Option<&str>, attributes: &[Attribute]) -> Export {
         let mut path = self.path.clone();
         path.extend(name.map(str::to_owned));
+
         Export {
             path,
-            listable: self.listable && !is_unlisted(attributes),
+            listable: self.listable,
+            // A glob import passes its marking on to each name that it imports.
+            marking: self.marking.or(Marking::of(attributes)),
         }
     }
 }
@@ -102,14 +112,19 @@ impl Libraries<'_> {
     }
 
     fn export(&mut self, place: Place, mut export: Export) {
+        if let Place::Item(definition) = &place
+            && let Some(item) = self.modules.item(definition)
+        {
+            export.marking = export.marking.or(Marking::of(attributes(item)));
+        }
+        self.apply_marking(&mut export);
+
         match place {
             Place::Module(inner) => {
                 self.add_path(&export, ": mod", export.listable);
                 self.export_module(&inner, &export);
             }
             Place::Item(definition) => {
-                let item = self.modules.item(&definition);
-                export.listable &= !item.is_some_and(|item| is_unlisted(attributes(item)));
                 let origin = &definition.module[0];
                 if *origin != export.path[0] {
                     // Never added to a list: the item may move to another crate of the workspace.
@@ -130,6 +145,23 @@ impl Libraries<'_> {
                 );
             }
         }
+    }
+
+    /// Takes a marked path out of the lists, with everything below it. Records it if it is the
+    /// outermost hidden path, and not `internal`.
+    fn apply_marking(&mut self, export: &mut Export) {
+        let marking = std::mem::replace(&mut export.marking, Marking::None);
+
+        if export.listable && marking == Marking::Hidden && !is_internal_module(&export.path) {
+            self.add_hidden(export, Line::new(export.path.join("::")));
+        }
+
+        export.listable &= marking == Marking::None;
+    }
+
+    fn add_hidden(&mut self, export: &Export, line: Line) {
+        let library = export.path[0].clone();
+        self.api.hidden.entry(library).or_default().push(line);
     }
 
     fn add_path(&mut self, export: &Export, rest: &str, listable: bool) {
@@ -160,11 +192,22 @@ impl Libraries<'_> {
                 let is_member = !fact.text.starts_with(": ");
                 let line = Line {
                     text: format!("{}{}", export.path.join("::"), fact.text),
-                    listable: export.listable && fact.listable,
+                    listable: export.listable && fact.marking == Marking::None,
                     origin: Some(origin.to_owned()),
                     member: is_member.then(|| (definition.clone(), fact.text.clone())),
                 };
                 self.add(&export.path[0], line);
+
+                if export.listable
+                    && fact.marking == Marking::Hidden
+                    && let Some(member) = fact.member_name()
+                {
+                    let line = Line {
+                        member: Some((definition.clone(), member.to_owned())),
+                        ..Line::new(format!("{}{member}", export.path.join("::")))
+                    };
+                    self.add_hidden(&export, line);
+                }
             }
         }
     }
@@ -187,6 +230,13 @@ impl Libraries<'_> {
                             all: Vec::new(),
                         };
                         facts.item(item);
+
+                        if !self.is_sealed(path, item)
+                            && let Some(members) = exhaustive::fact(item)
+                        {
+                            facts.add(members);
+                        }
+
                         self.add_facts(&definition, &path[0], &facts.all);
                     }
                 }
@@ -195,14 +245,20 @@ impl Libraries<'_> {
         let mut generated: BTreeSet<Definition> = self.exports.keys().cloned().collect();
         generated.retain(|definition| modules.item(definition).is_none());
         for definition in generated {
-            let arguments = self.macro_calls(&definition.module).into_iter();
-            let facts =
-                arguments.map(|argument| Fact::new(format!(" is made with {argument}"), &[]));
-            self.add_facts(
-                &definition,
-                &definition.module[0],
-                &facts.collect::<Vec<_>>(),
-            );
+            let arguments = self.macro_calls(&definition.module);
+            let mut facts = Vec::new();
+
+            for argument in &arguments {
+                facts.push(Fact::new(format!(" is made with {argument}"), &[]));
+            }
+
+            let items = modules.get(&definition.module).map(|module| &module.items);
+            let items = items.map_or(&[][..], Vec::as_slice);
+            if let Some(members) = exhaustive::generated_fact(items, &definition.name, &arguments) {
+                facts.push(Fact::new(members, &[]));
+            }
+
+            self.add_facts(&definition, &definition.module[0], &facts);
         }
     }
 
@@ -242,7 +298,9 @@ impl Libraries<'_> {
             }
             let text = format!(" is {}{bounds}", trait_name(scope, implemented));
             let mut fact = Fact::new(text, &block.attrs);
-            fact.listable &= !names.iter().any(|name| self.is_hidden(path, name));
+            if names.iter().any(|name| self.is_hidden(path, name)) {
+                fact.marking = Marking::Hidden;
+            }
             let is_local = |definition: &Definition| definition.module[0] == *library;
             // A trait of this crate, implemented for a foreign type or a type parameter.
             if self
@@ -255,7 +313,7 @@ impl Libraries<'_> {
                     .any(|name| self.is_private(path, name))
             {
                 let line = Line {
-                    listable: fact.listable,
+                    listable: fact.marking == Marking::None,
                     ..Line::new(format!("{}{}", scope.text(&block.self_ty), fact.text))
                 };
                 self.add(library, line);
@@ -277,7 +335,7 @@ impl Libraries<'_> {
                 }
                 _ => continue,
             };
-            fact.listable &= !is_unlisted(&block.attrs);
+            fact.marking = fact.marking.or(Marking::of(&block.attrs));
             facts.push(fact);
         }
         if let Some(definition) = self_type {
@@ -299,6 +357,17 @@ impl Libraries<'_> {
             if definition.module[0] == from[0] && !self.exports.contains_key(&definition))
     }
 
+    /// Returns whether `item` is a trait that other programs cannot implement, because they cannot
+    /// name one of its supertraits.
+    fn is_sealed(&self, from: &[String], item: &Item) -> bool {
+        let Item::Trait(item) = item else {
+            return false;
+        };
+
+        let mut names = paths(&item.supertraits).into_iter();
+        names.any(|name| self.is_private(from, &name))
+    }
+
     /// Returns whether all public paths of `name` are hidden or deprecated.
     fn is_hidden(&self, from: &[String], name: &[String]) -> bool {
         self.exported(from, name)
@@ -309,15 +378,22 @@ impl Libraries<'_> {
 /// A line without the item's public path: `: struct`, `.field: u8`, `::method: fn()`, ` is Send`.
 struct Fact {
     text: String,
-    listable: bool,
+    marking: Marking,
 }
 
 impl Fact {
     fn new(text: String, attributes: &[Attribute]) -> Fact {
         Fact {
             text,
-            listable: !is_unlisted(attributes),
+            marking: Marking::of(attributes),
         }
+    }
+
+    /// Returns `.field` or `::member` if the fact declares one.
+    fn member_name(&self) -> Option<&str> {
+        let (name, _signature) = self.text.split_once(": ")?;
+        let is_member = name.starts_with(['.', ':']);
+        is_member.then_some(name)
     }
 }
 
@@ -351,10 +427,7 @@ impl Facts<'_> {
                 self.derived(&item.attrs);
                 for (index, field) in item.fields.iter().enumerate() {
                     if is_pub(&field.vis) {
-                        let name = match &field.ident {
-                            Some(name) => name.to_string(),
-                            None => index.to_string(),
-                        };
+                        let name = exhaustive::field_name(index, field);
                         self.add_member(
                             format!(".{name}: {}", scope.text(&field.ty)),
                             &field.attrs,
@@ -366,11 +439,7 @@ impl Facts<'_> {
                 self.declared("enum", &item.generics);
                 self.derived(&item.attrs);
                 for variant in &item.variants {
-                    let fields = fields(scope, &variant.fields);
-                    self.add_member(
-                        format!("::{}: variant{fields}", variant.ident),
-                        &variant.attrs,
-                    );
+                    self.variant(variant);
                     for field in &variant.fields {
                         if field
                             .attrs
@@ -384,6 +453,37 @@ impl Facts<'_> {
             }
             Item::Trait(item) => self.interface(item),
             _ => {}
+        }
+    }
+
+    /// An exhaustive variant has one line with all its fields, which a new field changes. A
+    /// non-exhaustive variant has one line for each field.
+    fn variant(&mut self, variant: &Variant) {
+        let name = &variant.ident;
+
+        if !exhaustive::is_non_exhaustive(&variant.attrs) {
+            let fields = fields(self.scope, &variant.fields);
+            self.add_member(format!("::{name}: variant{fields}"), &variant.attrs);
+            return;
+        }
+
+        let shape = match variant.fields {
+            Fields::Unit => "",
+            Fields::Unnamed(_) => "()",
+            Fields::Named(_) => " {}",
+        };
+        self.add_member(
+            format!("::{name}: non-exhaustive variant{shape}"),
+            &variant.attrs,
+        );
+
+        for (position, field) in variant.fields.iter().enumerate() {
+            let field_name = exhaustive::field_name(position, field);
+            let field_type = self.scope.text(&field.ty);
+            self.add_member(
+                format!("::{name}.{field_name}: {field_type}"),
+                &variant.attrs,
+            );
         }
     }
 

@@ -1,12 +1,17 @@
 //! `cargo xtask promises`: checks the public interfaces against append-only compatibility lists.
 //!
 //! The interfaces are read from the sources, without a build, and compared with the lists in
-//! `docs/promises`. A listed line that the sources no longer provide is a breaking change. A new
-//! line is added by the command. The command never removes a line: a removal is a manual edit, so
-//! that it shows in review.
+//! `docs/promises`. A listed line that the sources no longer provide is a breaking change. A line
+//! that the sources provide and no list states fails the check, so that each addition is a
+//! decision. The command never removes a promise: a removal is a manual edit, so that it shows in
+//! review.
 
 mod aliases;
+mod comparison;
+mod downstream;
+mod exhaustive;
 mod flags;
+mod hidden;
 mod library;
 mod modules;
 mod signature;
@@ -20,6 +25,7 @@ use anyhow::{Context, bail};
 use crate::repo::Repo;
 use crate::tree::{TESTING, Tree, split_crate_path};
 use aliases::Aliases;
+use comparison::Comparison;
 use modules::Definition;
 
 /// The directory of the lists.
@@ -66,48 +72,52 @@ struct Provided {
     aliases: Aliases,
 }
 
-/// The result of comparing the lists with the sources.
-struct Comparison {
-    /// One message for each listed line that no longer holds.
-    broken: Vec<String>,
-    /// The lines to add.
-    new: Lists,
-}
-
-/// Compares the sources with the compatibility lists. Fails if a listed line no longer holds.
+/// Compares the sources with the compatibility lists. Writes nothing if it fails.
 pub(crate) fn promises(repo: &Repo, mode: Mode) -> anyhow::Result<()> {
     let tree = Tree::read(repo)?;
     let listed = read_lists(&tree);
-    let Comparison { broken, new } = compare(&listed, &provided(&tree)?);
-    for (name, lines) in new.iter().filter(|_| mode == Mode::Add) {
-        let all = lines.iter().chain(listed.get(name).into_iter().flatten());
-        let all = all.collect::<BTreeSet<_>>();
-        let text: String = all.iter().map(|line| format!("{line}\n")).collect();
-        let path = repo.root().join(DIRECTORY).join(format!("{name}.txt"));
-        println!(
-            "promises: adding {} lines to {DIRECTORY}/{name}.txt",
-            lines.len()
-        );
-        fs::create_dir_all(path.parent().unwrap_or(repo.root()))?;
-        fs::write(&path, text).with_context(|| format!("failed to write {}", path.display()))?;
+    let comparison = Comparison::of(&listed, &provided(&tree)?);
+
+    let problems = comparison.problems(mode);
+    for problem in &problems {
+        println!("{problem}");
     }
-    for line in &broken {
-        println!("{line}");
+    if !problems.is_empty() {
+        let count = problems.len();
+        bail!("promises: {count} problems; see {DIRECTORY}/README.md");
     }
-    let held = listed.values().map(BTreeSet::len).sum::<usize>() - broken.len();
-    if !broken.is_empty() {
-        bail!(
-            "promises: {} broken, {held} held; see {DIRECTORY}/README.md",
-            broken.len()
-        );
-    }
-    match (mode, new.values().map(BTreeSet::len).sum::<usize>()) {
-        (Mode::Check, new @ 1..) => {
-            println!("promises: {held} held; `cargo xtask promises` adds {new} more")
+
+    if mode == Mode::Add {
+        for (list, lines) in comparison.updated_lists(&listed) {
+            write_list(repo, &list, &lines)?;
         }
-        _ => println!("promises: {held} held"),
+    }
+
+    let held = line_count(&listed);
+    match line_count(&comparison.new) {
+        0 => println!("promises: {held} held"),
+        added => println!("promises: {held} held, {added} added"),
     }
     Ok(())
+}
+
+fn line_count(lists: &Lists) -> usize {
+    lists.values().map(BTreeSet::len).sum()
+}
+
+/// Returns the path of a list from the root of the repository.
+fn list_path(list: &str) -> String {
+    format!("{DIRECTORY}/{list}.txt")
+}
+
+fn write_list(repo: &Repo, list: &str, lines: &BTreeSet<String>) -> anyhow::Result<()> {
+    let path = list_path(list);
+    println!("promises: writing {path}");
+
+    let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
+    let file = repo.root().join(&path);
+    fs::create_dir_all(file.parent().unwrap_or(repo.root()))?;
+    fs::write(file, text).with_context(|| format!("failed to write {path}"))
 }
 
 /// Reads all interfaces from the sources.
@@ -140,17 +150,32 @@ fn provided(tree: &Tree) -> anyhow::Result<Provided> {
     Ok(provided)
 }
 
-/// Reads the API of the libraries. The lists of test crates are checked but never extended.
+/// Reads the API of the libraries, their hidden items, and the checksums of the downstream crates.
+/// The lists of test crates are checked but never extended.
 fn libraries(tree: &Tree) -> anyhow::Result<Provided> {
     let api = library::api(tree)?;
-    let lines = api.lines.into_iter().map(|(name, mut lines)| {
-        if tree.crate_directory(&name).starts_with(TESTING) {
+    let is_test_crate = |name: &str| tree.crate_directory(name).starts_with(TESTING);
+    let mut lists = BTreeMap::new();
+
+    for (name, mut lines) in api.lines {
+        if is_test_crate(&name) {
             lines.iter_mut().for_each(|line| line.listable = false);
         }
-        (format!("crates/{name}"), lines)
-    });
+        lists.insert(format!("crates/{name}"), lines);
+    }
+
+    let of_product = api
+        .hidden
+        .into_iter()
+        .filter(|(name, _)| !is_test_crate(name));
+    let hidden_items = of_product.flat_map(|(_, lines)| lines);
+    lists.insert(hidden::LIST.to_owned(), hidden_items.collect());
+
+    let checksums = downstream::checksums(tree).into_iter().map(Line::new);
+    lists.insert(downstream::LIST.to_owned(), checksums.collect());
+
     Ok(Provided {
-        lines: lines.collect(),
+        lines: lists,
         aliases: api.aliases,
     })
 }
@@ -178,62 +203,6 @@ fn read_lists(tree: &Tree) -> Lists {
         Some((name.to_owned(), text.lines().map(str::to_owned).collect()))
     });
     lists.collect()
-}
-
-/// Finds the listed lines that no longer hold, and the provided lines that no list states yet.
-fn compare(listed: &Lists, provided: &Provided) -> Comparison {
-    let mut broken = Vec::new();
-    let mut stated_lines = BTreeSet::new();
-    let mut stated_members = BTreeSet::new();
-    for (name, lines) in listed {
-        let candidates = provided.lines.get(name).map_or(&[][..], Vec::as_slice);
-        let by_text: BTreeMap<_, _> = candidates.iter().map(|line| (&line.text, line)).collect();
-        for line in lines {
-            let renamed = || {
-                let library = name.strip_prefix("crates/")?;
-                let mut candidates = candidates.iter();
-                candidates.find(|candidate| provided.aliases.holds(library, line, candidate))
-            };
-            match by_text.get(line).copied().or_else(renamed) {
-                Some(found) => {
-                    stated_lines.insert((name, &found.text));
-                    stated_members.extend(&found.member);
-                }
-                None => broken.push(describe_break(name, line, candidates)),
-            }
-        }
-    }
-    let mut new = Lists::new();
-    for (name, lines) in &provided.lines {
-        for line in lines.iter().filter(|line| line.listable) {
-            let is_stated = stated_lines.contains(&(name, &line.text))
-                || line
-                    .member
-                    .as_ref()
-                    .is_some_and(|member| stated_members.contains(member));
-            if !is_stated {
-                new.entry(name.clone())
-                    .or_default()
-                    .insert(line.text.clone());
-            }
-        }
-    }
-    Comparison { broken, new }
-}
-
-/// Formats a broken line of the list `name`, with the current signature if the item still exists.
-fn describe_break(name: &str, line: &str, provided: &[Line]) -> String {
-    let now = line.split_once(": ").and_then(|(subject, _)| {
-        let subject = format!("{subject}: ");
-        let signatures = provided
-            .iter()
-            .filter_map(|line| line.text.strip_prefix(&subject));
-        signatures.min_by_key(|signature| signature.starts_with("use "))
-    });
-    match now {
-        Some(now) => format!("{DIRECTORY}/{name}.txt: {line}\n    is now: {now}"),
-        None => format!("{DIRECTORY}/{name}.txt: {line}\n    is gone"),
-    }
 }
 
 #[cfg(test)]

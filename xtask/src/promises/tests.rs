@@ -50,13 +50,33 @@ fn library(engine: &str) -> Tree {
     ])
 }
 
-/// Returns the lists that the command would write for `tree`, starting from none.
+/// Returns a tree with the one library `kv`.
+pub(super) fn library_of(source: &str) -> Tree {
+    Tree::of(&[("crates/kv/src/lib.rs", source)])
+}
+
+/// Returns the complete lists for `tree`, with the lines that must be added by hand.
 pub(super) fn lists(tree: &Tree) -> Lists {
     compare_with(&Lists::new(), tree).new
 }
 
 pub(super) fn compare_with(listed: &Lists, tree: &Tree) -> Comparison {
-    compare(listed, &libraries(tree).expect("valid sources"))
+    Comparison::of(listed, &libraries(tree).expect("valid sources"))
+}
+
+pub(super) fn problems_of(listed: &Lists, tree: &Tree, mode: Mode) -> Vec<String> {
+    compare_with(listed, tree).problems(mode)
+}
+
+#[track_caller]
+pub(super) fn assert_fails_in_both_modes(listed: &Lists, tree: &Tree, expected: &str) {
+    for mode in [Mode::Add, Mode::Check] {
+        let problems = problems_of(listed, tree, mode).join("\n");
+        assert!(
+            problems.contains(expected),
+            "{expected} is not in: {problems}"
+        );
+    }
 }
 
 #[test]
@@ -69,6 +89,7 @@ kv::Engine.name: String
 kv::Engine: struct<K>
 kv::Engine::SIZE: const usize
 kv::Engine::get: fn(&self, &[u8]) -> Result<Option<K>, Error> where K: Ord
+kv::EngineKind is exhaustive { Large, Named, Small }
 kv::EngineKind: enum
 kv::EngineKind::Large: variant(u64)
 kv::EngineKind::Named: variant { name: String }
@@ -78,8 +99,10 @@ kv::Thing: use other::Thing
 kv::keys: mod
 kv::keys::Error is Error
 kv::keys::Error is From<Error>
+kv::keys::Error is exhaustive { Io }
 kv::keys::Error: enum
 kv::keys::Error::Io: variant(Error)
+kv::keys::Read requires { read }
 kv::keys::Read: trait: Send
 kv::keys::Read::all need not be written
 kv::keys::Read::all: fn(&self) -> u8
@@ -107,7 +130,12 @@ fn item_of_another_crate_is_listed_under_its_re_exported_name() {
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
     assert_eq!(
         lines,
-        ["kv::Name is Clone", "kv::Name.id: u64", "kv::Name: struct",]
+        [
+            "kv::Name is Clone",
+            "kv::Name is exhaustive { id }",
+            "kv::Name.id: u64",
+            "kv::Name: struct",
+        ]
     );
 }
 
@@ -162,7 +190,7 @@ fn breaking_changes_are_reported_and_additions_are_not() {
         assert!(broken[0].ends_with(found), "{broken:?}");
     }
     let more = ENGINE
-        .replace("Small,", "Small, Tiny,")
+        .replace("fn private", "pub fn added")
         .replace("key: &[u8]", "name: &[u8]");
     assert_eq!(
         compare_with(&listed, &library(&more)).broken,
@@ -171,12 +199,52 @@ fn breaking_changes_are_reported_and_additions_are_not() {
 }
 
 #[test]
+fn unlisted_item_fails_the_check_until_it_is_added() {
+    let mut listed = lists(&library_of("pub fn get() {}"));
+    let tree = library_of("pub fn get() {} pub fn put() {}");
+
+    assert_eq!(
+        problems_of(&listed, &tree, Mode::Check),
+        [
+            "docs/promises/crates/kv.txt: kv::put: fn()\n    is not listed: list it with `cargo xtask \
+          promises`, or move it into `internal` if only the workspace needs it"
+        ]
+    );
+    assert_eq!(problems_of(&listed, &tree, Mode::Add), [""; 0]);
+
+    let updated = compare_with(&listed, &tree).updated_lists(&listed);
+    listed.extend(updated);
+    assert_eq!(problems_of(&listed, &tree, Mode::Check), [""; 0]);
+}
+
+#[test]
+fn unlisted_flag_key_route_or_metric_fails_the_check() {
+    for (list, line) in [
+        ("flags", "tikv-ctl --all: switch"),
+        ("settings", "tikv-server log.level"),
+        ("http", "pd GET /health"),
+        ("metrics", "tikv_up: gauge"),
+    ] {
+        let mut provided = Provided::default();
+        provided
+            .lines
+            .insert(list.to_owned(), vec![Line::new(line.to_owned())]);
+        let comparison = Comparison::of(&Lists::new(), &provided);
+
+        let advice = "is not listed: list it with `cargo xtask promises`";
+        let expected = format!("docs/promises/{list}.txt: {line}\n    {advice}");
+        assert_eq!(comparison.problems(Mode::Check), [expected]);
+        assert_eq!(comparison.problems(Mode::Add), [""; 0]);
+    }
+}
+
+#[test]
 fn list_without_a_source_is_broken() {
     let listed = Lists::from([(
         "flags".to_owned(),
         BTreeSet::from(["tool --a: value".to_owned()]),
     )]);
-    let found = compare(&listed, &Provided::default()).broken;
+    let found = Comparison::of(&listed, &Provided::default()).broken;
     assert_eq!(
         found,
         ["docs/promises/flags.txt: tool --a: value\n    is gone"]

@@ -22,7 +22,7 @@ mod width;
 use anyhow::bail;
 
 use crate::repo::Repo;
-use crate::tree::Tree;
+use crate::tree::{Tree, is_downstream_source};
 use crate::workspace::Workspace;
 use graph::Graph;
 
@@ -39,6 +39,11 @@ impl Finding {
             place: place.into(),
             message: message.into(),
         }
+    }
+
+    /// Returns the place without its line number.
+    fn path(&self) -> &str {
+        self.place.split(':').next().unwrap_or_default()
     }
 }
 
@@ -86,7 +91,30 @@ fn check(
     findings.extend(vocabulary::check(tree, &files));
     findings.extend(references::check(tree, &files));
     findings.extend(width::check(&files));
+
+    // `promises` forbids edits of a downstream crate, so no rule may demand one.
+    findings.retain(|finding| !is_downstream_source(finding.path()));
+
     findings.sort();
     findings.dedup();
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a rule reports a file without a header at `path`.
+    fn is_reported(path: &str) -> bool {
+        let tree = Tree::of(&[(path, "fn run() {}\n")]);
+
+        let findings = check(&tree, &Graph::default(), &Workspace::of(&[]), None);
+        findings.iter().any(|finding| finding.path() == path)
+    }
+
+    #[test]
+    fn sources_of_a_downstream_crate_are_exempt() {
+        assert!(is_reported("crates/testing/fixture/src/lib.rs"));
+        assert!(!is_reported("crates/testing/downstream_1/src/lib.rs"));
+    }
 }

@@ -65,7 +65,7 @@ fn flatten(lists: Lists) -> Vec<String> {
 
 #[test]
 fn rename_with_aliases_holds_and_adds_only_the_new_names() {
-    let Comparison { broken, new } = after_rename(PLAN_AFTER, USER_AFTER);
+    let Comparison { broken, new, .. } = after_rename(PLAN_AFTER, USER_AFTER);
     assert_eq!(broken, [""; 0]);
     assert_eq!(
         flatten(new),
@@ -161,7 +161,8 @@ fn item_moved_to_another_crate_holds_only_while_it_is_re_exported() {
         "pub use pd_etcd as etcd;",
         "pub mod etcd { pub use pd_etcd::*; }",
     ] {
-        let Comparison { broken, new } = split(&format!("pub use pd_core::{{Error, ids}}; {etcd}"));
+        let Comparison { broken, new, .. } =
+            split(&format!("pub use pd_core::{{Error, ids}}; {etcd}"));
         assert_eq!(broken, [""; 0]);
         assert_eq!(
             new.keys().collect::<Vec<_>>(),
@@ -201,7 +202,14 @@ fn hidden_items_and_test_crates_are_checked_but_not_added() {
     };
     assert_eq!(
         flatten(lists(&tree("pub fn set_up() {}"))),
-        ["kv::Open: struct"]
+        [
+            "kv::Open is exhaustive { field }",
+            "kv::Open: struct",
+            // The list `hidden`, which has no signatures.
+            "kv::Hook",
+            "kv::Open.field",
+            "kv::Open::method",
+        ]
     );
     let listed = Lists::from([
         (
