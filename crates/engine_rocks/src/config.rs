@@ -18,16 +18,16 @@ pub struct Config {
     /// 0 means 640, except that a server derives it from that limit.
     pub max_open_files: i32,
     /// Total WAL size that forces a flush. A larger value means fewer flushes and a longer replay
-    /// at startup. Default 64 MiB.
+    /// at startup.
     pub max_total_wal_size: ReadableSize,
     /// Size of the block cache, which also holds indexes and bloom filters and is shared by all
     /// column families. It is the main setting for read performance. Default 128 MiB.
     pub block_cache_size: ReadableSize,
     /// Total memtable size of all column families; when it is nearly reached, the largest memtable
     /// is flushed early. With 0 only the size of each memtable is limited, except that a server
-    /// derives the total from `memory-usage-limit`. Default 0.
+    /// derives the total from `memory-usage-limit`.
     pub write_buffer_limit: ReadableSize,
-    /// Maximum size of one RocksDB info log file, of which three are kept. Default 1 MiB.
+    /// Maximum size of one RocksDB info log file, of which three are kept.
     pub info_log_max_size: ReadableSize,
     /// The default column family: long values and raw data.
     pub defaultcf: CfConfig,
@@ -43,24 +43,23 @@ pub struct Config {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CfConfig {
-    /// Size at which a memtable is flushed. Default 32 MiB; 16 MiB for `lockcf`, 8 MiB for
-    /// `raftcf`.
+    /// Size at which a memtable is flushed.
     pub write_buffer_size: ReadableSize,
     /// Maximum number of active and immutable memtables before writes stall. Flow control
-    /// (`storage.flow-control`) starts at half of this number. Default 5, at least 2.
+    /// (`storage.flow-control`) starts at half of this number. At least 2.
     pub max_write_buffer_number: i32,
     /// Number of level 0 SSTs that triggers a compaction. A lower value means cheaper reads and
-    /// more write amplification. Default 4; 1 for `lockcf`, because the tombstones of released
-    /// locks slow down every scan. At least 1.
+    /// more write amplification. `lockcf` has the lowest default, because the tombstones of
+    /// released locks slow down every scan. At least 1.
     pub level0_file_num_compaction_trigger: i32,
-    /// Target size of an SST in the base level. It doubles with each further level. Default 16 MiB.
+    /// Target size of an SST in the base level. It doubles with each further level.
     pub target_file_size_base: ReadableSize,
-    /// Target size of the base level, the first level below level 0. Default 128 MiB.
+    /// Target size of the base level, the first level below level 0.
     pub max_bytes_for_level_base: ReadableSize,
     /// Bits per key of the SST and memtable bloom filters, which avoid reads for absent keys; 0
-    /// disables them. Default 10.
+    /// disables them.
     pub bloom_filter_bits_per_key: f64,
-    /// Size of an SST block before compression. Default 16 KiB.
+    /// Size of an SST block before compression.
     pub block_size: ReadableSize,
 }
 
@@ -129,6 +128,19 @@ impl Config {
 
     /// Returns one message per invalid setting, with its name, value and allowed range. The result
     /// is empty if the settings are valid.
+    ///
+    /// # Examples
+    /// ```
+    /// use engine_rocks::Config;
+    /// use online_config::ReadableSize;
+    ///
+    /// let mut config = Config::default();
+    /// config.block_cache_size = ReadableSize::mb(512);
+    /// assert!(config.validate().is_empty());
+    ///
+    /// config.max_background_jobs = 1;
+    /// assert_eq!(config.validate(), ["max-background-jobs is 1, it must be from 2 to 256"]);
+    /// ```
     pub fn validate(&self) -> Vec<String> {
         let mut problems = Vec::new();
         let mut within = |name: String, value: i64, low: i64, high: i64| {

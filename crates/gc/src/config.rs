@@ -12,15 +12,15 @@ const POLL_INTERVAL_MAX: ReadableDuration = ReadableDuration::hours(1);
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
     /// Number of keys that GC scans in one step, after which it pauses for three times the duration
-    /// of the step. Default: `512`. Lower it if GC slows down other requests.
+    /// of the step. Lower it if GC slows down other requests.
     pub batch_keys: usize,
-    /// Maximum bytes of deletions that GC writes per second; `0KiB` means no limit. Default:
-    /// `0KiB`. Set it if GC keeps the disk busy for long periods.
+    /// Maximum bytes of deletions that GC writes per second; `0KiB` means no limit. Set it if GC
+    /// keeps the disk busy for long periods.
     pub max_write_bytes_per_sec: ReadableSize,
-    /// Also remove obsolete versions during the engine's regular compactions. Default: `true`. It
-    /// takes effect at startup.
+    /// Also remove obsolete versions during the engine's regular compactions. It takes effect at
+    /// startup.
     pub enable_compaction_filter: bool,
-    /// Interval at which the GC safe point is polled from PD. Default: `10s`.
+    /// Interval at which the GC safe point is polled from PD.
     pub poll_interval: ReadableDuration,
 }
 

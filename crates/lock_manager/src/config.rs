@@ -19,35 +19,35 @@ const WAIT_MEMORY_MIN: ReadableSize = ReadableSize::kb(64);
 pub struct Config {
     /// Maximum time that a request waits for a lock before it fails with the lock's holder; also
     /// the wait of a request that sets no timeout. The client then checks whether the holder is
-    /// alive, and retries. Default: `1s`. Lower it if transactions often crash while they hold
-    /// locks.
+    /// alive, and retries. Lower it if transactions often crash while they hold locks.
     #[serde(deserialize_with = "duration_or_millis")]
     pub wait_for_lock_timeout: ReadableDuration,
     /// When a lock is released, the oldest waiting transaction is woken first; the others are woken
     /// to retry after this delay, unless the lock has been taken by then. New requests also wait
-    /// this long for a transaction that was overtaken after its last wake-up. Default: `20ms`.
-    /// Raise it if many transactions wait for the same keys and often retry; lower it if they wait
-    /// although the lock is free.
+    /// this long for a transaction that was overtaken after its last wake-up. Raise it if many
+    /// transactions wait for the same keys and often retry; lower it if they wait although the lock
+    /// is free.
     #[serde(deserialize_with = "duration_or_millis")]
     pub wake_up_delay_duration: ReadableDuration,
     /// Whether to respond to a pessimistic lock request as soon as its write is proposed, instead
     /// of when it is applied. Such a lock can be lost if the store fails; the transaction's
-    /// prewrite then detects that. Default: `true`. Set it to `false` if locks must never be lost.
+    /// prewrite then detects that. Set it to `false` if locks must never be lost.
     pub pipelined: bool,
     /// Whether to keep exclusive pessimistic locks in memory instead of writing them. Requires
-    /// `pipelined`. Such a lock can be lost if the store fails. Default: `true`. Set it to `false`
-    /// if locks must never be lost.
+    /// `pipelined`. Such a lock can be lost if the store fails. Set it to `false` if locks must
+    /// never be lost.
     pub in_memory: bool,
     /// Memory limit for the in-memory pessimistic locks of one region; further locks are written.
-    /// Default: 512 KiB. Raise it if transactions lock very many keys of a region.
+    /// Raise it if transactions lock very many keys of a region.
     pub in_memory_peer_size_limit: ReadableSize,
     /// Memory limit for the in-memory pessimistic locks of all regions of the store; further locks
-    /// are written. Default: 100 MiB, capped at its share of `memory-usage-limit`.
+    /// are written. The default is capped at its share of `memory-usage-limit`.
     pub in_memory_instance_size_limit: ReadableSize,
     /// Memory limit for waiting lock requests; beyond it a request fails immediately with the
     /// lock's holder, as if it had timed out. The wait-for graph of the deadlock detector may use
-    /// the same amount again. Default: 64 MiB, enough for about 190,000 waiters on one key, capped
-    /// at its share of `memory-usage-limit`. Raise it if more clients than that wait at a time.
+    /// the same amount again. The default is enough for about 190,000 waiters on one key, and is
+    /// capped at its share of `memory-usage-limit`. Raise it if more clients than that wait at a
+    /// time.
     pub wait_memory_limit: ReadableSize,
 }
 

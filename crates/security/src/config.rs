@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 #[serde(default, rename_all = "kebab-case")]
 pub struct Config {
     /// Path of the PEM file with the CA certificates that are trusted for clients and other
-    /// servers. Empty, the default, disables TLS. Set it together with `cert-path` and `key-path`;
-    /// every port then uses TLS, and gRPC clients must present a certificate signed by one of these
-    /// CAs.
+    /// servers. An empty path disables TLS. Set it together with `cert-path` and `key-path`; every
+    /// port then uses TLS, and gRPC clients must present a certificate signed by one of these CAs.
     pub ca_path: String,
     /// Path of the PEM file with this server's certificate, followed by its intermediate
     /// certificates. The server also presents it as a client certificate. Files replaced at runtime
@@ -22,13 +21,12 @@ pub struct Config {
     /// Path of the PEM file with the unencrypted private key of the certificate. Only the server's
     /// user should be able to read it.
     pub key_path: String,
-    /// Common names of the client certificates that may connect, matched exactly. Empty, the
-    /// default, allows any common name. Set it if the CA also signs certificates for other
-    /// services.
+    /// Common names of the client certificates that may connect, matched exactly. An empty list
+    /// allows any common name. Set it if the CA also signs certificates for other services.
     pub cert_allowed_cn: BTreeSet<String>,
     /// Subject alternative names (DNS names, IP addresses or URIs, as written in the certificate)
-    /// of the client certificates that may connect; one match is enough. Empty, the default, allows
-    /// any name. If `cert-allowed-cn` is also set, a client must pass both lists.
+    /// of the client certificates that may connect; one match is enough. An empty list allows any
+    /// name. If `cert-allowed-cn` is also set, a client must pass both lists.
     pub cert_allowed_san: BTreeSet<String>,
 }
 

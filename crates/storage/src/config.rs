@@ -51,11 +51,11 @@ impl From<ActionOnInvalidUpdate> for concurrency_manager::InvalidMaxTsAction {
 #[serde(default, rename_all = "kebab-case")]
 pub struct MaxTsConfig {
     /// Action on a timestamp that exceeds the latest TSO timestamp plus `max-drift`: `error` or
-    /// `log`. Default: `error`. Use `log` only to keep serving a client with a broken clock while
-    /// it is being repaired.
+    /// `log`. Use `log` only to keep serving a client with a broken clock while it is being
+    /// repaired.
     pub action_on_invalid_update: ActionOnInvalidUpdate,
-    /// How far a client's timestamp may be ahead of PD's time. Default: 60s, at least 20s. Before
-    /// it rejects a timestamp that is further ahead, the store fetches the current time from PD.
+    /// How far a client's timestamp may be ahead of PD's time. At least 20s. Before it rejects a
+    /// timestamp that is further ahead, the store fetches the current time from PD.
     pub max_drift: ReadableDuration,
 }
 
@@ -72,21 +72,21 @@ impl Default for MaxTsConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct FlowControlConfig {
-    /// Whether to throttle writes before the engine stalls them. Default: true. If disabled, only
-    /// the engine's own write stall remains, which stops all writers at once.
+    /// Whether to throttle writes before the engine stalls them. If disabled, only the engine's own
+    /// write stall remains, which stops all writers at once.
     pub enable: bool,
-    /// Number of immutable memtables in a column family at which writes are throttled. Default: 5.
-    /// Half of the engine's limit (`rocksdb.*.max-write-buffer-number`) is used instead if that is
-    /// lower. Must be above 0.
+    /// Number of immutable memtables in a column family at which writes are throttled. Half of the
+    /// engine's limit (`rocksdb.*.max-write-buffer-number`) is used instead if that is lower. Must
+    /// be above 0.
     pub memtables_threshold: u64,
-    /// Number of L0 files in a column family at which writes are throttled. Default: 20. Capped at
-    /// 24, three quarters of the engine's limit. Must be above 0. A higher value absorbs bursts,
-    /// but slows reads while they last.
+    /// Number of L0 files in a column family at which writes are throttled. Capped at 24, three
+    /// quarters of the engine's limit. Must be above 0. A higher value absorbs bursts, but slows
+    /// reads while they last.
     pub l0_files_threshold: u64,
-    /// Pending compaction bytes in a column family at which writes are throttled. Default: 192 GiB.
+    /// Pending compaction bytes in a column family at which writes are throttled.
     pub soft_pending_compaction_bytes_limit: ReadableSize,
     /// Pending compaction bytes in a column family at which new data is rejected with
-    /// `server is busy`; commits and rollbacks continue. Default: 1 TiB. Must be above
+    /// `server is busy`; commits and rollbacks continue. Must be above
     /// `soft-pending-compaction-bytes-limit`.
     pub hard_pending_compaction_bytes_limit: ReadableSize,
 }
@@ -109,39 +109,39 @@ impl Default for FlowControlConfig {
 pub struct Config {
     /// Number of shards of the latch table, rounded up to a power of two and capped at 256.
     /// Commands on different keys never wait for each other's latches, whatever the value; only
-    /// lookups within a shard are serialized. Default: 524288.
+    /// lookups within a shard are serialized.
     pub scheduler_concurrency: usize,
     /// Limit on the bytes of write commands that are admitted and not finished; above it new
     /// commands fail with `scheduler is busy`. Commands that finish transactions have a separate
-    /// budget of the same size. 0, the default, derives the limit from `memory-usage-limit`, or
-    /// means 100 MiB when the storage is embedded without a server.
+    /// budget of the same size. 0 derives the limit from `memory-usage-limit`, or means 100 MiB
+    /// when the storage is embedded without a server.
     pub scheduler_pending_write_threshold: ReadableSize,
     /// Memory quota for all in-flight requests: their keys and values, and the results that reads
     /// have collected. Above it new requests fail with `memory quota exceeded`; commands that
-    /// finish transactions may exceed it by one eighth. 0, the default, derives the quota from
+    /// finish transactions may exceed it by one eighth. 0 derives the quota from
     /// `memory-usage-limit`, or means 256 MiB when the storage is embedded without a server.
     pub memory_quota: ReadableSize,
-    /// Number of threads that run write commands. 0, the default, derives it from the CPU count: 8
-    /// with at least 32 cores, 4 with at least 16, otherwise half the cores and at least one.
+    /// Number of threads that run write commands. 0 derives it from the CPU count: 8 with at least
+    /// 32 cores, 4 with at least 16, otherwise half the cores and at least one.
     pub scheduler_worker_pool_size: usize,
     /// Maximum key size. It applies to the encoded key in transactions and to the plain key in
-    /// RawKV. Default: 8 KiB.
+    /// RawKV.
     pub max_key_size: ReadableSize,
-    /// Maximum bytes that one request may write (keys and values of the resulting write batch).
-    /// Default: 8 MiB, the maximum size of a Raft entry. A higher value lets one request delay all
+    /// Maximum bytes that one request may write (keys and values of the resulting write batch). The
+    /// default is the maximum size of a Raft entry. A higher value lets one request delay all
     /// requests behind it.
     pub max_write_size: ReadableSize,
     /// Maximum memory for the result of one read, including an overhead of 128 bytes per pair. A
-    /// larger read fails with `max read size exceeded` instead of exhausting memory. Default: 512
-    /// MiB, the largest message that the Java client accepts. Capped at seven eighths of
-    /// `memory-quota`. A larger coprocessor result does not fail: such requests run one at a time.
+    /// larger read fails with `max read size exceeded` instead of exhausting memory. The default is
+    /// the largest message that the Java client accepts. Capped at seven eighths of `memory-quota`.
+    /// A larger coprocessor result does not fail: such requests run one at a time.
     pub max_read_size: ReadableSize,
     /// Maximum number of queued reads per thread of the read pool; above it new reads fail with
-    /// `scheduler is busy`. Default: 2000.
+    /// `scheduler is busy`.
     pub max_read_tasks_per_worker: usize,
     /// Whether to respond to an async commit or 1PC prewrite as soon as its write is committed,
-    /// before it is applied. Default: false. Enable it if applying replicated writes is slow; a
-    /// single store gains nothing.
+    /// before it is applied. Enable it if applying replicated writes is slow; a single store gains
+    /// nothing.
     pub enable_async_apply_prewrite: bool,
     /// Handling of timestamps that are ahead of the TSO.
     pub max_ts: MaxTsConfig,
@@ -181,6 +181,20 @@ pub struct ConfigProblem {
 
 impl Config {
     /// Checks the configuration, and returns every setting that is out of range as the error.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use online_config::ReadableSize;
+    /// use storage::Config;
+    ///
+    /// let mut config = Config::default();
+    /// assert!(config.validate().is_ok());
+    ///
+    /// config.max_key_size = ReadableSize::mb(1);
+    /// let problems = config.validate().unwrap_err();
+    /// assert!(problems.iter().any(|problem| problem.key == "max-key-size"));
+    /// ```
     pub fn validate(&self) -> Result<(), Vec<ConfigProblem>> {
         let mut problems = Vec::new();
         let mut require = |ok: bool, key, value: String, allowed: String| {

@@ -14,23 +14,31 @@ use crate::tree::Tree;
 /// Returns the configuration keys of `tikv-server`, and which of them can change online.
 pub(super) fn settings(document: &str) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    let mut section = String::new();
+    let mut prefixes = vec![String::new()];
+
     for line in document.lines() {
         if let Some(title) = line.strip_prefix("## ") {
-            let name = title
-                .strip_prefix("`[")
-                .and_then(|name| name.strip_suffix("]`"));
-            section = name.map(|name| format!("{name}.")).unwrap_or_default();
+            // Sections that have the same keys share a title, as in "`[a]`, `[b]`".
+            let sections = marked(title, '`').map(|section| section.trim_matches(['[', ']']));
+            prefixes = sections.map(|section| format!("{section}.")).collect();
+
+            // The title of the top level names no section.
+            if prefixes.is_empty() {
+                prefixes.push(String::new());
+            }
         } else if let Some((key, rest)) = line
             .strip_prefix("**`")
             .and_then(|line| line.split_once("`**"))
         {
-            lines.insert(format!("tikv-server {section}{key}"));
-            if rest.contains("changes online") {
-                lines.insert(format!("tikv-server {section}{key} changes online"));
+            for prefix in &prefixes {
+                lines.insert(format!("tikv-server {prefix}{key}"));
+                if rest.contains("changes online") {
+                    lines.insert(format!("tikv-server {prefix}{key} changes online"));
+                }
             }
         }
     }
+
     lines
 }
 
@@ -164,6 +172,16 @@ mod tests {
 
     fn to_vec(lines: BTreeSet<String>) -> Vec<String> {
         lines.into_iter().collect()
+    }
+
+    #[test]
+    fn shared_title_gives_each_section_the_keys() {
+        let document = "## `[a]`, `[b.c]`\n**`d`** = `1`, `2` in `[b.c]`\n";
+
+        assert_eq!(
+            to_vec(settings(document)),
+            ["tikv-server a.d", "tikv-server b.c.d"]
+        );
     }
 
     #[test]

@@ -71,6 +71,17 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("security", &["SecurityConfig", "security::Config"]),
 ];
 
+/// The sections that have the same keys, and so share one chapter of the reference.
+const COLUMN_FAMILIES: &[&str] = &[
+    "rocksdb.defaultcf",
+    "rocksdb.writecf",
+    "rocksdb.lockcf",
+    "rocksdb.raftcf",
+];
+
+/// The keys and values of a configuration, by section.
+type Sections = BTreeMap<String, Vec<(String, Value)>>;
+
 /// Returns the text of `docs/reference/config.md`.
 pub fn text() -> String {
     let docs = field_docs();
@@ -79,35 +90,79 @@ pub fn text() -> String {
         "# Configuration\n\n\
          Generated from the doc comments of the configuration by `cargo xtask codegen`; do not \
          edit.\n\n\
-         `tikv-server --config FILE` reads TOML. Every key is optional. Sizes are written as \
+         `tikv-server --config FILE` reads TOML. Every key is optional, and is listed with its \
+         default. Sizes are written as \
          `\"8MiB\"`, durations as `\"1m30s\"`. A key that is not listed here is reported as a \
          warning; an invalid value stops the server with the key, the value and what is \
          allowed. `--config-check` only checks.\n\n\
          Keys marked *changes online* can be changed while the server runs, with `POST /config` \
          on the [status server](status-server.md). All others are read at startup.\n",
     );
+
     for (section, keys) in &sections {
-        // Writing to a String cannot fail.
-        let _ = match section.as_str() {
-            "" => write!(text, "\n## Top level\n"),
-            section => write!(text, "\n## `[{section}]`\n"),
+        let names = match COLUMN_FAMILIES.iter().position(|cf| cf == section) {
+            None => vec![section.as_str()],
+            Some(0) => COLUMN_FAMILIES.to_vec(),
+            // The chapter of the first column family describes this one too.
+            Some(_) => continue,
         };
+
+        // Writing to a String cannot fail.
+        let _ = write!(text, "\n## {}\n", heading(&names));
+
         for (name, value) in keys {
             let doc = documentation(&docs, section, name).unwrap_or("(undocumented)");
-            let full = match section.as_str() {
-                "" => name.clone(),
-                section => format!("{section}.{name}"),
-            };
-            let online = if NodeConfig::ONLINE_KEYS.contains(&full.as_str()) {
+            let exceptions = other_defaults(&sections, &names, name, value);
+            let online = if names.iter().all(|section| changes_online(section, name)) {
                 " · changes online"
             } else {
                 ""
             };
-            let _ = write!(text, "\n**`{name}`** = `{value}`{online}\n{doc}\n");
+
+            let _ = write!(
+                text,
+                "\n**`{name}`** = `{value}`{exceptions}{online}\n{doc}\n"
+            );
         }
     }
+
     text.push_str(&memory::table());
     text
+}
+
+/// Returns the title of the chapter that describes the sections `names`.
+fn heading(names: &[&str]) -> String {
+    if names == [""] {
+        return "Top level".to_owned();
+    }
+
+    let titles = Vec::from_iter(names.iter().map(|name| format!("`[{name}]`")));
+    titles.join(", ")
+}
+
+/// Lists those of the sections `names` in which `key` has another default than `default`.
+fn other_defaults(sections: &Sections, names: &[&str], key: &str, default: &Value) -> String {
+    let mut text = String::new();
+
+    for section in names {
+        for (name, value) in sections.get(*section).into_iter().flatten() {
+            if name == key && value != default {
+                // Writing to a String cannot fail.
+                let _ = write!(text, ", `{value}` in `[{section}]`");
+            }
+        }
+    }
+
+    text
+}
+
+fn changes_online(section: &str, name: &str) -> bool {
+    let key = match section {
+        "" => name.to_owned(),
+        section => format!("{section}.{name}"),
+    };
+
+    NodeConfig::ONLINE_KEYS.contains(&key.as_str())
 }
 
 /// Returns a sample configuration file with every key below its description. Keys whose value in
@@ -180,9 +235,9 @@ fn without_links(doc: &str) -> String {
 }
 
 /// Returns the keys and values of each section, the top level first.
-fn sections(config: &NodeConfig) -> BTreeMap<String, Vec<(String, Value)>> {
+fn sections(config: &NodeConfig) -> Sections {
     let table = Table::try_from(config).unwrap_or_default();
-    let mut sections: BTreeMap<String, Vec<(String, Value)>> = BTreeMap::new();
+    let mut sections = Sections::new();
     for (key, value) in load::leaves(&table) {
         let (section, name) = match key.rsplit_once('.') {
             Some((section, name)) => (section.to_owned(), name.to_owned()),
@@ -290,6 +345,23 @@ mod tests {
         ] {
             assert_eq!(without_links(doc), words);
         }
+    }
+
+    #[test]
+    fn column_families_share_a_chapter_and_keep_their_defaults() {
+        let text = super::text();
+        let entries = Vec::from_iter(
+            text.lines()
+                .filter(|line| line.starts_with("**`write-buffer-size`**")),
+        );
+
+        assert_eq!(
+            entries,
+            [concat!(
+                r#"**`write-buffer-size`** = `"32MiB"`, "#,
+                r#"`"16MiB"` in `[rocksdb.lockcf]`, `"8MiB"` in `[rocksdb.raftcf]`"#
+            )]
+        );
     }
 
     #[test]
