@@ -38,6 +38,27 @@ impl RocksEngine {
     /// - [`Error::ForeignDirectory`] if the directory holds other data.
     /// - [`Error::Corruption`] if acknowledged writes are corrupt.
     /// - [`Error::InvalidArgument`] if [`Config::validate`] rejects the settings.
+    ///
+    /// # Examples
+    /// ```
+    /// use engine_rocks::{Config, RocksEngine};
+    /// use engine_traits::{Cf, KvEngine, Peekable, WriteBatch, WriteOptions};
+    ///
+    /// let directory = tempfile::tempdir()?;
+    /// let path = directory.path().join("db");
+    ///
+    /// let engine = RocksEngine::open(&path, &Config::default())?;
+    /// let mut batch = engine.write_batch();
+    /// batch.put(Cf::Default, b"key", b"value");
+    /// engine.write(batch, &WriteOptions::SYNCED)?;
+    ///
+    /// // Dropping the last clone closes the database.
+    /// drop(engine);
+    ///
+    /// let reopened = RocksEngine::open(&path, &Config::default())?;
+    /// assert_eq!(reopened.get(Cf::Default, b"key")?, Some(b"value".to_vec()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn open(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
         let database = Arc::new(Database::open(path.as_ref(), config, false)?);
         Ok(RocksEngine { database })

@@ -26,4 +26,34 @@ pub enum Verdict {
 pub type CompactionFilter = Box<dyn FnMut(&[u8], &[u8]) -> Verdict + Send>;
 
 /// Creates a filter for each compaction.
+///
+/// # Examples
+/// ```
+/// use std::sync::Arc;
+///
+/// use engine_mem::MemEngine;
+/// use engine_traits::{
+///     Cf, CompactionFilter, KvEngine, Peekable, Verdict, WriteBatch, WriteOptions,
+/// };
+///
+/// fn remove_expired() -> CompactionFilter {
+///     Box::new(|_key, value| match value {
+///         b"expired" => Verdict::Remove,
+///         _ => Verdict::Keep,
+///     })
+/// }
+///
+/// let engine = MemEngine::new();
+/// engine.filter_compactions(Cf::Default, Arc::new(remove_expired))?;
+///
+/// let mut batch = engine.write_batch();
+/// batch.put(Cf::Default, b"a", b"expired");
+/// batch.put(Cf::Default, b"b", b"live");
+/// engine.write(batch, &WriteOptions::SYNCED)?;
+///
+/// engine.compact_range(Cf::Default, None, None)?;
+/// assert_eq!(engine.get(Cf::Default, b"a")?, None);
+/// assert_eq!(engine.get(Cf::Default, b"b")?, Some(b"live".to_vec()));
+/// # Ok::<(), engine_traits::Error>(())
+/// ```
 pub type CompactionFilterFactory = Arc<dyn Fn() -> CompactionFilter + Send + Sync>;

@@ -55,6 +55,31 @@ pub trait Iterable {
 /// It is *valid* when it is positioned on an entry. Every movement returns whether the iterator is
 /// valid afterwards. [`next`](EngineIterator::next) and [`prev`](EngineIterator::prev) leave an
 /// invalid iterator invalid. After an error it is invalid until the next successful seek.
+///
+/// # Examples
+/// ```
+/// use engine_mem::MemEngine;
+/// use engine_traits::{
+///     Cf, EngineIterator, IterOptions, Iterable, KvEngine, WriteBatch, WriteOptions,
+/// };
+///
+/// let engine = MemEngine::new();
+/// let mut batch = engine.write_batch();
+/// for key in [b"a", b"b", b"c"] {
+///     batch.put(Cf::Default, key, b"value");
+/// }
+/// engine.write(batch, &WriteOptions::SYNCED)?;
+///
+/// // The lower bound is inclusive, and the upper bound exclusive.
+/// let mut entries = engine.iter(Cf::Default, IterOptions::between("a", "c"))?;
+/// assert!(entries.seek_to_last()?);
+/// assert_eq!(entries.key(), b"b");
+///
+/// assert!(entries.prev()?);
+/// assert_eq!(entries.key(), b"a");
+/// assert!(!entries.prev()?);
+/// # Ok::<(), engine_traits::Error>(())
+/// ```
 pub trait EngineIterator: Send + 'static {
     /// Moves to the first entry at or after `key`.
     fn seek(&mut self, key: &[u8]) -> Result<bool>;
@@ -88,6 +113,28 @@ pub trait EngineIterator: Send + 'static {
 
 /// An immutable point-in-time view of all column families, containing only complete batches. Cheap
 /// to clone. It pins old versions on disk, so it should not be held for long.
+///
+/// # Examples
+/// ```
+/// use engine_mem::MemEngine;
+/// use engine_traits::{Cf, KvEngine, Peekable, ReadOptions, WriteBatch, WriteOptions};
+///
+/// let engine = MemEngine::new();
+/// let mut batch = engine.write_batch();
+/// batch.put(Cf::Default, b"key", b"value");
+/// engine.write(batch, &WriteOptions::SYNCED)?;
+///
+/// let snapshot = engine.snapshot();
+///
+/// let mut batch = engine.write_batch();
+/// batch.delete(Cf::Default, b"key");
+/// engine.write(batch, &WriteOptions::SYNCED)?;
+///
+/// // The snapshot still has the value. `get_with` reads it without a copy.
+/// let length = snapshot.get_with(Cf::Default, b"key", &ReadOptions::default(), <[u8]>::len)?;
+/// assert_eq!(length, Some(5));
+/// # Ok::<(), engine_traits::Error>(())
+/// ```
 pub trait Snapshot: Peekable + Iterable + Clone + Send + Sync + 'static {}
 
 /// An ordered key-value store with column families. Clones share the store.

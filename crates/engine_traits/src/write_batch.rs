@@ -6,6 +6,25 @@ use crate::{Cf, Result};
 /// earlier one.
 ///
 /// A batch has no effect until it is passed to [`KvEngine::write`](crate::KvEngine::write).
+///
+/// # Examples
+/// ```
+/// use engine_mem::MemEngine;
+/// use engine_traits::{Cf, KvEngine, Peekable, WriteBatch, WriteOptions};
+///
+/// let engine = MemEngine::new();
+/// let mut batch = engine.write_batch();
+/// batch.put(Cf::Write, b"key", b"kept");
+///
+/// batch.set_save_point();
+/// batch.put(Cf::Lock, b"key", b"undone");
+/// batch.rollback_to_save_point()?;
+///
+/// engine.write(batch, &WriteOptions::SYNCED)?;
+/// assert_eq!(engine.get(Cf::Write, b"key")?, Some(b"kept".to_vec()));
+/// assert_eq!(engine.get(Cf::Lock, b"key")?, None);
+/// # Ok::<(), engine_traits::Error>(())
+/// ```
 pub trait WriteBatch: Send + Sized + 'static {
     /// Sets `key` to `value`.
     fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]);

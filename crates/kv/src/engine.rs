@@ -143,6 +143,28 @@ pub struct Subscribed {
 }
 
 /// An immutable view of one region. No other data of the store is visible through it.
+///
+/// # Examples
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::put;
+/// # let stepper = runtime::Stepper::new(1);
+/// # let (engine, ctx) = setup::engine(&stepper);
+/// use engine_traits::{Cf, EngineIterator, IterOptions};
+/// use kv::{Engine, Snapshot, SnapshotContext};
+/// use txn_types::Key;
+///
+/// stepper.block_on(kv::write(&engine, ctx.clone(), put(b"a", b"1")))?;
+/// let snapshot = stepper.block_on(engine.async_snapshot(SnapshotContext::new(ctx.clone())))?;
+/// stepper.block_on(kv::write(&engine, ctx, put(b"b", b"2")))?;
+///
+/// // The snapshot has only the write that had finished before it.
+/// let mut entries = snapshot.iter(Cf::Default, IterOptions::default())?;
+/// assert!(entries.seek_to_first()?);
+/// assert_eq!(entries.key(), Key::from_raw(b"a").as_encoded().to_vec());
+/// assert!(!entries.next()?);
+/// # Ok::<(), kv::Error>(())
+/// ```
 pub trait Snapshot: Clone + Send + Sync + 'static {
     /// The iterator type. Its keys are encoded keys without the data prefix.
     type Iter: EngineIterator;
@@ -223,6 +245,10 @@ pub trait Snapshot: Clone + Send + Sync + 'static {
 /// of a rejected write is written. The suite behind the `conformance` feature checks this contract.
 ///
 /// # Examples
+///
+/// The other examples of this crate run on the same `stepper`, `engine` and `ctx`. In them,
+/// `put(key, value)` abbreviates the [`WriteData`] below.
+///
 /// ```
 /// use std::sync::Arc;
 ///
@@ -289,6 +315,27 @@ pub trait Engine: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// The errors of [`async_snapshot`](Self::async_snapshot), with `key` as the single key.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::put;
+    /// # let stepper = runtime::Stepper::new(1);
+    /// # let (engine, ctx) = setup::engine(&stepper);
+    /// use engine_traits::Cf;
+    /// use kv::{Engine, Snapshot, SnapshotContext};
+    /// use txn_types::{Key, TimeStamp};
+    ///
+    /// stepper.block_on(kv::write(&engine, ctx.clone(), put(b"k", b"v")))?;
+    ///
+    /// let key = Key::from_raw(b"k");
+    /// let snapshot = match engine.memory_snapshot(&ctx, TimeStamp::zero(), Some(&key)) {
+    ///     Some(snapshot) => snapshot?,
+    ///     None => stepper.block_on(engine.async_snapshot(SnapshotContext::new(ctx)))?,
+    /// };
+    /// assert_eq!(snapshot.get(Cf::Default, &key)?, Some(b"v".to_vec()));
+    /// # Ok::<(), kv::Error>(())
+    /// ```
     fn memory_snapshot(
         &self,
         _ctx: &kvrpcpb::Context,
@@ -385,6 +432,23 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// lost track of its disk, must therefore reject snapshots and writes before it reports an
     /// unknown outcome or ends a stream, so that no command acts on data that a write may still
     /// change.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::put;
+    /// # let stepper = runtime::Stepper::new(1);
+    /// # let (engine, ctx) = setup::engine(&stepper);
+    /// use futures::StreamExt;
+    /// use kv::{Engine, Subscribed, WriteEvent};
+    ///
+    /// let subscribed = Subscribed { proposed: true, ..Subscribed::default() };
+    /// let stream = engine.async_write(ctx, put(b"k", b"v"), subscribed);
+    ///
+    /// let events: Vec<WriteEvent> = stepper.block_on(stream.collect());
+    /// assert!(matches!(events[..], [WriteEvent::Proposed, WriteEvent::Finished(Ok(()))]));
+    /// # Ok::<(), kv::Error>(())
+    /// ```
     fn async_write(
         &self,
         ctx: kvrpcpb::Context,
@@ -403,6 +467,27 @@ pub trait Engine: Clone + Send + Sync + 'static {
     ///   flashback has finished. Such a request must be a late duplicate.
     /// - A context error, or an error from persisting the state as in
     ///   [`async_write`](Self::async_write).
+    ///
+    /// # Examples
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::put;
+    /// # let stepper = runtime::Stepper::new(1);
+    /// # let (engine, ctx) = setup::engine(&stepper);
+    /// use kv::Engine;
+    /// use txn_types::TimeStamp;
+    ///
+    /// let write = || stepper.block_on(kv::write(&engine, ctx.clone(), put(b"k", b"v")));
+    /// let start_ts = TimeStamp::new(10);
+    ///
+    /// stepper.block_on(engine.prepare_flashback(ctx.clone(), start_ts))?;
+    /// let error = write().unwrap_err();
+    /// assert!(error.region_error().is_some_and(|error| error.has_FlashbackInProgress()));
+    ///
+    /// stepper.block_on(engine.finish_flashback(ctx.clone(), start_ts))?;
+    /// assert!(write().is_ok());
+    /// # Ok::<(), kv::Error>(())
+    /// ```
     fn prepare_flashback(
         &self,
         ctx: kvrpcpb::Context,
@@ -451,6 +536,24 @@ pub trait Engine: Clone + Send + Sync + 'static {
     /// - [`undetermined_result`](region_error::undetermined_result) or
     ///   [`Error::Engine`](crate::Error::Engine) if a step fails. Part of the range may be gone,
     ///   and the caller retries.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::put;
+    /// # let stepper = runtime::Stepper::new(1);
+    /// # let (engine, ctx) = setup::engine(&stepper);
+    /// use engine_traits::Cf;
+    /// use kv::{Engine, Snapshot, SnapshotContext};
+    /// use txn_types::Key;
+    ///
+    /// stepper.block_on(kv::write(&engine, ctx.clone(), put(b"k", b"v")))?;
+    /// stepper.block_on(engine.destroy_range(Key::from_raw(b"a"), Key::from_raw(b"z")))?;
+    ///
+    /// let snapshot = stepper.block_on(engine.async_snapshot(SnapshotContext::new(ctx)))?;
+    /// assert_eq!(snapshot.get(Cf::Default, &Key::from_raw(b"k"))?, None);
+    /// # Ok::<(), kv::Error>(())
+    /// ```
     fn destroy_range(
         &self,
         start: Key,

@@ -58,6 +58,22 @@ pub enum WriteOutcome {
 impl Error {
     /// Returns the outcome of the write that failed with this error. It is meaningless for a failed
     /// snapshot.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::put;
+    /// # let stepper = runtime::Stepper::new(1);
+    /// # let (engine, ctx) = setup::engine(&stepper);
+    /// use kv::WriteOutcome;
+    ///
+    /// stepper.block_on(engine.close());
+    ///
+    /// // The engine has not admitted the write, so the caller may release its latches.
+    /// let error = stepper.block_on(kv::write(&engine, ctx, put(b"k", b"v"))).unwrap_err();
+    /// assert_eq!(error.write_outcome(), WriteOutcome::NotWritten);
+    /// # Ok::<(), kv::Error>(())
+    /// ```
     #[must_use]
     pub fn write_outcome(&self) -> WriteOutcome {
         match self {

@@ -122,6 +122,15 @@ pub(crate) fn traffic() -> Traffic {
 }
 
 /// Returns every metric that a node can expose, including those of its dependencies.
+///
+/// # Examples
+///
+/// ```
+/// let collectors = server::metrics::all();
+/// let mut metrics = collectors.iter().flat_map(|collector| collector.desc());
+///
+/// assert!(metrics.any(|metric| metric.fq_name == "tikv_store_size_bytes"));
+/// ```
 pub fn all() -> Vec<&'static dyn Collector> {
     let own: Vec<&'static dyn Collector> = vec![
         &*STORE_SIZE,

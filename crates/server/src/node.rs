@@ -200,6 +200,46 @@ impl NodeBuilder {
     ///
     /// - [`Error::NoRegion`] if another store has bootstrapped the cluster.
     /// - [`Error::DataDir`] if the data directory contains Raft logs.
+    ///
+    /// # Examples
+    ///
+    /// A node that keeps its data in memory, for a program's own tests:
+    ///
+    /// ```no_run
+    /// use std::path::Path;
+    ///
+    /// use engine_mem::MemEngine;
+    /// use server::config::Config;
+    /// use server::{Engines, NodeBuilder};
+    ///
+    /// struct InMemory;
+    ///
+    /// impl Engines for InMemory {
+    ///     type Kv = MemEngine;
+    ///     type Pd = MemEngine;
+    ///
+    ///     fn open_kv(&self, _: &Path, _: &Config) -> server::Result<MemEngine> {
+    ///         Ok(MemEngine::new())
+    ///     }
+    ///
+    ///     fn open_pd(&self, _: &Path, _: &Config) -> server::Result<MemEngine> {
+    ///         Ok(MemEngine::new())
+    ///     }
+    /// }
+    ///
+    /// let directory = tempfile::tempdir()?;
+    /// let mut config = Config::default();
+    /// config.storage.data_dir = directory.path().join("data");
+    /// config.server.addr = "127.0.0.1:0".to_owned();
+    /// config.server.status_addr = "127.0.0.1:0".to_owned();
+    /// config.pd.embedded.addr = "127.0.0.1:0".to_owned();
+    ///
+    /// let node = NodeBuilder::new(config).start_on(InMemory)?;
+    /// assert_eq!(node.identity().region.get_peers().len(), 1);
+    ///
+    /// futures::executor::block_on(node.shutdown());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn start_on<E: Engines>(self, engines: E) -> Result<Node> {
         self.start_with(engines, node_engine::local)
     }
@@ -229,6 +269,27 @@ impl NodeBuilder {
     /// - [`Error::Engine`] or [`Error::Kv`] if a storage engine fails, or [`Error::Thread`] if a
     ///   thread cannot be spawned.
     /// - Any error that `open` returns.
+    ///
+    /// # Examples
+    ///
+    /// Regions replicated by Raft, with their logs in the data directory:
+    ///
+    /// ```
+    /// # use server::config::Config;
+    /// # let directory = tempfile::tempdir()?;
+    /// # let mut config = Config::default();
+    /// # config.storage.data_dir = directory.path().join("data");
+    /// # config.server.addr = "127.0.0.1:0".to_owned();
+    /// # config.server.status_addr = "127.0.0.1:0".to_owned();
+    /// # config.pd.embedded.addr = "127.0.0.1:0".to_owned();
+    /// use server::{NodeBuilder, RocksEngines};
+    ///
+    /// let node = NodeBuilder::new(config).start_with(RocksEngines, server::replicated)?;
+    /// assert!(directory.path().join("data/raft").is_dir());
+    ///
+    /// futures::executor::block_on(node.shutdown());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn start_with<E, N>(
         self,
         engines: E,

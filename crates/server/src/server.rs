@@ -42,6 +42,54 @@ pub struct ServerOptions {
 }
 
 /// A gRPC server of a store.
+///
+/// # Examples
+///
+/// Serve a `Storage` over gRPC, without PD or a status server:
+///
+/// ```no_run
+/// # let runtime = runtime::Runtime::system("example", 1)?;
+/// # let region = kv::LocalRegion::all_keys(2, 1, 3);
+/// # let on_fatal = std::sync::Arc::new(|reason: &str| panic!("the engine failed: {reason}"));
+/// # let disk = engine_mem::MemEngine::new();
+/// # let storage = storage::Storage::<_, _, api_version::ApiV1>::new(
+/// #     kv::LocalEngine::new(disk, region, &runtime, kv::Config::default(), on_fatal),
+/// #     lock_manager::NoDetector,
+/// #     concurrency_manager::ConcurrencyManager::new(txn_types::TimeStamp::zero()),
+/// #     &runtime,
+/// #     yatp::Builder::new("read").threads(1).build(&runtime)?,
+/// #     yatp::Builder::new("sched").threads(1).build(&runtime)?,
+/// #     &storage::Config::default(),
+/// # );
+/// use std::sync::Arc;
+///
+/// use security::Security;
+/// use server::config::Config;
+/// use server::{Server, ServerOptions};
+/// use service::{HealthService, ServiceIdentity, SlowLog};
+///
+/// let options = ServerOptions {
+///     config: Config::default().server,
+///     memory_quota: u64::MAX,
+///     addr: "127.0.0.1:0".parse()?,
+///     security: Security::disabled(),
+///     more: Vec::new(),
+///     slow_log: SlowLog::default(),
+/// };
+/// let identity = ServiceIdentity { cluster_id: 7, store_id: 1 };
+/// let health = HealthService::new();
+/// let env = Arc::new(grpcio::Environment::new(1));
+/// let mut server = Server::new(options, identity, storage, health.clone(), env, &runtime)?;
+///
+/// // The empty service name stands for the whole server.
+/// let status_before = health.get("");
+/// server.start();
+/// assert_ne!(health.get(""), status_before);
+///
+/// futures::executor::block_on(server.shutdown());
+/// # runtime.shutdown();
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Server {
     grpc: grpcio::Server,
     in_flight: InFlight,

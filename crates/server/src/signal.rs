@@ -7,6 +7,26 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 /// The signals that stop a server. They are caught from the moment this value is created.
+///
+/// # Examples
+///
+/// The `main` function of a program that runs a node until it is told to stop:
+///
+/// ```no_run
+/// use server::Node;
+/// use server::config::Config;
+/// use server::signal::{self, StopSignals};
+///
+/// let signals = StopSignals::register()?;
+/// let node = Node::start(Config::default())?;
+///
+/// let signal_name = signals.wait()?;
+/// assert!(["SIGTERM", "SIGINT"].contains(&signal_name));
+///
+/// futures::executor::block_on(node.shutdown());
+/// signal::exit(0);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct StopSignals(Signals);
 

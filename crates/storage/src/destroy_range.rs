@@ -31,6 +31,23 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// - `InvalidRange` if a bound is empty or `start` is greater than `end`.
     /// - `KeyTooLarge` if a bound exceeds `max-key-size`.
     /// - `Kv` if the engine fails, and `Closed` if it is shutting down.
+    ///
+    /// # Examples
+    ///
+    /// A transaction has committed `a = 1` and `b = 2` at timestamp 20.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.put(b"a", b"1", 20)?;
+    /// # store.put(b"b", b"2", 20)?;
+    /// stepper.block_on(storage.unsafe_destroy_range(b"a".to_vec(), b"b".to_vec()))?;
+    ///
+    /// assert_eq!(store.get(b"a", 30)?, None);
+    /// assert_eq!(store.get(b"b", 30)?, Some(b"2".to_vec()));
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn unsafe_destroy_range(
         &self,
         start: Vec<u8>,

@@ -263,6 +263,51 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ///
     /// `consumer` receives one result for each get, with the same values and errors as
     /// [`Storage::get`]. The failure of one get does not affect the others.
+    ///
+    /// # Examples
+    ///
+    /// A transaction has committed `a = 1` at timestamp 20.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.put(b"a", b"1", 20)?;
+    /// use std::sync::mpsc;
+    /// use std::task::{Context, Poll};
+    /// use storage::{GetCommand, Readiness, RunConsumer, ValueEntry};
+    /// use txn_types::{Key, TimeStamp};
+    ///
+    /// struct Forwarder(mpsc::Sender<storage::Result<Option<ValueEntry>>>);
+    ///
+    /// impl RunConsumer<Option<ValueEntry>> for Forwarder {
+    ///     fn poll_room(&mut self, _: &mut Context<'_>) -> Poll<Readiness> {
+    ///         // An unbounded channel applies no backpressure.
+    ///         Poll::Ready(Readiness::Free)
+    ///     }
+    ///
+    ///     fn consume(&mut self, result: storage::Result<Option<ValueEntry>>) {
+    ///         self.0.send(result).expect("an open channel");
+    ///     }
+    /// }
+    ///
+    /// let get = |key: &[u8]| GetCommand {
+    ///     ctx: ctx.clone(),
+    ///     key: Key::from_raw(key),
+    ///     ts: TimeStamp::new(30),
+    ///     need_commit_ts: false,
+    ///     tracker: tracker(),
+    /// };
+    ///
+    /// let (sender, receiver) = mpsc::channel();
+    /// storage.get_run(vec![get(b"missing"), get(b"a")], Forwarder(sender));
+    /// stepper.run_until_stalled();
+    ///
+    /// let entries: Vec<_> = receiver.try_iter().collect::<storage::Result<_>>()?;
+    /// assert!(matches!(&entries[..], [None, Some(entry)] if entry.value == b"1"));
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn get_run(&self, gets: Vec<GetCommand>, consumer: impl RunConsumer<Option<ValueEntry>>) {
         self.start_run(gets, consumer);
     }

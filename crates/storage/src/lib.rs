@@ -47,3 +47,8 @@ pub use txn::commands::{
     CleanupResult, Commit, Flush, KeyLocked, PessimisticLocked, PessimisticRollback, Prewrite,
     PrewriteResult, ResolveLock, SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
 };
+
+/// Makes the program on the manual's page about embedding a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/programs/embedding.md")]
+mod embedding_page {}

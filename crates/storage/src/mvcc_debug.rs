@@ -25,6 +25,28 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ///
     /// `ReadTooLarge` if the history of the key exceeds `max-read-size`, and the [common
     /// errors](Storage#errors) of reads.
+    ///
+    /// # Examples
+    ///
+    /// One transaction has committed `k` at timestamp 20. Another, with `start_ts` 30, has locked
+    /// it.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.put(b"k", b"old", 20)?;
+    /// # store.prewrite(b"k", b"new", 30)?;
+    /// use txn_types::Key;
+    ///
+    /// let read = storage.mvcc_by_key(ctx.clone(), Key::from_raw(b"k"), tracker());
+    /// let history = stepper.block_on(read)?;
+    ///
+    /// assert_eq!(history.get_writes()[0].get_commit_ts(), 20);
+    /// assert_eq!(history.get_lock().get_start_ts(), 30);
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn mvcc_by_key(
         &self,
         ctx: Context,
@@ -51,6 +73,25 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// # Errors
     ///
     /// The same as for [`Storage::mvcc_by_key`].
+    ///
+    /// # Examples
+    ///
+    /// The transaction with `start_ts` 10 has prewritten `k = v`.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.prewrite(b"k", b"v", 10)?;
+    /// use txn_types::{Key, TimeStamp};
+    ///
+    /// let search = storage.mvcc_by_start_ts(ctx.clone(), TimeStamp::new(10), tracker());
+    /// let (key, _history) = stepper.block_on(search)?.expect("the locked key");
+    ///
+    /// assert_eq!(key, Key::from_raw(b"k"));
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn mvcc_by_start_ts(
         &self,
         ctx: Context,

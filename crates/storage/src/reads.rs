@@ -132,7 +132,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// `key` is an encoded user key ([`Key::from_raw`]). With `TimeStamp::max()` the read returns
     /// the latest version; any other `ts` raises `max_ts`. With `need_commit_ts`, the entry
     /// includes its commit timestamp. The isolation level and the sets of resolved and committed
-    /// locks are taken from `ctx`. See [`Storage`] for an example.
+    /// locks are taken from `ctx`.
     ///
     /// # Errors
     ///
@@ -143,6 +143,28 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// - `BelowSafePoint` if `ts` is below the GC safe point.
     /// - `InvalidMaxTsUpdate` if `ts` exceeds the `max_ts` limit.
     /// - The [common errors](Storage#errors) of reads.
+    ///
+    /// # Examples
+    ///
+    /// Transactions have committed `k = old` at timestamp 20, and `k = new` at 40.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.put(b"k", b"old", 20)?;
+    /// # store.put(b"k", b"new", 40)?;
+    /// use txn_types::{Key, TimeStamp};
+    ///
+    /// let key = Key::from_raw(b"k");
+    /// let get = storage.get(ctx.clone(), key, TimeStamp::new(30), true, tracker());
+    /// let entry = stepper.block_on(get)?.expect("a version below 30");
+    ///
+    /// assert_eq!(entry.value, b"old");
+    /// assert_eq!(entry.commit_ts, Some(TimeStamp::new(20)));
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn get(
         &self,
         ctx: Context,
@@ -170,6 +192,30 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// `KeyIsLocked` or `WriteConflict` error in its place in the result. The whole request fails
     /// if a memory lock blocks any key, with `ReadTooLarge` if the result exceeds `max-read-size`,
     /// and with the other errors of [`Storage::get`].
+    ///
+    /// # Examples
+    ///
+    /// A transaction has committed `a = 1` at timestamp 20.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.put(b"a", b"1", 20)?;
+    /// use txn_types::{Key, TimeStamp};
+    ///
+    /// let keys = vec![Key::from_raw(b"a"), Key::from_raw(b"missing")];
+    /// let get = storage.batch_get(ctx.clone(), keys, TimeStamp::new(30), false, tracker());
+    /// let mut pairs = stepper.block_on(get)?;
+    ///
+    /// // A key without a value has no result.
+    /// assert_eq!(pairs.len(), 1);
+    /// let (key, entry) = pairs.remove(0)?;
+    /// assert_eq!(key, b"a");
+    /// assert_eq!(entry.value, b"1");
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn batch_get(
         &self,
         ctx: Context,
@@ -254,6 +300,33 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// and counts towards the limit. The whole request fails if a memory lock blocks the range,
     /// with `ReadTooLarge` if the result exceeds `max-read-size`, and with the other errors of
     /// [`Storage::get`].
+    ///
+    /// # Examples
+    ///
+    /// A transaction has committed `a = 1` and `b = 2` at timestamp 20.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.put(b"a", b"1", 20)?;
+    /// # store.put(b"b", b"2", 20)?;
+    /// use storage::ScanOptions;
+    /// use txn_types::{Key, TimeStamp};
+    ///
+    /// let start = Key::from_raw(b"a");
+    /// let options = ScanOptions { limit: 10, ..ScanOptions::default() };
+    /// let scan = storage.scan(ctx.clone(), start, None, options, TimeStamp::new(30), tracker());
+    ///
+    /// let mut keys = Vec::new();
+    /// for pair in stepper.block_on(scan)? {
+    ///     let (key, _entry) = pair?;
+    ///     keys.push(key);
+    /// }
+    /// assert_eq!(keys, [b"a", b"b"]);
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn scan(
         &self,
         ctx: Context,
@@ -404,6 +477,27 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ///   applied yet. Retry the scan.
     /// - `InvalidRange` if `start` is greater than `end`.
     /// - `ReadTooLarge`, `InvalidMaxTsUpdate`, and the [common errors](Storage#errors) of reads.
+    ///
+    /// # Examples
+    ///
+    /// The transaction with `start_ts` 10 has prewritten `k = v`.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.prewrite(b"k", b"v", 10)?;
+    /// use txn_types::TimeStamp;
+    ///
+    /// let scan = storage.scan_lock(ctx.clone(), TimeStamp::new(30), None, None, 0, tracker());
+    /// let locks = stepper.block_on(scan)?;
+    ///
+    /// assert_eq!(locks.len(), 1);
+    /// assert_eq!(locks[0].get_key(), b"k");
+    /// assert_eq!(locks[0].get_lock_version(), 10);
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn scan_lock(
         &self,
         ctx: Context,

@@ -57,7 +57,9 @@ use crate::{Config, Result};
 /// # Examples
 ///
 /// A two-phase commit on the in-memory engine. A deterministic `Stepper` runs the tasks here;
-/// `examples/embedded_transactions.rs` uses threads and RocksDB.
+/// `examples/embedded_transactions.rs` uses threads and RocksDB. The examples of the methods and
+/// commands run on the same `stepper`, `storage` and `ctx`. In them, `store.get(key, ts)` and
+/// `store.prewrite(key, value, start_ts)` abbreviate the requests below.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -320,6 +322,28 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// - `InvalidRange` if `end` is empty or less than `start`.
     /// - `KeyTooLarge` if a bound exceeds `max-key-size`.
     /// - The [common errors](Storage#errors) of writes.
+    ///
+    /// # Examples
+    ///
+    /// A transaction has committed `a = 1` and `b = 2` at timestamp 20.
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// # store.put(b"a", b"1", 20)?;
+    /// # store.put(b"b", b"2", 20)?;
+    /// use txn_types::Key;
+    ///
+    /// let start = Key::from_raw(b"a");
+    /// let end = Key::from_raw(b"b");
+    /// stepper.block_on(storage.delete_range(ctx.clone(), start, end, false, tracker()))?;
+    ///
+    /// assert_eq!(store.get(b"a", 30)?, None);
+    /// assert_eq!(store.get(b"b", 30)?, Some(b"2".to_vec()));
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn delete_range(
         &self,
         ctx: Context,

@@ -43,6 +43,38 @@ use crate::{
 /// An [`Engine`] on one storage engine, without replication.
 ///
 /// When the last clone is dropped, the writer finishes the admitted writes and stops.
+///
+/// # Examples
+/// ```
+/// use std::sync::Arc;
+///
+/// use engine_mem::MemEngine;
+/// use engine_traits::Cf;
+/// use kv::{
+///     Config, Engine, LocalEngine, LocalRegion, Modify, Snapshot, SnapshotContext, WriteData,
+/// };
+/// use runtime::Stepper;
+/// use txn_types::Key;
+///
+/// let stepper = Stepper::new(1);
+/// let region = LocalRegion::all_keys(2, 1, 3);
+/// let open = |disk: MemEngine| {
+///     let on_fatal = Arc::new(|reason: &str| panic!("the engine failed: {reason}"));
+///     LocalEngine::new(disk, region.clone(), &stepper.runtime(), Config::default(), on_fatal)
+/// };
+///
+/// let engine = open(MemEngine::new());
+/// let key = Key::from_raw(b"k");
+/// let put = Modify::Put(Cf::Default, key.clone(), b"v".to_vec());
+/// stepper.block_on(kv::write(&engine, region.context(), WriteData::new(vec![put])))?;
+///
+/// // An acknowledged write is synced, so it survives a crash.
+/// let restarted = open(engine.kv_engine().crash());
+/// let request = SnapshotContext::new(region.context());
+/// let snapshot = stepper.block_on(restarted.async_snapshot(request))?;
+/// assert_eq!(snapshot.get(Cf::Default, &key)?, Some(b"v".to_vec()));
+/// # Ok::<(), kv::Error>(())
+/// ```
 pub struct LocalEngine<E: KvEngine> {
     inner: Arc<Inner<E>>,
 }
@@ -185,6 +217,33 @@ impl<E: KvEngine> LocalEngine<E> {
 
     /// Installs a compaction filter factory for `cf`. The filters get encoded keys and never see
     /// local keys. It can be set once per column family while the engine is open.
+    ///
+    /// # Examples
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::put;
+    /// # let stepper = runtime::Stepper::new(1);
+    /// # let (engine, ctx) = setup::engine(&stepper);
+    /// use std::sync::Arc;
+    /// use engine_traits::{Cf, CompactionFilter, KvEngine, Verdict};
+    /// use kv::{Engine, Snapshot, SnapshotContext};
+    /// use txn_types::Key;
+    ///
+    /// fn remove_expired() -> CompactionFilter {
+    ///     Box::new(|_key, value| match value {
+    ///         b"expired" => Verdict::Remove,
+    ///         _ => Verdict::Keep,
+    ///     })
+    /// }
+    /// engine.filter_compactions(Cf::Default, Arc::new(remove_expired))?;
+    ///
+    /// stepper.block_on(kv::write(&engine, ctx.clone(), put(b"k", b"expired")))?;
+    /// engine.kv_engine().compact_range(Cf::Default, None, None)?;
+    ///
+    /// let snapshot = stepper.block_on(engine.async_snapshot(SnapshotContext::new(ctx)))?;
+    /// assert_eq!(snapshot.get(Cf::Default, &Key::from_raw(b"k"))?, None);
+    /// # Ok::<(), kv::Error>(())
+    /// ```
     pub fn filter_compactions(&self, cf: Cf, factory: CompactionFilterFactory) -> Result<()> {
         space::filter_compactions(&self.inner.engine, cf, factory)
     }

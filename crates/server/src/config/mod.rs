@@ -233,6 +233,19 @@ impl std::fmt::Display for Problem {
 impl Config {
     /// Parses a configuration from TOML text, on top of the defaults. The keys of [`ExtraConfig`]
     /// are unknown here and cause a warning: [`NodeConfig::from_toml`] reads them too.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use server::config::Config;
+    ///
+    /// let loaded = Config::from_toml("[server]\naddr = '127.0.0.1:20161'\nno-such-key = 1")?;
+    /// assert_eq!(loaded.config.server.addr, "127.0.0.1:20161");
+    ///
+    /// // An unknown key is a warning, so that a file of TiKV loads.
+    /// assert!(loaded.warnings.iter().any(|warning| warning.contains("no-such-key")));
+    /// # Ok::<(), server::Error>(())
+    /// ```
     pub fn from_toml(text: &str) -> Result<Loaded<Config>> {
         let mut loaded: Loaded<Config> = load::load(text).map_err(Error::Config)?;
         loaded.config.reconcile(&mut loaded.warnings);
@@ -251,6 +264,18 @@ impl Config {
     }
 
     /// Returns all invalid values; the list is empty if the configuration is valid.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use server::config::Config;
+    ///
+    /// let mut config = Config::default();
+    /// assert!(config.validate().is_empty());
+    ///
+    /// config.pd.embedded.max_members = 9;
+    /// assert_eq!(config.validate()[0].key, "pd.embedded.max-members");
+    /// ```
     pub fn validate(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         self.log.validate(&mut problems);

@@ -118,6 +118,35 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// # Errors
     ///
     /// The same as for [`Storage::raw_put`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// use storage::CasRequest;
+    ///
+    /// let put_if_absent = |value: &[u8]| {
+    ///     let request = CasRequest {
+    ///         key: b"owner".to_vec(),
+    ///         expected: None,
+    ///         value: value.to_vec(),
+    ///         ttl: 0,
+    ///         delete: false,
+    ///     };
+    ///     let cf = "default".to_owned();
+    ///     stepper.block_on(storage.raw_compare_and_swap(ctx.clone(), cf, request, tracker()))
+    /// };
+    ///
+    /// assert!(put_if_absent(b"alice")?.succeed);
+    ///
+    /// let second = put_if_absent(b"bob")?;
+    /// assert!(!second.succeed);
+    /// assert_eq!(second.previous, Some(b"alice".to_vec()));
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn raw_compare_and_swap(
         &self,
         ctx: Context,

@@ -173,6 +173,26 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     ///
     /// `ReadTooLarge` if the result exceeds `max-read-size`, and the errors of
     /// [`Storage::raw_get`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// use storage::RawScanRequest;
+    ///
+    /// let cf = || "default".to_owned();
+    /// let pairs = vec![(b"a".to_vec(), b"1".to_vec()), (b"b".to_vec(), b"2".to_vec())];
+    /// stepper.block_on(storage.raw_batch_put(ctx.clone(), cf(), pairs, Vec::new(), tracker()))?;
+    ///
+    /// // A reverse scan without bounds starts at the last key.
+    /// let request = RawScanRequest { limit: 1, reverse: true, ..RawScanRequest::default() };
+    /// let last = stepper.block_on(storage.raw_scan(ctx.clone(), cf(), request, tracker()))?;
+    /// assert_eq!(last, [(b"b".to_vec(), b"2".to_vec())]);
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn raw_scan(
         &self,
         ctx: Context,

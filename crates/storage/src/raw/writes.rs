@@ -33,6 +33,26 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// - `InvalidCf` if `cf` is unknown, and `CfDeprecated` if it is not empty in API V2.
     /// - `MaxTimestampNotSynced` if no causal timestamp is available in API V2.
     /// - The [common errors](Storage#errors) of writes.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+    /// # use setup::tracker;
+    /// # let store = setup::Store::new();
+    /// # let setup::Store { stepper, storage, ctx } = &store;
+    /// let cf = || "default".to_owned();
+    /// let key = || b"k".to_vec();
+    /// let get = || stepper.block_on(storage.raw_get(ctx.clone(), cf(), key(), tracker()));
+    ///
+    /// let pair = (key(), b"v".to_vec());
+    /// stepper.block_on(storage.raw_put(ctx.clone(), cf(), pair, 0, tracker()))?;
+    /// assert_eq!(get()?, Some(b"v".to_vec()));
+    ///
+    /// stepper.block_on(storage.raw_delete(ctx.clone(), cf(), key(), tracker()))?;
+    /// assert_eq!(get()?, None);
+    /// # Ok::<(), storage::Error>(())
+    /// ```
     pub fn raw_put(
         &self,
         ctx: Context,

@@ -38,6 +38,38 @@ pub(crate) struct LockedKey {
 }
 
 /// The KvPessimisticLock command, which acquires the pessimistic locks of one statement.
+///
+/// # Examples
+///
+/// A transaction has committed `k = v` at timestamp 20. Another reads it for update.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.put(b"k", b"v", 20)?;
+/// use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
+/// use storage::{AcquirePessimisticLock, KeyLocked};
+///
+/// let mut mutation = Mutation::default();
+/// mutation.set_op(Op::PessimisticLock);
+/// mutation.set_key(b"k".to_vec());
+///
+/// let mut request = PessimisticLockRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_version(30);
+/// request.set_for_update_ts(30);
+/// request.set_primary_lock(b"k".to_vec());
+/// request.set_lock_ttl(3000);
+/// request.mut_mutations().push(mutation);
+/// request.set_return_values(true);
+///
+/// let command = AcquirePessimisticLock::try_from(request)?;
+/// let locked = stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+/// assert_eq!(locked.keys, [KeyLocked::Value(Some(b"v".to_vec()))]);
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct AcquirePessimisticLock {
     pub(crate) ctx: Context,

@@ -15,6 +15,33 @@ use crate::txn::command::{KeyedCommand, TxnTarget};
 use crate::{Error, Result};
 
 /// The KvBatchRollback command, which rolls back a transaction on the given keys.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 10 has prewritten `k = v`.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.prewrite(b"k", b"v", 10)?;
+/// use kvproto_core::kvrpcpb::BatchRollbackRequest;
+/// use storage::BatchRollback;
+///
+/// let mut request = BatchRollbackRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_version(10);
+/// request.mut_keys().push(b"k".to_vec());
+///
+/// let command = BatchRollback::try_from(request)?;
+/// stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+///
+/// // The lock is gone, and the transaction can never lock the key again.
+/// assert_eq!(store.get(b"k", 30)?, None);
+/// assert!(store.prewrite(b"k", b"v", 10).is_err());
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct BatchRollback {
     target: TxnKeys,

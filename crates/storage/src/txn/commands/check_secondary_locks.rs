@@ -25,6 +25,32 @@ use crate::{Error, Result};
 
 /// The KvCheckSecondaryLocks command, which checks the secondary locks of an async commit
 /// transaction.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 10 has not prewritten its secondary key `k`.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// use kvproto_core::kvrpcpb::CheckSecondaryLocksRequest;
+/// use storage::{CheckSecondaryLocks, SecondaryLocksStatus};
+///
+/// let mut request = CheckSecondaryLocksRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_version(10);
+/// request.mut_keys().push(b"k".to_vec());
+///
+/// let command = CheckSecondaryLocks::try_from(request)?;
+/// let status = stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+///
+/// // The check leaves a rollback record, so a late prewrite cannot change the outcome.
+/// assert_eq!(status, SecondaryLocksStatus::RolledBack);
+/// assert!(store.prewrite(b"k", b"v", 10).is_err());
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct CheckSecondaryLocks {
     ctx: Context,

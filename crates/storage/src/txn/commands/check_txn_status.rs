@@ -18,6 +18,36 @@ use crate::{Error, Result};
 
 /// The KvCheckTxnStatus command, which checks a transaction's primary key and rolls back an expired
 /// lock.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 10 has prewritten `k = v`, with a TTL of 3 s.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.prewrite(b"k", b"v", 10)?;
+/// use kvproto_core::kvrpcpb::CheckTxnStatusRequest;
+/// use storage::{CheckTxnStatus, TxnStatus};
+/// use txn_types::TimeStamp;
+///
+/// let status_at = |now_ms: u64| {
+///     let mut request = CheckTxnStatusRequest::default();
+///     request.set_context(ctx.clone());
+///     request.set_primary_key(b"k".to_vec());
+///     request.set_lock_ts(10);
+///     request.set_current_ts(TimeStamp::compose(now_ms, 0).into_inner());
+///
+///     let command = CheckTxnStatus::try_from(request)?;
+///     stepper.block_on(storage.sched_txn_command(command, tracker()))
+/// };
+///
+/// assert!(matches!(status_at(1000)?, TxnStatus::Uncommitted { .. }));
+/// assert!(matches!(status_at(4000)?, TxnStatus::TtlExpire));
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct CheckTxnStatus {
     ctx: Context,

@@ -14,6 +14,34 @@ use crate::txn::command::{KeyedCommand, TxnTarget};
 use crate::{Error, Result};
 
 /// The KvCleanup command, which rolls back one key of an expired transaction.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 10 has prewritten `k = v`, with a TTL of 3 s.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.prewrite(b"k", b"v", 10)?;
+/// use kvproto_core::kvrpcpb::CleanupRequest;
+/// use storage::{Cleanup, CleanupResult};
+/// use txn_types::TimeStamp;
+///
+/// let after_ttl = TimeStamp::compose(4000, 0);
+///
+/// let mut request = CleanupRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_key(b"k".to_vec());
+/// request.set_start_version(10);
+/// request.set_current_ts(after_ttl.into_inner());
+///
+/// let command = Cleanup::try_from(request)?;
+/// let result = stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+/// assert_eq!(result, CleanupResult::RolledBack);
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Cleanup {
     ctx: Context,

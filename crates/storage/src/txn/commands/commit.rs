@@ -18,6 +18,33 @@ use crate::txn::command::{KeyedCommand, TxnTarget};
 use crate::{Error, Result};
 
 /// The KvCommit command, which commits the prewritten keys of a transaction.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 10 has prewritten `k = v`.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.prewrite(b"k", b"v", 10)?;
+/// use kvproto_core::kvrpcpb::CommitRequest;
+/// use storage::Commit;
+///
+/// let mut request = CommitRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_version(10);
+/// request.set_commit_version(20);
+/// request.mut_keys().push(b"k".to_vec());
+///
+/// let command = Commit::try_from(request)?;
+/// stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+///
+/// assert_eq!(store.get(b"k", 19)?, None);
+/// assert_eq!(store.get(b"k", 20)?, Some(b"v".to_vec()));
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Commit {
     target: TxnKeys,

@@ -154,6 +154,48 @@ impl TryFrom<kvrpcpb::PrepareFlashbackToVersionRequest> for PrepareFlashback {
 }
 
 /// The KvFlashbackToVersion command, which restores a prepared region to an earlier version.
+///
+/// # Examples
+///
+/// Transactions have committed `k = old` at timestamp 20, and `k = new` at 40. A flashback restores
+/// the state at 30.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.put(b"k", b"old", 20)?;
+/// # store.put(b"k", b"new", 40)?;
+/// use kvproto_core::kvrpcpb::{FlashbackToVersionRequest, PrepareFlashbackToVersionRequest};
+/// use storage::txn::commands::{Flashback, PrepareFlashback};
+///
+/// let mut prepare = PrepareFlashbackToVersionRequest::default();
+/// prepare.set_context(ctx.clone());
+/// prepare.set_start_key(b"a".to_vec());
+/// prepare.set_end_key(b"z".to_vec());
+/// prepare.set_version(30);
+/// prepare.set_start_ts(50);
+///
+/// let command = PrepareFlashback::try_from(prepare)?;
+/// stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+///
+/// let mut flashback = FlashbackToVersionRequest::default();
+/// flashback.set_context(ctx.clone());
+/// flashback.set_start_key(b"a".to_vec());
+/// flashback.set_end_key(b"z".to_vec());
+/// flashback.set_version(30);
+/// flashback.set_start_ts(50);
+/// flashback.set_commit_ts(60);
+///
+/// let command = Flashback::try_from(flashback)?;
+/// stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+///
+/// // The flashback adds a version, and keeps the history.
+/// assert_eq!(store.get(b"k", 60)?, Some(b"old".to_vec()));
+/// assert_eq!(store.get(b"k", 45)?, Some(b"new".to_vec()));
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct Flashback {
     target: Target,

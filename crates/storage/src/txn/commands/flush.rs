@@ -34,6 +34,42 @@ use crate::{Error, Result};
 const ANY_NUMBER_OF_KEYS: u64 = u64::MAX;
 
 /// The KvFlush command, which prewrites one generation of a pipelined transaction.
+///
+/// # Examples
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// use kvproto_core::kvrpcpb::{FlushRequest, Mutation, Op};
+/// use storage::Flush;
+/// use txn_types::{Key, TimeStamp};
+///
+/// let mut mutation = Mutation::default();
+/// mutation.set_op(Op::Put);
+/// mutation.set_key(b"k".to_vec());
+/// mutation.set_value(b"v".to_vec());
+///
+/// let mut request = FlushRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_ts(10);
+/// request.set_primary_key(b"k".to_vec());
+/// request.set_generation(1);
+/// request.set_lock_ttl(3000);
+/// request.mut_mutations().push(mutation);
+///
+/// let command = Flush::try_from(request)?;
+/// let blocking_locks = stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+/// assert!(blocking_locks.is_empty());
+///
+/// // The transaction reads its own writes from the store.
+/// let keys = vec![Key::from_raw(b"k")];
+/// let get = storage.buffer_batch_get(ctx.clone(), keys, TimeStamp::new(10), tracker());
+/// let (_key, entry) = stepper.block_on(get)?.remove(0);
+/// assert_eq!(entry.value, b"v");
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Flush {
     ctx: Context,

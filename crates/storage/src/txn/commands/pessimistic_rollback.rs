@@ -32,6 +32,50 @@ const SCAN_LOCKS: usize = 256;
 
 /// The KVPessimisticRollback command, which releases a transaction's pessimistic locks on the given
 /// keys or, without keys, in the whole region.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 30 holds a pessimistic lock on `k`.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
+/// # let mut mutation = Mutation::default();
+/// # mutation.set_op(Op::PessimisticLock);
+/// # mutation.set_key(b"k".to_vec());
+/// # let mut request = PessimisticLockRequest::default();
+/// # request.set_context(ctx.clone());
+/// # request.set_start_version(30);
+/// # request.set_for_update_ts(30);
+/// # request.set_primary_lock(b"k".to_vec());
+/// # request.set_lock_ttl(3000);
+/// # request.mut_mutations().push(mutation);
+/// # let command = storage::AcquirePessimisticLock::try_from(request)?;
+/// # stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+/// use kvproto_core::kvrpcpb::PessimisticRollbackRequest;
+/// use storage::PessimisticRollback;
+/// use txn_types::TimeStamp;
+///
+/// let locks = || {
+///     let scan = storage.scan_lock(ctx.clone(), TimeStamp::new(40), None, None, 0, tracker());
+///     stepper.block_on(scan)
+/// };
+/// assert_eq!(locks()?.len(), 1);
+///
+/// let mut request = PessimisticRollbackRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_version(30);
+/// request.set_for_update_ts(30);
+/// request.mut_keys().push(b"k".to_vec());
+///
+/// let command = PessimisticRollback::try_from(request)?;
+/// stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+/// assert!(locks()?.is_empty());
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Debug)]
 pub struct PessimisticRollback {
     rollback: RollbackKeys,

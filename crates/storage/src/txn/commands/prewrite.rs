@@ -37,6 +37,41 @@ const RANGE_PROBE_MUTATIONS_MIN: usize = 12;
 
 /// The KvPrewrite command, the first phase of a commit, which checks and locks the keys of a
 /// transaction.
+///
+/// # Examples
+///
+/// A one-phase commit (1PC), in which the store chooses the commit timestamp.
+/// [`Storage`](crate::Storage) shows a two-phase commit.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// use kvproto_core::kvrpcpb::{Mutation, Op, PrewriteRequest};
+/// use storage::Prewrite;
+///
+/// let mut mutation = Mutation::default();
+/// mutation.set_op(Op::Put);
+/// mutation.set_key(b"k".to_vec());
+/// mutation.set_value(b"v".to_vec());
+///
+/// let mut request = PrewriteRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_version(10);
+/// request.set_primary_lock(b"k".to_vec());
+/// request.mut_mutations().push(mutation);
+/// request.set_try_one_pc(true);
+///
+/// let command = Prewrite::try_from(request)?;
+/// let result = stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+///
+/// // A commit timestamp of zero would mean that the store has fallen back to two phases.
+/// let commit_ts = result.one_pc_commit_ts.into_inner();
+/// assert!(commit_ts > 10);
+/// assert_eq!(store.get(b"k", commit_ts)?, Some(b"v".to_vec()));
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Prewrite {
     pub(super) ctx: Context,

@@ -39,6 +39,32 @@ const SERIES: &str = "resolve_region";
 const SCAN_LOCKS: usize = 256;
 
 /// The KvResolveLock command, which commits or rolls back the locks of finished transactions.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 10 has prewritten `k = v`. A request without keys resolves all
+/// its locks in the region.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.prewrite(b"k", b"v", 10)?;
+/// use kvproto_core::kvrpcpb::ResolveLockRequest;
+/// use storage::ResolveLock;
+///
+/// // A commit timestamp of zero would roll the locks back.
+/// let mut request = ResolveLockRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_start_version(10);
+/// request.set_commit_version(20);
+///
+/// let command = ResolveLock::try_from(request)?;
+/// stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+/// assert_eq!(store.get(b"k", 20)?, Some(b"v".to_vec()));
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Debug)]
 pub enum ResolveLock {
     /// One transaction on given keys.

@@ -14,6 +14,31 @@ use crate::txn::command::{KeyedCommand, TxnTarget};
 use crate::{Error, Result};
 
 /// The KvTxnHeartBeat command, which extends the TTL of a primary lock.
+///
+/// # Examples
+///
+/// The transaction with `start_ts` 10 has prewritten `k = v`, with a TTL of 3 s.
+///
+/// ```
+/// # mod setup { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doc/setup.in")); }
+/// # use setup::tracker;
+/// # let store = setup::Store::new();
+/// # let setup::Store { stepper, storage, ctx } = &store;
+/// # store.prewrite(b"k", b"v", 10)?;
+/// use kvproto_core::kvrpcpb::TxnHeartBeatRequest;
+/// use storage::TxnHeartBeat;
+///
+/// let mut request = TxnHeartBeatRequest::default();
+/// request.set_context(ctx.clone());
+/// request.set_primary_lock(b"k".to_vec());
+/// request.set_start_version(10);
+/// request.set_advise_lock_ttl(20_000);
+///
+/// let command = TxnHeartBeat::try_from(request)?;
+/// let ttl_ms = stepper.block_on(storage.sched_txn_command(command, tracker()))?;
+/// assert_eq!(ttl_ms, 20_000);
+/// # Ok::<(), storage::Error>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct TxnHeartBeat {
     ctx: Context,
