@@ -218,7 +218,7 @@ groups:
         annotations:
           summary: 'A barrier keeps GC from advancing. Count: {{ $value }}.'
           description: '`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.'
-          runbook: docs/operate/safe-point.md#why-the-safe-point-does-not-advance
+          runbook: docs/operate/gc.md#why-the-safe-point-does-not-advance
   - name: tikv-processes
     rules:
       - alert: TikvNoTargets

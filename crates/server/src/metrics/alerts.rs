@@ -204,7 +204,7 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
         ),
         Condition::GC_BLOCKED => (
             "`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.",
-            "operate/safe-point.md#why-the-safe-point-does-not-advance",
+            "operate/gc.md#why-the-safe-point-does-not-advance",
         ),
         _ => return None,
     })

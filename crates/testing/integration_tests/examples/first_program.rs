@@ -1,9 +1,8 @@
 //! The program of the top-level README, with the PD address taken from `PD_ADDR` or the first
 //! argument. A test keeps the two in sync.
 //!
-//! Warning: with `tikv-client` 0.4, `commit` can report success for a transaction that is only
-//! partly committed, or not at all, while PD has no leader or changes leaders. See
-//! `docs/programs/clients.md` for workarounds.
+//! Warning: with `tikv-client` 0.4, `commit` can report success for a partly committed transaction.
+//! `docs/programs/clients.md` has the cause and the workarounds.
 
 #![allow(clippy::print_stdout, reason = "the example prints its result")]
 #![allow(

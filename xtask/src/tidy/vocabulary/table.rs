@@ -94,6 +94,6 @@ pub(super) const KEPT: &[(&str, &str)] = &[
     // A key and a value in the JSON of PD's GC status, which `tikv-ctl gc --json` prints too.
     ("crates/", "\"who\""),
     ("crates/pd/src/http/", "\"nobody\""),
-    ("docs/operate/safe-point.md", "`collector.who`"),
-    ("docs/operate/safe-point.md", "`nobody`"),
+    ("docs/operate/gc.md", "`collector.who`"),
+    ("docs/operate/gc.md", "`nobody`"),
 ];
