@@ -206,10 +206,11 @@ pub(super) async fn by_state(
     RawQuery(query): RawQuery,
 ) -> HttpResult<Json<Value>> {
     let mut conditions = Vec::new();
-    for asked in values_of(query.as_deref().unwrap_or_default(), "state") {
+    for requested in values_of(query.as_deref().unwrap_or_default(), "state") {
         let mut known = Condition::ALL.into_iter();
-        let known = known.find(|condition| condition.name().eq_ignore_ascii_case(&asked));
-        conditions.push(known.ok_or_else(|| bad_request(format!("unknown StoreState: {asked}")))?);
+        let known = known.find(|condition| condition.name().eq_ignore_ascii_case(&requested));
+        conditions
+            .push(known.ok_or_else(|| bad_request(format!("unknown StoreState: {requested}")))?);
     }
     let now = http.service.unix_nanos();
     let wanted = |info: &StoreInfo| {
@@ -224,9 +225,10 @@ pub(super) async fn by_label(
     RawQuery(query): RawQuery,
 ) -> HttpResult<Json<Value>> {
     let query = query.unwrap_or_default();
-    let asked = |name: &str| values_of(&query, name).pop();
-    let (name, value) = (asked("name"), asked("value"));
-    let fits = |asked: &Option<String>, text: &str| asked.as_ref().is_none_or(|it| it == text);
+    let requested = |name: &str| values_of(&query, name).pop();
+    let (name, value) = (requested("name"), requested("value"));
+    let fits =
+        |requested: &Option<String>, text: &str| requested.as_ref().is_none_or(|it| it == text);
     let wanted = |info: &StoreInfo| {
         let mut labels = info.store.get_labels().iter();
         labels.any(|label| fits(&name, label.get_key()) && fits(&value, label.get_value()))
@@ -345,8 +347,8 @@ pub(super) async fn progress(
         let peers = |store: &Store| load_of(state.regions(), store.get_id()).peers;
         let most = stores().map(peers).max().unwrap_or(0).max(1);
         let leaving = stores().filter(|it| it.get_state() == StoreState::Offline);
-        let asked = leaving.filter(|it| which.id.is_none_or(|id| id == it.get_id()));
-        Ok((asked.map(peers).collect::<Vec<_>>(), most))
+        let requested = leaving.filter(|it| which.id.is_none_or(|id| id == it.get_id()));
+        Ok((requested.map(peers).collect::<Vec<_>>(), most))
     };
     let (left, most) = http.read(look).await?;
     if which.id.is_none() && which.action.is_none() {

@@ -123,9 +123,9 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
         })
         .await?;
     let control = control(shared)?;
-    let asked_at = shared.runtime.clock.now();
-    let asked = known.values().filter(|it| !is_gone(it));
-    let asked = asked.map(|it| async {
+    let requested_at = shared.runtime.clock.now();
+    let requested = known.values().filter(|it| !is_gone(it));
+    let requested = requested.map(|it| async {
         (
             it.get_id(),
             control.recover(it, Vec::new(), FIRST_TIMEOUT).await,
@@ -134,7 +134,7 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
     let destroyed = known.values().filter(|it| is_gone(it) && !is_removed(it));
     let mut silent: BTreeSet<u64> = destroyed.map(Store::get_id).collect();
     let mut reports = Reports::new();
-    for (id, response) in join_all(asked.collect::<Vec<_>>()).await {
+    for (id, response) in join_all(requested.collect::<Vec<_>>()).await {
         let is_listed = failed.as_ref().map(|failed| failed.contains(&id));
         let problem = match (response, is_listed) {
             (Ok(_) | Err(CallError::Unimplemented), Some(true)) => {
@@ -186,7 +186,7 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
     }
 
     for store_id in &silent {
-        silence::confirm(shared, &known[store_id], asked_at).await?;
+        silence::confirm(shared, &known[store_id], requested_at).await?;
     }
 
     let address = |id: u64| known.get(&id).map_or("", Store::get_address).to_owned();

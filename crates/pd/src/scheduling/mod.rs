@@ -76,7 +76,7 @@ struct Shared {
     /// Whether an unsafe recovery is running, during which no region may change.
     is_suspended: AtomicBool,
     /// Wakes the scheduling loop when an operator is requested.
-    asked: Notify,
+    requested: Notify,
     /// Wakes the scheduling loop when an operator has succeeded or a store has become unreachable.
     succeeded: Notify,
 }
@@ -100,7 +100,7 @@ impl Scheduler {
                 leader_preferences: Mutex::default(),
                 members: OnceLock::new(),
                 is_suspended: AtomicBool::new(false),
-                asked: Notify::new(),
+                requested: Notify::new(),
                 succeeded: Notify::new(),
             }),
         }
@@ -312,7 +312,7 @@ impl Scheduler {
                     .for_each(|command| self.send(cluster, command));
             }
         }
-        self.shared.asked.notify_one();
+        self.shared.requested.notify_one();
         Ok(started)
     }
 

@@ -45,8 +45,8 @@ pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime
         let mut groups = cluster.groups();
         if scheduler.has_nothing_to_do(&cluster) {
             let change = Box::pin(Cluster::next_group(&mut groups));
-            let asked = Box::pin(scheduler.shared.asked.notified());
-            match select(stop.wait(), select(change, asked)).await {
+            let requested = Box::pin(scheduler.shared.requested.notified());
+            match select(stop.wait(), select(change, requested)).await {
                 Either::Left(_) | Either::Right((Either::Left((Err(_), _)), _)) => return,
                 Either::Right(_) => continue,
             }

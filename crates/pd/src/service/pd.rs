@@ -332,10 +332,10 @@ impl Service {
         self.shared.cluster.read_bootstrapped(|state| {
             let stores = state.stores().iter().map(|info| &info.store);
             let stores = stores.filter(|store| !is_purged(store));
-            let asked =
+            let requested =
                 stores.filter(|store| !(req.get_exclude_tombstone_stores() && is_removed(store)));
             let mut response = GetAllStoresResponse::default();
-            response.set_stores(asked.cloned().collect());
+            response.set_stores(requested.cloned().collect());
             Ok(response)
         })
     }

@@ -214,19 +214,19 @@ impl Service {
     /// region, which the caller may describe before its leader has sent a heartbeat.
     pub(super) async fn scatter(&self, req: ScatterRegionRequest) -> Result<ScatterRegionResponse> {
         self.shared.check_header(req.get_header())?;
-        let (asked, is_described) = match req.get_regions_id() {
+        let (requested, is_described) = match req.get_regions_id() {
             [] => (vec![req.get_region_id()], req.has_region()),
-            asked => (asked.to_vec(), false),
+            requested => (requested.to_vec(), false),
         };
         self.shared.cluster.regions_loaded().await?;
         let (known, unknown) = self.shared.cluster.read_bootstrapped(|state| {
             let is_known = |region_id: &u64| state.regions().get(*region_id).is_some();
-            let asked = asked.iter().copied();
-            Ok(asked.partition::<Vec<u64>, _>(is_known))
+            let requested = requested.iter().copied();
+            Ok(requested.partition::<Vec<u64>, _>(is_known))
         })?;
         let mut failed = self.scatter_known(req.get_group(), &known).await?;
         // A single one succeeds or not, in either form; of several, some may fail.
-        if let [region_id] = asked[..] {
+        if let [region_id] = requested[..] {
             if !unknown.is_empty() && !is_described {
                 let text = format!("region {region_id} not found");
                 return Err(Error::RegionNotFound(text));
@@ -240,7 +240,8 @@ impl Service {
             failed.extend(unknown);
         }
         let mut response = ScatterRegionResponse::default();
-        response.set_finished_percentage(percentage(asked.len() - failed.len(), asked.len()));
+        response
+            .set_finished_percentage(percentage(requested.len() - failed.len(), requested.len()));
         response.set_failed_regions_id(failed);
         Ok(response)
     }

@@ -108,7 +108,7 @@ pub(super) async fn tso(
             granted.clear();
             let mut end = Ok(());
             for request in chunk {
-                match timestamps_asked(&service, request) {
+                match timestamps_requested(&service, request) {
                     Ok(count) => counts.push(count),
                     Err(error) => {
                         end = Err(error);
@@ -132,7 +132,7 @@ pub(super) async fn tso(
     finish(outcome, sink).await;
 }
 
-fn timestamps_asked(
+fn timestamps_requested(
     service: &Service,
     request: grpcio::Result<TsoRequest>,
 ) -> std::result::Result<u32, End> {

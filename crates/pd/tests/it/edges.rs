@@ -126,7 +126,7 @@ fn safe_points_advance_within_barriers_and_survive() {
 }
 
 #[test]
-fn barriers_live_as_long_as_was_asked_for_whatever_timestamps_do() {
+fn barriers_live_as_long_as_requested_whatever_timestamps_do() {
     let world = World::bootstrapped();
     let now = crate::streams::timestamp(&world);
     let set = request!(

@@ -180,9 +180,9 @@ fn before_the_bootstrap_calls_say_so() {
 #[test]
 fn bootstrap_once_with_a_store_and_a_region() {
     let mut world = World::new();
-    let mut asked = pdpb::IsBootstrappedRequest::default();
-    let asked = call!(world, asked);
-    assert!(!granted!(world, world.pd.is_bootstrapped(&asked)).get_bootstrapped());
+    let mut requested = pdpb::IsBootstrappedRequest::default();
+    let requested = call!(world, requested);
+    assert!(!granted!(world, world.pd.is_bootstrapped(&requested)).get_bootstrapped());
     let mut bare = pdpb::BootstrapRequest::default();
     let (kind, text) = rejected!(world.pd.bootstrap(&call!(world, bare)));
     assert_eq!(
@@ -196,12 +196,12 @@ fn bootstrap_once_with_a_store_and_a_region() {
         rejected!(world.pd.bootstrap(&request)).0,
         ErrorType::UNKNOWN
     );
-    assert!(!granted!(world, world.pd.is_bootstrapped(&asked)).get_bootstrapped());
+    assert!(!granted!(world, world.pd.is_bootstrapped(&requested)).get_bootstrapped());
 
     let request = world.bootstrap_request();
     let response = granted!(world, world.pd.bootstrap(&request));
     assert!(response.has_replication_status());
-    assert!(granted!(world, world.pd.is_bootstrapped(&asked)).get_bootstrapped());
+    assert!(granted!(world, world.pd.is_bootstrapped(&requested)).get_bootstrapped());
     let again = rejected!(world.pd.bootstrap(&request));
     assert_eq!(again.0, ErrorType::ALREADY_BOOTSTRAPPED);
     world.restart();

@@ -237,12 +237,12 @@ fn operators_can_be_created_and_cancelled() {
     serve(&world, &mut region, &mut leader, |region, _| {
         region.get_start_key() == b"m"
     });
-    let asked = request!(
+    let requested = request!(
         world,
         pdpb::SplitRegionsRequest,
         set_split_keys(vec![b"m".to_vec()].into())
     );
-    let done = granted!(world, world.pd.split_regions(&asked));
+    let done = granted!(world, world.pd.split_regions(&requested));
     assert_eq!(
         (done.get_finished_percentage(), done.get_regions_id()),
         (100, [2].as_slice())
