@@ -17,22 +17,19 @@ use kvproto::pdpb::{
     StoreStats,
 };
 use parking_lot::Mutex;
-use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_gc::GcReports;
 use pd_meta::meta_store::MetaStore;
+use pd_scheduler::internal::{HeartbeatStream, file_settings, placement_settings, rules, settings};
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use serde_json::{Map, Value};
 
 use crate::health::{self, Report};
-use crate::http::rules;
-use crate::http::{FileSettings, member_priorities, placement_settings};
 use crate::online::OnlineSettings;
 use crate::parts::Parts;
 use crate::port::ends_within;
-use crate::scheduling::HeartbeatStream;
 use crate::service::{Service, Shared};
-use crate::{Assessment, PdConfig, Result, Stage, recovery};
+use crate::{Assessment, FileSettings, PdConfig, Result, Stage, members, recovery};
 
 /// The timeout for the tasks to exit.
 const TASKS_MAX: Duration = Duration::from_secs(2);
@@ -182,8 +179,8 @@ impl PdInstance {
         let shared = &self.service.shared;
         let cluster_id = shared.cluster_id;
         let plan = move |state: &PdState| {
-            let changes = placement_settings::plan(state.etcd(), cluster_id, wanted)?;
-            Ok((changes.into_iter().map(Change::Etcd).collect(), ()))
+            let overrides = settings::check(wanted, None)?;
+            Ok((settings::plan(state.etcd(), cluster_id, overrides)?, ()))
         };
         shared.cluster.mutate(plan).await
     }
@@ -191,10 +188,12 @@ impl PdInstance {
     /// Replaces the placement rules of some groups. `bundles` is a list in the format of
     /// `/config/placement-rule`.
     pub async fn set_rule_bundles(&self, bundles: Value) -> Result<()> {
-        let (shared, cluster_id) = (&self.service.shared, self.cluster_id());
+        let shared = &self.service.shared;
+        let cluster_id = shared.cluster_id;
         let bundles = serde_json::from_value(bundles)
             .map_err(|error| crate::Error::InvalidArgument(format!("invalid bundles: {error}")))?;
-        let put = |set: &mut rules::RuleSet| set.put_bundles(bundles, true);
+
+        let put = |set: &mut rules::RuleSet| set.put_bundles(bundles);
         let plan = move |state: &PdState| Ok((rules::plan_edit(state, cluster_id, put)?, ()));
         shared.cluster.mutate(plan).await
     }
@@ -204,23 +203,29 @@ impl PdInstance {
     pub async fn configure_new_cluster(&self, settings: FileSettings) -> Result<Vec<String>> {
         let shared = &self.service.shared;
         let cluster_id = shared.cluster_id;
-        let plan = move |state: &PdState| settings.plan(state, cluster_id);
+        let plan = move |state: &PdState| Ok(file_settings::plan(settings, state, cluster_id)?);
         shared.cluster.mutate(plan).await
     }
 
-    /// Returns `location-labels`: the label keys that describe a store's location.
+    /// Returns `location-labels`: the label keys that describe a store's location. The list is
+    /// empty while the stored settings do not parse, so that no location is preferred.
     pub fn location_labels(&self) -> Vec<String> {
         let shared = &self.service.shared;
         let settings =
             |state: &PdState| placement_settings::settings(state.etcd(), shared.cluster_id);
-        shared.cluster.read(settings).location_labels
+        shared
+            .cluster
+            .read(settings)
+            .map(|settings| settings.location_labels)
+            .unwrap_or_default()
     }
 
-    /// Returns the leader priorities that operators have set, by member id.
+    /// Returns the leader priorities that operators have set, by member id. There are none while
+    /// their document does not parse, so that no priority moves the leadership.
     pub fn leader_priorities(&self) -> BTreeMap<u64, i32> {
         let shared = &self.service.shared;
-        let stored = |state: &PdState| member_priorities(state.etcd(), shared.cluster_id);
-        shared.cluster.read(stored)
+        let stored = |state: &PdState| members::leader_priorities(state.etcd(), shared.cluster_id);
+        shared.cluster.read(stored).unwrap_or_default()
     }
 
     /// Returns all stores, including tombstones.
@@ -272,12 +277,15 @@ impl PdInstance {
     }
 
     /// Returns `max-store-down-time`: how long a store may be down before its replicas are
-    /// replaced.
+    /// replaced. The time is unlimited while the stored settings do not parse.
     pub fn max_store_down_time(&self) -> Duration {
         let shared = &self.service.shared;
         let settings =
             |state: &PdState| placement_settings::settings(state.etcd(), shared.cluster_id);
-        shared.cluster.read(settings).max_store_down_time
+        shared
+            .cluster
+            .read(settings)
+            .map_or(Duration::MAX, |settings| settings.max_store_down_time)
     }
 
     /// Allocates region and peer ids for a split of `region`.

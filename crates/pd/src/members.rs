@@ -1,11 +1,15 @@
 //! The PD leader's view of the other members. Membership itself is managed by the implementation of
 //! [`Group`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_control::extension::{Extension as _, MemberHost};
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use kvproto::pdpb::Member;
+use pd_core::change::Change;
+use pd_etcd::EtcdState;
+use pd_scheduler::internal::{self as scheduler, documents};
+use serde_json::json;
 
 use crate::service::Shared;
 use crate::{Error, Result};
@@ -85,6 +89,30 @@ pub(crate) fn host_stores(group: &dyn Group) -> Result<BTreeSet<u64>> {
     let members = group.members()?;
     let hosts = members.iter().filter_map(MemberHost::of);
     Ok(hosts.map(|host| host.store_id).collect())
+}
+
+fn priorities_key(cluster_id: u64) -> Vec<u8> {
+    format!("/pd/{cluster_id}/leader_priorities").into_bytes()
+}
+
+/// Returns the leader priorities that operators have set, by member id.
+pub(crate) fn leader_priorities(
+    etcd: &EtcdState,
+    cluster_id: u64,
+) -> scheduler::Result<BTreeMap<u64, i32>> {
+    Ok(documents::read(etcd, &priorities_key(cluster_id))?.unwrap_or_default())
+}
+
+/// Plans setting the leader priority of a member.
+pub(crate) fn plan_leader_priority(
+    etcd: &EtcdState,
+    cluster_id: u64,
+    member_id: u64,
+    priority: i32,
+) -> scheduler::Result<Vec<Change>> {
+    let mut priorities = leader_priorities(etcd, cluster_id)?;
+    priorities.insert(member_id, priority);
+    documents::plan_put(etcd, priorities_key(cluster_id), &json!(priorities))
 }
 
 const ALONE: &str = "PD has only one member";

@@ -6,9 +6,9 @@ use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use pd_core::{Cluster, Oracle, etcd_maintenance};
 use pd_meta::meta_store::{EngineMetaStore, MetaBatch, MetaStore, number_value, parse_number};
+use pd_scheduler::internal::Scheduler;
 use runtime::{JoinHandle, Runtime, Shutdown};
 
-use crate::scheduling::{self, Scheduler};
 use crate::{PdConfig, Result};
 
 const CLUSTER_ID_KEY: &[u8] = b"cluster_id";
@@ -64,7 +64,7 @@ impl Parts {
         // A round over many regions must not delay the Raft heartbeats of this member.
         drop(spawner.spawn_dedicated(
             "pd-schedule",
-            scheduling::run(
+            pd_scheduler::internal::run(
                 scheduler.clone(),
                 cluster.clone(),
                 runtime.clone(),

@@ -219,6 +219,15 @@ groups:
           summary: 'A barrier keeps GC from advancing. Count: {{ $value }}.'
           description: '`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.'
           runbook: docs/operate/gc.md#why-the-safe-point-does-not-advance
+      - alert: TikvDocumentCorrupt
+        expr: 'max by (cluster) (pd_cluster_problems{type="document_corrupt"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A document that PD stores does not parse. Count: {{ $value }}.'
+          description: '`tikv-ctl status` names the key. Store valid JSON under it, or delete it.'
+          runbook: docs/operate/failures.md#a-stored-document-does-not-parse
   - name: tikv-processes
     rules:
       - alert: TikvNoTargets

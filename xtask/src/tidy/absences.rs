@@ -112,6 +112,16 @@ const UNREACHABLE: &[Unreachable] = &[
         to: "librocksdb-sys",
         reason: "only the node chooses an engine",
     },
+    Unreachable {
+        from: "pd_scheduler",
+        to: "axum",
+        reason: "PD's scheduler must not depend on its HTTP API",
+    },
+    Unreachable {
+        from: "pd_scheduler",
+        to: "hyper",
+        reason: "PD's scheduler must not depend on its HTTP API",
+    },
 ];
 
 pub(super) fn check(graph: &Graph) -> Vec<Finding> {
@@ -161,6 +171,7 @@ mod tests {
         ("engine_rocks", Layer::Level(2)),
         ("engine_mem", Layer::Level(2)),
         ("storage", Layer::Level(4)),
+        ("pd_scheduler", Layer::Level(4)),
         ("service", Layer::Level(6)),
     ];
 

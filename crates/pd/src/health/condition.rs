@@ -92,4 +92,5 @@ conditions! {
     LABELS_UNUSED, "labels_unused", Degraded, "Stores have location labels that PD ignores.";
     CERTIFICATE_EXPIRING, "certificate_expiring", Degraded, "A certificate expires within 3 days.";
     GC_BLOCKED, "gc_blocked", Degraded, "A barrier keeps GC from advancing.";
+    DOCUMENT_CORRUPT, "document_corrupt", Degraded, "A document that PD stores does not parse.";
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cluster_control::internal::RESTORE_PREFIX;
 use pd_core::gc::FOREVER;
+use pd_scheduler::internal::evictions;
 
-use crate::http::evictions;
 use crate::service::{Shared, global_config};
 
 /// The bits of a timestamp below its milliseconds.
@@ -56,10 +56,13 @@ pub(super) fn collect(shared: &Shared) -> Leftovers {
                 })
             });
 
+        // The survey reports a document that does not parse.
+        let drained_stores = evictions::without_end(state.etcd(), shared.cluster_id);
+
         Leftovers {
             barriers: barriers.collect(),
             unfinished_restores: global_config::count_names(state.etcd(), RESTORE_PREFIX),
-            drained_stores: evictions::without_end(state.etcd(), shared.cluster_id),
+            drained_stores: drained_stores.unwrap_or_default(),
         }
     })
 }

@@ -22,7 +22,7 @@ pub use self::condition::{Condition, Verdict};
 use self::history::History;
 pub(crate) use self::history::Sample;
 use self::survey::Scope;
-pub(crate) use self::survey::{Reach, SLOW_SCORE, StoreHealth, Survey, holes};
+pub(crate) use self::survey::{Reach, StoreHealth, Survey, holes};
 pub use self::verdict::Report;
 use crate::Result;
 use crate::service::Shared;

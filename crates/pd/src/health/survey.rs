@@ -17,13 +17,14 @@ use kvproto::pdpb::StoreStats;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
 use pd_core::stores::{Condition as StoreCondition, is_gone, is_removed};
+use pd_scheduler::internal::{
+    CorruptDocument, Error as SchedulerError, RuleStatus, placement_settings,
+};
 use placement::Settings;
 
 use super::leftovers::{self, Leftovers};
-use crate::http::placement_settings;
-use crate::scheduling::RuleStatus;
 use crate::service::Shared;
-use crate::{MemberHealth, Result};
+use crate::{MemberHealth, Result, members};
 
 /// A store that takes longer to respond counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -32,8 +33,6 @@ const CATCH_UP_MS: u64 = 300;
 /// The number of further probes for regions without a leader, and the pause before each.
 const REPEATS: usize = 3;
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
-/// A store reports this slow score while its log writes are slow.
-pub(crate) const SLOW_SCORE: u64 = 100;
 
 /// The stores to probe.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -130,6 +129,9 @@ pub(crate) struct Survey {
     pub(crate) leftovers: Leftovers,
     /// By the last region heartbeats. `None` without placement rules.
     pub(crate) rules: Option<RuleStatus>,
+    /// The stored documents that do not parse. `settings`, `rules` and `leftovers` have defaults in
+    /// their place, because a check must still say which servers are down.
+    pub(crate) corrupt_documents: Vec<CorruptDocument>,
 }
 
 pub(super) async fn collect(shared: &Shared, scope: Scope) -> Result<Survey> {
@@ -158,7 +160,11 @@ pub(super) async fn collect(shared: &Shared, scope: Scope) -> Result<Survey> {
     survey.tso_ahead_ms = tso_ms.saturating_sub(unix_ms);
     survey.is_recovering = shared.scheduler.is_suspended();
     survey.leftovers = leftovers::collect(shared);
-    survey.rules = shared.scheduler.rule_status(&shared.cluster);
+    survey.rules = shared
+        .scheduler
+        .rule_status(&shared.cluster)
+        .unwrap_or_default();
+    survey.corrupt_documents = corrupt_documents(shared);
     if !survey.stores.is_empty() {
         find_leaderless(shared, &mut survey, request).await;
     }
@@ -169,6 +175,21 @@ pub(super) async fn collect(shared: &Shared, scope: Scope) -> Result<Survey> {
     // A deposed leader would judge by stale metadata.
     shared.cluster.read_durable(|_| Ok(())).await?;
     Ok(survey)
+}
+
+fn corrupt_documents(shared: &Shared) -> Vec<CorruptDocument> {
+    let of_scheduler = shared.scheduler.check_documents(&shared.cluster);
+    let priorities = shared
+        .cluster
+        .read(|state| members::leader_priorities(state.etcd(), shared.cluster_id));
+
+    let mut documents = Vec::new();
+    for error in [of_scheduler.err(), priorities.err()] {
+        if let Some(SchedulerError::Corrupt(document)) = error {
+            documents.push(document);
+        }
+    }
+    documents
 }
 
 fn from_state(state: &PdState, cluster_id: u64, unix_ms: u64) -> Survey {
@@ -193,7 +214,7 @@ fn from_state(state: &PdState, cluster_id: u64, unix_ms: u64) -> Survey {
     Survey {
         cluster_id,
         unix_ms,
-        settings: placement_settings::settings(state.etcd(), cluster_id),
+        settings: placement_settings::settings(state.etcd(), cluster_id).unwrap_or_default(),
         stores: stores.collect(),
         tombstones: tombstones.count(),
         ..Survey::default()

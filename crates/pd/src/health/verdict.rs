@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_control::RegionGroup;
 use cluster_control::settings::settings_of;
 use kvproto::metapb::StoreState;
+use pd_scheduler::internal::schedulers::SLOW_SCORE;
 use serde::Serialize;
 
-use super::{Condition, Reach, SLOW_SCORE, StoreHealth, Survey, Verdict};
+use super::{Condition, Reach, StoreHealth, Survey, Verdict};
 use crate::MemberHealth;
 
 /// Free disk space below this percentage is a problem.
@@ -429,18 +430,23 @@ fn check_replicas(survey: &Survey, found: &mut Findings) {
 
 fn check_rules(survey: &Survey, found: &mut Findings) {
     const NAMED_MAX: usize = 10;
-    let mut unmet = survey.rules.iter().flat_map(|it| &it.unmet);
-    for ((rule, obstacle), (count, example)) in unmet.by_ref().take(NAMED_MAX) {
+
+    let mut all_unmet = survey.rules.iter().flat_map(|status| &status.unmet);
+    for ((rule, obstacle), unmet) in all_unmet.by_ref().take(NAMED_MAX) {
+        let count = unmet.region_count;
         let text = format!(
             "rule {rule} cannot be met in {}: {obstacle}",
-            regions(*count)
+            regions(count)
         );
-        found.problem(Condition::RULE_UNMET, *count, text);
+        found.problem(Condition::RULE_UNMET, count, text);
+
+        let example = unmet.example_region_id;
         found.advise(format!(
             "add a matching server, or change the rule; for the details: tikv-ctl explain-region {example}"
         ));
     }
-    let count = unmet.map(|(_, (count, _))| count).sum();
+
+    let count = all_unmet.map(|(_, unmet)| unmet.region_count).sum();
     let text = format!("other rules cannot be met in {}", regions(count));
     found.problem(Condition::RULE_UNMET, count, text);
 }

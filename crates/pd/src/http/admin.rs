@@ -5,11 +5,12 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{MethodRouter, get};
 use pd_core::Reset;
+use pd_core::change::Change;
 use pd_core::state::PdState;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Body, Http, HttpResult, Json, bad_request, documents, http_error};
+use super::{Body, Http, HttpResult, Json, bad_request, http_error};
 use crate::markers::Marker;
 use crate::{Error, health};
 
@@ -68,13 +69,19 @@ async fn marked(http: &Http, marker: Marker) -> HttpResult<Json<Value>> {
 }
 
 async fn mark(http: &Http, marker: Marker) -> HttpResult<()> {
-    let cluster_id = http.shared().cluster_id;
-    documents::change(http, move |etcd| marker.plan_set(etcd, cluster_id)).await
+    let plan = move |state: &PdState, cluster_id| {
+        let changes = marker.plan_set(state.etcd(), cluster_id)?;
+        Ok(changes.into_iter().map(Change::Etcd).collect())
+    };
+    Ok(http.write(plan).await?)
 }
 
 async fn unmark(http: &Http, marker: Marker) -> HttpResult<()> {
-    let cluster_id = http.shared().cluster_id;
-    documents::change(http, move |etcd| marker.plan_clear(etcd, cluster_id)).await
+    let plan = move |state: &PdState, cluster_id| {
+        let changes = marker.plan_clear(state.etcd(), cluster_id)?;
+        Ok(changes.into_iter().map(Change::Etcd).collect())
+    };
+    Ok(http.write(plan).await?)
 }
 
 /// Reads, sets and removes a mark.

@@ -7,12 +7,12 @@ use kvproto::pdpb;
 use pd_core::keyspaces::DEFAULT_ID;
 use pd_core::state::PdState;
 use pd_core::stores::{StoreInfo, Stores, is_purged};
-use pd_etcd::EtcdState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Body, Http, HttpResult, Json, bad_request, config, documents, format, number};
+use super::{Body, Http, HttpResult, Json, bad_request, config, format, number};
 use crate::health::{self, Report};
+use crate::members::{leader_priorities, plan_leader_priority};
 
 pub(super) async fn version(State(http): State<Http>) -> Json<Value> {
     Json(json!({ "version": version_text(&http) }))
@@ -82,15 +82,6 @@ pub(super) async fn ready(State(http): State<Http>) -> HttpResult<Json<Value>> {
     Ok(Json(json!({ "region_loaded": true })))
 }
 
-fn priorities_key(cluster_id: u64) -> Vec<u8> {
-    format!("/pd/{cluster_id}/leader_priorities").into_bytes()
-}
-
-/// Returns the leader priorities by member id.
-pub(crate) fn member_priorities(etcd: &EtcdState, cluster_id: u64) -> BTreeMap<u64, i32> {
-    documents::read(etcd, &priorities_key(cluster_id)).unwrap_or_default()
-}
-
 #[derive(Deserialize)]
 pub(super) struct Priority {
     #[serde(rename = "leader-priority")]
@@ -103,12 +94,8 @@ pub(super) async fn set_priority(
     Body(Priority { priority }): Body<Priority>,
 ) -> HttpResult<Json<&'static str>> {
     let member_id = http.shared().member_by(|it| it.get_name() == name)?;
-    let cluster_id = http.shared().cluster_id;
-    documents::change(&http, move |etcd| {
-        let mut all = member_priorities(etcd, cluster_id);
-        all.insert(member_id, priority);
-        let put = documents::put(priorities_key(cluster_id), &json!(all));
-        etcd.plan_put(&put).map(|(changes, _)| changes)
+    http.write(move |state, cluster_id| {
+        plan_leader_priority(state.etcd(), cluster_id, member_id, priority)
     })
     .await?;
     Ok(Json("success"))
@@ -118,7 +105,13 @@ pub(super) async fn members(State(http): State<Http>) -> HttpResult<Json<Value>>
     let leader = member_json(http.shared().member()?);
     let cluster_id = http.shared().cluster_id;
     let cluster = &http.shared().cluster;
-    let priorities = cluster.read(|state| member_priorities(state.etcd(), cluster_id));
+
+    // Clients discover PD through this route, so it omits priorities that do not parse. The health
+    // check reports them.
+    let priorities = cluster
+        .read(|state| leader_priorities(state.etcd(), cluster_id))
+        .unwrap_or_default();
+
     let members = http.shared().members()?.into_iter().map(|member| {
         let mut json = member_json(&member);
         if let Some(priority) = priorities.get(&member.get_member_id()) {
@@ -168,8 +161,8 @@ pub(super) async fn transfer(
 ) -> HttpResult<Json<&'static str>> {
     let member_id = http.shared().member_by(|it| it.get_name() == name)?;
     let shared = http.shared();
-    let priorities = |state: &PdState| member_priorities(state.etcd(), shared.cluster_id);
-    let priorities = shared.cluster.read(priorities);
+    let priorities = |state: &PdState| leader_priorities(state.etcd(), shared.cluster_id);
+    let priorities = shared.cluster.read(priorities)?;
     let priority = |id: u64| priorities.get(&id).copied().unwrap_or(0);
     // The new leader would transfer the leadership back at once.
     if priority(member_id) < priority(shared.member()?.get_member_id()) {

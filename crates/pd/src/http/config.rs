@@ -6,23 +6,20 @@
 
 use axum::extract::{Query, State};
 use axum::http::HeaderMap;
+use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_core::version;
+use pd_scheduler::internal::placement_settings::has_effect;
+use pd_scheduler::internal::rules::{self, RuleSet};
+use pd_scheduler::internal::settings::{self, MIN_RESOLVED_INTERVAL, Overrides};
 use semver::Version;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::documents::{self, change, transaction};
-use super::known_settings::MIN_RESOLVED_INTERVAL;
-use super::placement_settings::has_effect;
-use super::rules::{self, RuleSet};
-use super::settings::{self, Overrides};
 use super::{Body, Http, HttpResult, Json, bad_request, number};
 
 async fn sections(http: &Http) -> HttpResult<Map<String, Value>> {
-    let cluster_id = http.shared().cluster_id;
-    let look = |state: &PdState| Ok(settings::in_force(state.etcd(), cluster_id));
-    let overrides = http.shared().cluster.read_durable(look).await?;
+    let overrides = http.read_documents(settings::in_force).await?;
     Ok(settings::effective(&overrides))
 }
 
@@ -188,8 +185,10 @@ pub(super) async fn set(
 ) -> HttpResult<Json<String>> {
     let Some(seconds) = ttl.seconds else {
         let other = OtherSettings::take(&mut wanted)?;
-        let wanted = settings::check(wanted, None).map_err(bad_request)?;
-        if headers.get("x-caller-id").is_some_and(|it| it == "pd-ctl")
+        let wanted = settings::check(wanted, None)?;
+        if headers
+            .get("x-caller-id")
+            .is_some_and(|caller| caller == "pd-ctl")
             && let Some(name) = wanted.keys().find(|name| !has_effect(name))
         {
             return Err(bad_request(format!(
@@ -205,19 +204,17 @@ pub(super) async fn set(
         }
         return Ok(response);
     };
-    let wanted = settings::check(wanted, None).map_err(bad_request)?;
+    let wanted = settings::check(wanted, None)?;
     let seconds: i64 = number("ttlSecond", &seconds)?;
-    settings::check_ttl(&wanted).map_err(bad_request)?;
+    settings::check_ttl(&wanted)?;
     if seconds > 0 {
         let response = updated("The ttl config is updated.", &wanted);
         store_for(&http, wanted, seconds).await?;
         return Ok(response);
     }
-    let cluster_id = http.shared().cluster_id;
-    change(&http, move |etcd| {
-        let names = wanted.keys();
-        let ops = names.map(|name| documents::delete_op(settings::ttl_key(cluster_id, name)));
-        transaction(etcd, ops.collect())
+
+    http.write(move |state, cluster_id| {
+        settings::plan_delete_temporary(state.etcd(), cluster_id, &wanted)
     })
     .await?;
     Ok(Json("The ttl config is deleted.".to_owned()))
@@ -227,7 +224,7 @@ pub(super) async fn set_schedule(
     State(http): State<Http>,
     Body(wanted): Body<Map<String, Value>>,
 ) -> HttpResult<Json<String>> {
-    let wanted = settings::check(wanted, Some("schedule")).map_err(bad_request)?;
+    let wanted = settings::check(wanted, Some("schedule"))?;
     let response = updated("The scheduling configs are updated.", &wanted);
     store(&http, wanted).await?;
     Ok(response)
@@ -237,7 +234,7 @@ pub(super) async fn set_replication(
     State(http): State<Http>,
     Body(wanted): Body<Map<String, Value>>,
 ) -> HttpResult<Json<String>> {
-    let wanted = settings::check(wanted, Some("replication")).map_err(bad_request)?;
+    let wanted = settings::check(wanted, Some("replication"))?;
     check_default_rule(&http, &wanted).await?;
     check_isolation_level(&http, &wanted).await?;
     let response = updated("The replication config is updated.", &wanted);
@@ -250,18 +247,18 @@ async fn check_default_rule(http: &Http, wanted: &Overrides) -> HttpResult<()> {
     let Json(current) = section(http, "replication").await?;
     let changes = |name: &&str| {
         let value = wanted.get(&format!("replication.{name}"));
-        value.is_some_and(|it| *it != current[name])
+        value.is_some_and(|value| *value != current[name])
     };
     let mut names = ["max-replicas", "location-labels", "isolation-level"].into_iter();
     let Some(name) = names.find(changes) else {
         return Ok(());
     };
-    let cluster_id = http.shared().cluster_id;
-    let look = |state: &PdState| {
-        Ok(!rules::are_enabled(state.etcd(), cluster_id)
-            || RuleSet::load(state.etcd(), cluster_id)?.has_plain_default())
-    };
-    match http.shared().cluster.read_durable(look).await? {
+
+    let settings_take_effect = http.read_documents(|etcd, cluster_id| {
+        Ok(!rules::are_enabled(etcd, cluster_id)?
+            || RuleSet::load(etcd, cluster_id)?.has_plain_default())
+    });
+    match settings_take_effect.await? {
         true => Ok(()),
         false => Err(bad_request(format!(
             "{name} would have no effect: the placement rule pd/default was edited or deleted, so update the rules instead"
@@ -272,7 +269,10 @@ async fn check_default_rule(http: &Http, wanted: &Overrides) -> HttpResult<()> {
 /// Rejects a new `isolation-level` that would have no effect.
 async fn check_isolation_level(http: &Http, wanted: &Overrides) -> HttpResult<()> {
     let level = wanted.get("replication.isolation-level");
-    let Some(level) = level.and_then(Value::as_str).filter(|it| !it.is_empty()) else {
+    let Some(level) = level
+        .and_then(Value::as_str)
+        .filter(|level| !level.is_empty())
+    else {
         return Ok(());
     };
     let Json(current) = section(http, "replication").await?;
@@ -299,29 +299,27 @@ fn updated(text: &str, wanted: &Overrides) -> Json<String> {
 
 /// Stores settings permanently, in the config document.
 async fn store(http: &Http, wanted: Overrides) -> HttpResult<()> {
-    let cluster_id = http.shared().cluster_id;
-    change(http, move |etcd| settings::plan(etcd, cluster_id, wanted)).await
+    let plan = move |state: &PdState, cluster_id| settings::plan(state.etcd(), cluster_id, wanted);
+    Ok(http.write(plan).await?)
 }
 
 /// Stores settings with a TTL, as keys with a lease. A crash between the two writes leaves only a
 /// lease, which expires.
 async fn store_for(http: &Http, wanted: Overrides, seconds: i64) -> HttpResult<()> {
-    let shared = http.shared();
-    let cluster_id = shared.cluster_id;
-    let now = shared.runtime.clock.now();
-    let lease = (shared.runtime.rng.u64() >> 1).max(1).cast_signed();
-    change(http, move |etcd| {
-        etcd.plan_lease_grant(lease, seconds, now)
-            .map(|(changes, _)| changes)
+    let runtime = &http.shared().runtime;
+    let now = runtime.clock.now();
+    // A lease id is a positive `i64`.
+    let lease_id = (runtime.rng.u64() >> 1).max(1).cast_signed();
+
+    http.write(move |state, _| {
+        let (changes, _) = state.etcd().plan_lease_grant(lease_id, seconds, now)?;
+        Ok(changes.into_iter().map(Change::Etcd).collect())
     })
     .await?;
-    change(http, move |etcd| {
-        let ops = wanted.iter().map(|(name, value)| {
-            let mut put = documents::put(settings::ttl_key(cluster_id, name), value);
-            put.set_lease(lease);
-            documents::put_op(put)
-        });
-        transaction(etcd, ops.collect())
+
+    http.write(move |state, cluster_id| {
+        settings::plan_temporary(state.etcd(), cluster_id, &wanted, lease_id)
     })
-    .await
+    .await?;
+    Ok(())
 }

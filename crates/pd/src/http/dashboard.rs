@@ -87,7 +87,7 @@ fn boundary_text(key: &[u8]) -> String {
 async fn overview(http: &Http) -> HttpResult<Value> {
     let shared = http.shared();
     let health::Check { survey, report } = health::check(shared).await?;
-    let (count, running) = shared.scheduler.look(|all| {
+    let (count, running) = shared.scheduler.with_operators(|all| {
         let shown = all.iter().take(ROWS_MAX).map(|(operator, done)| {
             json!({
                 "region": operator.region_id.to_string(),

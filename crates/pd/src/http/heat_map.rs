@@ -6,9 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use pd_core::regions::before_end;
+use pd_scheduler::internal::{HotRange, Rates};
 use serde_json::{Value, json};
-
-use crate::scheduling::{HotRange, Rates};
 
 const ROWS_MAX: usize = 20;
 

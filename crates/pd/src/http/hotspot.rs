@@ -6,12 +6,12 @@ use axum::extract::{RawQuery, State};
 use kvproto::metapb::{Peer, PeerRole};
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
+use pd_scheduler::internal::format::or_empty;
+use pd_scheduler::internal::{Rate, Rates, Traffic};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::region_labels::or_empty;
 use super::{Body, Http, HttpResult, Json, format, number};
-use crate::scheduling::{Rate, Rates, Traffic};
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {

@@ -8,28 +8,23 @@ mod admin;
 mod cluster;
 mod config;
 mod dashboard;
-mod documents;
-pub(crate) mod evictions;
-mod file_settings;
-pub(crate) mod format;
+mod evictions;
+mod format;
 mod gc;
 mod heat_map;
 mod hotspot;
 mod keyspaces;
-mod known_settings;
 mod operators;
-pub(crate) mod placement_settings;
 mod recovery;
 mod region_actions;
-pub(crate) mod region_labels;
+mod region_labels;
 mod region_lists;
 mod regions;
 mod routes;
-pub(crate) mod rules;
+mod rules;
 mod schedule;
-pub(crate) mod schedulers;
+mod schedulers;
 mod service_middleware;
-mod settings;
 mod store_settings;
 mod stores;
 
@@ -42,11 +37,12 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use pd_core::change::Change;
 use pd_core::state::PdState;
+use pd_etcd::EtcdState;
+use pd_scheduler::internal as scheduler;
 use serde::Serialize;
 
-pub(crate) use cluster::member_priorities;
-pub use file_settings::FileSettings;
 pub use routes::{HttpRoute, ROUTES};
 
 use crate::service::{Service, Shared};
@@ -79,6 +75,32 @@ impl Http {
         };
         self.shared().cluster.regions_loaded().await?;
         Ok(self.shared().cluster.read_durable(look).await?)
+    }
+
+    /// Reads durable documents of the etcd store, also before the cluster is bootstrapped. `read`
+    /// gets the store and the cluster id.
+    async fn read_documents<R>(
+        &self,
+        read: impl FnOnce(&EtcdState, u64) -> scheduler::Result<R>,
+    ) -> HttpResult<R> {
+        let shared = self.shared();
+        let read = |state: &PdState| Ok(read(state.etcd(), shared.cluster_id)?);
+        Ok(shared.cluster.read_durable(read).await?)
+    }
+
+    /// Applies the changes that `plan` returns, and waits until they are durable. `plan` gets the
+    /// latest state and the cluster id.
+    async fn write(
+        &self,
+        plan: impl FnOnce(&PdState, u64) -> scheduler::Result<Vec<Change>> + Send + 'static,
+    ) -> Result<()> {
+        let cluster_id = self.shared().cluster_id;
+        let plan = move |state: &PdState| Ok((plan(state, cluster_id)?, ()));
+        self.shared().cluster.mutate(plan).await
+    }
+
+    fn unix_seconds(&self) -> u64 {
+        self.shared().runtime.clock.unix_millis() / 1000
     }
 }
 
@@ -173,6 +195,12 @@ impl From<Error> for HttpError {
             | Error::Damaged { .. } => StatusCode::INTERNAL_SERVER_ERROR,
         };
         http_error(code, error.to_string())
+    }
+}
+
+impl From<scheduler::Error> for HttpError {
+    fn from(error: scheduler::Error) -> HttpError {
+        Error::from(error).into()
     }
 }
 

@@ -77,7 +77,7 @@ pub(super) async fn replicated(
                 "REPLICATED"
             }
         },
-    )))
+    )?))
 }
 
 #[derive(Deserialize)]

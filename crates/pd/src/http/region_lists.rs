@@ -9,11 +9,12 @@ use axum::http::StatusCode;
 use kvproto::metapb::{PeerRole, Store, StoreState};
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
+use pd_scheduler::internal::{RuleStatus, placement_settings};
 use serde_json::Value;
 
 use super::regions::{Arguments, list, region_json, size_mib};
-use super::{Http, HttpResult, Json, http_error, number, placement_settings};
-use crate::scheduling::RuleStatus;
+use super::{Http, HttpResult, Json, http_error, number};
+use crate::Result;
 
 /// Returns the measure to sort regions by, descending. Query counts and CPU usage are not reported.
 fn measure(order: &str) -> Option<fn(&RegionInfo) -> u64> {
@@ -57,17 +58,17 @@ struct Expected {
 }
 
 impl Expected {
-    fn new(state: &PdState, cluster_id: u64, rules: Option<RuleStatus>) -> Expected {
-        let settings = placement_settings::settings(state.etcd(), cluster_id);
+    fn new(state: &PdState, cluster_id: u64, rules: Option<RuleStatus>) -> Result<Expected> {
+        let settings = placement_settings::settings(state.etcd(), cluster_id)?;
         let stores = || state.stores().iter().map(|info| &info.store);
         let leaving = stores().filter(|store| store.get_state() != StoreState::Up);
         let serving = stores().filter(|store| store.get_state() == StoreState::Up);
-        Expected {
+        Ok(Expected {
             max_replicas: settings.max_replicas,
             possible: placement::possible_replicas(serving.count(), settings.max_replicas),
             rules,
             leaving: leaving.map(Store::get_id).collect(),
-        }
+        })
     }
 }
 
@@ -112,9 +113,12 @@ pub(super) async fn check(
 ) -> HttpResult<Json<Value>> {
     let lacks = lacks(&what).ok_or_else(not_found)?;
     let cluster_id = http.shared().cluster_id;
-    let rules = http.shared().scheduler.rule_status(&http.shared().cluster);
+    let rules = http
+        .shared()
+        .scheduler
+        .rule_status(&http.shared().cluster)?;
     let look = |state: &PdState| {
-        let expected = Expected::new(state, cluster_id, rules);
+        let expected = Expected::new(state, cluster_id, rules)?;
         let regions = state.regions().scan(b"", b"");
         let found = regions.filter(|info| lacks(info, &expected));
         Ok(found.map(region_json).collect())

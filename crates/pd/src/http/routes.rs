@@ -504,7 +504,7 @@ pub const ROUTES: &[HttpRoute] = &[
         "/pd/api/v1/operators",
         "GET, POST",
         "running operators; creates one, such as `transfer-leader`",
-        || get(operators::all).post(operators::ask),
+        || get(operators::all).post(operators::create),
     ),
     route(
         "/pd/api/v1/operators/records",

@@ -46,6 +46,6 @@ pub(super) async fn pause_checker(
     Ok(Json("Pause or resume the checker successfully."))
 }
 
-pub(super) async fn no_scheduler() -> HttpError {
+pub(super) fn no_scheduler() -> HttpError {
     http_error(StatusCode::NOT_FOUND, "scheduler not found")
 }

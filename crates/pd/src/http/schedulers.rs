@@ -1,144 +1,43 @@
-//! Routes that list, add, pause and remove schedulers, and the label properties. All of that is one
-//! document in the etcd store, except the leader evictions (`evictions`).
-//!
-//! Every scheduler other than the three balancers only decides which stores may have leaders, and
-//! `placement` evicts the leaders from the others.
+//! Routes that list, add, pause and remove schedulers, and those of the label properties.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::extract::{Path, Query, State};
-use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_core::stores::find_store;
-use pd_etcd::EtcdState;
-use placement::{ClusterView, Reason, StoreState};
-use serde::{Deserialize, Serialize};
+use pd_scheduler::internal::evictions::NAME as EVICT_LEADER;
+use pd_scheduler::internal::schedulers::{GRANT_LEADER, Schedulers};
+use pd_scheduler::internal::{Error, Result};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::schedule::no_scheduler;
 use super::store_settings::Ttl;
-use super::{Body, Http, HttpResult, Json, bad_request, documents, evictions, format, number};
-use crate::Error;
-use crate::health::SLOW_SCORE;
+use super::{Body, Http, HttpResult, Json, bad_request, evictions, format, number};
 
-const BALANCERS: [(&str, &[Reason]); 3] = [
-    (
-        "balance-hot-region-scheduler",
-        &[Reason::HotLeader, Reason::HotPeer],
-    ),
-    ("balance-leader-scheduler", &[Reason::BalanceLeader]),
-    ("balance-region-scheduler", &[Reason::BalanceRegion]),
-];
-const GRANT_LEADER: &str = "grant-leader-scheduler";
-const EVICT_SLOW_STORE: &str = "evict-slow-store-scheduler";
 const REJECT_LEADER: &str = "reject-leader";
 pub(super) const APPLIED: &str = "The scheduler has been applied to the store.";
 
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "kebab-case")]
-struct Schedulers {
-    /// The balancers that were removed.
-    removed: BTreeSet<String>,
-    /// The start and the end of each pause, in seconds since the Unix epoch.
-    paused: BTreeMap<String, (u64, u64)>,
-    /// The stores that are to have all leaders.
-    granted: BTreeSet<u64>,
-    evicts_slow_store: bool,
-    /// The labels, as key and value, of the stores that are to have no leaders.
-    reject_leader: BTreeSet<(String, String)>,
-}
-
-fn key(cluster_id: u64) -> Vec<u8> {
-    format!("/pd/{cluster_id}/schedulers").into_bytes()
-}
-
-impl Schedulers {
-    fn stored(etcd: &EtcdState, cluster_id: u64) -> Schedulers {
-        documents::read(etcd, &key(cluster_id)).unwrap_or_default()
-    }
-
-    /// Returns the schedulers that exist, paused or not.
-    fn names(&self, has_evictions: bool) -> Vec<&'static str> {
-        let balancers = BALANCERS.map(|(name, _)| (name, !self.removed.contains(name)));
-        let others = [
-            (evictions::NAME, has_evictions),
-            (EVICT_SLOW_STORE, self.evicts_slow_store),
-            (GRANT_LEADER, !self.granted.is_empty()),
-        ];
-        let all = balancers.into_iter().chain(others);
-        all.filter(|(_, exists)| *exists)
-            .map(|(name, _)| name)
-            .collect()
-    }
-
-    fn pause_of(&self, name: &str, unix_seconds: u64) -> Option<(u64, u64)> {
-        self.paused
-            .get(name)
-            .copied()
-            .filter(|(_, until)| *until > unix_seconds)
-    }
-}
-
-/// Applies the schedulers and the label properties to a view.
-pub(crate) fn apply(view: &mut ClusterView, state: &PdState, cluster_id: u64, unix_seconds: u64) {
-    let all = Schedulers::stored(state.etcd(), cluster_id);
-    let runs = |name| !all.removed.contains(name) && all.pause_of(name, unix_seconds).is_none();
-    let off = BALANCERS.into_iter().filter(|(name, _)| !runs(name));
-    view.settings
-        .off
-        .extend(off.flat_map(|(_, reasons)| reasons));
-    if runs(evictions::NAME) {
-        evictions::mark(
-            view.stores.values_mut(),
-            state.etcd(),
-            cluster_id,
-            unix_seconds,
-        );
-    }
-    let slow = state
-        .stores()
-        .iter()
-        .filter(|it| it.stats.get_slow_score() >= SLOW_SCORE);
-    let slow: Vec<u64> = slow.map(|it| it.store.get_id()).collect();
-    // Without a usable granted store, a grant would leave no store to transfer leaders to.
-    let mut granted = all.granted.iter().filter_map(|id| view.stores.get(id));
-    let is_granting = runs(GRANT_LEADER)
-        && granted.any(|it| it.state == StoreState::Up && it.is_connected() && it.may_lead);
-    for store in view.stores.values_mut() {
-        // If several stores are slow, the load is the cause, and an eviction would add to it.
-        let is_slow = all.evicts_slow_store && runs(EVICT_SLOW_STORE) && slow == [store.id];
-        let is_passed_over = is_granting && !all.granted.contains(&store.id);
-        let mut labels = all.reject_leader.iter();
-        let is_rejected = labels.any(|(key, value)| store.labels.get(key) == Some(value));
-        store.may_lead &= !is_slow && !is_passed_over && !is_rejected;
-    }
-}
-
 async fn read(http: &Http) -> HttpResult<Schedulers> {
-    let cluster_id = http.shared().cluster_id;
-    let look = |state: &PdState| Ok(Schedulers::stored(state.etcd(), cluster_id));
-    Ok(http.shared().cluster.read_durable(look).await?)
+    http.read_documents(Schedulers::stored).await
 }
 
 async fn change(
     http: &Http,
-    edit: impl FnOnce(&PdState, &mut Schedulers) -> crate::Result<()> + Send + 'static,
+    edit: impl FnOnce(&PdState, &mut Schedulers) -> Result<()> + Send + 'static,
 ) -> HttpResult<()> {
-    let cluster_id = http.shared().cluster_id;
-    let plan = move |state: &PdState| {
-        state.check_bootstrapped()?;
-        let mut all = Schedulers::stored(state.etcd(), cluster_id);
-        edit(state, &mut all)?;
-        let (changes, _) = state
-            .etcd()
-            .plan_put(&documents::put(key(cluster_id), &json!(all)))?;
-        Ok((changes.into_iter().map(Change::Etcd).collect(), ()))
+    let plan = move |state: &PdState, cluster_id| {
+        Schedulers::plan_edit(state, cluster_id, |schedulers| edit(state, schedulers))
     };
-    Ok(http.shared().cluster.mutate(plan).await?)
+    Ok(http.write(plan).await?)
 }
 
-fn not_found() -> Error {
-    Error::EntryNotFound("scheduler not found".to_owned())
+/// Returns the store id in a name such as `evict-leader-scheduler-4`.
+pub(super) fn store_id_in(name: &str, scheduler: &str) -> Option<u64> {
+    name.strip_prefix(scheduler)?
+        .strip_prefix('-')?
+        .parse()
+        .ok()
 }
 
 #[derive(Default, Deserialize)]
@@ -152,20 +51,26 @@ pub(super) async fn list(
     State(http): State<Http>,
     Query(filter): Query<Filter>,
 ) -> HttpResult<Json<Value>> {
-    let (all, now) = (read(&http).await?, evictions::unix_seconds(&http));
-    let names = all.names(evictions::has_any(&http).await?).into_iter();
+    let schedulers = read(&http).await?;
+    let names = schedulers.names(&evictions::read(&http).await?).into_iter();
+
+    let now = http.unix_seconds();
     let paused = |name| {
-        let (from, until) = all.pause_of(name, now)?;
-        let [from, until] = [from, until].map(|it| format::time(it.cast_signed()));
-        Some(match filter.timestamp.as_str() {
-            "" => json!(name),
-            _ => json!({ "name": name, "paused_at": from, "resume_at": until }),
-        })
+        let (start, end) = schedulers.pause_of(name, now)?;
+        if filter.timestamp.is_empty() {
+            return Some(json!(name));
+        }
+        Some(json!({
+            "name": name,
+            "paused_at": format::time(start.cast_signed()),
+            "resume_at": format::time(end.cast_signed()),
+        }))
     };
+
     Ok(Json(match filter.status.as_str() {
         "" => names.collect(),
         "paused" => names.filter_map(paused).collect(),
-        "disabled" => json!(all.removed),
+        "disabled" => json!(schedulers.removed()),
         other => return Err(bad_request(format!("unknown status {other:?}"))),
     }))
 }
@@ -179,25 +84,16 @@ pub(super) async fn add(
     let name = name
         .ok_or_else(|| bad_request("missing scheduler name"))?
         .to_owned();
+
     match name.as_str() {
-        evictions::NAME => evictions::begin(&http, &body, &ttl).await?,
+        EVICT_LEADER => evictions::begin(&http, &body, &ttl).await?,
         GRANT_LEADER => grant_to(&http, &body).await?,
         "scatter-range" | "scatter-range-scheduler" => {
             return super::region_actions::scatter_range(http, &body).await;
         }
         _ => {
             let name = name.clone();
-            change(&http, move |_, all| {
-                match name.as_str() {
-                    EVICT_SLOW_STORE => all.evicts_slow_store = true,
-                    name if BALANCERS.iter().any(|(it, _)| *it == name) => {
-                        all.removed.remove(name);
-                    }
-                    _ => return Err(not_found()),
-                }
-                Ok(())
-            })
-            .await?;
+            change(&http, move |_, schedulers| schedulers.add(&name)).await?;
         }
     }
     added(&http, &name, "The scheduler is created.").await
@@ -205,7 +101,7 @@ pub(super) async fn add(
 
 /// Returns `text`, with a warning if the scheduler is paused.
 pub(super) async fn added(http: &Http, name: &str, text: &str) -> HttpResult<Json<String>> {
-    let now = evictions::unix_seconds(http);
+    let now = http.unix_seconds();
     Ok(Json(match read(http).await?.pause_of(name, now) {
         Some(_) => format!("{text} It has no effect until {name} is resumed."),
         None => text.to_owned(),
@@ -213,15 +109,12 @@ pub(super) async fn added(http: &Http, name: &str, text: &str) -> HttpResult<Jso
 }
 
 async fn remove_all(http: &Http) -> HttpResult<()> {
-    if evictions::has_any(http).await? {
-        evictions::remove(http, evictions::NAME).await?;
+    if !evictions::read(http).await?.is_empty() {
+        evictions::remove(http, EVICT_LEADER).await?;
     }
-    change(http, |_, all| {
-        *all = Schedulers {
-            removed: BALANCERS.map(|(name, _)| name.to_owned()).into(),
-            reject_leader: std::mem::take(&mut all.reject_leader),
-            ..Schedulers::default()
-        };
+
+    change(http, |_, schedulers| {
+        schedulers.remove_all();
         Ok(())
     })
     .await
@@ -235,31 +128,14 @@ pub(super) async fn remove(
         remove_all(&http).await?;
         return Ok(Json("The schedulers are removed."));
     }
-    if name.starts_with(evictions::NAME) {
+
+    if name.starts_with(EVICT_LEADER) {
         evictions::remove(&http, &name).await?;
-        return Ok(Json("The scheduler is removed."));
+    } else if let Some(store_id) = store_id_in(&name, GRANT_LEADER) {
+        change(&http, move |_, schedulers| schedulers.revoke(store_id)).await?;
+    } else {
+        change(&http, move |_, schedulers| schedulers.remove(&name)).await?;
     }
-    let granted = name
-        .strip_prefix(GRANT_LEADER)
-        .and_then(|it| it.strip_prefix('-')?.parse().ok());
-    change(&http, move |_, all| {
-        if let Some(store_id) = granted {
-            return all
-                .granted
-                .remove(&store_id)
-                .then_some(())
-                .ok_or_else(not_found);
-        }
-        match name.as_str() {
-            name if !all.names(false).contains(&name) => return Err(not_found()),
-            GRANT_LEADER => all.granted.clear(),
-            EVICT_SLOW_STORE => all.evicts_slow_store = false,
-            _ => drop(all.removed.insert(name.clone())),
-        }
-        all.paused.remove(&name);
-        Ok(())
-    })
-    .await?;
     Ok(Json("The scheduler is removed."))
 }
 
@@ -274,20 +150,12 @@ pub(super) async fn pause(
     Path(name): Path<String>,
     Body(pause): Body<Pause>,
 ) -> HttpResult<Json<&'static str>> {
-    let (has_evictions, now) = (
-        evictions::has_any(&http).await?,
-        evictions::unix_seconds(&http),
-    );
-    change(&http, move |_, all| {
-        let mut names = all.names(has_evictions);
-        names.retain(|it| name == "all" || *it == name);
-        if names.is_empty() {
-            return Err(not_found());
-        }
-        let pause = (now, now + u64::from(pause.delay));
-        all.paused
-            .extend(names.into_iter().map(|it| (it.to_owned(), pause)));
-        Ok(())
+    let evictions = evictions::read(&http).await?;
+    let start = http.unix_seconds();
+    let end = start + u64::from(pause.delay);
+
+    change(&http, move |_, schedulers| {
+        schedulers.pause(&name, (start, end), &evictions)
     })
     .await?;
     Ok(Json("Pause or resume the scheduler successfully."))
@@ -296,10 +164,11 @@ pub(super) async fn pause(
 async fn grant_to(http: &Http, body: &Map<String, Value>) -> HttpResult<()> {
     let store_id = body.get("store_id").and_then(Value::as_u64);
     let store_id = store_id.ok_or_else(|| bad_request("missing store id"))?;
-    change(http, move |state, all| {
+
+    change(http, move |state, schedulers| {
         find_store(state.stores(), store_id)?;
         state.stores().check_alive(store_id)?;
-        all.granted.insert(store_id);
+        schedulers.grant(store_id);
         Ok(())
     })
     .await
@@ -322,10 +191,12 @@ pub(super) async fn revoke(
 }
 
 pub(super) async fn granted(State(http): State<Http>) -> HttpResult<Json<Value>> {
-    let granted = read(&http).await?.granted;
+    let schedulers = read(&http).await?;
+    let granted = schedulers.granted();
     if granted.is_empty() {
-        return Err(no_scheduler().await);
+        return Err(no_scheduler());
     }
+
     let everything = json!([{ "start-key": "", "end-key": "" }]);
     let ranges: BTreeMap<_, _> = granted.iter().map(|id| (id, &everything)).collect();
     Ok(Json(json!({ "store-id-ranges": ranges })))
@@ -337,10 +208,10 @@ pub(super) async fn no_settings(
     Path(path): Path<String>,
 ) -> HttpResult<()> {
     let name = path.split('/').next().unwrap_or_default();
-    let names = read(&http).await?.names(evictions::has_any(&http).await?);
+    let names = read(&http).await?.names(&evictions::read(&http).await?);
     Err(match names.contains(&name) {
         true => bad_request(format!("{name} has no such settings")),
-        false => no_scheduler().await,
+        false => no_scheduler(),
     })
 }
 
@@ -373,12 +244,13 @@ pub(super) async fn set_label_property(
             "the only label property is {REJECT_LEADER}"
         )));
     }
-    change(&http, move |_, all| {
+
+    change(&http, move |_, schedulers| {
         let label = (wanted.label_key, wanted.label_value);
         match wanted.action.as_str() {
-            "set" => drop(all.reject_leader.insert(label)),
-            "delete" if all.reject_leader.remove(&label) => {}
-            "delete" => return Err(Error::EntryNotFound("label property not found".to_owned())),
+            "set" => drop(schedulers.reject_leader.insert(label)),
+            "delete" if schedulers.reject_leader.remove(&label) => {}
+            "delete" => return Err(Error::NotFound("label property not found".to_owned())),
             other => return Err(Error::InvalidArgument(format!("unknown action {other:?}"))),
         }
         Ok(())

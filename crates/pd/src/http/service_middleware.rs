@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use axum::extract::State;
-use pd_core::state::PdState;
+use pd_etcd::EtcdState;
+use pd_scheduler::internal::{self as scheduler, documents};
 use serde_json::{Map, Value, json};
 
-use super::{Body, Http, HttpResult, Json, bad_request, documents};
+use super::{Body, Http, HttpResult, Json, bad_request};
 
 /// The switches with their sections and the names of their limit lists. Each is on by default.
 const SWITCHES: [(&str, &str, Option<&str>); 3] = [
@@ -27,11 +28,13 @@ fn key(cluster_id: u64) -> Vec<u8> {
     format!("/pd/{cluster_id}/service_middleware").into_bytes()
 }
 
+fn read(etcd: &EtcdState, cluster_id: u64) -> scheduler::Result<Stored> {
+    Ok(documents::read(etcd, &key(cluster_id))?.unwrap_or_default())
+}
+
 pub(super) async fn all(State(http): State<Http>) -> HttpResult<Json<Value>> {
-    let key = key(http.shared().cluster_id);
-    let look = |state: &PdState| Ok(documents::read::<Stored>(state.etcd(), &key));
-    let stored = http.shared().cluster.read_durable(look).await?;
-    let stored = stored.unwrap_or_default();
+    let stored = http.read_documents(read).await?;
+
     let mut config = Map::new();
     for (section, name, limits) in SWITCHES {
         let on = stored.get(name).copied().unwrap_or(true);
@@ -69,12 +72,11 @@ pub(super) async fn set(
             on.ok_or_else(|| bad_request(format!("config item {name}: {value} is not a boolean")))?;
         switches.insert(switch.to_owned(), on);
     }
-    let key = key(http.shared().cluster_id);
-    documents::change(&http, move |etcd| {
-        let mut stored: Stored = documents::read(etcd, &key).unwrap_or_default();
+
+    http.write(move |state, cluster_id| {
+        let mut stored = read(state.etcd(), cluster_id)?;
         stored.extend(switches);
-        let put = documents::put(key, &json!(stored));
-        etcd.plan_put(&put).map(|(changes, _)| changes)
+        documents::plan_put(state.etcd(), key(cluster_id), &json!(stored))
     })
     .await?;
     Ok(Json(

@@ -1,101 +1,29 @@
-//! Per-store settings: leader and region weights, and store limits in peers per minute. All are
-//! stored in one document.
+//! Routes for the leader and region weights of stores, and for store limits in peers per minute.
 
 use std::collections::BTreeMap;
 
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use kvproto::metapb::Store;
-use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_core::stores::{find_store, is_removed};
-use pd_etcd::EtcdState;
-use serde::{Deserialize, Serialize};
+use pd_scheduler::internal as scheduler;
+use pd_scheduler::internal::store_settings::{Limit, StoreSettings, Weight};
+use serde::Deserialize;
 use serde_json::{Map, Number, Value, json};
 
-use super::{Body, Http, HttpError, HttpResult, Json, bad_request, documents, http_error, number};
+use super::{Body, Http, HttpError, HttpResult, Json, bad_request, http_error, number};
 use crate::Error;
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct StoreSettings {
-    /// Of the stores that have none of their own.
-    limit: Limit,
-    limits: BTreeMap<u64, Limit>,
-    weights: BTreeMap<u64, Weight>,
-}
-
-/// Peers a minute.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Limit {
-    add_peer: Number,
-    remove_peer: Number,
-}
-
-impl Default for Limit {
-    fn default() -> Limit {
-        Limit {
-            add_peer: 15.into(),
-            remove_peer: 15.into(),
-        }
-    }
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Weight {
-    pub(super) leader: Number,
-    pub(super) region: Number,
-}
-
-impl Default for Weight {
-    fn default() -> Weight {
-        Weight {
-            leader: 1.into(),
-            region: 1.into(),
-        }
-    }
-}
-
-fn key(cluster_id: u64) -> Vec<u8> {
-    format!("/pd/{cluster_id}/store_settings").into_bytes()
-}
-
-impl StoreSettings {
-    pub(super) fn stored(etcd: &EtcdState, cluster_id: u64) -> StoreSettings {
-        documents::read(etcd, &key(cluster_id)).unwrap_or_default()
-    }
-
-    pub(super) fn weight(&self, store_id: u64) -> Weight {
-        self.weights.get(&store_id).cloned().unwrap_or_default()
-    }
-
-    fn limit(&self, store_id: u64) -> &Limit {
-        self.limits.get(&store_id).unwrap_or(&self.limit)
-    }
-
-    /// Peers a minute that this store takes and gives.
-    pub(super) fn rates(&self, store_id: u64) -> (f64, f64) {
-        let limit = self.limit(store_id);
-        let number = |number: &Number| number.as_f64().unwrap_or_default();
-        (number(&limit.add_peer), number(&limit.remove_peer))
-    }
-}
 
 async fn change(
     http: &Http,
-    edit: impl FnOnce(&PdState, &mut StoreSettings) -> crate::Result<()> + Send + 'static,
+    edit: impl FnOnce(&PdState, &mut StoreSettings) -> scheduler::Result<()> + Send + 'static,
 ) -> HttpResult<()> {
-    let cluster_id = http.shared().cluster_id;
-    let plan = move |state: &PdState| {
-        state.check_bootstrapped()?;
-        let mut settings = StoreSettings::stored(state.etcd(), cluster_id);
-        edit(state, &mut settings)?;
-        let put = documents::put(key(cluster_id), &json!(settings));
-        let (changes, _) = state.etcd().plan_put(&put)?;
-        Ok((changes.into_iter().map(Change::Etcd).collect(), ()))
+    let plan = move |state: &PdState, cluster_id| {
+        StoreSettings::plan_edit(state, cluster_id, |settings| edit(state, settings))
     };
-    let changed = http.shared().cluster.mutate(plan).await;
+
+    let changed = http.write(plan).await;
     changed.map_err(|error| match error {
         // Upstream PD returns 500 here, unlike when a store is read or removed.
         Error::EntryNotFound(text) => http_error(StatusCode::INTERNAL_SERVER_ERROR, text),
@@ -126,7 +54,7 @@ pub(super) async fn set_weight(
     };
     change(&http, move |state, settings| {
         find_store(state.stores(), id)?;
-        settings.weights.insert(id, weight);
+        settings.set_weight(id, weight);
         Ok(())
     })
     .await?;
@@ -217,9 +145,7 @@ pub(super) async fn set_limit(
     change(&http, move |state, settings| {
         find_store(state.stores(), id)?;
         if !wanted.passing {
-            let mut limit = settings.limit(id).clone();
-            wanted.apply(&mut limit);
-            settings.limits.insert(id, limit);
+            wanted.apply(settings.limit_mut(id));
         }
         Ok(())
     })
@@ -248,19 +174,14 @@ pub(super) async fn set_limits(
             return Ok(());
         }
         let Some(labels) = &wanted.labels else {
-            wanted.apply(&mut settings.limit);
-            settings
-                .limits
-                .values_mut()
-                .for_each(|limit| wanted.apply(limit));
+            for limit in settings.all_limits_mut() {
+                wanted.apply(limit);
+            }
             return Ok(());
         };
         for info in state.stores().iter() {
             if wanted.fits(labels, &info.store) {
-                let id = info.store.get_id();
-                let mut limit = settings.limit(id).clone();
-                wanted.apply(&mut limit);
-                settings.limits.insert(id, limit);
+                wanted.apply(settings.limit_mut(info.store.get_id()));
             }
         }
         Ok(())
@@ -272,7 +193,7 @@ pub(super) async fn set_limits(
 pub(super) async fn limits(State(http): State<Http>) -> HttpResult<Json<Value>> {
     let cluster_id = http.shared().cluster_id;
     let look = |state: &PdState| {
-        let settings = StoreSettings::stored(state.etcd(), cluster_id);
+        let settings = StoreSettings::stored(state.etcd(), cluster_id)?;
         let stores = state.stores().iter();
         let stores = stores.filter(|info| !is_removed(&info.store));
         let limits = stores.map(|info| {

@@ -12,12 +12,13 @@ use pd_core::state::PdState;
 use pd_core::stores::{
     Condition, StoreInfo, Stores, find_store, is_purged, is_removed, plan_store_up,
 };
+use pd_scheduler::internal::placement_settings;
+use pd_scheduler::internal::store_settings::{StoreSettings, Weight};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::format;
-use super::store_settings::{StoreSettings, Weight};
-use super::{Body, Http, HttpResult, Json, bad_request, http_error, number, placement_settings};
+use super::{Body, Http, HttpResult, Json, bad_request, http_error, number};
 use crate::Error;
 
 /// Bytes of a label's key, and of its value.
@@ -186,7 +187,7 @@ pub(super) async fn all(
 async fn list(http: &Http, wanted: impl Fn(&StoreInfo) -> bool) -> HttpResult<Json<Value>> {
     let (cluster_id, now) = (http.shared().cluster_id, http.service.unix_nanos());
     let look = |state: &PdState| {
-        let settings = StoreSettings::stored(state.etcd(), cluster_id);
+        let settings = StoreSettings::stored(state.etcd(), cluster_id)?;
         let listed = state.stores().iter().filter(|info| !is_purged(&info.store));
         let wanted = listed.filter(|info| wanted(info));
         let stores = wanted.map(|info| {
@@ -311,7 +312,7 @@ async fn relabel(
     let plan = move |state: &PdState| {
         state.check_bootstrapped()?;
         let changes = plan(state.stores())?;
-        placement_settings::check_labels(state.etcd(), cluster_id, &changes)?;
+        placement_settings::check_labels(state, cluster_id, &changes)?;
         Ok((changes, ()))
     };
     http.shared().cluster.mutate(plan).await?;
@@ -429,7 +430,7 @@ pub(super) async fn one(
     let (cluster_id, now) = (http.shared().cluster_id, http.service.unix_nanos());
     let look = |state: &PdState| {
         let info = find_store(state.stores(), id)?;
-        let weight = StoreSettings::stored(state.etcd(), cluster_id).weight(id);
+        let weight = StoreSettings::stored(state.etcd(), cluster_id)?.weight(id);
         Ok(store_json(info, load_of(state.regions(), id), &weight, now))
     };
     Ok(Json(http.read(look).await?))

@@ -22,11 +22,11 @@ use kvproto::metapb::{Region, Store};
 use parking_lot::Mutex;
 use pd_core::state::PdState;
 use pd_core::stores::{is_gone, is_removed};
+use pd_scheduler::internal::format;
 use runtime::{ShutdownTrigger, shutdown_pair};
 use serde::Serialize;
 
 use self::plan::{Layout, Range, Reports, Round, Steps};
-use crate::http::format;
 use crate::service::Shared;
 use crate::{Error, Result};
 

@@ -20,18 +20,19 @@ mod resource;
 mod split_regions;
 mod streams;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use cluster_control::StoreControl;
 use kvproto::pdpb;
 use pd_core::{Cluster, Oracle};
 use pd_gc::{GcReports, SharedSchedule};
+use pd_scheduler::internal::Scheduler;
 use runtime::{Runtime, Shutdown};
 
 use crate::health::Monitor;
-use crate::members::Group;
+use crate::members::{Group, host_stores};
 use crate::recovery::Recovery;
-use crate::scheduling::Scheduler;
 use crate::{Error, Result};
 
 /// Implements every gRPC service of PD. Cheap to clone.
@@ -73,7 +74,14 @@ impl Service {
 
     pub(crate) fn set_member(&self, member: pdpb::Member, group: Option<Arc<dyn Group>>) {
         if let Some(group) = &group {
-            self.shared.scheduler.set_group(group);
+            // The scheduling loop must not keep the group alive.
+            let group = Arc::downgrade(group);
+            self.shared
+                .scheduler
+                .set_member_hosts(move || match group.upgrade() {
+                    Some(group) => host_stores(&*group),
+                    None => Ok(BTreeSet::new()),
+                });
         }
         self.shared.member.get_or_init(|| (member, group));
     }

@@ -39,12 +39,11 @@ use kvproto::pdpb::{
 use kvproto::replication_modepb::ReplicationStatus;
 use pd_core::state::PdState;
 use pd_core::stores::{is_purged, is_removed};
+use pd_scheduler::internal::{Contact, placement_settings};
 use protobuf::Message as _;
 
 use super::{Service, global_config, streams};
-use crate::http::placement_settings;
 use crate::markers::Marker;
-use crate::scheduling::Contact;
 use crate::{Error, Result};
 
 /// `unary!(fn name(Request) -> Response, method)`: the call is served by `Service::method`, which
@@ -317,7 +316,7 @@ impl Service {
         let cluster_id = self.shared.cluster_id;
         let plan = move |state: &PdState| {
             let changes = state.plan_put_store(store)?;
-            placement_settings::check_labels(state.etcd(), cluster_id, &changes)?;
+            placement_settings::check_labels(state, cluster_id, &changes)?;
             Ok((changes, ()))
         };
         self.shared.cluster.mutate(plan).await?;

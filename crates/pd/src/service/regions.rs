@@ -13,10 +13,10 @@ use kvproto::pdpb::{
 };
 use pd_core::regions::{Coverage, RegionInfo};
 use pd_core::state::PdState;
+use pd_scheduler::internal::placement_settings;
 use placement::End;
 
 use super::Service;
-use crate::http::placement_settings;
 use crate::{Error, Result};
 
 /// Where keys are.
@@ -166,7 +166,7 @@ impl Service {
         let parent = region.as_ref().map(metapb::Region::get_id);
         let plan = move |state: &PdState| {
             state.check_bootstrapped()?;
-            if is_suspended || !placement_settings::may_split(state.etcd(), cluster_id) {
+            if is_suspended || !placement_settings::may_split(state.etcd(), cluster_id)? {
                 return Err(Error::Refused("region split is disabled".to_owned()));
             }
             let missing = || Error::RegionNotFound("missing region for split".to_owned());
@@ -250,7 +250,7 @@ impl Service {
     pub(super) async fn scatter_known(&self, group: &str, regions: &[u64]) -> Result<Vec<u64>> {
         let shared = &self.shared;
         let scattered = shared.scheduler.scatter(&shared.cluster, group, regions);
-        scattered.await
+        Ok(scattered.await?)
     }
 
     /// Returns the region's running or recent operator. Clients treat "not found" as finished.
@@ -258,7 +258,7 @@ impl Service {
         self.shared.check_header(req.get_header())?;
         self.shared.cluster.read_bootstrapped(|_| Ok(()))?;
         let region_id = req.get_region_id();
-        let found = self.shared.scheduler.look(|operators| {
+        let found = self.shared.scheduler.with_operators(|operators| {
             let ended = || {
                 let ended = operators.ended(region_id)?;
                 let status = match ended.end {

@@ -17,13 +17,13 @@ use kvproto::pdpb::{
 use pd_core::state::knows_already;
 use pd_core::stores::is_removed;
 use pd_core::tso::Timestamp;
+use pd_scheduler::internal::HeartbeatStream;
 use protobuf::Message as _;
 
 use super::Service;
 use super::reply::{Rejection, Reply as _, header_error};
 use crate::Error;
 use crate::metrics::REGION_HEARTBEATS;
-use crate::scheduling::HeartbeatStream;
 
 /// The maximum number of TSO responses in one write.
 const TSO_CHUNK: usize = 256;

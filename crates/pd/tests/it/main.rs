@@ -8,6 +8,7 @@ mod macros;
 mod bad_input;
 mod client;
 mod configuration;
+mod corrupt_documents;
 mod coverage;
 mod edges;
 mod etcd;

@@ -322,40 +322,21 @@ fn transfer_to(world: &World, store_id: u64) -> (u16, String) {
     request(&world.address, "POST", "/pd/api/v1/operators", &body)
 }
 
-fn add_scheduler(world: &World, name: &str, store_id: u64) {
-    let body = format!(r#"{{"name":"{name}-scheduler","store_id":{store_id}}}"#);
-    let (status, text) = request(&world.address, "POST", "/pd/api/v1/schedulers", &body);
-    assert_eq!(status, 200, "{text}");
-}
-
+/// The tests of `pd_scheduler` check the effects of these schedulers in detail.
 #[test]
-fn leaders_are_evicted_from_the_only_slow_store() {
-    let (world, mut region, mut leader) = reported_on_three_stores();
-    let report_slow = |store_id| {
-        let mut heartbeat = request!(world, pdpb::StoreHeartbeatRequest);
-        heartbeat.mut_stats().set_store_id(store_id);
-        heartbeat.mut_stats().set_slow_score(100);
-        granted!(world, world.pd.store_heartbeat(&heartbeat));
-    };
-    report_slow(1);
-    add_scheduler(&world, "evict-slow-store", 0);
-    serve(&world, &mut region, &mut leader, |_, leader| {
-        leader.get_store_id() != 1
-    });
-    assert!(transfer_to(&world, 1).1.contains("cannot hold leaders"));
-    report_slow(2);
-    assert_eq!(transfer_to(&world, 1).0, 200);
-}
+fn leader_schedulers_are_added_by_name() {
+    let (world, _, _) = reported_on_three_stores();
 
-#[test]
-fn leaders_can_be_evicted_from_the_only_granted_store() {
-    let (world, mut region, mut leader) = reported_on_three_stores();
-    add_scheduler(&world, "grant-leader", 1);
+    for name in ["evict-slow-store-scheduler", "grant-leader-scheduler"] {
+        let body = format!(r#"{{"name":"{name}","store_id":1}}"#);
+        let (status, text) = request(&world.address, "POST", "/pd/api/v1/schedulers", &body);
+        assert_eq!(status, 200, "{text}");
+
+        let (_, listed) = request(&world.address, "GET", "/pd/api/v1/schedulers", "");
+        assert!(listed.contains(name), "{listed}");
+    }
+
     assert!(transfer_to(&world, 2).1.contains("cannot hold leaders"));
-    add_scheduler(&world, "evict-leader", 1);
-    serve(&world, &mut region, &mut leader, |_, leader| {
-        leader.get_store_id() != 1
-    });
 }
 
 #[test]

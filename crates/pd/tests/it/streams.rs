@@ -8,6 +8,7 @@ use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{ChannelBuilder, RpcStatusCode, WriteFlags};
 use kvproto::{pdpb, resource_manager};
+use runtime::Stepper;
 use test_support::streams;
 
 use crate::world::{World, heartbeat, region};
@@ -310,8 +311,12 @@ fn limited_group_gets_a_loan_and_its_consumption_is_summed() {
 }
 
 #[test]
-fn a_stop_ends_live_streams_within_seconds() {
-    let mut world = World::bootstrapped();
+fn a_stop_ends_live_streams_without_waiting_for_a_timeout() {
+    /// Only a stop that hangs takes this long.
+    const HANG: Duration = Duration::from_secs(120);
+
+    let stepper = Stepper::new(1);
+    let mut world = World::in_virtual_time(&stepper);
     let channel = ChannelBuilder::new(Arc::clone(&world.env)).connect(&world.address);
     let tokens = resource_manager::ResourceManagerClient::new(channel);
     block_on(async {
@@ -326,10 +331,13 @@ fn a_stop_ends_live_streams_within_seconds() {
         sink.send((nothing, WriteFlags::default())).await.unwrap();
         token_responses.next().await.unwrap().unwrap();
 
-        let started = world.runtime.clock.now();
-        world.stop();
-        let took = world.runtime.clock.now() - started;
-        assert!(took < Duration::from_secs(4), "{took:?}");
+        // The server's time stands still, so the stop returns only if every stream ends by itself.
+        let server = world.server.take().unwrap();
+        let spawner = &world.runtime.spawner;
+        let stop = spawner.spawn_dedicated("stop", async move { server.shutdown() });
+        let stopped = world.runtime.timer.timeout(HANG, stop).await;
+        assert!(stopped.is_ok(), "the stop waits for a timeout");
+
         assert_eq!(code(tso_responses.next().await), RpcStatusCode::UNAVAILABLE);
         assert!(heartbeat_responses.next().await.unwrap().is_err());
         assert!(token_responses.next().await.unwrap().is_err());

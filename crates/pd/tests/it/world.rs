@@ -6,7 +6,7 @@ use engine_mem::MemEngine;
 use grpcio::{ChannelBuilder, EnvBuilder, Environment};
 use kvproto::{metapb, pdpb};
 use pd::{PdConfig, Server};
-use runtime::Runtime;
+use runtime::{Runtime, Stepper};
 
 /// A server with its engine, and a client that speaks the bare protocol.
 pub(crate) struct World {
@@ -22,9 +22,24 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new() -> World {
         let runtime = Runtime::system("pd-test", 2).unwrap();
+        World::on(runtime.clone(), &runtime)
+    }
+
+    /// A bootstrapped cluster whose server runs on real threads, but in the virtual time of
+    /// `stepper`: none of its timeouts expires unless the test advances that time.
+    pub(crate) fn in_virtual_time(stepper: &Stepper) -> World {
+        let runtime = Runtime::system("pd-test", 2).unwrap();
+        let server_runtime = Runtime {
+            spawner: runtime.spawner.clone(),
+            ..stepper.runtime()
+        };
+        World::on(runtime, &server_runtime).bootstrap()
+    }
+
+    fn on(runtime: Runtime, server_runtime: &Runtime) -> World {
         let env = Arc::new(EnvBuilder::new().cq_count(1).name_prefix("client").build());
         let engine = MemEngine::new();
-        let server = start(&engine, &runtime, "127.0.0.1:0");
+        let server = start(&engine, server_runtime, "127.0.0.1:0");
         let address = address_of(&server);
         let channel = ChannelBuilder::new(Arc::clone(&env)).connect(&address);
         World {
@@ -40,10 +55,13 @@ impl World {
 
     /// A cluster with the first store and region.
     pub(crate) fn bootstrapped() -> World {
-        let world = World::new();
-        let response = world.pd.bootstrap(&world.bootstrap_request()).unwrap();
+        World::new().bootstrap()
+    }
+
+    fn bootstrap(self) -> World {
+        let response = self.pd.bootstrap(&self.bootstrap_request()).unwrap();
         assert!(!response.get_header().has_error(), "{response:?}");
-        world
+        self
     }
 
     /// Stops the server, loses what was not synced, and starts another on the same port.

@@ -206,6 +206,10 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
             "`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.",
             "operate/gc.md#why-the-safe-point-does-not-advance",
         ),
+        Condition::DOCUMENT_CORRUPT => (
+            "`tikv-ctl status` names the key. Store valid JSON under it, or delete it.",
+            "operate/failures.md#a-stored-document-does-not-parse",
+        ),
         _ => return None,
     })
 }

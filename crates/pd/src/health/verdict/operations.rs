@@ -20,7 +20,19 @@ pub(super) fn check(survey: &Survey, found: &mut Findings) {
     check_lost_writes(survey, found);
     check_certificates(survey, found);
     check_barriers(survey, found);
+    check_documents(survey, found);
     note_unfinished_work(survey, found);
+}
+
+fn check_documents(survey: &Survey, found: &mut Findings) {
+    for document in &survey.corrupt_documents {
+        let text = format!(
+            "PD's document {} does not parse: {}",
+            document.key, document.reason
+        );
+        found.problem(Condition::DOCUMENT_CORRUPT, 1, text);
+        found.advise(document.remedy());
+    }
 }
 
 fn check_lost_writes(survey: &Survey, found: &mut Findings) {

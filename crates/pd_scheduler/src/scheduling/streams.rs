@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kvproto::pdpb::RegionHeartbeatResponse;
+use kvproto_messages::pdpb::RegionHeartbeatResponse;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -15,12 +15,12 @@ type Senders = Arc<Mutex<HashMap<u64, mpsc::Sender<RegionHeartbeatResponse>>>>;
 
 /// By store, the stream that it used last.
 #[derive(Default)]
-pub(crate) struct HeartbeatStreams {
+pub(super) struct HeartbeatStreams {
     senders: Senders,
 }
 
 /// The response side of one heartbeat stream.
-pub(crate) struct HeartbeatStream {
+pub struct HeartbeatStream {
     senders: Senders,
     sender: mpsc::Sender<RegionHeartbeatResponse>,
     receiver: mpsc::Receiver<RegionHeartbeatResponse>,
@@ -47,7 +47,7 @@ impl HeartbeatStreams {
 
 impl HeartbeatStream {
     /// Routes the store's steps to this stream, on which it has sent a heartbeat.
-    pub(crate) fn bind(&self, store_id: u64) {
+    pub fn bind(&self, store_id: u64) {
         let mut senders = self.senders.lock();
         let known = senders.get(&store_id);
         if !known.is_some_and(|known| known.same_channel(&self.sender)) {
@@ -56,12 +56,12 @@ impl HeartbeatStream {
     }
 
     /// Waits for the next step.
-    pub(crate) async fn next(&mut self) -> Option<RegionHeartbeatResponse> {
+    pub async fn next(&mut self) -> Option<RegionHeartbeatResponse> {
         self.receiver.recv().await
     }
 
     /// Returns a queued step, if any.
-    pub(crate) fn waiting(&mut self) -> Option<RegionHeartbeatResponse> {
+    pub fn waiting(&mut self) -> Option<RegionHeartbeatResponse> {
         self.receiver.try_recv().ok()
     }
 }

@@ -30,17 +30,17 @@ const REPLICAS: &[Reason] = &[
 
 /// Until when each checker is paused.
 #[derive(Default)]
-pub(crate) struct Pauses(Mutex<BTreeMap<&'static str, Instant>>);
+pub struct Pauses(Mutex<BTreeMap<&'static str, Instant>>);
 
 impl Pauses {
     /// Whether a checker is paused; none when there is no such checker.
-    pub(crate) fn is_paused(&self, checker: &str, now: Instant) -> Option<bool> {
+    pub fn is_paused(&self, checker: &str, now: Instant) -> Option<bool> {
         let name = known(checker)?;
         Some(self.0.lock().get(name).is_some_and(|until| *until > now))
     }
 
     /// Pauses or resumes a checker. Returns false if there is no such checker.
-    pub(crate) fn pause(&self, checker: &str, until: Instant) -> bool {
+    pub fn pause(&self, checker: &str, until: Instant) -> bool {
         let name = known(checker);
         if let Some(name) = name {
             self.0.lock().insert(name, until);

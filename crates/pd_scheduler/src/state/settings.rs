@@ -8,11 +8,18 @@
 
 use std::collections::BTreeMap;
 
-use pd_etcd::{EtcdChange, EtcdResult, EtcdState};
+use pd_core::change::Change;
+use pd_etcd::EtcdState;
 use serde_json::{Map, Value, json};
 
+pub use super::known_settings::MIN_RESOLVED_INTERVAL;
 use super::known_settings::{self, Known};
 use super::{documents, format};
+use crate::error::{Error, Result};
+
+/// The largest value of a numeric setting. An `f64` holds every integer up to it exactly.
+const NUMBER_MAX: f64 = 1e15;
+const TEXT_BYTES_MAX: usize = 4096;
 
 /// One setting.
 struct Setting {
@@ -25,7 +32,7 @@ struct Setting {
 }
 
 /// Overrides, by `section.name`.
-pub(super) type Overrides = BTreeMap<String, Value>;
+pub type Overrides = BTreeMap<String, Value>;
 
 fn settings() -> Vec<Setting> {
     let section = |section: &'static str, settings: Vec<Known>| {
@@ -46,34 +53,32 @@ fn settings() -> Vec<Setting> {
 
 /// Validates the settings of a request. Names may omit their section. The error texts are upstream
 /// PD's.
-pub(super) fn check(
-    wanted: Map<String, Value>,
-    section: Option<&str>,
-) -> Result<Overrides, String> {
+pub fn check(requested: Map<String, Value>, section: Option<&str>) -> Result<Overrides> {
     let known = settings();
+
     let mut overrides = Overrides::new();
-    for (name, value) in wanted {
+    for (name, value) in requested {
         let setting = known
             .iter()
             .filter(|setting| section.is_none_or(|section| setting.section == section))
             .find(|setting| name == setting.name || name == setting.full_name())
-            .ok_or_else(|| format!("config item {name} not found"))?;
+            .ok_or_else(|| Error::InvalidArgument(format!("config item {name} not found")))?;
         overrides.insert(setting.full_name(), setting.accept(value)?);
     }
     Ok(overrides)
 }
 
 /// Rejects settings that do not accept a TTL.
-pub(super) fn check_ttl(overrides: &Overrides) -> Result<(), String> {
-    let known = settings();
-    let lasting = known.iter().filter(|setting| !setting.ttl);
-    match lasting
-        .map(Setting::full_name)
-        .find(|name| overrides.contains_key(name))
-    {
-        Some(name) => Err(format!("unsupported ttl config {name}")),
-        None => Ok(()),
+pub fn check_ttl(overrides: &Overrides) -> Result<()> {
+    for setting in settings() {
+        let name = setting.full_name();
+        if !setting.ttl && overrides.contains_key(&name) {
+            return Err(Error::InvalidArgument(format!(
+                "unsupported ttl config {name}"
+            )));
+        }
     }
+    Ok(())
 }
 
 impl Setting {
@@ -81,32 +86,31 @@ impl Setting {
         format!("{}.{}", self.section, self.name)
     }
 
-    /// The value in the type of the default; numbers also come as text.
-    fn accept(&self, value: Value) -> Result<Value, String> {
-        let reject = |why: &str| Err(format!("config item {}: {value} {why}", self.full_name()));
-        if self.name == "key-type" && !["table", "raw", "txn"].iter().any(|it| value == *it) {
+    /// Converts a value to the type of the default. Clients also send numbers and booleans as text.
+    fn accept(&self, value: Value) -> Result<Value> {
+        let reject = |reason: &str| {
+            let text = format!("config item {}: {value} {reason}", self.full_name());
+            Err(Error::InvalidArgument(text))
+        };
+
+        if self.name == "key-type" && !matches!(value.as_str(), Some("table" | "raw" | "txn")) {
             return reject("is not table, raw or txn");
         }
-        let number = value.as_str().and_then(|text| text.parse::<f64>().ok());
+
         match (&self.default, &value) {
             (Value::Bool(_), Value::Bool(_)) => Ok(value),
             (Value::Bool(_), Value::String(text)) if text == "true" => Ok(json!(true)),
             (Value::Bool(_), Value::String(text)) if text == "false" => Ok(json!(false)),
-            (Value::Number(default), given) => {
-                let given = number.or(given.as_f64());
-                match given {
+            (Value::Number(default), _) => {
+                let from_text = value.as_str().and_then(|text| text.parse::<f64>().ok());
+                let number = from_text.or(value.as_f64());
+
+                match number.filter(|number| (0.0..=NUMBER_MAX).contains(number)) {
                     Some(0.0) if self.name == "max-replicas" => reject("is less than 1"),
-                    Some(given)
-                        if default.is_u64()
-                            && given >= 0.0
-                            && given.fract() == 0.0
-                            && given <= 1e15 =>
-                    {
-                        Ok(json!(given as u64))
+                    Some(number) if default.is_u64() && number.fract() == 0.0 => {
+                        Ok(json!(number as u64))
                     }
-                    Some(given) if default.is_f64() && (0.0..=1e15).contains(&given) => {
-                        Ok(json!(given))
-                    }
+                    Some(number) if default.is_f64() => Ok(json!(number)),
                     _ => reject("is not a number in the allowed range"),
                 }
             }
@@ -124,7 +128,7 @@ impl Setting {
                 if is_duration && format::parse_duration(text).is_none() {
                     return reject("is not a duration");
                 }
-                if text.len() > 4096 {
+                if text.len() > TEXT_BYTES_MAX {
                     return reject("is too long");
                 }
                 Ok(value)
@@ -136,7 +140,7 @@ impl Setting {
 
 /// Returns all settings by section, with overrides applied. Booleans are strings, as clients
 /// expect.
-pub(super) fn effective(overrides: &Overrides) -> Map<String, Value> {
+pub fn effective(overrides: &Overrides) -> Map<String, Value> {
     let mut sections = Map::new();
     for setting in settings() {
         let section = sections
@@ -161,43 +165,64 @@ fn ttl_prefix(cluster_id: u64) -> String {
 }
 
 /// Returns the etcd key of a temporary override.
-pub(super) fn ttl_key(cluster_id: u64, name: &str) -> Vec<u8> {
+fn ttl_key(cluster_id: u64, name: &str) -> Vec<u8> {
     (ttl_prefix(cluster_id) + name).into_bytes()
 }
 
-/// Returns the permanent overrides. Invalid entries are ignored.
-pub(super) fn stored(etcd: &EtcdState, cluster_id: u64) -> Overrides {
-    match documents::read(etcd, &document_key(cluster_id)) {
-        Some(Value::Object(document)) => keep_valid(document),
-        _ => Overrides::new(),
-    }
+/// Returns the permanent overrides.
+pub(super) fn stored(etcd: &EtcdState, cluster_id: u64) -> Result<Overrides> {
+    let document: Option<Map<String, Value>> = documents::read(etcd, &document_key(cluster_id))?;
+    Ok(keep_valid(document.unwrap_or_default()))
 }
 
 /// Returns the effective overrides: temporary ones take precedence over permanent ones.
-pub(super) fn in_force(etcd: &EtcdState, cluster_id: u64) -> Overrides {
-    let mut overrides = stored(etcd, cluster_id);
-    let found = documents::below(etcd, &ttl_prefix(cluster_id));
-    for entry in found.unwrap_or_default() {
-        overrides.append(&mut keep_valid([entry].into_iter().collect()));
-    }
-    overrides
+pub fn in_force(etcd: &EtcdState, cluster_id: u64) -> Result<Overrides> {
+    let mut overrides = stored(etcd, cluster_id)?;
+
+    let temporary = documents::read_prefix(etcd, &ttl_prefix(cluster_id))?;
+    overrides.extend(keep_valid(temporary));
+    Ok(overrides)
 }
 
-fn keep_valid(entries: Map<String, Value>) -> Overrides {
-    let one = |entry| check([entry].into_iter().collect(), None).ok();
-    entries.into_iter().filter_map(one).flatten().collect()
+/// Skips the entries that this version would reject. They are not corrupt: a later version may know
+/// more settings, and an earlier one has accepted more values, such as `max-replicas = 0`.
+fn keep_valid(entries: impl IntoIterator<Item = (String, Value)>) -> Overrides {
+    let checked = |entry| check(Map::from_iter([entry]), None).ok();
+    entries.into_iter().filter_map(checked).flatten().collect()
 }
 
 /// Plans merging these permanent overrides into the config document.
-pub(super) fn plan(
+pub fn plan(etcd: &EtcdState, cluster_id: u64, requested: Overrides) -> Result<Vec<Change>> {
+    let mut overrides = stored(etcd, cluster_id)?;
+    overrides.extend(requested);
+    documents::plan_put(etcd, document_key(cluster_id), &json!(overrides))
+}
+
+/// Plans storing temporary overrides, which expire with an etcd lease.
+pub fn plan_temporary(
     etcd: &EtcdState,
     cluster_id: u64,
-    wanted: Overrides,
-) -> EtcdResult<Vec<EtcdChange>> {
-    let mut overrides = stored(etcd, cluster_id);
-    overrides.extend(wanted);
-    let document = documents::put(document_key(cluster_id), &json!(overrides));
-    etcd.plan_put(&document).map(|(changes, _)| changes)
+    overrides: &Overrides,
+    lease_id: i64,
+) -> Result<Vec<Change>> {
+    let puts = overrides.iter().map(|(name, value)| {
+        let mut put = documents::put(ttl_key(cluster_id, name), value);
+        put.set_lease(lease_id);
+        documents::put_op(put)
+    });
+    documents::plan_transaction(etcd, puts.collect())
+}
+
+/// Plans deleting the temporary overrides of these settings, whatever their values are.
+pub fn plan_delete_temporary(
+    etcd: &EtcdState,
+    cluster_id: u64,
+    overrides: &Overrides,
+) -> Result<Vec<Change>> {
+    let deletes = overrides
+        .keys()
+        .map(|name| documents::delete_op(ttl_key(cluster_id, name)));
+    documents::plan_transaction(etcd, deletes.collect())
 }
 
 #[cfg(test)]
@@ -246,7 +271,9 @@ mod tests {
         let elsewhere = check(object(json!({"max-replicas": 1})), Some("schedule"));
         assert_eq!(
             elsewhere,
-            Err("config item max-replicas not found".to_owned())
+            Err(Error::InvalidArgument(
+                "config item max-replicas not found".to_owned()
+            ))
         );
         let lasting = check(object(json!({"max-replicas": 1})), None).unwrap();
         assert!(check_ttl(&lasting).is_err());

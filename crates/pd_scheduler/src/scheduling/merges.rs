@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use kvproto::metapb;
+use kvproto_messages::metapb;
 use pd_core::Cluster;
 use pd_core::regions::{RegionInfo, before_end};
 use pd_core::state::PdState;
@@ -15,10 +15,10 @@ use placement::{MergeCandidate, MergePart, Operator, Operators};
 
 use super::Scheduler;
 use super::cluster_view::CurrentView;
-use crate::http::placement_settings::{self, MergePolicy};
-use crate::http::region_labels::LabeledRange;
-use crate::http::rules::Layout;
-use crate::{Error, Result};
+use crate::error::{Error, Result};
+use crate::state::placement_settings::MergePolicy;
+use crate::state::region_labels::LabeledRange;
+use crate::state::rules::Layout;
 
 /// The regions that one round looks at.
 const PAGE: usize = 4096;
@@ -39,13 +39,14 @@ fn stores_can_merge(state: &PdState) -> bool {
     let version = state.stores().cluster_version();
     let revision = version
         .split_once("+raft.")
-        .and_then(|(_, it)| it.parse().ok());
+        .and_then(|(_, revision)| revision.parse().ok());
     revision >= Some(MERGE_REVISION)
 }
 
 /// Returns why no merge may join these regions, which are given in key order.
 fn boundary(
-    (state, layout): (&PdState, &Layout),
+    state: &PdState,
+    layout: &Layout,
     left: &metapb::Region,
     right: &metapb::Region,
 ) -> Option<&'static str> {
@@ -58,11 +59,12 @@ fn boundary(
             "a boundary of a placement rule or of a region label lies between the regions",
         );
     }
+
     let keyspaces = state.keyspaces();
     let bounds = keyspaces.bounds_within(left.get_start_key(), right.get_end_key());
     bounds
         .iter()
-        .any(|it| it == key)
+        .any(|bound| bound == key)
         .then_some("a keyspace boundary lies between the regions")
 }
 
@@ -73,21 +75,24 @@ fn stay_apart(
     left: &metapb::Region,
     right: &metapb::Region,
 ) -> bool {
-    let (start, key, end) = (
-        left.get_start_key(),
-        right.get_start_key(),
-        right.get_end_key(),
-    );
-    let table = |key: &'_ [u8]| {
-        key.get(..TABLE_PREFIX_BYTES)
-            .filter(|it| it[0] == b't')
-            .map(<[u8]>::to_vec)
-    };
-    let forbids = |range: &LabeledRange| {
+    let start = left.get_start_key();
+    let key = right.get_start_key();
+    let end = right.get_end_key();
+
+    if !policy.crosses_tables && table_prefix(start) != table_prefix(key) {
+        return true;
+    }
+
+    labels.iter().any(|range| {
         let overlaps = before_end(start, &range.end) && before_end(&range.start, end);
         range.start == key || range.end == key || (range.denies_merge && overlaps)
-    };
-    (!policy.crosses_tables && table(start) != table(key)) || labels.iter().any(forbids)
+    })
+}
+
+/// Returns the part of a key that names its TiDB table, if it has one.
+fn table_prefix(key: &[u8]) -> Option<&[u8]> {
+    key.get(..TABLE_PREFIX_BYTES)
+        .filter(|prefix| prefix.starts_with(b"t"))
 }
 
 fn part(info: &RegionInfo) -> MergePart {
@@ -111,54 +116,91 @@ impl Merges {
         if let Some(last) = page.get(PAGE - 1) {
             self.cursor = last.region.get_start_key().to_vec();
         }
+
+        let was_split = |info: &RegionInfo| self.splits.contains_key(&info.region.get_id());
         let may_join = |left: &RegionInfo, right: &RegionInfo| {
-            let (left, right) = (&left.region, &right.region);
-            ![left, right]
-                .iter()
-                .any(|it| self.splits.contains_key(&it.get_id()))
-                && boundary((state, layout), left, right).is_none()
-                && !stay_apart(policy, &layout.labels, left, right)
+            !was_split(left)
+                && !was_split(right)
+                && boundary(state, layout, &left.region, &right.region).is_none()
+                && !stay_apart(policy, &layout.labels, &left.region, &right.region)
         };
+
         let bytes_max = policy.checker.size_mib_max.saturating_mul(1 << 20);
-        let small = page
-            .iter()
-            .enumerate()
-            .filter(|(_, it)| it.approximate_size <= bytes_max);
-        let candidates = small.map(|(place, source)| {
-            let left = place.checked_sub(1).map(|it| page[it]);
-            let right = page.get(place + 1).copied();
-            MergeCandidate {
-                source: part(source),
-                left: left.filter(|it| may_join(it, source)).map(part),
-                right: right.filter(|it| may_join(source, it)).map(part),
+        let mut candidates = Vec::new();
+        for (position, source) in page.iter().enumerate() {
+            if source.approximate_size > bytes_max {
+                continue;
             }
-        });
+
+            let left = page[..position]
+                .last()
+                .copied()
+                .filter(|left| may_join(left, source));
+            let right = page
+                .get(position + 1)
+                .copied()
+                .filter(|right| may_join(source, right));
+            if left.is_some() || right.is_some() {
+                candidates.push(MergeCandidate {
+                    source: part(source),
+                    left: left.map(part),
+                    right: right.map(part),
+                });
+            }
+        }
         candidates
-            .filter(|it| it.left.or(it.right).is_some())
-            .collect()
     }
+}
+
+/// Returns why not even a user may merge these two regions.
+fn merge_obstacle(
+    state: &PdState,
+    layout: &Layout,
+    region_ids: [u64; 2],
+) -> Result<Option<&'static str>> {
+    let mut regions = Vec::new();
+    for region_id in region_ids {
+        let info = state.regions().get(region_id);
+        regions.push(&info.ok_or(Error::RegionNotFound(region_id))?.region);
+    }
+
+    if !stores_can_merge(state) {
+        return Ok(Some(
+            "not all stores support merges: finish the upgrade first",
+        ));
+    }
+
+    regions.sort_by_key(|region| region.get_start_key());
+    Ok(boundary(state, layout, regions[0], regions[1]))
 }
 
 impl Scheduler {
     /// Records that these regions take part in a split.
-    pub(crate) fn on_split(&self, regions: impl Iterator<Item = u64>) {
+    pub fn on_split(&self, regions: impl Iterator<Item = u64>) {
         let now = self.now();
+        let mut merges = self.shared.merges.lock();
+        merges
+            .splits
+            .extend(regions.map(|region_id| (region_id, now)));
+    }
+
+    /// Returns the merge settings if the merge checker may run now. It may not while they are
+    /// unreadable, which `read_documents` reports.
+    pub(super) fn merge_policy(&self, cluster: &Cluster) -> Option<MergePolicy> {
+        let cluster_id = self.shared.cluster_id;
+        let policy = cluster
+            .read(|state| MergePolicy::read(state.etcd(), cluster_id))
+            .ok()?;
+
+        // This PD leader does not know the splits from before its start.
+        let since = self.now().checked_sub(policy.split_interval)?;
         self.shared
             .merges
             .lock()
             .splits
-            .extend(regions.map(|id| (id, now)));
-    }
+            .retain(|_, split_at| *split_at > since);
 
-    /// Returns the merge settings if the merge checker may run now.
-    pub(super) fn merge_policy(&self, cluster: &Cluster) -> Option<MergePolicy> {
-        let (policy, is_possible) = cluster.read(|state| {
-            let policy = placement_settings::merge_policy(state.etcd(), self.shared.cluster_id);
-            (policy, stores_can_merge(state))
-        });
-        let since = self.now().checked_sub(policy.split_interval)?;
-        self.shared.merges.lock().splits.retain(|_, at| *at > since);
-        (is_possible && policy.is_on()).then_some(policy)
+        (policy.is_on() && cluster.read(stores_can_merge)).then_some(policy)
     }
 
     pub(super) fn plan_merges(
@@ -170,55 +212,59 @@ impl Scheduler {
         let Some(policy) = self.merge_policy(cluster) else {
             return Vec::new();
         };
+
         let mut merges = self.shared.merges.lock();
         let candidates = cluster.read(|state| merges.candidates(state, &policy, &view.layout));
         drop(merges);
+
         view.indexed
             .plan_merges(running, &policy.checker, &candidates)
     }
 
     /// Starts a merge that a user has requested.
-    pub(crate) async fn ask_merge(
+    pub async fn request_merge(
         &self,
         cluster: &Cluster,
         source_id: u64,
         target_id: u64,
     ) -> Result<()> {
-        let missing = |id: u64| Error::RegionNotFound(format!("region {id} not found"));
-        let rejected = |why: &str| {
-            Error::Refused(format!(
-                "cannot merge region {source_id} into region {target_id}: {why}"
+        let rejected = |reason: &str| {
+            Error::Rejected(format!(
+                "cannot merge region {source_id} into region {target_id}: {reason}"
             ))
         };
+
         let pair = {
-            let current = self.cluster_view(cluster);
-            let (view, layout) = (&current.indexed, &current.layout);
-            let obstacle = cluster.read(|state| {
-                let find = |id| {
-                    state
-                        .regions()
-                        .get(id)
-                        .map(|it| &it.region)
-                        .ok_or_else(|| missing(id))
-                };
-                let mut both = [find(source_id)?, find(target_id)?];
-                both.sort_by_key(|it| it.get_start_key());
-                Ok::<_, Error>(match stores_can_merge(state) {
-                    true => boundary((state, layout), both[0], both[1]),
-                    false => Some("not all stores support merges: finish the upgrade first"),
-                })
-            })?;
-            let running = self.look(Operators::without_ended);
-            let is_busy = [source_id, target_id]
-                .iter()
-                .any(|id| running.running(*id).is_some());
-            if let Some(why) = obstacle.or(is_busy.then_some("a region has another operator")) {
-                return Err(rejected(why));
+            let current = self.planning_view(cluster)?;
+            let region_ids = [source_id, target_id];
+            if let Some(reason) =
+                cluster.read(|state| merge_obstacle(state, &current.layout, region_ids))?
+            {
+                return Err(rejected(reason));
             }
-            let find = |id| view.view().regions.get(&id).ok_or_else(|| missing(id));
-            view.merge(&running, find(source_id)?, find(target_id)?)
+
+            let running = self.with_operators(Operators::without_ended);
+            if region_ids
+                .iter()
+                .any(|region_id| running.running(*region_id).is_some())
+            {
+                return Err(rejected("a region has another operator"));
+            }
+
+            let regions = &current.indexed.view().regions;
+            let source = regions
+                .get(&source_id)
+                .ok_or(Error::RegionNotFound(source_id))?;
+            let target = regions
+                .get(&target_id)
+                .ok_or(Error::RegionNotFound(target_id))?;
+            current
+                .indexed
+                .merge(&running, source, target)
                 .map_err(rejected)?
         };
+
+        // A merge has one operator for the source and one for the target.
         match self.start(cluster, pair.into()).await? {
             2 => Ok(()),
             _ => Err(rejected("a region has just changed")),

@@ -28,6 +28,7 @@ impl Groups {
         if self.0.len() >= GROUPS_MAX {
             self.0.clear();
         }
+
         let group = self.0.entry(name.to_owned()).or_default();
         group.used = now;
         &mut group.spread

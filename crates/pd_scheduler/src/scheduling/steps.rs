@@ -1,8 +1,8 @@
 //! Converts operator steps to `RegionHeartbeatResponse` messages.
 
-use kvproto::eraftpb::ConfChangeType;
-use kvproto::metapb::{self, PeerRole};
-use kvproto::pdpb::{
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::metapb::{self, PeerRole};
+use kvproto_messages::pdpb::{
     ChangePeer, ChangePeerV2, CheckPolicy, RegionHeartbeatResponse, SplitRegion, TransferLeader,
 };
 use placement::{PeerRef, Role, Step, StepCommand};
@@ -11,9 +11,11 @@ pub(super) fn message(cluster_id: u64, command: &StepCommand) -> RegionHeartbeat
     let mut message = RegionHeartbeatResponse::default();
     message.mut_header().set_cluster_id(cluster_id);
     message.set_region_id(command.region.id);
+
     let epoch = message.mut_region_epoch();
     epoch.set_version(command.region.version);
     epoch.set_conf_ver(command.region.conf_ver);
+
     let leader = PeerRef::from(&command.leader);
     message.set_target_peer(peer(leader, command.leader.role));
 
@@ -63,6 +65,7 @@ pub(super) fn message(cluster_id: u64, command: &StepCommand) -> RegionHeartbeat
             return message;
         }
     }
+
     let mut all = ChangePeerV2::default();
     all.set_changes(changes.into());
     message.set_change_peer_v2(all);

@@ -91,4 +91,4 @@ pub(super) fn pd_server() -> Vec<Known> {
 }
 
 /// How often upstream PD persists the min resolved ts; 0 disables the reports.
-pub(super) const MIN_RESOLVED_INTERVAL: &str = "min-resolved-ts-persistence-interval";
+pub const MIN_RESOLVED_INTERVAL: &str = "min-resolved-ts-persistence-interval";

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, UnreachableStores};
-use kvproto::pdpb::StoreStats;
+use kvproto_messages::pdpb::StoreStats;
 
 /// A store heartbeat is evidence for this long.
 const FRESH: Duration = Duration::from_secs(20);
@@ -20,13 +20,14 @@ const WARM_UP_MIN: Duration = Duration::from_secs(3);
 const WARM_UP_MAX: Duration = Duration::from_secs(120);
 
 /// What a store heartbeat says about reachability.
-pub(crate) struct Contact {
+pub struct Contact {
     start_time: u32,
     unreachable: BTreeSet<u64>,
 }
 
 impl Contact {
-    pub(crate) fn of(stats: &StoreStats) -> Contact {
+    /// Reads the statistics of a store heartbeat.
+    pub fn of(stats: &StoreStats) -> Contact {
         Contact {
             start_time: stats.get_start_time(),
             unreachable: UnreachableStores::of(stats).unwrap_or_default().ids,
@@ -47,14 +48,16 @@ impl Reachability {
     pub(super) fn record(&mut self, store_id: u64, contact: Contact, now: Duration) -> bool {
         let start_time = contact.start_time;
         let before = self.heartbeats.insert(store_id, (now, contact));
-        if before.is_some_and(|(_, it)| it.start_time != start_time) {
+        if before.is_some_and(|(_, previous)| previous.start_time != start_time) {
             self.returned(store_id, WARM_UP_MIN, now);
         }
+
         let accused = self.accused(now);
         let before = std::mem::take(&mut self.unreachable_since);
         for (id, since) in before.iter().filter(|(id, _)| !accused.contains(id)) {
             self.returned(*id, now.saturating_sub(*since), now);
         }
+
         let since = |id: u64| (id, before.get(&id).copied().unwrap_or(now));
         self.unreachable_since = accused.into_iter().map(since).collect();
         !before.keys().eq(self.unreachable_since.keys())
@@ -73,14 +76,19 @@ impl Reachability {
     fn accused(&self, now: Duration) -> BTreeSet<u64> {
         let fresh = self.heartbeats.iter();
         let fresh = fresh.filter(|(_, (at, _))| now.saturating_sub(*at) < FRESH);
-        let lists: BTreeMap<_, _> = fresh.map(|(id, (_, it))| (*id, &it.unreachable)).collect();
+        let lists: BTreeMap<_, _> = fresh
+            .map(|(id, (_, contact))| (*id, &contact.unreachable))
+            .collect();
+
         let mut accusers = BTreeMap::<u64, usize>::new();
         for id in lists.values().copied().flatten() {
             *accusers.entry(*id).or_default() += 1;
         }
+
         accusers.retain(|id, count| {
             let others = lists.len() - usize::from(lists.contains_key(id));
-            *count > lists.get(id).map_or(0, |it| it.len()) || *count * 2 > others
+            let own_accusations = lists.get(id).map_or(0, |list| list.len());
+            *count > own_accusations || *count * 2 > others
         });
         accusers.into_keys().collect()
     }
@@ -134,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_store_warms_up_for_as_long_as_it_was_away() {
-        let (mut stores, at) = (Reachability::default(), Duration::from_secs);
+        let mut stores = Reachability::default();
+        let at = Duration::from_secs;
         assert!(stores.is_warming_up(2, at(0)));
         assert!(!stores.record(2, contact(1, &[]), at(0)));
         assert!(!stores.is_warming_up(2, at(0)));

@@ -3,11 +3,10 @@
 //! rounds run while there is one store, no operator is requested and no merge is possible.
 
 use std::collections::BTreeSet;
-use std::sync::Weak;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kvproto::metapb::{NodeState, StoreState};
+use kvproto_messages::metapb::{NodeState, StoreState};
 use pd_core::Cluster;
 use pd_core::regions::placement_changes;
 use pd_core::state::{PdState, plan_bury_store};
@@ -17,9 +16,8 @@ use runtime::{Runtime, Shutdown};
 
 use super::cluster_view::CurrentView;
 use super::{Scheduler, log_ended};
-use crate::Result;
-use crate::http::placement_settings::hot_policy;
-use crate::members::host_stores;
+use crate::error::Result;
+use crate::state::placement_settings::HotPolicy;
 
 /// Between two rounds.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -31,14 +29,26 @@ const CALM_ROUNDS: u32 = 10;
 /// Up to `PAUSE`, the pause after a round is at least this multiple of its duration.
 const PAUSE_TO_WORK: u32 = 4;
 
-/// Runs until `stop`.
-pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime, stop: Shutdown) {
+/// What a round has found.
+enum Round {
+    /// No operator runs, and none is needed.
+    Calm,
+    Busy,
+    /// A stored document is unreadable, so nothing was planned.
+    Halted,
+}
+
+/// Runs the scheduling rounds until `stop`.
+pub async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime, stop: Shutdown) {
     // The writer exits on `stop` too.
     if cluster.regions_loaded().await.is_err() {
         return;
     }
+
     let mut readiness = Readiness::default();
-    let (mut pause, mut is_sweeping) = (BUSY_PAUSE, false);
+    let mut pause = BUSY_PAUSE;
+    let mut is_sweeping = false;
+    // After a calm round: what it planned on, and the rounds that were skipped since.
     let mut calm: Option<(Situation, u32)> = None;
     loop {
         // Subscribe before checking, or a store that registers in between would be missed.
@@ -51,6 +61,7 @@ pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime
                 Either::Right(_) => continue,
             }
         }
+
         let sleep = Box::pin(async {
             runtime.timer.sleep(pause).await;
             if !is_sweeping {
@@ -61,28 +72,36 @@ pub(crate) async fn run(scheduler: Scheduler, cluster: Cluster, runtime: Runtime
         if let Either::Left(_) = select(stop.wait(), sleep).await {
             return;
         }
+
         let situation = Situation::of(&cluster, &scheduler);
         if let Some((before, rounds)) = &mut calm
             && *before == situation
             && *rounds < CALM_ROUNDS
-            && scheduler.look(|operators| operators.iter().next().is_none())
+            && !scheduler.has_operators()
         {
             *rounds += 1;
             continue;
         }
+
         let began = scheduler.now();
-        calm = match scheduler.round(&cluster, &mut readiness).await {
-            Ok(true) => Some((situation, 0)),
-            Ok(false) => None,
-            Err(error) => {
+        let round = scheduler
+            .round(&cluster, &mut readiness)
+            .await
+            .unwrap_or_else(|error| {
                 tracing::debug!(%error, "failed to finish scheduling round");
-                None
-            }
-        };
+                Round::Busy
+            });
         let took = scheduler.now().saturating_sub(began);
         pause = BUSY_PAUSE.max(took * PAUSE_TO_WORK).min(PAUSE);
-        is_sweeping = readiness.is_ready && scheduler.shared.view.lock().indexed.is_sweeping();
-        calm = calm.filter(|_| !is_sweeping);
+
+        // A sweep checks all regions over several rounds. It advances only in a round that plans.
+        is_sweeping = readiness.is_ready
+            && !matches!(round, Round::Halted)
+            && scheduler.shared.view.lock().indexed.is_sweeping();
+        calm = match round {
+            Round::Calm if !is_sweeping => Some((situation, 0)),
+            _ => None,
+        };
     }
 }
 
@@ -106,7 +125,8 @@ impl Situation {
             traffic: scheduler.traffic().changes,
             stores: {
                 let stores = state.stores().iter().map(|info| &info.store);
-                let states = stores.map(|it| (it.get_id(), it.get_state(), it.get_node_state()));
+                let states =
+                    stores.map(|store| (store.get_id(), store.get_state(), store.get_node_state()));
                 states.collect()
             },
         })
@@ -121,10 +141,11 @@ struct Readiness {
 }
 
 impl Readiness {
-    fn look(&mut self, indexed: &IndexedView) -> bool {
+    fn update(&mut self, indexed: &IndexedView) -> bool {
         if self.is_ready {
             return true;
         }
+
         let view = indexed.view();
         match indexed.ready(view.now) {
             Ok(()) => {
@@ -142,9 +163,13 @@ impl Readiness {
 }
 
 impl Scheduler {
+    fn has_operators(&self) -> bool {
+        self.with_operators(|operators| operators.iter().next().is_some())
+    }
+
     /// With one store there is nothing to place, but merges and requested operators still run.
     fn has_nothing_to_do(&self, cluster: &Cluster) -> bool {
-        let is_idle = is_alone(cluster) && self.look(|operators| operators.iter().next().is_none());
+        let is_idle = is_alone(cluster) && !self.has_operators();
         is_idle && self.merge_policy(cluster).is_none()
     }
 
@@ -153,56 +178,94 @@ impl Scheduler {
         let mut operators = self.shared.operators.lock();
         let running = operators.iter().map(|(operator, _)| operator.region_id);
         let running: Vec<u64> = running.collect();
+
         view.catch_up(cluster);
-        let repeated = operators.tick(view.indexed.view());
+        let due = operators.tick(view.indexed.view());
         log_ended(&operators, &running);
         drop(operators);
-        repeated
-            .iter()
-            .for_each(|command| self.send(cluster, command));
+
+        for command in &due {
+            self.send(cluster, command);
+        }
     }
 
-    /// Whether there is nothing to do.
-    async fn round(&self, cluster: &Cluster, readiness: &mut Readiness) -> Result<bool> {
-        let (running, planned, empty) = {
+    async fn round(&self, cluster: &Cluster, readiness: &mut Readiness) -> Result<Round> {
+        let (running, planned, empty_stores) = {
             let mut view = self.cluster_view(cluster);
             self.follow(cluster, &mut view);
-            if !readiness.look(&view.indexed) {
-                return Ok(false);
+
+            if view.check_documents().is_err() {
+                return Ok(Round::Halted);
             }
-            // Heartbeats do not wait while a plan is made.
-            let running = self.look(Operators::without_ended);
-            view.round += 1;
-            let cluster_id = self.shared.cluster_id;
-            let (mut hot, degree) = cluster.read(|state| hot_policy(state.etcd(), cluster_id));
-            hot.loads = self.traffic().loads(degree);
-            view.indexed.set_hot_regions(hot);
-            let mut planned = view.indexed.plan(&running);
-            let merges = self.plan_merges(cluster, &view, &running);
-            let mut busy: BTreeSet<u64> = planned.iter().map(|it| it.region_id).collect();
-            // A single store may be running without Raft, and then cannot split.
-            if !is_alone(cluster) {
-                planned.extend(view.plan_splits(cluster, &running, &busy));
+            if !readiness.update(&view.indexed) {
+                return Ok(Round::Busy);
             }
-            busy.extend(&view.unsplit);
-            let is_free = |pair: &&[Operator]| pair.iter().all(|it| !busy.contains(&it.region_id));
-            planned.extend(merges.chunks(2).filter(is_free).flatten().cloned());
+
+            // The plan uses a copy of the operators, so that heartbeats do not wait for it.
+            let running = self.with_operators(Operators::without_ended);
+            let planned = self.plan(cluster, &mut view, &running)?;
             (running, planned, empty_offline_stores(&view.indexed))
         };
-        let group = self.shared.members.get().and_then(Weak::upgrade);
-        let hosts = group.map(|it| host_stores(&*it)).transpose()?;
-        let is_host = |id: &u64| hosts.as_ref().is_some_and(|it| it.contains(id));
-        let is_waiting = empty.iter().any(is_host);
-        for store_id in empty.into_iter().filter(|id| !is_host(id)) {
+
+        let member_hosts = match self.shared.member_hosts.get() {
+            Some(member_hosts) => member_hosts()?,
+            None => BTreeSet::new(),
+        };
+        let mut waits_for_member = false;
+        for store_id in empty_stores {
+            if member_hosts.contains(&store_id) {
+                waits_for_member = true;
+                continue;
+            }
             // The plan checks again on the latest state.
             let plan = move |state: &PdState| Ok((plan_bury_store(state, store_id)?, ()));
             cluster.mutate(plan).await?;
         }
-        if planned.is_empty() {
-            return Ok(running.iter().next().is_none() && !is_waiting);
+
+        if !planned.is_empty() {
+            self.start(cluster, planned).await?;
+            return Ok(Round::Busy);
         }
-        self.start(cluster, planned).await?;
-        Ok(false)
+        if waits_for_member || running.iter().next().is_some() {
+            return Ok(Round::Busy);
+        }
+        Ok(Round::Calm)
+    }
+
+    /// Returns the new operators of a round, at most one for each region.
+    fn plan(
+        &self,
+        cluster: &Cluster,
+        view: &mut CurrentView,
+        running: &Operators,
+    ) -> Result<Vec<Operator>> {
+        view.round += 1;
+
+        let cluster_id = self.shared.cluster_id;
+        let mut hot = cluster.read(|state| HotPolicy::read(state.etcd(), cluster_id))?;
+        hot.regions.loads = self.traffic().loads(hot.degree_min);
+        view.indexed.set_hot_regions(hot.regions);
+
+        let mut planned = view.indexed.plan(running);
+        let merges = self.plan_merges(cluster, view, running);
+        let mut busy: BTreeSet<u64> = planned.iter().map(|operator| operator.region_id).collect();
+
+        // A single store may be running without Raft, and then cannot split.
+        if !is_alone(cluster) {
+            planned.extend(view.plan_splits(cluster, running, &busy));
+        }
+        busy.extend(&view.unsplit);
+
+        // A merge is a pair of operators, which start together or not at all.
+        for pair in merges.chunks(2) {
+            if pair
+                .iter()
+                .all(|operator| !busy.contains(&operator.region_id))
+            {
+                planned.extend_from_slice(pair);
+            }
+        }
+        Ok(planned)
     }
 }
 

@@ -11,10 +11,13 @@
 //! None of this is on disk. After a restart nothing is planned until the leaders have sent
 //! heartbeats; half-finished changes are then detected and completed.
 //!
+//! While a stored document does not parse, the running operators continue, and nothing is planned.
+//!
 //! Lock order: the cluster view, the operators or the merges, the cluster state, the traffic.
 
 mod cluster_view;
 mod groups;
+mod manual;
 mod merges;
 mod pauses;
 mod reachability;
@@ -24,36 +27,40 @@ mod streams;
 mod traffic;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_control::extension::LeaderPreferences;
-use kvproto::pdpb::{RegionHeartbeatResponse, StoreStats};
+use kvproto_messages::pdpb::{RegionHeartbeatResponse, StoreStats};
 use parking_lot::{Mutex, MutexGuard};
 use pd_core::Cluster;
-use placement::{End, IndexedView, Operator, Operators, Reason, Step, StepCommand};
+use placement::{End, Operator, Operators, Reason, Step, StepCommand};
 use runtime::{Clock, Instant, Runtime};
 use tokio::sync::Notify;
 
-pub(crate) use pauses::Pauses;
-pub(crate) use reachability::Contact;
-pub(crate) use rules::RuleStatus;
-pub(crate) use streams::HeartbeatStream;
-pub(crate) use traffic::{HotRange, Rate, Rates, Traffic};
-pub(crate) use worker::run;
+pub use manual::OperatorRequest;
+pub use pauses::Pauses;
+pub use reachability::Contact;
+pub use rules::{RuleStatus, UnmetRule};
+pub use streams::HeartbeatStream;
+pub use traffic::{HotRange, HotRegion, Rate, Rates, StoreTraffic, Traffic};
+pub use worker::run;
 
 use self::cluster_view::CurrentView;
 use self::groups::Groups;
 use self::merges::Merges;
 use self::reachability::Reachability;
 use self::streams::HeartbeatStreams;
-use crate::{Error, Group, Result};
+use crate::error::Result;
+
+/// Returns the stores whose servers embed a PD member.
+type MemberHosts = Box<dyn Fn() -> pd_meta::Result<BTreeSet<u64>> + Send + Sync>;
 
 /// The running operators and the heartbeat streams of the stores. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Scheduler {
+pub struct Scheduler {
     shared: Arc<Shared>,
 }
 
@@ -71,8 +78,8 @@ struct Shared {
     traffic: Mutex<Traffic>,
     /// Apart from the view, so that a store heartbeat does not wait for a plan.
     leader_preferences: Mutex<Option<LeaderPreferences>>,
-    /// The PD members, which a store must not embed when it becomes a tombstone.
-    members: OnceLock<Weak<dyn Group>>,
+    /// Not set for a standalone PD.
+    member_hosts: OnceLock<MemberHosts>,
     /// Whether an unsafe recovery is running, during which no region may change.
     is_suspended: AtomicBool,
     /// Wakes the scheduling loop when an operator is requested.
@@ -82,7 +89,8 @@ struct Shared {
 }
 
 impl Scheduler {
-    pub(crate) fn new(cluster_id: u64, runtime: &Runtime) -> Scheduler {
+    /// Creates a scheduler without operators. [`run`] drives it.
+    pub fn new(cluster_id: u64, runtime: &Runtime) -> Scheduler {
         let clock = runtime.clock.clone();
         Scheduler {
             shared: Arc::new(Shared {
@@ -98,7 +106,7 @@ impl Scheduler {
                 reachability: Mutex::default(),
                 traffic: Mutex::default(),
                 leader_preferences: Mutex::default(),
-                members: OnceLock::new(),
+                member_hosts: OnceLock::new(),
                 is_suspended: AtomicBool::new(false),
                 requested: Notify::new(),
                 succeeded: Notify::new(),
@@ -106,28 +114,37 @@ impl Scheduler {
         }
     }
 
-    pub(crate) fn set_group(&self, group: &Arc<dyn Group>) {
-        self.shared.members.get_or_init(|| Arc::downgrade(group));
+    /// Sets how to find the stores whose servers embed a PD member. Such a store does not become a
+    /// tombstone. Only the first call has an effect.
+    pub fn set_member_hosts(
+        &self,
+        hosts: impl Fn() -> pd_meta::Result<BTreeSet<u64>> + Send + Sync + 'static,
+    ) {
+        self.shared.member_hosts.get_or_init(|| Box::new(hosts));
     }
 
-    pub(crate) fn on_store_heartbeat(&self, store_id: u64, contact: Contact) {
+    /// Records which stores a store cannot reach.
+    pub fn on_store_heartbeat(&self, store_id: u64, contact: Contact) {
         let mut reachability = self.shared.reachability.lock();
         if reachability.record(store_id, contact, self.now()) {
             self.shared.succeeded.notify_one();
         }
     }
 
-    /// Takes the traffic in a store heartbeat.
-    pub(crate) fn record_traffic(&self, cluster: &Cluster, stats: &StoreStats) {
-        let now = (self.now(), self.shared.clock.unix_millis());
+    /// Records the traffic in a store heartbeat.
+    pub fn record_traffic(&self, cluster: &Cluster, stats: &StoreStats) {
+        let now = self.now();
+        let unix_ms = self.shared.clock.unix_millis();
+
         cluster.read(|state| {
             if state.stores().get(stats.get_store_id()).is_some() {
-                self.traffic().record(stats, state.regions(), now);
+                self.traffic().record(stats, state.regions(), now, unix_ms);
             }
         });
     }
 
-    pub(crate) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+    /// Locks the recent traffic. Store heartbeats wait meanwhile.
+    pub fn traffic(&self) -> MutexGuard<'_, Traffic> {
         self.shared.traffic.lock()
     }
 
@@ -136,93 +153,82 @@ impl Scheduler {
     }
 
     /// Cancels all operators, and starts no others until [`resume`](Self::resume).
-    pub(crate) fn suspend(&self) {
+    pub fn suspend(&self) {
         self.shared.is_suspended.store(true, Ordering::SeqCst);
+
         let mut operators = self.shared.operators.lock();
-        let running: Vec<u64> = operators.iter().map(|(it, _)| it.region_id).collect();
+        let running: Vec<u64> = operators
+            .iter()
+            .map(|(operator, _)| operator.region_id)
+            .collect();
         for region_id in running {
             operators.cancel(region_id, "an unsafe recovery has started", self.now());
         }
     }
 
-    pub(crate) fn resume(&self) {
+    /// Allows operators again.
+    pub fn resume(&self) {
         self.shared.is_suspended.store(false, Ordering::SeqCst);
     }
 
-    pub(crate) fn is_suspended(&self) -> bool {
+    /// Returns whether an unsafe recovery has suspended the scheduler.
+    pub fn is_suspended(&self) -> bool {
         self.shared.is_suspended.load(Ordering::SeqCst)
     }
 
     /// Returns the paused checkers.
-    pub(crate) fn pauses(&self) -> &Pauses {
+    pub fn pauses(&self) -> &Pauses {
         &self.shared.pauses
     }
 
     /// Opens the response side of a new heartbeat stream.
-    pub(crate) fn heartbeat_stream(&self) -> HeartbeatStream {
+    pub fn heartbeat_stream(&self) -> HeartbeatStream {
         self.shared.streams.open()
     }
 
     /// Returns the time since the start, which is the clock of all cluster views.
-    pub(crate) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         self.shared.clock.now() - self.shared.started
     }
 
-    /// Looks at the operators.
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&Operators) -> R) -> R {
-        look(&self.shared.operators.lock())
+    /// Calls `read` with the operators, which are locked meanwhile.
+    pub fn with_operators<R>(&self, read: impl FnOnce(&Operators) -> R) -> R {
+        read(&self.shared.operators.lock())
     }
 
     /// Advances the region's operator after a heartbeat. Returns the next step, if any.
-    pub(crate) fn on_region_heartbeat(
+    pub fn on_region_heartbeat(
         &self,
         cluster: &Cluster,
         region_id: u64,
     ) -> Option<RegionHeartbeatResponse> {
         let mut operators = self.shared.operators.lock();
         operators.running(region_id)?;
+
         let region =
             cluster.read(|state| state.regions().get(region_id).map(cluster_view::region))?;
         let command = operators.on_region_heartbeat(&region, self.now());
         log_ended(&operators, &[region_id]);
+
         let ended = operators
             .ended(region_id)
             .filter(|_| operators.running(region_id).is_none());
         if ended.is_some_and(|ended| ended.end == End::Success) {
             self.shared.succeeded.notify_one();
         }
-        let command = command?;
-        self.message(cluster, &command)
+
+        self.message(cluster, &command?)
     }
 
     /// Cancels the region's operator.
-    pub(crate) fn cancel(&self, region_id: u64) -> bool {
+    pub fn cancel(&self, region_id: u64) -> bool {
         let mut operators = self.shared.operators.lock();
         operators.cancel(region_id, "cancelled by request", self.now())
     }
 
-    /// Starts a manually requested operator, if `plan` produces one.
-    pub(crate) async fn ask(
-        &self,
-        cluster: &Cluster,
-        plan: impl FnOnce(&IndexedView, &Operators) -> Result<Operator>,
-    ) -> Result<()> {
-        let operator = plan(
-            &self.cluster_view(cluster).indexed,
-            &self.shared.operators.lock(),
-        )?;
-        let region_id = operator.region_id;
-        match self.start(cluster, vec![operator]).await? {
-            0 => Err(Error::Refused(format!(
-                "region {region_id} has another operator, or has just changed"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
     /// Scatters the regions of a group. Returns those that cannot be scattered now. With a single
     /// store there is nothing to do.
-    pub(crate) async fn scatter(
+    pub async fn scatter(
         &self,
         cluster: &Cluster,
         group: &str,
@@ -231,19 +237,21 @@ impl Scheduler {
         if regions.is_empty() || worker::is_alone(cluster) {
             return Ok(Vec::new());
         }
+
         let scattered = {
-            let view = &self.cluster_view(cluster).indexed;
-            let running = self.look(Operators::without_ended);
+            let view = &self.planning_view(cluster)?.indexed;
+            let running = self.with_operators(Operators::without_ended);
             let mut groups = self.shared.groups.lock();
             let spread = groups.find(group, view.view().now);
             view.scatter(&running, regions, spread)
         };
+
         self.start(cluster, scattered.operators).await?;
         Ok(scattered.refused)
     }
 
     /// Splits a region that spans a keyspace boundary.
-    pub(crate) async fn separate_keyspaces(&self, cluster: &Cluster, region_id: u64) -> Result<()> {
+    pub async fn separate_keyspaces(&self, cluster: &Cluster, region_id: u64) -> Result<()> {
         let keys = cluster.read(|state| {
             let region = &state.regions().get(region_id)?.region;
             let keyspaces = state.keyspaces();
@@ -253,22 +261,26 @@ impl Scheduler {
         if keys.is_empty() {
             return Ok(());
         }
+
         let keys = BTreeMap::from([(region_id, keys)]);
         self.split(cluster, Reason::SeparateKeyspaces, keys).await
     }
 
     /// Asks leaders to split their regions at these keys. A region that has an operator keeps it.
-    pub(crate) async fn split(
+    pub async fn split(
         &self,
         cluster: &Cluster,
         reason: Reason,
-        keys: BTreeMap<u64, Vec<Vec<u8>>>,
+        mut keys: BTreeMap<u64, Vec<Vec<u8>>>,
     ) -> Result<()> {
-        let free = |region_id: &u64| self.look(|running| running.running(*region_id).is_none());
-        let keys: Vec<_> = keys.into_iter().filter(|(id, _)| free(id)).collect();
+        self.with_operators(|operators| {
+            keys.retain(|region_id, _| operators.running(*region_id).is_none())
+        });
         if keys.is_empty() {
             return Ok(());
         }
+
+        // The caller has chosen the keys, so no stored document affects these operators.
         let operators = {
             let view = &self.cluster_view(cluster).indexed;
             let operators = keys.into_iter().filter_map(|(region_id, keys)| {
@@ -285,17 +297,20 @@ impl Scheduler {
     /// Returns how many started: some regions may have changed meanwhile.
     async fn start(&self, cluster: &Cluster, operators: Vec<Operator>) -> Result<usize> {
         let count: usize = operators.iter().map(Operator::new_peers).sum();
-        let mut next = 0..0;
+        let mut peer_ids = 0..0;
         if let Some(count) = u32::try_from(count).ok().filter(|count| *count > 0) {
             let last = cluster.mutate(move |state| state.plan_ids(count)).await?;
-            next = last + 1 - u64::from(count)..last + 1;
+            peer_ids = last + 1 - u64::from(count)..last + 1;
         }
-        let (mut view, mut started) = (self.cluster_view(cluster), 0);
+
+        let mut view = self.cluster_view(cluster);
+        let mut started = 0;
         for mut operator in operators {
             // The range has an id for each peer; every store would reject 0.
-            operator.assign_ids(|| next.next().unwrap_or_default());
+            operator.assign_ids(|| peer_ids.next().unwrap_or_default());
             let region_id = operator.region_id;
             let text = operator.to_string();
+
             let mut running = self.shared.operators.lock();
             if self.is_suspended() {
                 break;
@@ -304,14 +319,16 @@ impl Scheduler {
             view.catch_up(cluster);
             let outcome = running.start(view.indexed.view(), operator);
             drop(running);
-            if let Ok(command) = outcome {
+
+            if let Ok(first_step) = outcome {
                 tracing::info!(region_id, operator = %text, "operator started");
                 started += 1;
-                command
-                    .iter()
-                    .for_each(|command| self.send(cluster, command));
+                if let Some(command) = first_step {
+                    self.send(cluster, &command);
+                }
             }
         }
+
         self.shared.requested.notify_one();
         Ok(started)
     }
@@ -340,7 +357,8 @@ fn log_ended(operators: &Operators, regions: &[u64]) {
             continue;
         }
         if let Some(ended) = operators.ended(*region_id) {
-            let (operator, end) = (ended.operator.reason.name(), ended.end);
+            let operator = ended.operator.reason.name();
+            let end = ended.end;
             tracing::info!(region_id, operator, ?end, "operator ended");
         }
     }

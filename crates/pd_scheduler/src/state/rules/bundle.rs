@@ -3,7 +3,7 @@
 use placement::{LabelConstraint, LabelOp, Rule, RuleRole, Settings, Store};
 use serde::{Deserialize, Serialize};
 
-use crate::http::region_labels::or_empty;
+use crate::state::format::or_empty;
 
 pub(super) const DEFAULT_GROUP: &str = "pd";
 pub(super) const DEFAULT_RULE: &str = "default";
@@ -14,11 +14,14 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
+/// A placement rule, as clients send it and as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct RuleSpec {
-    pub(super) group_id: String,
-    pub(super) id: String,
+pub struct RuleSpec {
+    /// The group that the rule belongs to.
+    pub group_id: String,
+    /// The name of the rule within its group.
+    pub id: String,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) index: i64,
     /// Whether it disables the earlier rules of its group.
@@ -50,17 +53,21 @@ struct Constraint {
 /// A group with all its rules.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Bundle {
-    pub(super) group_id: String,
-    pub(super) group_index: i64,
+pub struct Bundle {
+    /// The name of the group.
+    pub group_id: String,
+    /// Groups apply in the order of this index.
+    pub group_index: i64,
     /// Whether it disables the earlier groups, wherever it has a rule.
-    pub(super) group_override: bool,
+    pub group_override: bool,
+    /// The rules of the group.
     #[serde(deserialize_with = "or_empty")]
-    pub(super) rules: Vec<RuleSpec>,
+    pub rules: Vec<RuleSpec>,
 }
 
 impl Bundle {
-    pub(super) fn empty(group_id: &str) -> Bundle {
+    /// Returns a group without rules or settings.
+    pub fn empty(group_id: &str) -> Bundle {
         Bundle {
             group_id: group_id.to_owned(),
             ..Bundle::default()
@@ -99,12 +106,13 @@ impl RuleSpec {
             }
     }
 
-    pub(super) fn name(&self) -> String {
+    /// Returns `group_id/id`.
+    pub fn name(&self) -> String {
         format!("{}/{}", self.group_id, self.id)
     }
 
-    /// Returns the key range of a rule that has passed [`check`](Self::check).
-    pub(super) fn range(&self) -> [Vec<u8>; 2] {
+    /// Returns the key range of a rule that has been validated, as start and end.
+    pub fn range(&self) -> [Vec<u8>; 2] {
         [&self.start_key, &self.end_key].map(|key| hex::decode(key).unwrap_or_default())
     }
 
@@ -122,6 +130,7 @@ impl RuleSpec {
                 ));
             }
         };
+
         rule.count = usize::try_from(self.count).unwrap_or_default();
         let constraints = self.label_constraints.iter().map(Constraint::parse);
         rule.constraints = constraints.collect::<Result<_, _>>()?;
@@ -135,6 +144,7 @@ impl RuleSpec {
         if self.group_id.is_empty() || self.id.is_empty() {
             return Err("group_id and id must not be empty".to_owned());
         }
+
         for text in [&self.start_key, &self.end_key] {
             let key = hex::decode(text).map_err(|error| format!("key {text:?}: {error}"))?;
             if !allows_raw_keys && !is_encoded(&key) {
@@ -143,30 +153,41 @@ impl RuleSpec {
                 ));
             }
         }
-        let ([start, end], rule) = (self.range(), self.to_rule()?);
-        let (level, labels) = (&self.isolation_level, &self.location_labels);
-        Err(match () {
-            () if !end.is_empty() && end <= start => {
-                "end_key must be greater than start_key".into()
-            }
-            () if !(1..=COUNT_MAX).contains(&self.count) => {
-                format!("invalid count {}: use 1 to {COUNT_MAX}", self.count)
-            }
-            () if rule.role == RuleRole::Leader && rule.count > 1 => {
-                "a region has one leader, so the count must be 1".into()
-            }
-            () if self.is_witness => "witnesses are not supported".into(),
-            () if !level.is_empty() && !labels.contains(level) => {
-                "isolation_level must be one of location_labels or empty".into()
-            }
-            () if labels.iter().any(|it| it.is_empty() || it.contains(',')) => {
-                "a location label must be one label key".into()
-            }
-            () if !stores.iter().any(|store| rule.accepts(store)) => {
-                "it can not match any store: check its label_constraints".into()
-            }
-            () => return Ok(()),
-        })
+
+        let rule = self.to_rule()?;
+        let [start, end] = self.range();
+        if !end.is_empty() && end <= start {
+            return Err("end_key must be greater than start_key".into());
+        }
+
+        if !(1..=COUNT_MAX).contains(&self.count) {
+            return Err(format!(
+                "invalid count {}: use 1 to {COUNT_MAX}",
+                self.count
+            ));
+        }
+        if rule.role == RuleRole::Leader && rule.count > 1 {
+            return Err("a region has one leader, so the count must be 1".into());
+        }
+        if self.is_witness {
+            return Err("witnesses are not supported".into());
+        }
+
+        let labels = &self.location_labels;
+        if !self.isolation_level.is_empty() && !labels.contains(&self.isolation_level) {
+            return Err("isolation_level must be one of location_labels or empty".into());
+        }
+        if labels
+            .iter()
+            .any(|label| label.is_empty() || label.contains(','))
+        {
+            return Err("a location label must be one label key".into());
+        }
+
+        if !stores.iter().any(|store| rule.accepts(store)) {
+            return Err("it can not match any store: check its label_constraints".into());
+        }
+        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::placement_settings::has_effect;
 use super::settings::{self, Overrides};
+use crate::error::Error;
 
 /// The validated settings of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,14 +27,17 @@ impl FileSettings {
     ) -> Result<Option<String>, String> {
         let key = format!("{section}.{name}");
         if !has_effect(&key) {
-            let known = settings::effective(&Overrides::new());
-            return Ok(Some(match known.get(section).and_then(|it| it.get(name)) {
+            let defaults = settings::effective(&Overrides::new());
+            let default = defaults.get(section).and_then(|table| table.get(name));
+            return Ok(Some(match default {
                 Some(_) => format!("{key} has no effect"),
                 None => format!("unknown key {key:?}"),
             }));
         }
-        self.0
-            .extend(settings::check([(key, value)].into_iter().collect(), None)?);
+
+        let requested = [(key, value)].into_iter().collect();
+        let overrides = settings::check(requested, None).map_err(|error| error.to_string())?;
+        self.0.extend(overrides);
         Ok(None)
     }
 
@@ -44,7 +48,9 @@ impl FileSettings {
         section: &str,
         table: &impl serde::Serialize,
     ) -> (Vec<String>, Vec<[String; 3]>) {
-        let (mut warnings, mut invalid) = (Vec::new(), Vec::new());
+        let mut warnings = Vec::new();
+        let mut invalid = Vec::new();
+
         let table = serde_json::to_value(table).unwrap_or_default();
         for (name, value) in table.as_object().into_iter().flatten() {
             match self.insert(section, name, value.clone()) {
@@ -56,24 +62,36 @@ impl FileSettings {
         }
         (warnings, invalid)
     }
+}
 
-    /// Plans storing the settings if the cluster is new. Otherwise returns those that differ.
-    pub(crate) fn plan(
-        self,
-        state: &PdState,
-        cluster_id: u64,
-    ) -> crate::Result<(Vec<Change>, Vec<String>)> {
-        let stored = settings::stored(state.etcd(), cluster_id);
-        // A recovered PD has lost its settings, but knows no store yet either.
-        if state.stores().iter().next().is_none() && !self.0.is_empty() {
-            let changes = settings::plan(state.etcd(), cluster_id, self.0)?;
-            return Ok((changes.into_iter().map(Change::Etcd).collect(), Vec::new()));
-        }
-        let (ours, theirs) = (settings::effective(&self.0), settings::effective(&stored));
-        let differs = |key: &String| {
-            let parts = key.split_once('.');
-            parts.is_some_and(|(section, name)| ours[section][name] != theirs[section][name])
-        };
-        Ok((Vec::new(), self.0.into_keys().filter(differs).collect()))
+/// Plans storing the settings if the cluster is new. Otherwise returns the names of those that
+/// differ from the cluster's.
+pub fn plan(
+    from_file: FileSettings,
+    state: &PdState,
+    cluster_id: u64,
+) -> crate::error::Result<(Vec<Change>, Vec<String>)> {
+    let FileSettings(from_file) = from_file;
+    let stored = match settings::stored(state.etcd(), cluster_id) {
+        // PD must start, because an operator repairs the document through PD. The scheduler
+        // reports it.
+        Err(Error::Corrupt(_)) => return Ok((Vec::new(), Vec::new())),
+        stored => stored?,
+    };
+
+    // A recovered PD has lost its settings, but knows no store yet either.
+    let is_new_cluster = state.stores().iter().next().is_none();
+    if is_new_cluster && !from_file.is_empty() {
+        let changes = settings::plan(state.etcd(), cluster_id, from_file)?;
+        return Ok((changes, Vec::new()));
     }
+
+    let file_values = settings::effective(&from_file);
+    let cluster_values = settings::effective(&stored);
+    let differs = |key: &String| {
+        key.split_once('.').is_some_and(|(section, name)| {
+            file_values[section][name] != cluster_values[section][name]
+        })
+    };
+    Ok((Vec::new(), from_file.into_keys().filter(differs).collect()))
 }

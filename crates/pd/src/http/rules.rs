@@ -1,32 +1,29 @@
 //! Routes for placement rules, rule groups and bundles. While `enable-placement-rules` is off they
 //! return 412, and the stored rules have no effect.
 
-mod bundle;
-mod layout;
-mod set;
-
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use pd_core::regions::before_end;
 use pd_core::state::PdState;
+use pd_scheduler::internal::rules::{Bundle, RuleSet, RuleSpec, are_enabled, plan_edit};
+use pd_scheduler::internal::{Error, Result};
 use placement::{Peer, Role};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::bundle::{Bundle, RuleSpec};
-pub(crate) use self::layout::Layout;
-pub(crate) use self::set::{RuleSet, are_enabled, plan_edit};
 use super::{Body, Http, HttpResult, Json, bad_request, http_error, number};
-use crate::{Error, Result};
 
 type Done = HttpResult<Json<&'static str>>;
 
 async fn load(http: &Http) -> HttpResult<RuleSet> {
     let cluster_id = http.shared().cluster_id;
     let look = |state: &PdState| {
-        let load = || RuleSet::load(state.etcd(), cluster_id);
-        are_enabled(state.etcd(), cluster_id).then(load).transpose()
+        if !are_enabled(state.etcd(), cluster_id)? {
+            return Ok(None);
+        }
+        Ok(Some(RuleSet::load(state.etcd(), cluster_id)?))
     };
+
     let text = "placement rules feature is disabled";
     let disabled = || http_error(StatusCode::PRECONDITION_FAILED, text);
     http.read(look).await?.ok_or_else(disabled)
@@ -37,16 +34,17 @@ async fn edit(
     done: &'static str,
     edit: impl FnOnce(&mut RuleSet) -> Result<()> + Send + 'static,
 ) -> Done {
+    // Fails if placement rules are disabled.
     load(http).await?;
-    let cluster_id = http.shared().cluster_id;
-    let plan = move |state: &PdState| Ok((plan_edit(state, cluster_id, edit)?, ()));
-    http.shared().cluster.mutate(plan).await?;
+
+    http.write(move |state, cluster_id| plan_edit(state, cluster_id, edit))
+        .await?;
     Ok(Json(done))
 }
 
 async fn rules(http: &Http) -> HttpResult<impl Iterator<Item = RuleSpec> + use<>> {
     let bundles = load(http).await?.bundles();
-    Ok(bundles.into_iter().flat_map(|it| it.rules))
+    Ok(bundles.into_iter().flat_map(|bundle| bundle.rules))
 }
 
 pub(super) async fn all(State(http): State<Http>) -> HttpResult<Json<Vec<RuleSpec>>> {
@@ -92,17 +90,18 @@ pub(super) async fn batch(
         return Err(no_page());
     }
     edit(&http, "Batch operations successfully.", |set| {
-        for it in operations {
-            let matches = |id: &str| match it.delete_by_id_prefix {
-                true => id.starts_with(&it.rule.id),
-                false => id == it.rule.id,
-            };
-            match it.action {
-                Action::Add => set.put_rule(it.rule),
-                Action::Del => set
-                    .group(&it.rule.group_id)
-                    .rules
-                    .retain(|it| !matches(&it.id)),
+        for operation in operations {
+            let rule = operation.rule;
+            match operation.action {
+                Action::Add => set.put_rule(rule),
+                Action::Del if operation.delete_by_id_prefix => {
+                    let rules = &mut set.group(&rule.group_id).rules;
+                    rules.retain(|existing| !existing.id.starts_with(&rule.id));
+                }
+                Action::Del => {
+                    let rules = &mut set.group(&rule.group_id).rules;
+                    rules.retain(|existing| existing.id != rule.id);
+                }
             }
         }
         Ok(())
@@ -122,15 +121,15 @@ pub(super) async fn some(
     let found: Vec<RuleSpec> = match rest.split_once('/').ok_or_else(no_page)? {
         ("group", group) => rules(&http)
             .await?
-            .filter(|it| it.group_id == group)
+            .filter(|rule| rule.group_id == group)
             .collect(),
         ("key", text) => {
             let key =
-                hex::decode(text).map_err(|why| bad_request(format!("key {text:?}: {why}")))?;
+                hex::decode(text).map_err(|error| bad_request(format!("key {text:?}: {error}")))?;
             let covers = |[start, end]: [Vec<u8>; 2]| start <= key && before_end(&key, &end);
             rules(&http)
                 .await?
-                .filter(|it| covers(it.range()))
+                .filter(|rule| covers(rule.range()))
                 .collect()
         }
         ("region", rest) => match rest.strip_suffix("/detail") {
@@ -142,10 +141,6 @@ pub(super) async fn some(
     Ok(Json(json!(found)))
 }
 
-fn no_region(region_id: u64) -> Error {
-    Error::RegionNotFound(format!("region {region_id} not found"))
-}
-
 /// Returns the rules in force at the start of a region.
 async fn in_force(http: &Http, region_id: u64) -> HttpResult<Vec<RuleSpec>> {
     let set = load(http).await?;
@@ -153,35 +148,34 @@ async fn in_force(http: &Http, region_id: u64) -> HttpResult<Vec<RuleSpec>> {
         let info = state
             .regions()
             .get(region_id)
-            .ok_or_else(|| no_region(region_id))?;
+            .ok_or(Error::RegionNotFound(region_id))?;
         Ok(info.region.get_start_key().to_vec())
     };
     let start = http.read(look).await?;
-    let piece = set.pieces().into_iter().rfind(|(key, _)| *key <= start);
-    Ok(piece
-        .into_iter()
-        .flat_map(|(_, rules)| rules)
-        .cloned()
-        .collect())
+    Ok(set.rules_at(&start))
 }
 
 /// Returns which peers of a region serve which rule. `summary`, `obstacle` and `notes` are not in
 /// upstream PD's response.
 async fn detail(http: &Http, region_id: u64) -> HttpResult<Json<Value>> {
-    let (specs, shared) = (in_force(http, region_id).await?, http.shared());
+    let specs = in_force(http, region_id).await?;
+
+    let shared = http.shared();
     let found = shared.scheduler.with_view(&shared.cluster, |indexed| {
         let region = indexed.view().regions.get(&region_id)?;
         Some((indexed.explain(region), indexed.policy(region_id).cloned()))
-    });
-    let (explanation, policy) = found.ok_or_else(|| no_region(region_id))?;
+    })?;
+    let (explanation, policy) = found.ok_or(Error::RegionNotFound(region_id))?;
+
     let peers = |peers: &[Peer]| -> Value {
         let role = |peer: &Peer| u8::from(peer.role == Role::Learner);
-        let json = |it: &Peer| json!({ "id": it.id, "store_id": it.store_id, "role": role(it) });
+        let json =
+            |peer: &Peer| json!({ "id": peer.id, "store_id": peer.store_id, "role": role(peer) });
         peers.iter().map(json).collect()
     };
     let fits = explanation.fits.iter().map(|fit| {
         json!({
-            "rule": specs.iter().find(|it| it.name() == fit.rule.name),
+            "rule": specs.iter().find(|spec| spec.name() == fit.rule.name),
             "summary": fit.rule.to_string(),
             "peers": peers(&fit.peers),
             "peers-different-role": peers(&fit.with_wrong_role),
@@ -190,6 +184,7 @@ async fn detail(http: &Http, region_id: u64) -> HttpResult<Json<Value>> {
             "obstacle": fit.obstacle,
         })
     });
+
     let policy = policy.unwrap_or_default();
     let notes = [
         (
@@ -224,8 +219,8 @@ pub(super) async fn one(
     let (group, id) = group_and_id(&rest)?;
     let found = rules(&http)
         .await?
-        .find(|it| it.group_id == group && it.id == id);
-    let missing = || Error::EntryNotFound(format!("rule {rest} not found"));
+        .find(|rule| rule.group_id == group && rule.id == id);
+    let missing = || Error::NotFound(format!("rule {rest} not found"));
     Ok(Json(found.ok_or_else(missing)?))
 }
 
@@ -233,7 +228,7 @@ pub(super) async fn one(
 pub(super) async fn delete(State(http): State<Http>, Path(rest): Path<String>) -> Done {
     let (group, id) = group_and_id(&rest)?;
     edit(&http, "Delete rule successfully.", move |set| {
-        set.group(&group).rules.retain(|it| it.id != id);
+        set.group(&group).rules.retain(|rule| rule.id != id);
         Ok(())
     })
     .await
@@ -250,11 +245,15 @@ pub(super) struct Group {
 }
 
 pub(super) async fn groups(State(http): State<Http>) -> HttpResult<Json<Vec<Group>>> {
-    let groups = load(&http).await?.bundles().into_iter().map(|it| Group {
-        id: it.group_id,
-        index: it.group_index,
-        overrides: it.group_override,
-    });
+    let groups = load(&http)
+        .await?
+        .bundles()
+        .into_iter()
+        .map(|bundle| Group {
+            id: bundle.group_id,
+            index: bundle.group_index,
+            overrides: bundle.group_override,
+        });
     Ok(Json(groups.collect()))
 }
 
@@ -266,8 +265,8 @@ pub(super) async fn group(
         .await?
         .0
         .into_iter()
-        .find(|it| it.id == id);
-    let missing = || Error::EntryNotFound(format!("rule group {id} not found"));
+        .find(|group| group.id == id);
+    let missing = || Error::NotFound(format!("rule group {id} not found"));
     Ok(Json(found.ok_or_else(missing)?))
 }
 
@@ -277,7 +276,8 @@ pub(super) async fn set_group(State(http): State<Http>, Body(group): Body<Group>
     }
     edit(&http, "Update rule group successfully.", move |set| {
         let bundle = set.group(&group.id);
-        (bundle.group_index, bundle.group_override) = (group.index, group.overrides);
+        bundle.group_index = group.index;
+        bundle.group_override = group.overrides;
         Ok(())
     })
     .await
@@ -309,8 +309,12 @@ pub(super) async fn set_bundles(
     Query(switches): Query<Switches>,
     Body(bundles): Body<Vec<Bundle>>,
 ) -> Done {
-    let is_partial = switches.partial.is_some();
-    let put = move |set: &mut RuleSet| set.put_bundles(bundles, is_partial);
+    let put = move |set: &mut RuleSet| {
+        if switches.partial.is_none() {
+            set.delete_groups(|_| true);
+        }
+        set.put_bundles(bundles)
+    };
     edit(&http, "Update rules and groups successfully.", put).await
 }
 
@@ -319,7 +323,7 @@ pub(super) async fn bundle(
     Path(group): Path<String>,
 ) -> HttpResult<Json<Bundle>> {
     let mut all = load(&http).await?.bundles().into_iter();
-    let found = all.find(|it| it.group_id == group);
+    let found = all.find(|bundle| bundle.group_id == group);
     Ok(Json(found.unwrap_or_else(|| Bundle::empty(&group))))
 }
 
@@ -335,7 +339,7 @@ pub(super) async fn set_bundle(
         )));
     }
     bundle.group_id = group;
-    let put = |set: &mut RuleSet| set.put_bundles(vec![bundle], true);
+    let put = |set: &mut RuleSet| set.put_bundles(vec![bundle]);
     edit(&http, "Update group and rules successfully.", put).await
 }
 

@@ -1,0 +1,343 @@
+//! All placement rules of the cluster: how they are stored, changed, and combined for a key.
+//!
+//! Each group is one document in the etcd store. The rule `pd/default` is not stored as long as the
+//! replication settings can express it, so the two never disagree.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvproto_messages::etcdserverpb::{RequestOp, TxnRequest};
+use pd_core::change::Change;
+use pd_core::state::PdState;
+use pd_core::stores::is_removed;
+use pd_etcd::EtcdState;
+use placement::{RuleRole, Store};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::bundle::{Bundle, DEFAULT_GROUP, RuleSpec};
+use crate::error::{Error, Result};
+use crate::state::format::hex_key;
+use crate::state::{documents, placement_settings, settings};
+
+/// The document of a group.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    bundle: Bundle,
+    /// Whether the group also has the rule that the replication settings state.
+    #[serde(default)]
+    has_default: bool,
+}
+
+impl Stored {
+    /// Returns the document of a group, which needs none while it is as in a new cluster.
+    fn of(mut bundle: Bundle) -> Option<Stored> {
+        let default = bundle.rules.extract_if(.., |rule| rule.is_plain_default());
+        let has_default = default.count() > 0;
+
+        let is_new = bundle == Bundle::empty(&bundle.group_id)
+            && has_default == (bundle.group_id == DEFAULT_GROUP);
+        (!is_new).then_some(Stored {
+            bundle,
+            has_default,
+        })
+    }
+}
+
+pub(super) fn prefix(cluster_id: u64) -> String {
+    format!("/pd/{cluster_id}/rule_bundle/")
+}
+
+/// Returns the setting `enable-placement-rules`.
+pub fn are_enabled(etcd: &EtcdState, cluster_id: u64) -> Result<bool> {
+    let overrides = settings::stored(etcd, cluster_id)?;
+    Ok(overrides.get("replication.enable-placement-rules") != Some(&Value::Bool(false)))
+}
+
+pub(super) fn allows_raw_keys(etcd: &EtcdState, cluster_id: u64) -> Result<bool> {
+    let overrides = settings::stored(etcd, cluster_id)?;
+    let key_type = overrides.get("pd-server.key-type");
+    Ok(key_type.is_some_and(|key_type| key_type == "raw"))
+}
+
+/// The rules in force from `start` up to the start of the next range.
+pub(super) struct RuleRange<'a> {
+    pub(super) start: Vec<u8>,
+    pub(super) rules: Vec<&'a RuleSpec>,
+}
+
+/// All rule groups, by id.
+#[derive(Clone, Default)]
+pub struct RuleSet(BTreeMap<String, Bundle>);
+
+impl RuleSet {
+    /// Reads the stored groups, and adds the default rule from the replication settings.
+    pub fn load(etcd: &EtcdState, cluster_id: u64) -> Result<RuleSet> {
+        let default = RuleSpec::from_settings(&placement_settings::settings(etcd, cluster_id)?);
+        let mut set = RuleSet::default();
+        set.put_rule(default.clone());
+
+        for (_, stored) in documents::read_prefix::<Stored>(etcd, &prefix(cluster_id))? {
+            let mut bundle = stored.bundle;
+            if stored.has_default {
+                bundle.rules.push(default.clone());
+            }
+            set.0.insert(bundle.group_id.clone(), bundle);
+        }
+        Ok(set)
+    }
+
+    /// Returns whether the replication settings take effect through the default rule.
+    pub fn has_plain_default(&self) -> bool {
+        let group = self.0.get(DEFAULT_GROUP);
+        group.is_some_and(|bundle| bundle.rules.iter().any(RuleSpec::is_plain_default))
+    }
+
+    /// Returns the groups that have rules or settings, and their rules, by priority.
+    pub fn bundles(&self) -> Vec<Bundle> {
+        let mut bundles: Vec<Bundle> = self.0.values().cloned().collect();
+        bundles.retain(|bundle| *bundle != Bundle::empty(&bundle.group_id));
+
+        bundles.sort_by_key(|bundle| bundle.group_index);
+        for bundle in &mut bundles {
+            bundle
+                .rules
+                .sort_by_key(|rule| (rule.index, rule.id.clone()));
+        }
+        bundles
+    }
+
+    /// Returns a group, which is created if it does not exist.
+    pub fn group(&mut self, group_id: &str) -> &mut Bundle {
+        let entry = self.0.entry(group_id.to_owned());
+        entry.or_insert_with(|| Bundle::empty(group_id))
+    }
+
+    /// Adds a rule, or replaces the one with the same group and id.
+    pub fn put_rule(&mut self, rule: RuleSpec) {
+        let rules = &mut self.group(&rule.group_id).rules;
+        rules.retain(|existing| existing.id != rule.id);
+        rules.push(rule);
+    }
+
+    /// Replaces the groups of `bundles`. The other groups stay.
+    pub fn put_bundles(&mut self, bundles: Vec<Bundle>) -> Result<()> {
+        for mut bundle in bundles {
+            let group_id = bundle.group_id.clone();
+            if group_id.is_empty() {
+                return Err(invalid("a bundle needs a group_id".to_owned()));
+            }
+
+            let rules = std::mem::take(&mut bundle.rules);
+            *self.group(&group_id) = bundle;
+
+            for mut rule in rules {
+                if !rule.group_id.is_empty() && rule.group_id != group_id {
+                    let name = rule.name();
+                    return Err(invalid(format!(
+                        "rule {name} is in the bundle of group {group_id}"
+                    )));
+                }
+                rule.group_id.clone_from(&group_id);
+                self.put_rule(rule);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the rules and the settings of the groups whose id matches.
+    pub fn delete_groups(&mut self, matches: impl Fn(&str) -> bool) {
+        // The empty group stays in the map, so that `plan_edit` deletes its document.
+        for (group_id, bundle) in self.0.iter_mut().filter(|(id, _)| matches(id)) {
+            *bundle = Bundle::empty(group_id);
+        }
+    }
+
+    /// Returns the rules in force at a key.
+    pub fn rules_at(&self, key: &[u8]) -> Vec<RuleSpec> {
+        let mut ranges = self.ranges().into_iter();
+        let containing = ranges.rfind(|range| range.start.as_slice() <= key);
+        containing
+            .into_iter()
+            .flat_map(|range| range.rules)
+            .cloned()
+            .collect()
+    }
+
+    /// Divides the key space wherever the rules in force change. The first range starts at the
+    /// empty key.
+    pub(super) fn ranges(&self) -> Vec<RuleRange<'_>> {
+        let mut by_priority: Vec<(&Bundle, &RuleSpec)> = Vec::new();
+        for group in self.0.values() {
+            by_priority.extend(group.rules.iter().map(|rule| (group, rule)));
+        }
+        by_priority.sort_by_key(|(group, rule)| {
+            (group.group_index, &group.group_id, rule.index, &rule.id)
+        });
+
+        // For each key, the positions in `by_priority` of the rules that start or end there.
+        let mut edges = BTreeMap::from([(Vec::new(), Vec::new())]);
+        for (position, (_, rule)) in by_priority.iter().enumerate() {
+            let [start, end] = rule.range();
+            edges.entry(start).or_default().push(position);
+            if !end.is_empty() {
+                edges.entry(end).or_default().push(position);
+            }
+        }
+
+        let mut covering = BTreeSet::new();
+        let mut ranges: Vec<RuleRange<'_>> = Vec::new();
+        for (start, positions) in edges {
+            // The first edge of a rule is its start, and the second its end.
+            for position in positions {
+                if !covering.remove(&position) {
+                    covering.insert(position);
+                }
+            }
+
+            let rules = without_overridden(covering.iter().map(|position| by_priority[*position]));
+            if ranges.last().is_none_or(|previous| previous.rules != rules) {
+                ranges.push(RuleRange { start, rules });
+            }
+        }
+        ranges
+    }
+
+    /// Checks that the rules of every key describe a Raft group that can elect a leader.
+    fn check_ranges(&self) -> Result<()> {
+        let ranges = self.ranges();
+        for (position, range) in ranges.iter().enumerate() {
+            let mut roles = Vec::new();
+            for rule in &range.rules {
+                roles.push(rule.to_rule().map_err(invalid)?.role);
+            }
+
+            let count = |wanted: RuleRole| roles.iter().filter(|role| **role == wanted).count();
+            let fault = match (count(RuleRole::Leader), count(RuleRole::Voter)) {
+                _ if roles.is_empty() => "no rule left",
+                (0, 0) => "needs at least one leader or voter",
+                (2.., _) => "multiple leader replicas",
+                _ => continue,
+            };
+
+            let start = hex_key(&range.start);
+            let next = ranges.get(position + 1);
+            let end = next.map(|next| hex_key(&next.start)).unwrap_or_default();
+            return Err(invalid(format!(
+                "{fault} for range {{{start}, {end}}}: to replace rules, change them in one batch or bundle"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Drops the rules that a later rule of the same group, or a later group, overrides.
+fn without_overridden<'a>(
+    by_priority: impl Iterator<Item = (&'a Bundle, &'a RuleSpec)>,
+) -> Vec<&'a RuleSpec> {
+    let mut in_force: Vec<&RuleSpec> = Vec::new();
+    for (group, rule) in by_priority {
+        if rule.overrides {
+            in_force.retain(|earlier| earlier.group_id != group.group_id);
+        }
+        if group.group_override {
+            in_force.retain(|earlier| earlier.group_id == group.group_id);
+        }
+        in_force.push(rule);
+    }
+    in_force
+}
+
+fn invalid(reason: String) -> Error {
+    Error::Rejected(format!("invalid placement rules: {reason}"))
+}
+
+/// Returns the stores that are not tombstones, with nothing but their labels.
+fn labeled_stores(state: &PdState) -> Vec<Store> {
+    let present = state
+        .stores()
+        .iter()
+        .filter(|info| !is_removed(&info.store));
+    let stores = present.map(|info| {
+        let labels = info.store.get_labels().iter();
+        let labels = labels.map(|label| (label.get_key().to_owned(), label.get_value().to_owned()));
+        Store {
+            labels: labels.collect(),
+            ..Store::new(info.store.get_id())
+        }
+    });
+    stores.collect()
+}
+
+/// Plans a change of the rules. It takes effect as a whole, or is rejected.
+pub fn plan_edit(
+    state: &PdState,
+    cluster_id: u64,
+    edit: impl FnOnce(&mut RuleSet) -> Result<()>,
+) -> Result<Vec<Change>> {
+    state.check_bootstrapped()?;
+    let etcd = state.etcd();
+
+    let mut before = RuleSet::load(etcd, cluster_id)?;
+    let mut after = before.clone();
+    edit(&mut after)?;
+
+    let stores = labeled_stores(state);
+    let allows_raw_keys = allows_raw_keys(etcd, cluster_id)?;
+    let mut operations = Vec::new();
+    for (group_id, bundle) in &after.0 {
+        let old_bundle = before.group(group_id);
+
+        // An unchanged rule is not checked again, because its stores may have left since.
+        for rule in bundle
+            .rules
+            .iter()
+            .filter(|rule| !old_bundle.rules.contains(rule))
+        {
+            let checked = rule.check(&stores, allows_raw_keys);
+            checked.map_err(|reason| invalid(format!("rule {}: {reason}", rule.name())))?;
+
+            if rule.is_plain_default() {
+                operations.push(put_settings(etcd, cluster_id, rule)?);
+            }
+        }
+
+        let document = Stored::of(bundle.clone());
+        if document != Stored::of(old_bundle.clone()) {
+            let key = (prefix(cluster_id) + &hex::encode(group_id)).into_bytes();
+            operations.push(match document {
+                Some(document) => documents::put_op(documents::put(key, &json!(document))),
+                None => documents::delete_op(key),
+            });
+        }
+    }
+    after.check_ranges()?;
+
+    // Nested transactions raise the limit on the number of operations.
+    let chunks = operations.chunks(etcd.limits().txn_operations_max / 2);
+    documents::plan_transaction(etcd, chunks.map(nested_transaction).collect())
+}
+
+fn nested_transaction(operations: &[RequestOp]) -> RequestOp {
+    let mut transaction = TxnRequest::default();
+    transaction.set_success(operations.into());
+
+    let mut operation = RequestOp::default();
+    operation.set_request_txn(transaction);
+    operation
+}
+
+/// Returns the write that makes the replication settings state the rule `default`.
+fn put_settings(etcd: &EtcdState, cluster_id: u64, default: &RuleSpec) -> Result<RequestOp> {
+    let mut overrides = settings::stored(etcd, cluster_id)?;
+    for (name, value) in [
+        ("max-replicas", json!(default.count)),
+        ("location-labels", json!(default.location_labels.join(","))),
+        ("isolation-level", json!(default.isolation_level)),
+    ] {
+        overrides.insert(format!("replication.{name}"), value);
+    }
+
+    let put = documents::put(settings::document_key(cluster_id), &json!(overrides));
+    Ok(documents::put_op(put))
+}
