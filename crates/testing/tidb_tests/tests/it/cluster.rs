@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::mysql::Connection;
 use crate::tap::{self, Requests};
-use crate::tidb::{self, Tidb};
+use crate::tidb::Tidb;
 
 /// The tap reads only unary calls.
 const CONFIG: &str =

@@ -7,7 +7,7 @@ use integration_tests::{PdServer, Process, TikvServer, binaries, free_address};
 
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::replicated::wait_until;
-use crate::tidb::{self, Tidb};
+use crate::tidb::Tidb;
 
 const STORES: usize = 3;
 

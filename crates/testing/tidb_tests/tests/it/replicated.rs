@@ -6,7 +6,7 @@ use integration_tests::TikvServer;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
-use crate::tidb::{self, Tidb};
+use crate::tidb::Tidb;
 
 const SERVERS: usize = 3;
 const WAIT_TIME_MAX: Duration = Duration::from_secs(600);

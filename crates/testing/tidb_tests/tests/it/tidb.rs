@@ -1,7 +1,7 @@
 //! A `tidb-server` process on loopback. It does not start the cluster that it runs on.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ use self::jobs::{LoadedTable, Progress, Worker};
 use self::tpcc::Tpcc;
 use crate::mysql::Connection;
 use crate::replicated::ReplicatedCluster;
-use crate::{dataset, gc, tidb};
+use crate::{dataset, gc};
 
 const SERVER_CONFIG: &str = "
 [raftstore]
