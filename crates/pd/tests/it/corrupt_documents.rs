@@ -24,7 +24,12 @@ fn etcd_client(world: &World) -> KvClient {
     r#"{"leader-priority": 2}"#
 )]
 fn a_corrupt_document_is_reported_and_kept(name: &str, route: &str, body: &str) {
-    let mut world = World::bootstrapped();
+    // The health check probes the store, so its address is one that this test owns.
+    let mut world = World::new();
+    let mut bootstrap = world.bootstrap_request();
+    bootstrap.mut_store().set_address(world.address.clone());
+    granted!(world, world.pd.bootstrap(&bootstrap));
+
     let key = format!("/pd/{}/{name}", world.cluster_id);
     let route = format!("/pd/api/v1/{route}");
     let remedy = format!("etcdctl del {key}");
