@@ -123,6 +123,17 @@ impl Admission<'_> {
         conf_change::check(&self.facts, membership, changes)
     }
 
+    /// Returns whether the store itself may propose an admin command, for the current epoch.
+    pub(super) fn admits_own(&self, request: &AdminRequest) -> bool {
+        let context = RequestContext {
+            ctx: self.facts.request_context(),
+            ..RequestContext::default()
+        };
+
+        self.check_admin_context(&context, request.get_cmd_type())
+            .is_ok()
+    }
+
     /// Runs the checks that all admin commands have in common.
     pub(super) fn check_admin_context(
         &self,
@@ -203,7 +214,7 @@ pub(super) fn check_region_for_read(facts: &Facts<'_>, read: &ReadCommand) -> Ch
 
 /// The source of a merge serves nothing: its target may already own the range elsewhere.
 fn check_not_merging(facts: &Facts<'_>) -> Checked {
-    match facts.is_merging {
+    match facts.is_merging() {
         true => Err(region_error::proposal_in_merging_mode(facts.region_id()).into()),
         false => Ok(()),
     }
@@ -285,7 +296,7 @@ mod tests {
         assert_eq!(admitted(&admission), [true, false, false, false]);
 
         admission.is_range_changing = false;
-        admission.facts.is_merging = true;
+        admission.facts.prepare_merge_index = Some(50);
         assert_eq!(admitted(&admission), [false, false, false, true]);
     }
 

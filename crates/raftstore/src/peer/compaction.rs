@@ -62,7 +62,7 @@ impl Compaction {
     ) -> Option<u64> {
         let is_idle = !std::mem::take(&mut self.has_grown);
         let is_large_and_idle = is_idle && self.log_bytes >= IDLE_BYTES_MAX;
-        if !facts.has_own_entry_applied() || facts.is_merging {
+        if !facts.has_own_entry_applied() || facts.is_merging() {
             return None;
         }
 

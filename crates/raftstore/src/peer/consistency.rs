@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 
 use kv::region_error;
 use kvproto_messages::metapb;
+use kvproto_messages::raft_cmdpb::RaftCmdRequest;
 
+use super::wire::commands;
 use super::{Facts, Membership, Notice, Outbox};
 use crate::{Feature, Rejection, rejections};
 
@@ -109,46 +111,31 @@ impl Consistency {
         });
     }
 
-    /// Records a replica's hash. Returns whether the running check is complete.
-    pub(super) fn record_hash(
-        &mut self,
-        facts: &Facts<'_>,
-        membership: &Membership,
-        peer_id: u64,
-        index: u64,
-        hash: Option<u32>,
-    ) -> bool {
-        let Some(check) = self.running_check().filter(|check| check.index == index) else {
-            return false;
-        };
-
-        check.hashes.insert(peer_id, hash);
-        check.awaited_peers(facts, membership).is_empty()
+    pub(super) fn record_hash(&mut self, peer_id: u64, index: u64, hash: Option<u32>) {
+        if let Some(check) = self.running_check().filter(|check| check.index == index) {
+            check.hashes.insert(peer_id, hash);
+        }
     }
 
-    /// Asks again for the missing hashes. Returns whether the running check must end instead.
-    pub(super) fn tick(
-        &mut self,
-        facts: &Facts<'_>,
-        membership: &Membership,
-        outbox: &mut Outbox,
-    ) -> bool {
+    /// Returns whether a check is running, and has nothing left to wait for.
+    pub(super) fn is_complete(&self, facts: &Facts<'_>, membership: &Membership) -> bool {
+        let check = self.0.as_ref().and_then(|state| state.check.as_ref());
+
+        check.is_some_and(|check| check.awaited_peers(facts, membership).is_empty())
+    }
+
+    /// Asks again for the missing hashes.
+    pub(super) fn tick(&mut self, facts: &Facts<'_>, membership: &Membership, outbox: &mut Outbox) {
         let Some(check) = self.running_check() else {
-            return false;
+            return;
         };
         check.ticks += 1;
 
-        let awaited = check.awaited_peers(facts, membership);
-        if awaited.is_empty() || check.ticks > TIMEOUTS_MAX * facts.config.election_ticks {
-            return true;
-        }
-
-        for peer in awaited {
+        for peer in check.awaited_peers(facts, membership) {
             if peer.get_id() != facts.peer_id() {
                 outbox.notify(facts, peer, Notice::HashRequest(check.index));
             }
         }
-        false
     }
 
     pub(super) fn take_check(&mut self) -> Option<Check> {
@@ -181,6 +168,18 @@ impl Consistency {
         true
     }
 
+    /// Sends this replica's hash to the leader, or records it for the check of this peer.
+    pub(super) fn report_own_hash(&mut self, facts: &Facts<'_>, outbox: &mut Outbox) {
+        let (index, hash) = self.state().own.expect("the replica has a hash");
+
+        match facts.leader() {
+            Some(leader) if !facts.is_leader() => {
+                outbox.notify(facts, leader, Notice::Hash(index, hash));
+            }
+            _ => self.record_hash(facts.peer_id(), index, hash),
+        }
+    }
+
     /// Returns the notice with this replica's hash at `index`, if it has computed that.
     pub(super) fn hash_notice(&self, index: u64) -> Option<Notice> {
         let (hashed_index, hash) = self.0.as_ref()?.own?;
@@ -208,14 +207,17 @@ impl Consistency {
 }
 
 impl Check {
-    /// Returns the peers that can still respond.
+    /// Returns the peers that can still respond in time.
     fn awaited_peers<'a>(
         &self,
         facts: &Facts<'a>,
         membership: &Membership,
     ) -> Vec<&'a metapb::Peer> {
-        let members = facts.region.get_peers().iter();
+        if self.ticks > TIMEOUTS_MAX * facts.config.election_ticks {
+            return Vec::new();
+        }
 
+        let members = facts.region.get_peers().iter();
         members
             .filter(|member| !self.hashes.contains_key(&member.get_id()))
             .filter(|member| !membership.is_down(facts, member.get_id()))
@@ -226,9 +228,9 @@ impl Check {
         (self.reply)(Err(error.clone()));
     }
 
-    /// Replies with the report. Returns the index and the majority's hash for a `VerifyHash`, if a
-    /// replica differs from that.
-    pub(super) fn finish(self, facts: &Facts<'_>) -> Option<(u64, u32)> {
+    /// Replies with the report. Returns the `VerifyHash` to propose, if a replica differs from a
+    /// majority.
+    pub(super) fn finish(self, facts: &Facts<'_>) -> Option<RaftCmdRequest> {
         let hash_of = |peer_id: u64| self.hashes.get(&peer_id).copied().flatten();
         let has_majority = |hash: &u32| facts.is_quorum(|voter| hash_of(voter) == Some(*hash));
 
@@ -247,7 +249,9 @@ impl Check {
                 ?report,
                 "consistency check found diverged replicas"
             );
-            verification = report.majority.map(|hash| (self.index, hash));
+            verification = report
+                .majority
+                .map(|hash| commands::verify_hash(facts, self.index, hash));
         }
 
         (self.reply)(Ok(report));
@@ -275,12 +279,17 @@ mod tests {
         assert!(consistency.admit(&facts).is_err());
 
         for (peer_id, hash) in (1..).zip(hashes) {
-            assert!(!consistency.record_hash(&facts, &membership, peer_id, 49, hash));
+            consistency.record_hash(peer_id, 49, hash);
+            assert!(!consistency.is_complete(&facts, &membership));
 
-            let is_complete = consistency.record_hash(&facts, &membership, peer_id, 50, hash);
-            assert_eq!(is_complete, peer_id == 3);
+            consistency.record_hash(peer_id, 50, hash);
+            assert_eq!(consistency.is_complete(&facts, &membership), peer_id == 3);
         }
-        consistency.take_check().unwrap().finish(&facts)
+
+        let command = consistency.take_check().unwrap().finish(&facts)?;
+        let verify = command.get_admin_request().get_verify_hash();
+        let hash = u32::from_be_bytes(verify.get_hash().try_into().unwrap());
+        Some((verify.get_index(), hash))
     }
 
     #[test]

@@ -63,6 +63,11 @@ impl CorruptData {
         state.is_some_and(|state| state.is_reported_by(peer_id, now))
     }
 
+    /// Returns whether a quarantine grant comes from the leader, for a current report.
+    pub(super) fn accepts_grant(&self, facts: &Facts<'_>, sender_id: u64, now: Instant) -> bool {
+        sender_id == facts.leader_id && self.is_reported_by(facts.peer_id(), now)
+    }
+
     /// Records that a peer has outlived the corruption reports that this leader has so far.
     pub(super) fn record_responder(&mut self, peer_id: u64) {
         if let Some(state) = &mut self.0 {
@@ -137,7 +142,7 @@ impl State {
         let is_another_leaving = self
             .grant
             .is_some_and(|grant| grant.peer_id != peer_id && now < grant.exclusive_until);
-        let is_region_changing = facts.has_pending_conf_change || facts.is_merging;
+        let is_region_changing = facts.has_pending_conf_change || facts.is_merging();
         if is_another_leaving || is_region_changing || !facts.is_quorum(stays_live) {
             return match peer_id == facts.peer_id() {
                 true => Response::TransferLeader(intact_voter),

@@ -12,6 +12,7 @@
 //! 4. A follower whose disk has only its reserve left gets no entries, unless the quorum needs it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,6 +22,7 @@ use raft::{Progress, ProgressState};
 
 use super::{Facts, Membership};
 use crate::meta::SendWindow;
+use crate::tasks::Fetch;
 
 /// The bytes charged for an entry in addition to its data.
 const ENTRY_BYTES: u64 = 128;
@@ -266,10 +268,24 @@ impl Flow {
         true
     }
 
-    /// Reserves one message of the window for the entries that a task reads.
-    pub(super) fn begin_fetch(&mut self, facts: &Facts<'_>, peer_id: u64) {
+    /// Returns the task that reads one message of entries, and reserves that much of the window.
+    pub(super) fn begin_fetch(
+        &mut self,
+        facts: &Facts<'_>,
+        peer_id: u64,
+        indexes: Range<u64>,
+    ) -> Fetch {
+        let max_bytes = facts.config.message_max_bytes;
         if let Some(follower) = self.follower(facts, peer_id) {
-            follower.set_catch_up(CatchUp::Fetching(facts.config.message_max_bytes));
+            follower.set_catch_up(CatchUp::Fetching(max_bytes));
+        }
+
+        Fetch {
+            region_id: facts.region_id(),
+            follower: peer_id,
+            term: facts.term,
+            indexes,
+            max_bytes,
         }
     }
 

@@ -29,12 +29,12 @@ use std::time::Duration;
 use fail::fail_point;
 use kvproto_messages::eraftpb::Message;
 use kvproto_messages::metapb;
-use kvproto_messages::raft_serverpb::RaftMessage;
 use liveness::{HeartbeatResponse, Supporter};
 use parking_lot::RwLock;
 use runtime::Instant;
 
-use super::{Facts, LivenessTag, is_from_leader, tagged_message};
+use super::{Facts, LivenessTag, Proposals, is_from_leader, tagged_message};
+use crate::output::Output;
 
 /// The support that a lease needs from one voter set.
 #[derive(Debug)]
@@ -297,19 +297,32 @@ impl Lease {
         }
     }
 
-    /// Returns the messages that free the followers after this peer has stopped leading `term`. All
-    /// followers get one: some may be bound without having reported it yet.
-    pub(super) fn release_followers(&mut self, facts: &Facts<'_>, term: u64) -> Vec<RaftMessage> {
+    /// Frees the followers after this peer has stopped leading `term`. All of them get the message:
+    /// some may be bound without having reported it yet.
+    pub(super) fn release_followers(&mut self, facts: &Facts<'_>, term: u64, output: &mut Output) {
         self.supporters.clear();
         if !self.uses_support() {
-            return Vec::new();
+            return;
         }
 
         let tag = LivenessTag::Released(term);
-        facts
-            .other_members()
-            .map(|member| tagged_message(facts.region, facts.me, member, tag))
-            .collect()
+        for member in facts.other_members() {
+            let release = tagged_message(facts.region, facts.me, member, tag);
+            output.messages.push(release);
+        }
+    }
+
+    pub(super) fn check_invariants(&self, facts: &Facts<'_>, proposals: &Proposals, now: Instant) {
+        let region_id = facts.region_id();
+
+        assert!(
+            facts.is_leader() || !self.holds(now),
+            "region {region_id} has a lease without being leader"
+        );
+        assert!(
+            !proposals.is_changing_range() || !self.holds(now),
+            "region {region_id} has a lease while its range changes"
+        );
     }
 
     fn expiry(&self) -> u64 {
@@ -427,6 +440,8 @@ mod tests {
         assert!(!lease.holds(second(5)), "the support has expired");
 
         // Follower 3 has reported no binding, but may have one.
-        assert_eq!(lease.release_followers(&facts, TERM).len(), 2);
+        let mut output = Output::default();
+        lease.release_followers(&facts, TERM, &mut output);
+        assert_eq!(output.messages.len(), 2);
     }
 }

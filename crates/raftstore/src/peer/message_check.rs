@@ -10,6 +10,7 @@ use raft::{Raft, StateRole, Storage};
 use super::wire::ReadContext;
 use super::{Facts, is_from_leader};
 use crate::log::Position;
+use crate::old_copy::LOST_WRITES;
 
 /// No real cluster reaches a higher term.
 const MAX_TERM: u64 = 1 << 56;
@@ -19,8 +20,8 @@ const MAX_TERM: u64 = 1 << 56;
 pub(super) enum Problem {
     /// This peer has lost entries that it acknowledged. Holds a description.
     LostEntries(String),
-    /// The leader lacks the entry that this peer has committed at this index.
-    LostWrites(u64),
+    /// The leader lacks an entry that this peer has committed. Holds a description.
+    LostWrites(String),
     /// The message is unusable, and has been logged if that is unexpected.
     Dropped,
 }
@@ -39,7 +40,10 @@ pub(super) fn check<S: Storage>(
             return Err(Problem::LostEntries(what));
         }
         if let Some(index) = committed_conflict(raft, message) {
-            return Err(Problem::LostWrites(index));
+            return Err(Problem::LostWrites(format!(
+                "{LOST_WRITES}: the leader lacks committed entry {index}, so this replica is kept; \
+                 another store may have been restored from an old copy"
+            )));
         }
     }
 
@@ -235,6 +239,7 @@ mod tests {
         append.log_term = TERM;
         append.entries.push(entry(2, TERM + 1));
 
-        assert_eq!(check_from(3, &append), Err(Problem::LostWrites(2)));
+        let problem = check_from(3, &append);
+        assert!(matches!(problem, Err(Problem::LostWrites(what)) if what.contains("entry 2")));
     }
 }

@@ -12,7 +12,7 @@
 use fail::fail_point;
 use kvproto_messages::eraftpb::MessageType;
 use kvproto_messages::metapb;
-use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
+use kvproto_messages::raft_serverpb::RaftMessage;
 
 use super::wire::{self, Notice};
 use super::{Facts, Proposals};
@@ -71,11 +71,7 @@ impl Outbox {
     }
 
     pub(super) fn notify(&mut self, facts: &Facts<'_>, to: &metapb::Peer, notice: Notice) {
-        let kind = ExtraMessageType::MsgRegionWakeUp;
-        let mut message = wire::extra_message(facts.region, facts.me, to, kind);
-        message.set_extra_ctx(notice.to_bytes());
-
-        self.messages.push(message);
+        self.messages.push(wire::notice(facts, to, notice));
     }
 
     pub(super) fn notify_leader(&mut self, facts: &Facts<'_>, notice: Notice) {

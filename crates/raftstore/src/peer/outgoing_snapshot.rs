@@ -16,7 +16,7 @@ use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 
 use super::{Facts, Membership, extra_message};
 use crate::log::Position;
-use crate::snapshot::{self, MadeSnapshot, SnapshotFiles};
+use crate::snapshot::{self, MadeSnapshot, MakeSnapshot, SnapshotFiles};
 use crate::{Feature, states};
 
 /// Returns the approximate size of a region's data in bytes, which is at least 1.
@@ -218,8 +218,33 @@ impl OutgoingSnapshot {
             .collect()
     }
 
+    /// Returns the task that generates an admitted snapshot from the current state of `engine`.
+    pub(super) fn make<E: KvEngine>(
+        &mut self,
+        facts: &Facts<'_>,
+        engine: &E,
+        is_applying: bool,
+    ) -> Option<MakeSnapshot<E>> {
+        // A snapshot does not carry the merge state.
+        if !self.is_admitted() || facts.is_merging() {
+            return None;
+        }
+
+        let view = engine.snapshot();
+        let applied = match is_applying {
+            true => applied_in(facts, &view)?,
+            false => facts.applied,
+        };
+        Some(MakeSnapshot {
+            view,
+            region: facts.region.clone(),
+            applied,
+            wanted: self.begin_generation(),
+        })
+    }
+
     /// Returns a handle that is valid for as long as the snapshot is wanted.
-    pub(super) fn begin_generation(&mut self) -> Weak<()> {
+    fn begin_generation(&mut self) -> Weak<()> {
         assert!(self.is_admitted(), "generation in stage {:?}", self.stage);
 
         let wanted = Arc::new(());
@@ -259,7 +284,7 @@ impl OutgoingSnapshot {
 
 /// Returns the applied position in an engine snapshot that was taken during async apply, and so may
 /// be ahead of the peer. Returns `None` if the region has changed in between.
-pub(super) fn applied_in(facts: &Facts<'_>, view: &impl Peekable) -> Option<Position> {
+fn applied_in(facts: &Facts<'_>, view: &impl Peekable) -> Option<Position> {
     // A read error also surfaces in the result of the apply task. The snapshot is requested again.
     let apply_state = states::apply_state(view, facts.region_id()).ok()??;
     let region_state = states::region_state(view, facts.region_id()).ok()??;

@@ -188,8 +188,15 @@ impl Proposals {
         }
     }
 
-    /// Fails the callbacks that can do without the outcome of their writes, which is still open.
-    pub(super) fn fail_blind_writes(&mut self, error: &Rejection) {
+    /// Fails the callbacks that can do without the outcome of their writes, which may still be
+    /// applied once space is freed. If other peers can serve the clients meanwhile, the responses
+    /// wait until the outcome is known.
+    pub(super) fn disk_filled(&mut self, facts: &Facts<'_>) {
+        if !facts.is_singleton() {
+            return;
+        }
+
+        let error: Rejection = region_error::undetermined_while_disk_full().into();
         for proposal in &mut self.pending {
             let blind_writes = proposal
                 .replies

@@ -7,7 +7,7 @@
 //! 3. PD removes the peer and adds a new one. The removal needs a quorum of the other peers, so the
 //!    data stays on disk for as long as it may be the last copy.
 
-use crate::Config;
+use crate::{Config, Event};
 
 /// Empty for a peer that is intact. A quarantine never ends.
 #[derive(Default)]
@@ -71,9 +71,17 @@ impl Quarantine {
         self.state().needs_mark = false;
     }
 
-    /// Returns the description of the corruption, once.
-    pub(super) fn take_unreported(&mut self) -> Option<String> {
-        self.0.as_mut()?.unreported.take()
+    /// Logs the corruption and returns its event, once.
+    pub(super) fn take_report(&mut self, region_id: u64) -> Option<Event> {
+        let what = self.0.as_mut()?.unreported.take()?;
+
+        tracing::error!(
+            region_id,
+            error = what,
+            "region is corrupt and does not serve; PD replaces this replica if the others have a \
+             quorum"
+        );
+        Some(Event::Corrupt { region_id, what })
     }
 
     /// Counts a tick. Returns whether the other peers must be notified again.
@@ -101,7 +109,12 @@ mod tests {
 
         quarantine.marked();
         assert!(!quarantine.needs_mark() && quarantine.has_lost_writes());
-        assert_eq!(quarantine.take_unreported().unwrap(), "unreadable log");
-        assert_eq!(quarantine.take_unreported(), None);
+
+        let what = "unreadable log".to_owned();
+        assert_eq!(
+            quarantine.take_report(9),
+            Some(Event::Corrupt { region_id: 9, what })
+        );
+        assert_eq!(quarantine.take_report(9), None);
     }
 }

@@ -6,6 +6,9 @@
 use kvproto_messages::eraftpb::{ConfChange, ConfChangeType, ConfChangeV2, Entry, EntryType};
 use kvproto_messages::metapb::Region;
 use protobuf::Message as _;
+use raft_log_engine::RaftLog;
+
+use super::RaftGroup;
 
 /// The state of a replica, from which PD plans a recovery.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,6 +27,41 @@ pub struct ReplicaReport {
     /// For a fenced peer, whether it has entries that a recovery would still apply. For any other,
     /// whether it has a committed entry that it cannot apply, and so waits for a snapshot.
     pub has_unapplied: bool,
+}
+
+/// What keeps a replica from working.
+#[derive(Clone, Copy)]
+pub(super) struct Condition {
+    pub(super) is_quarantined: bool,
+    pub(super) is_fenced: bool,
+    pub(super) has_given_up_log: bool,
+}
+
+pub(super) fn report<L: RaftLog>(group: &RaftGroup<L>, condition: Condition) -> ReplicaReport {
+    let facts = group.facts();
+
+    // An election compares whole logs, but a recovery gets only what the peer can apply.
+    let last = match condition.is_fenced && condition.has_given_up_log {
+        true => facts.applied,
+        false => group.log().last(),
+    };
+
+    let has_unapplied = if condition.is_quarantined {
+        false
+    } else if condition.is_fenced {
+        !condition.has_given_up_log && group.last_recoverable_index() > facts.applied.index
+    } else {
+        condition.has_given_up_log
+    };
+
+    ReplicaReport {
+        region: facts.region.clone(),
+        last_entry: (last.term, last.index),
+        is_leader: facts.has_own_entry_applied(),
+        is_quarantined: condition.is_quarantined,
+        is_fenced: condition.is_fenced,
+        has_unapplied,
+    }
 }
 
 /// Returns whether `entry` is a conf change that removes a peer.

@@ -397,7 +397,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     ) -> Option<Instant> {
         let own = self.context.store_id;
         let peer = self.peers.get_mut(&region_id)?;
-        if peer.is_unready_leader() {
+
+        // A leader serves once it has applied an entry of its term.
+        let (_, applied_term) = peer.applied();
+        if peer.is_leader() && applied_term != peer.term() {
             // The leader's first entry or its response may be lost, which would go unnoticed until
             // the next Raft heartbeat.
             peer.broadcast_heartbeat();
@@ -456,7 +459,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         match tag {
             Some(LivenessTag::LeaderProbe(term)) => {
                 let peer = self.peers.get(&region_id);
-                if peer.is_some_and(|it| it.me().get_id() == to.get_id() && it.leads_since(term)) {
+                let still_leads = peer.is_some_and(|peer| {
+                    peer.me().get_id() == to.get_id() && peer.is_leader() && peer.term() >= term
+                });
+                if still_leads {
                     self.wake(region_id)
                         .into_iter()
                         .for_each(|it| it.broadcast_heartbeat());

@@ -16,8 +16,8 @@ use kvproto_messages::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::Store;
 use super::incoming::tombstone_message;
+use super::{Store, stale_peer};
 use crate::command::AdminCommand;
 use crate::epoch::is_older;
 use crate::meta::KeyRange;
@@ -312,7 +312,10 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             ) => {
                 let is_newer = version > peer.region().get_region_epoch().get_version();
                 match peer.merge_source().merged_into().map(Region::get_id) {
-                    None if is_newer => self.output.messages.extend(peer.ask_whether_stale()),
+                    None if is_newer => self
+                        .output
+                        .messages
+                        .extend(stale_peer::checks_for_peers(peer)),
                     Some(target_id) if is_newer && (has_snapshot || target_id == by) => {
                         self.destroy_stale_peer(region_id)?;
                     }

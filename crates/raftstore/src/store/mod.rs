@@ -94,13 +94,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Returns the store's peer of a region, unless its persisted state is corrupt.
     pub fn peer(&self, region_id: u64) -> Option<&Peer<L>> {
         let peer = self.peers.get(&region_id).map(|peer| &**peer);
-        peer.filter(|peer| !peer.is_stand_in())
+        peer.filter(|peer| !is_stand_in(peer))
     }
 
     /// Returns all peers, ordered by region id.
     pub fn peers(&self) -> impl Iterator<Item = &Peer<L>> {
         let peers = self.peers.values().map(|peer| &**peer);
-        peers.filter(|peer| !peer.is_stand_in())
+        peers.filter(|peer| !is_stand_in(peer))
     }
 
     /// Returns the store's id.
@@ -225,9 +225,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             };
             peer.tick_on_store(now, may_campaign && !self.failover.defers(region_id, now));
             if peer.misses_leader() {
-                self.output.messages.extend(peer.ask_whether_stale());
+                self.output
+                    .messages
+                    .extend(stale_peer::checks_for_peers(peer));
                 self.meta
-                    .queue_stale_peer_check(peer.stale_peer_check_for_pd());
+                    .queue_stale_peer_check(stale_peer::check_for_pd(peer));
             }
             if !can_hibernate || !peer.tick_hibernation() {
                 self.ticking.insert(region_id);
@@ -242,4 +244,11 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             }
         }
     }
+}
+
+/// Returns whether a peer only stands in for a replica that has no usable state.
+fn is_stand_in<L: RaftLog>(peer: &Peer<L>) -> bool {
+    let (applied_index, _) = peer.applied();
+
+    peer.is_quarantined() && applied_index == 0
 }

@@ -19,20 +19,22 @@ use crate::epoch::is_older;
 use crate::peer::{Notice, Peer, extra_message};
 use crate::{Result, members, states};
 
-impl<L: RaftLog> Peer<L> {
-    /// Returns a `MsgCheckStalePeer` without a recipient.
-    pub(super) fn stale_peer_check_for_pd(&self) -> RaftMessage {
-        let kind = ExtraMessageType::MsgCheckStalePeer;
-        extra_message(self.region(), self.me(), &metapb::Peer::default(), kind)
-    }
+/// Returns a peer's `MsgCheckStalePeer` without a recipient.
+pub(super) fn check_for_pd<L: RaftLog>(peer: &Peer<L>) -> RaftMessage {
+    check_for(peer, &metapb::Peer::default())
+}
 
-    /// Returns a `MsgCheckStalePeer` for every known peer.
-    pub(super) fn ask_whether_stale(&self) -> Vec<RaftMessage> {
-        let others = self.known_peers().into_iter();
-        let kind = ExtraMessageType::MsgCheckStalePeer;
-        let check = |to| extra_message(self.region(), self.me(), &to, kind);
-        others.map(check).collect()
-    }
+/// Returns a peer's `MsgCheckStalePeer` for every other peer that it knows.
+pub(super) fn checks_for_peers<L: RaftLog>(peer: &Peer<L>) -> Vec<RaftMessage> {
+    let others = peer.known_peers();
+
+    others.iter().map(|to| check_for(peer, to)).collect()
+}
+
+fn check_for<L: RaftLog>(peer: &Peer<L>, to: &metapb::Peer) -> RaftMessage {
+    let kind = ExtraMessageType::MsgCheckStalePeer;
+
+    extra_message(peer.region(), peer.me(), to, kind)
 }
 
 impl<E: KvEngine, L: RaftLog> Store<E, L> {

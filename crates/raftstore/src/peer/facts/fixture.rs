@@ -80,7 +80,7 @@ impl Fixture {
             liveness: None,
             me: &self.me,
             region: &self.region,
-            is_merging: false,
+            prepare_merge_index: None,
             role: StateRole::Leader,
             term: TERM,
             leader_id: 1,

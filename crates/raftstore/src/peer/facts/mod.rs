@@ -34,8 +34,8 @@ pub(super) struct Facts<'a> {
     pub(super) me: &'a metapb::Peer,
     /// The region metadata as of the applied index.
     pub(super) region: &'a metapb::Region,
-    /// Whether the region is the source of a prepared merge.
-    pub(super) is_merging: bool,
+    /// The index of `PrepareMerge`, if the region is the source of a prepared merge.
+    pub(super) prepare_merge_index: Option<u64>,
 
     pub(super) role: StateRole,
     pub(super) term: u64,
@@ -70,6 +70,10 @@ impl<'a> Facts<'a> {
 
     pub(super) fn is_initialized(&self) -> bool {
         !self.region.get_peers().is_empty()
+    }
+
+    pub(super) fn is_merging(&self) -> bool {
+        self.prepare_merge_index.is_some()
     }
 
     pub(super) fn is_leader(&self) -> bool {

@@ -4,6 +4,7 @@
 //! system's randomness whenever the role changes, and a run would not be reproducible.
 
 use kvproto_messages::eraftpb::{Message, MessageType};
+use kvproto_messages::metapb::PeerRole;
 use raft::StateRole;
 use raft_log_engine::RaftLog;
 
@@ -98,6 +99,19 @@ impl<L: RaftLog> RaftGroup<L> {
     /// Becomes a follower without a leader, in the same term.
     pub(in crate::peer) fn step_down(&mut self) {
         self.become_follower(self.node.raft.term, raft::INVALID_ID);
+    }
+
+    /// Steps down if an earlier leader's conf change has made this leader a learner, which raft-rs
+    /// does not do. Returns whether it has.
+    pub(in crate::peer) fn step_down_if_demoted(&mut self) -> bool {
+        let is_demoted = self.is_leader() && self.me.get_role() == PeerRole::Learner;
+
+        if is_demoted {
+            // The next leader must know that the change is committed.
+            self.broadcast_heartbeat();
+            self.step_down();
+        }
+        is_demoted
     }
 
     pub(in crate::peer) fn become_follower(&mut self, term: u64, leader_id: u64) {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use kvproto_messages::eraftpb::HardState;
 use kvproto_messages::metapb;
+use kvproto_messages::raft_serverpb::MergeState;
 use liveness::Liveness;
 use raft::{Raft, RawNode, StateRole};
 use raft_log_engine::RaftLog;
@@ -50,7 +51,7 @@ impl<L: RaftLog> RaftGroup<L> {
             liveness: self.liveness.as_deref(),
             me: &self.me,
             region: self.apply.region(),
-            is_merging: self.apply.merge_state().is_some(),
+            prepare_merge_index: self.apply.merge_state().map(MergeState::get_commit),
             role: raft.state,
             term: raft.term,
             leader_id: raft.leader_id,
@@ -143,7 +144,7 @@ impl<L: RaftLog> RaftGroup<L> {
 
     /// Panics if raft-rs, the log and the applied state disagree. They may while a snapshot is
     /// pending.
-    pub(super) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self, is_writing_log: bool) {
         let facts = self.facts();
         let region_id = facts.region_id();
         let applied = facts.applied.index;
@@ -165,6 +166,10 @@ impl<L: RaftLog> RaftGroup<L> {
             applied <= persisted && persisted < first_unpersisted,
             "region {region_id} has applied {applied} and persisted {persisted}, but the log lacks \
              {first_unpersisted}"
+        );
+        assert!(
+            is_writing_log || first_unpersisted == facts.appended_index + 1,
+            "region {region_id} has unpersisted entries without a pending write"
         );
         assert_eq!(
             facts.truncated_index,

@@ -206,7 +206,12 @@ impl<L: RaftLog> RaftGroup<L> {
         let _ = self.node.request_snapshot();
     }
 
-    pub(in crate::peer) fn report_snapshot(&mut self, peer_id: u64, status: SnapshotStatus) {
+    pub(in crate::peer) fn report_snapshot(&mut self, peer_id: u64, has_arrived: bool) {
+        let status = match has_arrived {
+            true => SnapshotStatus::Finish,
+            false => SnapshotStatus::Failure,
+        };
+
         self.node.report_snapshot(peer_id, status);
     }
 

@@ -21,12 +21,27 @@ mod prepare;
 mod source;
 mod target;
 
+use kvproto_messages::raft_cmdpb::AdminRequest;
+use kvproto_messages::raft_serverpb::RaftMessage;
+
 use crate::command::{Done, Rejection, Reply};
 pub use prepare::TakeLocks;
-pub(super) use prepare::{MergePreparation, PrepareStep, check_prepare};
+pub(super) use prepare::{MergePreparation, PrepareStep, admit};
 pub(crate) use source::MergeSource;
-pub(super) use source::{CatchUp, plan_catch_up, rollback_request};
+pub(super) use source::{CatchUp, plan_catch_up, roll_back};
 pub(crate) use target::MergeTarget;
+pub(super) use target::{cancel, commit};
+
+/// How a peer asks for the commit or the rollback of a merge.
+#[derive(Debug, PartialEq)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is used at once, and never stored"
+)]
+pub(super) enum OutcomeRequest {
+    Propose(AdminRequest),
+    AskLeader(RaftMessage),
+}
 
 /// Ignores the result of a command whose caller can do without it.
 pub(super) struct IgnoredReply;

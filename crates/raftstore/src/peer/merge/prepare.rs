@@ -6,11 +6,12 @@
 
 use fail::fail_point;
 use kvproto_messages::metapb::{self, Region};
-use kvproto_messages::raft_cmdpb::Request;
+use kvproto_messages::raft_cmdpb::{AdminCmdType, Request};
 
 use super::IgnoredReply;
 use crate::apply::precedes;
 use crate::command::{AdminCommand, Rejection, WriteCommand};
+use crate::peer::admission::Admission;
 use crate::peer::{Facts, Membership, Proposals};
 use crate::{Feature, members};
 
@@ -79,6 +80,13 @@ impl MergePreparation {
         }
     }
 
+    pub(in crate::peer) fn check_invariants(&self, proposals: &Proposals) {
+        assert!(
+            !self.is_active() || !proposals.is_changing_range(),
+            "a merge is prepared while the range changes"
+        );
+    }
+
     pub(in crate::peer) fn next_step(
         &mut self,
         facts: &Facts<'_>,
@@ -137,9 +145,23 @@ fn waits_for(facts: &Facts<'_>, peer_id: u64) -> bool {
     true
 }
 
-/// Checks that this leader can merge its region into the `requested` target. `local` is this
-/// store's state of the target, if that can take part, and is returned.
-pub(in crate::peer) fn check_prepare(
+/// Checks a `PrepareMerge`, and makes it name the `local` state of the target. That is `None` if
+/// this store's replica of the target cannot take part.
+pub(in crate::peer) fn admit(
+    admission: &Admission<'_>,
+    membership: &Membership,
+    command: &mut AdminCommand,
+    local: Option<Region>,
+) -> Result<(), Rejection> {
+    admission.check_admin_context(&command.envelope, AdminCmdType::PrepareMerge)?;
+
+    let target = command.request.mut_prepare_merge().mut_target();
+    *target = check_target(&admission.facts, membership, target, local)?;
+    Ok(())
+}
+
+/// Returns the `local` target if this leader can merge its region into it.
+fn check_target(
     facts: &Facts<'_>,
     membership: &Membership,
     requested: &Region,

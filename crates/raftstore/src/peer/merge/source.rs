@@ -9,7 +9,9 @@ use kvproto_messages::metapb::Region;
 use kvproto_messages::raft_cmdpb::CommitMergeRequest;
 use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 
-use crate::peer::wire::ExtraCtxType;
+use super::OutcomeRequest;
+use crate::log::Position;
+use crate::peer::wire::{ExtraCtxType, commands};
 use crate::peer::{Facts, extra_message};
 
 /// The part of a source's state that is not persisted. Whether the merge is prepared is in the
@@ -84,7 +86,7 @@ impl MergeSource {
 
     /// Returns whether the peer is the source of a merge, which needs its ticks.
     pub(in crate::peer) fn is_active(&self, facts: &Facts<'_>) -> bool {
-        facts.is_merging || self.merged_into().is_some()
+        facts.is_merging() || self.merged_into().is_some()
     }
 
     pub(in crate::peer) fn is_due(&self) -> bool {
@@ -96,7 +98,7 @@ impl MergeSource {
     }
 
     pub(in crate::peer) fn tick(&mut self, facts: &Facts<'_>) {
-        if facts.is_merging {
+        if facts.is_merging() {
             self.prepared_ticks += 1;
         }
         self.is_due |= self.is_active(facts);
@@ -148,15 +150,14 @@ impl MergeSource {
         Some(index)
     }
 
-    /// Takes a follower's request to roll back the `PrepareMerge` at `prepare_index`. Returns
-    /// whether this leader should propose the rollback.
+    /// Takes a follower's request to roll back. Returns whether this leader should propose that.
     pub(in crate::peer) fn receive_rollback_request(
         &mut self,
         facts: &Facts<'_>,
-        prepare_index: u64,
         request: &RaftMessage,
     ) -> bool {
-        if !facts.is_leader() || request.get_extra_msg().get_index() != prepare_index {
+        let named_index = request.get_extra_msg().get_index();
+        if !facts.is_leader() || facts.prepare_merge_index != Some(named_index) {
             return false;
         }
         self.rollback_votes.insert(request.get_from_peer().get_id());
@@ -174,24 +175,26 @@ impl MergeSource {
             "region {region_id} leads while it is frozen for a merge"
         );
         assert!(
-            facts.is_merging || self.rollback_votes.is_empty() || facts.has_pending_snapshot,
+            facts.is_merging() || self.rollback_votes.is_empty() || facts.has_pending_snapshot,
             "region {region_id} has rollback votes without a prepared merge"
         );
     }
 }
 
-/// Returns a follower's request to roll back the `PrepareMerge` at `prepare_index`, which it knows
-/// cannot commit.
-pub(in crate::peer) fn rollback_request(
-    facts: &Facts<'_>,
-    prepare_index: u64,
-) -> Option<RaftMessage> {
-    let kind = ExtraMessageType::MsgWantRollbackMerge;
+/// Asks for the rollback of a prepared merge that this peer knows cannot commit.
+pub(in crate::peer) fn roll_back(facts: &Facts<'_>) -> Option<OutcomeRequest> {
+    let prepare_index = facts.prepare_merge_index?;
+    if facts.is_leader() {
+        return Some(OutcomeRequest::Propose(commands::rollback_merge(
+            prepare_index,
+        )));
+    }
 
+    let kind = ExtraMessageType::MsgWantRollbackMerge;
     let mut request = extra_message(facts.region, facts.me, facts.leader()?, kind);
     request.mut_extra_msg().set_index(prepare_index);
     request.set_extra_ctx(ExtraCtxType::RollbackIsCertain.encode(&[]));
-    Some(request)
+    Some(OutcomeRequest::AskLeader(request))
 }
 
 /// How a source completes its log from a committed `CommitMerge`.
@@ -200,9 +203,9 @@ pub(in crate::peer) enum CatchUp<'a> {
     /// The log is committed far enough, or a snapshot is about to replace it. The target asks again
     /// after that.
     Wait,
-    /// These entries follow `previous_index`, and end with `PrepareMerge`.
+    /// These entries follow the local entry `previous`, and end with `PrepareMerge`.
     Append {
-        previous_index: u64,
+        previous: Position,
         entries: &'a [Entry],
     },
     /// The request lacks entries that the source needs.
@@ -212,6 +215,7 @@ pub(in crate::peer) enum CatchUp<'a> {
 pub(in crate::peer) fn plan_catch_up<'a>(
     facts: &Facts<'_>,
     request: &'a CommitMergeRequest,
+    find_entry: impl FnOnce(u64) -> Option<Position>,
 ) -> CatchUp<'a> {
     let commit = request.get_commit();
     if facts.commit_index >= commit || facts.has_pending_snapshot || !catches_up() {
@@ -224,12 +228,10 @@ pub(in crate::peer) fn plan_catch_up<'a>(
     let previous_index = entries.first().map_or(commit, |first| first.index - 1);
 
     let indexes = entries.iter().map(|entry| entry.index);
-    match indexes.eq(previous_index + 1..=commit) {
-        true => CatchUp::Append {
-            previous_index,
-            entries,
-        },
-        false => CatchUp::Impossible,
+    let is_complete = indexes.eq(previous_index + 1..=commit);
+    match find_entry(previous_index) {
+        Some(previous) if is_complete => CatchUp::Append { previous, entries },
+        _ => CatchUp::Impossible,
     }
 }
 
@@ -242,7 +244,7 @@ fn catches_up() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::facts::fixture::{Fixture, LAST_INDEX, peer};
+    use crate::peer::facts::fixture::{Fixture, LAST_INDEX, peer, position};
 
     #[test]
     fn source_freezes_at_the_awaited_index_and_responds_to_each_request_once() {
@@ -265,19 +267,27 @@ mod tests {
     #[test]
     fn rollback_needs_one_certain_request_or_a_quorum_of_tikv_peers() {
         let fixture = Fixture::new();
-        let leader = fixture.leader();
-        let certain = rollback_request(&fixture.follower(), 50).unwrap();
+        let prepared_at = |index, facts| Facts {
+            prepare_merge_index: Some(index),
+            ..facts
+        };
+        let leader = prepared_at(50, fixture.leader());
+        let Some(OutcomeRequest::AskLeader(certain)) =
+            roll_back(&prepared_at(50, fixture.follower()))
+        else {
+            panic!("the follower does not ask its leader");
+        };
 
         let mut source = MergeSource::default();
-        assert!(!source.receive_rollback_request(&leader, 60, &certain));
-        assert!(source.receive_rollback_request(&leader, 50, &certain));
+        assert!(!source.receive_rollback_request(&prepared_at(60, leader), &certain));
+        assert!(source.receive_rollback_request(&leader, &certain));
 
         source.merge_state_changed();
         let decisions = [2, 2, 3].map(|peer_id| {
             let mut suspicion = certain.clone();
             suspicion.clear_extra_ctx();
             suspicion.set_from_peer(peer(peer_id));
-            source.receive_rollback_request(&leader, 50, &suspicion)
+            source.receive_rollback_request(&leader, &suspicion)
         });
         assert_eq!(decisions, [false, false, true]);
     }
@@ -286,6 +296,7 @@ mod tests {
     fn catch_up_appends_only_uncommitted_entries_without_a_gap() {
         let fixture = Fixture::new();
         let facts = fixture.follower();
+        let find_entry = |index| Some(position(index));
 
         let mut request = CommitMergeRequest::default();
         for index in LAST_INDEX..=LAST_INDEX + 2 {
@@ -293,16 +304,19 @@ mod tests {
         }
 
         request.set_commit(LAST_INDEX);
-        assert_eq!(plan_catch_up(&facts, &request), CatchUp::Wait);
+        assert_eq!(plan_catch_up(&facts, &request, find_entry), CatchUp::Wait);
 
         request.set_commit(LAST_INDEX + 2);
         let expected = CatchUp::Append {
-            previous_index: LAST_INDEX,
+            previous: position(LAST_INDEX),
             entries: &request.get_entries()[1..],
         };
-        assert_eq!(plan_catch_up(&facts, &request), expected);
+        assert_eq!(plan_catch_up(&facts, &request, find_entry), expected);
 
         request.set_commit(LAST_INDEX + 3);
-        assert_eq!(plan_catch_up(&facts, &request), CatchUp::Impossible);
+        assert_eq!(
+            plan_catch_up(&facts, &request, find_entry),
+            CatchUp::Impossible
+        );
     }
 }

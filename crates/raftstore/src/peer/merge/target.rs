@@ -1,8 +1,13 @@
-//! The target of a merge, which waits for its source before it applies `CommitMerge`.
+//! The target of a merge: it proposes `CommitMerge`, and waits for its source before it applies it.
 
+use kvproto_messages::metapb::RegionEpoch;
 use kvproto_messages::raft_cmdpb::CommitMergeRequest;
 
-use crate::peer::Facts;
+use super::OutcomeRequest;
+use crate::Feature;
+use crate::apply::CANCELLED_BY_TARGET;
+use crate::peer::wire::{self, commands};
+use crate::peer::{Facts, Notice};
 
 /// The part of a target's state that is not persisted.
 #[derive(Default)]
@@ -106,12 +111,50 @@ impl MergeTarget {
 
         self.merged_version = version;
         self.taken_source = Some(source_id);
+
+        if let Some(meta) = facts.meta {
+            meta.merge_claims(source_id, facts.region);
+        }
+        if facts.is_leader() {
+            tracing::info!(region_id = facts.region_id(), source_id, "merged a region");
+        }
     }
 
     /// Returns the source whose peer the store must remove.
     pub(crate) fn take_merged_source(&mut self) -> Option<u64> {
         self.taken_source.take()
     }
+}
+
+/// Commits a merge, if the region still has the `epoch` that the source has named.
+pub(in crate::peer) fn commit(
+    facts: &Facts<'_>,
+    epoch: &RegionEpoch,
+    request: CommitMergeRequest,
+) -> Option<OutcomeRequest> {
+    // Waiting would deadlock: a flashback client prepares all regions before it finishes any, and
+    // the source rejects that while it is merging.
+    if facts.region.get_is_in_flashback() {
+        return cancel(facts, epoch);
+    }
+
+    let is_in_named_epoch = facts.region.get_region_epoch() == epoch;
+    is_in_named_epoch.then(|| OutcomeRequest::Propose(commands::commit_merge(request)))
+}
+
+/// Cancels the merges that have named `epoch` of this region. That is always safe: of this command
+/// and `CommitMerge`, only the first in the log takes effect.
+pub(in crate::peer) fn cancel(facts: &Facts<'_>, epoch: &RegionEpoch) -> Option<OutcomeRequest> {
+    if facts.region.get_region_epoch() != epoch || !facts.supports(Feature::CancelMerge) {
+        return None;
+    }
+
+    Some(match facts.is_leader() {
+        true => OutcomeRequest::Propose(commands::rollback_merge(CANCELLED_BY_TARGET)),
+        false => {
+            OutcomeRequest::AskLeader(wire::notice(facts, facts.leader()?, Notice::CancelMerge))
+        }
+    })
 }
 
 #[cfg(test)]
@@ -126,6 +169,27 @@ mod tests {
         let mut target = MergeTarget::default();
         target.await_source(Box::new(request));
         target
+    }
+
+    #[test]
+    fn target_commits_only_in_the_named_epoch_and_cancels_in_a_flashback() {
+        let mut fixture = Fixture::new();
+        let request = CommitMergeRequest::default;
+        let mut epoch = RegionEpoch::default();
+
+        let decision = commit(&fixture.leader(), &epoch, request());
+        assert_eq!(
+            decision,
+            Some(OutcomeRequest::Propose(commands::commit_merge(request())))
+        );
+
+        fixture.region_mut().set_is_in_flashback(true);
+        let cancellation = commands::rollback_merge(CANCELLED_BY_TARGET);
+        let decision = commit(&fixture.leader(), &epoch, request());
+        assert_eq!(decision, Some(OutcomeRequest::Propose(cancellation)));
+
+        epoch.set_version(1);
+        assert_eq!(commit(&fixture.leader(), &epoch, request()), None);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Routes the second half of a round: the effects of applied entries on the peer and its callers.
 
 use kvproto_messages::eraftpb::ConfChangeV2;
-use kvproto_messages::metapb::PeerRole;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
@@ -158,11 +157,7 @@ impl<L: RaftLog> Peer<L> {
         self.group.apply_conf_change(change);
         self.region_changed(output);
 
-        // raft-rs keeps a leader that an earlier leader's change has made a learner. The heartbeat
-        // tells the next leader that the change is committed.
-        if self.is_leader() && self.me().get_role() == PeerRole::Learner {
-            self.group.broadcast_heartbeat();
-            self.group.step_down();
+        if self.group.step_down_if_demoted() {
             self.end_lease_if_deposed();
         }
 

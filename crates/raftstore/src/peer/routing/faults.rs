@@ -6,11 +6,11 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use crate::command::Rejection;
-use crate::old_copy::LOST_WRITES;
-use crate::output::{Event, Output};
+use crate::output::Output;
 use crate::peer::consistency::Check;
 use crate::peer::corrupt_data::Response;
 use crate::peer::group::CommitBroadcast;
+use crate::peer::recovery::{self, Condition};
 use crate::peer::wire::commands;
 use crate::peer::{ConsistencyReply, Notice, Peer, ReplicaReport};
 
@@ -47,55 +47,22 @@ impl<L: RaftLog> Peer<L> {
 
     /// Takes the hash of this replica.
     pub(crate) fn hashed(&mut self, index: u64, hash: Option<u32>, now: Instant) {
-        if self.is_restoring() || !self.consistency.set_own_hash(index, hash) {
-            return;
-        }
-
-        let facts = self.group.facts();
-        match facts.leader() {
-            Some(leader) if !facts.is_leader() => {
-                self.outbox
-                    .notify(&facts, leader, Notice::Hash(index, hash));
-            }
-            _ => self.record_hash(facts.peer_id(), index, hash, now),
-        }
-        self.quarantine_if_diverged();
-    }
-
-    pub(super) fn record_hash(
-        &mut self,
-        peer_id: u64,
-        index: u64,
-        hash: Option<u32>,
-        now: Instant,
-    ) {
-        let facts = self.group.facts();
-
-        if self
-            .consistency
-            .record_hash(&facts, &self.membership, peer_id, index, hash)
-        {
-            self.finish_consistency_check(now);
+        if !self.is_restoring() && self.consistency.set_own_hash(index, hash) {
+            let facts = self.group.facts();
+            self.consistency.report_own_hash(&facts, &mut self.outbox);
+            self.finish_check_if_complete(now);
+            self.quarantine_if_diverged();
         }
     }
 
-    pub(super) fn tick_consistency_check(&mut self, now: Instant) {
+    pub(super) fn finish_check_if_complete(&mut self, now: Instant) {
         let facts = self.group.facts();
 
-        if self
-            .consistency
-            .tick(&facts, &self.membership, &mut self.outbox)
+        if self.consistency.is_complete(&facts, &self.membership)
+            && let Some(check) = self.take_consistency_check()
+            && let Some(verification) = check.finish(&self.group.facts())
         {
-            self.finish_consistency_check(now);
-        }
-    }
-
-    fn finish_consistency_check(&mut self, now: Instant) {
-        if let Some(check) = self.take_consistency_check()
-            && let Some((index, hash)) = check.finish(&self.group.facts())
-        {
-            let command = commands::verify_hash(&self.group.facts(), index, hash);
-            self.propose(&command, Vec::new(), now);
+            self.propose(&verification, Vec::new(), now);
         }
     }
 
@@ -136,10 +103,8 @@ impl<L: RaftLog> Peer<L> {
         let facts = self.group.facts();
         let peer_id = from.get_id();
 
-        match self
-            .corrupt_data
-            .receive_report(&facts, &self.membership, peer_id, now)
-        {
+        let corrupt_data = &mut self.corrupt_data;
+        match corrupt_data.receive_report(&facts, &self.membership, peer_id, now) {
             Response::Wait => {}
             // If the transfer is rejected, the next tick tries again.
             Response::TransferLeader(transferee) => drop(self.transfer_leader(transferee)),
@@ -155,12 +120,10 @@ impl<L: RaftLog> Peer<L> {
 
     pub(super) fn receive_quarantine_grant(&mut self, sender_id: u64, now: Instant) {
         let facts = self.group.facts();
+        let is_valid = self.corrupt_data.accepts_grant(&facts, sender_id, now);
 
         // A restore cannot be interrupted. The leader grants the quarantine again afterwards.
-        if sender_id == facts.leader_id
-            && self.incoming_region().is_none()
-            && self.corrupt_data.is_reported_by(facts.peer_id(), now)
-        {
+        if is_valid && self.incoming_region().is_none() {
             self.quarantine("its range overlaps a corrupt SST".to_owned());
         }
     }
@@ -173,11 +136,6 @@ impl<L: RaftLog> Peer<L> {
         self.quarantine.is_active()
     }
 
-    /// Returns whether the peer only stands in for a replica that has no usable state.
-    pub(crate) fn is_stand_in(&self) -> bool {
-        self.is_quarantined() && self.group.apply().applied().index == 0
-    }
-
     /// Stops the peer at once. The next round reports it.
     pub(crate) fn quarantine(&mut self, what: String) {
         if self.quarantine.begin(what) {
@@ -187,15 +145,6 @@ impl<L: RaftLog> Peer<L> {
             self.outbox = Default::default();
             self.incoming_snapshot = Default::default();
         }
-    }
-
-    /// Quarantines a peer whose committed entry at `index` the leader does not have.
-    pub(super) fn quarantine_with_lost_writes(&mut self, index: u64) {
-        self.quarantine(format!(
-            "{LOST_WRITES}: the leader lacks committed entry {index}, so this replica is kept; \
-             another store may have been restored from an old copy"
-        ));
-        self.quarantine.set_lost_writes();
     }
 
     /// Returns whether the peer has found since its start that the leader lacks committed entries.
@@ -213,22 +162,13 @@ impl<L: RaftLog> Peer<L> {
     }
 
     pub(super) fn report_quarantine(&mut self, output: &mut Output) {
-        let Some(what) = self.quarantine.take_unreported() else {
-            return;
-        };
+        if let Some(event) = self.quarantine.take_report(self.region().get_id()) {
+            output.events.push(event);
+            self.release_followers(output);
 
-        let region_id = self.region().get_id();
-        tracing::error!(
-            region_id,
-            error = what,
-            "region is corrupt and does not serve; PD replaces this replica if the others have a \
-             quorum"
-        );
-        output.events.push(Event::Corrupt { region_id, what });
-
-        // Once this peer is removed, the others respond to the notice with a tombstone message.
-        self.release_followers(output);
-        self.notify_known_peers(Notice::Quarantined);
+            // Once this peer is removed, the others respond with a tombstone message.
+            self.notify_known_peers(Notice::Quarantined);
+        }
     }
 }
 
@@ -256,29 +196,12 @@ impl<L: RaftLog> Peer<L> {
     }
 
     pub(crate) fn replica_report(&self) -> ReplicaReport {
-        let facts = self.group.facts();
-
-        // An election compares whole logs, but a recovery gets only what the peer can apply.
-        let last = match self.is_fenced() && self.has_given_up_log() {
-            true => facts.applied,
-            false => self.group.log().last(),
-        };
-
-        let has_unapplied = if self.is_quarantined() {
-            false
-        } else if self.is_fenced() {
-            !self.has_given_up_log() && self.group.last_recoverable_index() > facts.applied.index
-        } else {
-            self.has_given_up_log()
-        };
-
-        ReplicaReport {
-            region: facts.region.clone(),
-            last_entry: (last.term, last.index),
-            is_leader: facts.has_own_entry_applied(),
+        let condition = Condition {
             is_quarantined: self.is_quarantined(),
             is_fenced: self.is_fenced(),
-            has_unapplied,
-        }
+            has_given_up_log: self.has_given_up_log(),
+        };
+
+        recovery::report(&self.group, condition)
     }
 }

@@ -35,16 +35,6 @@ impl<L: RaftLog> Peer<L> {
             && !self.has_given_up_log()
     }
 
-    /// Returns whether this peer was elected but cannot serve yet.
-    pub(crate) fn is_unready_leader(&self) -> bool {
-        self.is_leader() && !self.group.facts().has_own_entry_applied()
-    }
-
-    /// Returns whether this peer is a working leader in `term` or a later term.
-    pub(crate) fn leads_since(&self, term: u64) -> bool {
-        self.is_leader() && self.term() >= term
-    }
-
     /// Starts a leader transfer to `peer_id`. `Ok` does not mean that it succeeds: the caller must
     /// check which peer leads.
     pub fn transfer_leader(&mut self, peer_id: u64) -> Result<(), Rejection> {
@@ -93,9 +83,7 @@ impl<L: RaftLog> Peer<L> {
         self.membership.count_pending_peers(&facts);
 
         if let Some(term) = led_term {
-            output
-                .messages
-                .extend(self.lease.release_followers(&facts, term));
+            self.lease.release_followers(&facts, term, output);
         }
         if led_term.is_some() || !facts.is_leader() {
             self.end_leader_work();
@@ -132,9 +120,7 @@ impl<L: RaftLog> Peer<L> {
     pub(super) fn release_followers(&mut self, output: &mut Output) {
         if let Some(term) = self.role.take_led_term() {
             let facts = self.group.facts();
-            output
-                .messages
-                .extend(self.lease.release_followers(&facts, term));
+            self.lease.release_followers(&facts, term, output);
         }
     }
 

@@ -1,18 +1,17 @@
 //! Routes the steps of a merge, on its source and on its target. `merge` has the protocol.
 
 use kvproto_messages::metapb::{Region, RegionEpoch};
-use kvproto_messages::raft_cmdpb::{AdminCmdType, AdminRequest, CommitMergeRequest};
+use kvproto_messages::raft_cmdpb::CommitMergeRequest;
 use kvproto_messages::raft_serverpb::{MergeState, RaftMessage};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use crate::Feature;
-use crate::apply::CANCELLED_BY_TARGET;
-use crate::command::{AdminCommand, RequestContext};
+use crate::command::AdminCommand;
 use crate::output::Output;
-use crate::peer::merge::{self, CatchUp, IgnoredReply, MergeSource, MergeTarget, PrepareStep};
-use crate::peer::wire::commands;
-use crate::peer::{Notice, Peer, TakeLocks};
+use crate::peer::merge::{
+    self, CatchUp, IgnoredReply, MergeSource, MergeTarget, OutcomeRequest, PrepareStep,
+};
+use crate::peer::{Peer, TakeLocks};
 
 /// Both sides.
 impl<L: RaftLog> Peer<L> {
@@ -37,20 +36,14 @@ impl<L: RaftLog> Peer<L> {
         is_source_due || is_target_due
     }
 
-    /// Proposes `CommitMerge` or `RollbackMerge`, if this peer is a leader that can. The store
-    /// repeats either until it takes effect.
-    fn propose_merge_command(&mut self, request: AdminRequest, now: Instant) {
-        let context = RequestContext {
-            ctx: self.request_context(),
-            ..RequestContext::default()
-        };
-
-        let admission = self.admission(now);
-        if admission
-            .check_admin_context(&context, request.get_cmd_type())
-            .is_ok()
-        {
-            self.propose_admin(request, Box::new(IgnoredReply), now);
+    /// Carries out a step towards the outcome of a merge. The store repeats it until it has effect.
+    fn request_outcome(&mut self, request: Option<OutcomeRequest>, now: Instant) {
+        match request {
+            Some(OutcomeRequest::Propose(request)) if self.admission(now).admits_own(&request) => {
+                self.propose_admin(request, Box::new(IgnoredReply), now);
+            }
+            Some(OutcomeRequest::AskLeader(message)) => self.outbox.push(message),
+            _ => {}
         }
     }
 }
@@ -85,25 +78,18 @@ impl<L: RaftLog> Peer<L> {
     ) {
         self.propose_batch(now);
 
-        let facts = self.group.facts();
-        let requested = command.request.mut_prepare_merge().mut_target();
-        let checked = self
-            .admission(now)
-            .check_admin_context(&command.envelope, AdminCmdType::PrepareMerge)
-            .and_then(|()| merge::check_prepare(&facts, &self.membership, requested, target));
-
-        match checked {
-            Ok(target) => *requested = target,
-            Err(error) => return command.reply.finish(Err(error)),
+        match merge::admit(&self.admission(now), &self.membership, &mut command, target) {
+            Ok(()) => self
+                .merge_preparation
+                .begin(&self.group.facts(), command, take_locks),
+            Err(error) => command.reply.finish(Err(error)),
         }
-        self.merge_preparation.begin(&facts, command, take_locks);
     }
 
     pub(super) fn continue_prepare_merge(&mut self, now: Instant) {
-        match self
-            .merge_preparation
-            .next_step(&self.group.facts(), &self.proposals)
-        {
+        let facts = self.group.facts();
+
+        match self.merge_preparation.next_step(&facts, &self.proposals) {
             PrepareStep::Wait => {}
             PrepareStep::WriteLocks(locks) => self.add_to_batch(*locks, now),
             PrepareStep::Propose(command) => {
@@ -120,25 +106,13 @@ impl<L: RaftLog> Peer<L> {
 
     /// Asks for the rollback of a merge that can no longer commit.
     pub(crate) fn request_rollback(&mut self, now: Instant) {
-        let Some(prepare_index) = self.merge_state().map(MergeState::get_commit) else {
-            return;
-        };
-
-        if self.is_leader() {
-            self.propose_merge_command(commands::rollback_merge(prepare_index), now);
-        } else if let Some(request) = merge::rollback_request(&self.group.facts(), prepare_index) {
-            self.outbox.push(request);
-        }
+        self.request_outcome(merge::roll_back(&self.group.facts()), now);
     }
 
     pub(crate) fn receive_rollback_request(&mut self, request: &RaftMessage, now: Instant) {
         let facts = self.group.facts();
 
-        if let Some(prepare_index) = self.merge_state().map(MergeState::get_commit)
-            && self
-                .merge_source
-                .receive_rollback_request(&facts, prepare_index, request)
-        {
+        if self.merge_source.receive_rollback_request(&facts, request) {
             self.request_rollback(now);
         }
     }
@@ -166,16 +140,11 @@ impl<L: RaftLog> Peer<L> {
             return true;
         }
 
-        match merge::plan_catch_up(&self.group.facts(), request) {
+        let find_entry = |index| self.group.find_entry(index);
+        match merge::plan_catch_up(&self.group.facts(), request, find_entry) {
             CatchUp::Wait => true,
             CatchUp::Impossible => false,
-            CatchUp::Append {
-                previous_index,
-                entries,
-            } => {
-                let Some(previous) = self.group.find_entry(previous_index) else {
-                    return false;
-                };
+            CatchUp::Append { previous, entries } => {
                 self.step_down(now);
                 self.group.append_committed(previous, entries, commit)
             }
@@ -188,9 +157,8 @@ impl<L: RaftLog> Peer<L> {
             return None;
         }
 
-        let index = self
-            .merge_source
-            .freeze(self.group.apply().applied().index)?;
+        let applied = self.group.apply().applied();
+        let index = self.merge_source.freeze(applied.index)?;
         self.step_down(now);
         Some(index)
     }
@@ -207,43 +175,26 @@ impl<L: RaftLog> Peer<L> {
         &mut self.merge_target
     }
 
-    /// Proposes `CommitMerge`, if this peer is the leader and still has the epoch that the source
-    /// has named.
+    /// Commits the merge whose source has named `epoch` of this region, if that is possible.
     pub(crate) fn propose_commit_merge(
         &mut self,
         epoch: &RegionEpoch,
         request: CommitMergeRequest,
         now: Instant,
     ) {
-        // Waiting would deadlock: a flashback client prepares all regions before it finishes any,
-        // and the source rejects that while it is merging.
-        if self.region().get_is_in_flashback() {
-            self.cancel_merge(epoch, now);
-        } else if self.region().get_region_epoch() == epoch {
-            self.propose_merge_command(commands::commit_merge(request), now);
-        }
+        self.request_outcome(merge::commit(&self.group.facts(), epoch, request), now);
     }
 
-    /// Cancels the merges that have named `epoch` of this region, or asks the leader to. That is
-    /// always safe: of this command and `CommitMerge`, only the first in the log takes effect.
+    /// Cancels the merges that have named `epoch` of this region.
     pub(crate) fn cancel_merge(&mut self, epoch: &RegionEpoch, now: Instant) {
-        let facts = self.group.facts();
-        if facts.region.get_region_epoch() != epoch || !facts.supports(Feature::CancelMerge) {
-            return;
-        }
-
-        match facts.is_leader() {
-            true => self.propose_merge_command(commands::rollback_merge(CANCELLED_BY_TARGET), now),
-            false => self.outbox.notify_leader(&facts, Notice::CancelMerge),
-        }
+        self.request_outcome(merge::cancel(&self.group.facts(), epoch), now);
     }
 
     /// Gives up on the log, because this store no longer has the data of the source.
     pub(crate) fn merge_source_lost(&mut self, source_id: u64, now: Instant) {
-        if self
-            .merge_target
-            .source_lost(&self.group.facts(), source_id)
-        {
+        let facts = self.group.facts();
+
+        if self.merge_target.source_lost(&facts, source_id) {
             self.unapplied.discard_waiting();
             self.step_down(now);
         }
@@ -257,20 +208,11 @@ impl<L: RaftLog> Peer<L> {
 
     /// Handles an applied `CommitMerge`.
     pub(super) fn merged(&mut self, source_id: u64, output: &mut Output) {
-        let facts = self.group.facts();
-        if let Some(meta) = facts.meta {
-            meta.merge_claims(source_id, facts.region);
-        }
-        self.merge_target.merged(&facts, source_id);
+        self.merge_target.merged(&self.group.facts(), source_id);
         self.range_changed(output);
 
         // The peer has become the leader of the source's range.
         if self.is_leader() {
-            tracing::info!(
-                region_id = self.region().get_id(),
-                source_id,
-                "merged a region"
-            );
             self.report_role(output);
         }
     }

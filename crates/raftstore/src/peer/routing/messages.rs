@@ -33,7 +33,10 @@ impl<L: RaftLog> Peer<L> {
             Ok(()) => {}
             Err(Problem::Dropped) => return,
             Err(Problem::LostEntries(what)) => return self.quarantine(what),
-            Err(Problem::LostWrites(index)) => return self.quarantine_with_lost_writes(index),
+            Err(Problem::LostWrites(what)) => {
+                self.quarantine(what);
+                return self.quarantine.set_lost_writes();
+            }
         }
 
         self.membership.cache_unless_member(&facts, &from);
@@ -119,7 +122,10 @@ impl<L: RaftLog> Peer<L> {
                     self.outbox.notify(&facts, from, hash);
                 }
             }
-            Notice::Hash(index, hash) => self.record_hash(sender_id, index, hash, now),
+            Notice::Hash(index, hash) => {
+                self.consistency.record_hash(sender_id, index, hash);
+                self.finish_check_if_complete(now);
+            }
             Notice::CorruptData => self.receive_corruption_report(from, now),
             Notice::QuarantineGranted => self.receive_quarantine_grant(sender_id, now),
             Notice::CancelMerge if facts.is_leader() => {

@@ -174,38 +174,16 @@ impl<L: RaftLog> Peer<L> {
     /// the peer has charged to `charged`, with the id of the store that they were sent to.
     pub(crate) fn check_invariants(&self, now: Instant, charged: impl FnMut(u64, u64)) {
         let facts = self.group.facts();
-        let id = facts.region_id();
         self.flow.charged(charged);
+        self.lease.check_invariants(&facts, &self.proposals, now);
 
-        assert!(
-            facts.is_leader() || !self.lease.holds(now),
-            "region {id} has a lease without being leader"
-        );
         if self.is_quarantined() {
-            assert!(!facts.is_leader(), "region {id} leads in quarantine");
-            assert!(
-                self.leader_reads.is_empty(),
-                "region {id} reads in quarantine"
-            );
-            return;
+            let is_idle = !facts.is_leader() && self.leader_reads.is_empty();
+            assert!(is_idle, "region {} works in quarantine", facts.region_id());
+        } else if !self.is_restoring() && !facts.has_pending_snapshot {
+            self.group.check_invariants(self.is_writing_log());
+            self.merge_source.check_invariants(&facts);
+            self.merge_preparation.check_invariants(&self.proposals);
         }
-        if self.is_restoring() || facts.has_pending_snapshot {
-            return;
-        }
-
-        self.group.check_invariants();
-        self.merge_source.check_invariants(&facts);
-        assert!(
-            self.is_writing_log() || self.group.log().first_unpersisted() > facts.appended_index,
-            "region {id} has unpersisted entries without a pending write"
-        );
-        assert!(
-            !self.proposals.is_changing_range() || !self.lease.holds(now),
-            "region {id} has a lease while its range changes"
-        );
-        assert!(
-            !self.proposals.is_changing_range() || !self.merge_preparation.is_active(),
-            "region {id} prepares a merge while its range changes"
-        );
     }
 }

@@ -40,14 +40,8 @@ impl<L: RaftLog> Peer<L> {
             return None;
         }
 
-        self.flow.begin_fetch(&facts, peer_id);
-        Some(Fetch {
-            region_id: facts.region_id(),
-            follower: peer_id,
-            term: facts.term,
-            indexes: next_index..self.group.log().first_unpersisted(),
-            max_bytes,
-        })
+        let persisted = next_index..self.group.log().first_unpersisted();
+        Some(self.flow.begin_fetch(&facts, peer_id, persisted))
     }
 
     /// Takes the result of a fetch. Meanwhile the log may have been compacted or overwritten.

@@ -163,14 +163,9 @@ impl<L: RaftLog> Peer<L> {
         }
     }
 
-    /// Handles a disk that fills up during a round. Pending proposals may still be applied once
-    /// space is freed. If other peers can serve the clients meanwhile, the responses wait until the
-    /// outcome is known.
+    /// Handles a disk that fills up during a round.
     pub(crate) fn stalled(&mut self) {
-        if self.group.facts().is_singleton() {
-            let error = kv::region_error::undetermined_while_disk_full().into();
-            self.proposals.fail_blind_writes(&error);
-        }
+        self.proposals.disk_filled(&self.group.facts());
     }
 
     /// Rejects the reads that wait for a quorum, which a store with a full disk cannot reach.

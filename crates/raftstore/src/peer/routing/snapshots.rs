@@ -4,7 +4,7 @@ use engine_traits::KvEngine;
 use kvproto_messages::eraftpb::Snapshot;
 use kvproto_messages::metapb::Region;
 use kvproto_messages::raft_serverpb::RaftMessage;
-use raft::{Ready, SnapshotStatus};
+use raft::Ready;
 use raft_log_engine::RaftLog;
 
 use crate::Result;
@@ -12,7 +12,7 @@ use crate::output::Output;
 use crate::peer::Peer;
 use crate::peer::incoming_snapshot::Received;
 use crate::peer::log_writes::Persisted;
-use crate::peer::outgoing_snapshot::{Generation, applied_in, approximate_size};
+use crate::peer::outgoing_snapshot::{Generation, approximate_size};
 use crate::snapshot::{MadeSnapshot, MakeSnapshot, SnapshotFiles};
 
 /// The leader's side.
@@ -22,9 +22,8 @@ impl<L: RaftLog> Peer<L> {
     }
 
     pub(crate) fn holds_snapshot_slot(&self) -> bool {
-        self.group
-            .outgoing_snapshot()
-            .holds_slot(&self.group.facts())
+        let snapshot = self.group.outgoing_snapshot();
+        snapshot.holds_slot(&self.group.facts())
     }
 
     pub(crate) fn can_make_snapshot(&self) -> bool {
@@ -46,31 +45,16 @@ impl<L: RaftLog> Peer<L> {
         if !has_passed {
             self.membership.snapshot_ended(peer_id);
         }
-        self.group
-            .outgoing_snapshot()
-            .precheck_responded(peer_id, has_passed);
+        let mut snapshot = self.group.outgoing_snapshot();
+        snapshot.precheck_responded(peer_id, has_passed);
     }
 
     /// Returns the task that generates an admitted snapshot. All applied entries must be in the
     /// engine.
     pub(crate) fn make_snapshot<E: KvEngine>(&self, engine: &E) -> Option<MakeSnapshot<E>> {
-        // A snapshot does not carry the merge state.
-        let facts = self.group.facts();
-        if !self.can_make_snapshot() || facts.is_merging {
-            return None;
-        }
+        let mut snapshot = self.group.outgoing_snapshot();
 
-        let view = engine.snapshot();
-        let applied = match self.is_applying() {
-            true => applied_in(&facts, &view)?,
-            false => facts.applied,
-        };
-        Some(MakeSnapshot {
-            view,
-            region: facts.region.clone(),
-            applied,
-            wanted: self.group.outgoing_snapshot().begin_generation(),
-        })
+        snapshot.make(&self.group.facts(), engine, self.is_applying())
     }
 
     /// Takes the result of snapshot generation. raft-rs sends the snapshot when it next replicates
@@ -105,12 +89,7 @@ impl<L: RaftLog> Peer<L> {
     /// Reports whether a snapshot reached a follower. Replication to that follower is paused until
     /// this is called.
     pub fn snapshot_sent(&mut self, peer_id: u64, arrived: bool) {
-        let status = match arrived {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
-        };
-
-        self.group.report_snapshot(peer_id, status);
+        self.group.report_snapshot(peer_id, arrived);
         self.membership.snapshot_ended(peer_id);
     }
 }
@@ -166,9 +145,8 @@ impl<L: RaftLog> Peer<L> {
         let hard_state = self.log_writes.take_hard_state_for_restore();
         let dir = self.group.context().restore_dir(facts.region_id());
         let incoming = &mut self.incoming_snapshot;
-        output
-            .restores
-            .push(incoming.begin_restore(&facts, received, ready, hard_state, dir));
+        let restore = incoming.begin_restore(&facts, received, ready, hard_state, dir);
+        output.restores.push(restore);
     }
 
     /// Completes the suspended `Ready` after the snapshot is restored.

@@ -94,7 +94,11 @@ impl<L: RaftLog> Peer<L> {
         self.membership.tick_silence(&facts);
         self.flow.tick(&facts);
         self.tick_followers(now);
-        self.tick_consistency_check(now);
+
+        let facts = self.group.facts();
+        let outbox = &mut self.outbox;
+        self.consistency.tick(&facts, &self.membership, outbox);
+        self.finish_check_if_complete(now);
 
         let facts = self.group.facts();
         if transfer::needs_new_term(&facts, &self.lease, &self.proposals, &self.membership)

@@ -151,6 +151,14 @@ pub(crate) fn tagged_message(
     message
 }
 
+pub(super) fn notice(facts: &Facts<'_>, to: &metapb::Peer, notice: Notice) -> RaftMessage {
+    let kind = ExtraMessageType::MsgRegionWakeUp;
+
+    let mut message = extra_message(facts.region, facts.me, to, kind);
+    message.set_extra_ctx(notice.to_bytes());
+    message
+}
+
 /// Builds the message that tells a peer that it was removed from the region.
 pub(super) fn tombstone_message(facts: &Facts<'_>, to: &metapb::Peer) -> RaftMessage {
     let mut message = envelope(facts.region, facts.me, to);
