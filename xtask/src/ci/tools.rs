@@ -54,7 +54,7 @@ pub(crate) fn install_for_tests(machine: &Machine) -> TestTools {
     if process::find_program("go").is_none() {
         tools.unavailable.insert("go");
     }
-    if ask(Command::new("unshare").args(["--mount", "true"])).is_none() {
+    if !can_mount() {
         tools.unavailable.insert("mount");
     }
 
@@ -63,6 +63,13 @@ pub(crate) fn install_for_tests(machine: &Machine) -> TestTools {
         .variables
         .retain(|(variable, _)| env::var_os(variable).is_none());
     tools
+}
+
+/// The tests mount a tmpfs, and an ext4 image on a loop device.
+fn can_mount() -> bool {
+    ask(Command::new("unshare").args(["--mount", "true"])).is_some()
+        && ask(Command::new("losetup").arg("--find")).is_some()
+        && process::find_program("mkfs.ext4").is_some()
 }
 
 fn install_from_conda(machine: &Machine, tools: &mut TestTools) {

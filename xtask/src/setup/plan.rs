@@ -116,7 +116,8 @@ pub(crate) fn plan(found: &Found, needs: Needs) -> Plan {
         let range = GRPC_CORE_FIRST..=GRPC_CORE_LAST;
         range.contains(&core)
     });
-    let offered = found.can_install
+    let offered = needs.grpc
+        && found.can_install
         && found.grpc_core.is_none()
         && found.grpc_offered.is_some_and(|(major, minor)| {
             major == 1 && (GRPC_MINOR_FIRST..=GRPC_MINOR_LAST).contains(&minor)
@@ -138,7 +139,7 @@ pub(crate) fn plan(found: &Found, needs: Needs) -> Plan {
         (Missing::PkgConfig, needs.openssl && !found.pkg_config),
         (Missing::OpenSsl, needs.openssl && !found.openssl),
         (Missing::LibClang, needs.rocksdb && !found.libclang),
-        (Missing::Grpc, needs.grpc && offered),
+        (Missing::Grpc, offered),
         (Missing::Cmake, builds_grpc && !found.cmake),
     ];
 
@@ -306,6 +307,10 @@ mod tests {
         assert_eq!(missing_for("thiserror"), []);
         assert_eq!(missing_for("rocksdb"), [Missing::LibClang]);
         assert_eq!(missing_for("grpcio"), [Missing::OpenSsl, Missing::Grpc]);
+
+        // A gRPC that this build does not install must not be recorded as the one to link.
+        let without_grpc = super::plan(&found, Needs::of(&BTreeSet::from(["rocksdb"])));
+        assert_eq!(without_grpc.grpc, Grpc::FromSource);
     }
 
     #[test]

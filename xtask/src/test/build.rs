@@ -43,7 +43,7 @@ pub(super) fn build_crates(machine: &Machine, crates: &[&str]) -> anyhow::Result
 }
 
 fn build(mut command: Command) -> anyhow::Result<Vec<Program>> {
-    command.args(["--lib", "--bins", "--tests", "--examples"]);
+    command.args(["--bins", "--tests", "--examples"]);
     command.arg("--message-format=json-render-diagnostics");
     let messages = process::read(&mut command).context("the build failed")?;
 

@@ -12,6 +12,7 @@ mod graph;
 mod layers;
 mod layout;
 mod peer;
+mod properties;
 mod references;
 mod sizes;
 mod sources;
@@ -82,6 +83,7 @@ fn check(
     findings.extend(layers::check(graph));
     findings.extend(absences::check(graph));
     findings.extend(features::check(workspace));
+    findings.extend(properties::check(tree));
     findings.extend(peer::check(tree));
     findings.extend(layout::check(tree, graph));
     findings.extend(sources::check(tree));

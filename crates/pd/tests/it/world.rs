@@ -29,10 +29,7 @@ impl World {
     /// `stepper`: none of its timeouts expires unless the test advances that time.
     pub(crate) fn in_virtual_time(stepper: &Stepper) -> World {
         let runtime = Runtime::system("pd-test", 2).unwrap();
-        let server_runtime = Runtime {
-            spawner: runtime.spawner.clone(),
-            ..stepper.runtime()
-        };
+        let server_runtime = with_virtual_time(&runtime, stepper);
         World::on(runtime, &server_runtime).bootstrap()
     }
 
@@ -66,9 +63,17 @@ impl World {
 
     /// Stops the server, loses what was not synced, and starts another on the same port.
     pub(crate) fn restart(&mut self) {
+        self.restart_on(&self.runtime.clone());
+    }
+
+    pub(crate) fn restart_in_virtual_time(&mut self, stepper: &Stepper) {
+        self.restart_on(&with_virtual_time(&self.runtime, stepper));
+    }
+
+    fn restart_on(&mut self, server_runtime: &Runtime) {
         self.stop();
         self.engine = self.engine.crash();
-        let server = start(&self.engine, &self.runtime, &self.address);
+        let server = start(&self.engine, server_runtime, &self.address);
         assert_eq!(server.cluster_id(), self.cluster_id);
         self.server = Some(server);
         let channel = ChannelBuilder::new(Arc::clone(&self.env))
@@ -102,6 +107,13 @@ impl Drop for World {
     fn drop(&mut self) {
         self.stop();
         self.runtime.shutdown();
+    }
+}
+
+fn with_virtual_time(runtime: &Runtime, stepper: &Stepper) -> Runtime {
+    Runtime {
+        spawner: runtime.spawner.clone(),
+        ..stepper.runtime()
     }
 }
 

@@ -33,7 +33,7 @@ pub fn skip(missing: Missing<'_>) {
         Missing::Variable(variable) => (variable, "set it to the path of the program"),
         Missing::Program(program) => (program, "install the program"),
         Missing::Go(error) => ("go", error.lines().next().unwrap_or_default()),
-        Missing::Mount => ("mount", "run as root"),
+        Missing::Mount => ("mount", "run as root, with mkfs.ext4 and a loop device"),
         Missing::FailPoints => ("failpoints", "run it with `cargo xtask test`"),
     };
 

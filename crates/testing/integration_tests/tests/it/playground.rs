@@ -175,9 +175,10 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
     let pids = cluster["servers"].as_array().unwrap().iter();
     let pids: Vec<u64> = pids.map(|server| server["pid"].as_u64().unwrap()).collect();
     assert_eq!(pids.len(), 3);
-    let mut kill = Command::new("kill");
-    // This server hosts the first PD member, which is the PD leader.
-    kill.args(["-9", &pids[0].to_string()]);
+
+    // This server hosts the first PD member, which is the PD leader. Every shell has `kill`.
+    let mut kill = Command::new("/bin/sh");
+    kill.args(["-c", &format!("kill -9 {}", pids[0])]);
     assert!(kill.status().unwrap().success());
     let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(POLL_INTERVAL));
     // `tikv-client` fails while its cached leader is the dead server.

@@ -1,32 +1,14 @@
-//! Checks that the files, functions and fail points named in `PROPERTIES.md` exist.
-
-use std::fs;
-use std::path::Path;
+//! Checks that `PROPERTIES.md` has every mutant. `cargo xtask tidy` checks the names in it.
 
 use crate::failpoints;
 
+const TABLE: &str = include_str!("../../PROPERTIES.md");
+
 #[test]
-fn names_in_the_properties_table_exist() {
-    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let table = fs::read_to_string(crates.join("testing/simulation/PROPERTIES.md")).unwrap();
-    let mut mutants = 0;
-    let is_property = |line: &&str| line.starts_with("| T") || line.starts_with("| I");
-    for row in table.lines().filter(is_property) {
-        let mut file = String::new();
-        for name in row.split('`').skip(1).step_by(2) {
-            if name.contains('/') {
-                let found = fs::read_to_string(crates.join(name));
-                file = found.unwrap_or_else(|error| panic!("{name}: {error}"));
-            } else if failpoints::mutants().any(|(_, point, _)| point == name) {
-                mutants += 1;
-            } else {
-                let function = format!("fn {name}(");
-                assert!(file.contains(&function), "{name} does not exist: {row}");
-            }
-        }
+fn every_mutant_is_in_the_table_of_properties() {
+    for (_, fail_point, _) in failpoints::mutants() {
+        let is_listed = TABLE.contains(&format!("`{fail_point}`"));
+
+        assert!(is_listed, "{fail_point} is missing from the table");
     }
-    assert!(
-        mutants >= failpoints::mutants().count(),
-        "a mutant is missing from the table"
-    );
 }
