@@ -13,11 +13,37 @@ use grpcio::{
 use kv::{Engine as _, SnapshotContext};
 use kvproto::import_sstpb::{self as pb, ImportSst, create_import_sst};
 use kvproto::kvrpcpb::Context;
+use raftstore::SstId;
 
 use crate::download;
 use crate::duplicates::Duplicates;
 use crate::error::{Error, Result};
 use crate::importer::{Importer, SETTING_TIME_MAX};
+
+/// The response to a client stream.
+trait NamesFiles {
+    /// Returns the staged files that the client learns of only from this response.
+    fn files(&self) -> Vec<pb::SSTMeta>;
+}
+
+impl NamesFiles for pb::WriteResponse {
+    fn files(&self) -> Vec<pb::SSTMeta> {
+        self.get_metas().to_vec()
+    }
+}
+
+impl NamesFiles for pb::RawWriteResponse {
+    fn files(&self) -> Vec<pb::SSTMeta> {
+        self.get_metas().to_vec()
+    }
+}
+
+impl NamesFiles for pb::UploadResponse {
+    /// The client has named the file itself, and its CRC32 shows that the file is complete.
+    fn files(&self) -> Vec<pb::SSTMeta> {
+        Vec::new()
+    }
+}
 
 impl<E: KvEngine> Importer<E> {
     /// Returns the service `ImportSST`.
@@ -54,6 +80,10 @@ impl<E: KvEngine> Importer<E> {
 
     /// Serves a client stream on a thread of its own. Dropping the stream would cancel the call, so
     /// `work` returns it, and it outlives the response.
+    ///
+    /// gRPC may report a cancellation as the regular end of the stream. `work` then stages the
+    /// pairs that have arrived so far, and only the failed response reveals it. So the files of a
+    /// response that cannot be sent are deleted.
     fn serve_stream<Q, R, F>(
         &self,
         ctx: &RpcContext<'_>,
@@ -61,7 +91,7 @@ impl<E: KvEngine> Importer<E> {
         work: impl FnOnce(Self, RequestStream<Q>) -> F + Send + 'static,
     ) where
         Q: Send + 'static,
-        R: Send + 'static,
+        R: NamesFiles + Send + 'static,
         F: Future<Output = (Result<R>, RequestStream<Q>)> + Send + 'static,
     {
         let importer = self.clone();
@@ -75,11 +105,22 @@ impl<E: KvEngine> Importer<E> {
             };
             // The caller may have disconnected.
             let _ = match served {
-                Ok((Ok(response), _stream)) => sink.success(response).await,
+                Ok((Ok(response), _stream)) => {
+                    let files = response.files();
+                    let sent = sink.success(response).await;
+                    sent.inspect_err(|_| importer.delete_staged(&files))
+                }
                 Ok((Err(error), _stream)) => sink.fail(error.into()).await,
                 Err(error) => sink.fail(error.into()).await,
             };
         });
+    }
+
+    fn delete_staged(&self, files: &[pb::SSTMeta]) {
+        for id in files.iter().flat_map(SstId::of) {
+            // The periodic sweep deletes a file that stays.
+            let _ = std::fs::remove_file(self.0.parts.staged.path(&id));
+        }
     }
 
     fn serve_ingest(
