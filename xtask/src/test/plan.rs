@@ -17,10 +17,10 @@ const FAIL_POINT_TESTS: &str = "failpoints::";
 const EXAMPLES: [&str; 3] = ["engine_alone", "embedded_transactions", "two_nodes"];
 
 /// Crates with many tests that mostly wait, and their threads for each core.
-const MOSTLY_WAITING: [(&str, usize); 4] =
-    [(END_TO_END, 3), ("chaos", 1), ("pd", 2), ("server", 2)];
+const MOSTLY_WAITING: [(&str, usize); 4] = [(END_TO_END, 3), (CHAOS, 1), ("pd", 2), ("server", 2)];
 
 const SIMULATION: &str = "simulation";
+const CHAOS: &str = "chaos";
 
 /// Crates whose tests need much CPU time, and have no deadline in real time.
 const VIRTUAL_TIME: [&str; 5] = [SIMULATION, "placement", "raftstore", "mvcc", "engine_mem"];
@@ -100,16 +100,19 @@ pub(super) struct Lane<'a> {
 
 /// Splits `jobs` into lanes that run at the same time.
 ///
-/// Tests with real servers spend most of their time waiting, so they share the cores with the other
-/// tests that have deadlines in real time. Wider lanes would make them miss those deadlines. The
-/// tests in virtual time have the lowest priority, and use the CPU time that is still idle.
+/// The end-to-end and chaos tests spend most of their time waiting, so they share the cores with
+/// the other tests that have deadlines in real time. Wider lanes would make them miss those
+/// deadlines. The tests in virtual time have the lowest priority, and use the CPU time that is
+/// still idle.
 pub(super) fn lanes(jobs: Vec<Job<'_>>, cores: usize) -> Vec<Lane<'_>> {
     let mut end_to_end = Vec::new();
+    let mut chaos = Vec::new();
     let mut real_time = Vec::new();
     let mut virtual_time = Vec::new();
     for job in jobs {
         match job.package() {
             Some(END_TO_END) => end_to_end.push(job),
+            Some(CHAOS) => chaos.push(job),
             Some(package) if VIRTUAL_TIME.contains(&package) => virtual_time.push(job),
             _ => real_time.push(job),
         }
@@ -123,6 +126,7 @@ pub(super) fn lanes(jobs: Vec<Job<'_>>, cores: usize) -> Vec<Lane<'_>> {
 
     let lanes = [
         (end_to_end, 1),
+        (chaos, 1),
         (real_time, real_time_width),
         (virtual_time, half_of_the_cores),
     ];
