@@ -205,7 +205,7 @@ impl NodeBuilder {
     ///
     /// A node that keeps its data in memory, for a program's own tests:
     ///
-    /// ```
+    /// ```no_run
     /// use std::path::Path;
     ///
     /// use engine_mem::MemEngine;

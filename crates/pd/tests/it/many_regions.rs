@@ -52,7 +52,7 @@ fn new_leader_serves_timestamps_before_it_has_loaded_the_regions() {
     }
 
     let response = loop {
-        stepper.virtual_clock().advance(Duration::from_millis(1));
+        stepper.advance(Duration::from_millis(1));
         timestamp(&world);
 
         if let Some(response) = (&mut lookup).now_or_never() {

@@ -409,18 +409,27 @@ fn writes_are_throttled_before_rocksdb_stalls() {
         .filter_compactions(Cf::Default, wait_at_gate)
         .unwrap();
 
-    for files in 1..=config.flow_control.l0_files_threshold {
-        assert_eq!(flow_control.rate(), None, "before file {files}");
-
-        // All files have the same key. RocksDB would move disjoint ones down without a compaction.
+    // All files have the same key. RocksDB would move disjoint ones down without a compaction.
+    let put = || {
         let pair = (b"k".to_vec(), b"v".to_vec());
         let put = world
             .storage
             .raw_put(world.context(), String::new(), pair, 0, tracker());
         world.run(put).unwrap();
+    };
+
+    for files in 1..=config.flow_control.l0_files_threshold {
+        assert_eq!(flow_control.rate(), None, "before file {files}");
+
+        put();
         engine.flush(&[Cf::Default]).unwrap();
 
+        let pressure = engine.write_pressure().unwrap();
+        let level0_files = pressure.cfs.map(|cf| cf.backlog.level0_files);
+        assert_eq!(level0_files.into_iter().max(), Some(files));
+
         // Flow control samples the engine within 100 ms of a write.
+        put();
         world.stepper.run_until_stalled();
         world.stepper.advance(200 * MS);
         world.stepper.run_until_stalled();

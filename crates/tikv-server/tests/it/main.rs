@@ -71,7 +71,11 @@ fn extra_setting_is_read_and_validated() {
     let valid = check(b"server.status-max-body-size = '1MiB'");
     assert_eq!(valid, (0, String::new()));
 
-    let (status, stderr) = check(b"server.status-max-body-size = '2MiB'");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "server.status-max-body-size = '2MiB'").unwrap();
+    let path = file.path().to_str().unwrap();
+
+    let (status, _, stderr) = run(&["--config", path, "--config-check"]);
     assert_eq!(status, 1);
     assert!(stderr.contains("must be from 1KiB to 1MiB"), "{stderr}");
 }
