@@ -148,6 +148,10 @@ impl DiskLog {
             return Ok(());
         }
 
+        // A tombstone in the rewrite queue deletes only the entries in that queue. If a crash then
+        // lost the removal in the append queue, the later entries would remain alone.
+        self.sync()?;
+
         let manager = self.shared.engine.purge_manager();
         self.run_forced(|| {
             manager.must_rewrite_append_queue(Some(BEFORE_FIRST_FILE), Some(TOMBSTONE_STEP));

@@ -1,5 +1,6 @@
 //! The on-disk log: crashes, restarts, and several logs in one process.
 
+use kvproto_core::eraftpb::Entry;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog, conformance};
 
 use crate::fixture::{Crashable, Homes, entries, files, small, write};
@@ -14,6 +15,40 @@ fn conforms() {
 fn conforms_when_it_crashes() {
     let homes = Homes::new();
     conformance::run_crash(|| homes.crashable(), Crashable::crash, 100);
+}
+
+#[test]
+fn crash_after_a_purge_keeps_an_unsynced_removal_whole_or_not_at_all() {
+    const REMOVED: u64 = 1;
+    const OTHER: u64 = 2;
+
+    let homes = Homes::new();
+    let log = homes.crashable();
+
+    // The older entries are in the rewrite queue, and the newer ones in the append queue.
+    write(&log, REMOVED, entries(1..5, 10)).unwrap();
+    log.log.reclaim_all().unwrap();
+    write(&log, REMOVED, entries(5..9, 10)).unwrap();
+
+    // Entries that do not compress take the log above its purge threshold.
+    let rng = runtime::Rng::from_seed(1);
+    for index in 1..=40 {
+        let mut entry = Entry::default();
+        entry.index = index;
+        let mut data = vec![0; 500];
+        rng.fill(&mut data);
+        entry.data = data.into();
+        write(&log, OTHER, LogChange::Append(vec![entry])).unwrap();
+    }
+
+    let mut removal = LogBatch::default();
+    removal.push(REMOVED, LogChange::Remove);
+    log.write(removal, Durability::Buffered).unwrap();
+    log.reclaim().unwrap();
+
+    // The seed 0 loses all that is not synced.
+    let survivor = log.crash(0).indexes(REMOVED);
+    assert!([None, Some(1..=8)].contains(&survivor), "{survivor:?}");
 }
 
 #[test]

@@ -133,6 +133,17 @@ impl Crashable {
         *self.synced.lock() = self.written();
     }
 
+    /// Returns the end of the append queue's last sync, as the log itself has recorded it.
+    fn recorded_sync(&self) -> (PathBuf, usize) {
+        let mut record = fs::read(self.dir.join("SYNCED")).unwrap();
+        record.resize(16, 0);
+
+        let file_number = u64::from_be_bytes(record[..8].try_into().unwrap());
+        let offset = u64::from_be_bytes(record[8..].try_into().unwrap());
+        let file = self.dir.join(format!("{file_number:016}.raftlog"));
+        (file, offset as usize)
+    }
+
     /// A file is closed with a sync, so only the last can lose something.
     pub(crate) fn crash(&self, seed: u64) -> Crashable {
         let copy = self.homes.copy(&self.dir);
@@ -196,7 +207,14 @@ impl RaftLog for Crashable {
     fn reclaim(&self) -> Result<Vec<u64>> {
         let mut before = files(&self.dir, "raftlog");
         before.extend(files(&self.dir, "rewrite"));
+        let recorded_before = self.recorded_sync();
+
         let regions_to_compact = self.log.reclaim()?;
+
+        let recorded = self.recorded_sync();
+        if recorded != recorded_before {
+            *self.synced.lock() = recorded;
+        }
         if before.iter().any(|file| !file.exists()) {
             // Deleting a file, of either queue, begins with a sync.
             self.note_sync();
