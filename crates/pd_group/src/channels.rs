@@ -30,7 +30,8 @@ pub(crate) struct Channels {
     /// A weak reference: stopping the gRPC threads waits until the environment has no other owner.
     env: Weak<Environment>,
     pub(crate) security: Security,
-    open: Mutex<HashMap<String, Channel>>,
+    /// `None` once the cache is closed.
+    open: Mutex<Option<HashMap<String, Channel>>>,
 }
 
 impl Channels {
@@ -38,7 +39,7 @@ impl Channels {
         Channels {
             env: Arc::downgrade(env),
             security,
-            open: Mutex::default(),
+            open: Mutex::new(Some(HashMap::new())),
         }
     }
 
@@ -55,6 +56,7 @@ impl Channels {
     /// Returns the channel to a URL. It connects on first use.
     pub(crate) fn to(&self, url: &str) -> grpcio::Result<Channel> {
         let mut open = self.open.lock();
+        let open = open.as_mut().ok_or(grpcio::Error::ShutdownFailed)?;
         if let Some(channel) = open.get(url) {
             return Ok(channel.clone());
         }
@@ -92,7 +94,14 @@ impl Channels {
 
     /// Drops a channel that has failed to connect: it would reject calls during its backoff.
     pub(crate) fn forget(&self, url: &str) {
-        self.open.lock().remove(url);
+        if let Some(open) = self.open.lock().as_mut() {
+            open.remove(url);
+        }
+    }
+
+    /// Drops all channels for good. Each of them keeps the gRPC threads running.
+    pub(crate) fn close(&self) {
+        self.open.lock().take();
     }
 
     async fn get_members(

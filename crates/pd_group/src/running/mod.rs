@@ -192,6 +192,7 @@ impl<E: KvEngine> Running<E> {
     pub(crate) async fn run(mut self) {
         let ended = self.run_roles().await;
         self.close_ports().await;
+        self.local.channels.close();
         self.local.is_settled.send_replace(true);
         let Err(error) = ended else {
             tracing::info!("PD server stopped");

@@ -235,6 +235,9 @@ async fn assert_opens(format: &Format, home: TempDir, manifest: &Manifest) {
             _ => server.stop().await.unwrap(),
         }
     }
+
+    // A channel to another PD member must not keep the gRPC threads from stopping.
+    assert!(!server.log().contains("timed out waiting for gRPC threads"));
     drop(others);
 }
 
