@@ -137,7 +137,7 @@ impl Admission<'_> {
         } in settings::conflicts(store, &stores)
         {
             // A setting is changed by stopping all servers, and starting each with the new value.
-            if known.is_none() || self.runs(other).await {
+            if known.is_none() || self.runs_with(other, &key, &theirs).await? {
                 return Err(Error::Rejected(format!(
                     "{key} is {ours} on this server, but {theirs} in the cluster (store {} at {}); it must be the same on all servers: start this one with the --config of the others",
                     other.get_id(),
@@ -146,6 +146,18 @@ impl Admission<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether `store` runs, and still has this value of a setting. A store that starts at
+    /// the same time as this one may have registered a new value since PD listed it.
+    async fn runs_with(&self, store: &Store, key: &str, value: &String) -> Result<bool> {
+        if !self.runs(store).await {
+            return Ok(false);
+        }
+
+        // A store registers before it serves, so PD has its current settings now.
+        let (registered, _) = self.pd.get_store(store.get_id()).await?;
+        Ok(settings::settings_of(&registered).get(key) == Some(value))
     }
 
     async fn runs(&self, store: &Store) -> bool {
