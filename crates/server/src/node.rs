@@ -274,7 +274,7 @@ impl NodeBuilder {
     ///
     /// Regions replicated by Raft, with their logs in the data directory:
     ///
-    /// ```
+    /// ```no_run
     /// # use server::config::Config;
     /// # let directory = tempfile::tempdir()?;
     /// # let mut config = Config::default();

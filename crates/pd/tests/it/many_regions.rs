@@ -1,15 +1,15 @@
 //! A PD that starts with more regions than it loads before it serves.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use kvproto::pdpb;
 use pd::change::Change;
 use pd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use pd::regions::RegionInfo;
+use pd::{PdConfig, PdInstance};
 use runtime::Stepper;
 
-use crate::streams::timestamp;
 use crate::world::{World, region};
 
 /// PD loads 16,384 regions before it serves, and the others in pages with a pause before each.
@@ -37,27 +37,28 @@ fn new_leader_serves_timestamps_before_it_has_loaded_the_regions() {
     world.stop();
     store_regions(&world);
 
-    // While the server's time stands still, the pause before the next page does not end.
     let stepper = Stepper::new(1);
-    world.restart_in_virtual_time(&stepper);
+    let runtime = stepper.runtime();
+    let store = Arc::new(EngineMetaStore::new(world.engine.clone()));
 
-    let mut request = pdpb::GetRegionByIDRequest::default();
-    request.set_header(world.header());
-    request.set_region_id(LAST_REGION_ID);
-    let mut lookup = world.pd.get_region_by_id_async(&request).unwrap();
+    let config = PdConfig::default();
+    let pd = stepper.block_on(PdInstance::start_shared(&config, store, &runtime));
+    let pd = Arc::new(pd.unwrap());
 
+    // The health report needs all regions.
+    let reporter = pd.clone();
+    let mut report = runtime
+        .spawner
+        .spawn(async move { reporter.health().await });
+
+    // Virtual time stands still here, so the pause before the next page does not end.
     for _ in 0..10 {
-        timestamp(&world);
-        assert!((&mut lookup).now_or_never().is_none());
+        stepper.block_on(pd.timestamp()).unwrap();
+        stepper.run_until_stalled();
+        assert!((&mut report).now_or_never().is_none());
     }
 
-    let response = loop {
-        stepper.advance(Duration::from_millis(1));
-        timestamp(&world);
-
-        if let Some(response) = (&mut lookup).now_or_never() {
-            break response.unwrap();
-        }
-    };
-    assert_eq!(response.get_region().get_id(), LAST_REGION_ID);
+    stepper.advance(Duration::from_millis(100));
+    report.now_or_never().unwrap().unwrap().unwrap();
+    stepper.shutdown();
 }

@@ -63,17 +63,9 @@ impl World {
 
     /// Stops the server, loses what was not synced, and starts another on the same port.
     pub(crate) fn restart(&mut self) {
-        self.restart_on(&self.runtime.clone());
-    }
-
-    pub(crate) fn restart_in_virtual_time(&mut self, stepper: &Stepper) {
-        self.restart_on(&with_virtual_time(&self.runtime, stepper));
-    }
-
-    fn restart_on(&mut self, server_runtime: &Runtime) {
         self.stop();
         self.engine = self.engine.crash();
-        let server = start(&self.engine, server_runtime, &self.address);
+        let server = start(&self.engine, &self.runtime, &self.address);
         assert_eq!(server.cluster_id(), self.cluster_id);
         self.server = Some(server);
         let channel = ChannelBuilder::new(Arc::clone(&self.env))

@@ -1,7 +1,7 @@
 //! Flow control throttles individual writes before the engine stalls all of them.
 //!
-//! All tests run in virtual time. Most use synthetic engine metrics; the last reads RocksDB's. The
-//! `flow-control` scenario of `cargo xtask bench` floods RocksDB in real time.
+//! All tests run in virtual time. Most use synthetic engine metrics; the last two read RocksDB's.
+//! The `flow-control` scenario of `cargo xtask bench` floods RocksDB in real time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,11 +9,8 @@ use std::time::Duration;
 
 use engine_mem::MemEngine;
 use engine_rocks::RocksEngine;
-use engine_traits::{
-    Backlog, Cf, CfPressure, CompactionFilterFactory, KvEngine, Verdict, WritePressure, WriteStall,
-};
+use engine_traits::{Backlog, Cf, CfPressure, KvEngine, WritePressure, WriteStall};
 use futures::future::{BoxFuture, FutureExt as _, join_all};
-use parking_lot::RwLock;
 use storage::{BatchRollback, Config, Error, FlowControlConfig, PessimisticRollback, ResolveLock};
 
 use crate::harness::{World, tracker};
@@ -385,31 +382,20 @@ fn flood_does_not_stall_the_engine() {
 #[test]
 fn writes_are_throttled_before_rocksdb_stalls() {
     let directory = tempfile::TempDir::new().unwrap();
-    let engine = RocksEngine::open(directory.path(), &engine_rocks::Config::default()).unwrap();
-    let config = Config::default();
+    let mut config = Config::default();
+    config.flow_control.l0_files_threshold = 10;
+
+    // No compaction starts before flow control does, so each flush adds one file to level 0.
+    let mut engine_config = engine_rocks::Config::default();
+    let compaction_trigger = config.flow_control.l0_files_threshold as i32 + 1;
+    engine_config.defaultcf.level0_file_num_compaction_trigger = compaction_trigger;
+    let engine = RocksEngine::open(directory.path(), &engine_config).unwrap();
     let world = World::over(engine.clone(), 1, &config);
 
     let flow_control = world.storage.flow_control();
     let watched = engine.clone();
     drop(world.start(flow_control.clone().watch(move || watched.write_pressure())));
 
-    // No compaction gets past its first key while the gate is closed, so each flush adds one file
-    // to level 0. The guard is dropped before the engine, which waits for its compactions.
-    let gate = Arc::new(RwLock::new(()));
-    let _closed_gate = gate.write();
-    let gate_of_filters = gate.clone();
-    let wait_at_gate: CompactionFilterFactory = Arc::new(move || {
-        let gate = gate_of_filters.clone();
-        Box::new(move |_key, _value| {
-            drop(gate.read());
-            Verdict::Keep
-        })
-    });
-    engine
-        .filter_compactions(Cf::Default, wait_at_gate)
-        .unwrap();
-
-    // All files have the same key. RocksDB would move disjoint ones down without a compaction.
     let put = || {
         let pair = (b"k".to_vec(), b"v".to_vec());
         let put = world
@@ -438,4 +424,15 @@ fn writes_are_throttled_before_rocksdb_stalls() {
     assert!(flow_control.rate().is_some());
     assert_eq!(engine.write_pressure().unwrap().held_back, WriteStall::Free);
     assert_eq!(engine.stats().stall_micros, 0);
+}
+
+#[test]
+fn default_threshold_is_below_the_level0_limit_of_rocksdb() {
+    let directory = tempfile::TempDir::new().unwrap();
+    let engine = RocksEngine::open(directory.path(), &engine_rocks::Config::default()).unwrap();
+    let threshold = FlowControlConfig::default().l0_files_threshold;
+
+    for cf in engine.write_pressure().unwrap().cfs {
+        assert!(threshold < cf.limit.level0_files, "{}", cf.cf);
+    }
 }

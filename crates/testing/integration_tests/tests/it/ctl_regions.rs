@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer, binaries, request};
+use integration_tests::{PdServer, PollPauses, TikvServer, binaries, request};
 use serde_json::{Value, json};
-use tokio::time::{Instant, interval};
+use tokio::time::Instant;
 
 use crate::pd_ctl::Admin;
 
@@ -58,14 +58,14 @@ impl Ctl {
     /// Polls the region of a key until a condition holds.
     async fn until(&self, key: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + TIMEOUT;
-        let mut ticks = interval(Duration::from_millis(100));
+        let mut pauses = PollPauses::start();
         loop {
             let region = self.region(key);
             if is_so(&region) {
                 return region;
             }
             assert!(Instant::now() < deadline, "{region}");
-            ticks.tick().await;
+            pauses.pause().await;
         }
     }
 }

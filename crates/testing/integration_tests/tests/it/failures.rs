@@ -3,11 +3,13 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use integration_tests::{Process, SmallDisk, TikvServer, binaries, free_address, request};
+use integration_tests::{
+    PollPauses, Process, SmallDisk, TikvServer, binaries, free_address, request,
+};
 use serde_json::Value;
 use tempfile::TempDir;
 use tikv_client::RawClient;
-use tokio::time::{Instant, interval};
+use tokio::time::Instant;
 
 use crate::clients;
 use crate::replicas::{FIRST_REGIONS, until, voters};
@@ -55,14 +57,14 @@ impl Cluster {
     /// Waits until `status` exits with `code`.
     async fn wait_for_status(&self, code: i32) {
         let deadline = Instant::now() + TIMEOUT;
-        let mut ticks = interval(Duration::from_millis(100));
+        let mut pauses = PollPauses::start();
         loop {
             let output = self.ctl("status");
             if output.status.code() == Some(code) {
                 return;
             }
             assert!(Instant::now() < deadline, "not {code}: {}", text(&output));
-            ticks.tick().await;
+            pauses.pause().await;
         }
     }
 
@@ -156,10 +158,10 @@ pub(crate) fn text(output: &Output) -> String {
 
 pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    let mut ticks = interval(Duration::from_millis(100));
+    let mut pauses = PollPauses::start();
     while !is_so() {
         assert!(Instant::now() < deadline, "not in time: {what}");
-        ticks.tick().await;
+        pauses.pause().await;
     }
 }
 
@@ -314,6 +316,9 @@ async fn documented_commands_replace_a_lost_server() {
             .await;
         }
     }
+
+    // The new member can name the others only once it has its replica of PD's metadata.
+    cluster.wait_for_status(0).await;
 
     // Kill two of the three remaining PD members.
     for number in [0, 1] {

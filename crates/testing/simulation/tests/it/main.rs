@@ -12,6 +12,10 @@ use std::thread;
 
 use simulation::{first_failure, play};
 
+/// A fifth of the time is spent in the allocator.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 const SEEDS: u64 = 500;
 /// Number of seeds that are run twice.
 const TWICE: u64 = 12;
