@@ -205,7 +205,7 @@ impl NodeBuilder {
     ///
     /// A node that keeps its data in memory, for a program's own tests:
     ///
-    /// ```no_run
+    /// ```
     /// use std::path::Path;
     ///
     /// use engine_mem::MemEngine;
@@ -274,7 +274,7 @@ impl NodeBuilder {
     ///
     /// Regions replicated by Raft, with their logs in the data directory:
     ///
-    /// ```no_run
+    /// ```
     /// # use server::config::Config;
     /// # let directory = tempfile::tempdir()?;
     /// # let mut config = Config::default();

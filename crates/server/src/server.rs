@@ -47,7 +47,7 @@ pub struct ServerOptions {
 ///
 /// Serve a `Storage` over gRPC, without PD or a status server:
 ///
-/// ```no_run
+/// ```
 /// # let runtime = runtime::Runtime::system("example", 1)?;
 /// # let region = kv::LocalRegion::all_keys(2, 1, 3);
 /// # let on_fatal = std::sync::Arc::new(|reason: &str| panic!("the engine failed: {reason}"));

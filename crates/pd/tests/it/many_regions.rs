@@ -1,7 +1,6 @@
 //! A PD that starts with more regions than it loads before it serves.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt as _;
 use pd::change::Change;
@@ -45,11 +44,12 @@ fn new_leader_serves_timestamps_before_it_has_loaded_the_regions() {
     let pd = stepper.block_on(PdInstance::start_shared(&config, store, &runtime));
     let pd = Arc::new(pd.unwrap());
 
-    // The health report needs all regions.
-    let reporter = pd.clone();
-    let mut report = runtime
-        .spawner
-        .spawn(async move { reporter.health().await });
+    // The health report waits for all regions.
+    let request_report = || {
+        let pd = pd.clone();
+        runtime.spawner.spawn(async move { pd.health().await })
+    };
+    let mut report = request_report();
 
     // Virtual time stands still here, so the pause before the next page does not end.
     for _ in 0..10 {
@@ -57,8 +57,11 @@ fn new_leader_serves_timestamps_before_it_has_loaded_the_regions() {
         stepper.run_until_stalled();
         assert!((&mut report).now_or_never().is_none());
     }
+    stepper.block_on(report).unwrap().unwrap();
 
-    stepper.advance(Duration::from_millis(100));
-    report.now_or_never().unwrap().unwrap().unwrap();
+    // It waits for nothing else.
+    let report = request_report();
+    stepper.run_until_stalled();
+    assert!(report.now_or_never().is_some());
     stepper.shutdown();
 }
