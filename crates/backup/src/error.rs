@@ -4,6 +4,10 @@ use kvproto::brpb;
 use kvproto::errorpb;
 use kvproto::kvrpcpb::LockInfo;
 
+/// BR gives up only when a store has sent this many errors in one round. It repeats for ever
+/// otherwise, also after a gRPC error.
+const FATAL_REPEATS: usize = 11;
+
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug, thiserror::Error)]
@@ -16,6 +20,9 @@ pub(crate) enum Error {
     Locked(Box<LockInfo>),
     #[error("the request is for cluster {request}, but the store belongs to {current}")]
     ClusterId { current: u64, request: u64 },
+    /// The storage has an outage. The client asks for the range again.
+    #[error("{0}")]
+    StorageUnavailable(String),
     /// The backup fails.
     #[error("{0}")]
     Failed(String),
@@ -26,6 +33,14 @@ pub(crate) enum Error {
 impl Error {
     pub(crate) fn failed(what: impl ToString) -> Error {
         Error::Failed(what.to_string())
+    }
+
+    /// Returns how many times the store sends an error that ends a request.
+    pub(crate) fn repeats(&self) -> usize {
+        match self {
+            Error::StorageUnavailable(_) => 1,
+            _ => FATAL_REPEATS,
+        }
     }
 
     pub(crate) fn response(&self) -> brpb::BackupResponse {
@@ -39,7 +54,7 @@ impl Error {
                 let details = error.mut_cluster_id_error();
                 (details.current, details.request) = (*current, *request);
             }
-            Error::Failed(_) | Error::Disconnected(_) => {}
+            Error::StorageUnavailable(_) | Error::Failed(_) | Error::Disconnected(_) => {}
         }
         response
     }
@@ -75,7 +90,12 @@ impl From<engine_traits::Error> for Error {
 
 impl From<external_storage::Error> for Error {
     fn from(error: external_storage::Error) -> Error {
-        Error::failed(error)
+        let message = error.to_string();
+
+        match external_storage::internal::is_unavailable(&message) {
+            true => Error::StorageUnavailable(message),
+            false => Error::Failed(message),
+        }
     }
 }
 
@@ -90,5 +110,22 @@ impl From<std::io::Error> for Error {
         Error::Failed(format!(
             "failed to use a temporary file in the data directory: {error}"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outage_of_the_storage_does_not_make_br_give_up() {
+        let repeats =
+            |message: &str| Error::from(external_storage::Error::Io(message.into())).repeats();
+
+        assert_eq!(
+            repeats("the storage is unavailable (timeout after 2m): 503"),
+            1
+        );
+        assert_eq!(repeats("400 Bad Request"), FATAL_REPEATS);
     }
 }

@@ -6,6 +6,7 @@ use api_version::ApiVersion;
 use cluster_control::transfer::Frame;
 use concurrency_manager::KeySpan;
 use engine_traits::{Cf, Compression, KvEngine};
+use external_storage::internal::Opener;
 use external_storage::{Cipher, IV_BYTES, RateLimiter, sha256};
 use kv::{Engine as _, Snapshot, SnapshotContext};
 use kvproto::brpb::{BackupRequest, BackupResponse, CompressionType, File};
@@ -97,6 +98,7 @@ fn bound(encoded: &[u8]) -> Option<Key> {
 impl<'a, E: KvEngine> Job<'a, E> {
     pub(crate) fn new(
         store: &'a BackupParts<E>,
+        storages: &Opener,
         request: &'a BackupRequest,
         responses: &'a mut Responses,
     ) -> Result<Self> {
@@ -117,7 +119,7 @@ impl<'a, E: KvEngine> Job<'a, E> {
             output: Output {
                 responses,
                 storage: has_storage
-                    .then(|| store.policy.open(backend))
+                    .then(|| storages.open_for_client(&store.policy, backend))
                     .transpose()?,
                 limiter: RateLimiter::new(runtime),
             },

@@ -7,22 +7,19 @@ use cluster_control::transfer::{Frame, PULL};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use external_storage::Policy;
+use external_storage::internal::Opener;
 use grpcio::{RpcContext, ServerStreamingSink, Service, ServiceBuilder};
 use kvproto::brpb::{Backup, BackupRequest, BackupResponse, create_backup};
 use pd_client::RpcClient;
 use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use resource_control::BackgroundLimits;
-use runtime::Runtime;
+use runtime::{Runtime, Shutdown};
 use tokio::sync::Semaphore;
 
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::output::Responses;
-
-/// BR gives up only when a store has sent this many errors in one round. It repeats for ever
-/// otherwise, also after a gRPC error.
-const ERROR_REPEATS: usize = 11;
 
 /// The arguments of [`BackupService::new`].
 pub struct BackupParts<E: KvEngine> {
@@ -50,6 +47,7 @@ pub struct BackupParts<E: KvEngine> {
 #[derive(Clone)]
 pub struct BackupService<E: KvEngine> {
     parts: Arc<BackupParts<E>>,
+    storages: Opener,
     threads: Arc<Semaphore>,
     background: Option<BackgroundLimits>,
 }
@@ -58,6 +56,7 @@ impl<E: KvEngine> BackupService<E> {
     /// Creates a service, which starts no thread until it is called.
     pub fn new(parts: BackupParts<E>) -> Self {
         BackupService {
+            storages: Opener::of_store(&parts.runtime, None),
             threads: Arc::new(Semaphore::new(parts.threads)),
             parts: Arc::new(parts),
             background: None,
@@ -68,6 +67,14 @@ impl<E: KvEngine> BackupService<E> {
     #[must_use]
     pub fn with_background_limits(mut self, limits: BackgroundLimits) -> Self {
         self.background = Some(limits);
+        self
+    }
+
+    /// Stops waiting for an unavailable storage when `shutdown` is triggered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_shutdown(mut self, shutdown: Shutdown) -> Self {
+        self.storages = Opener::of_store(&self.parts.runtime, Some(shutdown));
         self
     }
 
@@ -95,10 +102,9 @@ impl<E: KvEngine> BackupService<E> {
                 .background
                 .as_ref()
                 .map(|it| it.throttle(request.get_context()));
-            let work =
-                throttle
-                    .unwrap_or_default()
-                    .run(serve(this.parts.clone(), request, responses));
+            let work = serve(this.parts.clone(), this.storages, request, responses);
+            let work = throttle.unwrap_or_default().run(work);
+
             // The client has disconnected, or the store is stopping.
             let _ = this
                 .parts
@@ -112,16 +118,21 @@ impl<E: KvEngine> BackupService<E> {
 
 async fn serve<E: KvEngine>(
     parts: Arc<BackupParts<E>>,
+    storages: Opener,
     request: BackupRequest,
     mut responses: Responses,
 ) -> Result<()> {
-    let done = async { Job::new(&parts, &request, &mut responses)?.run().await };
+    let done = async {
+        Job::new(&parts, &storages, &request, &mut responses)?
+            .run()
+            .await
+    };
     match done.await {
         Ok(()) => {}
         Err(error @ Error::Disconnected(_)) => return Err(error),
         Err(error) => {
             tracing::warn!(%error, "backup request failed");
-            for _ in 0..ERROR_REPEATS {
+            for _ in 0..error.repeats() {
                 responses.send(Frame::Message(error.response())).await?;
             }
         }

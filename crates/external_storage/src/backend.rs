@@ -1,71 +1,174 @@
-//! Opens the storage that a request names, if the store's policy allows it.
+//! Decides whether a store opens the storage that a request names.
+//!
+//! A request without credentials makes the store use its own. Two rules protect them:
+//!
+//! 1. GCS and Azure take a bearer token, which its receiver can use for anything. So the store
+//!    sends its own only to the provider, or to the endpoint in its own environment. S3 takes a
+//!    signature instead, which is valid for one request.
+//! 2. A role or a profile is an identity other than the store's. So a request can select one only
+//!    for a storage that the operator has listed.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use kvproto_messages::brpb::StorageBackend;
+use kvproto_messages::brpb::{StorageBackend, StorageBackend_oneof_backend as Backend};
+use runtime::Runtime;
 
+use crate::cloud::{azure, gcs};
+use crate::environment::Environment;
 use crate::local::Local;
-use crate::s3::S3;
+use crate::opener::{Opener, complete};
 use crate::{Error, ExternalStorage, Result, describe};
 
 /// The storages that requests may make a store use. The default allows all.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {
-    /// Directories, and URLs of the form `https://HOST/BUCKET` or `s3://BUCKET` with an optional
-    /// prefix. Each allows what lies below it. An empty list allows everything.
+    /// Directories, and URLs of the form `https://HOST/BUCKET`, `s3://BUCKET`, `gcs://BUCKET` or
+    /// `azure://CONTAINER` with an optional prefix. Each allows what lies below it. An empty list
+    /// allows everything.
     pub allowed: Vec<String>,
     /// The store's data directory, which is never allowed.
     pub data_dir: Option<PathBuf>,
 }
 
-/// Opens a storage without restrictions.
+/// Returns the opener for callers that have no runtime. Its threads run until the process ends.
+fn shared_opener() -> Result<&'static Opener> {
+    static OPENER: LazyLock<std::io::Result<Opener>> = LazyLock::new(|| {
+        let runtime = Runtime::system("storage", 1)?;
+        Ok(Opener::of_store(&runtime, None))
+    });
+
+    let opener = OPENER.as_ref();
+    opener.map_err(|error| Error::of_file("failed to start a thread", error))
+}
+
+/// Opens a storage without restrictions. An object store repeats a request for two minutes after a
+/// transient failure.
 pub fn open(backend: &StorageBackend) -> Result<Arc<dyn ExternalStorage>> {
-    Policy::default().open(backend)
+    match backend.has_local() {
+        true => Policy::default().open(backend),
+        false => shared_opener()?.open(backend),
+    }
 }
 
 impl Policy {
     /// Opens a storage. Fails with [`Error::PermissionDenied`] if it is not allowed.
     pub fn open(&self, backend: &StorageBackend) -> Result<Arc<dyn ExternalStorage>> {
-        if backend.has_local() {
-            let path = Path::new(backend.get_local().get_path());
-            let local = Local::open(path, self.data_dir.clone())?;
-            let contains = |it: &Path| {
-                it.canonicalize()
-                    .is_ok_and(|it| local.root().starts_with(it))
-            };
-            self.check(backend, contains)?;
-            return Ok(Arc::new(local));
+        match backend.has_local() {
+            true => Ok(Arc::new(self.open_local(backend)?)),
+            false => shared_opener()?.open_for_client(self, backend),
         }
-        if !backend.has_s3() {
-            let text = "only local directories and S3 are supported as backup storage";
-            return Err(Error::Invalid(text.to_owned()));
-        }
-        let config = backend.get_s3();
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
-        let bucket = config.get_bucket();
-        if !bucket.starts_with(char::is_alphanumeric) || !bucket.chars().all(is_plain) {
-            return Err(Error::Invalid(format!("invalid S3 bucket name {bucket:?}")));
-        }
-        // The region becomes part of a host name.
-        if !config.get_region().chars().all(is_plain) {
-            return Err(Error::Invalid("invalid S3 region".to_owned()));
-        }
-        let url = describe(backend);
-        let is_below = |it: &Path| !url.contains("..") && Path::new(&url).starts_with(it);
-        self.check(backend, is_below)?;
-        Ok(Arc::new(S3::open(config)?))
     }
 
-    fn check(&self, backend: &StorageBackend, contains: impl Fn(&Path) -> bool) -> Result<()> {
-        match self.allowed.is_empty() || self.allowed.iter().any(|it| contains(Path::new(it))) {
-            true => Ok(()),
-            false => Err(Error::PermissionDenied(format!(
-                "{} is not in backup.allowed-storage of this store",
-                describe(backend)
-            ))),
-        }
+    pub(crate) fn open_local(&self, backend: &StorageBackend) -> Result<Local> {
+        let path = Path::new(backend.get_local().get_path());
+        let local = Local::open(path, self.data_dir.clone())?;
+
+        self.check(backend, |allowed| {
+            let directory = Path::new(allowed).canonicalize();
+            directory.is_ok_and(|directory| local.root().starts_with(directory))
+        })?;
+        Ok(local)
     }
+
+    /// Returns the completed options of an object store, if the store may use them.
+    pub(crate) fn admit_cloud(
+        &self,
+        requested: &StorageBackend,
+        environment: &Environment,
+    ) -> Result<StorageBackend> {
+        let completed = complete(requested, environment)?;
+        let mut urls = vec![describe(&completed)];
+
+        // A URL without a host, such as `s3://BUCKET`, means the server that the store uses if a
+        // request names none.
+        let hostless = without_server(requested);
+        let on_own_server = complete(&hostless, environment);
+        let is_on_own_server = on_own_server.is_ok_and(|backend| describe(&backend) == urls[0]);
+        if is_on_own_server {
+            urls.push(describe(&hostless));
+        }
+
+        self.check(requested, |allowed| {
+            let allowed = with_main_scheme(allowed);
+            let is_below =
+                |url: &String| !url.contains("..") && Path::new(url).starts_with(&allowed);
+            urls.iter().any(is_below)
+        })?;
+
+        if !is_on_own_server && sends_own_token_to_endpoint(requested, &completed) {
+            return Err(Error::PermissionDenied(format!(
+                "the store does not send its own credentials to {}; pass credentials with the request",
+                describe(&completed)
+            )));
+        }
+        if self.allowed.is_empty() && selects_other_identity(requested) {
+            return Err(Error::PermissionDenied(format!(
+                "without keys, the options role-arn and profile need {} in backup.allowed-storage \
+                 of this store",
+                describe(requested)
+            )));
+        }
+        Ok(completed)
+    }
+
+    fn check(&self, backend: &StorageBackend, contains: impl Fn(&str) -> bool) -> Result<()> {
+        if self.allowed.is_empty() || self.allowed.iter().any(|allowed| contains(allowed)) {
+            return Ok(());
+        }
+
+        Err(Error::PermissionDenied(format!(
+            "{} is not in backup.allowed-storage of this store",
+            describe(backend)
+        )))
+    }
+}
+
+/// Returns `backend` without the options that select a server.
+fn without_server(backend: &StorageBackend) -> StorageBackend {
+    let mut backend = backend.clone();
+
+    match &mut backend.backend {
+        Some(Backend::s3(config)) => config.clear_endpoint(),
+        Some(Backend::gcs(config)) => config.clear_endpoint(),
+        Some(Backend::azure_blob_storage(config)) => {
+            config.clear_endpoint();
+            config.clear_account_name();
+        }
+        _ => {}
+    }
+    backend
+}
+
+/// Replaces the other name of a scheme with the one that [`describe`] uses.
+fn with_main_scheme(url: &str) -> String {
+    match url.split_once("://") {
+        Some(("gs", rest)) => format!("gcs://{rest}"),
+        Some(("azblob", rest)) => format!("azure://{rest}"),
+        _ => url.to_owned(),
+    }
+}
+
+/// Returns whether a request has no credentials, and names an endpoint other than the provider's.
+fn sends_own_token_to_endpoint(requested: &StorageBackend, completed: &StorageBackend) -> bool {
+    match &requested.backend {
+        Some(Backend::gcs(config)) => {
+            config.credentials_blob.is_empty() && !gcs::endpoint_of(config).is_empty()
+        }
+        Some(Backend::azure_blob_storage(config)) => {
+            let default_endpoint = azure::default_endpoint(completed.get_azure_blob_storage());
+            let endpoint = config.endpoint.trim_end_matches('/');
+
+            !azure::has_credentials(config) && !endpoint.is_empty() && endpoint != default_endpoint
+        }
+        _ => false,
+    }
+}
+
+fn selects_other_identity(requested: &StorageBackend) -> bool {
+    let config = requested.get_s3();
+
+    config.access_key.is_empty() && !(config.role_arn.is_empty() && config.profile.is_empty())
 }
 
 #[cfg(test)]

@@ -3,10 +3,13 @@
 
 mod backend;
 mod cipher;
+mod cloud;
+mod environment;
 mod error;
 mod local;
+mod opener;
 mod rate_limiter;
-mod s3;
+mod retry;
 mod storage;
 mod url;
 
@@ -17,3 +20,11 @@ pub use openssl::sha::{Sha256, sha256};
 pub use rate_limiter::RateLimiter;
 pub use storage::{CHUNK_BYTES, ExternalStorage, ObjectReader, ObjectWriter, read_chunk};
 pub use url::{describe, parse_url};
+
+/// Items that only the workspace needs. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::environment::Environment;
+    pub use crate::opener::Opener;
+    pub use crate::retry::{Retry, is_unavailable, was_stopped};
+}

@@ -18,7 +18,11 @@ use crate::rewrite;
 
 impl<E: KvEngine> Importer<E> {
     pub(crate) async fn stage_download(self, request: DownloadRequest) -> Result<Option<Range>> {
-        let storage = self.0.parts.policy.open(request.get_storage_backend())?;
+        let backend = request.get_storage_backend();
+        let storage = self
+            .storages()
+            .open_for_client(&self.0.parts.policy, backend)?;
+
         let mut object = storage.open(request.get_name())?;
         let chunks = stream::iter(std::iter::from_fn(|| object.next_chunk().transpose()));
         self.stage_backup_file(&request, chunks.err_into()).await

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
 use engine_traits::{CfPressure, KvEngine};
+use external_storage::internal::Opener;
 use external_storage::{Policy, RateLimiter};
 use kv::{DiskStatus, region_error};
 use kvproto::errorpb;
@@ -62,6 +63,7 @@ pub(crate) struct Shared<E: KvEngine> {
     pub(crate) downloads: Semaphore,
     verifications: Semaphore,
     limiter: RateLimiter,
+    storages: OnceLock<Opener>,
     background: Mutex<Option<BackgroundLimits>>,
     before_ingest: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The download speed limit of each task, and when it ends.
@@ -81,6 +83,7 @@ impl<E: KvEngine> Importer<E> {
     pub fn with_threads(parts: ImporterParts<E>, threads: usize) -> Self {
         Importer(Arc::new(Shared {
             limiter: RateLimiter::new(&parts.runtime),
+            storages: OnceLock::new(),
             background: Mutex::default(),
             before_ingest: OnceLock::new(),
             parts,
@@ -106,6 +109,23 @@ impl<E: KvEngine> Importer<E> {
     pub fn with_before_ingest(self, hook: impl Fn() + Send + Sync + 'static) -> Self {
         self.0.before_ingest.get_or_init(|| Box::new(hook));
         self
+    }
+
+    /// Stops waiting for an unavailable storage when `shutdown` is triggered. It has an effect only
+    /// before the first download.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_shutdown(self, shutdown: runtime::Shutdown) -> Self {
+        let create = || Opener::of_store(&self.0.parts.runtime, Some(shutdown));
+
+        self.0.storages.get_or_init(create);
+        self
+    }
+
+    pub(crate) fn storages(&self) -> &Opener {
+        let create = || Opener::of_store(&self.0.parts.runtime, None);
+
+        self.0.storages.get_or_init(create)
     }
 
     pub(crate) fn throttle(&self, ctx: &Context) -> Throttle {

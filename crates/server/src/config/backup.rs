@@ -17,8 +17,9 @@ pub struct BackupConfig {
     /// space in the data directory.
     pub sst_max_size: ReadableSize,
     /// The only places to which clients may make the store write backups, and from which they may
-    /// make it download: directories, `s3://BUCKET/PREFIX` or `https://HOST/BUCKET/PREFIX`. If
-    /// empty, any client can make it use any directory but its data directory, and any URL.
+    /// make it download: directories, `s3://BUCKET/PREFIX`, `gcs://BUCKET/PREFIX`,
+    /// `azure://CONTAINER/PREFIX` or `https://HOST/BUCKET/PREFIX`. If empty, any client can make it
+    /// use any directory but its data directory, and any URL.
     pub allowed_storage: Vec<String>,
 }
 

@@ -14,7 +14,7 @@ const IMPORT_SST: &[Served] = &[
     ("Ingest", "every replica needs the staged file"),
     ("Compact", ""),
     ("SetDownloadSpeedLimit", ""),
-    ("Download", "one file, from a directory or S3"),
+    ("Download", "one file, from a directory, S3, GCS or Azure"),
     ("Write", ""),
     ("RawWrite", ""),
     ("MultiIngest", ""),
@@ -24,7 +24,7 @@ const IMPORT_SST: &[Served] = &[
 
 const BACKUP: &[Served] = &[(
     "backup",
-    "to a directory or S3; see [backup.md](../operate/backup.md)",
+    "to a directory, S3, GCS or Azure; see [backup.md](../operate/backup.md)",
 )];
 
 /// Returns a section of the coverage page for each service.

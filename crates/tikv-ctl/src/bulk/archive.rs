@@ -7,16 +7,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
+use external_storage::internal::Environment;
 use external_storage::{Cipher, ExternalStorage, IV_BYTES, Sha256, sha256};
 use kvproto::brpb::{BackupMeta, CipherInfo, File, StorageBackend};
 use kvproto::encryptionpb::EncryptionMethod;
 use protobuf::Message as _;
-use runtime::Rng;
+use runtime::{Rng, Runtime};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use txn_types::KeyRange;
 
+use super::outage::Storages;
 use super::totals::Totals;
 use crate::flags::bulk::KeyArgs;
 use crate::output::Output;
@@ -99,8 +101,11 @@ pub(super) fn parts(meta: &BackupMeta) -> anyhow::Result<Vec<Part<'_>>> {
 pub(super) struct Archive {
     /// The location, without credentials.
     pub(super) name: String,
+    /// What the stores get, including the keys from the environment, as with BR.
     pub(super) backend: StorageBackend,
     pub(super) storage: Arc<dyn ExternalStorage>,
+    /// The same storage, for requests that are not worth waiting for.
+    pub(super) optional_storage: Arc<dyn ExternalStorage>,
     pub(super) cipher: CipherInfo,
 }
 
@@ -125,27 +130,38 @@ fn cipher_of(args: &KeyArgs) -> anyhow::Result<CipherInfo> {
     Ok(cipher)
 }
 
-/// Parses a location. Credentials in the environment are passed on to the stores, as BR does.
-pub(super) fn backend_of(url: &str) -> anyhow::Result<StorageBackend> {
-    let mut backend = external_storage::parse_url(url)?;
-    if backend.has_s3() && backend.get_s3().get_access_key().is_empty() {
-        let (s3, variable) = (backend.mut_s3(), |name| {
-            std::env::var(name).unwrap_or_default()
-        });
-        s3.set_access_key(variable("AWS_ACCESS_KEY_ID"));
-        s3.set_secret_access_key(variable("AWS_SECRET_ACCESS_KEY"));
-        s3.set_session_token(variable("AWS_SESSION_TOKEN"));
-    }
-    Ok(backend)
+/// Runs `backup verify`.
+pub(super) fn verify(url: &str, key: &KeyArgs) -> anyhow::Result<Output> {
+    let runtime = Runtime::system("bulk", 1).context("failed to start a thread")?;
+    let storages = Storages::new(Environment::of_process(), &runtime, Arc::default());
+
+    Archive::open(&storages, url, key)?.verify()
+}
+
+/// A file of a backup differs from its entry in the metadata.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Damaged(String);
+
+/// Returns whether an error of [`Archive::check_file`] says anything about the backup itself.
+fn is_damage(error: &anyhow::Error) -> bool {
+    use external_storage::Error::{Invalid, NotFound};
+
+    error.is::<Damaged>() || matches!(error.downcast_ref(), Some(NotFound(_) | Invalid(_)))
 }
 
 impl Archive {
-    pub(super) fn open(url: &str, key: &KeyArgs) -> anyhow::Result<Archive> {
-        let backend = backend_of(url)?;
+    pub(super) fn open(storages: &Storages, url: &str, key: &KeyArgs) -> anyhow::Result<Archive> {
+        let cipher = cipher_of(key)?;
+        let backend = storages
+            .required
+            .resolve(&external_storage::parse_url(url)?)?;
+
         Ok(Archive {
             name: external_storage::describe(&backend),
-            storage: external_storage::open(&backend)?,
-            cipher: cipher_of(key)?,
+            storage: storages.required.open(&backend)?,
+            optional_storage: storages.optional.open(&backend)?,
+            cipher,
             backend,
         })
     }
@@ -229,31 +245,37 @@ impl Archive {
             size += chunk.len() as u64;
         }
         let (name, expected) = (file.get_name(), file.get_size());
-        ensure!(size == expected, "{name} has {size} bytes, not {expected}");
+        ensure!(
+            size == expected,
+            Damaged(format!("{name} has {size} bytes, not {expected}"))
+        );
         ensure!(
             hash.finish() == file.get_sha256(),
-            "{name} does not match its SHA-256"
+            Damaged(format!("{name} does not match its SHA-256"))
         );
         Ok(())
     }
 
-    /// Runs `backup verify`.
-    pub(super) fn verify(&self) -> anyhow::Result<Output> {
+    fn verify(&self) -> anyhow::Result<Output> {
         let meta = self.read_meta()?;
         parts(&meta)?;
-        let problems = meta
-            .get_files()
-            .iter()
-            .filter_map(|it| self.check_file(it).err());
-        let problems: Vec<_> = problems.map(|it| it.to_string()).collect();
-        match problems.is_empty() {
-            true => Ok(self.describe("verified", &meta)),
-            false => Err(anyhow!(
-                "{} is damaged:\n{}",
-                self.name,
-                problems.join("\n")
-            )),
+
+        let mut problems = Vec::new();
+        for file in meta.get_files() {
+            match self.check_file(file) {
+                Ok(()) => {}
+                Err(error) if is_damage(&error) => problems.push(error.to_string()),
+                Err(error) => return Err(error.context(format!("failed to verify {}", self.name))),
+            }
         }
+
+        ensure!(
+            problems.is_empty(),
+            "{} is damaged:\n{}",
+            self.name,
+            problems.join("\n")
+        );
+        Ok(self.describe("verified", &meta))
     }
 
     pub(super) fn describe(&self, result: &str, meta: &BackupMeta) -> Output {
@@ -285,4 +307,85 @@ impl Archive {
 
 fn hash_line(meta: &[u8]) -> String {
     format!("{}  {META}\n", hex::encode(sha256(meta)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use test_tools::object_server::{ObjectServer, Response};
+
+    use super::*;
+
+    const FILE: &str = "/bucket/1/a.sst";
+
+    /// Returns a backup of one file, for a process whose variables name the server and the keys.
+    fn backup_on(server: &ObjectServer, stop: Arc<AtomicBool>) -> Archive {
+        let runtime = Runtime::system("test", 1).unwrap();
+        let environment = Environment::from_iter([
+            ("AWS_ENDPOINT_URL", server.endpoint().as_str()),
+            ("AWS_REGION", "eu-west-1"),
+            ("AWS_ACCESS_KEY_ID", "user"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ]);
+        let storages = Storages::new(environment, &runtime, stop);
+        let archive = Archive::open(&storages, "s3://bucket", &KeyArgs { key_file: None }).unwrap();
+
+        let mut file = File::default();
+        file.set_name("1/a.sst".to_owned());
+        file.set_size(5);
+        file.set_sha256(sha256(b"bytes").to_vec());
+        server.put(FILE, b"bytes");
+
+        let mut meta = BackupMeta::default();
+        meta.set_cluster_id(1);
+        meta.set_is_raw_kv(true);
+        meta.mut_files().push(file);
+        archive.write_meta(&meta, &runtime.rng).unwrap();
+
+        archive
+    }
+
+    #[test]
+    fn stores_get_the_endpoint_the_region_and_the_keys_of_the_environment() {
+        let server = ObjectServer::start();
+
+        let archive = backup_on(&server, Arc::default());
+
+        let config = archive.backend.get_s3();
+        assert_eq!(config.get_endpoint(), server.endpoint());
+        assert_eq!(config.get_region(), "eu-west-1");
+        assert_eq!(config.get_secret_access_key(), "secret");
+    }
+
+    #[test]
+    fn unreadable_file_is_not_called_damaged() {
+        let server = ObjectServer::start();
+        let archive = backup_on(&server, Arc::default());
+        let error = || format!("{:#}", archive.verify().unwrap_err());
+        archive.verify().unwrap();
+
+        server.put(FILE, b"other");
+        assert!(error().contains("is damaged"), "{}", error());
+
+        server.set_fault(|request| (request.path == FILE).then(|| Response::new(403, "")));
+        assert!(
+            !error().contains("is damaged") && error().contains("403"),
+            "{}",
+            error()
+        );
+    }
+
+    #[test]
+    fn interrupt_ends_the_wait_for_the_storage() {
+        let server = ObjectServer::start();
+        let stop = Arc::new(AtomicBool::new(false));
+        let archive = backup_on(&server, stop.clone());
+        server.set_fault(move |_| {
+            stop.store(true, Ordering::Relaxed);
+            Some(Response::error(503, "SlowDown"))
+        });
+
+        assert!(crate::bulk::is_interruption(&archive.verify().unwrap_err()));
+    }
 }

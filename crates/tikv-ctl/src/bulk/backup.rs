@@ -3,13 +3,14 @@
 
 use anyhow::{Context as _, bail, ensure};
 use cluster_control::last_backup;
+use external_storage::ExternalStorage;
 use futures::executor::block_on;
 use kvproto::brpb::{BackupMeta, BackupRange, BackupResponse, CompressionType, RawRange};
 use parking_lot::Mutex;
 use pd_client::PdClient as _;
 use txn_types::{KeyRange, TimeStamp};
 
-use super::archive::{Archive, META, Manifest, WRITER, backend_of};
+use super::archive::{Archive, META, Manifest, WRITER};
 use super::scan::Scan;
 use super::scope::Scope;
 use super::session::{BARRIER_TTL, Session, advise};
@@ -59,7 +60,7 @@ fn plan(session: &Session, args: &BackupArgs, scope: &Scope) -> anyhow::Result<B
     };
     meta.set_backup_result(serde_json::to_string(&manifest)?);
     if let Some(url) = &args.since {
-        let earlier = Archive::open(url, &args.key)?.read_meta()?;
+        let earlier = Archive::open(&session.storages, url, &args.key)?.read_meta()?;
         ensure!(
             earlier.cluster_id == meta.cluster_id,
             "the backup of --since is of another cluster"
@@ -138,12 +139,15 @@ pub(super) fn run(session: &Session, args: &BackupArgs) -> anyhow::Result<Output
         args.destination.as_deref().unwrap_or_default(),
         Scope::of(session, &args.scope)?,
     );
-    let (planned, backend) = (plan(session, args, &scope)?, backend_of(url)?);
+    let (planned, backend) = (
+        plan(session, args, &scope)?,
+        external_storage::parse_url(url)?,
+    );
     if backend.has_local() {
         let path = backend.get_local().get_path();
         std::fs::create_dir_all(path).with_context(|| format!("failed to create {path}"))?;
     }
-    let archive = Archive::open(url, &args.key)?;
+    let archive = Archive::open(&session.storages, url, &args.key)?;
     let mut meta = begin(session, &archive, planned)?;
     let (since, at, barrier) = (meta.start_version, meta.end_version, barrier_of(&meta));
     let hold_gc = || match scope.is_raw {
@@ -170,7 +174,11 @@ pub(super) fn run(session: &Session, args: &BackupArgs) -> anyhow::Result<Output
         session.hold_gc(&kept_barrier(at), at.into(), time.0)?;
     }
     archive.write_meta(&meta, &session.runtime.rng)?;
-    archive.storage.delete(CHECKPOINT)?;
+    if let Err(error) = archive.optional_storage.delete(CHECKPOINT) {
+        print_notice(&format!(
+            "warning: the backup is complete, but its checkpoint stays: {error}"
+        ));
+    }
     if !scope.is_raw {
         [barrier, kept_barrier(since)]
             .iter()
@@ -226,9 +234,16 @@ fn copy(
         request.set_storage_backend(archive.backend.clone());
     }
     let meta = Mutex::new(meta);
-    let save = || {
+    let save = |storage: &dyn ExternalStorage| {
         let bytes = archive.seal(&meta.lock(), &session.runtime.rng)?;
-        anyhow::Ok(archive.storage.write_all(CHECKPOINT, &bytes)?)
+        anyhow::Ok(storage.write_all(CHECKPOINT, &bytes)?)
+    };
+    // An older checkpoint serves too: a resumed backup then copies some parts again.
+    let try_save = || {
+        if let Err(error) = save(&*archive.optional_storage) {
+            let warnings = &session.storages.warnings;
+            warnings.print(&format!("failed to save the progress: {error:#}"));
+        }
     };
     let take = |part: BackupResponse| {
         let mut done = BackupRange::default();
@@ -236,7 +251,10 @@ fn copy(
         meta.lock().mut_ranges().push(done);
         Ok(())
     };
-    save()?;
+
+    // The first checkpoint reserves the destination, and shows that it is writable.
+    save(&*archive.storage)?;
+
     let scan = Scan {
         session,
         scope,
@@ -246,10 +264,9 @@ fn copy(
     };
     let phase = Phase {
         name: "backup",
-        renew: &|| hold_gc().and_then(|()| save()),
+        renew: &|| hold_gc().map(|()| try_save()),
     };
-    // The last checkpoint serves too.
-    scan.run(&phase, &missing).inspect_err(|_| drop(save()))
+    scan.run(&phase, &missing).inspect_err(|_| try_save())
 }
 
 #[cfg(test)]

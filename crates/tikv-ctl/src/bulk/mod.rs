@@ -1,6 +1,6 @@
 //! The commands that move data in bulk: `backup`, `restore`, `import` and `export`.
 //!
-//! They block, and run outside tokio, because the S3 client has a runtime of its own.
+//! They block, and run outside tokio, because the storage client has a runtime of its own.
 
 mod archive;
 mod backup;
@@ -10,6 +10,7 @@ mod import;
 mod jsonl;
 mod load;
 mod locks;
+mod outage;
 mod pairs;
 mod restore;
 mod scan;
@@ -21,7 +22,8 @@ mod workers;
 
 use std::process::ExitCode;
 
-use self::archive::Archive;
+use external_storage::internal::was_stopped;
+
 use self::session::{Interrupted, Session};
 use crate::flags::bulk::{BackupArgs, BackupOp, BulkCommand};
 use crate::flags::{Style, Target};
@@ -34,7 +36,7 @@ pub(crate) fn run(command: BulkCommand, style: Style, target: &Target) -> anyhow
         BulkCommand::Backup(BackupArgs {
             op: Some(BackupOp::Verify { source, key }),
             ..
-        }) => Archive::open(&source, &key)?.verify().map(Some),
+        }) => archive::verify(&source, &key).map(Some),
         BulkCommand::Backup(args) => backup::run(&connect()?, &args).map(Some),
         BulkCommand::Restore(args) => restore::run(&connect()?, &args).map(Some),
         BulkCommand::Import(args) => import::run(&connect()?, &args).map(Some),
@@ -45,10 +47,14 @@ pub(crate) fn run(command: BulkCommand, style: Style, target: &Target) -> anyhow
             output.inspect(|it| print(&it.show(style.json)));
             Ok(ExitCode::SUCCESS)
         }
-        Err(error) if error.is::<Interrupted>() => {
+        Err(error) if is_interruption(&error) => {
             crate::print_notice(&format!("tikv-ctl: {error:#}"));
             Ok(INTERRUPTED.into())
         }
         Err(error) => Err(error),
     }
+}
+
+fn is_interruption(error: &anyhow::Error) -> bool {
+    error.is::<Interrupted>() || error.downcast_ref().is_some_and(was_stopped)
 }

@@ -25,6 +25,7 @@ use txn_types::{KeyRange, TS_LEN, TimeStamp};
 
 use super::archive::{Archive, Manifest, Part, parts};
 use super::load::{Comparison, REGION_BYTES, STAGING_TIME_MAX};
+use super::outage::store_error;
 use super::scope::Scope;
 use super::session::{BARRIER_TTL, Session, advise, check_region_error};
 use super::totals::Totals;
@@ -59,7 +60,7 @@ struct Restore<'a> {
 fn open_chain(session: &Session, args: &RestoreArgs) -> anyhow::Result<Vec<(Archive, BackupMeta)>> {
     let mut chain: Vec<(Archive, BackupMeta)> = Vec::new();
     for url in &args.sources {
-        let archive = Archive::open(url, &args.key)?;
+        let archive = Archive::open(&session.storages, url, &args.key)?;
         let (meta, name) = (archive.read_meta()?, &archive.name);
         let (theirs, ours) = (
             ApiVersion::from(meta.get_api_version()),
@@ -104,10 +105,9 @@ pub(super) fn run(session: &Session, args: &RestoreArgs) -> anyhow::Result<Outpu
         };
         let checked = session.run_tasks(&phase, meta.get_files(), |_, file, bytes| {
             bytes.fetch_add(file.size, Ordering::Relaxed);
-            match archive.local() {
-                Some(_) => archive.check_file(file),
-                // The stores verify the contents, so the files are downloaded only by them.
-                None => Ok(archive.storage.open(file.get_name()).map(drop)?),
+            match args.skip_verify {
+                true => Ok(archive.storage.open(file.get_name()).map(drop)?),
+                false => archive.check_file(file),
             }
         });
         checked.with_context(|| {
@@ -339,11 +339,9 @@ impl<'a> Restore<'a> {
             }
         };
         check_region_error(response.get_error().store_error.as_ref())?;
-        ensure!(
-            !response.has_error(),
-            "{}",
-            response.get_error().get_message()
-        );
+        if response.has_error() {
+            return Err(store_error(response.get_error().get_message()));
+        }
         let (mut range, suffix) = (
             response.take_range(),
             if self.scope.has_versions() { TS_LEN } else { 0 },

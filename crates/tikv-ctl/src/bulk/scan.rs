@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use cluster_control::transfer::{Frame, PULL};
 use external_storage::{ExternalStorage, ObjectWriter};
 use futures::stream::BoxStream;
@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::locks::Resolution;
+use super::outage::store_error;
 use super::scope::Scope;
 use super::session::{Session, Transient, check_region_error, is_transient};
 use super::totals::Totals;
@@ -103,7 +104,7 @@ impl Scan<'_> {
                 }
                 check_region_error(error.has_region_error().then(|| error.get_region_error()))?;
                 if part.has_error() {
-                    bail!("{}", error.get_msg());
+                    return Err(store_error(error.get_msg()));
                 }
                 if part.start_key != wanted.start {
                     return Err(Transient("the region has changed".to_owned()).into());

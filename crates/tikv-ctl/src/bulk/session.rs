@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
 use cluster_control::settings::settings_of;
+use external_storage::internal::Environment;
 use futures::executor::block_on;
 use grpcio::{Channel, RpcStatusCode};
 use kvproto::errorpb;
@@ -18,6 +19,7 @@ use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};
 
+use super::outage::{Stall, StorageUnavailable, Storages};
 use crate::cluster::Cluster;
 use crate::flags::{Style, Target};
 use crate::progress::Progress;
@@ -48,6 +50,7 @@ pub(super) struct Session {
     pub(super) style: Style,
     pub(super) api_version: ApiVersion,
     pub(super) runtime: Runtime,
+    pub(super) storages: Storages,
     pub(super) store_count: usize,
     pub(super) progress: Mutex<Progress>,
     pub(super) stop: Arc<AtomicBool>,
@@ -98,6 +101,7 @@ pub(super) fn is_transient(error: &anyhow::Error) -> bool {
         Some(_) => true,
         None => {
             error.is::<Transient>()
+                || error.is::<StorageUnavailable>()
                 || error
                     .downcast_ref()
                     .is_some_and(pd_client::Error::is_transient)
@@ -156,12 +160,20 @@ impl Session {
         let stores = block_on(cluster.stores())?;
         let api_version = stores.iter().find_map(|it| api_version_of(it, target).ok());
         let progress = Progress::begin(style)?;
+        let runtime = Runtime::system("bulk", 1).context("failed to start a thread")?;
+        let storages = Storages::new(
+            Environment::of_process(),
+            &runtime,
+            progress.interrupt_flag(),
+        );
+
         Ok(Session {
             api_version: api_version.context("no store tells its API version")?,
             cluster,
             target: target.clone(),
             style,
-            runtime: Runtime::system("bulk", 1).context("failed to start a thread")?,
+            runtime,
+            storages,
             store_count: stores.len(),
             stop: progress.interrupt_flag(),
             progress: Mutex::new(progress),
@@ -210,18 +222,29 @@ impl Session {
         &self,
         mut step: impl FnMut() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let (mut pause, mut deadline) = (PAUSE_MIN, None);
+        let mut pause = PAUSE_MIN;
+        let mut stall = Stall::default();
+
         loop {
             self.check_stop()?;
             let error = match step() {
                 Err(error) if is_transient(&error) => error,
                 result => return result,
             };
+
             let now = self.runtime.clock.now();
-            if now > *deadline.get_or_insert(now + self.stall_timeout()) {
-                let (time, call) = (self.stall_timeout(), self.target.call());
-                bail!("no progress for {time:?}: {error:#}; see {call} status");
+            match stall.record(&error, now, self.stall_timeout()) {
+                Some(_) if error.is::<StorageUnavailable>() => return Err(error),
+                Some(time) => {
+                    let call = self.target.call();
+                    bail!("no progress for {time:?}: {error:#}; see {call} status");
+                }
+                None if error.is::<StorageUnavailable>() => {
+                    self.storages.warnings.retrying(&format!("{error:#}"));
+                }
+                None => {}
             }
+
             self.sleep(pause);
             pause = PAUSE_MAX.min(pause * 2);
         }

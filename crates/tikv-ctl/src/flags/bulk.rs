@@ -68,7 +68,7 @@ pub(crate) struct KeyArgs {
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     pub(crate) op: Option<BackupOp>,
-    /// Directory on this machine, or s3://BUCKET/PREFIX
+    /// Directory on this machine, or a URL with s3://, gcs:// or azure://
     #[arg(required = true)]
     pub(crate) destination: Option<String>,
     #[command(flatten)]
@@ -94,7 +94,7 @@ pub(crate) struct BackupArgs {
 pub(crate) enum BackupOp {
     /// Check that a backup is complete and unaltered, and describe it; needs no cluster
     Verify {
-        /// Directory on this machine, or s3://BUCKET/PREFIX
+        /// Directory on this machine, or a URL with s3://, gcs:// or azure://
         source: String,
         #[command(flatten)]
         key: KeyArgs,
@@ -121,6 +121,9 @@ pub(crate) struct RestoreArgs {
     /// Restore although the range has data; keys that are not in the backup stay
     #[arg(long)]
     pub(crate) overwrite: bool,
+    /// Check only that the files exist; a damaged one then stops the restore halfway
+    #[arg(long)]
+    pub(crate) skip_verify: bool,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
 }

@@ -11,6 +11,7 @@ use lock_manager::Detector;
 use pd_client::PdClient;
 use raft_transport::liveness_service;
 use resource_control::BackgroundLimits;
+use runtime::Shutdown;
 use service::{ForwardTargets, HealthService, Service, ServiceIdentity};
 use sst_importer::{Importer, ImporterParts};
 use storage::CausalTs;
@@ -48,11 +49,15 @@ impl Components {
         let (runtime, background) = (self.runtime.clone(), self.background_limits());
         services.push(Box::new(move || diagnostics::service(&runtime)));
         let causal_ts = storage_builder.causal_ts(&self.runtime);
-        services.extend(
-            self.bulk_services(config, &storage_builder, &background, causal_ts.clone())
-                .into_iter()
-                .flatten(),
+        let shutdown = self.heartbeat_shutdown();
+        let bulk_services = self.bulk_services(
+            config,
+            &storage_builder,
+            &background,
+            causal_ts.clone(),
+            &shutdown,
         );
+        services.extend(bulk_services.into_iter().flatten());
         self.collect_garbage::<N, F>(config, &storage_builder)?;
         let regions = storage_builder.regions.clone();
         let pd = storage_builder.pd.clone();
@@ -60,7 +65,6 @@ impl Components {
         let storage =
             storage_builder.storage::<F>(reads, commands, causal_ts, &settings, &self.runtime)?;
         let storage = storage.with_background_limits(background);
-        let shutdown = self.heartbeat_shutdown();
         let resolved_ts = ResolvedTs {
             store_id: identity.store_id,
             storage: storage.clone(),
@@ -164,6 +168,7 @@ impl Components {
         storage_builder: &StorageBuilder<N>,
         background: &BackgroundLimits,
         causal_ts: CausalTs,
+        shutdown: &Shutdown,
     ) -> Option<[ServiceFactory; 4]> {
         let engine = storage_builder.regions.raft_engine()?;
         let (staged, data_dir) = (engine.meta().staged_ssts()?, self.data_dir.path());
@@ -182,6 +187,7 @@ impl Components {
         // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
         let importer = Importer::with_threads(parts, config.import.num_threads)
             .with_before_ingest(move || causal_ts.flush())
+            .with_shutdown(shutdown.clone())
             .with_background_limits(background.clone());
         let backup = BackupService::new(BackupParts {
             engine: engine.clone(),
@@ -194,6 +200,7 @@ impl Components {
             part_bytes: config.backup.sst_max_size.0,
             runtime: self.runtime.clone(),
         })
+        .with_shutdown(shutdown.clone())
         .with_background_limits(background.clone());
         let (push, pull) = (importer.clone(), backup.clone());
         Some([

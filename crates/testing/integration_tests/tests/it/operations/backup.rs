@@ -55,7 +55,7 @@ fn client(site: &Site) -> TransactionClient {
     site.runtime.block_on(connecting).unwrap()
 }
 
-fn write(site: &Site, pairs: &Pairs) {
+pub(super) fn write(site: &Site, pairs: &Pairs) {
     let pairs: Vec<_> = pairs.iter().map(|(k, v)| (&**k, &**v)).collect();
     site.runtime.block_on(clients::write(&client(site), &pairs));
 }
@@ -188,7 +188,7 @@ async fn transfer(client: &TransactionClient, accounts: [String; 2]) -> Option<(
     transaction.commit().await.ok().map(drop)
 }
 
-fn spawn_ctl(site: &Site, words: &str, dir: &str) -> Process {
+pub(super) fn spawn_ctl(site: &Site, words: &str, dir: &str) -> Process {
     let mut command = Command::new(binaries::tikv_ctl().unwrap());
     command.args(["--pd", &site.pd_list(0..site.machines.len())]);
     command.args(words.split(' '));

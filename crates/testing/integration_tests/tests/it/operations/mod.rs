@@ -1,6 +1,7 @@
 //! What operators do to a cluster, and their mistakes, on real processes.
 
 mod backup;
+mod backup_storage;
 mod deployment;
 mod import;
 mod membership;

@@ -1,0 +1,79 @@
+//! Tells a machine without credentials from a credential service that has an outage.
+//!
+//! Without keys, `object_store` asks a token service or the metadata address of the machine. Where
+//! there is none, the job must fail at once. Where it has worked before, the job must wait for it.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use object_store::{CredentialProvider, RetryConfig};
+
+use super::failure::describe_chain;
+
+pub(super) type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
+
+/// A failure to get credentials, with its cause.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CredentialsError {
+    #[error("no credentials were given, and the machine provides none: {0}")]
+    Missing(String),
+    #[error("failed to renew the credentials: {0}")]
+    NotRenewed(String),
+}
+
+/// Returns the retries for one request to a credential service.
+pub(super) fn few_retries() -> RetryConfig {
+    RetryConfig {
+        max_retries: 3,
+        retry_timeout: Duration::from_secs(10),
+        ..RetryConfig::default()
+    }
+}
+
+/// Returns a provider that fails with a [`CredentialsError`] where `provider` fails.
+pub(super) fn classifying<T: Send + Sync + 'static>(provider: &Provider<T>) -> Provider<T> {
+    Arc::new(Classifying {
+        provider: provider.clone(),
+        has_succeeded: AtomicBool::new(false),
+    })
+}
+
+struct Classifying<T> {
+    provider: Provider<T>,
+    has_succeeded: AtomicBool,
+}
+
+impl<T> fmt::Debug for Classifying<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("Classifying")
+            .finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl<T: Send + Sync> CredentialProvider for Classifying<T> {
+    type Credential = T;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<T>> {
+        let cause = match self.provider.get_credential().await {
+            Ok(credential) => {
+                self.has_succeeded.store(true, Ordering::Relaxed);
+                return Ok(credential);
+            }
+            Err(error) => describe_chain(&error),
+        };
+
+        let error = match self.has_succeeded.load(Ordering::Relaxed) {
+            true => CredentialsError::NotRenewed(cause),
+            false => CredentialsError::Missing(cause),
+        };
+        Err(object_store::Error::Generic {
+            store: "credentials",
+            source: Box::new(error),
+        })
+    }
+}

@@ -1,0 +1,29 @@
+//! Object stores through the public API, against a server on loopback and with explicit
+//! credentials.
+
+mod azure;
+mod gcs;
+mod s3;
+
+use std::sync::Arc;
+
+use external_storage::{ExternalStorage, open, parse_url};
+
+fn storage(url: &str) -> Arc<dyn ExternalStorage> {
+    open(&parse_url(url).unwrap()).unwrap()
+}
+
+/// Returns the bytes of an object that takes two requests.
+fn large_object() -> Vec<u8> {
+    b"prime length.".repeat(700_000)
+}
+
+/// Writes and reads an empty, a small and a large object, in this order.
+fn assert_round_trips(storage: &dyn ExternalStorage) {
+    assert_eq!(storage.read_all("1/a.sst"), Ok(None));
+
+    for bytes in [Vec::new(), b"small".to_vec(), large_object()] {
+        storage.write_all("1/a.sst", &bytes).unwrap();
+        assert!(storage.read_all("1/a.sst").unwrap() == Some(bytes));
+    }
+}
