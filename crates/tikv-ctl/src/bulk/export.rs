@@ -10,11 +10,11 @@ use serde_json::json;
 use txn_types::KeyRange;
 
 use super::locks::Resolution;
-use super::pairs;
+use super::pairs::{self, Format};
 use super::scope::Scope;
 use super::session::{BARRIER_TTL, Session, check_region_error};
 use super::totals::Totals;
-use crate::flags::bulk::{ExportArgs, PairFormat};
+use crate::flags::bulk::ExportArgs;
 use crate::output::Output;
 
 /// The pairs of one request adapt between these bounds, to about [`PAGE_BYTES`].
@@ -72,7 +72,7 @@ struct Export<'a> {
 }
 
 impl Export<'_> {
-    fn write(&mut self, format: PairFormat, output: &mut dyn Write) -> anyhow::Result<Totals> {
+    fn write(&mut self, format: Format, output: &mut dyn Write) -> anyhow::Result<Totals> {
         let barrier = format!("tikv-ctl-export-{}", self.ts);
         let written = self.write_pages(format, &mut BufWriter::new(output), &barrier);
         self.session.release_gc(&barrier);
@@ -82,7 +82,7 @@ impl Export<'_> {
 
     fn write_pages(
         &mut self,
-        format: PairFormat,
+        format: Format,
         output: &mut dyn Write,
         barrier: &str,
     ) -> anyhow::Result<Totals> {

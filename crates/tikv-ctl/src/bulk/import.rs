@@ -11,6 +11,7 @@ use kvproto::import_sstpb::{ImportSstClient, Pair, RawWriteRequest, SSTMeta, Wri
 use serde_json::json;
 use txn_types::{KeyRange, TimeStamp};
 
+use super::csv::Layout;
 use super::load::{Comparison, REGION_BYTES, STAGING_TIME_MAX};
 use super::pairs;
 use super::scope::Scope;
@@ -23,8 +24,16 @@ use crate::output::Output;
 /// The bytes of keys and values in one message.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Reads and sorts the file. Returns the pairs, and the number of rows.
-fn sort(session: &Session, args: &ImportArgs, prefix: &[u8]) -> anyhow::Result<(Sorted, u64)> {
+/// The contents of the file.
+struct Input {
+    sorted: Sorted,
+    rows: u64,
+    /// How the file was read, if it is a table.
+    layout: Option<Layout>,
+}
+
+/// Reads and sorts the file.
+fn sort(session: &Session, args: &ImportArgs, prefix: &[u8]) -> anyhow::Result<Input> {
     let (format, path) = (pairs::format_of(&args.pairs)?, &args.pairs.file);
     let input: Box<dyn BufRead> = match path.as_os_str() == "-" {
         true => Box::new(std::io::stdin().lock()),
@@ -35,7 +44,7 @@ fn sort(session: &Session, args: &ImportArgs, prefix: &[u8]) -> anyhow::Result<(
         Sorter::new(&std::env::temp_dir(), REGION_BYTES).context(temp_failed)?,
         0_u64,
     );
-    pairs::read(format, input, &mut |(key, value)| {
+    let layout = pairs::read(format, &args.table, input, &mut |(key, value)| {
         rows += 1;
         if rows.is_multiple_of(100_000) {
             let document = json!({"phase": "reading", "rows": rows});
@@ -50,14 +59,24 @@ fn sort(session: &Session, args: &ImportArgs, prefix: &[u8]) -> anyhow::Result<(
             .context(temp_failed)
     })?;
     session.progress.lock().clear();
-    Ok((sorter.finish().context(temp_failed)?, rows))
+
+    let sorted = sorter.finish().context(temp_failed)?;
+    Ok(Input {
+        sorted,
+        rows,
+        layout,
+    })
 }
 
 pub(super) fn run(session: &Session, args: &ImportArgs) -> anyhow::Result<Output> {
     let mut scope = Scope::whole(session, args.raw, session.target.keyspace.as_deref())?;
     scope.require_keyspace()?;
     let name = args.pairs.file.display();
-    let (sorted, rows) = sort(session, args, &scope.prefix)
+    let Input {
+        sorted,
+        rows,
+        layout,
+    } = sort(session, args, &scope.prefix)
         .with_context(|| format!("nothing was imported from {name}"))?;
     let Some((first, last)) = sorted.runs.first().zip(sorted.runs.last()) else {
         bail!("{name} has no pairs");
@@ -102,12 +121,15 @@ pub(super) fn run(session: &Session, args: &ImportArgs) -> anyhow::Result<Output
     let check = loaded.context("the import is incomplete; run it again with --overwrite")?;
     let (totals, repeated) = (sorted.totals, rows - sorted.totals.pairs);
     let mut text = format!("imported {totals}; {check}");
+    if let Some(layout) = &layout {
+        text = format!("{text}\n{layout}");
+    }
     if repeated > 0 {
         text = format!("{text}\n{repeated} rows were replaced by later rows with the same key");
     }
     Ok(Output::both(
         text,
-        json!({"result": check, "totals": totals, "replaced-rows": repeated}),
+        json!({"result": check, "totals": totals, "replaced-rows": repeated, "layout": layout}),
     ))
 }
 

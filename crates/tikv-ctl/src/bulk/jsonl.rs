@@ -65,7 +65,6 @@ mod tests {
     use test_case::test_case;
 
     use crate::bulk::pairs::tests::parse;
-    use crate::flags::bulk::PairFormat;
 
     #[test_case("\u{feff}{\"key\":\"a\",\"value\":\"1\"}\r\n\r\n{\"value\":\"\",\"key_hex\":\"62\"}", "a=1|b="; "as saved on Windows")]
     #[test_case("\n{\"key\":\"a\",\"value\":1}", "line 2: invalid type: integer `1`, expected a string at column 20"; "number")]
@@ -73,6 +72,6 @@ mod tests {
     #[test_case("{\"key\":\"\",\"value\":\"\"}", "line 1: the key is empty"; "empty key")]
     #[test_case("[\"a\",null,\"1\",null]", "line 1: expected one JSON object per line"; "array")]
     fn lines_give_pairs_or_an_error_with_their_number(text: &str, expected: &str) {
-        assert_eq!(parse(PairFormat::Jsonl, text.as_bytes()), expected);
+        assert_eq!(parse("a.jsonl", text.as_bytes()), expected);
     }
 }

@@ -1,52 +1,71 @@
-//! Files of key-value pairs: their format, and what both formats have in common.
+//! Files of key-value pairs: their format, and what all formats have in common.
 
 use std::io::{BufRead, Write};
 
 use anyhow::{Context as _, bail, ensure};
 
-use super::{csv, jsonl};
-use crate::flags::bulk::{PairFormat, PairsArgs};
+use super::csv::{self, Layout};
+use super::jsonl;
+use crate::flags::bulk::{PairFormat, PairsArgs, TableArgs};
 
 /// The default limit of the stores.
 const KEY_BYTES_MAX: usize = 8 << 10;
-const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+pub(super) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+const NEEDS_A_TABLE: &str = "the flags for separators, headers, columns and quotes need CSV or TSV";
 
 pub(super) type Pair = (Vec<u8>, Vec<u8>);
 
 /// Receives the pairs of a file in its order.
 pub(super) type Take<'a> = dyn FnMut(Pair) -> anyhow::Result<()> + 'a;
 
-pub(super) fn format_of(args: &PairsArgs) -> anyhow::Result<PairFormat> {
-    let extension = args
-        .file
-        .extension()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .to_lowercase();
-    let by_name = match &extension[..] {
+/// The format of a file, as its name and the flags tell it.
+#[derive(Clone, Copy)]
+pub(super) enum Format {
+    Jsonl,
+    /// CSV or TSV. Without a separator, an import detects one and an export writes commas.
+    Table {
+        separator: Option<u8>,
+    },
+}
+
+pub(super) fn format_of(args: &PairsArgs) -> anyhow::Result<Format> {
+    let extension = args.file.extension().unwrap_or_default();
+    let by_name = match extension.to_string_lossy().to_lowercase().as_str() {
         "jsonl" | "ndjson" | "json" => Some(PairFormat::Jsonl),
-        "csv" | "tsv" => Some(PairFormat::Csv),
+        "csv" => Some(PairFormat::Csv),
+        "tsv" => Some(PairFormat::Tsv),
         _ => None,
     };
     let format = args.format.or(by_name);
-    format.context("the file name does not tell the format: pass --format jsonl or --format csv")
+    let format = format
+        .context("the file name does not tell the format: pass --format jsonl, csv or tsv")?;
+
+    let separator = match format {
+        PairFormat::Jsonl => {
+            ensure!(args.separator.is_none(), NEEDS_A_TABLE);
+            return Ok(Format::Jsonl);
+        }
+        PairFormat::Csv => args.separator,
+        PairFormat::Tsv => args.separator.or(Some(b'\t')),
+    };
+    Ok(Format::Table { separator })
 }
 
-/// Reads a file. An error in it has the number of its line.
+/// Reads a file, and returns its layout if it is a table. An error has the number of its line.
 pub(super) fn read(
-    format: PairFormat,
+    format: Format,
+    table: &TableArgs,
     mut input: impl BufRead,
     take: &mut Take<'_>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<Layout>> {
     let start = input.fill_buf()?;
+    let has_utf16_bom = start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff");
     if start.starts_with(UTF8_BOM) {
         input.consume(UTF8_BOM.len());
-    } else if start.starts_with(b"\xff\xfe")
-        || start.starts_with(b"\xfe\xff")
-        || start.iter().take(2).any(|it| *it == 0)
-    {
+    } else if has_utf16_bom || start.iter().take(2).any(|byte| *byte == 0) {
         bail!("line 1: the file is UTF-16; save it as UTF-8");
     }
+
     let mut take = |(key, value): Pair| {
         ensure!(!key.is_empty(), "the key is empty");
         ensure!(
@@ -55,68 +74,145 @@ pub(super) fn read(
         );
         take((key, value))
     };
+
     match format {
-        PairFormat::Jsonl => jsonl::read(input, &mut take),
-        PairFormat::Csv => csv::read(input, &mut take),
+        Format::Jsonl => {
+            ensure!(*table == TableArgs::default(), NEEDS_A_TABLE);
+            jsonl::read(input, &mut take).map(|()| None)
+        }
+        Format::Table { separator } => csv::read(input, separator, table, &mut take),
     }
 }
 
-pub(super) fn write_header(format: PairFormat, output: &mut dyn Write) -> std::io::Result<()> {
-    match format {
-        PairFormat::Jsonl => Ok(()),
-        // Without the BOM, spreadsheets guess the encoding.
-        PairFormat::Csv => output.write_all(&[UTF8_BOM, csv::HEADER.as_bytes()].concat()),
-    }
+fn written_separator(separator: Option<u8>) -> char {
+    separator.map_or(',', char::from)
+}
+
+pub(super) fn write_header(format: Format, output: &mut dyn Write) -> std::io::Result<()> {
+    let Format::Table { separator } = format else {
+        return Ok(());
+    };
+
+    // Without the BOM, spreadsheets guess the encoding.
+    output.write_all(UTF8_BOM)?;
+    writeln!(output, "{}", csv::header(written_separator(separator)))
 }
 
 pub(super) fn write(
-    format: PairFormat,
+    format: Format,
     output: &mut dyn Write,
     key: &[u8],
     value: &[u8],
 ) -> std::io::Result<()> {
     let line = match format {
-        PairFormat::Jsonl => jsonl::line(key, value),
-        PairFormat::Csv => csv::line(key, value),
+        Format::Jsonl => jsonl::line(key, value),
+        Format::Table { separator } => csv::line(key, value, written_separator(separator)),
     };
     writeln!(output, "{line}")
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::io::BufReader;
+
+    use clap::Parser;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::flags::bulk::ImportArgs;
 
-    /// Returns the pairs as `key=value|...`, or the error.
-    pub(in crate::bulk) fn parse(format: PairFormat, text: &[u8]) -> String {
+    #[derive(Parser)]
+    struct Import {
+        #[command(flatten)]
+        args: ImportArgs,
+    }
+
+    fn args_of(arguments: &str) -> ImportArgs {
+        Import::parse_from(["import"].into_iter().chain(arguments.split(' '))).args
+    }
+
+    /// Reads `text` as `import` does with these arguments.
+    pub(in crate::bulk) fn import(
+        arguments: &str,
+        text: &[u8],
+    ) -> anyhow::Result<(Vec<Pair>, Option<Layout>)> {
+        let args = args_of(arguments);
         let mut pairs = Vec::new();
-        let mut take = |(key, value): Pair| {
-            pairs.push(format!(
-                "{}={}",
-                String::from_utf8_lossy(&key),
-                String::from_utf8_lossy(&value)
-            ));
+        let mut take = |pair| {
+            pairs.push(pair);
             Ok(())
         };
-        match read(format, text, &mut take) {
-            Ok(()) => pairs.join("|"),
+
+        let layout = read(format_of(&args.pairs)?, &args.table, text, &mut take)?;
+        Ok((pairs, layout))
+    }
+
+    /// Returns the pairs as `key=value|...`, or the error.
+    pub(in crate::bulk) fn parse(arguments: &str, text: &[u8]) -> String {
+        let show = |(key, value): &Pair| {
+            let key = String::from_utf8_lossy(key);
+            format!("{key}={}", String::from_utf8_lossy(value))
+        };
+
+        match import(arguments, text) {
+            Ok((pairs, _)) => Vec::from_iter(pairs.iter().map(show)).join("|"),
             Err(error) => format!("{error:#}"),
+        }
+    }
+
+    fn export(arguments: &str, pairs: &[Pair]) -> Vec<u8> {
+        let format = format_of(&args_of(arguments).pairs).unwrap();
+        let mut file = Vec::new();
+
+        write_header(format, &mut file).unwrap();
+        for (key, value) in pairs {
+            write(format, &mut file, key, value).unwrap();
+        }
+        file
+    }
+
+    #[test]
+    fn exported_tsv_has_tabs() {
+        let file = export("a.tsv", &[(b"a".to_vec(), b"b".to_vec())]);
+
+        assert_eq!(file, "\u{feff}key\tvalue\tencoding\na\tb\t\n".as_bytes());
+    }
+
+    #[test]
+    fn rows_after_the_sample_may_be_split_anywhere_by_the_buffer() {
+        let padding = format!("first,{}\r\n", "x".repeat(1 << 20));
+        let text = format!("{padding}a,\"1\r\n\"\"2\"\r\nb,3\r\nc\r\n");
+        let format = Format::Table { separator: None };
+
+        for capacity in 3..8 {
+            let input = BufReader::with_capacity(capacity, text.as_bytes());
+            let mut values = Vec::new();
+            let error = read(format, &TableArgs::default(), input, &mut |(_, value)| {
+                values.push(value);
+                Ok(())
+            });
+
+            assert_eq!(values[1..], [&b"1\r\n\"2"[..], b"3"]);
+            assert_eq!(error.unwrap_err().to_string(), "line 5");
         }
     }
 
     proptest! {
         #[test]
         fn any_exported_pairs_are_imported_unchanged(pairs in prop::collection::vec(
-            (prop::string::bytes_regex("(?s-u:.{1,4})|[a=';,\"\r\n ä0x]{1,6}|key").unwrap(),
-             prop::string::bytes_regex("(?s-u:.{0,4})|[a=';,\"\r\n ä0x]{0,6}|value").unwrap()), 0..5))
+            (prop::string::bytes_regex("(?s-u:.{1,4})|[a=':;,\"\t\r\n ä0x]{1,6}|key").unwrap(),
+             prop::string::bytes_regex("(?s-u:.{0,4})|[a=':;,\"\t\r\n ä0x]{0,6}|value").unwrap()), 0..5))
         {
-            for format in [PairFormat::Jsonl, PairFormat::Csv] {
-                let (mut file, mut found) = (Vec::new(), Vec::new());
-                write_header(format, &mut file).unwrap();
-                pairs.iter().for_each(|(key, value)| write(format, &mut file, key, value).unwrap());
-                read(format, &file[..], &mut |pair| { found.push(pair); Ok(()) }).unwrap();
+            for arguments in ["a.jsonl", "a.csv", "a.tsv", "a.csv --separator :"] {
+                let (found, _) = import(arguments, &export(arguments, &pairs)).unwrap();
                 prop_assert_eq!(&found, &pairs);
+            }
+        }
+
+        #[test]
+        fn no_text_makes_an_import_panic(text in "[a1\",;\t\r\n ]{0,24}") {
+            for arguments in ["a.csv", "a.tsv --header", "a.csv --key-column 3 --no-quotes"] {
+                parse(arguments, text.as_bytes());
             }
         }
     }

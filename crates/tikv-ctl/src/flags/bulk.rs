@@ -1,5 +1,6 @@
 //! The command line of `backup`, `restore`, `import` and `export`.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -20,12 +21,12 @@ pub(crate) enum BulkCommand {
     /// resumes.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
-    /// Load key-value pairs from a JSON Lines or CSV file by SST ingest
+    /// Load key-value pairs from a JSON Lines, CSV or TSV file by SST ingest
     ///
     /// The file is checked and sorted before anything is written, which needs twice its size in
     /// TMPDIR. Of several values for one key, the last is kept.
     Import(ImportArgs),
-    /// Write the key-value pairs of a range to a JSON Lines or CSV file
+    /// Write the key-value pairs of a range to a JSON Lines, CSV or TSV file
     Export(ExportArgs),
 }
 
@@ -136,6 +137,62 @@ pub(crate) struct PairsArgs {
     /// Format of the file [default: by its extension]
     #[arg(long, value_enum)]
     pub(crate) format: Option<PairFormat>,
+    /// Character between the columns, or tab [default: tab in TSV; in CSV, detected or a comma]
+    #[arg(long, value_name = "CHAR", value_parser = parse_separator)]
+    pub(crate) separator: Option<u8>,
+}
+
+fn parse_separator(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" | b"\t" => Ok(b'\t'),
+        // Quotes and apostrophes have a meaning in a field.
+        [b'"' | b'\''] => Err("a quote cannot be the separator"),
+        [byte] if byte.is_ascii_punctuation() || *byte == b' ' => Ok(*byte),
+        _ => Err("expected one punctuation character, a space, or the word tab"),
+    }
+}
+
+/// How `import` reads a CSV or TSV file.
+#[derive(Debug, Default, PartialEq, Args)]
+pub(crate) struct TableArgs {
+    /// The first row is a header [default: if it has the columns key and value]
+    #[arg(long, conflicts_with = "no_header")]
+    pub(crate) header: bool,
+    /// The first row is a pair, even if it looks like a header
+    #[arg(long)]
+    pub(crate) no_header: bool,
+    /// Column of the keys, by its name in the header or its number from 1
+    #[arg(long, value_name = "COLUMN", value_parser = parse_column)]
+    pub(crate) key_column: Option<ColumnArg>,
+    /// Column of the values; with this flag or --key-column, other columns are ignored
+    #[arg(long, value_name = "COLUMN", value_parser = parse_column)]
+    pub(crate) value_column: Option<ColumnArg>,
+    /// Quotes are part of the text, and do not enclose fields
+    #[arg(long)]
+    pub(crate) no_quotes: bool,
+}
+
+impl TableArgs {
+    pub(crate) fn selects_columns(&self) -> bool {
+        self.key_column.is_some() || self.value_column.is_some()
+    }
+}
+
+/// A column of a CSV or TSV file.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ColumnArg {
+    Number(NonZeroUsize),
+    Name(String),
+}
+
+fn parse_column(text: &str) -> Result<ColumnArg, &'static str> {
+    let Ok(number) = text.parse() else {
+        return Ok(ColumnArg::Name(text.to_owned()));
+    };
+
+    NonZeroUsize::new(number)
+        .map(ColumnArg::Number)
+        .ok_or("columns are numbered from 1")
 }
 
 /// The format of a file of key-value pairs.
@@ -145,6 +202,8 @@ pub(crate) enum PairFormat {
     Jsonl,
     /// The columns key and value, with or without a header
     Csv,
+    /// Like csv, with tabs between the columns
+    Tsv,
 }
 
 /// The arguments of `import`.
@@ -152,6 +211,8 @@ pub(crate) enum PairFormat {
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     pub(crate) pairs: PairsArgs,
+    #[command(flatten)]
+    pub(crate) table: TableArgs,
     /// Write raw keys instead of transactional ones
     #[arg(long)]
     pub(crate) raw: bool,

@@ -19,6 +19,7 @@ fn imported_pairs_are_on_every_replica_after_all_servers_are_killed() {
     std::fs::write(format!("{dir}/a.csv"), csv(&expected)).unwrap();
     let output = site.run(&format!("import {dir}/a.csv"));
     assert!(output.contains("the checksum matches"), "{output}");
+    assert!(output.contains("separator ',', no header"), "{output}");
     (0..3).for_each(|it| site.kill(it));
     (0..3).for_each(|it| site.restart(it));
     (0..3).for_each(|it| site.until_serving(it));
