@@ -1,6 +1,8 @@
 //! Object stores through the public API, against a server on loopback and with explicit
 //! credentials.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 mod azure;
 mod gcs;
 mod s3;
