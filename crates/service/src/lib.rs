@@ -39,3 +39,26 @@ pub use raft_transport::{
 };
 pub use service::Service;
 pub use slow_log::SlowLog;
+
+/// The handlers without gRPC, for tests that run a client in one thread. They may change in any
+/// release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::pessimistic::{
+        future_acquire as pessimistic_lock, future_rollback as pessimistic_rollback,
+    };
+    pub use crate::raw::{
+        future_batch_delete as raw_batch_delete, future_batch_get as raw_batch_get,
+        future_batch_put as raw_batch_put, future_checksum as raw_checksum,
+        future_compare_and_swap as raw_compare_and_swap, future_delete_range as raw_delete_range,
+        future_get as raw_get, future_get_key_ttl as raw_get_key_ttl, future_put as raw_put,
+        future_scan as raw_scan,
+    };
+    pub use crate::txn::{
+        future_batch_get as batch_get, future_batch_rollback as batch_rollback,
+        future_check_secondary_locks as check_secondary_locks,
+        future_check_txn_status as check_txn_status, future_commit as commit, future_get as get,
+        future_prewrite as prewrite, future_resolve_lock as resolve_lock, future_scan as scan,
+        future_txn_heart_beat as txn_heart_beat,
+    };
+}

@@ -17,7 +17,7 @@ use crate::message::respond;
 use crate::txn::run;
 
 /// Locks the keys of a statement.
-pub(crate) fn future_acquire<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_acquire<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: PessimisticLockRequest,
     tracker: TrackerHandle,
@@ -84,7 +84,7 @@ fn key_result(key: KeyLocked) -> PessimisticLockKeyResult {
 }
 
 /// Releases the pessimistic locks of a statement.
-pub(crate) fn future_rollback<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_rollback<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: PessimisticRollbackRequest,
     tracker: TrackerHandle,

@@ -76,7 +76,7 @@ pub(crate) fn get_response(
 }
 
 /// Reads a key.
-pub(crate) fn future_get<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_get<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: RawGetRequest,
     tracker: TrackerHandle,
@@ -93,7 +93,7 @@ pub(crate) fn future_get<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Reads several keys.
-pub(crate) fn future_batch_get<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_batch_get<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawBatchGetRequest,
     tracker: TrackerHandle,
@@ -113,7 +113,7 @@ pub(crate) fn future_batch_get<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Sets a key.
-pub(crate) fn future_put<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_put<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawPutRequest,
     tracker: TrackerHandle,
@@ -126,7 +126,7 @@ pub(crate) fn future_put<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Sets several keys.
-pub(crate) fn future_batch_put<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_batch_put<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawBatchPutRequest,
     tracker: TrackerHandle,
@@ -156,7 +156,7 @@ pub(crate) fn future_delete<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Removes several keys.
-pub(crate) fn future_batch_delete<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_batch_delete<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawBatchDeleteRequest,
     tracker: TrackerHandle,
@@ -168,7 +168,7 @@ pub(crate) fn future_batch_delete<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Removes a range.
-pub(crate) fn future_delete_range<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_delete_range<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawDeleteRangeRequest,
     tracker: TrackerHandle,
@@ -180,7 +180,7 @@ pub(crate) fn future_delete_range<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Scans a range.
-pub(crate) fn future_scan<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_scan<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawScanRequest,
     tracker: TrackerHandle,
@@ -262,7 +262,7 @@ pub(crate) fn future_batch_scan<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Returns the remaining TTL of a key.
-pub(crate) fn future_get_key_ttl<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_get_key_ttl<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawGetKeyTTLRequest,
     tracker: TrackerHandle,
@@ -293,7 +293,7 @@ pub(crate) fn future_unsafe_destroy_range<E: Engine, L: LockManager, F: KvFormat
 }
 
 /// Computes the checksum of ranges.
-pub(crate) fn future_checksum<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_checksum<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawChecksumRequest,
     tracker: TrackerHandle,
@@ -316,7 +316,7 @@ pub(crate) fn future_checksum<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Sets or removes a key if it has the expected value.
-pub(crate) fn future_compare_and_swap<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_compare_and_swap<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: RawCASRequest,
     tracker: TrackerHandle,

@@ -58,7 +58,7 @@ pub(crate) fn get_response(
 }
 
 /// Reads a key.
-pub(crate) fn future_get<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_get<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: GetRequest,
     tracker: TrackerHandle,
@@ -98,7 +98,7 @@ pub(crate) fn pairs(
 }
 
 /// Reads several keys.
-pub(crate) fn future_batch_get<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_batch_get<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: BatchGetRequest,
     tracker: TrackerHandle,
@@ -124,7 +124,7 @@ pub(crate) fn future_batch_get<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Scans a range.
-pub(crate) fn future_scan<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_scan<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: ScanRequest,
     tracker: TrackerHandle,
@@ -180,7 +180,7 @@ where
 }
 
 /// The first phase of a commit.
-pub(crate) fn future_prewrite<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_prewrite<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: PrewriteRequest,
     tracker: TrackerHandle,
@@ -202,7 +202,7 @@ pub(crate) fn future_prewrite<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// The second phase of a commit.
-pub(crate) fn future_commit<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_commit<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: CommitRequest,
     tracker: TrackerHandle,
@@ -236,7 +236,7 @@ pub(crate) fn future_cleanup<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Rolls back keys of a transaction.
-pub(crate) fn future_batch_rollback<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_batch_rollback<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: BatchRollbackRequest,
     tracker: TrackerHandle,
@@ -245,7 +245,7 @@ pub(crate) fn future_batch_rollback<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Keeps a transaction alive.
-pub(crate) fn future_txn_heart_beat<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_txn_heart_beat<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: TxnHeartBeatRequest,
     tracker: TrackerHandle,
@@ -259,7 +259,7 @@ pub(crate) fn future_txn_heart_beat<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Returns the status of a transaction.
-pub(crate) fn future_check_txn_status<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_check_txn_status<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: CheckTxnStatusRequest,
     tracker: TrackerHandle,
@@ -268,7 +268,7 @@ pub(crate) fn future_check_txn_status<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Checks the secondary locks of an async commit transaction.
-pub(crate) fn future_check_secondary_locks<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_check_secondary_locks<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: CheckSecondaryLocksRequest,
     tracker: TrackerHandle,
@@ -339,7 +339,7 @@ pub(crate) fn future_scan_lock<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 /// Commits or rolls back the locks of transactions whose status is known.
-pub(crate) fn future_resolve_lock<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_resolve_lock<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     req: ResolveLockRequest,
     tracker: TrackerHandle,

@@ -23,7 +23,14 @@ const SIMULATION: &str = "simulation";
 const CHAOS: &str = "chaos";
 
 /// Crates whose tests need much CPU time, and have no deadline in real time.
-const VIRTUAL_TIME: [&str; 5] = [SIMULATION, "placement", "raftstore", "mvcc", "engine_mem"];
+const VIRTUAL_TIME: [&str; 6] = [
+    SIMULATION,
+    "client_tests",
+    "placement",
+    "raftstore",
+    "mvcc",
+    "engine_mem",
+];
 
 /// The mutants that run without `--full`: one or two per subsystem, which few seeds detect.
 const SAMPLE_MUTANTS: &str = "pd_tso_bound_not_loaded,raftstore_reply_before_commit,\

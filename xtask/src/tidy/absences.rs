@@ -22,6 +22,7 @@ const RESERVED: &[Reserved] = &[
             "backup",
             "bench",
             "chaos",
+            "client",
             "cluster_control",
             "diagnostics",
             "kvproto",
@@ -37,6 +38,11 @@ const RESERVED: &[Reserved] = &[
             "test_support",
             "tikv-ctl",
         ],
+    },
+    // The published client is there to test compatibility with it.
+    Reserved {
+        library: "tikv-client",
+        users: &["chaos"],
     },
     Reserved {
         library: "grpcio-compiler",
@@ -81,6 +87,11 @@ const UNREACHABLE: &[Unreachable] = &[
         from: "storage",
         to: "openssl-sys",
         reason: "the transaction layer must build without native libraries",
+    },
+    Unreachable {
+        from: "client",
+        to: "librocksdb-sys",
+        reason: "an application must not compile a storage engine",
     },
     Unreachable {
         from: "kvproto_messages",

@@ -154,6 +154,9 @@ impl Engine for RegionEngine {
     ) -> impl Future<Output = Result<Self::Snap>> + Send + 'static + use<> {
         let state = self.state.clone();
         state.lock().request_contexts.push(ctx.ctx.clone());
+
+        // `storage` bounds the size of the futures that hold this one.
+        let ctx = Box::new(ctx);
         poll_fn(move |cx| {
             let mut state = state.lock();
             if state.lets_wait(&ctx.ctx) {

@@ -6,9 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use ::client::{Error, TransactionOptions};
 use parking_lot::Mutex;
+use runtime::Rng;
 use txn_types::TimeStamp;
 
+use crate::application::Application;
 use crate::client::Client;
 use crate::transactions::TxnOutcome;
 
@@ -80,6 +83,49 @@ impl Bank {
             client.cluster.count("transfer committed");
         }
         self.receipts.lock().insert(receipt, outcome);
+    }
+
+    /// Like [`transfer`](Self::transfer), with the `client` crate. Its reads must see the total.
+    pub(crate) async fn transfer_as(&self, application: &mut Application, rng: &Rng) {
+        if let Err(error) = self.try_transfer_as(application, rng).await {
+            application.on_failure(&error);
+        }
+    }
+
+    async fn try_transfer_as(&self, application: &mut Application, rng: &Rng) -> Result<(), Error> {
+        let payer = rng.below(ACCOUNTS);
+        let payee = (payer + 1 + rng.below(ACCOUNTS - 1)) % ACCOUNTS;
+
+        let (mut transaction, _guard) = application.begin(TransactionOptions::optimistic()).await?;
+        let start = transaction.start_timestamp();
+
+        let mut balances = transaction.batch_get((0..ACCOUNTS).map(account)).await?;
+        let balance = |owner| number(balances.remove(&account(owner)));
+        let balances: Vec<u64> = (0..ACCOUNTS).map(balance).collect();
+
+        let total: u64 = balances.iter().sum();
+        assert_eq!(
+            total,
+            ACCOUNTS * OPENING_BALANCE,
+            "at {start}: {balances:?}"
+        );
+
+        let paying = balances[payer as usize];
+        let paid = balances[payee as usize];
+        let amount = rng.below(paying + 1);
+        let receipt = format!("{}/receipt/{start}", letter(payer)).into_bytes();
+
+        for (owner, balance) in [(payer, paying - amount), (payee, paid + amount)] {
+            transaction.put(account(owner), balance.to_string()).await?;
+        }
+        transaction.put(&receipt, "paid").await?;
+
+        self.receipts
+            .lock()
+            .insert(receipt.clone(), TxnOutcome::Unknown);
+        let outcome = application.commit(transaction).await;
+        self.receipts.lock().insert(receipt, outcome);
+        Ok(())
     }
 
     /// Checks the total, and that the latest acknowledged receipt is visible.

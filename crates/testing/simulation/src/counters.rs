@@ -7,9 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use ::client::{Error, TransactionOptions};
 use parking_lot::Mutex;
 use txn_types::TimeStamp;
 
+use crate::application::Application;
 use crate::client::Client;
 use crate::pessimistic::Held;
 use crate::transactions::{TTL_MS, TxnOutcome, Writes};
@@ -87,6 +89,46 @@ impl Counters {
             client.cluster.count("counters incremented");
         }
         self.increments.lock().insert(marker, increment(outcome));
+    }
+
+    /// Like [`increment`](Self::increment), with the `client` crate.
+    pub(crate) async fn increment_as(&self, application: &mut Application, client: &Client) {
+        if let Err(error) = self.try_increment_as(application, client).await {
+            application.on_failure(&error);
+        }
+    }
+
+    async fn try_increment_as(
+        &self,
+        application: &mut Application,
+        client: &Client,
+    ) -> Result<(), Error> {
+        let rng = &client.cluster.rng;
+        let one = rng.below(COUNTERS.len() as u64) as usize;
+        let other = (one + 1 + rng.below(COUNTERS.len() as u64 - 1) as usize) % COUNTERS.len();
+
+        let begin = application.begin(TransactionOptions::pessimistic());
+        let (mut transaction, _guard) = begin.await?;
+
+        for key in [COUNTERS[one], COUNTERS[other]] {
+            let value = transaction.get_for_update(key).await?;
+            let value = value.expect("a counter is missing");
+            transaction.put(key, incremented(&value)).await?;
+            client.pause(600).await;
+        }
+
+        let letter = char::from(b'a' + rng.below(26) as u8);
+        let marker = format!("{letter}/raise/{}", transaction.start_timestamp()).into_bytes();
+        transaction.put(&marker, "raised").await?;
+
+        let record = |outcome| {
+            let counters = [one, other];
+            let increment = Increment { counters, outcome };
+            self.increments.lock().insert(marker.clone(), increment);
+        };
+        record(TxnOutcome::Unknown);
+        record(application.commit(transaction).await);
+        Ok(())
     }
 
     /// Holds the lock of a counter during leader transfers and splits, and checks that no other

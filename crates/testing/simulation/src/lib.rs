@@ -6,6 +6,7 @@
 )]
 
 mod admin;
+mod application;
 mod bank;
 mod client;
 mod cluster;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use runtime::JoinHandle;
 
+use crate::application::Application;
 use crate::bank::Bank;
 use crate::client::Client;
 use crate::counters::Counters;
@@ -55,11 +56,17 @@ impl Workloads {
         for _ in 0..BANK_CLIENTS {
             let (client, work, goes_on) = (client.clone(), self.clone(), goes_on.clone());
             tasks.push(spawner.spawn(async move {
+                let mut application = Application::start(&client.cluster);
+                let rng = &client.cluster.rng;
+
                 while goes_on() {
                     client.pause(100 * slowdown).await;
-                    match client.cluster.rng.chance(1, 4) || client.only_reads() {
-                        true => work.bank.audit(&client).await,
-                        false => work.bank.transfer(&client).await,
+                    if rng.chance(1, 4) || client.only_reads() {
+                        work.bank.audit(&client).await;
+                    } else if rng.chance(1, 3) {
+                        work.bank.transfer_as(&mut application, rng).await;
+                    } else {
+                        work.bank.transfer(&client).await;
                     }
                 }
             }));
@@ -85,10 +92,14 @@ impl Workloads {
         for _ in 0..LOCKERS {
             let (client, work, goes_on) = (client.clone(), self.clone(), goes_on.clone());
             tasks.push(spawner.spawn(async move {
+                let mut application = Application::start(&client.cluster);
+
                 while goes_on() {
                     client.pause(100 * slowdown).await;
-                    if !client.only_reads() {
-                        work.counters.increment(&client).await;
+                    match client.cluster.rng.chance(1, 3) {
+                        _ if client.only_reads() => {}
+                        true => work.counters.increment_as(&mut application, &client).await,
+                        false => work.counters.increment(&client).await,
                     }
                 }
             }));

@@ -21,7 +21,12 @@ const SEEDS: u64 = 500;
 const TWICE: u64 = 12;
 
 /// Events that the seeds must reach: a fault that is never injected tests nothing.
-const REACHED: [&str; 50] = [
+const REACHED: [&str; 55] = [
+    "application committed",
+    "application crashed",
+    "application dropped a commit",
+    "application failed to commit",
+    "application in doubt",
     "follower read served",
     "replica merged",
     "stale read compared",

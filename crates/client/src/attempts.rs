@@ -1,0 +1,162 @@
+//! The state of one call across its retries: the deadline, the backoff, and whether a write is in
+//! doubt.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use runtime::{Instant, Runtime};
+
+use crate::{Error, ReadFrom, Result};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(1);
+
+/// A failover takes about 500 ms, and a longer backoff would add to it.
+const BACKOFF_MAX: Duration = Duration::from_millis(128);
+
+/// Counts the requests that a store may have executed, or may yet execute, without the client
+/// having seen the result.
+#[derive(Debug, Default)]
+pub(crate) struct InDoubt(AtomicUsize);
+
+impl InDoubt {
+    pub(crate) fn any(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > 0
+    }
+}
+
+/// Whether a request may be sent again while an earlier attempt is in doubt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resend {
+    Always,
+    /// A second execution would have another result, as that of a compare-and-swap.
+    UnlessInDoubt,
+}
+
+pub(crate) struct Attempts<'a> {
+    runtime: &'a Runtime,
+    timeout: Duration,
+    deadline: Instant,
+    /// The failures since the last progress.
+    failures: u32,
+    in_doubt: Option<&'a InDoubt>,
+    pub(crate) resend: Resend,
+    /// Where the first attempt goes. Retries go to the leader.
+    pub(crate) read_from: ReadFrom,
+    /// The most keys or pairs in one request. It shrinks when a store finds a request too large.
+    pub(crate) items_max: usize,
+}
+
+impl<'a> Attempts<'a> {
+    pub(crate) fn new(runtime: &'a Runtime, timeout: Duration) -> Attempts<'a> {
+        Attempts {
+            runtime,
+            timeout,
+            deadline: runtime.clock.now() + timeout,
+            failures: 0,
+            in_doubt: None,
+            resend: Resend::Always,
+            read_from: ReadFrom::Leader,
+            items_max: usize::MAX,
+        }
+    }
+
+    /// Counts the attempts of this call in `in_doubt` until their result is known.
+    pub(crate) fn counted_in(mut self, in_doubt: &'a InDoubt) -> Attempts<'a> {
+        self.in_doubt = Some(in_doubt);
+        self
+    }
+
+    pub(crate) fn reading_from(mut self, read_from: ReadFrom) -> Attempts<'a> {
+        self.read_from = read_from;
+        self
+    }
+
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    pub(crate) fn time_left(&self) -> Duration {
+        let now = self.runtime.clock.now();
+        self.deadline.saturating_duration_since(now)
+    }
+
+    /// Records a request whose result is unknown. Each one is, from just before it is sent, so that
+    /// it stays in doubt if its future is dropped.
+    pub(crate) fn on_doubt(&self) {
+        if let Some(in_doubt) = self.in_doubt {
+            in_doubt.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the result of the last request is known.
+    pub(crate) fn on_known_result(&self) {
+        if let Some(in_doubt) = self.in_doubt {
+            in_doubt.0.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Restarts the timeout and the backoff, because a part of the call is done.
+    pub(crate) fn on_progress(&mut self) {
+        self.deadline = self.runtime.clock.now() + self.timeout;
+        self.failures = 0;
+    }
+
+    /// Waits before the next attempt, or fails with `error` at the deadline. The first retry is
+    /// immediate, since most failures are stale routes that the failure itself has corrected.
+    pub(crate) async fn back_off(&mut self, error: Error) -> Result<()> {
+        self.back_off_at_least(Duration::ZERO, error).await
+    }
+
+    /// Like [`back_off`](Self::back_off), for a store that has asked for a pause.
+    pub(crate) async fn back_off_at_least(&mut self, least: Duration, error: Error) -> Result<()> {
+        let backoff = match self.failures.checked_sub(1) {
+            None => Duration::ZERO,
+            Some(doublings) => BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(doublings)),
+        };
+        self.failures = self.failures.saturating_add(1);
+
+        // The jitter keeps transactions that have conflicted from meeting again.
+        let half = backoff.min(BACKOFF_MAX) / 2;
+        let jitter = Duration::from_micros(self.runtime.rng.below(half.as_micros() as u64 + 1));
+        let pause = least.max(half + jitter);
+
+        if pause >= self.time_left() {
+            return Err(error);
+        }
+        self.runtime.timer.sleep(pause).await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::Stepper;
+
+    use super::*;
+
+    #[test]
+    fn retries_slow_down_and_end_at_the_deadline_with_the_last_error() {
+        let stepper = Stepper::new(1);
+        let runtime = stepper.runtime();
+        let start = runtime.clock.now();
+        let timeout = Duration::from_secs(2);
+        let mut attempts = Attempts::new(&runtime, timeout);
+
+        let mut pauses = Vec::new();
+        let error = loop {
+            let before = runtime.clock.now();
+            match stepper.block_on(attempts.back_off(Error::LockLost)) {
+                Ok(()) => pauses.push(runtime.clock.now().saturating_duration_since(before)),
+                Err(error) => break error,
+            }
+        };
+
+        assert_eq!(error, Error::LockLost);
+        assert_eq!(pauses[0], Duration::ZERO);
+        assert!(pauses[1] <= BACKOFF_MIN);
+        assert!((BACKOFF_MAX / 2..=BACKOFF_MAX).contains(pauses.last().unwrap()));
+
+        let elapsed = runtime.clock.now().saturating_duration_since(start);
+        assert!((timeout - BACKOFF_MAX..timeout).contains(&elapsed));
+    }
+}

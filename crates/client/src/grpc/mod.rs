@@ -1,0 +1,59 @@
+//! The client's transport over gRPC: one connection to the PD leader, and one to each store.
+
+mod batch_stream;
+mod pd;
+mod stores;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use grpcio::EnvBuilder;
+use pd_client::RpcClient;
+use runtime::Runtime;
+use security::Security;
+
+use self::pd::{GrpcPd, OwnedRuntime};
+use self::stores::GrpcStores;
+use crate::client::over_transport;
+use crate::{Client, Config, Error, Result};
+
+/// PD elects a leader within a second, and a longer backoff would add to that.
+const PD_BACKOFF_MIN: Duration = Duration::from_millis(50);
+const PD_BACKOFF_MAX: Duration = Duration::from_millis(400);
+
+/// Starts the client's threads, finds the PD leader and loads the keyspace.
+pub(crate) async fn connect(config: &Config) -> Result<Client> {
+    let security = Security::new(&config.certificates);
+    let security = security.map_err(|error| Error::Invalid(error.to_string()))?;
+
+    let runtime = Runtime::system("client", 1)
+        .map_err(|error| Error::Unavailable(format!("failed to start a thread: {error}")))?;
+    let owned_runtime = OwnedRuntime(runtime.clone());
+    let env = Arc::new(EnvBuilder::new().name_prefix("client").cq_count(1).build());
+
+    let mut pd_config = pd_client::Config::new(config.endpoints.clone());
+    pd_config.request_timeout = pd_config.request_timeout.min(config.timeout);
+    pd_config.connect_timeout = config.timeout;
+    pd_config.retry_interval = PD_BACKOFF_MIN;
+    pd_config.retry_interval_max = PD_BACKOFF_MAX;
+
+    let connected = RpcClient::connect(pd_config, security.clone(), env.clone(), &runtime).await;
+    let pd_client = connected.map_err(|error| match error {
+        pd_client::Error::Config(_) | pd_client::Error::ClusterIdMismatch { .. } => {
+            Error::Invalid(error.to_string())
+        }
+        _ => Error::Unavailable(error.to_string()),
+    })?;
+
+    let stores = GrpcStores::new(pd_client.clone(), security, env, runtime.clone());
+    let pd = GrpcPd::new(pd_client, owned_runtime);
+
+    let keyspace_id = match &config.keyspace {
+        Some(name) => Some(pd.keyspace_id(name).await?),
+        None => None,
+    };
+
+    let pd = Arc::new(pd);
+    let stores = Arc::new(stores);
+    Ok(over_transport(&runtime, pd, stores, keyspace_id, config))
+}

@@ -1,0 +1,279 @@
+//! The connections to stores: dialling them, and choosing between BatchCommands and a unary call.
+//!
+//! A request is sent only on a connection that has been established. So the failure to reach a
+//! store leaves no doubt about a write.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use grpcio::{Channel, ChannelBuilder, ConnectivityState, Environment, RpcStatusCode};
+use kvproto::tikvpb::{
+    BatchCommandsRequest_Request_oneof_cmd as BatchedRequest,
+    BatchCommandsResponse_Response_oneof_cmd as BatchedResponse, TikvClient,
+};
+use parking_lot::Mutex;
+use pd_client::{PdClient as _, RpcClient};
+use runtime::Runtime;
+use security::Security;
+
+use super::batch_stream::BatchStream;
+use crate::message::{Request, Response, rpcs};
+use crate::transport::{CallError, Transport};
+
+/// A larger request is a unary call. It would delay the others on the stream, and end the stream if
+/// it exceeded the store's limit.
+const BATCHED_REQUEST_BYTES_MAX: usize = 1 << 20;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a dial waits for PD if it knows the store's previous address.
+const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
+
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An attempt to connect, which all concurrent calls share, and later its result.
+type Dial = Shared<BoxFuture<'static, Result<Arc<Connection>, String>>>;
+
+struct Connection {
+    unary: TikvClient,
+    batched: BatchStream,
+}
+
+pub(super) struct GrpcStores {
+    dialer: Arc<Dialer>,
+    cluster_id: u64,
+    /// By store id.
+    dials: Mutex<BTreeMap<u64, Dial>>,
+}
+
+impl GrpcStores {
+    pub(super) fn new(
+        pd: RpcClient,
+        security: Security,
+        env: Arc<Environment>,
+        runtime: Runtime,
+    ) -> GrpcStores {
+        GrpcStores {
+            cluster_id: pd.cluster_id(),
+            dialer: Arc::new(Dialer {
+                pd,
+                security,
+                env,
+                runtime,
+                addresses: Mutex::default(),
+            }),
+            dials: Mutex::default(),
+        }
+    }
+
+    async fn connection(&self, store_id: u64) -> Result<Arc<Connection>, String> {
+        let dial = {
+            let mut dials = self.dials.lock();
+            let current = dials.get(&store_id);
+
+            match current.map(|dial| (dial, dial.peek())) {
+                Some((_, Some(Ok(connection)))) if connection.batched.is_open() => {
+                    return Ok(connection.clone());
+                }
+                Some((in_progress, None)) => in_progress.clone(),
+                _ => {
+                    let dial = self.dialer.start(store_id);
+                    dials.insert(store_id, dial.clone());
+                    dial
+                }
+            }
+        };
+        dial.await
+    }
+
+    async fn send(&self, store_id: u64, mut request: Request) -> Result<Response, CallError> {
+        let connection = self.connection(store_id).await;
+        let connection = connection.map_err(CallError::NotSent)?;
+
+        // A store of another cluster may have taken over the address.
+        request.context_mut().set_cluster_id(self.cluster_id);
+
+        let bytes = request.encoded_bytes();
+        if bytes > BATCHED_REQUEST_BYTES_MAX {
+            return call_unary(&connection.unary, request).await;
+        }
+
+        match into_batched(request) {
+            Batching::Unsupported(request) => call_unary(&connection.unary, request).await,
+            Batching::Supported(request) => {
+                let response = connection.batched.call(request, bytes).await?;
+                let unknown = || CallError::Rejected("the store does not know the RPC".to_owned());
+                response.and_then(from_batched).ok_or_else(unknown)
+            }
+        }
+    }
+}
+
+impl Transport for GrpcStores {
+    fn call(&self, store_id: u64, request: Request) -> BoxFuture<'_, Result<Response, CallError>> {
+        self.send(store_id, request).boxed()
+    }
+
+    fn disconnect(&self, store_id: u64) {
+        self.dials.lock().remove(&store_id);
+    }
+}
+
+struct Dialer {
+    pd: RpcClient,
+    /// Read at each dial, so that a new connection presents the current certificate.
+    security: Security,
+    env: Arc<Environment>,
+    runtime: Runtime,
+    /// The last address of each store.
+    addresses: Mutex<BTreeMap<u64, String>>,
+}
+
+impl Dialer {
+    /// A dial is a task of its own. If it were left unpolled by callers that have given up, it
+    /// could hold the lock of the search for the PD leader forever.
+    fn start(self: &Arc<Self>, store_id: u64) -> Dial {
+        let task = self.runtime.spawner.spawn(self.clone().connect(store_id));
+
+        let result = task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string())));
+        result.boxed().shared()
+    }
+
+    async fn connect(self: Arc<Self>, store_id: u64) -> Result<Arc<Connection>, String> {
+        let address = self.address_of(store_id).await?;
+
+        // A subchannel of its own does not inherit the reconnect backoff of an earlier connection.
+        let builder = ChannelBuilder::new(self.env.clone())
+            .max_send_message_len(-1)
+            .max_receive_message_len(-1)
+            .keepalive_time(KEEPALIVE_INTERVAL)
+            .keepalive_timeout(KEEPALIVE_TIMEOUT)
+            .use_local_subchannel_pool(true);
+        let channel = self.security.channel(builder, &address);
+
+        if !becomes_ready(&channel).await {
+            return Err(format!("failed to connect to {address}"));
+        }
+
+        let unary = TikvClient::new(channel);
+        let batched = BatchStream::open(&unary).map_err(|error| error.to_string())?;
+        Ok(Arc::new(Connection { unary, batched }))
+    }
+
+    /// Asks PD at each dial, because a restarted store may have a new address.
+    async fn address_of(&self, store_id: u64) -> Result<String, String> {
+        let previous = self.addresses.lock().get(&store_id).cloned();
+        let lookup = self.pd.get_store(store_id);
+
+        let (mut store, _) = match previous {
+            None => lookup.await.map_err(|error| format!("PD: {error}"))?,
+            Some(previous) => match self
+                .runtime
+                .timer
+                .timeout(ADDRESS_LOOKUP_TIMEOUT, lookup)
+                .await
+            {
+                Ok(Ok(found)) => found,
+                _ => return Ok(previous),
+            },
+        };
+
+        let address = store.take_address();
+        self.addresses.lock().insert(store_id, address.clone());
+        Ok(address)
+    }
+}
+
+/// Unlike gRPC's own wait for a connection, this ends at the first failure.
+async fn becomes_ready(channel: &Channel) -> bool {
+    loop {
+        let try_to_connect = true;
+        let state = channel.check_connectivity_state(try_to_connect);
+
+        match state {
+            ConnectivityState::GRPC_CHANNEL_READY => return true,
+            ConnectivityState::GRPC_CHANNEL_IDLE | ConnectivityState::GRPC_CHANNEL_CONNECTING => {}
+            _ => return false,
+        }
+
+        if !channel.wait_for_state_change(state, CONNECT_TIMEOUT).await {
+            return false;
+        }
+    }
+}
+
+/// A request, by whether BatchCommands has a case for it.
+#[allow(clippy::large_enum_variant, reason = "it is matched at once")]
+enum Batching {
+    Supported(BatchedRequest),
+    Unsupported(Request),
+}
+
+macro_rules! implement_dispatch {
+    ($(
+        $variant:ident: $request:ident => $response:ident, $method:ident $(, batch $case:ident)?;
+    )*) => {
+        fn into_batched(request: Request) -> Batching {
+            match request {
+                $($(Request::$variant(request) => {
+                    Batching::Supported(BatchedRequest::$case(request))
+                })?)*
+                request => Batching::Unsupported(request),
+            }
+        }
+
+        fn from_batched(response: BatchedResponse) -> Option<Response> {
+            match response {
+                $($(BatchedResponse::$case(response) => Some(Response::$variant(response)),)?)*
+                _ => None,
+            }
+        }
+
+        fn start_unary(
+            client: &TikvClient,
+            request: &Request,
+        ) -> grpcio::Result<BoxFuture<'static, grpcio::Result<Response>>> {
+            match request {
+                $(Request::$variant(request) => {
+                    let receiver = client.$method(request)?;
+                    Ok(receiver.map(|result| result.map(Response::$variant)).boxed())
+                })*
+            }
+        }
+    };
+}
+
+rpcs!(implement_dispatch);
+
+async fn call_unary(client: &TikvClient, request: Request) -> Result<Response, CallError> {
+    let call = start_unary(client, &request);
+    let call = call.map_err(|error| CallError::NotSent(error.to_string()))?;
+
+    call.await.map_err(|error| call_error(&error))
+}
+
+/// Classifies the failure of a call whose request has been sent.
+pub(super) fn call_error(error: &grpcio::Error) -> CallError {
+    let grpcio::Error::RpcFailure(status) = error else {
+        return CallError::NoResponse(error.to_string());
+    };
+
+    // gRPC reports these before the store's handler sees the request.
+    let is_too_large = status.code() == RpcStatusCode::RESOURCE_EXHAUSTED
+        && status.message().contains("larger than max");
+    let is_rejected = [
+        RpcStatusCode::UNIMPLEMENTED,
+        RpcStatusCode::UNAUTHENTICATED,
+        RpcStatusCode::PERMISSION_DENIED,
+    ]
+    .contains(&status.code());
+
+    match is_too_large || is_rejected {
+        true => CallError::Rejected(status.message().to_owned()),
+        false => CallError::NoResponse(error.to_string()),
+    }
+}

@@ -1,0 +1,39 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod attempts;
+mod background;
+mod batches;
+mod client;
+mod config;
+mod error;
+mod grpc;
+mod key_span;
+mod keyspace;
+mod lock_resolver;
+mod message;
+mod raw;
+mod region_cache;
+mod router;
+mod scan;
+mod snapshot;
+mod transaction;
+mod transport;
+
+pub use client::Client;
+pub use config::Config;
+pub use error::{Error, Result};
+pub use key_span::KeySpan;
+pub use raw::{Checksum, ColumnFamily, RawClient, Swap, Ttl};
+pub use scan::{Pair, Pairs, Scan};
+pub use snapshot::{ReadFrom, Snapshot};
+pub use transaction::{Transaction, TransactionOptions};
+pub use txn_types::TimeStamp;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::client::over_transport;
+    pub use crate::message::{Request, Response};
+    pub use crate::transport::{CallError, PlacementDriver, Transport};
+}
