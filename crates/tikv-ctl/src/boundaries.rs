@@ -6,7 +6,7 @@
 use crate::cluster::Cluster;
 use crate::escape::escape;
 use crate::flags::Target;
-use crate::raw_scan::prefix_end;
+use crate::key::prefix_end;
 
 /// Converts between user keys and region boundaries.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! gRPC access to PD and the stores, for information that `tikv-client` does not expose. The output
+//! gRPC access to PD and the stores, for information that `client` does not expose. The output
 //! formats for stores and regions are in `placement`.
 
 use std::sync::Arc;
@@ -102,12 +102,6 @@ impl Cluster {
     /// Returns a new timestamp from PD.
     pub(crate) async fn now(&self) -> anyhow::Result<TimeStamp> {
         Ok(self.pd.get_tso(1).await?)
-    }
-
-    /// Returns the region before the one that contains `key`.
-    pub(crate) async fn region_before(&self, key: &[u8]) -> anyhow::Result<RegionWithLeader> {
-        let region = self.pd.get_prev_region(key.to_vec()).await?;
-        region.context("PD has no region before this key")
     }
 
     /// Returns the key prefix of a keyspace. `mode` is `r` for raw keys and `x` for transactional

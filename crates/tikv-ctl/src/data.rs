@@ -1,33 +1,22 @@
-//! Raw and transactional operations through `tikv-client`.
+//! Raw and transactional operations through `client`.
 //!
 //! The client locates regions, retries and resolves locks. This module only maps commands to client
-//! calls and holds the shell's open transaction. Raw scans bypass the client, which does not stop
-//! at the right key: see [`crate::raw_scan`].
+//! calls and holds the shell's open transaction.
 //!
-//! Must never: leave a transaction open on exit; [`Data::close`] rolls it back.
+//! Must never: leave a lock behind on exit; [`Data::close`] waits until all are released.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use tikv_client::{
-    BoundRange, CheckLevel, ColumnFamily, Config, RawClient, Timestamp, TimestampExt as _,
-    Transaction, TransactionClient, TransactionOptions,
+use client::{
+    Client, ColumnFamily, Config, Pairs, Scan, TimeStamp, Transaction, TransactionOptions, Ttl,
 };
-use tokio::time::timeout;
+use futures::TryStreamExt as _;
 
-use crate::cluster::Cluster;
 use crate::flags::{KeyForm, RawOp, ScanArgs, Target, TxnOp};
-use crate::key;
 use crate::output::Output;
 use crate::pd_http::why_no_leader;
-use crate::raw_scan::{Order, Pairs, RawScan};
-use crate::{survey, timestamp};
-
-/// Number of connection attempts when `--pd` lists several members.
-const ATTEMPTS: u32 = 15;
-/// The timeout of each attempt but the last. The client has none for a PD member that hangs.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
+use crate::{key, timestamp};
 
 /// The transaction mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,12 +27,11 @@ pub(crate) enum TxnMode {
     Pessimistic,
 }
 
-/// Access to the data of a cluster. Clients connect on first use.
+/// Access to the data of a cluster. The client connects on first use.
 pub(crate) struct Data {
     target: Target,
     form: KeyForm,
-    raw: Option<RawClient>,
-    txn: Option<TransactionClient>,
+    client: Option<Client>,
     open: Option<Transaction>,
 }
 
@@ -52,8 +40,7 @@ impl Data {
         Data {
             target,
             form,
-            raw: None,
-            txn: None,
+            client: None,
             open: None,
         }
     }
@@ -65,61 +52,32 @@ impl Data {
 
     fn config(&self) -> Config {
         let target = &self.target;
-        let mut config = Config::default().with_timeout(target.timeout.0);
+        let mut config = Config::new(&target.pd.join(",")).timeout(target.timeout.0);
+
         if let (Some(ca), Some(cert), Some(key)) =
             (&target.ca_path, &target.cert_path, &target.key_path)
         {
-            config = config.with_security(ca, cert, key);
+            config = config.tls(ca, cert, key);
         }
-        match &target.keyspace {
-            Some(keyspace) => config.with_keyspace(keyspace),
-            None => config,
+        if let Some(keyspace) = &target.keyspace {
+            config = config.keyspace(keyspace);
         }
+        config
     }
 
-    async fn raw(&mut self) -> anyhow::Result<RawClient> {
-        if self.raw.is_none() {
-            let connect =
-                || RawClient::new_with_config(survey::responsive(&self.target), self.config());
-            let client = self.connect_with_retry(connect).await;
-            self.raw = Some(client.with_context(|| self.unreachable())?);
+    async fn client(&mut self) -> anyhow::Result<Client> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
         }
-        self.raw.clone().context("the raw client is not connected")
-    }
 
-    async fn txn(&mut self) -> anyhow::Result<&TransactionClient> {
-        if self.txn.is_none() {
-            let connect = || {
-                TransactionClient::new_with_config(survey::responsive(&self.target), self.config())
-            };
-            let client = self.connect_with_retry(connect).await;
-            self.txn = Some(client.with_context(|| self.unreachable())?);
-        }
-        self.txn
-            .as_ref()
-            .context("the transaction client is not connected")
-    }
-
-    /// Connects, with retries if PD has several members, because they soon elect a new leader.
-    async fn connect_with_retry<C, F>(&self, connect: impl Fn() -> F) -> anyhow::Result<C>
-    where
-        F: Future<Output = tikv_client::Result<C>>,
-    {
-        let attempts = if self.target.pd.len() > 1 {
-            ATTEMPTS
-        } else {
-            1
-        };
-        let mut next = tokio::time::interval(ATTEMPT_INTERVAL);
-        for _ in 1..attempts {
-            next.tick().await;
-            if let Ok(Ok(client)) = timeout(ATTEMPT_TIMEOUT, connect()).await {
-                return Ok(client);
+        let client = match Client::connect_with(self.config()).await {
+            Ok(client) => client,
+            Err(client::Error::Unavailable(cause)) => {
+                return Err(anyhow!(cause).context(self.unreachable()));
             }
-        }
-        let limit = self.target.timeout.0;
-        let connected = timeout(limit, connect()).await;
-        Ok(connected.map_err(|_| anyhow!("no response within {limit:?}"))??)
+            Err(error) => return Err(error.into()),
+        };
+        Ok(self.client.insert(client).clone())
     }
 
     fn unreachable(&self) -> String {
@@ -133,76 +91,80 @@ impl Data {
         key::parse(text, self.form).map_err(|error| anyhow!("{text}: {error}"))
     }
 
-    fn range(&self, args: &ScanArgs) -> anyhow::Result<BoundRange> {
+    fn scan(&self, args: &ScanArgs) -> anyhow::Result<Scan> {
         let start = self.bytes(&args.start)?;
-        Ok(match &args.end {
-            Some(end) => BoundRange::from(start..self.bytes(end)?),
-            None => BoundRange::from(start..),
-        })
+        let mut scan = match args.end.as_deref() {
+            Some("") | None => Scan::from(start..),
+            Some(end) => Scan::from(start..self.bytes(end)?),
+        };
+
+        if args.reverse {
+            scan = scan.reverse();
+        }
+        if args.keys_only {
+            scan = scan.keys_only();
+        }
+        Ok(scan.limit(args.limit as usize))
     }
 
     /// Runs a command on raw keys.
     pub(crate) async fn run_raw(&mut self, op: RawOp) -> anyhow::Result<Output> {
-        let client = self.raw().await?;
+        let raw = self.client().await?.raw();
+
         Ok(match op {
-            RawOp::Get { key } => Output::value(client.get(self.bytes(&key)?).await?.as_deref()),
+            RawOp::Get { key } => Output::value(raw.get(self.bytes(&key)?).await?.as_deref()),
             RawOp::Put { key, value, ttl } => {
-                let (key, value) = (self.bytes(&key)?, self.bytes(&value)?);
-                match ttl {
-                    0 => client.put(key, value).await?,
-                    ttl => client.put_with_ttl(key, value, ttl).await?,
-                }
+                let raw = match ttl {
+                    0 => raw,
+                    secs => raw.with_ttl(Duration::from_secs(secs)),
+                };
+                raw.put(self.bytes(&key)?, self.bytes(&value)?).await?;
                 Output::done("written")
             }
             RawOp::Delete { key, cf } => {
-                let cf = ColumnFamily::try_from(cf.as_str())?;
-                client.with_cf(cf).delete(self.bytes(&key)?).await?;
+                let raw = raw.with_cf(column_family(&cf)?);
+                raw.delete(self.bytes(&key)?).await?;
                 Output::done("removed")
             }
             RawOp::DeleteRange { start, end } => {
-                let range = self.bytes(&start)?..self.bytes(&end)?;
-                client.delete_range(range).await?;
+                let start_key = self.bytes(&start)?;
+                let end_key = self.bytes(&end)?;
+
+                match &end_key[..] {
+                    [] => raw.delete_range(start_key..).await?,
+                    _ if start_key > end_key => bail!("the start {start} lies after the end {end}"),
+                    _ => raw.delete_range(start_key..end_key).await?,
+                }
                 Output::done("removed")
             }
-            RawOp::Scan(args) => Output::pairs(&self.raw_scan(&args).await?),
+            RawOp::Scan(args) => show_pairs(raw.scan(self.scan(&args)?), &args).await?,
             RawOp::CompareAndSwap {
                 key,
                 value,
                 previous,
             } => {
-                let previous = previous.map(|value| self.bytes(&value)).transpose()?;
-                let (key, value) = (self.bytes(&key)?, self.bytes(&value)?);
-                let client = client.with_atomic_for_cas();
-                let (found, swapped) = client.compare_and_swap(key, previous, value).await?;
-                if !swapped {
-                    let found = Output::value(found.as_deref()).show(false);
+                let expected = previous.map(|value| self.bytes(&value)).transpose()?;
+                let key = self.bytes(&key)?;
+                let value = self.bytes(&value)?;
+
+                let swap = raw
+                    .compare_and_swap(key, expected.as_deref(), value)
+                    .await?;
+                if !swap.is_swapped {
+                    let found = Output::value(swap.previous.as_deref()).show(false);
                     bail!("not written: the value is {found}");
                 }
                 Output::done("written")
             }
-            RawOp::Ttl { key } => match client.get_key_ttl_secs(self.bytes(&key)?).await? {
-                Some(0) => Output::both("(no TTL)".into(), serde_json::json!({ "ttl": null })),
-                Some(ttl) => Output::both(format!("{ttl}s"), serde_json::json!({ "ttl": ttl })),
+            RawOp::Ttl { key } => match raw.ttl(self.bytes(&key)?).await? {
+                Some(Ttl::Remaining(time)) => {
+                    let secs = time.as_secs();
+                    Output::both(format!("{secs}s"), serde_json::json!({ "ttl": secs }))
+                }
+                Some(_) => Output::both("(no TTL)".into(), serde_json::json!({ "ttl": null })),
                 None => Output::value(None),
             },
         })
-    }
-
-    async fn raw_scan(&self, args: &ScanArgs) -> anyhow::Result<Pairs> {
-        let end = args.end.as_deref().map(|end| self.bytes(end));
-        let scan = RawScan {
-            start: self.bytes(&args.start)?,
-            end: end.transpose()?,
-            limit: args.limit,
-            order: if args.reverse {
-                Order::Descending
-            } else {
-                Order::Ascending
-            },
-            keys_only: args.keys_only,
-        };
-        let cluster = Cluster::connect(&self.target).await?;
-        scan.run(&cluster, self.target.keyspace.as_deref()).await
     }
 
     /// Begins a transaction for the following commands.
@@ -210,69 +172,75 @@ impl Data {
         if self.in_transaction() {
             bail!("a transaction is already open; commit it or roll it back");
         }
-        let txn = self.start(mode).await?;
-        let at = txn.start_timestamp().version();
+
+        let options = match mode {
+            TxnMode::Optimistic => TransactionOptions::optimistic(),
+            TxnMode::Pessimistic => TransactionOptions::pessimistic(),
+        };
+        let txn = self.client().await?.begin_with(options).await?;
+
+        let start_ts = txn.start_timestamp().into_inner();
         self.open = Some(txn);
         Ok(Output::both(
-            format!("begun at {}", timestamp::show(at)),
-            serde_json::json!({ "start_ts": at }),
+            format!("begun at {}", timestamp::show(start_ts)),
+            serde_json::json!({ "start_ts": start_ts }),
         ))
-    }
-
-    async fn start(&mut self, mode: TxnMode) -> anyhow::Result<Transaction> {
-        let options = match mode {
-            TxnMode::Optimistic => TransactionOptions::new_optimistic(),
-            TxnMode::Pessimistic => TransactionOptions::new_pessimistic(),
-        };
-        // `close` rolls back an open transaction, so the client's drop check is redundant.
-        let options = options.drop_check(CheckLevel::None);
-        Ok(self.txn().await?.begin_with_options(options).await?)
-    }
-
-    fn open_transaction(&mut self) -> anyhow::Result<&mut Transaction> {
-        self.open
-            .as_mut()
-            .context("no transaction is open; begin one first")
     }
 
     /// Commits the open transaction.
     pub(crate) async fn commit(&mut self) -> anyhow::Result<Output> {
-        let committed = self.open_transaction()?.commit().await;
-        // The client does not allow further use of the transaction, whatever the result.
-        self.open = None;
-        Ok(committed_at(committed?.as_ref()))
+        let txn = self.open.take().context(NO_TRANSACTION)?;
+        Ok(committed_at(txn.commit().await?))
     }
 
     /// Rolls back the open transaction.
     pub(crate) async fn rollback(&mut self) -> anyhow::Result<Output> {
-        let rolled_back = self.open_transaction()?.rollback().await;
-        self.open = None;
-        rolled_back?;
+        let txn = self.open.take().context(NO_TRANSACTION)?;
+        txn.rollback().await?;
         Ok(Output::done("rolled back"))
     }
 
     /// Locks keys in the open transaction.
     pub(crate) async fn lock(&mut self, keys: &[String]) -> anyhow::Result<Output> {
         let keys: anyhow::Result<Vec<_>> = keys.iter().map(|key| self.bytes(key)).collect();
-        self.open_transaction()?.lock_keys(keys?).await?;
-        Ok(Output::done("locked"))
+        let keys = keys?;
+
+        let mut txn = self.open.take().context(NO_TRANSACTION)?;
+        let locked = txn.lock(keys).await.map(|()| Output::done("locked"));
+        self.keep_open(txn, locked.map_err(Into::into))
+    }
+
+    /// Keeps the shell's transaction after a command, unless the command has rolled it back.
+    fn keep_open(
+        &mut self,
+        txn: Transaction,
+        output: anyhow::Result<Output>,
+    ) -> anyhow::Result<Output> {
+        if txn.is_rolled_back() {
+            return output.context("the transaction is rolled back");
+        }
+
+        self.open = Some(txn);
+        output
     }
 
     /// Runs a command in the open transaction, or else in a transaction of its own.
     pub(crate) async fn run_txn(&mut self, op: TxnOp) -> anyhow::Result<Output> {
         if let Some(mut txn) = self.open.take() {
             let output = self.within(&mut txn, &op).await;
-            self.open = Some(txn);
-            return output;
+            return self.keep_open(txn, output);
         }
-        let mut txn = self.start(TxnMode::Optimistic).await?;
-        let output = self.within(&mut txn, &op).await;
-        if output.is_err() || matches!(op, TxnOp::Get { .. } | TxnOp::Scan(_)) {
-            // Nothing was written, and a rollback error must not hide the command's result.
-            let _ = txn.rollback().await;
-            return output;
+
+        let client = self.client().await?;
+        let mut txn = client.begin().await?;
+        let output = self.within(&mut txn, &op).await?;
+        if matches!(op, TxnOp::Get { .. } | TxnOp::Scan(_)) {
+            return Ok(output);
         }
-        Ok(committed_at(txn.commit().await?.as_ref()))
+
+        let committed = txn.commit().await;
+        client.close().await;
+        Ok(committed_at(committed?))
     }
 
     async fn within(&self, txn: &mut Transaction, op: &TxnOp) -> anyhow::Result<Output> {
@@ -290,44 +258,47 @@ impl Data {
                 txn.delete(self.bytes(key)?).await?;
                 Output::done("deleted")
             }
-            TxnOp::Scan(args) => {
-                let (range, limit) = (self.range(args)?, args.limit);
-                Output::pairs(&match (args.keys_only, args.reverse) {
-                    (true, false) => keys(txn.scan_keys(range, limit).await?),
-                    (true, true) => keys(txn.scan_keys_reverse(range, limit).await?),
-                    (false, false) => pairs(txn.scan(range, limit).await?),
-                    (false, true) => pairs(txn.scan_reverse(range, limit).await?),
-                })
-            }
+            TxnOp::Scan(args) => show_pairs(txn.scan(self.scan(args)?), args).await?,
         })
     }
 
-    /// Rolls back the open transaction, if any, so that its locks block no other transaction.
+    /// Rolls back the open transaction, if any, and waits until no lock of this process is left.
     pub(crate) async fn close(&mut self) -> anyhow::Result<()> {
-        match self.open.take() {
-            Some(mut txn) => Ok(txn.rollback().await?),
+        let rolled_back = match self.open.take() {
+            Some(txn) => txn.rollback().await,
             None => Ok(()),
+        };
+
+        if let Some(client) = self.client.take() {
+            client.close().await;
         }
+        Ok(rolled_back?)
     }
 }
 
-fn pairs(found: impl IntoIterator<Item = tikv_client::KvPair>) -> Pairs {
-    let pair = |pair: tikv_client::KvPair| {
-        let (key, value) = (pair.0.into(), pair.1);
-        (key, Some(value))
-    };
-    found.into_iter().map(pair).collect()
+const NO_TRANSACTION: &str = "no transaction is open; begin one first";
+
+fn column_family(name: &str) -> anyhow::Result<ColumnFamily> {
+    match name {
+        "default" => Ok(ColumnFamily::Default),
+        "lock" => Ok(ColumnFamily::Lock),
+        "write" => Ok(ColumnFamily::Write),
+        _ => bail!("{name} is not a column family; use default, lock or write"),
+    }
 }
 
-fn keys(found: impl IntoIterator<Item = tikv_client::Key>) -> Pairs {
-    found.into_iter().map(|key| (key.into(), None)).collect()
+async fn show_pairs(pairs: Pairs<'_>, args: &ScanArgs) -> anyhow::Result<Output> {
+    let shown = pairs.map_ok(|(key, value)| (key, (!args.keys_only).then_some(value)));
+
+    let shown: Vec<_> = shown.try_collect().await?;
+    Ok(Output::pairs(&shown))
 }
 
-fn committed_at(at: Option<&Timestamp>) -> Output {
-    match at {
-        Some(at) => Output::both(
-            format!("committed at {}", timestamp::show(at.version())),
-            serde_json::json!({ "commit_ts": at.version() }),
+fn committed_at(commit_ts: Option<TimeStamp>) -> Output {
+    match commit_ts.map(TimeStamp::into_inner) {
+        Some(commit_ts) => Output::both(
+            format!("committed at {}", timestamp::show(commit_ts)),
+            serde_json::json!({ "commit_ts": commit_ts }),
         ),
         None => Output::both(
             "nothing to commit".to_owned(),
@@ -336,28 +307,15 @@ fn committed_at(at: Option<&Timestamp>) -> Output {
     }
 }
 
-/// Formats an error with its causes. `tikv-client` shows a region error as a protobuf structure.
+/// Formats an error with its causes, and with the command that explains a failure of the client.
 pub(crate) fn describe(error: &anyhow::Error) -> String {
-    fn region_problem(error: &tikv_client::Error) -> Option<String> {
-        use tikv_client::Error::{ExtractedErrors, LeaderNotFound, MultipleKeyErrors, RegionError};
-        match error {
-            RegionError(error) => Some(match &error.not_leader {
-                Some(it) => format!("region {} has no leader", it.region_id),
-                None => format!("the region rejects requests: {}", error.message),
-            }),
-            LeaderNotFound { region } => Some(format!("region {} has no leader", region.id)),
-            ExtractedErrors(errors) | MultipleKeyErrors(errors) => {
-                errors.iter().find_map(region_problem)
-            }
-            _ => None,
+    let text = logger::with_causes(&**error);
+
+    match error.downcast_ref() {
+        Some(client::Error::Unavailable(_) | client::Error::Undetermined(_)) => {
+            format!("{text}; see tikv-ctl status")
         }
-    }
-    match error
-        .chain()
-        .filter_map(|it| it.downcast_ref())
-        .find_map(region_problem)
-    {
-        Some(problem) => format!("{problem}; see tikv-ctl status"),
-        None => logger::with_causes(&**error),
+        Some(client::Error::Locked { .. }) => format!("{text}; see tikv-ctl explain-key"),
+        _ => text,
     }
 }

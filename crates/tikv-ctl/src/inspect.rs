@@ -15,7 +15,7 @@ use txn_types::{Key, TimeStamp};
 use crate::cluster::{ATTEMPTS, Cluster};
 use crate::explain::{Findings, Location, Primary, Secondary, holders, undecided};
 use crate::flags::Target;
-use crate::raw_scan::prefix_end;
+use crate::key::prefix_end;
 
 /// Maximum number of holders of a shared lock whose status is fetched. The others are only listed.
 const HOLDERS_MAX: usize = 32;

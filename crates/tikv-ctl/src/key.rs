@@ -134,6 +134,12 @@ impl fmt::Display for KeyReport {
     }
 }
 
+/// Returns the smallest key greater than all keys with `prefix`, or `None` if there is none.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let end = txn_types::KeyRange::with_prefix(prefix).end;
+    (!end.is_empty()).then_some(end)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

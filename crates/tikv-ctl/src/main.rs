@@ -31,7 +31,6 @@ mod pd_http;
 mod placement;
 mod playground;
 mod progress;
-mod raw_scan;
 mod recover;
 mod region_change;
 mod region_table;

@@ -15,8 +15,8 @@ use txn_types::Key;
 
 use crate::cluster::Cluster;
 use crate::escape::escape;
+use crate::key::prefix_end;
 use crate::output::Output;
-use crate::raw_scan::prefix_end;
 
 /// A range of user keys.
 #[derive(Debug)]

@@ -12,11 +12,6 @@ fn quote(key: &str) -> String {
     }
 }
 
-/// The components that resolve a transaction which `tikv-client` cannot. That client checks only
-/// the primary key, and fails if the primary has no record of the transaction.
-const BY_OTHERS: &str = "PD before its next GC round, or by a Go client on its next read \
-     or write of this key; the Rust client, which this tool uses, cannot do that";
-
 /// Returns the advice for the lock of one transaction. `tool` is the command line that runs this
 /// program on the same cluster.
 pub(super) fn on_lock(key: &str, lock: &LockView, status: &TxnStatus, tool: &str) -> String {
@@ -42,8 +37,7 @@ pub(super) fn on_lock(key: &str, lock: &LockView, status: &TxnStatus, tool: &str
             "nothing is lost: the transaction is committed at {commit_ts}, {resolver} commits this key too, {command} does it now"
         ),
         TxnStatus::AllLocked { commit_ts } => format!(
-            "nothing is lost: the transaction is committed at {commit_ts}, and its keys will be resolved by \
-             {BY_OTHERS}"
+            "nothing is lost: the transaction is committed at {commit_ts}, {resolver} commits this key, {command} does it now"
         ),
         TxnStatus::RolledBack => format!(
             "nothing is lost: the transaction was rolled back, {resolver} removes the lock, {command} does it now"
@@ -60,18 +54,16 @@ pub(super) fn on_lock(key: &str, lock: &LockView, status: &TxnStatus, tool: &str
             "nothing is lost: the transaction's client is gone, {resolver} rolls it back, {command} does it now"
         ),
         TxnStatus::Expired { async_commit: true } => format!(
-            "nothing is lost: the transaction's client is gone, and all of its keys will be checked and resolved by \
-             {BY_OTHERS}"
+            "nothing is lost: the transaction's client is gone, {resolver} checks all its keys and resolves this one, {command} does it now"
         ),
         TxnStatus::Incomplete { .. } => format!(
-            "nothing is lost: the transaction's client is gone, and it will be rolled back by {BY_OTHERS}"
+            "nothing is lost: the transaction's client is gone, {resolver} rolls it back, {command} does it now"
         ),
         TxnStatus::OtherPrimary { primary } => format!(
             "look at \"{primary}\", which is now the primary of the transaction: this lock is stale"
         ),
         TxnStatus::Unknown if lock.expired => format!(
-            "nothing is lost: the transaction's client is gone and never locked the primary, and it will be rolled back by \
-             {BY_OTHERS}"
+            "nothing is lost: the transaction's client is gone and never locked the primary, {resolver} rolls it back, {command} does it now"
         ),
         TxnStatus::Unknown => format!(
             "wait: the primary has neither lock nor record, and the lock is valid for another {}",
@@ -94,8 +86,6 @@ pub(super) fn on_shared_lock<'a>(
          transactions have ended"
             .to_owned()
     } else {
-        format!(
-            "nothing is lost: none of its transactions is alive, and their locks will be removed by {BY_OTHERS}"
-        )
+        "nothing is lost: none of its transactions is alive, and the next writer removes their locks".to_owned()
     }
 }

@@ -343,10 +343,10 @@ fn holders_of_a_shared_lock_are_explained_one_by_one() {
 #[test_case(Op::PessimisticLock, &TxnStatus::RolledBack, "the next writer"; "only a writer removes it")]
 #[test_case(Op::PessimisticLock, &TxnStatus::Committed { commit_ts: 9 }, "without this key"; "a pessimistic lock is left over")]
 #[test_case(Op::Put, &TxnStatus::Alive { ttl_left_ms: 1500 }, "another 1s 500ms"; "wait")]
-#[test_case(Op::Put, &TxnStatus::Expired { async_commit: true }, "all of its keys"; "check all keys")]
+#[test_case(Op::Put, &TxnStatus::Expired { async_commit: true }, "checks all its keys"; "check all keys")]
 #[test_case(Op::Put, &TxnStatus::Expired { async_commit: false }, "rolls it back"; "roll back")]
 #[test_case(Op::Put, &TxnStatus::AllLocked { commit_ts: 9 }, "is committed at 9"; "committed by its locks")]
-#[test_case(Op::Put, &TxnStatus::Incomplete { missing: "s".to_owned() }, "rolled back by"; "not all locked")]
+#[test_case(Op::Put, &TxnStatus::Incomplete { missing: "s".to_owned() }, "rolls it back"; "not all locked")]
 #[test_case(Op::PessimisticLock, &TxnStatus::OtherPrimary { primary: "q".to_owned() }, "look at \"q\""; "another primary")]
 #[test_case(Op::Put, &TxnStatus::Unknown, "another 2s"; "unknown")]
 fn advice_is_one_sentence(op: Op, status: &TxnStatus, part: &str) {

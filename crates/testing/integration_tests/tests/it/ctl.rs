@@ -119,7 +119,7 @@ async fn transactions_and_the_shell() {
         json!({ "found": true, "value": "1" })
     );
     let error = ctl.complains(&["txn", "insert", "a", "2"]);
-    assert!(error.contains("already_exist"), "{error}");
+    assert!(error.contains("the key \"a\" already exists"), "{error}");
 
     let output = ctl.shell(
         "# moves what is in a to b\nbegin\nget a\nput b '\\x31'\ndelete a\nget a\ncommit\nscan\n",
