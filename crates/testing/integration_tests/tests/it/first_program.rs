@@ -1,5 +1,5 @@
-//! Checks that the programs in the top-level README and in `docs/programs/clients.md` match the
-//! examples, and runs the examples.
+//! Checks that the programs in the top-level README and in `docs/programs/rust-client.md` match
+//! the examples, and runs the examples.
 
 use std::process::Command;
 
@@ -7,6 +7,7 @@ use integration_tests::{TikvServer, binaries};
 
 const README: &str = include_str!("../../../../../README.md");
 const PROGRAMS: &str = include_str!("../../../../../docs/programs/clients.md");
+const RUST_CLIENT: &str = include_str!("../../../../../docs/programs/rust-client.md");
 const OPTIMISTIC: &str = include_str!("../../examples/first_program.rs");
 const PESSIMISTIC: &str = include_str!("../../examples/pessimistic_program.rs");
 
@@ -17,24 +18,22 @@ fn assert_shown(page: &str, example: &str) {
         .and_then(|rest| rest.split("```").next())
         .expect("a program on the page");
     let begin = example
-        .find("use tikv_client")
+        .find("use client")
         .expect("the program's first line");
     let end = example.find("\n}\n").expect("the end of main") + "\n}\n".len();
-    let program = example[begin..end].replace("pd_endpoint()", "\"127.0.0.1:2379\"");
+    let program = example[begin..end].replace("&pd_endpoint()", "\"127.0.0.1:2379\"");
     assert_eq!(program, shown);
 }
 
 #[test]
 fn pages_and_examples_agree() {
     assert_shown(README, OPTIMISTIC);
-    assert_shown(PROGRAMS, PESSIMISTIC);
+    assert_shown(RUST_CLIENT, PESSIMISTIC);
 }
 
 #[test]
-fn every_example_warns_about_partial_commits() {
-    for text in [README, PROGRAMS, OPTIMISTIC, PESSIMISTIC] {
-        assert!(text.contains("with `tikv-client` 0.4, `commit` can report success"));
-    }
+fn page_on_other_clients_warns_about_partial_commits() {
+    assert!(PROGRAMS.contains("with `tikv-client` 0.4, `commit` can report success"));
 }
 
 #[test]
