@@ -56,10 +56,13 @@ impl<E: KvEngine> Member<E> {
     }
 
     pub(crate) async fn promote(&self, member_id: u64) -> Result<()> {
-        match self.voters().contains(&member_id) {
-            true => Ok(()),
-            false => self.change(ConfChangeType::AddNode, member_id).await,
+        if self.voters().contains(&member_id) {
+            return Ok(());
         }
+
+        self.change(ConfChangeType::AddNode, member_id).await?;
+        fail::fail_point!("pd_group_member_promoted");
+        Ok(())
     }
 
     pub(crate) async fn demote(&self, member_id: u64) -> Result<()> {

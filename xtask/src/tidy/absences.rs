@@ -182,6 +182,7 @@ mod tests {
         ("engine_rocks", Layer::Level(2)),
         ("engine_mem", Layer::Level(2)),
         ("storage", Layer::Level(4)),
+        ("client", Layer::Level(4)),
         ("pd_scheduler", Layer::Level(4)),
         ("service", Layer::Level(6)),
     ];
@@ -231,8 +232,10 @@ mod tests {
 
     #[test]
     fn rule_about_a_missing_crate_is_found() {
-        let members = &MEMBERS[..4];
-        let found = check(&Graph::of(members, &[]));
+        let mut members = MEMBERS.to_vec();
+        members.retain(|(name, _)| *name != "service");
+
+        let found = check(&Graph::of(&members, &[]));
         assert_eq!(
             found[0].message,
             "a rule names service, which is not a crate of the workspace"

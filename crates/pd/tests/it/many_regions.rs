@@ -1,18 +1,19 @@
 //! A PD that starts with more regions than it loads before it serves.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::FutureExt as _;
 use pd::change::Change;
 use pd::meta_store::{EngineMetaStore, MetaBatch, MetaStore as _};
 use pd::regions::RegionInfo;
-use pd::{PdConfig, PdInstance};
+use pd::{Error, PdConfig, PdInstance};
 use runtime::Stepper;
 
 use crate::world::{World, region};
 
 /// PD loads 16,384 regions before it serves, and the others in pages with a pause before each.
-const LAST_REGION_ID: u64 = 20_000;
+const LAST_REGION_ID: u64 = 30_000;
+const STORE_ID: u64 = 1;
 
 fn store_regions(world: &World) {
     let key = |id: u64| format!("{id:05}");
@@ -42,26 +43,16 @@ fn new_leader_serves_timestamps_before_it_has_loaded_the_regions() {
 
     let config = PdConfig::default();
     let pd = stepper.block_on(PdInstance::start_shared(&config, store, &runtime));
-    let pd = Arc::new(pd.unwrap());
+    let pd = pd.unwrap();
 
-    // The health report waits for all regions.
-    let request_report = || {
-        let pd = pd.clone();
-        runtime.spawner.spawn(async move { pd.health().await })
-    };
-    let mut report = request_report();
+    // Whether a store can be removed depends on every region.
+    let remove_only_store = || stepper.block_on(pd.decommission(STORE_ID)).unwrap_err();
 
-    // Virtual time stands still here, so the pause before the next page does not end.
-    for _ in 0..10 {
-        stepper.block_on(pd.timestamp()).unwrap();
-        stepper.run_until_stalled();
-        assert!((&mut report).now_or_never().is_none());
-    }
-    stepper.block_on(report).unwrap().unwrap();
+    stepper.block_on(pd.timestamp()).unwrap();
+    assert_eq!(remove_only_store(), Error::Busy);
 
-    // It waits for nothing else.
-    let report = request_report();
-    stepper.run_until_stalled();
-    assert!(report.now_or_never().is_some());
+    stepper.advance(Duration::from_secs(1));
+    let rejection = remove_only_store().to_string();
+    assert!(rejection.contains("cannot be removed"), "{rejection}");
     stepper.shutdown();
 }

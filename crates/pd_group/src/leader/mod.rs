@@ -106,6 +106,10 @@ impl<E: KvEngine> Leader<E> {
         if is_new {
             self.promote_learners(&instance).await.map_err(retryable)?;
         }
+
+        fail::fail_point!("pd_group_registration_response_lost", |_| {
+            Err(retryable(Error::Stopped))
+        });
         self.roster.members_response().await.map_err(retryable)
     }
 

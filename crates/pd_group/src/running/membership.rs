@@ -267,15 +267,22 @@ impl<E: KvEngine> Running<E> {
             join: self.options.join.clone(),
             runtime: self.runtime.clone(),
         };
-        let registered = announcement.until_registered(is_joining, shutdown);
+        let registered = Box::pin(announcement.until_registered(is_joining, shutdown));
         self.member_urls = roster.member_urls();
-        // A member that has metadata serves meanwhile: it may be the next leader.
-        let registered = match is_joining {
-            true => match self.unless_interrupted(registered).await {
-                Ok(outcome) => std::future::ready(outcome).left_future(),
+
+        // A member that has metadata serves meanwhile: it may be the next leader. A new one waits,
+        // unless it is elected before the former leader has responded. Then only it can respond.
+        let registered = if is_joining {
+            let mut active_pd = leader.member.watch_active_pd();
+            let elected = Box::pin(active_pd.wait_for(Option::is_some).map(drop));
+
+            match self.unless_interrupted(select(registered, elected)).await {
+                Ok(Either::Left((outcome, _))) => std::future::ready(outcome).left_future(),
+                Ok(Either::Right(((), registered))) => registered.right_future(),
                 Err(exit) => return Ok(exit),
-            },
-            false => registered.right_future(),
+            }
+        } else {
+            registered.right_future()
         };
         let mut registered = Box::pin(registered.fuse());
         if let Some(Err(reason)) = registered.as_mut().now_or_never() {

@@ -1,5 +1,6 @@
-//! Tests of a PD group on a single thread.
+//! Tests of a PD group in one process.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod failpoints;
 mod failures;
 mod members;
