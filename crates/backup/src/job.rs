@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use api_version::ApiVersion;
+use cluster_control::extension::Extension as _;
+use cluster_control::internal::{DigestRequest, PartDigests};
 use cluster_control::transfer::Frame;
 use concurrency_manager::KeySpan;
 use engine_traits::{Cf, Compression, KvEngine};
@@ -11,14 +13,17 @@ use external_storage::{Cipher, IV_BYTES, RateLimiter, sha256};
 use kv::{Engine as _, Snapshot, SnapshotContext};
 use kvproto::brpb::{BackupRequest, BackupResponse, CompressionType, File};
 use pd_client::PdClient as _;
+use pd_client::internal::{GcScope, set_gc_barrier};
 use raftkv::Replica;
 use runtime::Instant;
-use txn_types::{Key, KeyRange, TsSet};
+use txn_types::internal::first_key_from;
+use txn_types::{KeyRange, TsSet};
 
+use crate::digest::{Copied, TxnDigest};
 use crate::error::{Error, Result};
 use crate::output::{Output, Responses};
 use crate::part::Part;
-use crate::scan::{DEFAULT_RAW_PREFIX, RawScan, Scan, TxnScan};
+use crate::scan::{DEFAULT_RAW_PREFIX, Entries as _, RawScan, Scan, TxnScan, bound};
 use crate::service::BackupParts;
 
 /// BR sets no GC barrier for `backup txn`, so the store holds one until this long after a request.
@@ -29,6 +34,7 @@ pub(crate) struct Job<'a, E: KvEngine> {
     store: &'a BackupParts<E>,
     request: &'a BackupRequest,
     scan: Scan,
+    digests: Option<DigestRequest>,
     output: Output<'a>,
     barrier_due: Instant,
 }
@@ -87,12 +93,21 @@ fn scan_of(request: &BackupRequest, from: ApiVersion, now_secs: u64) -> Result<S
         from,
         to,
         now_secs,
+        digests: DigestRequest::of(request),
     }))
 }
 
-/// Returns a bound of a range in the form in which `None` is unbounded.
-fn bound(encoded: &[u8]) -> Option<Key> {
-    (!encoded.is_empty()).then(|| Key::from_encoded_slice(encoded))
+/// Returns the keys of `range` below `next`, or all of them without one.
+fn up_to(range: &KeyRange, next: Option<Vec<u8>>) -> KeyRange {
+    KeyRange {
+        start: range.start.clone(),
+        end: next.unwrap_or_else(|| range.end.clone()),
+    }
+}
+
+/// Returns whether a range between region boundaries is too narrow for any encoded key.
+fn has_no_encoded_key(range: &KeyRange) -> bool {
+    !range.end.is_empty() && first_key_from(&range.end) <= first_key_from(&range.start)
 }
 
 impl<'a, E: KvEngine> Job<'a, E> {
@@ -116,6 +131,7 @@ impl<'a, E: KvEngine> Job<'a, E> {
                 store.api_version,
                 runtime.clock.unix_millis() / 1000,
             )?,
+            digests: DigestRequest::of(request),
             output: Output {
                 responses,
                 storage: has_storage
@@ -144,6 +160,10 @@ impl<'a, E: KvEngine> Job<'a, E> {
                 let Some(range) = range.intersection(&range_of(replica)) else {
                     break;
                 };
+                if self.scan.encodes_keys() && has_no_encoded_key(&range) {
+                    continue;
+                }
+
                 match self.back_up_region(replica, range).await {
                     Err(error @ (Error::Region(_) | Error::Locked(_))) => {
                         self.output
@@ -191,25 +211,24 @@ impl<'a, E: KvEngine> Job<'a, E> {
     }
 
     async fn back_up_region(&mut self, replica: &Replica, mut rest: KeyRange) -> Result<()> {
-        let (store, snapshot) = (self.store, self.snapshot(replica, &rest).await?);
+        let store = self.store;
+        let snapshot = self.snapshot(replica, &rest).await?;
+
         loop {
             self.hold_gc_back().await;
-            let mut part = Part::new(
-                store.engine.kv_engine(),
-                &store.temp,
-                self.compression(),
-                store.part_bytes,
-            );
+
+            let engine = store.engine.kv_engine();
+            let mut part = Part::new(engine, &store.temp, self.compression(), store.part_bytes);
             part.is_throttled = self.request.get_rate_limit() > 0;
-            let next = self.scan.fill(&snapshot, &rest, &mut part);
+
+            let read = self.read_part(&snapshot, &rest, &mut part);
             // GC may be the cause of a failed scan, too.
             self.check_safe_point(&rest)?;
-            let next = next?;
-            let range = self.user_range(KeyRange::new(
-                &rest.start,
-                next.as_ref().unwrap_or(&rest.end),
-            ))?;
-            let (mut response, name) = (BackupResponse::default(), self.base_name(replica, &range));
+            let (covered, digests) = read?;
+
+            let range = self.user_range(&covered);
+            let name = self.base_name(replica, &range);
+            let mut response = BackupResponse::default();
             for (mut file, sst) in part.finish()? {
                 self.describe(&mut file, &name, &range);
                 if let Some(sst) = sst {
@@ -219,14 +238,90 @@ impl<'a, E: KvEngine> Job<'a, E> {
                 }
                 response.mut_files().push(file);
             }
+
             response.set_api_version(self.request.get_dst_api_version());
-            (response.start_key, response.end_key) = (range.start, range.end);
-            self.output.responses.send(Frame::Message(response)).await?;
-            match next {
-                Some(next) => rest.start = next,
-                None => return Ok(()),
+            response.set_start_key(range.start);
+            response.set_end_key(range.end);
+            if let Some(digests) = digests {
+                digests.attach(&mut response);
             }
+            self.output.responses.send(Frame::Message(response)).await?;
+
+            if covered.end == rest.end {
+                return Ok(());
+            }
+            rest.start = covered.end;
         }
+    }
+
+    /// Fills `part` from the start of `rest`. Returns the range that it covers, with its digests if
+    /// the request asks for them.
+    fn read_part(
+        &self,
+        snapshot: &impl Snapshot,
+        rest: &KeyRange,
+        part: &mut Part<'_, E>,
+    ) -> Result<(KeyRange, Option<PartDigests>)> {
+        let scan = match &self.scan {
+            Scan::Txn(scan) => return self.read_txn_part(scan, snapshot, rest, part),
+            Scan::Raw(scan) => scan,
+        };
+
+        let next = scan.fill(snapshot, rest, part)?;
+        let digests = self.digests.as_ref().map(|_| PartDigests {
+            at_start: None,
+            at_end: std::mem::take(part.contents()),
+            now_secs: scan.now_secs,
+        });
+        Ok((up_to(rest, next), digests))
+    }
+
+    fn read_txn_part(
+        &self,
+        scan: &TxnScan,
+        snapshot: &impl Snapshot,
+        rest: &KeyRange,
+        part: &mut Part<'_, E>,
+    ) -> Result<(KeyRange, Option<PartDigests>)> {
+        let Some(request) = &self.digests else {
+            let next = scan.fill(snapshot, rest, part, &mut |_, _| Ok(()))?;
+            return Ok((up_to(rest, next), None));
+        };
+
+        let has_files = self.compression().is_some();
+        let mut copied = Copied::new(snapshot, request, scan.start_ts);
+        let next = match has_files {
+            true => scan.fill(snapshot, rest, part, &mut |key, value| {
+                copied.add(key, value)
+            })?,
+            false => None,
+        };
+
+        let covered = up_to(rest, next);
+        let digest = TxnDigest {
+            snapshot,
+            range: &covered,
+            request,
+            is_throttled: part.is_throttled,
+        };
+        let is_incremental = !scan.start_ts.is_zero();
+        let mut at_start = is_incremental
+            .then(|| digest.at(scan.start_ts))
+            .transpose()?;
+        let at_end = digest.at(scan.end_ts)?;
+
+        // Without a base for the changes, the client asks for the range whole.
+        if has_files && !copied.leads(&at_start.clone().unwrap_or_default(), &at_end) {
+            let differs = || Error::failed("the files of a part differ from what a client reads");
+            at_start.take().ok_or_else(differs)?;
+        }
+
+        let digests = PartDigests {
+            at_start,
+            at_end,
+            now_secs: 0,
+        };
+        Ok((covered, Some(digests)))
     }
 
     fn compression(&self) -> Option<Compression> {
@@ -240,19 +335,26 @@ impl<'a, E: KvEngine> Job<'a, E> {
 
     async fn hold_gc_back(&mut self) {
         let now = self.store.runtime.clock.now();
-        if let Scan::Txn(scan) = &self.scan
-            && now >= self.barrier_due
-            && self.compression().is_some()
-        {
-            self.barrier_due = now + BARRIER_RENEWAL;
-            let ts = scan.oldest_ts();
+        let Scan::Txn(scan) = &self.scan else {
+            return;
+        };
+        if now < self.barrier_due || self.compression().is_none() {
+            return;
+        }
+        self.barrier_due = now + BARRIER_RENEWAL;
+
+        // PD rejects the global barrier if the safe point of any keyspace is past it, although that
+        // may be a keyspace outside the backup.
+        let scopes = match self.store.api_version {
+            ApiVersion::V2 => &[GcScope::Common, GcScope::Global][..],
+            _ => &[GcScope::Common],
+        };
+
+        let ts = scan.oldest_ts();
+        let id = format!("backup-{ts}");
+        for scope in scopes {
             // Without the barrier, the check of the safe point may fail the backup.
-            if let Err(error) = self
-                .store
-                .pd
-                .set_gc_barrier(&format!("backup-{ts}"), ts, BARRIER_TTL)
-                .await
-            {
+            if let Err(error) = set_gc_barrier(&self.store.pd, *scope, &id, ts, BARRIER_TTL).await {
                 tracing::warn!(%error, "failed to set the GC barrier of a backup");
             }
         }
@@ -269,12 +371,13 @@ impl<'a, E: KvEngine> Job<'a, E> {
             .map_err(Error::failed)
     }
 
-    fn user_range(&self, range: KeyRange) -> Result<KeyRange> {
-        let raw_boundary =
-            "a region boundary is a raw key, so the range has no transactional backup";
+    fn user_range(&self, range: &KeyRange) -> KeyRange {
         match self.scan.encodes_keys() {
-            true => range.decoded().map_err(|_| Error::failed(raw_boundary)),
-            false => Ok(range),
+            true => KeyRange {
+                start: first_key_from(&range.start),
+                end: first_key_from(&range.end),
+            },
+            false => range.clone(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! One part of a backup: a temporary SST and a checksum for each column family.
 
+use cluster_control::internal::Contents;
 use engine_traits::{Cf, Compression, FileWriter, KvEngine};
 use kvproto::brpb::File;
 use raftstore::{StagedSsts, TempFile};
@@ -28,6 +29,7 @@ pub(crate) struct Part<'a, E> {
     pub(crate) is_throttled: bool,
     files: [CfFile; Cf::ALL.len()],
     data_key: Vec<u8>,
+    contents: Contents,
 }
 
 impl<'a, E: KvEngine> Part<'a, E> {
@@ -45,6 +47,7 @@ impl<'a, E: KvEngine> Part<'a, E> {
             is_throttled: false,
             files: Default::default(),
             data_key: vec![keys::DATA_PREFIX],
+            contents: Contents::default(),
         }
     }
 
@@ -97,6 +100,10 @@ impl<E: KvEngine> Entries for Part<'_, E> {
         file.crc64xor ^= crc.sum64();
         file.total_kvs += 1;
         file.total_bytes += (key.len() + value.len()) as u64;
+    }
+
+    fn contents(&mut self) -> &mut Contents {
+        &mut self.contents
     }
 
     fn is_full(&self) -> bool {

@@ -1,15 +1,23 @@
 //! Selects the entries of a backup from the snapshot of a region. A backup has one version per key.
 
-use api_version::{ApiV2, ApiVersion, KvFormat as _};
+use std::borrow::Cow;
+
+use api_version::{ApiV2, ApiVersion, KvFormat as _, RawValue};
+use cluster_control::internal::{Contents, DigestRequest};
 use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
 use mvcc::{IsolationLevel, ReplicaRead, check_lock_conflict};
-use txn_types::{Key, KeyRange, Lock, LockValue, TimeStamp, TsSet, WriteRef, WriteType};
+use txn_types::{
+    Key, KeyRange, LastChange, Lock, LockValue, TimeStamp, TsSet, WriteRef, WriteType,
+};
 
 use crate::error::{Error, Result};
 
 /// After this many steps over the old versions of a key, a seek is cheaper.
 const STEPS_MAX: usize = 8;
+
+/// From this distance on, a client's read follows the last-change pointer of a record.
+const POINTER_DISTANCE_MIN: u64 = 8;
 
 /// The prefix of raw keys in the default keyspace.
 pub(crate) const DEFAULT_RAW_PREFIX: &[u8] = b"r\0\0\0";
@@ -22,9 +30,15 @@ pub(crate) trait Entries {
     /// Counts a user key and its value towards the checksum of the file of `cf`.
     fn count(&mut self, cf: Cf, key: &[u8], value: &[u8]);
 
+    /// Returns the digests of the raw pairs so far.
+    fn contents(&mut self) -> &mut Contents;
+
     /// Returns whether the part should end before the next key.
     fn is_full(&self) -> bool;
 }
+
+/// Receives each copied user key with its value, or with `None` for a deletion.
+pub(crate) type OnCopy<'a> = dyn FnMut(&[u8], Option<&[u8]>) -> Result<()> + 'a;
 
 /// What a request reads.
 pub(crate) enum Scan {
@@ -45,6 +59,12 @@ pub(crate) struct RawScan {
     pub(crate) from: ApiVersion,
     pub(crate) to: ApiVersion,
     pub(crate) now_secs: u64,
+    pub(crate) digests: Option<DigestRequest>,
+}
+
+/// Returns a bound of a range in the form in which `None` is unbounded.
+pub(crate) fn bound(encoded: &[u8]) -> Option<Key> {
+    (!encoded.is_empty()).then(|| Key::from_encoded_slice(encoded))
 }
 
 fn iter_of<S: Snapshot>(snapshot: &S, cf: Cf, range: &KeyRange) -> Result<S::Iter> {
@@ -83,19 +103,6 @@ impl Scan {
             Scan::Raw(raw) => raw.from == ApiVersion::V2,
         }
     }
-
-    /// Copies the start of `range` until `part` is full. Returns the key at which the rest starts.
-    pub(crate) fn fill(
-        &self,
-        snapshot: &impl Snapshot,
-        range: &KeyRange,
-        part: &mut impl Entries,
-    ) -> Result<Option<Vec<u8>>> {
-        match self {
-            Scan::Txn(scan) => scan.fill(snapshot, range, part),
-            Scan::Raw(scan) => scan.fill(snapshot, range, part),
-        }
-    }
 }
 
 impl TxnScan {
@@ -132,11 +139,13 @@ impl TxnScan {
         Ok(())
     }
 
-    fn fill(
+    /// Copies the start of `range` until `part` is full. Returns the key at which the rest starts.
+    pub(crate) fn fill(
         &self,
         snapshot: &impl Snapshot,
         range: &KeyRange,
         part: &mut impl Entries,
+        on_copy: &mut OnCopy<'_>,
     ) -> Result<Option<Vec<u8>>> {
         let mut records = iter_of(snapshot, Cf::Write, range)?;
         let (mut values, mut key) = (iter_of(snapshot, Cf::Default, range)?, Vec::new());
@@ -145,26 +154,54 @@ impl TxnScan {
             if part.is_full() {
                 return Ok(Some(key));
             }
-            while Key::is_user_key_eq(records.key(), &key) {
-                let commit_ts = Key::decode_ts_from(records.key())?;
-                if commit_ts <= self.start_ts {
-                    break;
-                }
-                if commit_ts <= self.end_ts {
-                    let record = WriteRef::parse(records.value())?;
-                    if !record.is_valid_at(self.end_ts) {
-                        break;
-                    }
-                    if record.write_type.is_data() {
-                        self.copy(records.key(), record, &mut values, part)?;
-                        break;
-                    }
-                }
-                records.next()?;
+
+            if self.find_change(&mut records, &key)? {
+                let record = WriteRef::parse(records.value())?;
+                self.copy(records.key(), record, &mut values, part, on_copy)?;
             }
             skip_versions(&mut records, &key)?;
         }
         Ok(None)
+    }
+
+    /// Moves to the Put or Delete that a client reads at `end_ts`. Returns `false` if there is none
+    /// above `start_ts`.
+    ///
+    /// It follows last-change pointers as that read does. A version that was ingested below a
+    /// rollback record is hidden from both.
+    fn find_change(&self, records: &mut impl EngineIterator, key: &[u8]) -> Result<bool> {
+        while Key::is_user_key_eq(records.key(), key) {
+            let commit_ts = Key::decode_ts_from(records.key())?;
+            if commit_ts <= self.start_ts {
+                break;
+            }
+            if commit_ts > self.end_ts {
+                records.next()?;
+                continue;
+            }
+
+            let record = WriteRef::parse(records.value())?;
+            if !record.is_valid_at(self.end_ts) {
+                break;
+            }
+            if record.write_type.is_data() {
+                return Ok(true);
+            }
+
+            match record.last_change {
+                LastChange::NotExist => break,
+                LastChange::Exist { ts, versions }
+                    if versions >= POINTER_DISTANCE_MIN && ts < commit_ts =>
+                {
+                    let target = Key::from_encoded_slice(key).append_ts(ts);
+                    if !records.seek(target.as_encoded())? || records.key() != target.as_encoded() {
+                        break;
+                    }
+                }
+                _ => drop(records.next()?),
+            }
+        }
+        Ok(false)
     }
 
     /// Copies a Put with its value, or the Delete of an incremental backup.
@@ -174,6 +211,7 @@ impl TxnScan {
         record: WriteRef<'_>,
         values: &mut impl EngineIterator,
         part: &mut impl Entries,
+        on_copy: &mut OnCopy<'_>,
     ) -> Result<()> {
         if record.write_type == WriteType::Delete && self.start_ts.is_zero() {
             return Ok(());
@@ -188,7 +226,9 @@ impl TxnScan {
         part.add(Cf::Write, version, &record.to_bytes())?;
         if record.write_type == WriteType::Delete || record.short_value.is_some() {
             part.count(Cf::Write, &user_key, record.short_value.unwrap_or_default());
-            return Ok(());
+
+            let is_put = record.write_type == WriteType::Put;
+            return on_copy(&user_key, record.short_value.filter(|_| is_put));
         }
         let wanted = Key::from_encoded_slice(key).append_ts(record.start_ts);
         let wanted = wanted.as_encoded();
@@ -200,6 +240,8 @@ impl TxnScan {
         }
         part.add(Cf::Default, wanted, values.value())?;
         part.count(Cf::Default, &user_key, values.value());
+        on_copy(&user_key, Some(values.value()))?;
+
         values.next()?;
         Ok(())
     }
@@ -210,15 +252,35 @@ impl RawScan {
         self.from != self.to
     }
 
-    fn fill(
+    fn skips_txn_values(&self) -> bool {
+        let is_requested = matches!(&self.digests, Some(request) if request.skips_txn_values);
+        is_requested && self.from == ApiVersion::V1
+    }
+
+    /// Copies the start of `range` until `part` is full. Returns the key at which the rest starts.
+    pub(crate) fn fill(
         &self,
         snapshot: &impl Snapshot,
         range: &KeyRange,
         part: &mut impl Entries,
     ) -> Result<Option<Vec<u8>>> {
-        let (mut entries, mut key) = (iter_of(snapshot, self.cf, range)?, Vec::new());
         let has_versions = self.from == ApiVersion::V2;
+
+        let mut entries = iter_of(snapshot, self.cf, range)?;
+        let mut txn_values = self
+            .skips_txn_values()
+            .then(|| TxnValues::of(snapshot))
+            .transpose()?;
+
+        let mut key = Vec::new();
         while entries.valid() {
+            if let Some(txn_values) = &mut txn_values
+                && txn_values.has(entries.key())?
+            {
+                entries.next()?;
+                continue;
+            }
+
             match has_versions {
                 true => Key::truncate_ts_for(entries.key())?.clone_into(&mut key),
                 false => entries.key().clone_into(&mut key),
@@ -226,26 +288,13 @@ impl RawScan {
             if part.is_full() {
                 return Ok(Some(key));
             }
-            let value = self
-                .from
-                .decode_raw_value(entries.value())
-                .map_err(Error::failed)?;
-            if value.is_visible(self.now_secs) && self.converts() {
-                let user_key = [DEFAULT_RAW_PREFIX, &key].concat();
-                let stored = ApiV2::encode_raw_key(&user_key, Some(TimeStamp::new(1)));
-                part.add(
-                    self.cf,
-                    stored.as_encoded(),
-                    &ApiV2::encode_raw_value(value),
-                )?;
-                part.count(self.cf, &user_key, value.user_value);
-            } else if value.is_visible(self.now_secs) {
-                part.add(self.cf, entries.key(), entries.value())?;
-                let decoded = has_versions
-                    .then(|| Key::raw_from_encoded(&key))
-                    .transpose()?;
-                part.count(self.cf, decoded.as_ref().unwrap_or(&key), value.user_value);
+
+            let value = self.from.decode_raw_value(entries.value());
+            let value = value.map_err(Error::failed)?;
+            if value.is_visible(self.now_secs) {
+                self.copy(entries.key(), entries.value(), value, part)?;
             }
+
             entries.next()?;
             if has_versions {
                 skip_versions(&mut entries, &key)?;
@@ -253,13 +302,116 @@ impl RawScan {
         }
         Ok(None)
     }
+
+    /// Copies an entry, whose decoded value is `value`.
+    fn copy(
+        &self,
+        stored_key: &[u8],
+        stored_value: &[u8],
+        value: RawValue<&[u8]>,
+        part: &mut impl Entries,
+    ) -> Result<()> {
+        if self.converts() {
+            let user_key = [DEFAULT_RAW_PREFIX, stored_key].concat();
+            let new_key = ApiV2::encode_raw_key(&user_key, Some(TimeStamp::new(1)));
+
+            part.add(
+                self.cf,
+                new_key.as_encoded(),
+                &ApiV2::encode_raw_value(value),
+            )?;
+            part.count(self.cf, &user_key, value.user_value);
+            return Ok(());
+        }
+
+        let (user_key, ts) = match self.from {
+            ApiVersion::V2 => {
+                let (encoded, ts) = Key::split_on_ts_for(stored_key)?;
+                (Cow::Owned(Key::raw_from_encoded(encoded)?), Some(ts))
+            }
+            _ => (Cow::Borrowed(stored_key), None),
+        };
+        part.add(self.cf, stored_key, stored_value)?;
+        part.count(self.cf, &user_key, value.user_value);
+
+        let Some(request) = &self.digests else {
+            return Ok(());
+        };
+        if self.skips_txn_values() && encoded_key_in(stored_key).is_some() {
+            part.contents()
+                .lookalikes
+                .add_pair(stored_key, stored_value, 0);
+        } else if ts.is_none_or(|ts| request.counts(ts.into_inner())) {
+            request.add_to(
+                part.contents(),
+                &user_key,
+                value.user_value,
+                value.expire_ts,
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Tells the long values of transactions from raw keys, with which they share the default column
+/// family under API V1.
+///
+/// The form of a key cannot decide, because a raw key may have any form. An entry is a
+/// transaction's if its user key also has a write record or a lock.
+struct TxnValues<I> {
+    records: I,
+    locks: I,
+}
+
+impl<I: EngineIterator> TxnValues<I> {
+    fn of<S: Snapshot<Iter = I>>(snapshot: &S) -> Result<Self> {
+        let whole_region = KeyRange::default();
+
+        Ok(TxnValues {
+            records: iter_of(snapshot, Cf::Write, &whole_region)?,
+            locks: iter_of(snapshot, Cf::Lock, &whole_region)?,
+        })
+    }
+
+    /// The keys of successive calls must ascend.
+    fn has(&mut self, stored_key: &[u8]) -> Result<bool> {
+        let Some(key) = encoded_key_in(stored_key) else {
+            return Ok(false);
+        };
+
+        advance_to(&mut self.records, key)?;
+        if self.records.valid() && Key::is_user_key_eq(self.records.key(), key) {
+            return Ok(true);
+        }
+
+        advance_to(&mut self.locks, key)?;
+        Ok(self.locks.valid() && self.locks.key() == key)
+    }
+}
+
+/// Returns the encoded user key of a stored key that has the form of a version.
+fn encoded_key_in(stored_key: &[u8]) -> Option<&[u8]> {
+    let key = Key::truncate_ts_for(stored_key).ok()?;
+    Key::raw_from_encoded(key).is_ok().then_some(key)
+}
+
+/// Moves forward to the first entry at or above `key`.
+fn advance_to(entries: &mut impl EngineIterator, key: &[u8]) -> Result<()> {
+    for _ in 0..STEPS_MAX {
+        if !entries.valid() || entries.key() >= key {
+            return Ok(());
+        }
+        entries.next()?;
+    }
+
+    entries.seek(key)?;
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use api_version::RawValue;
     use engine_mem::MemEngine;
     use engine_traits::{KvEngine as _, WriteBatch as _, WriteOptions};
     use kv::in_memory_locks::{LockTableLimits, LockTableQuota, RegionLocks, RegionStamp};
@@ -268,6 +420,7 @@ mod tests {
     use txn_types::{LockType, Write};
 
     use super::*;
+    use crate::digest::{Copied, TxnDigest};
 
     /// The counted pairs as `key:length`, and the stored values. It is full after `limit` pairs.
     #[derive(Default)]
@@ -275,6 +428,7 @@ mod tests {
         pairs: Vec<String>,
         stored: Vec<Vec<u8>>,
         limit: usize,
+        contents: Contents,
     }
 
     impl Entries for Listed {
@@ -286,6 +440,10 @@ mod tests {
         fn count(&mut self, _: Cf, key: &[u8], value: &[u8]) {
             self.pairs
                 .push(format!("{}:{}", key.escape_ascii(), value.len()));
+        }
+
+        fn contents(&mut self) -> &mut Contents {
+            &mut self.contents
         }
 
         fn is_full(&self) -> bool {
@@ -314,9 +472,13 @@ mod tests {
         let (mut all, mut next) = (Listed::default(), Some(Vec::new()));
         while let Some(start) = next {
             all.limit = all.pairs.len() + 2;
-            next = scan
-                .fill(snapshot, &KeyRange::new(&start, b""), &mut all)
-                .unwrap();
+
+            let range = KeyRange::new(&start, b"");
+            let filled = match scan {
+                Scan::Txn(scan) => scan.fill(snapshot, &range, &mut all, &mut |_, _| Ok(())),
+                Scan::Raw(scan) => scan.fill(snapshot, &range, &mut all),
+            };
+            next = filled.unwrap();
         }
         all
     }
@@ -415,10 +577,92 @@ mod tests {
             from,
             to,
             now_secs: 100,
+            digests: None,
         });
         assert_eq!(
             scan_all(&scan, &snapshot(entries)).pairs.join(" "),
             expected
         );
+    }
+
+    #[test]
+    fn raw_scan_skips_only_the_values_of_transactions() {
+        let version = |key: &str, ts: u64| Key::from_raw(key.as_bytes()).append_ts(ts.into());
+        let record = Write::new(WriteType::Put, 5.into(), None).to_bytes();
+        let lock = Lock::new(LockType::Put, b"locked".to_vec(), 5.into(), 1).to_bytes();
+
+        let entries = vec![
+            (Cf::Default, version("done", 5), vec![0; 300]),
+            (Cf::Write, version("done", 6), record),
+            (Cf::Default, version("locked", 5), vec![0; 301]),
+            (Cf::Lock, Key::from_raw(b"locked"), lock),
+            // A raw key that has the form of a version.
+            (Cf::Default, version("like", 5), vec![0; 1]),
+            (Cf::Default, Key::from_encoded_slice(b"plain"), vec![0; 2]),
+        ];
+        let scan = Scan::Raw(RawScan {
+            cf: Cf::Default,
+            from: ApiVersion::V1,
+            to: ApiVersion::V1,
+            now_secs: 100,
+            digests: Some(DigestRequest {
+                skips_txn_values: true,
+                ..DigestRequest::default()
+            }),
+        });
+
+        let found = scan_all(&scan, &snapshot(entries));
+        assert_eq!(found.stored, [vec![0; 1], vec![0; 2]]);
+        assert_eq!(found.contents.lasting.pairs, 1);
+        assert_eq!(found.contents.lookalikes.pairs, 1);
+    }
+
+    /// A rollback record at 30 points past a version that was ingested at 20.
+    #[test_case(LastChange::Unknown, 0, true)]
+    #[test_case(LastChange::Unknown, 25, true)]
+    #[test_case(LastChange::NotExist, 0, true)]
+    #[test_case(LastChange::NotExist, 25, false)]
+    #[test_case(LastChange::Exist { ts: TimeStamp::new(10), versions: 7 }, 0, true)]
+    #[test_case(LastChange::Exist { ts: TimeStamp::new(10), versions: 8 }, 0, true)]
+    #[test_case(LastChange::Exist { ts: TimeStamp::new(10), versions: 8 }, 25, false)]
+    fn files_give_what_a_client_reads_or_the_store_notices(
+        last_change: LastChange,
+        start_ts: u64,
+        leads_to_the_end: bool,
+    ) {
+        let put = |value: &[u8]| Write::new(WriteType::Put, 1.into(), Some(value.to_vec()));
+        let mut rollback = Write::new(WriteType::Rollback, 30.into(), None);
+        rollback.last_change = last_change;
+
+        let records = [(10, put(b"old")), (20, put(b"ingested")), (30, rollback)];
+        let entry = |(ts, record): (u64, Write)| {
+            (
+                Cf::Write,
+                Key::from_raw(b"k").append_ts(ts.into()),
+                record.to_bytes(),
+            )
+        };
+        let snapshot = snapshot(records.map(entry).into());
+
+        let request = DigestRequest::default();
+        let range = KeyRange::default();
+        let mut copied = Copied::new(&snapshot, &request, start_ts.into());
+        let mut part = Listed {
+            limit: usize::MAX,
+            ..Listed::default()
+        };
+        let on_copy = &mut |key: &[u8], value: Option<&[u8]>| copied.add(key, value);
+        txn_scan(start_ts, 40)
+            .fill(&snapshot, &range, &mut part, on_copy)
+            .unwrap();
+
+        let digest = TxnDigest {
+            snapshot: &snapshot,
+            range: &range,
+            request: &request,
+            is_throttled: false,
+        };
+        let [at_start, at_end] = [start_ts, 40].map(|ts| digest.at(ts.into()).unwrap());
+        assert_eq!(copied.leads(&at_start, &at_end), leads_to_the_end);
     }
 }

@@ -47,19 +47,28 @@ pub fn over_transport(
         timeout: config.timeout,
     });
 
-    let router_for = |mode| Router::new(cluster.clone(), Keyspace::new(mode, keyspace_id));
-    let router = Arc::new(router_for(KeyMode::Txn));
-
-    Client(Arc::new(Shared {
-        resolver: LockResolver::new(router.clone()),
-        router,
-        raw_router: router_for(KeyMode::Raw),
-        background: Background::default(),
-        lock_ttl: config.lock_ttl,
-    }))
+    Client::of(&cluster, keyspace_id, config.lock_ttl)
 }
 
 impl Client {
+    fn of(cluster: &Arc<Cluster>, keyspace_id: Option<u32>, lock_ttl: Duration) -> Client {
+        let router_for = |mode| Router::new(cluster.clone(), Keyspace::new(mode, keyspace_id));
+        let router = Arc::new(router_for(KeyMode::Txn));
+
+        Client(Arc::new(Shared {
+            resolver: LockResolver::new(router.clone()),
+            router,
+            raw_router: router_for(KeyMode::Raw),
+            background: Background::default(),
+            lock_ttl,
+        }))
+    }
+
+    /// Returns a client for another keyspace, with the same connections and region cache.
+    pub(crate) fn in_keyspace(&self, keyspace_id: Option<u32>) -> Client {
+        Client::of(self.router().cluster(), keyspace_id, self.0.lock_ttl)
+    }
+
     /// Connects with the default settings. `endpoints` are one or more `host:port` of PD members,
     /// separated by commas.
     ///
@@ -75,7 +84,7 @@ impl Client {
     /// does not exist or is disabled is [`Error::Rejected`].
     pub async fn connect_with(config: Config) -> Result<Client> {
         config.validate()?;
-        grpc::connect(&config).await
+        grpc::connect(config).await
     }
 
     /// Runs `body` in an optimistic transaction and commits it. After a conflict it runs `body`

@@ -106,33 +106,11 @@ impl Keyspace {
 
     /// Returns the smallest request key that is at or above a region boundary. The empty boundary
     /// stays empty.
-    ///
-    /// A boundary need not be a valid encoding: under API V1 the same regions hold raw keys, and
-    /// may have been split at one.
     pub(crate) fn first_key_from(&self, boundary: &[u8]) -> Vec<u8> {
-        // An encoded key is a series of 8 bytes and a marker. The last group is padded with zeros.
-        const GROUP_BYTES: usize = 8;
-        const MORE_GROUPS_FOLLOW: u8 = 0xff;
-
-        if !self.encodes_region_keys() {
-            return boundary.to_vec();
+        match self.encodes_region_keys() {
+            true => txn_types::internal::first_key_from(boundary),
+            false => boundary.to_vec(),
         }
-
-        let mut key = Vec::with_capacity(boundary.len());
-        for group in boundary.chunks(GROUP_BYTES + 1) {
-            key.extend(group.iter().take(GROUP_BYTES));
-            if group.get(GROUP_BYTES) != Some(&MORE_GROUPS_FOLLOW) {
-                break;
-            }
-        }
-
-        // `key` is at or above the boundary. So may be a key with fewer zeros at its end.
-        while let Some((0, shorter)) = key.split_last()
-            && self.region_key(shorter).as_slice() >= boundary
-        {
-            key.pop();
-        }
-        key
     }
 }
 

@@ -17,6 +17,7 @@ mod region_cache;
 mod router;
 mod scan;
 mod snapshot;
+mod tool;
 mod transaction;
 mod transport;
 
@@ -35,5 +36,6 @@ pub use txn_types::TimeStamp;
 pub mod internal {
     pub use crate::client::over_transport;
     pub use crate::message::{Request, Response};
+    pub use crate::tool::{KeyForm, Located, Resolution, ToolClient};
     pub use crate::transport::{CallError, PlacementDriver, Transport};
 }

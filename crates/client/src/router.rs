@@ -68,6 +68,10 @@ impl Router {
         Router { cluster, keyspace }
     }
 
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
     pub(crate) fn runtime(&self) -> &Runtime {
         &self.cluster.runtime
     }

@@ -55,6 +55,7 @@ pub struct Scan {
     span: KeySpan,
     direction: Direction,
     keys_only: bool,
+    fills_cache: bool,
     limit: usize,
 }
 
@@ -64,6 +65,7 @@ impl<S: Into<KeySpan>> From<S> for Scan {
             span: span.into(),
             direction: Direction::Forward,
             keys_only: false,
+            fills_cache: true,
             limit: usize::MAX,
         }
     }
@@ -86,6 +88,14 @@ impl Scan {
     #[must_use]
     pub fn keys_only(mut self) -> Scan {
         self.keys_only = true;
+        self
+    }
+
+    /// Keeps the pairs out of the stores' block caches, where a large scan would displace the data
+    /// of other reads.
+    #[must_use]
+    pub fn bypass_cache(mut self) -> Scan {
+        self.fills_cache = false;
         self
     }
 
@@ -134,6 +144,7 @@ pub(crate) fn stream(source: Source<'_>, scan: Scan) -> Pairs<'_> {
         unread,
         direction: scan.direction,
         keys_only: scan.keys_only,
+        fills_cache: scan.fills_cache,
         pairs_wanted: scan.limit,
         page_pairs: FIRST_PAGE_PAIRS,
     };
@@ -152,6 +163,7 @@ struct Pager<'a> {
     unread: Option<KeyRange>,
     direction: Direction,
     keys_only: bool,
+    fills_cache: bool,
     /// What is left of the scan's limit.
     pairs_wanted: usize,
     page_pairs: usize,
@@ -254,6 +266,7 @@ impl<'a> Pager<'a> {
                 request.set_key_only(self.keys_only);
                 request.set_reverse(is_reverse);
                 request.set_cf(raw.cf_name());
+                request.mut_context().set_not_fill_cache(!self.fills_cache);
 
                 let sent = router.send(route, request, attempts).await?;
                 return Ok(sent.map(|response| response.kvs.into_vec()));
@@ -262,6 +275,7 @@ impl<'a> Pager<'a> {
 
         let mut request = ScanRequest::default();
         request.set_context(reader.context());
+        request.mut_context().set_not_fill_cache(!self.fills_cache);
         request.set_start_key(start_key);
         request.set_end_key(end_key);
         request.set_limit(limit as u32);

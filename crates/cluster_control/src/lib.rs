@@ -1,7 +1,10 @@
 //! Crate root: the modules and what they export. It holds no logic of its own.
 #![doc = include_str!("../README.md")]
 
+mod digest;
+mod discard;
 pub mod extension;
+mod keyspaces;
 pub mod last_backup;
 mod probe;
 mod recovery;
@@ -20,6 +23,16 @@ pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};
 /// Items that only the workspace needs. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::digest::{Contents, Digest, DigestRequest, PartDigests};
+    pub use crate::discard::DISCARD;
+    pub use crate::keyspaces::{
+        CREATE_KEYSPACE, KEYSPACES_WITH_DATA, KeyspaceDefinition, keyspaces_with_data,
+    };
+
+    /// The prefix of the names in PD's global configuration that record the last backup of a part
+    /// of the cluster. It is followed by the kind of the keys, a slash and the name of that part.
+    pub const SCOPED_BACKUP_PREFIX: &str = "last-scoped-backup-";
+
     /// The prefix of the names in PD's global configuration that record an unfinished restore.
     pub const RESTORE_PREFIX: &str = "tikv-ctl-restore-";
 }

@@ -128,13 +128,20 @@ impl GrpcControl {
         if let Some(channel) = channels.get(address) {
             return Some(channel.clone());
         }
+
+        let channel = self.dial(address)?;
+        channels.insert(address.to_owned(), channel.clone());
+        Some(channel)
+    }
+
+    /// Opens a new channel, unless the server is stopping.
+    pub(crate) fn dial(&self, address: &str) -> Option<Channel> {
         let builder = ChannelBuilder::new(self.env.upgrade()?)
             .use_local_subchannel_pool(true)
             .max_receive_message_len(i32::MAX)
             .max_send_message_len(i32::MAX);
-        let channel = self.security.channel(builder, address);
-        channels.insert(address.to_owned(), channel.clone());
-        Some(channel)
+
+        Some(self.security.channel(builder, address))
     }
 }
 

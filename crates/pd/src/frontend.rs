@@ -65,7 +65,8 @@ impl Frontend {
         // The member must be set before the first call is accepted.
         service.set_member(member, group);
         let control = GrpcControl::new(shared.cluster_id, config.security.clone(), &env);
-        instance.set_store_control(Arc::new(control));
+        let control = shared.grpc_control.get_or_init(|| Arc::new(control));
+        instance.set_store_control(control.clone());
         drop(
             shared
                 .runtime
@@ -75,6 +76,7 @@ impl Frontend {
         let mut builder = grpc_server(&config, MESSAGE_BYTES_MAX, env)
             .register_service(pdpb::create_pd(service.clone()))
             .register_service(keyspacepb::create_keyspace(service.clone()))
+            .register_service(service.keyspace_restore_service())
             .register_service(resource_manager::create_resource_manager(service.clone()))
             .register_service(etcdserverpb::create_kv(service.clone()))
             .register_service(etcdserverpb::create_lease(service.clone()))

@@ -94,6 +94,7 @@ impl PdInstance {
             gc_schedule: online.schedule(),
             scheduler,
             control: OnceLock::new(),
+            grpc_control: OnceLock::new(),
             security: config.security.clone(),
             monitor: Default::default(),
             recovery: Default::default(),

@@ -44,8 +44,14 @@ pub(crate) static VERDICT: LazyLock<GaugeVec> = LazyLock::new(|| {
 });
 
 pub(crate) static LAST_BACKUP: LazyLock<GaugeVec> = LazyLock::new(|| {
-    let help = "Unix time at which `tikv-ctl backup` last succeeded, or 0 if it never has";
+    let help = "Unix time of the last `tikv-ctl backup` of the whole cluster, or 0 without one";
     by_type("pd_backup_last_success_timestamp_seconds", help)
+});
+
+pub(crate) static LAST_SCOPED_BACKUP: LazyLock<GaugeVec> = LazyLock::new(|| {
+    let name = "pd_backup_scope_last_success_timestamp_seconds";
+    let help = "Unix time of the last `tikv-ctl backup` of a keyspace or a key range";
+    registered(GaugeVec::new(Opts::new(name, help), &["type", "scope"]))
 });
 
 fn request_units(name: &str, kind: &str) -> CounterVec {
@@ -120,6 +126,7 @@ pub(crate) fn count_as_leader(runtime: &Runtime, stop: Shutdown) {
                 &PROBLEMS,
                 &VERDICT,
                 &LAST_BACKUP,
+                &LAST_SCOPED_BACKUP,
             ] {
                 gauges.reset();
             }
@@ -129,7 +136,7 @@ pub(crate) fn count_as_leader(runtime: &Runtime, stop: Shutdown) {
 
 /// Returns every PD metric.
 pub fn all() -> Vec<&'static dyn Collector> {
-    let own: [&'static dyn Collector; 12] = [
+    let own: [&'static dyn Collector; 13] = [
         &*READ_UNITS,
         &*WRITE_UNITS,
         &*REGION_HEARTBEATS,
@@ -138,6 +145,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*PROBLEMS,
         &*VERDICT,
         &*LAST_BACKUP,
+        &*LAST_SCOPED_BACKUP,
         &*IS_LEADER,
         &*HAS_LEADER,
         &*WAL_FSYNC_SECONDS,

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use grpcio::CallOption;
-use kvproto::pdpb;
 use kvproto::resource_manager::{ListResourceGroupsRequest, ResourceGroup};
+use kvproto::{keyspacepb, pdpb};
 use protobuf::Message as _;
 use txn_types::TimeStamp;
 
@@ -13,6 +13,11 @@ use crate::{Error, Result, RpcClient};
 
 /// PD waits up to 10 s for the splits.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+const KEYSPACES_PER_PAGE: u32 = 1000;
+
+/// The path of the names in a request that has none.
+const GLOBAL_CONFIG_PATH: &str = "/global/config/";
 
 impl RpcClient {
     /// Keeps the GC safe point at or below `ts` for `ttl`, or removes the barrier if `ttl` is zero.
@@ -95,6 +100,43 @@ impl RpcClient {
             false => Ok(()),
         }
     }
+}
+
+/// Returns all keyspaces, in the order of their ids.
+pub async fn all_keyspaces(client: &RpcClient) -> Result<Vec<keyspacepb::KeyspaceMeta>> {
+    let mut request = keyspacepb::GetAllKeyspacesRequest::default();
+    request.set_header(client.inner.header());
+    request.set_limit(KEYSPACES_PER_PAGE);
+
+    let mut keyspaces = Vec::new();
+    loop {
+        let send =
+            |to: &Connection, options| to.keyspace.get_all_keyspaces_async_opt(&request, options);
+        let call = client
+            .inner
+            .call("GetAllKeyspaces", send, |response| response.get_header());
+        let page = call.await?.take_keyspaces();
+
+        match page.last() {
+            Some(last) => request.set_start_id(last.get_id() + 1),
+            None => return Ok(keyspaces),
+        }
+        keyspaces.extend(page);
+    }
+}
+
+/// Returns the names in PD's global configuration that start with `prefix`.
+pub async fn global_config_names(client: &RpcClient, prefix: &str) -> Result<Vec<String>> {
+    let mut request = pdpb::LoadGlobalConfigRequest::default();
+    request.set_config_path(format!("{GLOBAL_CONFIG_PATH}{prefix}"));
+
+    let send = |to: &Connection, options| to.pd.load_global_config_async_opt(&request, options);
+    let call = client.inner.call("LoadGlobalConfig", send, |_| no_header());
+    let items = call.await?.take_items();
+
+    let paths = items.iter().map(pdpb::GlobalConfigItem::get_name);
+    let names = paths.filter_map(|path| path.strip_prefix(GLOBAL_CONFIG_PATH));
+    Ok(names.map(str::to_owned).collect())
 }
 
 fn no_header() -> &'static pdpb::ResponseHeader {

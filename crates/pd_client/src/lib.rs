@@ -8,6 +8,7 @@ mod client;
 mod config;
 mod connection;
 mod error;
+mod gc_barrier;
 mod leader_watch;
 mod outbox;
 mod reports;
@@ -20,3 +21,10 @@ pub use config::Config;
 pub use error::{Error, Result};
 pub use outbox::HeartbeatOutbox;
 pub use rpc_client::RpcClient;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::bulk::{all_keyspaces, global_config_names};
+    pub use crate::gc_barrier::{GcScope, delete_gc_barrier, set_gc_barrier};
+}

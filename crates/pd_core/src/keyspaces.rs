@@ -119,9 +119,26 @@ impl Keyspaces {
 
 /// Planning.
 impl Keyspaces {
-    /// Plans creating a keyspace.
+    /// Returns the id after the highest one in use.
+    pub fn next_id(&self) -> u32 {
+        let last = self.by_id.keys().next_back().copied();
+        last.unwrap_or(DEFAULT_ID) + 1
+    }
+
+    /// Plans creating a keyspace with the next id.
     pub fn plan_create(
         &self,
+        name: &str,
+        config: Vec<(String, String)>,
+        unix_seconds: i64,
+    ) -> Result<(Vec<Change>, KeyspaceMeta)> {
+        self.plan_create_with_id(self.next_id(), name, config, unix_seconds)
+    }
+
+    /// Plans creating a keyspace with an id that no other has.
+    pub fn plan_create_with_id(
+        &self,
+        id: u32,
         name: &str,
         config: Vec<(String, String)>,
         unix_seconds: i64,
@@ -132,11 +149,18 @@ impl Keyspaces {
                 "keyspace {name:?} already exists"
             )));
         }
-        let last = self.by_id.keys().next_back().copied();
-        let id = last.map_or(DEFAULT_ID + 1, |id| id + 1);
-        if id > ID_MAX {
-            return Err(Error::Refused("all keyspace ids are used up".to_owned()));
+        if let Some(owner) = self.by_id.get(&id) {
+            let owner = owner.get_name();
+            return Err(Error::Duplicated(format!(
+                "keyspace {owner:?} has the id {id}"
+            )));
         }
+        if id > ID_MAX {
+            return Err(Error::Refused(format!(
+                "keyspace ids above {ID_MAX} cannot be used"
+            )));
+        }
+
         let mut meta = new_keyspace(id, name, unix_seconds);
         meta.mut_config().extend(config);
         check_config(&meta)?;

@@ -14,6 +14,7 @@ use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::{BoxError, Router};
+use cluster_control::internal::CREATE_KEYSPACE;
 use engine_traits::KvEngine;
 use futures::future::{Either, select};
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
@@ -53,7 +54,8 @@ static METHODS: LazyLock<Vec<AnyMethod>> = LazyLock::new(|| {
         live.map(move |rpc| format!("/{name}/{}", rpc.name))
     });
     let paths = paths.map(|path| &*path.leak());
-    paths.chain([REGISTER]).map(any_method).collect()
+    let all = paths.chain([REGISTER, CREATE_KEYSPACE]);
+    all.map(any_method).collect()
 });
 
 /// Serves clients while this member is not the PD leader.

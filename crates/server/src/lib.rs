@@ -22,6 +22,7 @@ mod gc;
 mod generation;
 mod grpc_threads;
 mod heartbeat;
+mod keyspace_data;
 mod load_split;
 pub mod metrics;
 mod net;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cluster_control::internal::DISCARD;
 use cluster_control::transfer::{Frame, PUSH};
 use engine_traits::{Cf, KvEngine};
 use futures::SinkExt as _;
@@ -51,13 +52,39 @@ impl<E: KvEngine> Importer<E> {
         create_import_sst(self.clone())
     }
 
-    /// Returns the service for [`PUSH`].
+    /// Returns the service for [`PUSH`], and for the RPC that discards staged files.
     pub fn push_service(&self) -> Service {
         let importer = self.clone();
-        let handler = move |ctx: RpcContext<'_>, frames, sink| importer.push(&ctx, frames, sink);
+        let push = move |ctx: RpcContext<'_>, frames, sink| importer.push(&ctx, frames, sink);
+
+        let importer = self.clone();
+        let discard = move |ctx: RpcContext<'_>, request, sink| {
+            importer.discard(&ctx, request, sink);
+        };
+
         ServiceBuilder::new()
-            .add_client_streaming_handler(&PUSH, handler)
+            .add_client_streaming_handler(&PUSH, push)
+            .add_unary_handler(&DISCARD, discard)
             .build()
+    }
+
+    fn discard(
+        &self,
+        ctx: &RpcContext<'_>,
+        request: pb::MultiIngestRequest,
+        sink: UnarySink<pb::IngestResponse>,
+    ) {
+        let importer = self.clone();
+        let deletion = async move {
+            importer.delete_staged(request.get_ssts());
+            Ok(pb::IngestResponse::default())
+        };
+
+        let importer = self.clone();
+        respond(ctx, sink, async move {
+            let _permit = importer.0.streams.try_acquire().map_err(|_| Error::Busy)?;
+            importer.on_thread(deletion).await
+        });
     }
 
     fn push(

@@ -2,6 +2,7 @@
 //! does.
 #![doc = include_str!("../README.md")]
 
+mod boundary;
 mod error;
 mod key;
 mod key_range;
@@ -21,6 +22,12 @@ pub use lock_value::{LockValue, SharedLocks};
 pub use mutation::{Assertion, Mutation, MutationOp};
 pub use timestamp::{TimeStamp, TsSet};
 pub use write::{Protected, Write, WriteRef, WriteType};
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::boundary::first_key_from;
+}
 
 /// Bytes of one value.
 pub type Value = Vec<u8>;

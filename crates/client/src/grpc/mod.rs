@@ -12,17 +12,32 @@ use pd_client::RpcClient;
 use runtime::Runtime;
 use security::Security;
 
-use self::pd::{GrpcPd, OwnedRuntime};
+use self::pd::{GrpcPd, OwnedRuntime, keyspace_id};
 use self::stores::GrpcStores;
 use crate::client::over_transport;
+use crate::tool::ToolClient;
 use crate::{Client, Config, Error, Result};
 
 /// PD elects a leader within a second, and a longer backoff would add to that.
 const PD_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const PD_BACKOFF_MAX: Duration = Duration::from_millis(400);
 
-/// Starts the client's threads, finds the PD leader and loads the keyspace.
-pub(crate) async fn connect(config: &Config) -> Result<Client> {
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Connects, and loads the keyspace.
+pub(crate) async fn connect(config: Config) -> Result<Client> {
+    let tool = connect_tool(config).await?;
+
+    let keyspace_id = match tool.keyspace_name() {
+        Some(name) => Some(keyspace_id(tool.pd(), name).await?),
+        None => None,
+    };
+    Ok(tool.in_keyspace(keyspace_id))
+}
+
+/// Starts the client's threads, and finds the PD leader.
+pub(crate) async fn connect_tool(config: Config) -> Result<ToolClient> {
     let security = Security::new(&config.certificates);
     let security = security.map_err(|error| Error::Invalid(error.to_string()))?;
 
@@ -45,15 +60,19 @@ pub(crate) async fn connect(config: &Config) -> Result<Client> {
         _ => Error::Unavailable(error.to_string()),
     })?;
 
-    let stores = GrpcStores::new(pd_client.clone(), security, env, runtime.clone());
-    let pd = GrpcPd::new(pd_client, owned_runtime);
+    let stores = GrpcStores::new(
+        pd_client.clone(),
+        security.clone(),
+        env.clone(),
+        runtime.clone(),
+    );
+    let pd = GrpcPd::new(pd_client.clone(), owned_runtime);
 
-    let keyspace_id = match &config.keyspace {
-        Some(name) => Some(pd.keyspace_id(name).await?),
-        None => None,
-    };
-
-    let pd = Arc::new(pd);
-    let stores = Arc::new(stores);
-    Ok(over_transport(&runtime, pd, stores, keyspace_id, config))
+    Ok(ToolClient {
+        client: over_transport(&runtime, Arc::new(pd), Arc::new(stores), None, &config),
+        pd: pd_client,
+        env,
+        security,
+        config,
+    })
 }

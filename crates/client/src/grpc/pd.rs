@@ -22,6 +22,22 @@ impl Drop for OwnedRuntime {
     }
 }
 
+/// Returns the id of a keyspace that is enabled.
+pub(super) async fn keyspace_id(pd: &RpcClient, name: &str) -> Result<u32> {
+    let keyspace = match pd.load_keyspace(name).await {
+        Ok(keyspace) => keyspace,
+        Err(error) if error.is_transient() => {
+            return Err(Error::Unavailable(format!("PD: {error}")));
+        }
+        Err(error) => return Err(Error::Rejected(format!("keyspace {name}: {error}"))),
+    };
+
+    match keyspace.get_state() {
+        KeyspaceState::ENABLED => Ok(keyspace.get_id()),
+        state => Err(Error::Rejected(format!("keyspace {name} is {state:?}"))),
+    }
+}
+
 pub(super) struct GrpcPd {
     client: RpcClient,
     /// The client's threads end when its last clone and its last background task are gone.
@@ -31,21 +47,6 @@ pub(super) struct GrpcPd {
 impl GrpcPd {
     pub(super) fn new(client: RpcClient, runtime: OwnedRuntime) -> GrpcPd {
         GrpcPd { client, runtime }
-    }
-
-    pub(super) async fn keyspace_id(&self, name: &str) -> Result<u32> {
-        let keyspace = match self.client.load_keyspace(name).await {
-            Ok(keyspace) => keyspace,
-            Err(error) if error.is_transient() => {
-                return Err(Error::Unavailable(format!("PD: {error}")));
-            }
-            Err(error) => return Err(Error::Rejected(format!("keyspace {name}: {error}"))),
-        };
-
-        match keyspace.get_state() {
-            KeyspaceState::ENABLED => Ok(keyspace.get_id()),
-            state => Err(Error::Rejected(format!("keyspace {name} is {state:?}"))),
-        }
     }
 
     /// Runs a call as a task of its own. It may hold the lock of the search for the PD leader, so

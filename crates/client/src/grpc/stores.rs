@@ -20,6 +20,7 @@ use runtime::Runtime;
 use security::Security;
 
 use super::batch_stream::BatchStream;
+use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use crate::message::{Request, Response, rpcs};
 use crate::transport::{CallError, Transport};
 
@@ -31,9 +32,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a dial waits for PD if it knows the store's previous address.
 const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
-
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An attempt to connect, which all concurrent calls share, and later its result.
 type Dial = Shared<BoxFuture<'static, Result<Arc<Connection>, String>>>;

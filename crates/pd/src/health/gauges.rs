@@ -1,16 +1,22 @@
 //! Publishes a health check as metrics, under PD's names where it has the same series.
 
+use cluster_control::internal::SCOPED_BACKUP_PREFIX;
 use cluster_control::last_backup;
 use kvproto::metapb::StoreState;
 use pd_etcd::EtcdState;
 use prometheus::GaugeVec;
 
 use super::{Condition, Reach, Report, StoreHealth, Survey, Verdict};
-use crate::metrics::{CLUSTER_STATUS, LAST_BACKUP, PROBLEMS, REGIONS_STATUS, VERDICT};
-use crate::service::global_config::value_of;
+use crate::metrics::{
+    CLUSTER_STATUS, LAST_BACKUP, LAST_SCOPED_BACKUP, PROBLEMS, REGIONS_STATUS, VERDICT,
+};
+use crate::service::global_config::{value_of, values_under};
 
 /// An unreachable store counts as unhealthy after this time without a heartbeat.
 const UNHEALTHY_MS: u64 = 10 * 60 * 1000;
+
+/// Bounds the series of scoped backups. Those of the latest backups are published.
+const BACKUP_SCOPES_MAX: usize = 1000;
 
 fn set(gauges: &GaugeVec, values: impl IntoIterator<Item = (&'static str, u64)>) {
     for (name, value) in values {
@@ -77,14 +83,27 @@ pub(super) fn publish(survey: &Survey, report: &Report) {
 }
 
 pub(super) fn publish_backups(etcd: &EtcdState) {
-    let seconds = |kind| {
-        let value = value_of(etcd, &last_backup::config_name(kind))?;
-        String::from_utf8(value).ok()?.parse().ok()
+    let seconds_in = |value: Vec<u8>| String::from_utf8(value).ok()?.parse::<u64>().ok();
+
+    let last_of = |kind| {
+        let value = value_of(etcd, &last_backup::config_name(kind));
+        (kind, value.and_then(seconds_in).unwrap_or(0))
     };
-    set(
-        &LAST_BACKUP,
-        last_backup::KINDS.map(|kind| (kind, seconds(kind).unwrap_or(0))),
-    );
+    set(&LAST_BACKUP, last_backup::KINDS.map(last_of));
+
+    let mut scoped: Vec<(u64, String)> = values_under(etcd, SCOPED_BACKUP_PREFIX)
+        .into_iter()
+        .filter_map(|(name, value)| Some((seconds_in(value)?, name)))
+        .collect();
+    scoped.sort_unstable();
+
+    LAST_SCOPED_BACKUP.reset();
+    for (seconds, name) in scoped.iter().rev().take(BACKUP_SCOPES_MAX) {
+        if let Some((kind, scope)) = name.split_once('/') {
+            let gauge = LAST_SCOPED_BACKUP.with_label_values(&[kind, scope]);
+            gauge.set(*seconds as f64);
+        }
+    }
 }
 
 fn stores(survey: &Survey) -> [(&'static str, u64); 8] {

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Body, Http, HttpResult, Json, bad_request, number};
+use crate::service::new_keyspace::KeyspaceId;
 
 /// Keyspaces of one page when the request does not say.
 const PAGE_DEFAULT: u32 = 100;
@@ -70,6 +71,7 @@ pub(super) async fn page(
 #[derive(Deserialize)]
 pub(super) struct Creation {
     name: String,
+    id: Option<u32>,
     #[serde(default)]
     config: BTreeMap<String, String>,
 }
@@ -79,7 +81,9 @@ pub(super) async fn create(
     Body(body): Body<Creation>,
 ) -> HttpResult<Json<Value>> {
     let config = body.config.into_iter().collect();
-    let created = http.service.create_keyspace(body.name, config).await?;
+    let id = body.id.map_or(KeyspaceId::Unused, KeyspaceId::Given);
+
+    let created = http.service.create_keyspace(id, body.name, config).await?;
     Ok(Json(keyspace_json(&created)))
 }
 

@@ -206,6 +206,24 @@ pub(crate) fn count_names(etcd: &EtcdState, prefix: &str) -> u64 {
         .map_or(0, |response| response.get_count().unsigned_abs())
 }
 
+/// Returns the values of the names under the default path that begin with `prefix`, each with the
+/// rest of its name.
+pub(crate) fn values_under(etcd: &EtcdState, prefix: &str) -> Vec<(String, Vec<u8>)> {
+    let (start, end) = prefixed(&format!("{DEFAULT_PATH}{prefix}"));
+    let prefix_bytes = start.len();
+
+    let mut request = RangeRequest::default();
+    request.set_key(start);
+    request.set_range_end(end);
+    let pairs = etcd.range(&request).unwrap_or_default().take_kvs();
+
+    let entry = |pair: mvccpb::KeyValue| {
+        let name = String::from_utf8_lossy(&pair.key[prefix_bytes..]);
+        (name.into_owned(), pair.value)
+    };
+    pairs.into_iter().map(entry).collect()
+}
+
 fn key_of(path: &str, name: &str) -> Vec<u8> {
     format!("{path}/{}", name.trim_start_matches('/')).into_bytes()
 }

@@ -162,22 +162,6 @@ async fn watch(
 
 /// Operations of the HTTP API.
 impl Service {
-    /// A new keyspace with this name and configuration.
-    pub(crate) async fn create_keyspace(
-        &self,
-        name: String,
-        config: Vec<(String, String)>,
-    ) -> Result<KeyspaceMeta> {
-        let unix_seconds = self.unix_nanos() / 1_000_000_000;
-        let plan = move |state: &PdState| {
-            state.check_bootstrapped()?;
-            state.keyspaces().plan_create(&name, config, unix_seconds)
-        };
-        let created = self.shared.cluster.mutate(plan).await?;
-        tracing::info!(keyspace_id = created.get_id(), "keyspace created");
-        Ok(created)
-    }
-
     /// Changes entries of a keyspace's configuration, all or none.
     pub(crate) async fn configure_keyspace(
         &self,

@@ -12,6 +12,7 @@ pub(crate) mod global_config;
 mod health;
 mod keyspace;
 mod meta_storage;
+pub(crate) mod new_keyspace;
 mod pd;
 mod regions;
 mod reply;
@@ -23,7 +24,7 @@ mod streams;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use cluster_control::StoreControl;
+use cluster_control::{GrpcControl, StoreControl};
 use kvproto::pdpb;
 use pd_core::{Cluster, Oracle};
 use pd_gc::{GcReports, SharedSchedule};
@@ -55,6 +56,8 @@ pub(crate) struct Shared {
     pub(crate) scheduler: Scheduler,
     /// The client for probes and recovery steps. Set before the first call is accepted.
     pub(crate) control: OnceLock<Arc<dyn StoreControl>>,
+    /// The same client, unless the stores are simulated.
+    pub(crate) grpc_control: OnceLock<Arc<GrpcControl>>,
     pub(crate) monitor: Monitor,
     pub(crate) recovery: Recovery,
     pub(crate) request_units: request_units::RequestUnits,

@@ -96,7 +96,7 @@ fn check_barriers(survey: &Survey, found: &mut Findings) {
 
 fn note_unfinished_work(survey: &Survey, found: &mut Findings) {
     if survey.leftovers.unfinished_restores > 0 {
-        let text = "a restore is unfinished, so its range may lack data";
+        let text = "a restore is unfinished, so its range may lack data: run it again, or end it with: tikv-ctl restore --abandon";
         found.notes.push(text.to_owned());
     }
 

@@ -24,6 +24,7 @@ use crate::consistency::Checker;
 use crate::control::Control;
 use crate::forwarding::ClusterStores;
 use crate::grpc_threads::GrpcThreads;
+use crate::keyspace_data;
 use crate::node_engine::{NodeEngine, RegionEvent};
 use crate::region_watch::RegionWatch;
 use crate::resolved_ts::ResolvedTs;
@@ -169,7 +170,7 @@ impl Components {
         background: &BackgroundLimits,
         causal_ts: CausalTs,
         shutdown: &Shutdown,
-    ) -> Option<[ServiceFactory; 4]> {
+    ) -> Option<[ServiceFactory; 5]> {
         let engine = storage_builder.regions.raft_engine()?;
         let (staged, data_dir) = (engine.meta().staged_ssts()?, self.data_dir.path());
         let policy = Policy {
@@ -202,12 +203,17 @@ impl Components {
         })
         .with_shutdown(shutdown.clone())
         .with_background_limits(background.clone());
-        let (push, pull) = (importer.clone(), backup.clone());
+
+        let push = importer.clone();
+        let pull = backup.clone();
+        let kv_engine = engine.kv_engine().clone();
+        let runtime = self.runtime.clone();
         Some([
             Box::new(move || importer.service()),
             Box::new(move || push.push_service()),
             Box::new(move || backup.service()),
             Box::new(move || pull.pull_service()),
+            Box::new(move || keyspace_data::service(kv_engine.clone(), runtime.clone())),
         ])
     }
 

@@ -1,0 +1,182 @@
+//! The client as a tool uses it that sends RPCs of its own, such as `Backup`: it lends its region
+//! cache, its lock resolver and its connection to PD. Keys are request keys, of any keyspace.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use grpcio::{Channel, ChannelBuilder, Environment};
+use kvproto::kvrpcpb::{Context, LockInfo};
+use kvproto::metapb::{Peer, Region};
+use pd_client::RpcClient;
+use runtime::Runtime;
+use security::Security;
+use txn_types::{KeyRange, TimeStamp};
+
+use crate::grpc::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use crate::region_cache::Route;
+use crate::router::Router;
+use crate::{Client, Config, Result, grpc};
+
+/// How the keys of a request compare with region boundaries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyForm {
+    /// Boundaries are these keys in memcomparable encoding.
+    Encoded,
+    /// Boundaries are these keys as they are: raw keys under API V1.
+    Plain,
+}
+
+/// A region, and the peer that is presumed to lead it.
+pub struct Located {
+    route: Arc<Route>,
+    keys: KeyRange,
+}
+
+impl Located {
+    /// Returns the region.
+    #[must_use]
+    pub fn region(&self) -> &Region {
+        &self.route.region
+    }
+
+    /// Returns the presumed leader.
+    #[must_use]
+    pub fn leader(&self) -> &Peer {
+        &self.route.leader
+    }
+
+    /// Returns the keys that are in the region, of the range by whose start it was located.
+    #[must_use]
+    pub fn keys(&self) -> &KeyRange {
+        &self.keys
+    }
+
+    /// Returns the context of a request to the leader.
+    #[must_use]
+    pub fn context(&self) -> Context {
+        let mut context = Context::default();
+        context.set_region_id(self.region().get_id());
+        context.set_region_epoch(self.region().get_region_epoch().clone());
+        context.set_peer(self.leader().clone());
+        context
+    }
+}
+
+/// What has become of a lock that blocked a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resolution {
+    /// Its transaction has ended, and the lock is gone.
+    Released,
+    /// Its transaction will commit above the read, which may ignore its locks.
+    Pushed,
+    /// The reader must wait.
+    Alive,
+}
+
+/// A connection to a cluster that is confined to no keyspace.
+pub struct ToolClient {
+    pub(crate) client: Client,
+    pub(crate) pd: RpcClient,
+    pub(crate) env: Arc<Environment>,
+    pub(crate) security: Security,
+    pub(crate) config: Config,
+}
+
+impl ToolClient {
+    /// Connects like [`Client::connect_with`]. The keyspace of `config` need not exist.
+    pub async fn connect(config: Config) -> Result<ToolClient> {
+        config.validate()?;
+        grpc::connect_tool(config).await
+    }
+
+    /// Returns the name of the keyspace in the configuration.
+    #[must_use]
+    pub fn keyspace_name(&self) -> Option<&str> {
+        self.config.keyspace.as_deref()
+    }
+
+    /// Returns the timeout in the configuration.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        self.config.timeout
+    }
+
+    /// Returns the client's clock, timers and threads.
+    #[must_use]
+    pub fn runtime(&self) -> &Runtime {
+        self.client.router().runtime()
+    }
+
+    /// Returns the connection to PD.
+    #[must_use]
+    pub fn pd(&self) -> &RpcClient {
+        &self.pd
+    }
+
+    /// Returns a client for a keyspace, or for the keys outside of any.
+    #[must_use]
+    pub fn in_keyspace(&self, keyspace_id: Option<u32>) -> Client {
+        self.client.in_keyspace(keyspace_id)
+    }
+
+    /// Opens a new connection to a store or a PD member.
+    #[must_use]
+    pub fn dial(&self, address: &str) -> Channel {
+        let builder = ChannelBuilder::new(self.env.clone())
+            .use_local_subchannel_pool(true)
+            .keepalive_time(KEEPALIVE_INTERVAL)
+            .keepalive_timeout(KEEPALIVE_TIMEOUT)
+            .max_receive_message_len(i32::MAX);
+
+        self.security.channel(builder, address)
+    }
+
+    fn router(&self, form: KeyForm) -> &Router {
+        match form {
+            KeyForm::Encoded => self.client.router(),
+            KeyForm::Plain => self.client.raw_router(),
+        }
+    }
+
+    /// Returns the region of the first key of `range`, from the cache if it has one.
+    pub async fn locate(&self, form: KeyForm, range: &KeyRange) -> Result<Located> {
+        let router = self.router(form);
+        let route = router.locate(&range.start, &mut router.attempts()).await?;
+
+        Ok(Located {
+            keys: router.part_in(range, &route),
+            route,
+        })
+    }
+
+    /// Drops a region from the cache, because a request to it has failed.
+    pub fn invalidate(&self, located: &Located) {
+        let cluster = self.client.router().cluster();
+        cluster.regions.invalidate(&located.route);
+    }
+
+    /// Records the leader that a store has named.
+    pub fn set_leader(&self, located: &Located, leader: &Peer) {
+        let cluster = self.client.router().cluster();
+        cluster.regions.set_leader(&located.route, leader);
+    }
+
+    /// Resolves a lock in a keyspace, or outside of any, as a read at `read_ts` does.
+    pub async fn resolve(
+        &self,
+        keyspace_id: Option<u32>,
+        lock: LockInfo,
+        read_ts: TimeStamp,
+    ) -> Result<Resolution> {
+        let client = self.in_keyspace(keyspace_id);
+        let remaining = client.resolver().resolve(vec![lock], Some(read_ts)).await?;
+
+        Ok(if !remaining.alive.is_empty() {
+            Resolution::Alive
+        } else if !remaining.pushed.is_empty() {
+            Resolution::Pushed
+        } else {
+            Resolution::Released
+        })
+    }
+}
