@@ -55,10 +55,6 @@ impl Cluster {
         })
     }
 
-    pub(crate) fn pd(&self) -> &RpcClient {
-        &self.pd
-    }
-
     /// Returns the stores that are not tombstones, ordered by id.
     pub(crate) async fn stores(&self) -> anyhow::Result<Vec<metapb::Store>> {
         let mut stores = self.pd.get_all_stores(true).await?;

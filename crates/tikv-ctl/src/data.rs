@@ -18,6 +18,30 @@ use crate::output::Output;
 use crate::pd_http::why_no_leader;
 use crate::{key, timestamp};
 
+/// Returns the settings of a client for the cluster that the flags name.
+pub(crate) fn client_config(target: &Target) -> Config {
+    let mut config = Config::new(&target.pd.join(",")).timeout(target.timeout.0);
+
+    if let (Some(ca), Some(cert), Some(key)) =
+        (&target.ca_path, &target.cert_path, &target.key_path)
+    {
+        config = config.tls(ca, cert, key);
+    }
+    if let Some(keyspace) = &target.keyspace {
+        config = config.keyspace(keyspace);
+    }
+    config
+}
+
+/// Explains why a client has not connected.
+pub(crate) fn why_unreachable(target: &Target) -> String {
+    let pd = target.pd.join(",");
+
+    why_no_leader(target).unwrap_or_else(|| {
+        format!("failed to connect to the cluster through PD at {pd}; check --pd")
+    })
+}
+
 /// The transaction mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TxnMode {
@@ -50,41 +74,19 @@ impl Data {
         self.open.is_some()
     }
 
-    fn config(&self) -> Config {
-        let target = &self.target;
-        let mut config = Config::new(&target.pd.join(",")).timeout(target.timeout.0);
-
-        if let (Some(ca), Some(cert), Some(key)) =
-            (&target.ca_path, &target.cert_path, &target.key_path)
-        {
-            config = config.tls(ca, cert, key);
-        }
-        if let Some(keyspace) = &target.keyspace {
-            config = config.keyspace(keyspace);
-        }
-        config
-    }
-
     async fn client(&mut self) -> anyhow::Result<Client> {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
 
-        let client = match Client::connect_with(self.config()).await {
+        let client = match Client::connect_with(client_config(&self.target)).await {
             Ok(client) => client,
             Err(client::Error::Unavailable(cause)) => {
-                return Err(anyhow!(cause).context(self.unreachable()));
+                return Err(anyhow!(cause).context(why_unreachable(&self.target)));
             }
             Err(error) => return Err(error.into()),
         };
         Ok(self.client.insert(client).clone())
-    }
-
-    fn unreachable(&self) -> String {
-        let pd = self.target.pd.join(",");
-        why_no_leader(&self.target).unwrap_or_else(|| {
-            format!("failed to connect to the cluster through PD at {pd}; check --pd")
-        })
     }
 
     fn bytes(&self, text: &str) -> anyhow::Result<Vec<u8>> {

@@ -21,6 +21,7 @@ const RESERVED: &[Reserved] = &[
         users: &[
             "backup",
             "bench",
+            "bulk",
             "chaos",
             "client",
             "cluster_control",
@@ -39,10 +40,10 @@ const RESERVED: &[Reserved] = &[
             "tikv-ctl",
         ],
     },
-    // The published client is there to test compatibility with it.
+    // The published client is there to test compatibility with it, and to be compared with ours.
     Reserved {
         library: "tikv-client",
-        users: &["chaos"],
+        users: &["bench", "chaos"],
     },
     Reserved {
         library: "grpcio-compiler",

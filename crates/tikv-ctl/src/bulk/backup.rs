@@ -1,301 +1,144 @@
-//! `tikv-ctl backup`. A checkpoint in the destination lists the finished parts, and a GC barrier
-//! keeps the snapshot readable, so that the same command can resume.
+//! `tikv-ctl backup` and `backup verify`: their options, and the description of a backup.
 
-use anyhow::{Context as _, bail, ensure};
-use cluster_control::last_backup;
-use external_storage::ExternalStorage;
-use futures::executor::block_on;
-use kvproto::brpb::{BackupMeta, BackupRange, BackupResponse, CompressionType, RawRange};
-use parking_lot::Mutex;
-use pd_client::PdClient as _;
-use txn_types::{KeyRange, TimeStamp};
+use anyhow::{Context as _, anyhow, bail};
+use bulk::{Backup, BackupOptions, BackupSummary, KeyKind, Location, Totals};
+use serde_json::json;
 
-use super::archive::{Archive, META, Manifest, WRITER};
-use super::scan::Scan;
-use super::scope::Scope;
-use super::session::{BARRIER_TTL, Session, advise};
-use super::workers::Phase;
-use crate::flags::bulk::{BackupArgs, Compression};
+use super::connection::Console;
+use super::{advice, range_of};
+use crate::flags::bulk::{BackupArgs, Compression, KeyArgs};
 use crate::output::Output;
-use crate::print_notice;
+use crate::placement::rounded;
+use crate::timestamp;
 
-/// The metadata of an unfinished backup. Its `ranges` are the finished parts.
-const CHECKPOINT: &str = "backup.checkpoint";
+/// The sizes of AES keys.
+const KEY_BYTES: [usize; 3] = [16, 24, 32];
 
-/// Compression takes most of the time of a backup.
-const ZSTD_LEVEL: i32 = 1;
+pub(super) fn run(console: &Console, args: &BackupArgs) -> anyhow::Result<Output> {
+    let destination = location_of(args.destination.as_deref().unwrap_or_default(), &args.key)?;
+    let options = options_of(console, args)?;
+    let cluster = console.connect()?;
 
-/// The barrier of a running backup.
-fn barrier_of(meta: &BackupMeta) -> String {
-    format!("tikv-ctl-backup-{}", meta.get_end_version())
-}
-
-/// The barrier that the backup at `ts` leaves for the next one.
-fn kept_barrier(ts: u64) -> String {
-    format!("tikv-ctl-since-{ts}")
-}
-
-/// Returns the metadata of a new backup, without its timestamp and its files.
-fn plan(session: &Session, args: &BackupArgs, scope: &Scope) -> anyhow::Result<BackupMeta> {
-    let mut meta = BackupMeta::default();
-    meta.set_cluster_id(session.pd().cluster_id());
-    meta.set_br_version(format!("{WRITER} {}", env!("CARGO_PKG_VERSION")));
-    meta.set_api_version(scope.api_version.into());
-    (meta.is_raw_kv, meta.is_txn_kv) = (scope.is_raw, !scope.is_raw);
-    let KeyRange { start, end } = scope.range.clone();
-    if scope.is_raw {
-        let mut range = RawRange::default();
-        (range.start_key, range.end_key, range.cf) = (start.clone(), end.clone(), "default".into());
-        meta.mut_raw_ranges().push(range);
-    }
-    let keyspace = session
-        .target
-        .keyspace
-        .clone()
-        .map(|name| (name, scope.prefix.clone()));
-    let manifest = Manifest {
-        start,
-        end,
-        keyspace,
-    };
-    meta.set_backup_result(serde_json::to_string(&manifest)?);
-    if let Some(url) = &args.since {
-        let earlier = Archive::open(&session.storages, url, &args.key)?.read_meta()?;
-        ensure!(
-            earlier.cluster_id == meta.cluster_id,
-            "the backup of --since is of another cluster"
-        );
-        ensure!(
-            earlier.is_txn_kv && Manifest::of(&earlier)? == manifest,
-            "the backup of --since is of other keys; pass the same --keyspace, --prefix, --from and --to"
-        );
-        meta.set_start_version(earlier.get_end_version());
-    }
-    Ok(meta)
-}
-
-/// Returns the metadata with which the backup starts or resumes.
-fn begin(session: &Session, archive: &Archive, mut meta: BackupMeta) -> anyhow::Result<BackupMeta> {
-    let name = &archive.name;
-    for taken in [META, "backup.lock"] {
-        ensure!(
-            archive.storage.read_all(taken)?.is_none(),
-            "{name} holds a backup already; choose another destination"
-        );
-    }
-    let Some(checkpoint) = archive.storage.read_all(CHECKPOINT)? else {
-        if meta.is_txn_kv {
-            meta.set_end_version(session.timestamp()?.into_inner());
+    let backup = match Backup::prepare(&cluster, &destination, &options) {
+        Err(error @ bulk::Error::VersionsGone(_)) => {
+            return Err(anyhow!(error).context(
+                "the old versions are gone: take a full backup into an empty destination, with --keep-barrier if an incremental one is to follow",
+            ));
         }
-        let version = block_on(session.cluster.stores())?
-            .into_iter()
-            .map(|it| it.version)
-            .min();
-        let version = version.unwrap_or_default();
-        meta.set_cluster_version(version.split('+').next().unwrap_or_default().to_owned());
-        return Ok(meta);
+        prepared => prepared?,
     };
-    let saved = archive.unseal(&checkpoint)?;
-    let identity = |it: &BackupMeta| {
-        (
-            it.cluster_id,
-            it.is_raw_kv,
-            it.start_version,
-            it.backup_result.clone(),
-        )
-    };
-    if identity(&saved) != identity(&meta) {
-        bail!(
-            "{name} holds an unfinished backup of other keys or another cluster; choose another destination"
-        );
-    }
-    print_notice(&format!(
-        "resuming the backup in {name} after {} parts",
-        saved.ranges.len()
-    ));
-    Ok(saved)
-}
 
-/// Returns the keys of `range` that are in none of the parts `done`.
-fn gaps(range: &KeyRange, done: &[BackupRange]) -> Vec<KeyRange> {
-    let mut done = Vec::from_iter(done);
-    done.sort_by_key(|it| &it.start_key);
-    let (mut gaps, mut next) = (Vec::new(), &range.start);
-    for part in done {
-        if part.start_key > *next {
-            gaps.push(KeyRange::new(next, &part.start_key));
-        }
-        if part.end_key == range.end {
-            return gaps;
-        }
-        next = &part.end_key;
-    }
-    gaps.push(KeyRange::new(next, &range.end));
-    gaps
-}
-
-pub(super) fn run(session: &Session, args: &BackupArgs) -> anyhow::Result<Output> {
-    let (url, scope) = (
-        args.destination.as_deref().unwrap_or_default(),
-        Scope::of(session, &args.scope)?,
-    );
-    let (planned, backend) = (
-        plan(session, args, &scope)?,
-        external_storage::parse_url(url)?,
-    );
-    if backend.has_local() {
-        let path = backend.get_local().get_path();
-        std::fs::create_dir_all(path).with_context(|| format!("failed to create {path}"))?;
-    }
-    let archive = Archive::open(&session.storages, url, &args.key)?;
-    let mut meta = begin(session, &archive, planned)?;
-    let (since, at, barrier) = (meta.start_version, meta.end_version, barrier_of(&meta));
-    let hold_gc = || match scope.is_raw {
-        true => Ok(()),
-        false => session.hold_gc(
-            &barrier,
-            TimeStamp::new(if since == 0 { at } else { since }),
-            BARRIER_TTL,
+    match backup.run() {
+        Ok(summary) => Ok(describe("backed up to", &summary)),
+        Err(error @ bulk::Error::NoKeys) => bail!(
+            "no backup was written, because {error}; check --keyspace, --prefix, --raw and --txn, or pass --allow-empty"
         ),
-    };
-    hold_gc().context("the old versions are gone: take a full backup into an empty destination, with --keep-barrier if an incremental one is to follow")?;
-    copy(session, args, (&archive, &scope), &mut meta, &hold_gc)
-        .map_err(|error| advise("backup", error))?;
-
-    let mut files: Vec<_> = meta
-        .take_ranges()
-        .into_iter()
-        .flat_map(|it| it.files.into_vec())
-        .collect();
-    files.sort_by(|a, b| a.start_key.cmp(&b.start_key));
-    meta.set_backup_size(files.iter().map(|it| it.size).sum());
-    meta.set_files(files.into());
-    if let Some(time) = args.keep_barrier {
-        session.hold_gc(&kept_barrier(at), at.into(), time.0)?;
-    }
-    archive.write_meta(&meta, &session.runtime.rng)?;
-    if let Err(error) = archive.optional_storage.delete(CHECKPOINT) {
-        print_notice(&format!(
-            "warning: the backup is complete, but its checkpoint stays: {error}"
-        ));
-    }
-    if !scope.is_raw {
-        [barrier, kept_barrier(since)]
-            .iter()
-            .for_each(|id| session.release_gc(id));
-    }
-    record_success(session, scope.is_raw);
-    if meta.get_files().is_empty() && since == 0 {
-        print_notice(&format!(
-            "warning: the range has no {} keys; see --raw",
-            scope.kind()
-        ));
-    }
-    Ok(archive.describe("backed up to", &meta))
-}
-
-/// Tells PD the time, for its metric.
-fn record_success(session: &Session, is_raw: bool) {
-    let name = last_backup::config_name(last_backup::KINDS[usize::from(is_raw)]);
-    let recorded = session.timestamp().and_then(|now| {
-        let seconds = (now.physical() / 1000).to_string().into_bytes();
-        Ok(block_on(
-            session.pd().set_global_config(&name, Some(seconds)),
-        )?)
-    });
-    if let Err(error) = recorded {
-        print_notice(&format!(
-            "warning: the backup is complete, but PD has not recorded it: {error:#}"
-        ));
+        Err(error) => Err(advice::after_failure_of("backup", error)),
     }
 }
 
-/// Adds the missing parts to the `ranges` of `meta`.
-fn copy(
-    session: &Session,
-    args: &BackupArgs,
-    (archive, scope): (&Archive, &Scope),
-    meta: &mut BackupMeta,
-    hold_gc: &dyn Fn() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let missing = gaps(&scope.range, meta.get_ranges());
-    let mut request = scope.request(meta.start_version, meta.end_version);
-    request.set_cluster_id(meta.cluster_id);
-    request.set_cipher_info(archive.cipher.clone());
-    request.set_compression_type(match args.compression {
-        Compression::Zstd => CompressionType::ZSTD,
-        Compression::Lz4 => CompressionType::LZ4,
-        Compression::Snappy => CompressionType::SNAPPY,
-    });
-    request.set_compression_level(ZSTD_LEVEL);
-    let rate = args.rate_limit.map_or(0, |it| it.0);
-    request.set_rate_limit(rate.div_ceil(session.worker_count() as u64));
-    if archive.local().is_none() {
-        request.set_storage_backend(archive.backend.clone());
-    }
-    let meta = Mutex::new(meta);
-    let save = |storage: &dyn ExternalStorage| {
-        let bytes = archive.seal(&meta.lock(), &session.runtime.rng)?;
-        anyhow::Ok(storage.write_all(CHECKPOINT, &bytes)?)
+pub(super) fn verify(console: &Console, url: &str, key: &KeyArgs) -> anyhow::Result<Output> {
+    let summary = bulk::verify(&location_of(url, key)?, &console.monitor())?;
+
+    Ok(describe("verified", &summary))
+}
+
+fn options_of(console: &Console, args: &BackupArgs) -> anyhow::Result<BackupOptions> {
+    let since = args.since.as_ref().map(|url| location_of(url, &args.key));
+
+    let mut options = BackupOptions::default();
+    options.kind = match (args.raw, args.txn) {
+        (true, _) => Some(KeyKind::Raw),
+        (_, true) => Some(KeyKind::Txn),
+        _ => None,
     };
-    // An older checkpoint serves too: a resumed backup then copies some parts again.
-    let try_save = || {
-        if let Err(error) = save(&*archive.optional_storage) {
-            let warnings = &session.storages.warnings;
-            warnings.print(&format!("failed to save the progress: {error:#}"));
+    options.range = range_of(&args.range, console.style)?;
+    options.since = since.transpose()?;
+    options.keep_barrier = args.keep_barrier.map(|time| time.0);
+    options.bytes_per_second = args.rate_limit.map(|size| size.0);
+    options.allows_empty = args.allow_empty;
+    options.compression = match args.compression {
+        Compression::Zstd => bulk::Compression::Zstd,
+        Compression::Lz4 => bulk::Compression::Lz4,
+        Compression::Snappy => bulk::Compression::Snappy,
+    };
+    Ok(options)
+}
+
+pub(super) fn location_of(url: &str, args: &KeyArgs) -> anyhow::Result<Location> {
+    let Some(path) = &args.key_file else {
+        return Ok(Location::new(url));
+    };
+    let name = path.display();
+
+    let text = std::fs::read_to_string(path).with_context(|| format!("failed to read {name}"))?;
+    match hex::decode(text.trim()) {
+        Ok(key) if KEY_BYTES.contains(&key.len()) => Ok(Location::new(url).encrypted_with(key)),
+        _ => {
+            bail!("{name} must hold 32, 48 or 64 hexadecimal digits, as from: openssl rand -hex 32")
         }
-    };
-    let take = |part: BackupResponse| {
-        let mut done = BackupRange::default();
-        (done.start_key, done.end_key, done.files) = (part.start_key, part.end_key, part.files);
-        meta.lock().mut_ranges().push(done);
-        Ok(())
-    };
-
-    // The first checkpoint reserves the destination, and shows that it is writable.
-    save(&*archive.storage)?;
-
-    let scan = Scan {
-        session,
-        scope,
-        request,
-        local: archive.local(),
-        take: &take,
-    };
-    let phase = Phase {
-        name: "backup",
-        renew: &|| hold_gc().map(|()| try_save()),
-    };
-    scan.run(&phase, &missing).inspect_err(|_| try_save())
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use test_case::test_case;
+pub(super) fn show_totals(totals: Totals) -> String {
+    let size = rounded(totals.bytes);
 
-    use super::*;
+    format!(
+        "{} pairs, {size}, checksum {:016x}",
+        totals.pairs, totals.checksum
+    )
+}
 
-    #[test_case("b-", "", "b-")]
-    #[test_case("b-", "d-e b-c", "c-d e-")]
-    #[test_case("b-", "c-", "b-c")]
-    #[test_case("-x", "c-x -c", "")]
-    fn gaps_are_what_no_finished_part_covers(range: &str, done: &str, expected: &str) {
-        let parse = |text: &str| {
-            let bounds = text
-                .split_whitespace()
-                .map(|it| it.split_once('-').unwrap());
-            Vec::from_iter(
-                bounds.map(|(start, end)| KeyRange::new(start.as_bytes(), end.as_bytes())),
-            )
+fn describe(result: &str, backup: &BackupSummary) -> Output {
+    let mut lines = vec![format!(
+        "{result} {}: {}; {} files of {}",
+        backup.name,
+        show_totals(backup.totals),
+        backup.files,
+        rounded(backup.file_bytes)
+    )];
+
+    let at = timestamp::show(backup.at.into_inner());
+    for (kind, totals) in &backup.kinds {
+        let consistency = match (kind, backup.since) {
+            (KeyKind::Txn, None) => format!("snapshot at {at}"),
+            (KeyKind::Txn, Some(since)) => {
+                format!(
+                    "changes from {} to {at}",
+                    timestamp::show(since.into_inner())
+                )
+            }
+            _ if totals.pairs == 0 => "no files".to_owned(),
+            _ => "raw data has no snapshot, and each region was read at its own moment".to_owned(),
         };
-        let done = parse(done).into_iter().map(|range| {
-            let mut part = BackupRange::default();
-            (part.start_key, part.end_key) = (range.start, range.end);
-            part
-        });
-        assert_eq!(
-            gaps(&parse(range)[0], &Vec::from_iter(done)),
-            parse(expected)
-        );
+        lines.push(format!("{kind} keys: {}; {consistency}", totals.pairs));
     }
+
+    if backup.ranges_copied_whole > 0 {
+        lines.push(format!(
+            "ranges copied whole, because their changes have left no versions: {}",
+            backup.ranges_copied_whole
+        ));
+    }
+    if !backup.keyspaces.is_empty() {
+        lines.push(format!("keyspaces: {}", backup.keyspaces.join(", ")));
+    }
+    if !backup.left_out.is_empty() {
+        lines.push(format!("left out: {}", backup.left_out.join("; ")));
+    }
+
+    let json = json!({
+        "result": result,
+        "raw": !backup.kinds.contains_key(&KeyKind::Txn),
+        "start-ts": backup.since.unwrap_or_default().into_inner(),
+        "end-ts": backup.at.into_inner(),
+        "totals": backup.totals,
+        "kinds": backup.kinds,
+        "files": backup.files,
+        "file-bytes": backup.file_bytes,
+        "keyspaces": backup.keyspaces,
+        "ranges-copied-whole": backup.ranges_copied_whole,
+        "left-out": backup.left_out,
+    });
+    Output::both(lines.join("\n"), json)
 }

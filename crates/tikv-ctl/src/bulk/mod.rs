@@ -1,60 +1,79 @@
 //! The commands that move data in bulk: `backup`, `restore`, `import` and `export`.
 //!
-//! They block, and run outside tokio, because the storage client has a runtime of its own.
+//! The crate `bulk` does their work. It blocks, so they run outside tokio.
 
-mod archive;
+mod advice;
 mod backup;
+mod connection;
 mod csv;
 mod export;
 mod import;
 mod jsonl;
-mod load;
-mod locks;
-mod outage;
 mod pairs;
 mod restore;
-mod scan;
-mod scope;
-mod session;
-mod sort;
-mod totals;
-mod workers;
 
 use std::process::ExitCode;
 
-use external_storage::internal::was_stopped;
+use anyhow::anyhow;
+use bulk::{KeyKind, KeyRange};
 
-use self::session::{Interrupted, Session};
-use crate::flags::bulk::{BackupArgs, BackupOp, BulkCommand};
+use self::connection::Console;
+use crate::flags::bulk::{BackupArgs, BackupOp, BulkCommand, RangeArgs};
 use crate::flags::{Style, Target};
-use crate::print;
 use crate::progress::INTERRUPTED;
+use crate::{print, print_notice};
 
 pub(crate) fn run(command: BulkCommand, style: Style, target: &Target) -> anyhow::Result<ExitCode> {
-    let connect = || Session::connect(target, style);
-    let output = match command {
+    let console = Console::new(style, target)?;
+
+    let result = match command {
         BulkCommand::Backup(BackupArgs {
             op: Some(BackupOp::Verify { source, key }),
             ..
-        }) => archive::verify(&source, &key).map(Some),
-        BulkCommand::Backup(args) => backup::run(&connect()?, &args).map(Some),
-        BulkCommand::Restore(args) => restore::run(&connect()?, &args).map(Some),
-        BulkCommand::Import(args) => import::run(&connect()?, &args).map(Some),
-        BulkCommand::Export(args) => export::run(&connect()?, &args),
+        }) => backup::verify(&console, &source, &key).map(Some),
+        BulkCommand::Backup(args) => backup::run(&console, &args).map(Some),
+        BulkCommand::Restore(args) => restore::run(&console, &args).map(Some),
+        BulkCommand::Import(args) => import::run(&console, &args).map(Some),
+        BulkCommand::Export(args) => export::run(&console, &args),
     };
-    match output {
+    console.clear();
+
+    match result.map_err(|error| advice::with_next_step(error, target)) {
         Ok(output) => {
-            output.inspect(|it| print(&it.show(style.json)));
+            if let Some(output) = output {
+                print(&output.show(style.json));
+            }
             Ok(ExitCode::SUCCESS)
         }
-        Err(error) if is_interruption(&error) => {
-            crate::print_notice(&format!("tikv-ctl: {error:#}"));
+        Err(error) if error.downcast_ref() == Some(&bulk::Error::Interrupted) => {
+            print_notice(&format!("tikv-ctl: {error:#}"));
             Ok(INTERRUPTED.into())
         }
         Err(error) => Err(error),
     }
 }
 
-fn is_interruption(error: &anyhow::Error) -> bool {
-    error.is::<Interrupted>() || error.downcast_ref().is_some_and(was_stopped)
+/// Returns the kind of keys that `--raw` selects.
+fn kind_of(is_raw: bool) -> KeyKind {
+    match is_raw {
+        true => KeyKind::Raw,
+        false => KeyKind::Txn,
+    }
+}
+
+fn range_of(args: &RangeArgs, style: Style) -> anyhow::Result<KeyRange> {
+    let parse = |text: &Option<String>| match text {
+        Some(text) => {
+            let key = crate::key::parse(text, style.form());
+            key.map_err(|error| anyhow!("{text}: {error}"))
+        }
+        None => Ok(Vec::new()),
+    };
+
+    let range = match args.prefix {
+        Some(_) => KeyRange::with_prefix(&parse(&args.prefix)?),
+        None => KeyRange::new(&parse(&args.from)?, &parse(&args.to)?),
+    };
+    anyhow::ensure!(range.ends_after(&range.start), "--to must be above --from");
+    Ok(range)
 }

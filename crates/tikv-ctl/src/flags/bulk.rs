@@ -11,14 +11,15 @@ use online_config::{ReadableDuration, ReadableSize};
 pub(crate) enum BulkCommand {
     /// Back up a running cluster, a keyspace or a key range
     ///
-    /// Transactional data is backed up at one timestamp. Raw data has no snapshot: each region is
-    /// read at its own moment. After an interruption, the same command resumes.
+    /// It takes transactional keys, raw keys and the definitions of keyspaces. Transactional data
+    /// is backed up at one timestamp. Raw data has no snapshot: each region is read at its own
+    /// moment. After an interruption, the same command resumes.
     #[command(after_help = BACKUP_EXAMPLES, subcommand_negates_reqs = true)]
     Backup(BackupArgs),
     /// Restore a backup, and the incremental backups on top of it
     ///
-    /// No client may use the restored range meanwhile. After an interruption, the same command
-    /// resumes.
+    /// It creates the keyspaces that the cluster lacks, and matches the others by name. No client
+    /// may use the restored range meanwhile. After an interruption, the same command resumes.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
     /// Load key-value pairs from a JSON Lines, CSV or TSV file by SST ingest
@@ -37,14 +38,13 @@ const BACKUP_EXAMPLES: &str = "Examples:
   tikv-ctl backup verify monday                 check the files, without a cluster";
 
 const RESTORE_EXAMPLES: &str = "Examples:
-  tikv-ctl restore monday tuesday               a full backup and an incremental one";
+  tikv-ctl restore monday tuesday               a full backup and an incremental one
+  tikv-ctl --keyspace shop restore monday       one keyspace of a backup
+  tikv-ctl restore --abandon                    give up an interrupted restore";
 
-/// The keys that a command reads.
+/// The range that a command reads.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ScopeArgs {
-    /// Use raw keys instead of transactional ones
-    #[arg(long)]
-    pub(crate) raw: bool,
+pub(crate) struct RangeArgs {
     /// Only keys with this prefix
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub(crate) prefix: Option<String>,
@@ -72,10 +72,19 @@ pub(crate) struct BackupArgs {
     /// Directory on this machine, or a URL with s3://, gcs:// or azure://
     #[arg(required = true)]
     pub(crate) destination: Option<String>,
+    /// Only raw keys
+    #[arg(long)]
+    pub(crate) raw: bool,
+    /// Only transactional keys
+    #[arg(long, conflicts_with = "raw")]
+    pub(crate) txn: bool,
     #[command(flatten)]
-    pub(crate) scope: ScopeArgs,
+    pub(crate) range: RangeArgs,
+    /// Succeed although no key matches
+    #[arg(long)]
+    pub(crate) allow_empty: bool,
     /// Back up only the changes since this earlier backup of the same keys
-    #[arg(long, value_name = "BACKUP", conflicts_with = "raw")]
+    #[arg(long, value_name = "BACKUP")]
     pub(crate) since: Option<String>,
     /// Keep old versions for this long, so that a later backup can use --since
     #[arg(long, value_name = "TIME", conflicts_with = "raw")]
@@ -117,7 +126,7 @@ pub(crate) enum Compression {
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// A full backup, followed by its incremental backups in order
-    #[arg(required = true, value_name = "BACKUP")]
+    #[arg(required_unless_present = "abandon", value_name = "BACKUP")]
     pub(crate) sources: Vec<String>,
     /// Restore although the range has data; keys that are not in the backup stay
     #[arg(long)]
@@ -125,6 +134,15 @@ pub(crate) struct RestoreArgs {
     /// Check only that the files exist; a damaged one then stops the restore halfway
     #[arg(long)]
     pub(crate) skip_verify: bool,
+    /// Restore only this keyspace of the backup; with --keyspace, under that name
+    #[arg(long, value_name = "NAME")]
+    pub(crate) from_keyspace: Option<String>,
+    /// Keep the keyspace id of each key, whichever name it has in this cluster
+    #[arg(long, conflicts_with = "from_keyspace")]
+    pub(crate) keep_keyspace_ids: bool,
+    /// Give up all unfinished restores; the data that they have loaded stays
+    #[arg(long, conflicts_with_all = ["sources", "overwrite", "skip_verify", "from_keyspace", "keep_keyspace_ids"])]
+    pub(crate) abandon: bool,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
 }
@@ -226,8 +244,11 @@ pub(crate) struct ImportArgs {
 pub(crate) struct ExportArgs {
     #[command(flatten)]
     pub(crate) pairs: PairsArgs,
+    /// Read raw keys instead of transactional ones
+    #[arg(long)]
+    pub(crate) raw: bool,
     #[command(flatten)]
-    pub(crate) scope: ScopeArgs,
+    pub(crate) range: RangeArgs,
     /// Replace the file if it exists
     #[arg(long)]
     pub(crate) overwrite: bool,

@@ -118,7 +118,7 @@ pub(super) fn directory() -> (TempDir, String) {
     (dir, name)
 }
 
-fn ssts(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn ssts(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten();
     let paths = entries.map(|it| it.unwrap().path());
     let nested = paths.flat_map(|it| if it.is_dir() { ssts(&it) } else { vec![it] });
@@ -161,7 +161,8 @@ fn the_documented_drill_restores_a_full_and_an_incremental_backup() {
     source.run("txn put later 1");
 
     let output = follow(&target, 3);
-    assert_eq!(output.matches("the checksum matches").count(), 2);
+    assert_eq!(output.matches("restored").count(), 2);
+    assert!(output.contains("the checksum matches"), "{output}");
     assert_eq!(read(&target), expected);
     assert!(follow(&target, 4).contains("imported 598 pairs"));
     target.run("txn put key0001 new");

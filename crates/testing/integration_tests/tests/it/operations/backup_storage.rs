@@ -9,7 +9,7 @@ use test_tools::object_server::{ObjectServer, Response};
 
 use super::backup::{assert_fails, cluster, directory, pairs, read, spawn_ctl, write};
 
-fn s3_url(server: &ObjectServer) -> String {
+pub(super) fn s3_url(server: &ObjectServer) -> String {
     let endpoint = server.endpoint();
 
     format!("s3://bucket/b?endpoint={endpoint}&access-key=user&secret-access-key=secret")

@@ -1,6 +1,8 @@
 //! What operators do to a cluster, and their mistakes, on real processes.
 
 mod backup;
+mod backup_chains;
+mod backup_keyspaces;
 mod backup_storage;
 mod deployment;
 mod import;
@@ -9,6 +11,7 @@ mod missed_merge;
 mod old_copy;
 mod recovery;
 mod recovery_guards;
+mod restore_faults;
 mod sick_server;
 mod site;
 mod status;

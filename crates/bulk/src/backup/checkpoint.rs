@@ -1,0 +1,101 @@
+//! The checkpoint in the destination of an unfinished backup: its metadata, and the parts so far.
+
+use cluster_control::extension::Extension;
+use external_storage::ExternalStorage;
+use kvproto::brpb::BackupMeta;
+use runtime::Runtime;
+use serde::{Deserialize, Serialize};
+
+use super::parts::CopiedParts;
+use crate::Result;
+use crate::archive::Archive;
+use crate::barrier::RESUME_TIME;
+
+pub(super) const CHECKPOINT: &str = "backup.checkpoint";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Saved {
+    unix_ms: u64,
+}
+
+impl Extension for Saved {
+    type Of = BackupMeta;
+}
+
+pub(super) struct Checkpoint {
+    /// Without files and segments.
+    pub(super) meta: BackupMeta,
+    pub(super) parts: CopiedParts,
+    saved_at_ms: u64,
+}
+
+impl Checkpoint {
+    pub(super) fn read(archive: &Archive) -> Result<Option<Checkpoint>> {
+        let Some(bytes) = archive.storage.read_all(CHECKPOINT)? else {
+            return Ok(None);
+        };
+
+        Ok(Some(Checkpoint::of(archive.unseal(&bytes)?)))
+    }
+
+    fn of(mut meta: BackupMeta) -> Checkpoint {
+        let saved_at_ms = Saved::of(&meta).map_or(0, |saved| saved.unix_ms);
+        let parts = CopiedParts::from_checkpoint(meta.take_ranges().into_vec());
+        meta.unknown_fields = protobuf::UnknownFields::new();
+
+        Checkpoint {
+            meta,
+            parts,
+            saved_at_ms,
+        }
+    }
+
+    /// Returns whether the backup may go on from here. Later, its GC barrier has expired, and its
+    /// raw parts would be far older than the rest.
+    pub(super) fn is_recent(&self, now_ms: u64) -> bool {
+        u128::from(now_ms.saturating_sub(self.saved_at_ms)) < RESUME_TIME.as_millis()
+    }
+
+    /// Returns the message of a checkpoint.
+    pub(super) fn encode(meta: &BackupMeta, parts: &CopiedParts, now_ms: u64) -> BackupMeta {
+        let mut checkpoint = meta.clone();
+        checkpoint.set_ranges(parts.to_checkpoint().into());
+
+        Saved { unix_ms: now_ms }.attach(&mut checkpoint);
+        checkpoint
+    }
+
+    pub(super) fn write(
+        archive: &Archive,
+        storage: &dyn ExternalStorage,
+        checkpoint: &BackupMeta,
+        runtime: &Runtime,
+    ) -> Result<()> {
+        let bytes = archive.seal(checkpoint, &runtime.rng)?;
+        Ok(storage.write_all(CHECKPOINT, &bytes)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoint_serves_for_an_hour_and_one_of_an_earlier_version_never() {
+        const SAVED_AT_MS: u64 = 1_700_000_000_000;
+        const MINUTE_MS: u64 = 60_000;
+
+        let meta = BackupMeta::default();
+        let checkpoint = Checkpoint::of(Checkpoint::encode(
+            &meta,
+            &CopiedParts::default(),
+            SAVED_AT_MS,
+        ));
+
+        assert_eq!(checkpoint.meta, meta);
+        assert!(checkpoint.is_recent(SAVED_AT_MS + 59 * MINUTE_MS));
+        assert!(!checkpoint.is_recent(SAVED_AT_MS + 61 * MINUTE_MS));
+        assert!(!Checkpoint::of(meta).is_recent(SAVED_AT_MS));
+    }
+}

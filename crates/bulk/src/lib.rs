@@ -1,0 +1,38 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod archive;
+mod backup;
+mod barrier;
+mod check;
+mod cluster;
+mod error;
+mod export;
+mod import;
+mod ingest;
+mod keys;
+mod manifest;
+mod monitor;
+mod outage;
+mod range_set;
+mod restore;
+mod scan;
+mod session;
+mod sort;
+mod stored;
+mod totals;
+mod workers;
+
+pub use api_version::ApiVersion;
+pub use archive::Location;
+pub use backup::{Backup, BackupOptions, Compression};
+pub use check::{Caveat, Check};
+pub use cluster::Cluster;
+pub use error::{Error, Result};
+pub use import::{Import, ImportOptions, ImportSummary};
+pub use keys::KeyKind;
+pub use monitor::{Event, Monitor, Progress};
+pub use restore::{Restore, RestoreOptions, RestoreSummary};
+pub use stored::{BackupSummary, verify};
+pub use totals::Totals;
+pub use txn_types::{KeyRange, TimeStamp};

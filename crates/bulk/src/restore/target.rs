@@ -1,0 +1,244 @@
+//! Makes the keys of one kind in the target equal to the last backup of a chain.
+//!
+//! The unit is a segment of that backup. It is compared by its digest, and loaded from every backup
+//! back to the last one that has copied it whole. Each backup has its own timestamp, so the order
+//! of the loads does not matter.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cluster_control::internal::{Contents, DigestRequest};
+use txn_types::{KeyRange, TimeStamp};
+
+use super::download::Download;
+use super::zones::Rewrite;
+use crate::check::{Caveat, OtherKeys, TotalsComparison, Verdict};
+use crate::ingest::{Loader, REGION_BYTES};
+use crate::keys::Keys;
+use crate::manifest::{CopyMode, Section};
+use crate::range_set::{RangeSet, overlapping};
+use crate::session::Session;
+use crate::stored::{FileGroup, StoredBackup};
+use crate::workers::{Phase, Renew};
+use crate::{KeyKind, Result, Totals};
+
+/// A segment of the last backup, with its place in the target.
+#[derive(Clone, Debug)]
+pub(super) struct Unit<'a> {
+    pub(super) source: KeyRange,
+    pub(super) rewrite: &'a Rewrite,
+    /// `None` if an earlier version has written the backup.
+    pub(super) expected: Option<&'a Contents>,
+}
+
+impl Unit<'_> {
+    pub(super) fn target(&self) -> KeyRange {
+        self.rewrite.apply(&self.source)
+    }
+}
+
+/// The load of one group of files, or of a part of it.
+struct Load<'a> {
+    /// The position of its backup in the chain.
+    backup: usize,
+    group: &'a FileGroup,
+    rewrite: &'a Rewrite,
+    target: KeyRange,
+}
+
+impl Load<'_> {
+    fn bytes(&self) -> u64 {
+        Totals::of(&self.group.files).bytes
+    }
+}
+
+pub(super) struct Target<'a> {
+    pub(super) session: &'a Session<'a>,
+    pub(super) keys: Keys,
+    pub(super) chain: &'a [StoredBackup],
+    /// That of the last backup.
+    pub(super) section: &'a Section,
+    pub(super) others: OtherKeys,
+    pub(super) renew: &'a Renew<'a>,
+}
+
+impl Target<'_> {
+    /// Loads `units`. Each backup gets the timestamp at its position.
+    pub(super) fn load(&self, units: &[Unit<'_>], timestamps: &[TimeStamp]) -> Result<()> {
+        let loader = Loader::new(self.session);
+        let loads = self.loads_for(units);
+
+        if self.may_split() {
+            loader.split_at(self.keys, &region_starts(&loads))?;
+        }
+
+        let phase = Phase {
+            name: "restore",
+            renew: self.renew,
+        };
+        let work = |load: &Load<'_>, bytes: &AtomicU64| {
+            let download = Download {
+                session: self.session,
+                keys: self.keys,
+                archive: &self.chain[load.backup].archive,
+                files: &load.group.files,
+                rewrite: load.rewrite,
+                ts: timestamps[load.backup],
+            };
+            loader.load(self.keys, &load.target, &|channel, identity, range| {
+                download.stage(channel, identity, range)
+            })?;
+
+            bytes.fetch_add(load.bytes(), Ordering::Relaxed);
+            Ok(())
+        };
+        self.session.run_tasks(phase, &loads, work)?;
+
+        if !loads.is_empty() {
+            loader.until_writable(self.keys);
+        }
+        Ok(())
+    }
+
+    /// Under API V1, transactional clients fail on a region boundary that is a raw key.
+    fn may_split(&self) -> bool {
+        let has_txn_files = |backup: &StoredBackup| !backup.groups(KeyKind::Txn).is_empty();
+
+        self.keys.have_versions() || !self.chain.iter().any(has_txn_files)
+    }
+
+    /// Returns the loads in key order, so that an interruption leaves the first units complete.
+    fn loads_for<'a>(&'a self, units: &[Unit<'a>]) -> Vec<Load<'a>> {
+        let kind = self.keys.kind;
+        let copied_whole = |backup: &StoredBackup| {
+            let section = backup.manifest.section(kind);
+            section.map(Section::copied_whole).unwrap_or_default()
+        };
+        let copied_whole: Vec<RangeSet> = self.chain.iter().map(copied_whole).collect();
+
+        let mut loads = Vec::new();
+        for same_zone in units.chunk_by(|left, right| left.rewrite == right.rewrite) {
+            let rewrite = same_zone[0].rewrite;
+            let mut wanted: RangeSet = same_zone.iter().map(|unit| unit.source.clone()).collect();
+
+            for (backup, stored) in self.chain.iter().enumerate().rev() {
+                for range in wanted.ranges() {
+                    let groups = overlapping(stored.groups(kind), |group| &group.range, range);
+
+                    loads.extend(groups.iter().filter_map(|group| {
+                        Some(Load {
+                            backup,
+                            group,
+                            rewrite,
+                            target: rewrite.apply(&group.range.intersection(range)?),
+                        })
+                    }));
+                }
+                wanted = wanted.without(&copied_whole[backup]);
+            }
+        }
+
+        loads.sort_by(|left, right| {
+            (&left.target.start, left.backup).cmp(&(&right.target.start, right.backup))
+        });
+        loads
+    }
+
+    /// Compares the units that have a digest with what a client reads now. `written_at` are all
+    /// timestamps of the restore.
+    pub(super) fn compare(
+        &self,
+        units: &[Unit<'_>],
+        written_at: &[u64],
+    ) -> Result<Vec<Option<Verdict>>> {
+        let with_digest = units.iter().filter(|unit| unit.expected.is_some());
+        let ranges: Vec<KeyRange> = with_digest.map(Unit::target).collect();
+
+        let origin_secs = self.section.origin_secs;
+        let request = DigestRequest {
+            origin_secs,
+            skips_txn_values: self.section.skips_txn_values,
+            written_at: match self.others {
+                OtherKeys::Ignored => written_at.to_vec(),
+                OtherKeys::None | OtherKeys::Counted => Vec::new(),
+            },
+            ..DigestRequest::default()
+        };
+
+        let found = self
+            .session
+            .read_digests(self.keys, &ranges, request, self.renew)?;
+        let mut found = found.into_iter();
+
+        let verdict_of = |unit: &Unit<'_>| {
+            let expected = unit.expected?;
+            Some(found.next()?.compare(expected, origin_secs, self.others))
+        };
+        Ok(units.iter().map(verdict_of).collect())
+    }
+
+    /// Compares a unit without a digest by the checksums of its files. It must have been loaded at
+    /// `timestamps`, just now.
+    pub(super) fn compare_files(
+        &self,
+        units: &[Unit<'_>],
+        timestamps: &[TimeStamp],
+    ) -> Result<Vec<Verdict>> {
+        let ranges: Vec<KeyRange> = units.iter().map(Unit::target).collect();
+        let mut verdicts = vec![Verdict::Equal; units.len()];
+
+        // Such units are either copied whole by the last backup, or in a chain without any digests.
+        let has_only_changes = self
+            .section
+            .segments
+            .iter()
+            .any(|segment| segment.contents.is_none() && segment.copy == CopyMode::Changes);
+        let first = match has_only_changes {
+            true => 0,
+            false => self.chain.len() - 1,
+        };
+        if has_only_changes {
+            verdicts.fill(Verdict::Unproven(Caveat::OnlyChanges));
+        }
+
+        for (backup, ts) in self.chain.iter().zip(timestamps).skip(first) {
+            let found = self
+                .session
+                .read_totals(self.keys, &ranges, *ts, self.renew)?;
+
+            for ((unit, found), verdict) in units.iter().zip(found).zip(&mut verdicts) {
+                let groups = overlapping(
+                    backup.groups(self.keys.kind),
+                    |group| &group.range,
+                    &unit.source,
+                );
+                let expected = Totals::of(groups.iter().flat_map(|group| &group.files));
+
+                let comparison = TotalsComparison {
+                    others: self.others.in_totals(self.keys),
+                    may_have_expired: self.keys.may_expire(),
+                    has_new_prefix: unit.rewrite.changes_keys(),
+                };
+                let own = comparison.verdict(found, expected);
+                if own != Verdict::Equal && !matches!(verdict, Verdict::Different(_)) {
+                    *verdict = own;
+                }
+            }
+        }
+        Ok(verdicts)
+    }
+}
+
+/// Returns the keys at which to split, so that no region gets much more than [`REGION_BYTES`].
+fn region_starts(loads: &[Load<'_>]) -> Vec<Vec<u8>> {
+    let mut starts = Vec::new();
+    let mut bytes = 0;
+
+    for load in loads {
+        if bytes >= REGION_BYTES && starts.last() != Some(&load.target.start) {
+            starts.push(load.target.start.clone());
+            bytes = 0;
+        }
+        bytes += load.bytes();
+    }
+    starts
+}
