@@ -32,6 +32,17 @@ pub(super) enum Api {
     V2,
 }
 
+impl Api {
+    /// Returns the lines of a server's configuration that select it.
+    pub(super) fn settings(self) -> &'static [&'static str] {
+        match self {
+            Api::V1 => &[],
+            Api::V1Ttl => &["storage.enable-ttl = true"],
+            Api::V2 => &["storage.enable-ttl = true", "storage.api-version = 2"],
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyMode {
     Txn,

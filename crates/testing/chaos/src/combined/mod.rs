@@ -238,6 +238,7 @@ impl<'a> Run<'a> {
 
         let pd_addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.pd));
         let client = Client::new(Layout::new(profile.api, &mut rng), &pd_addresses);
+        let pd_endpoints = cluster.pd_endpoints().join(",");
         let victim_address = cluster.servers[profile.victim].store_proxy.to_string();
         let mut run = Run {
             cluster,
@@ -246,6 +247,7 @@ impl<'a> Run<'a> {
             world: Arc::new(World::new(
                 profile,
                 client,
+                pd_endpoints,
                 home.join("backups"),
                 victim_address,
             )),

@@ -1,6 +1,6 @@
 //! The requests of the combined test to PD: timestamps, routes, the GC barrier and operators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -162,19 +162,25 @@ impl Pd {
         .await
     }
 
-    /// Deletes the barriers at or below `ts` that stores have set for backups. A store keeps each
-    /// for five minutes, which is longer than a run.
+    /// Deletes the barriers at or below `ts` that stores have set for backups, or that a backup has
+    /// failed to release. They would outlast the run.
     pub(super) async fn delete_backup_barriers(&self, ts: u64) -> anyhow::Result<()> {
         let listing = self.http("GET", SAFE_POINTS_PATH, "").await?;
         let listing: serde_json::Value = serde_json::from_str(&listing)?;
         let barriers = listing["service_gc_safe_points"].as_array();
 
+        // A barrier that is in two scopes is listed twice.
+        let mut ids = BTreeSet::new();
         for barrier in barriers.context("PD lists no barriers")? {
             let id = barrier["service_id"].as_str().unwrap_or_default();
-            if id.starts_with("backup-") && barrier["safe_point"].as_u64() <= Some(ts) {
-                let path = format!("{SAFE_POINTS_PATH}/{id}");
-                self.http("DELETE", &path, "").await?;
+            if id.contains("backup-") && barrier["safe_point"].as_u64() <= Some(ts) {
+                ids.insert(id);
             }
+        }
+
+        for id in ids {
+            let path = format!("{SAFE_POINTS_PATH}/{id}");
+            self.http("DELETE", &path, "").await?;
         }
         Ok(())
     }

@@ -104,7 +104,7 @@ impl Profile {
 
         let share = one_of(&[0.5, 0.7, 0.9], rng);
         let is_picked = |operation: &Operation| match operation {
-            Operation::LogPurge => true,
+            Operation::LogPurge | Operation::Application | Operation::BackupChain => true,
             _ if STEADY_WRITERS.contains(operation) => true,
             // Each takes much of a run, in which no fault is injected.
             Operation::Recovery | Operation::Upgrade => rng.random_ratio(1, 4),
@@ -212,11 +212,7 @@ impl Profile {
     }
 
     fn picked_settings(&self) -> Vec<&'static str> {
-        let api: &[_] = match self.api {
-            Api::V1 => &[],
-            Api::V1Ttl => &["storage.enable-ttl = true"],
-            Api::V2 => &["storage.enable-ttl = true", "storage.api-version = 2"],
-        };
+        let api = self.api.settings();
         let pools: &[_] = match self.pools {
             Pools::None => &[
                 "raftstore.store-pool-size = 1",

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::client::{BACKOFF, Client, pause};
@@ -49,6 +50,10 @@ impl Drop for Snapshot<'_> {
 pub(super) struct World {
     pub(super) profile: Profile,
     pub(super) client: Client,
+    /// The endpoints of PD, for the `client` crate and for `tikv-ctl`.
+    pub(super) pd_endpoints: String,
+    /// The client of [`Operation::Application`].
+    pub(super) application: OnceCell<::client::Client>,
     pub(super) history: Mutex<History>,
     pub(super) activities: Mutex<Vec<Activity>>,
     pub(super) release: Release,
@@ -71,12 +76,15 @@ impl World {
     pub(super) fn new(
         profile: Profile,
         client: Client,
+        pd_endpoints: String,
         backup_directory: PathBuf,
         victim_address: String,
     ) -> World {
         World {
             profile,
             client,
+            pd_endpoints,
+            application: OnceCell::new(),
             history: Mutex::default(),
             activities: Mutex::default(),
             release: Release::default(),

@@ -2,7 +2,9 @@
 //!
 //! Every operation that a seed picks has a client of its own, and none waits for another.
 
+mod application;
 mod backup;
+mod backup_chain;
 pub(super) mod compaction;
 mod ingest;
 mod locks;
@@ -34,6 +36,8 @@ pub(super) enum Operation {
     AsyncCommit,
     Pessimistic,
     Pipelined,
+    /// Transactions in every mode, and scans, through the `client` crate.
+    Application,
     RawWrite,
     RawWriteWithTtl,
     DeleteRange,
@@ -44,6 +48,8 @@ pub(super) enum Operation {
     IngestOld,
     /// A backup, a range deletion, and a restore that keeps the backup's timestamps.
     Restore,
+    /// A full backup and incremental ones by `tikv-ctl`, which a second cluster restores.
+    BackupChain,
     Flashback,
     Gc,
     Compaction,
@@ -61,12 +67,13 @@ pub(super) enum Operation {
 
 impl Operation {
     /// All operations, in their order.
-    pub(super) const ALL: [Operation; 22] = [
+    pub(super) const ALL: [Operation; 24] = [
         Operation::TwoPhaseCommit,
         Operation::OnePhaseCommit,
         Operation::AsyncCommit,
         Operation::Pessimistic,
         Operation::Pipelined,
+        Operation::Application,
         Operation::RawWrite,
         Operation::RawWriteWithTtl,
         Operation::DeleteRange,
@@ -74,6 +81,7 @@ impl Operation {
         Operation::Ingest,
         Operation::IngestOld,
         Operation::Restore,
+        Operation::BackupChain,
         Operation::Flashback,
         Operation::Gc,
         Operation::Compaction,
@@ -93,6 +101,7 @@ impl Operation {
             | Operation::AsyncCommit
             | Operation::Pessimistic
             | Operation::Pipelined
+            | Operation::Application
             | Operation::IngestOld
             | Operation::Restore
             | Operation::Flashback
@@ -109,12 +118,14 @@ impl Operation {
             Operation::TwoPhaseCommit
             | Operation::OnePhaseCommit
             | Operation::AsyncCommit
-            | Operation::Pessimistic => 200,
+            | Operation::Pessimistic
+            | Operation::Application => 200,
             Operation::Pipelined => 600,
             Operation::Split | Operation::Merge | Operation::Gc => 1_000,
             Operation::Ingest | Operation::Flashback | Operation::TransferLeader => 2_000,
             Operation::DestroyRange | Operation::Compaction | Operation::MoveReplica => 3_000,
             Operation::DeleteRange | Operation::IngestOld | Operation::Restore => 4_000,
+            Operation::BackupChain => 8_000,
             Operation::LogPurge | Operation::Recovery | Operation::Upgrade => return None,
         };
         Some(Duration::from_millis(millis))
@@ -127,6 +138,7 @@ impl Operation {
             | Operation::AsyncCommit
             | Operation::Pessimistic
             | Operation::Pipelined => transactions::run(world, self, rng).await,
+            Operation::Application => application::run(world, rng).await,
             Operation::RawWrite | Operation::RawWriteWithTtl => raw::run(world, self, rng).await,
             Operation::DeleteRange => ranges::delete(world, rng).await,
             Operation::DestroyRange => ranges::destroy(world, rng).await,
@@ -134,6 +146,7 @@ impl Operation {
             Operation::Ingest => ingest::with_new_timestamp(world, rng).await,
             Operation::IngestOld => ingest::with_old_timestamp(world, rng).await,
             Operation::Restore => backup::back_up_and_restore(world, rng).await,
+            Operation::BackupChain => backup_chain::run(world, rng).await,
             Operation::Gc => compaction::collect_garbage(world).await,
             Operation::Compaction => compaction::compact_a_store(world, rng).await,
             Operation::Split => regions::split(world, rng).await,

@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use super::{locks, random_pause};
+use crate::combined::client::Client;
 use crate::combined::history::{BrokenRead, Read};
 use crate::combined::layout::{Key, KeyMode, Span, Value};
 use crate::combined::pd::Route;
@@ -81,37 +82,26 @@ pub(in crate::combined) async fn scan(
         KeyMode::Txn => (snapshot.requested, snapshot.ts),
         KeyMode::Raw => (world.now(), u64::MAX),
     };
-    let pairs = send_scan(world, context, span, ts).await?;
+    let mut pairs = send_scan(&world.client, context, span, ts).await?;
 
-    let mut values = vec![None; span.rows.len()];
-    let mut rows = span.keys().enumerate();
-    for mut pair in pairs {
-        if let Some(mut error) = pair.error.take() {
-            if let Some(lock) = error.locked.take() {
-                return Ok(Scanned::Locked(Box::new(lock)));
-            }
-
-            if error.abort.contains(MISSING_VALUE) {
-                let interval = world.since(began);
-                let records = records_without_values(world, route, span).await;
-                world.history.lock().broken_reads.push(BrokenRead {
-                    span: span.clone(),
-                    interval,
-                    description: format!("store {}: {error:?}{records}", peer.store_id),
-                });
-            }
-            return Err(Failure::Other(format!("{error:?}")));
+    if let Some(mut error) = pairs.iter_mut().find_map(|pair| pair.error.take()) {
+        if let Some(lock) = error.locked.take() {
+            return Ok(Scanned::Locked(Box::new(lock)));
         }
 
-        match rows.find(|(_, key)| world.client.layout.key(*key) == pair.key) {
-            Some((index, key)) => values[index] = parse_value(world, key, &pair.value),
-            None => world.report_violation(format!(
-                "a scan of {span:?} returned the key {:?}, which is unknown or out of order",
-                pair.key
-            )),
+        if error.abort.contains(MISSING_VALUE) {
+            let interval = world.since(began);
+            let records = records_without_values(world, route, span).await;
+            world.history.lock().broken_reads.push(BrokenRead {
+                span: span.clone(),
+                interval,
+                description: format!("store {}: {error:?}{records}", peer.store_id),
+            });
         }
+        return Err(Failure::Other(format!("{error:?}")));
     }
 
+    let values = values_of(world, span, pairs);
     world.history.lock().reads.push(Read {
         source: format!("a {mode:?} read on store {}", peer.store_id),
         span: span.clone(),
@@ -120,6 +110,25 @@ pub(in crate::combined) async fn scan(
         values,
     });
     Ok(Scanned::Recorded)
+}
+
+/// Returns the value of each row of a span, from the pairs of its scan.
+pub(super) fn values_of(world: &World, span: &Span, pairs: Vec<KvPair>) -> Vec<Option<Value>> {
+    let mut values = vec![None; span.rows.len()];
+    let mut rows = span.keys().enumerate();
+
+    for pair in pairs {
+        match rows.find(|(_, key)| world.client.layout.key(*key) == pair.key) {
+            Some((index, key)) if !pair.has_error() => {
+                values[index] = parse_value(world, key, &pair.value);
+            }
+            _ => world.report_violation(format!(
+                "a scan of {span:?} returned the key {:?}, which is unknown or out of order, or the error {:?}",
+                pair.key, pair.error
+            )),
+        }
+    }
+    values
 }
 
 /// Describes the leader's write records in a span whose values it lacks.
@@ -149,13 +158,12 @@ async fn records_without_values(world: &World, route: &Route, span: &Span) -> St
 }
 
 /// Returns the pairs of a span. An error of the whole response becomes a pair with that error.
-async fn send_scan(
-    world: &World,
+pub(super) async fn send_scan(
+    client: &Client,
     context: Context,
     span: &Span,
     ts: u64,
 ) -> Result<Vec<KvPair>, Failure> {
-    let client = &world.client;
     let (start, end) = client.layout.bounds(span);
     // One more than the rows, so that a key which no client has written is noticed.
     let limit = span.rows.len() as u32 + 1;
