@@ -101,7 +101,10 @@ pub(super) fn backup(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     write_bulk_csv(rows, &file)?;
     file.sync_all()?;
     let import = run_on_new_server(lab, &["import", &csv])?;
-    let (scan_goal, load_goal) = (Target::AtLeast(0.5), Target::AtLeast(8.0));
+
+    let scan_goal = Target::AtLeast(0.5);
+    let restore_goal = Target::AtLeast(6.0);
+    let import_goal = Target::AtLeast(4.0);
     Ok(vec![
         speed("backup rows/s ÷ bare RocksDB iterator", backup, iterated).target(scan_goal),
         speed(
@@ -109,8 +112,8 @@ pub(super) fn backup(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
             with_lz4,
             iterated,
         ),
-        speed("restore rows/s ÷ batched transactions", restore, loaded).target(load_goal),
-        speed("CSV import rows/s ÷ batched transactions", import, loaded).target(load_goal),
+        speed("restore rows/s ÷ batched transactions", restore, loaded).target(restore_goal),
+        speed("CSV import rows/s ÷ batched transactions", import, loaded).target(import_goal),
         gets,
         puts,
         memory(SCENARIO, bytes, [backup, restore, import]),

@@ -26,6 +26,7 @@ mod region_layer;
 mod regions;
 mod release;
 mod replication;
+mod rust_client;
 mod service;
 mod three_nodes;
 mod writes;
@@ -126,6 +127,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "txn",
         about: "optimistic transaction on one key against RawPut",
         run: writes::txn,
+    },
+    Scenario {
+        name: "rust-client",
+        about: "gets and small transactions of our Rust client against tikv-client",
+        run: rust_client::rust_client,
     },
     Scenario {
         name: "replication",

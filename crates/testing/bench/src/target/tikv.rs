@@ -248,7 +248,7 @@ impl Tikv {
     }
 
     /// Returns the PD endpoints.
-    pub(super) fn pd_endpoints(&self) -> Vec<String> {
+    pub(crate) fn pd_endpoints(&self) -> Vec<String> {
         self.server.pd_endpoints()
     }
 

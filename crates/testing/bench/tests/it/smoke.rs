@@ -20,6 +20,7 @@ fn every_load_produces_a_result() {
         "raw-put-group",
         "raw-put-single",
         "txn",
+        "rust-client",
         "bulk-load",
         "one-phase",
         "pessimistic-lock",
