@@ -8,10 +8,26 @@ use runtime::{Instant, Runtime};
 
 use crate::{Error, ReadFrom, Result};
 
-const BACKOFF_MIN: Duration = Duration::from_millis(1);
+/// The bounds of the pause between two attempts. It doubles with each failure.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backoff {
+    min: Duration,
+    max: Duration,
+}
 
-/// A failover takes about 500 ms, and a longer backoff would add to it.
-const BACKOFF_MAX: Duration = Duration::from_millis(128);
+impl Backoff {
+    /// A failover takes about 500 ms, and a longer backoff would add to it.
+    pub(crate) const FOREGROUND: Backoff = Backoff {
+        min: Duration::from_millis(1),
+        max: Duration::from_millis(128),
+    };
+
+    /// For work that no user waits for.
+    pub(crate) const BACKGROUND: Backoff = Backoff {
+        min: Duration::from_millis(100),
+        max: Duration::from_secs(5),
+    };
+}
 
 /// Counts the requests that a store may have executed, or may yet execute, without the client
 /// having seen the result.
@@ -35,6 +51,7 @@ pub(crate) enum Resend {
 pub(crate) struct Attempts<'a> {
     runtime: &'a Runtime,
     timeout: Duration,
+    backoff: Backoff,
     deadline: Instant,
     /// The failures since the last progress.
     failures: u32,
@@ -47,10 +64,11 @@ pub(crate) struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    pub(crate) fn new(runtime: &'a Runtime, timeout: Duration) -> Attempts<'a> {
+    pub(crate) fn new(runtime: &'a Runtime, timeout: Duration, backoff: Backoff) -> Attempts<'a> {
         Attempts {
             runtime,
             timeout,
+            backoff,
             deadline: runtime.clock.now() + timeout,
             failures: 0,
             in_doubt: None,
@@ -109,14 +127,15 @@ impl<'a> Attempts<'a> {
 
     /// Like [`back_off`](Self::back_off), for a store that has asked for a pause.
     pub(crate) async fn back_off_at_least(&mut self, least: Duration, error: Error) -> Result<()> {
+        let Backoff { min, max } = self.backoff;
         let backoff = match self.failures.checked_sub(1) {
             None => Duration::ZERO,
-            Some(doublings) => BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(doublings)),
+            Some(doublings) => min.saturating_mul(2_u32.saturating_pow(doublings)),
         };
         self.failures = self.failures.saturating_add(1);
 
         // The jitter keeps transactions that have conflicted from meeting again.
-        let half = backoff.min(BACKOFF_MAX) / 2;
+        let half = backoff.min(max) / 2;
         let jitter = Duration::from_micros(self.runtime.rng.below(half.as_micros() as u64 + 1));
         let pause = least.max(half + jitter);
 
@@ -140,7 +159,8 @@ mod tests {
         let runtime = stepper.runtime();
         let start = runtime.clock.now();
         let timeout = Duration::from_secs(2);
-        let mut attempts = Attempts::new(&runtime, timeout);
+        let Backoff { min, max } = Backoff::FOREGROUND;
+        let mut attempts = Attempts::new(&runtime, timeout, Backoff::FOREGROUND);
 
         let mut pauses = Vec::new();
         let error = loop {
@@ -153,10 +173,10 @@ mod tests {
 
         assert_eq!(error, Error::LockLost);
         assert_eq!(pauses[0], Duration::ZERO);
-        assert!(pauses[1] <= BACKOFF_MIN);
-        assert!((BACKOFF_MAX / 2..=BACKOFF_MAX).contains(pauses.last().unwrap()));
+        assert!(pauses[1] <= min);
+        assert!((max / 2..=max).contains(pauses.last().unwrap()));
 
         let elapsed = runtime.clock.now().saturating_duration_since(start);
-        assert!((timeout - BACKOFF_MAX..timeout).contains(&elapsed));
+        assert!((timeout - max..timeout).contains(&elapsed));
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use runtime::Runtime;
 use txn_types::TimeStamp;
 
+use crate::attempts::Backoff;
 use crate::background::Background;
 use crate::keyspace::{KeyMode, Keyspace};
 use crate::lock_resolver::LockResolver;
@@ -45,6 +46,7 @@ pub fn over_transport(
         stores,
         regions: RegionCache::default(),
         timeout: config.timeout,
+        backoff: Backoff::FOREGROUND,
     });
 
     Client::of(&cluster, keyspace_id, config.lock_ttl)

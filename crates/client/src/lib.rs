@@ -10,6 +10,7 @@ mod error;
 mod grpc;
 mod key_span;
 mod keyspace;
+mod lock_collector;
 mod lock_resolver;
 mod message;
 mod raw;
@@ -35,6 +36,8 @@ pub use txn_types::TimeStamp;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::client::over_transport;
+    pub use crate::grpc::call_unary;
+    pub use crate::lock_collector::{Collected, LockCollector, LockOutcome, LockPage};
     pub use crate::message::{Request, Response};
     pub use crate::tool::{KeyForm, Located, Resolution, ToolClient};
     pub use crate::transport::{CallError, PlacementDriver, Transport};

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvproto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, KeyError,
@@ -38,7 +39,7 @@ pub(crate) enum Outcome {
 }
 
 #[derive(Debug, PartialEq)]
-enum Status {
+pub(crate) enum Status {
     Ended(Outcome),
     /// The pessimistic lock belongs to no live primary lock. Its transaction may go on with another
     /// primary key, so this says nothing about other locks.
@@ -64,8 +65,47 @@ pub(crate) struct Remaining {
     pub(crate) alive: Vec<LockInfo>,
 }
 
+/// Locks that share a status check: those of one kind, one transaction and one primary key.
+pub(crate) struct LockGroup {
+    /// One of the locks, with the longest TTL and the latest `for_update_ts` of all.
+    pub(crate) lock: LockInfo,
+    /// Sorted.
+    pub(crate) keys: Vec<Vec<u8>>,
+}
+
+impl LockGroup {
+    /// Groups locks. A shared lock counts once for each of its holders.
+    pub(crate) fn all_of(locks: Vec<LockInfo>) -> Vec<LockGroup> {
+        let mut groups = BTreeMap::new();
+
+        for lock in locks.into_iter().flat_map(holders_of) {
+            let primary = lock.primary_lock.clone();
+            let entry = groups.entry((lock.lock_version, primary, is_pessimistic(&lock)));
+            let group = entry.or_insert_with(|| LockGroup {
+                lock: lock.clone(),
+                keys: Vec::new(),
+            });
+            group.add(lock);
+        }
+
+        for group in groups.values_mut() {
+            group.keys.sort_unstable();
+            group.keys.dedup();
+        }
+        groups.into_values().collect()
+    }
+
+    fn add(&mut self, lock: LockInfo) {
+        self.lock.lock_ttl = self.lock.lock_ttl.max(lock.lock_ttl);
+        self.lock.lock_for_update_ts = self.lock.lock_for_update_ts.max(lock.lock_for_update_ts);
+        self.keys.push(lock.key);
+    }
+}
+
 pub(crate) struct LockResolver {
     router: Arc<Router>,
+    /// The age at which a transaction is over, whatever its TTL.
+    age_max: Option<Duration>,
     /// By start timestamp, with the primary key.
     outcomes: Mutex<BTreeMap<u64, (Vec<u8>, Outcome)>>,
 }
@@ -74,8 +114,15 @@ impl LockResolver {
     pub(crate) fn new(router: Arc<Router>) -> LockResolver {
         LockResolver {
             router,
+            age_max: None,
             outcomes: Mutex::default(),
         }
+    }
+
+    /// Treats the locks of a transaction as expired once it has reached this age.
+    pub(crate) fn with_age_max(mut self, age_max: Duration) -> LockResolver {
+        self.age_max = Some(age_max);
+        self
     }
 
     /// Releases the locks of ended transactions. A reader passes its timestamp, and then need not
@@ -85,16 +132,12 @@ impl LockResolver {
         locks: Vec<LockInfo>,
         read_ts: Option<TimeStamp>,
     ) -> Result<Remaining> {
-        let mut by_transaction: BTreeMap<_, Vec<LockInfo>> = BTreeMap::new();
-        for lock in locks.into_iter().flat_map(holders_of) {
-            let primary = lock.primary_lock.clone();
-            let group = (lock.lock_version, primary, is_pessimistic(&lock));
-            by_transaction.entry(group).or_default().push(lock);
-        }
-
         let mut tasks = Vec::new();
-        for locks in by_transaction.into_values() {
-            tasks.push(self.resolve_transaction(locks, read_ts));
+        for group in LockGroup::all_of(locks) {
+            tasks.push(async move {
+                let status = self.resolve_group(&group, read_ts).await?;
+                Ok((group.lock, status))
+            });
         }
 
         let mut remaining = Remaining::default();
@@ -108,37 +151,37 @@ impl LockResolver {
         Ok(remaining)
     }
 
-    /// Resolves locks of one kind and one transaction. Returns one of them with its status.
-    async fn resolve_transaction(
+    /// Checks the transaction of `group`, and releases those locks unless it is alive.
+    pub(crate) async fn resolve_group(
         &self,
-        mut locks: Vec<LockInfo>,
+        group: &LockGroup,
         read_ts: Option<TimeStamp>,
-    ) -> Result<(LockInfo, Status)> {
-        let mut keys: Vec<Vec<u8>> = locks.iter().map(|lock| lock.key.clone()).collect();
-        keys.sort_unstable();
-        keys.dedup();
-
-        let lock = locks.swap_remove(0);
+    ) -> Result<Status> {
+        let LockGroup { lock, keys } = group;
         let start_ts = TimeStamp::new(lock.lock_version);
-        let status = self.status_of(&lock, read_ts).await?;
+        let status = self.status_of(lock, read_ts).await?;
 
         match status {
             Status::Alive | Status::Pushed => {}
-            Status::Ended(outcome) if !is_pessimistic(&lock) => {
-                self.release(start_ts, outcome, &keys).await?;
+            Status::Ended(outcome) if !is_pessimistic(lock) => {
+                self.release(start_ts, outcome, keys).await?;
             }
             Status::Ended(_) => {
-                self.release_pessimistic(start_ts, TimeStamp::max(), &keys)
+                self.release_pessimistic(start_ts, TimeStamp::max(), keys)
                     .await?;
             }
             // A lock that the transaction has taken again since then stays.
             Status::Abandoned => {
-                let for_update_ts = TimeStamp::new(lock.lock_for_update_ts);
-                self.release_pessimistic(start_ts, for_update_ts, &keys)
+                let for_update_ts = match lock.lock_for_update_ts {
+                    // The store has not reported it.
+                    0 => TimeStamp::max(),
+                    latest => TimeStamp::new(latest),
+                };
+                self.release_pessimistic(start_ts, for_update_ts, keys)
                     .await?;
             }
         }
-        Ok((lock, status))
+        Ok(status)
     }
 
     async fn status_of(&self, lock: &LockInfo, read_ts: Option<TimeStamp>) -> Result<Status> {
@@ -148,7 +191,12 @@ impl LockResolver {
             return Ok(Status::Ended(*outcome));
         }
 
-        let now = self.router.timestamp().await?.into_inner();
+        let mut now = self.router.timestamp().await?.into_inner();
+        if let Some(age_max) = self.age_max
+            && is_expired(lock.lock_version, age_max.as_millis() as u64, now)
+        {
+            now = u64::MAX;
+        }
 
         let mut request = status_request(lock.lock_version, &lock.primary_lock, now);
         request.set_caller_start_ts(read_ts.map_or(0, TimeStamp::into_inner));
@@ -250,6 +298,12 @@ impl LockResolver {
 
             attempts.on_progress();
             unchecked = rest;
+        }
+
+        // Stores would take the commit timestamp 0 for a rollback.
+        if commit_ts <= primary.lock_version {
+            let reason = "the locks of an async commit have no commit timestamp";
+            return Err(Error::Rejected(reason.to_owned()));
         }
         Ok(Some(Outcome::Committed(commit_ts.into())))
     }
@@ -366,10 +420,15 @@ fn outcome_of(commit_ts: u64) -> Outcome {
 
 /// A shared lock, such as TiDB takes for foreign keys, lists one lock for each of its holders.
 fn holders_of(lock: LockInfo) -> Vec<LockInfo> {
-    match lock.shared_lock_infos.is_empty() {
-        true => vec![lock],
-        false => lock.shared_lock_infos.into_vec(),
+    if lock.shared_lock_infos.is_empty() {
+        return vec![lock];
     }
+
+    let mut holders = lock.shared_lock_infos.into_vec();
+    for holder in &mut holders {
+        holder.key.clone_from(&lock.key);
+    }
+    holders
 }
 
 pub(crate) fn is_pessimistic(lock: &LockInfo) -> bool {
@@ -386,10 +445,84 @@ fn is_expired(start_ts: u64, ttl_ms: u64, now: u64) -> bool {
     now == u64::MAX || expiry_ms < TimeStamp::new(now).physical()
 }
 
-/// Converts a key error that the client has no remedy for.
+/// Converts a key error that the client has no remedy for. The text names no key, because callers
+/// write it to their logs.
 pub(crate) fn rejected(error: &KeyError) -> Error {
-    match error.get_abort() {
-        "" => Error::Rejected(format!("{error:?}")),
-        text => Error::Rejected(text.to_owned()),
+    let kinds = [
+        (!error.abort.is_empty(), error.get_abort()),
+        (!error.retryable.is_empty(), error.get_retryable()),
+        (error.has_locked(), "key is locked"),
+        (error.has_conflict(), "write conflict"),
+        (error.has_already_exist(), "key already exists"),
+        (error.has_deadlock(), "deadlock"),
+        (error.has_commit_ts_expired(), "commit ts expired"),
+        (error.has_commit_ts_too_large(), "commit ts too large"),
+        (error.has_txn_not_found(), "transaction not found"),
+        (error.has_txn_lock_not_found(), "lock not found"),
+        (error.has_assertion_failed(), "assertion failed"),
+        (error.has_primary_mismatch(), "primary mismatch"),
+        (error.has_shared_lock_lost(), "shared lock lost"),
+    ];
+
+    let kind = kinds.into_iter().find(|(holds, _)| *holds);
+    let text = kind.map_or("unknown key error", |(_, text)| text);
+    Error::Rejected(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lock(key: &str, start_ts: u64, kind: Op) -> LockInfo {
+        let mut lock = LockInfo::default();
+        lock.set_key(key.into());
+        lock.set_primary_lock(b"p".to_vec());
+        lock.set_lock_version(start_ts);
+        lock.set_lock_type(kind);
+        lock
+    }
+
+    #[test]
+    fn locks_are_grouped_by_transaction_and_kind() {
+        let holders = vec![
+            lock("", 1, Op::SharedPessimisticLock),
+            lock("", 2, Op::SharedLock),
+        ];
+        let mut shared = lock("s", 0, Op::SharedLock);
+        shared.set_shared_lock_infos(holders.into());
+
+        let locks = vec![
+            lock("c", 1, Op::Lock),
+            lock("b", 1, Op::PessimisticLock),
+            lock("a", 1, Op::Put),
+            shared,
+        ];
+
+        let mut found = Vec::new();
+        for LockGroup { lock, keys } in LockGroup::all_of(locks) {
+            let keys = String::from_utf8(keys.concat()).unwrap();
+            found.push((lock.lock_version, is_pessimistic(&lock), keys));
+        }
+
+        let expected = [(1, false, "ac"), (1, true, "bs"), (2, false, "s")];
+        assert_eq!(
+            found,
+            expected.map(|(ts, kind, keys)| (ts, kind, keys.to_owned()))
+        );
+    }
+
+    #[test]
+    fn a_group_has_the_longest_ttl_and_the_latest_statement() {
+        let mut early = lock("a", 1, Op::PessimisticLock);
+        early.set_lock_ttl(9_000);
+        early.set_lock_for_update_ts(5);
+
+        let mut late = lock("b", 1, Op::PessimisticLock);
+        late.set_lock_ttl(3_000);
+        late.set_lock_for_update_ts(7);
+
+        let groups = LockGroup::all_of(vec![early, late]);
+        let lock = &groups[0].lock;
+        assert_eq!((lock.lock_ttl, lock.lock_for_update_ts), (9_000, 7));
     }
 }

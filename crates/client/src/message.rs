@@ -20,6 +20,7 @@ pub enum Request {
     CheckTxnStatus(kvrpcpb::CheckTxnStatusRequest),
     CheckSecondaryLocks(kvrpcpb::CheckSecondaryLocksRequest),
     ResolveLock(kvrpcpb::ResolveLockRequest),
+    ScanLock(kvrpcpb::ScanLockRequest),
     RawGet(kvrpcpb::RawGetRequest),
     RawBatchGet(kvrpcpb::RawBatchGetRequest),
     RawPut(kvrpcpb::RawPutRequest),
@@ -51,6 +52,7 @@ pub enum Response {
     CheckTxnStatus(kvrpcpb::CheckTxnStatusResponse),
     CheckSecondaryLocks(kvrpcpb::CheckSecondaryLocksResponse),
     ResolveLock(kvrpcpb::ResolveLockResponse),
+    ScanLock(kvrpcpb::ScanLockResponse),
     RawGet(kvrpcpb::RawGetResponse),
     RawBatchGet(kvrpcpb::RawBatchGetResponse),
     RawPut(kvrpcpb::RawPutResponse),
@@ -102,6 +104,8 @@ macro_rules! rpcs {
                 kv_check_secondary_locks_async, batch CheckSecondaryLocks;
             ResolveLock: ResolveLockRequest => ResolveLockResponse,
                 kv_resolve_lock_async, batch ResolveLock;
+            ScanLock: ScanLockRequest => ScanLockResponse,
+                kv_scan_lock_async, batch ScanLock;
             RawGet: RawGetRequest => RawGetResponse,
                 raw_get_async, batch RawGet;
             RawBatchGet: RawBatchGetRequest => RawBatchGetResponse,

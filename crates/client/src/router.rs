@@ -14,7 +14,7 @@ use pd_client::RegionWithLeader;
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};
 
-use crate::attempts::{Attempts, Resend};
+use crate::attempts::{Attempts, Backoff, Resend};
 use crate::keyspace::Keyspace;
 use crate::message::{Request, Response, Rpc};
 use crate::region_cache::{RegionCache, Route};
@@ -36,6 +36,7 @@ pub(crate) struct Cluster {
     pub(crate) stores: Arc<dyn Transport>,
     pub(crate) regions: RegionCache,
     pub(crate) timeout: Duration,
+    pub(crate) backoff: Backoff,
 }
 
 /// The result of one attempt.
@@ -82,7 +83,8 @@ impl Router {
 
     /// Starts the timeout of a call.
     pub(crate) fn attempts(&self) -> Attempts<'_> {
-        Attempts::new(&self.cluster.runtime, self.cluster.timeout)
+        let cluster = &self.cluster;
+        Attempts::new(&cluster.runtime, cluster.timeout, cluster.backoff)
     }
 
     pub(crate) async fn timestamp(&self) -> Result<TimeStamp> {

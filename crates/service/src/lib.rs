@@ -59,6 +59,6 @@ pub mod internal {
         future_check_secondary_locks as check_secondary_locks,
         future_check_txn_status as check_txn_status, future_commit as commit, future_get as get,
         future_prewrite as prewrite, future_resolve_lock as resolve_lock, future_scan as scan,
-        future_txn_heart_beat as txn_heart_beat,
+        future_scan_lock as scan_lock, future_txn_heart_beat as txn_heart_beat,
     };
 }

@@ -317,7 +317,7 @@ fn txn_status(resp: &mut CheckTxnStatusResponse, status: TxnStatus) {
 }
 
 /// Scans the locks in a range.
-pub(crate) fn future_scan_lock<E: Engine, L: LockManager, F: KvFormat>(
+pub fn future_scan_lock<E: Engine, L: LockManager, F: KvFormat>(
     storage: &Storage<E, L, F>,
     mut req: ScanLockRequest,
     tracker: TrackerHandle,

@@ -14,6 +14,7 @@ use security::Security;
 
 use self::pd::{GrpcPd, OwnedRuntime, keyspace_id};
 use self::stores::GrpcStores;
+pub use self::stores::call_unary;
 use crate::client::over_transport;
 use crate::tool::ToolClient;
 use crate::{Client, Config, Error, Result};

@@ -247,7 +247,8 @@ macro_rules! implement_dispatch {
 
 rpcs!(implement_dispatch);
 
-async fn call_unary(client: &TikvClient, request: Request) -> Result<Response, CallError> {
+/// Sends a request as a call of its own.
+pub async fn call_unary(client: &TikvClient, request: Request) -> Result<Response, CallError> {
     let call = start_unary(client, &request);
     let call = call.map_err(|error| CallError::NotSent(error.to_string()))?;
 

@@ -1,35 +1,31 @@
-//! Reaches stores over gRPC with the same calls as clients, routed by PD's region metadata.
+//! Gives the client PD's own routes and timestamps, and gRPC connections to the stores.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::internal::{CallError, PlacementDriver, Request, Response, Transport, call_unary};
 use futures::FutureExt as _;
-use grpcio::{
-    CallOption, ChannelBuilder, ClientUnaryReceiver, Environment, Error as GrpcError, RpcStatusCode,
-};
-use kvproto::kvrpcpb::{
-    CheckSecondaryLocksRequest, CheckSecondaryLocksResponse, CheckTxnStatusRequest,
-    CheckTxnStatusResponse, CommandPri, Context, PessimisticRollbackRequest,
-    PessimisticRollbackResponse, ResolveLockRequest, ResolveLockResponse, ScanLockRequest,
-    ScanLockResponse,
-};
+use futures::future::{BoxFuture, ready};
+use grpcio::{ChannelBuilder, Environment};
+use kvproto::kvrpcpb::CommandPri;
 use kvproto::tikvpb::TikvClient;
 use parking_lot::Mutex;
+use pd_client::RegionWithLeader;
 use pd_core::state::PdState;
 use pd_core::stores::is_removed;
 use pd_core::{Cluster, Oracle};
 use security::Security;
+use txn_types::TimeStamp;
 
-use super::stores::{CallError, CallFuture, Location, Stores};
+use super::Stores;
 
-/// The timeout of one call.
-const CALL_TIMEOUT_MS: u64 = 20_000;
+/// How long a store may work on one request.
+const EXECUTION_MS_MAX: u64 = 20_000;
+
 /// The reconnect backoff for an unreachable store.
 const DIAL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const DIAL_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The maximum bytes of a response: far more than a page of locks.
-const RESPONSE_BYTES_MAX: i32 = 32 << 20;
 
 /// The gRPC implementation of [`Stores`].
 pub(crate) struct GrpcStores {
@@ -68,7 +64,7 @@ impl GrpcStores {
             return Ok((address, client.clone()));
         }
         let builder = ChannelBuilder::new(Arc::clone(&self.env))
-            .max_receive_message_len(RESPONSE_BYTES_MAX)
+            .max_receive_message_len(-1)
             .max_send_message_len(-1)
             .initial_reconnect_backoff(DIAL_PAUSE_MIN)
             .max_reconnect_backoff(DIAL_PAUSE_MAX)
@@ -78,139 +74,83 @@ impl GrpcStores {
         Ok((address, client))
     }
 
-    fn call<T: Send + Unpin + 'static>(
-        &self,
-        location: &Location,
-        send: impl FnOnce(&TikvClient, CallOption) -> grpcio::Result<ClientUnaryReceiver<T>>,
-    ) -> CallFuture<'_, T> {
-        let store_id = location.store_id;
-        let begun = self.client(store_id).map(|(address, client)| {
-            let options = CallOption::default().timeout(Duration::from_millis(CALL_TIMEOUT_MS));
-            (address, send(&client, options))
-        });
-        async move {
-            let (address, sent) = begun?;
-            let result = match sent {
-                Ok(receiver) => receiver.await,
-                Err(error) => Err(error),
-            };
-            result.map_err(|error| failure(store_id, &address, &error))
-        }
-        .boxed()
-    }
-}
+    async fn send(&self, store_id: u64, mut request: Request) -> Result<Response, CallError> {
+        let (address, client) = self.client(store_id)?;
 
-fn failure(store_id: u64, address: &str, error: &GrpcError) -> CallError {
-    let text = format!("store {store_id} at {address}: {error}");
-    match error {
-        GrpcError::RpcFailure(status) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED => {
-            CallError::TooLarge(text)
-        }
-        _ => CallError::Failed(text),
+        // Foreground requests take priority.
+        let context = request.context_mut();
+        context.set_priority(CommandPri::Low);
+        context.set_not_fill_cache(true);
+        context.set_max_execution_duration_ms(EXECUTION_MS_MAX);
+
+        // A store that rejects the call itself says nothing about one transaction, so the failure
+        // must end the run.
+        let response = call_unary(&client, request).await;
+        response.map_err(|error| CallError::NoResponse(format!("{address}: {error}")))
     }
 }
 
 fn address(state: &PdState, store_id: u64) -> Result<String, CallError> {
-    let known = state.stores().get(store_id);
-    let known = known.filter(|info| !is_removed(&info.store));
-    match known {
-        Some(info) => Ok(info.store.get_address().to_owned()),
-        None => Err(CallError::Failed(format!("store {store_id} is gone"))),
+    match state.stores().get(store_id) {
+        Some(info) if !is_removed(&info.store) => Ok(info.store.get_address().to_owned()),
+        _ => Err(CallError::NotSent("it is removed".to_owned())),
     }
 }
 
-fn location(state: &PdState, key: &[u8]) -> Result<Location, CallError> {
+fn region_of(state: &PdState, key: &[u8]) -> Result<RegionWithLeader, CallError> {
+    // The error names no key, because it goes to the log.
     let Some(info) = state.regions().find(key) else {
-        // Which keys these are is in the regions' listing, not in the log.
-        let text = "no region is known to hold some of the keys";
-        return Err(CallError::Failed(text.to_owned()));
+        let reason = "no region is known to hold some of the keys";
+        return Err(CallError::NotSent(reason.to_owned()));
     };
-    let region = &info.region;
-    let Some(leader) = info.known_leader() else {
-        let text = format!("region {} has no known leader", region.get_id());
-        return Err(CallError::Failed(text));
-    };
-    let mut context = Context::default();
-    context.set_region_id(region.get_id());
-    context.set_region_epoch(region.get_region_epoch().clone());
-    context.set_peer(leader.clone());
-    // Foreground requests take priority.
-    context.set_priority(CommandPri::Low);
-    context.set_not_fill_cache(true);
-    context.set_max_execution_duration_ms(CALL_TIMEOUT_MS);
-    Ok(Location {
-        end: region.get_end_key().to_vec(),
-        store_id: leader.get_store_id(),
-        context,
+
+    Ok(RegionWithLeader {
+        region: info.region.clone(),
+        leader: info.known_leader().cloned(),
     })
 }
 
-impl Stores for GrpcStores {
-    fn locate(&self, key: &[u8]) -> Result<Location, CallError> {
-        self.cluster.read(|state| location(state, key))
-    }
+/// The response to the calls that only readers make.
+pub(super) fn not_for_gc<T: Send + 'static>() -> BoxFuture<'static, Result<T, CallError>> {
+    ready(Err(CallError::Rejected("GC reads no keys".to_owned()))).boxed()
+}
 
-    fn timestamp(&self) -> CallFuture<'_, u64> {
+impl PlacementDriver for GrpcStores {
+    fn timestamp(&self) -> BoxFuture<'_, Result<TimeStamp, CallError>> {
         async move {
-            let granted = self.oracle.timestamps(1).await;
-            granted
-                .map(|timestamp| timestamp.to_u64())
-                .map_err(|error| CallError::Failed(error.to_string()))
+            match self.oracle.timestamps(1).await {
+                Ok(timestamp) => Ok(TimeStamp::new(timestamp.to_u64())),
+                Err(error) => Err(CallError::NotSent(error.to_string())),
+            }
         }
         .boxed()
     }
 
+    fn region(&self, key: Vec<u8>) -> BoxFuture<'_, Result<RegionWithLeader, CallError>> {
+        ready(self.cluster.read(|state| region_of(state, &key))).boxed()
+    }
+
+    fn previous_region(&self, _: Vec<u8>) -> BoxFuture<'_, Result<RegionWithLeader, CallError>> {
+        not_for_gc()
+    }
+
+    fn gc_safe_point(&self, _: Option<u32>) -> BoxFuture<'_, Result<TimeStamp, CallError>> {
+        not_for_gc()
+    }
+}
+
+impl Transport for GrpcStores {
+    fn call(&self, store_id: u64, request: Request) -> BoxFuture<'_, Result<Response, CallError>> {
+        self.send(store_id, request).boxed()
+    }
+
+    fn disconnect(&self, store_id: u64) {
+        self.clients.lock().remove(&store_id);
+    }
+}
+
+impl Stores for GrpcStores {
     fn run_ended(&self) {
         self.clients.lock().clear();
-    }
-
-    fn scan_lock(
-        &self,
-        location: &Location,
-        it: ScanLockRequest,
-    ) -> CallFuture<'_, ScanLockResponse> {
-        self.call(location, |client, opt| {
-            client.kv_scan_lock_async_opt(&it, opt)
-        })
-    }
-
-    fn check_txn_status(
-        &self,
-        location: &Location,
-        it: CheckTxnStatusRequest,
-    ) -> CallFuture<'_, CheckTxnStatusResponse> {
-        self.call(location, |client, opt| {
-            client.kv_check_txn_status_async_opt(&it, opt)
-        })
-    }
-
-    fn check_secondary_locks(
-        &self,
-        location: &Location,
-        it: CheckSecondaryLocksRequest,
-    ) -> CallFuture<'_, CheckSecondaryLocksResponse> {
-        self.call(location, |client, opt| {
-            client.kv_check_secondary_locks_async_opt(&it, opt)
-        })
-    }
-
-    fn resolve_lock(
-        &self,
-        location: &Location,
-        it: ResolveLockRequest,
-    ) -> CallFuture<'_, ResolveLockResponse> {
-        self.call(location, |client, opt| {
-            client.kv_resolve_lock_async_opt(&it, opt)
-        })
-    }
-
-    fn pessimistic_rollback(
-        &self,
-        location: &Location,
-        it: PessimisticRollbackRequest,
-    ) -> CallFuture<'_, PessimisticRollbackResponse> {
-        self.call(location, |client, opt| {
-            client.kv_pessimistic_rollback_async_opt(&it, opt)
-        })
     }
 }

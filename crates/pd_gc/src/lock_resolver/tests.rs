@@ -7,10 +7,8 @@ use std::sync::Arc;
 
 use runtime::Stepper;
 
-use self::fake::{FakeLock, FakeStores, Record, State, ts};
-use super::scan::Resolved;
-use super::stores::CallError;
-use super::{LockResolver, Stores};
+use self::fake::{FakeLock, FakeStores, Record, State, encoded, ts};
+use super::{LockResolver, Resolved, RunError, Stores};
 
 /// Long ended when a run looks at it, at 200 s.
 const SHORT_TTL: u64 = 3_000;
@@ -42,7 +40,7 @@ impl World {
         look(&mut self.stores.state.lock())
     }
 
-    fn run(&self) -> Result<Resolved, CallError> {
+    fn run(&self) -> Result<Resolved, RunError> {
         self.stepper.block_on(self.resolver.resolve_up_to(TARGET))
     }
 
@@ -104,9 +102,7 @@ fn finished(locks: u64, regions: u64) -> Resolved {
 #[test]
 fn without_locks_a_run_asks_each_region_once() {
     let world = World::new(1);
-    world
-        .stores
-        .split(&[b"raw", &super::page::encoded(b"k100")]);
+    world.stores.split(&[b"raw", &encoded(b"k100")]);
     assert_eq!(world.run(), Ok(finished(0, 3)));
     assert_eq!(world.calls("scan"), 3);
     assert_eq!(world.state(|state| state.runs_ended), 1);
@@ -115,7 +111,7 @@ fn without_locks_a_run_asks_each_region_once() {
 #[test]
 fn locks_are_committed_or_rolled_back_by_primary_status() {
     let world = World::new(2);
-    world.stores.split(&[&super::page::encoded(b"b")]);
+    world.stores.split(&[&encoded(b"b")]);
     let (done, dead, late) = (ts(100_000), ts(110_000), ts(160_000));
     world.state(|state| state.record("a1", done, Record::Committed(done + 7)));
     world.lock("b1", &prewritten(done, "a1"));
@@ -241,7 +237,7 @@ fn pessimistic_lock_does_not_determine_commit_status() {
 #[test]
 fn async_commit_status_depends_on_all_its_keys() {
     let world = World::new(8);
-    world.stores.split(&[&super::page::encoded(b"k3")]);
+    world.stores.split(&[&encoded(b"k3")]);
     let start_ts = ts(100_000);
     world.lock(
         "k1",

@@ -48,6 +48,7 @@ pub fn serve<E: Engine, L: LockManager, F: KvFormat>(
         CheckTxnStatus => check_txn_status,
         CheckSecondaryLocks => check_secondary_locks,
         ResolveLock => resolve_lock,
+        ScanLock => scan_lock,
         RawGet => raw_get,
         RawBatchGet => raw_batch_get,
         RawPut => raw_put,

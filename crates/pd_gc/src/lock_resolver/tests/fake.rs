@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use client::internal::{CallError, PlacementDriver, Request, Response, Transport};
 use futures::FutureExt as _;
+use futures::future::{BoxFuture, ready};
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckSecondaryLocksResponse, CheckTxnStatusRequest,
@@ -12,11 +14,19 @@ use kvproto::kvrpcpb::{
     PessimisticRollbackResponse, ResolveLockRequest, ResolveLockResponse, ScanLockRequest,
     ScanLockResponse,
 };
+use kvproto::metapb::{Peer, Region};
 use parking_lot::Mutex;
+use pd_client::RegionWithLeader;
 use runtime::{Rng, Runtime, Timer};
+use txn_types::{Key, TimeStamp};
 
-use crate::lock_resolver::page::{decoded, encoded};
-use crate::lock_resolver::stores::{CallError, CallFuture, Location, Stores};
+use crate::lock_resolver::Stores;
+use crate::lock_resolver::grpc::not_for_gc;
+
+/// A key as region boundaries have it.
+pub(crate) fn encoded(key: &[u8]) -> Vec<u8> {
+    Key::from_raw(key).into_encoded()
+}
 
 /// A timestamp of this millisecond.
 pub(crate) fn ts(millis: u64) -> u64 {
@@ -127,46 +137,33 @@ impl FakeStores {
         state.known_to_pd.retain(|region| region.start != start);
     }
 
-    fn call<T: Send + 'static, R: Send + 'static>(
-        &self,
-        name: &'static str,
-        location: &Location,
-        request: R,
-        serve: impl FnOnce(&mut State, &FakeRegion, R) -> Result<T, CallError> + Send + 'static,
-        reject: impl FnOnce(errorpb::Error) -> T + Send + 'static,
-    ) -> CallFuture<'_, T> {
-        let location = location.clone();
-        async move {
-            let delay = Duration::from_micros(self.rng.below(3_000));
-            self.timer.sleep(delay).await;
-            let mut state = self.state.lock();
-            *state.calls.entry(name).or_default() += 1;
-            state.now += 1;
-            let faults = state.faults;
-            let lost = || {
-                Err(CallError::Failed(format!(
-                    "store {}: lost",
-                    location.store_id
-                )))
-            };
-            if self.rng.chance(faults.region_changes, 1_000) {
-                state.change_regions(&self.rng);
-            }
-            if state.dead_store == Some(location.store_id)
-                || self.rng.chance(faults.lost_requests, 1_000)
-            {
-                return lost();
-            }
-            let result = match state.region_of(&location) {
-                Ok(region) => serve(&mut state, &region, request)?,
-                Err(error) => reject(*error),
-            };
-            if self.rng.chance(faults.lost_responses, 1_000) {
-                return lost();
-            }
-            Ok(result)
+    async fn deliver(&self, store_id: u64, mut request: Request) -> Result<Response, CallError> {
+        let delay = Duration::from_micros(self.rng.below(3_000));
+        self.timer.sleep(delay).await;
+
+        let mut state = self.state.lock();
+        *state.calls.entry(name_of(&request)).or_default() += 1;
+        state.now += 1;
+
+        let faults = state.faults;
+        if self.rng.chance(faults.region_changes, 1_000) {
+            state.change_regions(&self.rng);
         }
-        .boxed()
+
+        let lost = Err(CallError::NoResponse("lost".to_owned()));
+        if state.dead_store == Some(store_id) || self.rng.chance(faults.lost_requests, 1_000) {
+            return lost;
+        }
+
+        let response = match state.region_of(store_id, request.context_mut()) {
+            Ok(region) => serve(&mut state, &region, &request),
+            Err(error) => rejection(*error),
+        };
+
+        match self.rng.chance(faults.lost_responses, 1_000) {
+            true => lost,
+            false => Ok(response),
+        }
     }
 }
 
@@ -246,16 +243,20 @@ impl State {
 
     /// Returns the region of a request, or the region error for its request context. An error also
     /// refreshes PD's view.
-    fn region_of(&mut self, location: &Location) -> Result<FakeRegion, Box<errorpb::Error>> {
-        let id = location.context.get_region_id();
+    fn region_of(
+        &mut self,
+        store_id: u64,
+        context: &Context,
+    ) -> Result<FakeRegion, Box<errorpb::Error>> {
+        let id = context.get_region_id();
         let found = self.regions.iter().find(|region| region.id == id).cloned();
         let mut error = errorpb::Error::default();
         match found {
             None => error.mut_region_not_found().set_region_id(id),
-            Some(region) if region.store_id != location.store_id => {
+            Some(region) if region.store_id != store_id => {
                 error.mut_not_leader().set_region_id(id);
             }
-            Some(region) if region.version != location.context.get_region_epoch().get_version() => {
+            Some(region) if region.version != context.get_region_epoch().get_version() => {
                 error.mut_epoch_not_match();
             }
             Some(region) => return Ok(region),
@@ -266,6 +267,24 @@ impl State {
 }
 
 impl FakeRegion {
+    fn route(&self) -> RegionWithLeader {
+        let mut leader = Peer::default();
+        leader.set_id(self.store_id);
+        leader.set_store_id(self.store_id);
+
+        let mut region = Region::default();
+        region.set_id(self.id);
+        region.set_start_key(self.start.clone());
+        region.set_end_key(self.end.clone());
+        region.mut_region_epoch().set_version(self.version);
+        region.mut_peers().push(leader.clone());
+
+        RegionWithLeader {
+            region,
+            leader: Some(leader),
+        }
+    }
+
     fn check(&self, key: &[u8]) {
         let key = encoded(key);
         let inside = self.start <= key && (self.end.is_empty() || key < self.end);
@@ -279,21 +298,17 @@ fn take_one(left: &mut usize) -> bool {
     some
 }
 
-/// Returns the `number`th rejection of an oversized response: from the transport, as a region
-/// error, or as text only.
-fn too_large(number: usize) -> Result<ScanLockResponse, CallError> {
+/// Returns the `number`th rejection of an oversized response: as a region error, or as text only.
+fn too_large(number: usize) -> ScanLockResponse {
     let mut response = ScanLockResponse::default();
-    match number % 3 {
-        0 => return Err(CallError::TooLarge("by far".to_owned())),
-        1 => {
-            response.mut_region_error().mut_raft_entry_too_large();
-        }
-        _ => {
-            let text = "max read size exceeded, limit: 3: ask for fewer keys";
-            response.mut_error().set_abort(text.to_owned());
-        }
+
+    if number.is_multiple_of(2) {
+        response.mut_region_error().mut_raft_entry_too_large();
+    } else {
+        let text = "max read size exceeded, limit: 3: ask for fewer keys";
+        response.mut_error().set_abort(text.to_owned());
     }
-    Ok(response)
+    response
 }
 
 fn info(key: &[u8], lock: &FakeLock) -> LockInfo {
@@ -474,141 +489,123 @@ fn resolve(
     response
 }
 
-impl Stores for FakeStores {
-    fn locate(&self, key: &[u8]) -> Result<Location, CallError> {
-        let state = self.state.lock();
-        let holds = |region: &&FakeRegion| {
-            region.start.as_slice() <= key && (region.end.is_empty() || key < region.end.as_slice())
-        };
-        let Some(region) = state.known_to_pd.iter().find(holds) else {
-            return Err(CallError::Failed("a hole".to_owned()));
-        };
-        let mut context = Context::default();
-        context.set_region_id(region.id);
-        context.mut_region_epoch().set_version(region.version);
-        Ok(Location {
-            end: region.end.clone(),
-            store_id: region.store_id,
-            context,
-        })
+fn scan_with_faults(
+    state: &mut State,
+    region: &FakeRegion,
+    request: &ScanLockRequest,
+) -> ScanLockResponse {
+    region.check(request.get_start_key());
+
+    if take_one(&mut state.in_flight) {
+        let mut response = ScanLockResponse::default();
+        response.mut_error().mut_locked();
+        return response;
     }
 
-    fn timestamp(&self) -> CallFuture<'_, u64> {
+    let found = scan(state, region, request);
+    if state.locks_max.is_some_and(|max| found.locks.len() > max) {
+        state.too_large += 1;
+        return too_large(state.too_large);
+    }
+    found
+}
+
+fn roll_back_pessimistic(
+    state: &mut State,
+    region: &FakeRegion,
+    request: &PessimisticRollbackRequest,
+) -> PessimisticRollbackResponse {
+    for key in request.get_keys() {
+        region.check(key);
+
+        let lock = state.own(key, request.start_version);
+        if lock.is_some_and(|lock| lock.pessimistic && lock.for_update_ts <= request.for_update_ts)
+        {
+            state.unlock(key, request.start_version);
+        }
+    }
+    PessimisticRollbackResponse::default()
+}
+
+/// Returns the name under which a request is counted.
+fn name_of(request: &Request) -> &'static str {
+    match request {
+        Request::ScanLock(_) => "scan",
+        Request::CheckTxnStatus(_) => "check_txn",
+        Request::CheckSecondaryLocks(_) => "check_secondaries",
+        Request::ResolveLock(_) => "resolve",
+        _ => "other",
+    }
+}
+
+fn serve(state: &mut State, region: &FakeRegion, request: &Request) -> Response {
+    match request {
+        Request::ScanLock(request) => Response::ScanLock(scan_with_faults(state, region, request)),
+        Request::CheckTxnStatus(request) => {
+            region.check(request.get_primary_key());
+            Response::CheckTxnStatus(check_txn(state, request))
+        }
+        Request::CheckSecondaryLocks(request) => {
+            Response::CheckSecondaryLocks(check_secondaries(state, region, request))
+        }
+        Request::ResolveLock(_) if take_one(&mut state.idle_responses) => {
+            Response::ResolveLock(ResolveLockResponse::default())
+        }
+        Request::ResolveLock(request) => Response::ResolveLock(resolve(state, region, request)),
+        Request::PessimisticRollback(request) => {
+            Response::PessimisticRollback(roll_back_pessimistic(state, region, request))
+        }
+        request => panic!("GC has sent {request:?}"),
+    }
+}
+
+/// The client reads a region error before it looks at the type of a response, so one type serves
+/// for all requests.
+fn rejection(error: errorpb::Error) -> Response {
+    let mut response = ScanLockResponse::default();
+    response.set_region_error(error);
+    Response::ScanLock(response)
+}
+
+impl PlacementDriver for FakeStores {
+    fn timestamp(&self) -> BoxFuture<'_, Result<TimeStamp, CallError>> {
         let mut state = self.state.lock();
         state.now += 1;
-        let now = state.now;
-        async move { Ok(now) }.boxed()
+        ready(Ok(TimeStamp::new(state.now))).boxed()
     }
 
+    fn region(&self, key: Vec<u8>) -> BoxFuture<'_, Result<RegionWithLeader, CallError>> {
+        let state = self.state.lock();
+        let contains_key = |region: &&FakeRegion| {
+            region.start <= key && (region.end.is_empty() || key < region.end)
+        };
+
+        let route = match state.known_to_pd.iter().find(contains_key) {
+            Some(region) => Ok(region.route()),
+            None => Err(CallError::NotSent("a hole".to_owned())),
+        };
+        ready(route).boxed()
+    }
+
+    fn previous_region(&self, _: Vec<u8>) -> BoxFuture<'_, Result<RegionWithLeader, CallError>> {
+        not_for_gc()
+    }
+
+    fn gc_safe_point(&self, _: Option<u32>) -> BoxFuture<'_, Result<TimeStamp, CallError>> {
+        not_for_gc()
+    }
+}
+
+impl Transport for FakeStores {
+    fn call(&self, store_id: u64, request: Request) -> BoxFuture<'_, Result<Response, CallError>> {
+        self.deliver(store_id, request).boxed()
+    }
+
+    fn disconnect(&self, _: u64) {}
+}
+
+impl Stores for FakeStores {
     fn run_ended(&self) {
         self.state.lock().runs_ended += 1;
-    }
-
-    fn scan_lock(
-        &self,
-        location: &Location,
-        it: ScanLockRequest,
-    ) -> CallFuture<'_, ScanLockResponse> {
-        let serve = |state: &mut State, region: &FakeRegion, it: ScanLockRequest| {
-            if !it.get_start_key().is_empty() {
-                region.check(it.get_start_key());
-            }
-            assert_eq!(it.get_end_key(), decoded(&region.end));
-            if take_one(&mut state.in_flight) {
-                let mut response = ScanLockResponse::default();
-                response.mut_error().mut_locked();
-                return Ok(response);
-            }
-            let found = scan(state, region, &it);
-            match state.locks_max {
-                Some(max) if found.get_locks().len() > max => {
-                    state.too_large += 1;
-                    too_large(state.too_large)
-                }
-                _ => Ok(found),
-            }
-        };
-        let reject = |error| {
-            let mut response = ScanLockResponse::default();
-            response.set_region_error(error);
-            response
-        };
-        self.call("scan", location, it, serve, reject)
-    }
-
-    fn check_txn_status(
-        &self,
-        location: &Location,
-        it: CheckTxnStatusRequest,
-    ) -> CallFuture<'_, CheckTxnStatusResponse> {
-        let serve = |state: &mut State, region: &FakeRegion, it: CheckTxnStatusRequest| {
-            region.check(it.get_primary_key());
-            Ok(check_txn(state, &it))
-        };
-        let reject = |error| {
-            let mut response = CheckTxnStatusResponse::default();
-            response.set_region_error(error);
-            response
-        };
-        self.call("check_txn", location, it, serve, reject)
-    }
-
-    fn check_secondary_locks(
-        &self,
-        location: &Location,
-        it: CheckSecondaryLocksRequest,
-    ) -> CallFuture<'_, CheckSecondaryLocksResponse> {
-        let serve = |state: &mut State, region: &FakeRegion, it: CheckSecondaryLocksRequest| {
-            Ok(check_secondaries(state, region, &it))
-        };
-        let reject = |error| {
-            let mut response = CheckSecondaryLocksResponse::default();
-            response.set_region_error(error);
-            response
-        };
-        self.call("check_secondaries", location, it, serve, reject)
-    }
-
-    fn resolve_lock(
-        &self,
-        location: &Location,
-        it: ResolveLockRequest,
-    ) -> CallFuture<'_, ResolveLockResponse> {
-        let serve = |state: &mut State, region: &FakeRegion, it: ResolveLockRequest| {
-            if take_one(&mut state.idle_responses) {
-                return Ok(ResolveLockResponse::default());
-            }
-            Ok(resolve(state, region, &it))
-        };
-        let reject = |error| {
-            let mut response = ResolveLockResponse::default();
-            response.set_region_error(error);
-            response
-        };
-        self.call("resolve", location, it, serve, reject)
-    }
-
-    fn pessimistic_rollback(
-        &self,
-        location: &Location,
-        it: PessimisticRollbackRequest,
-    ) -> CallFuture<'_, PessimisticRollbackResponse> {
-        let serve = |state: &mut State, region: &FakeRegion, it: PessimisticRollbackRequest| {
-            for key in it.get_keys() {
-                region.check(key);
-                let lock = state.own(key, it.get_start_version());
-                let latest = it.get_for_update_ts();
-                if lock.is_some_and(|lock| lock.pessimistic && lock.for_update_ts <= latest) {
-                    state.unlock(key, it.get_start_version());
-                }
-            }
-            Ok(PessimisticRollbackResponse::default())
-        };
-        let reject = |error| {
-            let mut response = PessimisticRollbackResponse::default();
-            response.set_region_error(error);
-            response
-        };
-        self.call("pessimistic_rollback", location, it, serve, reject)
     }
 }
