@@ -64,7 +64,8 @@ impl<'a, S: Snapshot> Copied<'a, S> {
         Ok(())
     }
 
-    /// Returns whether these changes turn `at_start` into `at_end`.
+    /// Returns whether these changes turn `at_start` into `at_end`. Digests cannot be subtracted,
+    /// so the equation is `at_start + added = at_end + replaced`.
     pub(crate) fn leads(mut self, at_start: &Contents, at_end: &Contents) -> bool {
         self.added.add(at_start);
         self.replaced.add(at_end);

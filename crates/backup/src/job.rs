@@ -310,10 +310,14 @@ impl<'a, E: KvEngine> Job<'a, E> {
             .transpose()?;
         let at_end = digest.at(scan.end_ts)?;
 
-        // Without a base for the changes, the client asks for the range whole.
         if has_files && !copied.leads(&at_start.clone().unwrap_or_default(), &at_end) {
-            let differs = || Error::failed("the files of a part differ from what a client reads");
-            at_start.take().ok_or_else(differs)?;
+            if !is_incremental {
+                let reason = "the files of a part differ from what a client reads";
+                return Err(Error::failed(reason));
+            }
+
+            // Without a base for the changes, the client asks for the range whole.
+            at_start = None;
         }
 
         let digests = PartDigests {

@@ -198,7 +198,9 @@ impl TxnScan {
                         break;
                     }
                 }
-                _ => drop(records.next()?),
+                _ => {
+                    records.next()?;
+                }
             }
         }
         Ok(false)

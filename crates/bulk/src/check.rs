@@ -56,6 +56,12 @@ pub struct Check {
     pub caveats: BTreeSet<Caveat>,
 }
 
+impl Check {
+    pub(crate) fn add(&mut self, caveat: Caveat) {
+        self.caveats.insert(caveat);
+    }
+}
+
 impl fmt::Display for Check {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.caveats.is_empty() {
@@ -165,21 +171,20 @@ impl Found {
             };
         }
 
+        let may_have_others = others == OtherKeys::Counted && pairs > expected.lasting.pairs;
         match self.compare_by_class(expected, origin_secs) {
-            Some(verdict) => verdict,
-            None if others == OtherKeys::Counted && pairs > expected.lasting.pairs => {
-                Verdict::Unproven(Caveat::OtherRawKeys)
-            }
-            None => different(),
+            Verdict::Different(_) if may_have_others => Verdict::Unproven(Caveat::OtherRawKeys),
+            Verdict::Different(_) => different(),
+            verdict => verdict,
         }
     }
 
-    /// Returns `None` if there is a difference that expiry does not explain.
-    fn compare_by_class(&self, expected: &Contents, origin_secs: u64) -> Option<Verdict> {
+    /// A difference is one that expiry does not explain. The caller puts it in words.
+    fn compare_by_class(&self, expected: &Contents, origin_secs: u64) -> Verdict {
         let found = &self.contents;
         let is_foreign = |class| !expected.expiring.contains_key(class);
         if found.lasting != expected.lasting || found.expiring.keys().any(is_foreign) {
-            return None;
+            return Verdict::Different(String::new());
         }
 
         let has_begun_to_expire =
@@ -197,11 +202,11 @@ impl Found {
                 continue;
             }
             if !has_begun_to_expire(*class) || found.pairs >= expected.pairs {
-                return None;
+                return Verdict::Different(String::new());
             }
             verdict = Verdict::Unproven(Caveat::Expired);
         }
-        Some(verdict)
+        verdict
     }
 }
 
@@ -273,15 +278,21 @@ impl Session<'_> {
         read_each(&scan, ranges, renew, add)
     }
 
-    /// Fails with [`Error::TargetNotEmpty`] if one of `ranges` has a key now.
-    pub(crate) fn require_empty(&self, keys: Keys, ranges: &[KeyRange]) -> Result<()> {
+    /// Fails with [`Error::TargetNotEmpty`] if one of `ranges` has a key now. `skips_txn_values`
+    /// must be that of the comparison which ends the job.
+    pub(crate) fn require_empty(
+        &self,
+        keys: Keys,
+        ranges: &[KeyRange],
+        skips_txn_values: bool,
+    ) -> Result<()> {
         // The scan for files ends with its first part, and one for digests only with its region.
         let request = keys.request(0, self.timestamp()?.into_inner());
         let only_raw_keys = DigestRequest {
             skips_txn_values: true,
             ..DigestRequest::default()
         };
-        let digests = (!keys.have_versions()).then_some(only_raw_keys);
+        let digests = skips_txn_values.then_some(only_raw_keys);
 
         let take = |_, part: Part| match Totals::of(&part.files).pairs {
             0 => Ok(()),
@@ -345,7 +356,15 @@ mod tests {
         contents
     }
 
-    fn verdict(keys: &str, elapsed_secs: u64, others: OtherKeys) -> Option<Option<Caveat>> {
+    /// A verdict without its text.
+    #[derive(Debug, PartialEq)]
+    enum Kind {
+        Equal,
+        Unproven(Caveat),
+        Different,
+    }
+
+    fn verdict(keys: &str, elapsed_secs: u64, others: OtherKeys) -> Kind {
         let found = Found {
             contents: contents_of(keys),
             undigested: None,
@@ -353,20 +372,20 @@ mod tests {
         };
 
         match found.compare(&contents_of("a b c d e"), ORIGIN_SECS, others) {
-            Verdict::Equal => Some(None),
-            Verdict::Unproven(caveat) => Some(Some(caveat)),
-            Verdict::Different(_) => None,
+            Verdict::Equal => Kind::Equal,
+            Verdict::Unproven(caveat) => Kind::Unproven(caveat),
+            Verdict::Different(_) => Kind::Different,
         }
     }
 
-    #[test_case("a b c d e", 0 => Some(None); "nothing has expired")]
-    #[test_case("a c d e", 30 => Some(None); "a whole class has expired")]
-    #[test_case("a d e", 100 => Some(Some(Caveat::Expired)); "a class has begun to expire")]
-    #[test_case("a d e", 30 => None; "a pair is missing before its class expires")]
-    #[test_case("d e", 100 => None; "a pair without a TTL is missing")]
-    #[test_case("a d", 100 => None; "a pair with a long TTL is missing")]
-    #[test_case("a b c d e other", 0 => None; "there is another key")]
-    fn only_expiry_excuses_a_difference(keys: &str, elapsed_secs: u64) -> Option<Option<Caveat>> {
+    #[test_case("a b c d e", 0 => Kind::Equal; "nothing has expired")]
+    #[test_case("a c d e", 30 => Kind::Equal; "a whole class has expired")]
+    #[test_case("a d e", 100 => Kind::Unproven(Caveat::Expired); "a class has begun to expire")]
+    #[test_case("a d e", 30 => Kind::Different; "a pair is missing before its class expires")]
+    #[test_case("d e", 100 => Kind::Different; "a pair without a TTL is missing")]
+    #[test_case("a d", 100 => Kind::Different; "a pair with a long TTL is missing")]
+    #[test_case("a b c d e other", 0 => Kind::Different; "there is another key")]
+    fn only_expiry_excuses_a_difference(keys: &str, elapsed_secs: u64) -> Kind {
         verdict(keys, elapsed_secs, OtherKeys::None)
     }
 
@@ -374,7 +393,10 @@ mod tests {
     fn other_raw_keys_do_not_excuse_an_empty_range() {
         let verdict = |keys| verdict(keys, 0, OtherKeys::Counted);
 
-        assert_eq!(verdict("a b c d e other"), Some(Some(Caveat::OtherRawKeys)));
-        assert_eq!(verdict(""), None);
+        assert_eq!(
+            verdict("a b c d e other"),
+            Kind::Unproven(Caveat::OtherRawKeys)
+        );
+        assert_eq!(verdict(""), Kind::Different);
     }
 }

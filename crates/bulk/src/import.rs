@@ -119,7 +119,8 @@ impl<'a> Import<'a> {
         };
         if !self.overwrites {
             let range = KeyRange::new(&first.first_key, &successor(&last.last_key));
-            session.require_empty(self.keys, &[range])?;
+            let skips_txn_values = !self.keys.have_versions();
+            session.require_empty(self.keys, &[range], skips_txn_values)?;
         }
 
         let ts = session.timestamp()?;
@@ -210,7 +211,7 @@ impl Load<'_> {
         for (range, verdict) in ranges.iter().zip(verdicts) {
             match verdict {
                 Verdict::Equal => {}
-                Verdict::Unproven(caveat) => drop(check.caveats.insert(caveat)),
+                Verdict::Unproven(caveat) => check.add(caveat),
                 Verdict::Different(difference) => {
                     return Err(mismatch(self.keys, range, &difference));
                 }

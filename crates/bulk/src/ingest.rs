@@ -228,7 +228,9 @@ impl<'a> Loader<'a> {
             Err(Failure::Disconnected(_)) => {
                 unreachable.entry(store_id).or_insert(self.session.now());
             }
-            _ => drop(unreachable.remove(&store_id)),
+            _ => {
+                unreachable.remove(&store_id);
+            }
         }
     }
 

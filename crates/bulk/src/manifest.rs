@@ -203,6 +203,12 @@ impl Section {
         !self.segments.is_empty() && is_ascending && starts.eq(ends)
     }
 
+    /// Returns whether a digest shows that the source had a pair.
+    pub(crate) fn has_pairs_in_digests(&self) -> bool {
+        let mut digests = self.segments.iter().flat_map(|segment| &segment.contents);
+        digests.any(|contents| !contents.total().is_empty())
+    }
+
     /// Returns the keys that were copied whole.
     pub(crate) fn copied_whole(&self) -> RangeSet {
         let segments = self.segments.iter();

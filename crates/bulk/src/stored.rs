@@ -11,6 +11,7 @@ use crate::archive::Archive;
 use crate::manifest::{Manifest, Section, main_kind_of};
 use crate::monitor::Stop;
 use crate::outage::Storages;
+use crate::range_set::overlapping;
 use crate::{Error, KeyKind, Location, Monitor, Result, Totals};
 
 /// The description of a backup.
@@ -119,6 +120,12 @@ impl StoredBackup {
 
     pub(crate) fn groups(&self, kind: KeyKind) -> &[FileGroup] {
         self.groups.get(&kind).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns what the files hold that overlap `range`.
+    pub(crate) fn totals_in(&self, kind: KeyKind, range: &KeyRange) -> Totals {
+        let groups = overlapping(self.groups(kind), |group| &group.range, range);
+        Totals::of(groups.iter().flat_map(|group| &group.files))
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = &File> {

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, GrpcControl, Result, rpc};
 
-/// PD's RPC that takes a [`KeyspaceDefinition`], and returns the id of a new keyspace like it.
+/// PD's RPC that takes a [`KeyspaceDefinition`], creates a keyspace like it, and returns a
+/// [`KeyspaceCreation`].
 pub const CREATE_KEYSPACE: &str = "/cluster_control.Keyspaces/Create";
 
 /// A store's RPC that takes a keyspace id, and returns the ids from there on that have data.
@@ -50,6 +51,16 @@ impl KeyspaceDefinition {
         let in_order = [DISABLED, ARCHIVED, TOMBSTONE].into_iter();
         in_order.take_while(|state| state.value() <= self.state)
     }
+}
+
+/// The final response to [`CREATE_KEYSPACE`]. A call that fails may succeed if it is repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum KeyspaceCreation {
+    /// The keyspace has this id.
+    Created(u32),
+    /// No keyspace can have this name or configuration, for this reason.
+    Invalid(String),
 }
 
 /// Returns the keyspace ids from `first_id` on of which a store has any data.

@@ -26,7 +26,8 @@ pub mod internal {
     pub use crate::digest::{Contents, Digest, DigestRequest, PartDigests};
     pub use crate::discard::DISCARD;
     pub use crate::keyspaces::{
-        CREATE_KEYSPACE, KEYSPACES_WITH_DATA, KeyspaceDefinition, keyspaces_with_data,
+        CREATE_KEYSPACE, KEYSPACES_WITH_DATA, KeyspaceCreation, KeyspaceDefinition,
+        keyspaces_with_data,
     };
 
     /// The prefix of the names in PD's global configuration that record the last backup of a part

@@ -46,7 +46,7 @@ impl Backup<'_> {
             let dropped = self
                 .parts
                 .lock()
-                .drop_baseless_changes(kind, &earlier.segments);
+                .drop_inapplicable_changes(kind, &earlier.segments);
             self.archive.delete_unlisted(&dropped);
         }
 

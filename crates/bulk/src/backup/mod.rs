@@ -8,6 +8,8 @@ mod copy;
 mod parts;
 mod plan;
 
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::ApiVersion;
@@ -26,6 +28,7 @@ use crate::barrier::Barrier;
 use crate::manifest::{Manifest, Section};
 use crate::session::Session;
 use crate::stored::StoredBackup;
+use crate::workers::Phase;
 use crate::{BackupSummary, Cluster, Error, KeyKind, Location, Result};
 
 /// BR writes this file into a destination that it takes.
@@ -70,11 +73,11 @@ pub struct Backup<'a> {
     session: Session<'a>,
     options: BackupOptions,
     archive: Archive,
-    /// Without files.
+    /// BR's metadata. The files are added when the backup is complete.
     meta: BackupMeta,
-    /// Without segments.
+    /// The segments are added when the backup is complete.
     manifest: Manifest,
-    /// That of the backup which this one follows.
+    /// The manifest of the backup that this one follows.
     earlier: Option<Manifest>,
     keyspace_id: Option<u32>,
     parts: Mutex<CopiedParts>,
@@ -153,9 +156,7 @@ impl<'a> Backup<'a> {
         let saved = self.save(&*self.archive.storage);
         saved.inspect_err(|_| self.barrier().release(&self.session))?;
 
-        for kind in [KeyKind::Txn, KeyKind::Raw] {
-            self.archive.delete_unlisted(outdated.files(kind));
-        }
+        self.archive.delete_unlisted(outdated.all_files());
         Ok(())
     }
 
@@ -192,17 +193,17 @@ impl<'a> Backup<'a> {
         let name = &self.archive.name;
         let saved = checkpoint.meta;
 
+        let manifest = Manifest::of(&saved);
+        let manifest = manifest.map_err(|problem| Error::Invalid(format!("{name} {problem}")))?;
+
         let has_same_source = saved.get_cluster_id() == self.meta.get_cluster_id()
             && saved.get_start_version() == self.meta.get_start_version();
-        let has_same_keys =
-            |saved: &Manifest| saved.covers(&self.manifest) && self.manifest.covers(saved);
-
-        let manifest = Manifest::of(&saved).ok().filter(has_same_keys);
-        let Some(manifest) = manifest.filter(|_| has_same_source) else {
+        let has_same_keys = manifest.covers(&self.manifest) && self.manifest.covers(&manifest);
+        if !has_same_source || !has_same_keys {
             return Err(Error::Invalid(format!(
                 "{name} holds an unfinished backup of other keys or another cluster; choose another destination"
             )));
-        };
+        }
 
         let notice = format!(
             "resuming the backup in {name} after {} parts",
@@ -223,23 +224,21 @@ impl<'a> Backup<'a> {
     /// [`Error::NoKeys`] unless an empty backup is allowed. After most other errors the backup can
     /// be resumed.
     pub fn run(self) -> Result<BackupSummary> {
+        self.drop_damaged_parts()?;
+
         for section in &self.manifest.sections {
             self.copy_section(section)
                 .inspect_err(|_| self.try_save())?;
         }
 
         let (meta, manifest) = self.completed_meta()?;
-        let parts = self.parts.lock();
-        let has_keys = |section: &&Section| has_keys(section, &parts);
-        let mut with_keys: Vec<&Section> = manifest.sections.iter().filter(has_keys).collect();
+        let mut sections = manifest.sections.iter();
+        let is_empty = !sections.any(|section| has_keys(section, &self.parts.lock()));
 
-        if with_keys.is_empty() {
-            // An incremental backup may record that the last keys were deleted.
-            if !self.options.allows_empty && self.earlier.is_none() {
-                self.clean_up();
-                return Err(Error::NoKeys);
-            }
-            with_keys.extend(manifest.sections.first());
+        // An incremental backup may record that the last keys were deleted.
+        if is_empty && !self.options.allows_empty && self.earlier.is_none() {
+            self.clean_up();
+            return Err(Error::NoKeys);
         }
 
         self.keep_barrier()?;
@@ -247,11 +246,46 @@ impl<'a> Backup<'a> {
             .write_meta(&meta, &self.session.runtime().rng)?;
         self.clean_up();
 
-        for section in with_keys {
+        // Also a kind without keys is backed up, or its alert would fire once its last key is gone.
+        for section in &manifest.sections {
             self.record_success(section);
         }
-        drop(parts);
         Ok(StoredBackup::of(self.archive, meta)?.summary())
+    }
+
+    /// Reads the files that the checkpoint lists. They may have been deleted or altered since, and
+    /// their parts are then copied again.
+    fn drop_damaged_parts(&self) -> Result<()> {
+        let files: Vec<File> = self.parts.lock().all_files().cloned().collect();
+        if files.is_empty() {
+            return Ok(());
+        }
+
+        let damaged_names = Mutex::new(BTreeSet::new());
+        let check = |file: &File, bytes: &AtomicU64| {
+            bytes.fetch_add(file.get_size(), Ordering::Relaxed);
+
+            match self.archive.check_file(file) {
+                Err(Error::Damaged(problem)) => {
+                    let warning = format!("copying a range again, because {problem}");
+                    self.session.monitor().warn(&warning);
+
+                    damaged_names.lock().insert(file.name.clone());
+                    Ok(())
+                }
+                result => result,
+            }
+        };
+
+        let phase = Phase {
+            name: "checking the files",
+            renew: &|| self.renew(),
+        };
+        self.session.run_tasks(phase, &files, check)?;
+
+        let dropped = self.parts.lock().drop_with(&damaged_names.lock());
+        self.archive.delete_unlisted(&dropped);
+        Ok(())
     }
 
     fn completed_meta(&self) -> Result<(BackupMeta, Manifest)> {
@@ -415,13 +449,7 @@ fn check_can_follow(earlier: &StoredBackup, meta: &BackupMeta, manifest: &Manife
 
 /// Returns whether the source had any key in a completed section.
 fn has_keys(section: &Section, parts: &CopiedParts) -> bool {
-    section
-        .segments
-        .iter()
-        .any(|segment| match &segment.contents {
-            Some(contents) => contents.total().pairs > 0,
-            None => parts.files(section.kind).next().is_some(),
-        })
+    section.has_pairs_in_digests() || parts.files(section.kind).next().is_some()
 }
 
 fn raw_range_of(section: &Section) -> RawRange {

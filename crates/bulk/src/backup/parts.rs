@@ -1,6 +1,6 @@
 //! The parts that a backup has copied so far, and the segments that they become. No IO.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_control::extension::Extension;
 use cluster_control::internal::Contents;
@@ -87,20 +87,33 @@ impl CopiedParts {
         self.of(kind).flat_map(|part| &part.files)
     }
 
+    pub(super) fn all_files(&self) -> impl Iterator<Item = &File> {
+        self.0.values().flat_map(|part| &part.files)
+    }
+
+    /// Drops the parts that have a file with one of these names. Returns all their files.
+    pub(super) fn drop_with(&mut self, names: &BTreeSet<String>) -> Vec<File> {
+        let has_named_file =
+            |part: &CopiedPart| part.files.iter().any(|file| names.contains(&file.name));
+
+        let dropped = self.0.extract_if(.., |_, part| has_named_file(part));
+        dropped.flat_map(|(_, part)| part.files).collect()
+    }
+
     pub(super) fn covered(&self, kind: KeyKind) -> RangeSet {
         self.of(kind).map(|part| part.range.clone()).collect()
     }
 
     /// Drops the changes in each of the `earlier` segments unless they apply to what that segment
     /// has recorded. Returns their files.
-    pub(super) fn drop_baseless_changes(
+    pub(super) fn drop_inapplicable_changes(
         &mut self,
         kind: KeyKind,
         earlier: &[Segment],
     ) -> Vec<File> {
         let parts: Vec<&CopiedPart> = self.of(kind).collect();
 
-        let mut baseless = Vec::new();
+        let mut inapplicable = Vec::new();
         for segment in earlier {
             let inside = overlapping(&parts, |part| &part.range, &segment.range);
 
@@ -108,11 +121,11 @@ impl CopiedParts {
                 let changes = inside
                     .iter()
                     .filter(|part| part.record.copy == CopyMode::Changes);
-                baseless.extend(changes.map(|part| (kind, part.range.start.clone())));
+                inapplicable.extend(changes.map(|part| (kind, part.range.start.clone())));
             }
         }
 
-        let dropped = baseless.iter().filter_map(|key| self.0.remove(key));
+        let dropped = inapplicable.iter().filter_map(|key| self.0.remove(key));
         dropped.flat_map(|part| part.files).collect()
     }
 
@@ -207,7 +220,7 @@ mod tests {
             ("m", "", "p"),
         ]);
         parts = CopiedParts::from_checkpoint(parts.to_checkpoint());
-        parts.drop_baseless_changes(KIND, &earlier);
+        parts.drop_inapplicable_changes(KIND, &earlier);
 
         let missing = parts.covered(KIND).gaps_in(&KeyRange::default());
         assert_eq!(missing, [range("f", "m")]);

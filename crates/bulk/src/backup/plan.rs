@@ -23,7 +23,7 @@ pub(super) fn manifest_for(
 
     let mut left_out = Vec::new();
     let kinds = kinds_for(session, options, &mut left_out)?;
-    let skips_txn_values = cluster.api_version == ApiVersion::V1 && kinds.len() > 1;
+    let skips_txn_values = cluster.api_version == ApiVersion::V1 && cluster.computes_digests();
 
     let mut sections = Vec::new();
     for kind in kinds {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_control::internal::{CREATE_KEYSPACE, KeyspaceDefinition};
+use cluster_control::internal::{CREATE_KEYSPACE, KeyspaceCreation, KeyspaceDefinition};
 use cluster_control::{Error as CallError, rpc};
 use kvproto::keyspacepb::KeyspaceState;
 use pd_client::PdClient as _;
@@ -58,6 +58,13 @@ pub(super) fn create_missing(
     for keyspace in &missing {
         let id = session.retry(|| create(session, keyspace))?;
         ids.insert(keyspace.name.clone(), id);
+
+        if keyspace.state != KeyspaceState::ENABLED as i32 {
+            session.monitor().warn(&format!(
+                "the keyspace {} is not enabled, as in the backup; under another name it would be",
+                keyspace.name
+            ));
+        }
     }
     Ok(missing
         .iter()
@@ -91,15 +98,20 @@ fn create(session: &Session<'_>, keyspace: &KeyspaceDefinition) -> Attempt<u32> 
 
     let channel = session.client().dial(address);
     let call = async {
-        let response = rpc::call(channel, CREATE_KEYSPACE, keyspace, timeout).await;
+        let failure = |reason| format!("failed to create the keyspace {name}: {reason}");
 
-        response.map_err(|error| match error {
-            CallError::Unimplemented => Failure::Fatal(Error::Invalid(format!(
+        match rpc::call(channel, CREATE_KEYSPACE, keyspace, timeout).await {
+            Ok(KeyspaceCreation::Created(id)) => Ok(id),
+            Ok(KeyspaceCreation::Invalid(reason)) => {
+                Err(Failure::Fatal(Error::Invalid(failure(reason))))
+            }
+            Err(CallError::Unimplemented) => Err(Failure::Fatal(Error::Invalid(format!(
                 "this PD cannot create keyspaces for a restore; create {name} first"
-            ))),
+            )))),
+
             // PD also rejects the call while it loses its leadership, or reaches no store.
-            _ => Failure::Transient(format!("failed to create the keyspace {name}: {error}")),
-        })
+            Err(error) => Err(Failure::Transient(failure(error.to_string()))),
+        }
     };
     session.wait(call)
 }

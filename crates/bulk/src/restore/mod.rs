@@ -28,13 +28,13 @@ use self::keyspaces::KeyspaceIds;
 use self::record::Record;
 use self::target::{Target, Unit};
 use self::zones::{Rewrite, Zone};
-use crate::check::{OtherKeys, Verdict, mismatch};
+use crate::check::{Caveat, OtherKeys, Verdict, mismatch};
 use crate::manifest::{Section, WRITER};
 use crate::range_set::overlapping;
 use crate::session::Session;
 use crate::stored::StoredBackup;
 use crate::workers::Phase;
-use crate::{BackupSummary, Check, Cluster, Error, Location, Result};
+use crate::{BackupSummary, Check, Cluster, Error, Location, Result, Totals};
 
 /// The times that one run loads a range before it fails for a difference there.
 const LOADS_MAX: usize = 2;
@@ -43,7 +43,7 @@ const LOADS_MAX: usize = 2;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// Restores although the range has keys. Those that are not in the backup stay.
+    /// Restores although the range has keys. Those that no backup of the chain has stay.
     pub overwrites: bool,
     /// Checks only that the files exist. A damaged one then stops the restore halfway.
     pub skips_verification: bool,
@@ -61,6 +61,8 @@ pub struct RestoreOptions {
 pub struct RestoreSummary {
     /// The backups of the chain.
     pub backups: Vec<BackupSummary>,
+    /// What each of them has of the restored keyspaces.
+    pub totals: Vec<Totals>,
     /// The names of the keyspaces that it has created.
     pub created_keyspaces: Vec<String>,
     /// How the target compares with the source of the last backup.
@@ -72,7 +74,7 @@ pub struct Restore<'a> {
     session: Session<'a>,
     chain: Vec<StoredBackup>,
     zones: Vec<Zone>,
-    /// Of the keyspaces that exist so far.
+    /// The ids of the keyspaces that exist in the target so far.
     keyspace_ids: KeyspaceIds,
     /// The name of the record and of the GC barrier.
     id: String,
@@ -107,8 +109,12 @@ impl<'a> Restore<'a> {
         let id = id_of(&chain, target_keyspace, options);
         let interrupted = Record::load_recent(&session, &id)?;
 
-        // A restore that is now to overwrite starts anew: it must ignore the other keys.
-        let interrupted = interrupted.filter(|record| record.overwrites || !options.overwrites);
+        // A restore that has loaded nothing starts anew, because any key in the range is a
+        // client's. So does one that is now to overwrite: it must ignore the other keys.
+        let can_resume = |record: &Record| {
+            !record.timestamps.is_empty() && (record.overwrites || !options.overwrites)
+        };
+        let interrupted = interrupted.filter(can_resume);
 
         let restore = Restore {
             session,
@@ -125,10 +131,22 @@ impl<'a> Restore<'a> {
         Ok(restore)
     }
 
-    fn sections(&self) -> &[Section] {
-        self.chain
-            .last()
-            .map_or(&[], |last| &last.manifest.sections)
+    /// Returns the sections to restore. A kind of keys that the source never had is left out, so
+    /// that the target may have keys of that kind.
+    fn sections(&self) -> Vec<&Section> {
+        let last = self.chain.last().expect("a chain has a backup");
+        let all = &last.manifest.sections;
+
+        let has_pairs = |section: &&Section| {
+            let has_files = |backup: &StoredBackup| !backup.groups(section.kind).is_empty();
+            self.chain.iter().any(has_files) || section.has_pairs_in_digests()
+        };
+
+        let with_pairs: Vec<&Section> = all.iter().filter(has_pairs).collect();
+        match with_pairs.is_empty() {
+            true => all.iter().collect(),
+            false => with_pairs,
+        }
     }
 
     /// Returns the zones of a section whose place in the target is known.
@@ -155,7 +173,8 @@ impl<'a> Restore<'a> {
             let ranges: Vec<KeyRange> = zones.iter().map(target_of).collect();
 
             let keys = self.session.cluster.keys(section.kind)?;
-            self.session.require_empty(keys, &ranges)?;
+            self.session
+                .require_empty(keys, &ranges, section.skips_txn_values)?;
         }
         Ok(())
     }
@@ -172,11 +191,11 @@ impl<'a> Restore<'a> {
             self.session.monitor().notice(notice);
         }
 
-        let began_at = self.session.timestamp()?;
-        self.renew(began_at)?;
-
         let created_keyspaces =
             keyspaces::create_missing(&self.session, &self.zones, &mut self.keyspace_ids)?;
+
+        let began_at = self.session.timestamp()?;
+        self.renew(began_at)?;
 
         let mut check = Check::default();
         for section in self.sections() {
@@ -186,9 +205,23 @@ impl<'a> Restore<'a> {
 
         Ok(RestoreSummary {
             backups: self.chain.iter().map(StoredBackup::summary).collect(),
+            totals: self
+                .chain
+                .iter()
+                .map(|backup| self.totals_in_zones(backup))
+                .collect(),
             created_keyspaces,
             check,
         })
+    }
+
+    fn totals_in_zones(&self, backup: &StoredBackup) -> Totals {
+        let mut totals = Totals::default();
+
+        for zone in &self.zones {
+            totals.add(backup.totals_in(zone.kind, &zone.source));
+        }
+        totals
     }
 
     fn renew(&self, began_at: TimeStamp) -> Result<()> {
@@ -220,11 +253,17 @@ impl<'a> Restore<'a> {
         let zones = self.placed_zones(section);
         let mut pending = units_of(section, &zones);
 
-        // Without any timestamp nothing was loaded, and the digests could not be confined to it.
-        let written_at = self.record.lock().timestamps.clone();
-        if self.is_resumed && !written_at.is_empty() {
-            let mut verdicts = target.compare(&pending, &written_at)?.into_iter();
-            pending.retain(|_| verdicts.next().flatten() != Some(Verdict::Equal));
+        if target.lacks_digests_of_changes() {
+            check.add(Caveat::OnlyChanges);
+        }
+
+        if self.is_resumed {
+            let written_at = self.record.lock().timestamps.clone();
+            let verdicts = target.compare(&pending, &written_at)?;
+
+            let compared = pending.into_iter().zip(verdicts);
+            let unequal = compared.filter(|(_, verdict)| *verdict != Some(Verdict::Equal));
+            pending = unequal.map(|(unit, _)| unit).collect();
         }
 
         for loads in 1..=LOADS_MAX {
@@ -233,7 +272,7 @@ impl<'a> Restore<'a> {
             for (unit, verdict) in self.load_and_compare(&target, pending)? {
                 match verdict {
                     Verdict::Equal => {}
-                    Verdict::Unproven(caveat) => drop(check.caveats.insert(caveat)),
+                    Verdict::Unproven(caveat) => check.add(caveat),
                     Verdict::Different(difference) if loads == LOADS_MAX => {
                         return Err(mismatch(keys, &unit.target(), &difference));
                     }

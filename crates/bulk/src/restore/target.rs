@@ -11,7 +11,7 @@ use txn_types::{KeyRange, TimeStamp};
 
 use super::download::Download;
 use super::zones::Rewrite;
-use crate::check::{Caveat, OtherKeys, TotalsComparison, Verdict};
+use crate::check::{OtherKeys, TotalsComparison, Verdict};
 use crate::ingest::{Loader, REGION_BYTES};
 use crate::keys::Keys;
 use crate::manifest::{CopyMode, Section};
@@ -39,7 +39,7 @@ impl Unit<'_> {
 /// The load of one group of files, or of a part of it.
 struct Load<'a> {
     /// The position of its backup in the chain.
-    backup: usize,
+    backup_index: usize,
     group: &'a FileGroup,
     rewrite: &'a Rewrite,
     target: KeyRange,
@@ -55,7 +55,7 @@ pub(super) struct Target<'a> {
     pub(super) session: &'a Session<'a>,
     pub(super) keys: Keys,
     pub(super) chain: &'a [StoredBackup],
-    /// That of the last backup.
+    /// The section of the last backup.
     pub(super) section: &'a Section,
     pub(super) others: OtherKeys,
     pub(super) renew: &'a Renew<'a>,
@@ -79,10 +79,10 @@ impl Target<'_> {
             let download = Download {
                 session: self.session,
                 keys: self.keys,
-                archive: &self.chain[load.backup].archive,
+                archive: &self.chain[load.backup_index].archive,
                 files: &load.group.files,
                 rewrite: load.rewrite,
-                ts: timestamps[load.backup],
+                ts: timestamps[load.backup_index],
             };
             loader.load(self.keys, &load.target, &|channel, identity, range| {
                 download.stage(channel, identity, range)
@@ -120,25 +120,25 @@ impl Target<'_> {
             let rewrite = same_zone[0].rewrite;
             let mut wanted: RangeSet = same_zone.iter().map(|unit| unit.source.clone()).collect();
 
-            for (backup, stored) in self.chain.iter().enumerate().rev() {
+            for (backup_index, backup) in self.chain.iter().enumerate().rev() {
                 for range in wanted.ranges() {
-                    let groups = overlapping(stored.groups(kind), |group| &group.range, range);
+                    let groups = overlapping(backup.groups(kind), |group| &group.range, range);
 
                     loads.extend(groups.iter().filter_map(|group| {
                         Some(Load {
-                            backup,
+                            backup_index,
                             group,
                             rewrite,
                             target: rewrite.apply(&group.range.intersection(range)?),
                         })
                     }));
                 }
-                wanted = wanted.without(&copied_whole[backup]);
+                wanted = wanted.without(&copied_whole[backup_index]);
             }
         }
 
         loads.sort_by(|left, right| {
-            (&left.target.start, left.backup).cmp(&(&right.target.start, right.backup))
+            (&left.target.start, left.backup_index).cmp(&(&right.target.start, right.backup_index))
         });
         loads
     }
@@ -176,8 +176,15 @@ impl Target<'_> {
         Ok(units.iter().map(verdict_of).collect())
     }
 
-    /// Compares a unit without a digest by the checksums of its files. It must have been loaded at
-    /// `timestamps`, just now.
+    /// Returns whether an earlier version has written the last backup as an incremental one. Then
+    /// nothing records what the source had as a whole.
+    pub(super) fn lacks_digests_of_changes(&self) -> bool {
+        let mut segments = self.section.segments.iter();
+        segments.any(|segment| segment.contents.is_none() && segment.copy == CopyMode::Changes)
+    }
+
+    /// Compares units without a digest by the checksums of their files. They must have been loaded
+    /// at `timestamps`, just now.
     pub(super) fn compare_files(
         &self,
         units: &[Unit<'_>],
@@ -186,41 +193,30 @@ impl Target<'_> {
         let ranges: Vec<KeyRange> = units.iter().map(Unit::target).collect();
         let mut verdicts = vec![Verdict::Equal; units.len()];
 
-        // Such units are either copied whole by the last backup, or in a chain without any digests.
-        let has_only_changes = self
-            .section
-            .segments
-            .iter()
-            .any(|segment| segment.contents.is_none() && segment.copy == CopyMode::Changes);
-        let first = match has_only_changes {
+        // This version copies a range whole if it gets no digest, so only the last backup counts.
+        let first_loaded_index = match self.lacks_digests_of_changes() {
             true => 0,
             false => self.chain.len() - 1,
         };
-        if has_only_changes {
-            verdicts.fill(Verdict::Unproven(Caveat::OnlyChanges));
-        }
 
-        for (backup, ts) in self.chain.iter().zip(timestamps).skip(first) {
+        for (backup, ts) in self.chain.iter().zip(timestamps).skip(first_loaded_index) {
             let found = self
                 .session
                 .read_totals(self.keys, &ranges, *ts, self.renew)?;
 
-            for ((unit, found), verdict) in units.iter().zip(found).zip(&mut verdicts) {
-                let groups = overlapping(
-                    backup.groups(self.keys.kind),
-                    |group| &group.range,
-                    &unit.source,
-                );
-                let expected = Totals::of(groups.iter().flat_map(|group| &group.files));
-
+            for (unit_index, unit) in units.iter().enumerate() {
                 let comparison = TotalsComparison {
                     others: self.others.in_totals(self.keys),
                     may_have_expired: self.keys.may_expire(),
                     has_new_prefix: unit.rewrite.changes_keys(),
                 };
-                let own = comparison.verdict(found, expected);
-                if own != Verdict::Equal && !matches!(verdict, Verdict::Different(_)) {
-                    *verdict = own;
+                let expected = backup.totals_in(self.keys.kind, &unit.source);
+                let verdict = comparison.verdict(found[unit_index], expected);
+
+                // The worst verdict of any backup stands.
+                let worst = &mut verdicts[unit_index];
+                if verdict != Verdict::Equal && !matches!(worst, Verdict::Different(_)) {
+                    *worst = verdict;
                 }
             }
         }

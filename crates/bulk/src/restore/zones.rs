@@ -5,6 +5,7 @@
 
 use api_version::ApiVersion;
 use cluster_control::internal::KeyspaceDefinition;
+use kvproto::keyspacepb::KeyspaceState;
 use txn_types::KeyRange;
 
 use super::RestoreOptions;
@@ -139,10 +140,13 @@ fn one_keyspace(backup: &StoredBackup, name: &str, new_name: &str) -> Result<Vec
     let keyspace = keyspaces
         .find(|keyspace| keyspace.name == name)
         .ok_or_else(missing)?;
-    let renamed = KeyspaceDefinition {
-        name: new_name.to_owned(),
-        ..keyspace.clone()
-    };
+
+    // A copy is made to be read, and an archived keyspace can never be enabled again.
+    let mut renamed = keyspace.clone();
+    if new_name != name {
+        new_name.clone_into(&mut renamed.name);
+        renamed.state = KeyspaceState::ENABLED as i32;
+    }
 
     let sections = manifest.sections.iter();
     let zones: Vec<Zone> = sections

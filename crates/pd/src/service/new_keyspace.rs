@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
-use cluster_control::internal::{CREATE_KEYSPACE, KeyspaceDefinition, keyspaces_with_data};
+use cluster_control::internal::{
+    CREATE_KEYSPACE, KeyspaceCreation, KeyspaceDefinition, keyspaces_with_data,
+};
 use cluster_control::{Error as CallError, rpc};
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -34,11 +36,11 @@ impl Service {
     /// Creates a keyspace with this name and configuration.
     pub(crate) async fn create_keyspace(
         &self,
-        id: KeyspaceId,
+        choice: KeyspaceId,
         name: String,
         config: Vec<(String, String)>,
     ) -> Result<KeyspaceMeta> {
-        let ids_with_data = match id {
+        let ids_with_data = match choice {
             KeyspaceId::Unused => self.unnamed_ids_with_data().await?,
             KeyspaceId::Given(_) => BTreeSet::new(),
         };
@@ -48,7 +50,7 @@ impl Service {
             state.check_bootstrapped()?;
             let keyspaces = state.keyspaces();
 
-            let mut id = match id {
+            let mut id = match choice {
                 KeyspaceId::Unused => keyspaces.next_id(),
                 KeyspaceId::Given(id) => id,
             };
@@ -90,7 +92,9 @@ impl Service {
                 "no store tells which keyspace ids have data ({error}): start a store, or name the id"
             )));
         }
-        Ok(responses.into_iter().flatten().flatten().collect())
+
+        let ids_by_store = responses.into_iter().filter_map(|response| response.ok());
+        Ok(ids_by_store.flatten().collect())
     }
 
     /// Creates a keyspace like one in a backup. Returns its id.
@@ -116,8 +120,11 @@ impl Service {
         rpc::service(CREATE_KEYSPACE, move |definition| {
             let service = service.clone();
             let response = async move {
-                let id = service.restore_keyspace(definition).await;
-                id.map_err(|error| error.to_string())
+                match service.restore_keyspace(definition).await {
+                    Ok(id) => Ok(KeyspaceCreation::Created(id)),
+                    Err(Error::InvalidValue(reason)) => Ok(KeyspaceCreation::Invalid(reason)),
+                    Err(error) => Err(error.to_string()),
+                }
             };
             response.boxed()
         })

@@ -21,17 +21,30 @@ pub(super) fn with_next_step(error: anyhow::Error, target: &Target) -> anyhow::E
     anyhow!("{error:#}; {next_step}")
 }
 
-/// Says what has become of a `job`, a backup or a restore, that has failed while it ran.
-pub(super) fn after_failure_of(job: &str, error: Error) -> anyhow::Error {
+/// A job that can be resumed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Job {
+    Backup,
+    Restore,
+}
+
+/// Says what has become of a job that has failed while it ran.
+pub(super) fn after_failure_of(job: Job, error: Error) -> anyhow::Error {
+    let name = match job {
+        Job::Backup => "backup",
+        Job::Restore => "restore",
+    };
+
     let outcome = match error {
+        Error::Invalid(_) => format!("the {name} has failed"),
         // The files of a directory pass through RPCs that are not part of kvproto.
         Error::Unsupported(_) => {
-            format!("a store does not support this {job}; it may be TiKV, for which you need BR")
+            format!("a store does not support this {name}; it may be TiKV, for which you need BR")
         }
-        Error::Mismatch(_) if job == "restore" => "the target differs from the backup; \
+        Error::Mismatch(_) if job == Job::Restore => "the target differs from the backup; \
             if a client has written to it, stop that client and pass --overwrite"
             .to_owned(),
-        _ => format!("the {job} is incomplete; run the same command within an hour to resume"),
+        _ => format!("the {name} is incomplete; run the same command within an hour to resume"),
     };
 
     anyhow!(error).context(outcome)
@@ -43,7 +56,7 @@ mod tests {
 
     #[test]
     fn store_without_the_transfer_rpcs_needs_br_and_no_retry() {
-        let advice_after = |error| after_failure_of("backup", error).to_string();
+        let advice_after = |error| after_failure_of(Job::Backup, error).to_string();
 
         let advice = advice_after(Error::Unsupported(String::new()));
         assert!(

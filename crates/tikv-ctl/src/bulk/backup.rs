@@ -4,8 +4,9 @@ use anyhow::{Context as _, anyhow, bail};
 use bulk::{Backup, BackupOptions, BackupSummary, KeyKind, Location, Totals};
 use serde_json::json;
 
+use super::advice::{self, Job};
 use super::connection::Console;
-use super::{advice, range_of};
+use super::range_of;
 use crate::flags::bulk::{BackupArgs, Compression, KeyArgs};
 use crate::output::Output;
 use crate::placement::rounded;
@@ -33,7 +34,7 @@ pub(super) fn run(console: &Console, args: &BackupArgs) -> anyhow::Result<Output
         Err(error @ bulk::Error::NoKeys) => bail!(
             "no backup was written, because {error}; check --keyspace, --prefix, --raw and --txn, or pass --allow-empty"
         ),
-        Err(error) => Err(advice::after_failure_of("backup", error)),
+        Err(error) => Err(advice::after_failure_of(Job::Backup, error)),
     }
 }
 
@@ -108,7 +109,8 @@ fn describe(result: &str, backup: &BackupSummary) -> Output {
                     timestamp::show(since.into_inner())
                 )
             }
-            _ if totals.pairs == 0 => "no files".to_owned(),
+            (_, None) if totals.pairs == 0 => "no files".to_owned(),
+            (_, Some(_)) if totals.pairs == 0 => "no region has new pairs".to_owned(),
             _ => "raw data has no snapshot, and each region was read at its own moment".to_owned(),
         };
         lines.push(format!("{kind} keys: {}; {consistency}", totals.pairs));
@@ -116,7 +118,7 @@ fn describe(result: &str, backup: &BackupSummary) -> Output {
 
     if backup.ranges_copied_whole > 0 {
         lines.push(format!(
-            "ranges copied whole, because their changes have left no versions: {}",
+            "ranges copied whole, because new versions do not account for them: {}",
             backup.ranges_copied_whole
         ));
     }

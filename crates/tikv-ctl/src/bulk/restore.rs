@@ -1,10 +1,10 @@
 //! `tikv-ctl restore`: its options and its output.
 
 use anyhow::{Context as _, ensure};
-use bulk::{Location, Restore, RestoreOptions, RestoreSummary, Totals};
+use bulk::{Location, Restore, RestoreOptions, RestoreSummary};
 use serde_json::json;
 
-use super::advice;
+use super::advice::{self, Job};
 use super::backup::{location_of, show_totals};
 use super::connection::Console;
 use crate::flags::bulk::RestoreArgs;
@@ -30,7 +30,7 @@ pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Outpu
 
     match restore.run() {
         Ok(summary) => Ok(describe(&summary)),
-        Err(error) => Err(advice::after_failure_of("restore", error)),
+        Err(error) => Err(advice::after_failure_of(Job::Restore, error)),
     }
 }
 
@@ -55,17 +55,16 @@ fn describe(restore: &RestoreSummary) -> Output {
             restore.created_keyspaces.join(", ")
         ));
     }
-    for backup in &restore.backups {
+    for (backup, totals) in restore.backups.iter().zip(&restore.totals) {
         lines.push(format!(
             "restored {}: {}",
             backup.name,
-            show_totals(backup.totals)
+            show_totals(*totals)
         ));
     }
     lines.push(restore.check.to_string());
 
     let text = lines.join("\n");
-    let totals: Vec<Totals> = restore.backups.iter().map(|backup| backup.totals).collect();
     let caveats: Vec<String> = restore
         .check
         .caveats
@@ -75,7 +74,7 @@ fn describe(restore: &RestoreSummary) -> Output {
 
     let json = json!({
         "result": text,
-        "totals": totals,
+        "totals": restore.totals,
         "created-keyspaces": restore.created_keyspaces,
         "caveats": caveats,
     });

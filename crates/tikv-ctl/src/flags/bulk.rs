@@ -128,7 +128,7 @@ pub(crate) struct RestoreArgs {
     /// A full backup, followed by its incremental backups in order
     #[arg(required_unless_present = "abandon", value_name = "BACKUP")]
     pub(crate) sources: Vec<String>,
-    /// Restore although the range has data; keys that are not in the backup stay
+    /// Restore although the range has data; keys that none of the backups has stay
     #[arg(long)]
     pub(crate) overwrite: bool,
     /// Check only that the files exist; a damaged one then stops the restore halfway

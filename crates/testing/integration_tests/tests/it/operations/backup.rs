@@ -377,6 +377,38 @@ fn an_interrupted_backup_resumes_at_its_timestamp() {
 }
 
 #[test]
+fn resumed_backup_replaces_files_that_are_missing_or_altered() {
+    let source = cluster(1, "");
+    let (_dir, dir) = directory();
+    let expected = pairs(3000, 5);
+    write(&source, &expected);
+
+    // An interrupt saves the checkpoint.
+    let mut backup = spawn_ctl(&source, &format!("backup {dir}/b --rate-limit 30KiB"), &dir);
+    source.until("files are written", || ssts(Path::new(&dir)).len() > 6);
+    backup.terminate().unwrap();
+    source.until("the backup stops", || {
+        backup.exit_status().unwrap().is_some()
+    });
+
+    let files = ssts(Path::new(&dir));
+    let (missing, altered) = files.split_at(files.len() / 2);
+    for file in missing {
+        std::fs::remove_file(file).unwrap();
+    }
+    for file in altered {
+        std::fs::write(file, "other").unwrap();
+    }
+
+    let output = source.run(&format!("backup {dir}/b"));
+    assert!(output.contains("copying a range again"), "{output}");
+
+    let target = cluster(1, "");
+    target.run(&format!("restore {dir}/b"));
+    assert_eq!(read(&target), expected);
+}
+
+#[test]
 fn an_incremental_backup_needs_the_versions_that_its_barrier_keeps() {
     let (mut site, (_dir, dir)) = (cluster(1, ""), directory());
     site.run("txn put a 1");

@@ -172,6 +172,50 @@ fn one_backup_has_transactional_and_raw_keys_of_api_v1() {
 }
 
 #[test]
+fn keys_of_one_kind_do_not_disturb_a_restore_of_the_other() {
+    let source = cluster(1, "");
+    let (_dir, dir) = directory();
+
+    // Under API V1, the long values lie among the raw keys.
+    let transactional = pairs(30, 1);
+    write(&source, &transactional);
+    source.run(&format!("backup {dir}/txn"));
+    source.run("raw put raw1 1");
+    let raw = source.json(&format!("backup {dir}/raw --raw"));
+    assert_eq!(raw["totals"]["pairs"], 1);
+
+    let target = cluster(1, "");
+    target.run("raw put raw2 2");
+    target.run(&format!("restore {dir}/txn"));
+    assert_fails(&target, &format!("restore {dir}/raw"), "is not empty");
+
+    target.run("raw delete raw2");
+    let output = target.run(&format!("restore {dir}/raw"));
+    assert!(output.contains("the checksum matches"), "{output}");
+    assert_eq!(read(&target), transactional);
+}
+
+#[test]
+fn kind_without_keys_counts_as_backed_up() {
+    let site = cluster(1, "");
+    let (_dir, dir) = directory();
+    site.run("txn put a 1");
+
+    site.run(&format!("backup {dir}/all"));
+
+    let is_published = |line: &str| {
+        let name = "pd_backup_last_success_timestamp_seconds{type=\"raw\"} ";
+        line.strip_prefix(name)
+            .is_some_and(|seconds| seconds != "0")
+    };
+    site.until("the raw keys have a time", || {
+        site.ctl("status");
+        let (_, metrics) = site.http(&site.machines[0].status, "GET /metrics", "");
+        metrics.lines().any(is_published)
+    });
+}
+
+#[test]
 fn raw_cluster_needs_no_flag_and_what_is_left_out_is_named() {
     let source = cluster(1, "");
     let (_dir, dir) = directory();

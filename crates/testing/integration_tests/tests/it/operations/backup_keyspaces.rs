@@ -83,6 +83,28 @@ fn keyspaces_are_matched_by_name_and_created_if_they_are_missing() {
 }
 
 #[test]
+fn copy_of_an_archived_keyspace_can_be_read_and_needs_a_valid_name() {
+    let site = source();
+    let (_dir, dir) = directory();
+    let expected = contents(&site, "shop");
+
+    for state in ["DISABLED", "ARCHIVED"] {
+        let request = "PUT /pd/api/v2/keyspaces/shop/state";
+        let body = json!({"state": state}).to_string();
+        assert_eq!(site.http(&site.machines[0].pd, request, &body).0, 200);
+    }
+    site.run(&format!("backup {dir}/all"));
+
+    let restore_as = |name| format!("--keyspace {name} restore {dir}/all --from-keyspace shop");
+    let output = site.run(&restore_as("rescued"));
+    assert!(output.contains(": 2 pairs"), "{output}");
+    assert_eq!(contents(&site, "rescued"), expected);
+
+    assert_fails(&site, &restore_as("bad!"), "the restore has failed");
+    assert_fails(&site, "restore --abandon", "no unfinished restore");
+}
+
+#[test]
 fn id_that_has_data_goes_to_a_new_name_only_on_request() {
     let source = source();
     let (_dir, dir) = directory();
