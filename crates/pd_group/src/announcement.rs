@@ -1,6 +1,7 @@
 //! A starting member announces its identity and address to all others. The leader adds it to the
 //! group or stores its new address; the followers only need the address to reach it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,12 +92,23 @@ impl<E: KvEngine> Announcement<E> {
     }
 
     async fn announce(&self, sender: oneshot::Sender<Outcome>) {
-        let urls = self.others();
-        let mut attempts: FuturesUnordered<_> = urls
-            .iter()
-            .map(|url| self.register_with_retries(url))
-            .collect();
-        let outcome = attempts.next().await.unwrap_or(Ok(()));
+        let mut known_urls = BTreeSet::new();
+        let mut attempts = FuturesUnordered::new();
+
+        // A member that has joined after this one may be the leader by now.
+        let outcome = loop {
+            for url in self.others() {
+                if known_urls.insert(url.clone()) {
+                    attempts.push(async move { self.register_with_retries(&url).await });
+                }
+            }
+
+            let first_outcome = self.runtime.timer.timeout(RETRY_INTERVAL, attempts.next());
+            if let Ok(outcome) = first_outcome.await {
+                break outcome.unwrap_or(Ok(()));
+            }
+        };
+
         if let Err(Err(reason)) = sender.send(outcome) {
             tracing::warn!(reason, "PD group rejected this member");
         }
