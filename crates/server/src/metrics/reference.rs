@@ -36,6 +36,11 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::None,
     ),
     (
+        "pd_backup_scope_last_success_timestamp_seconds",
+        "seconds",
+        Upstream::None,
+    ),
+    (
         "pd_cluster_problems",
         "stores, members, regions",
         Upstream::None,
