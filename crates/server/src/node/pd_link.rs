@@ -74,12 +74,7 @@ impl PdLink<'_> {
                 expected,
                 got,
             }) => {
-                if self
-                    .dial(vec![endpoint.clone()], Some(got))
-                    .await?
-                    .is_bootstrapped()
-                    .await?
-                {
+                if self.is_bootstrapped_at(&endpoint, got).await? {
                     return Err(Error::ClusterIdMismatch {
                         stored: expected,
                         pd: got,
@@ -109,6 +104,23 @@ impl PdLink<'_> {
             .map_err(|_| error.clone())?;
         tracing::warn!(%error, "connected to PD at a remembered address instead");
         Ok(client)
+    }
+
+    /// Returns whether the PD of another cluster is bootstrapped. A recovery may replace that PD at
+    /// any moment, so every failure of this question is transient.
+    async fn is_bootstrapped_at(&self, endpoint: &str, cluster_id: u64) -> pd_client::Result<bool> {
+        let endpoints = vec![endpoint.to_owned()];
+
+        let question = async {
+            let client = self.dial(endpoints.clone(), Some(cluster_id)).await?;
+            client.is_bootstrapped().await
+        };
+
+        let response = question.await;
+        response.map_err(|error| pd_client::Error::Unreachable {
+            endpoints,
+            detail: error.to_string(),
+        })
     }
 
     async fn dial(
