@@ -39,6 +39,6 @@ pub mod internal {
     pub use crate::grpc::call_unary;
     pub use crate::lock_collector::{Collected, LockCollector, LockOutcome, LockPage};
     pub use crate::message::{Request, Response};
-    pub use crate::tool::{KeyForm, Located, Resolution, ToolClient};
+    pub use crate::tool::{KeyForm, Located, Resolution, ToolClient, resolve_lock};
     pub use crate::transport::{CallError, PlacementDriver, Transport};
 }

@@ -62,14 +62,14 @@ impl Located {
     }
 }
 
-/// What has become of a lock that blocked a read.
+/// What has become of a lock that blocked a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
     /// Its transaction has ended, and the lock is gone.
     Released,
     /// Its transaction will commit above the read, which may ignore its locks.
     Pushed,
-    /// The reader must wait.
+    /// The caller must wait.
     Alive,
 }
 
@@ -168,15 +168,23 @@ impl ToolClient {
         lock: LockInfo,
         read_ts: TimeStamp,
     ) -> Result<Resolution> {
-        let client = self.in_keyspace(keyspace_id);
-        let remaining = client.resolver().resolve(vec![lock], Some(read_ts)).await?;
-
-        Ok(if !remaining.alive.is_empty() {
-            Resolution::Alive
-        } else if !remaining.pushed.is_empty() {
-            Resolution::Pushed
-        } else {
-            Resolution::Released
-        })
+        resolve_lock(&self.in_keyspace(keyspace_id), lock, Some(read_ts)).await
     }
+}
+
+/// Resolves a lock that a request of the caller's own has met. A reader passes its timestamp.
+pub async fn resolve_lock(
+    client: &Client,
+    lock: LockInfo,
+    read_ts: Option<TimeStamp>,
+) -> Result<Resolution> {
+    let remaining = client.resolver().resolve(vec![lock], read_ts).await?;
+
+    Ok(if !remaining.alive.is_empty() {
+        Resolution::Alive
+    } else if !remaining.pushed.is_empty() {
+        Resolution::Pushed
+    } else {
+        Resolution::Released
+    })
 }

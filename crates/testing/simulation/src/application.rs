@@ -1,22 +1,25 @@
 //! An application process that uses the `client` crate, on the simulated network.
 //!
-//! Its transactions share their keys with the hand-written ones of [`crate::transactions`], so each
-//! side resolves the other's locks. The checks read only through the hand-written side.
+//! Its transactions share their keys with the hand-written ones of [`crate::transactions`]. The
+//! checks read only through the hand-written side. The locks of both are resolved by `client`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ::client::internal::{
-    CallError, PlacementDriver, Request, Response, Transport, over_transport,
+    CallError, PlacementDriver, Request, Resolution, Response, Transport, over_transport,
+    resolve_lock,
 };
 use ::client::{Config, Error, Transaction, TransactionOptions};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
+use kvproto::kvrpcpb::LockInfo;
 use pd_client::RegionWithLeader;
 use txn_types::TimeStamp;
 
 use crate::cluster::Cluster;
+use crate::flashback;
 use crate::pd_cluster::{Route, TsGuard};
 use crate::transactions::{TTL_MS, TxnOutcome};
 
@@ -100,6 +103,21 @@ impl Application {
         outcome
     }
 
+    /// Tries once to release a lock that a hand-written request has met. Returns whether it is gone.
+    pub(crate) async fn resolve(&self, lock: &LockInfo) -> bool {
+        // GC must spare the records that hold the transaction's status.
+        let _guard = self.cluster.pd.keep(lock.get_lock_version().into());
+
+        match resolve_lock(&self.client, lock.clone(), None).await {
+            Ok(Resolution::Released) => return true,
+            Ok(Resolution::Alive | Resolution::Pushed) | Err(Error::Unavailable(_)) => {}
+            // A flashback removes the locks of a transaction, whatever its outcome.
+            Err(Error::Rejected(_)) if flashback::has(lock.get_key()) => {}
+            Err(error) => panic!("failed to resolve {lock:?}: {error}"),
+        }
+        false
+    }
+
     /// Checks that an error is one that faults and other transactions can cause.
     pub(crate) fn on_failure(&self, error: &Error) {
         let is_expected = match error {
@@ -154,6 +172,10 @@ impl Process {
             return Err(CallError::NotSent("the store is down".to_owned()));
         };
         let incarnation = store.incarnation.clone();
+
+        if matches!(request, Request::CheckSecondaryLocks(_)) {
+            cluster.count("async commit resolved by its secondary locks");
+        }
 
         let latency_max = match has_fault(REQUESTS_PER_LOSS) {
             true => 2 * TIMEOUT.as_micros() as u64,

@@ -1,4 +1,6 @@
-//! A simulated client: routes each request to the leader of the key's region, and retries.
+//! Sends hand-written requests, for the checks and for what the `client` crate never sends.
+//!
+//! It has no region cache: each attempt takes its route from the simulated PD.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,9 +8,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kv::WriteOutcome;
-use kvproto::kvrpcpb::Context;
+use kvproto::kvrpcpb::{Context, LockInfo};
 use storage::Error;
 
+use crate::application::Application;
 use crate::cluster::{Cluster, StoreStorage};
 use crate::pd_cluster::Route;
 
@@ -18,6 +21,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const LATENCY_MICROS_MAX: u64 = 500;
 /// Maximum backoff before a retry.
 const PAUSE_MS: u64 = 100;
+/// Maximum backoff after a lock that stays.
+const LOCK_PAUSE_MS: u64 = 200;
 
 /// The result of sending one request.
 pub(crate) enum Reply<T> {
@@ -112,6 +117,17 @@ impl Client {
             self.pause(PAUSE_MS).await;
         }
         unreachable!("the loop ends only with a response")
+    }
+
+    /// Resolves a lock whose transaction has ended, or else backs off. The caller repeats its request.
+    pub(crate) async fn resolve(&self, lock: &LockInfo) {
+        // A new process remembers no outcome, so that it asks the primary key each time.
+        let application = Application::start(&self.cluster);
+
+        match application.resolve(lock).await {
+            true => self.cluster.count("lock resolved"),
+            false => self.pause(LOCK_PAUSE_MS).await,
+        }
     }
 
     /// Decides at random whether this client crashes now.

@@ -41,7 +41,6 @@ mod races;
 mod registers;
 mod replica_reads;
 mod replicas;
-mod resolve;
 mod rules;
 mod seeds;
 mod sizes;

@@ -128,18 +128,17 @@ impl Client {
     /// Rolls back all pessimistic locks of a transaction.
     pub(crate) async fn release_locks(&self, held: &Held) {
         for key in &held.keys {
-            self.unlock(key, (held.start, held.for_update_ts)).await;
+            self.unlock(key, held).await;
         }
     }
 
-    /// Rolls back one pessimistic lock, unless it was renewed after `for_update_ts`.
-    pub(crate) async fn unlock(&self, key: &[u8], (start, for_update_ts): (TimeStamp, TimeStamp)) {
+    async fn unlock(&self, key: &[u8], held: &Held) {
         let encoded = Key::from_raw(key);
         let done = self.send_with_retry(encoded.as_encoded(), |store, ctx| {
             let mut request = PessimisticRollbackRequest::default();
             request.set_context(ctx);
-            request.set_start_version(start.into_inner());
-            request.set_for_update_ts(for_update_ts.into_inner());
+            request.set_start_version(held.start.into_inner());
+            request.set_for_update_ts(held.for_update_ts.into_inner());
             request.mut_keys().push(key.to_vec());
             let command = PessimisticRollback::try_from(request).unwrap();
             store

@@ -40,7 +40,7 @@ const REACHED: [&str; 55] = [
     "replica diverged",
     "clients started with one voter",
     "first voter crashed after growth",
-    "async commit resolved by another client",
+    "async commit resolved by its secondary locks",
     "client died",
     "committed with async commit",
     "committed with 1PC",
