@@ -71,7 +71,7 @@ pub(super) fn rolling_restart(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         "rolling-restart: start three servers, stop and start one after the other",
         || {
             let mut trio = Trio::start(tokio, env, regions)?;
-            trio.restart_each(tokio, regions, Duration::from_secs(5))
+            trio.restart_each(tokio, Duration::from_secs(5))
         },
         |(took, given_up)| format!("{} writes, {given_up} failed", took.len()),
     )?;

@@ -2,11 +2,11 @@
 
 mod files;
 mod moving;
+mod restarts;
 mod writes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -34,10 +34,10 @@ const WRITER_CONNECTIONS: usize = 16;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The timeout of a request, including retries.
 const REQUEST_MAX: Duration = Duration::from_secs(2);
-/// The delay between two attempts while the leader is unknown.
-const BACKOFF: Duration = Duration::from_millis(10);
 /// Between two requests for the same region.
 const PAUSE: Duration = Duration::from_millis(20);
+
+const VALUE: &str = "value";
 
 /// One of the servers.
 struct Member {
@@ -258,96 +258,20 @@ impl Trio {
         Ok(began.elapsed())
     }
 
+    /// Returns the settings with which the `client` crate finds the cluster.
+    fn client_config(&self) -> anyhow::Result<::client::Config> {
+        let first = self.members.values().next().context("no server")?;
+        Ok(::client::Config::new(
+            &first.server.pd_endpoints().join(","),
+        ))
+    }
+
     /// Returns a client for each store id.
     fn clients(&self) -> BTreeMap<u64, TikvClient> {
         let members = self.members.iter();
         members
             .map(|(store_id, member)| (*store_id, member.client.clone()))
             .collect()
-    }
-
-    /// Writes to some regions continuously during a rolling restart, with `rest` between two
-    /// servers. Returns the latency of each write, including the retries of a client library, and
-    /// the number of failed writes.
-    pub(crate) fn restart_each(
-        &mut self,
-        tokio: &Runtime,
-        written_regions: usize,
-        rest: Duration,
-    ) -> anyhow::Result<(Vec<Duration>, usize)> {
-        let stores: Vec<_> = self.members.keys().copied().collect();
-        let clients = self.clients();
-        let step = (self.regions.len() / written_regions).max(1);
-        let is_over = AtomicBool::new(false);
-        let leader = self.leader;
-        let writers = (0..self.regions.len()).step_by(step).map(|number| {
-            let region = self.regions[number].clone();
-            let (clients, stores, is_over) = (&clients, &stores, &is_over);
-            async move {
-                let (mut store, mut took, mut given_up) = (leader, Vec::new(), 0);
-                let mut pause = tokio::time::interval(PAUSE);
-                while !is_over.load(Ordering::Relaxed) {
-                    pause.tick().await;
-                    let began = Instant::now();
-                    loop {
-                        let put = put(context(&region, store)?, number);
-                        let option = CallOption::default().timeout(REQUEST_MAX);
-                        let response = clients[&store].raw_put_async_opt(&put, option)?.await;
-                        let rejected = match &response {
-                            Ok(response) if response.has_region_error() => Some(response),
-                            Ok(response) if response.get_error().is_empty() => {
-                                took.push(began.elapsed());
-                                break;
-                            }
-                            _ => None,
-                        };
-                        if began.elapsed() > REQUEST_MAX {
-                            given_up += 1;
-                            break;
-                        }
-                        let hint = rejected.map(|it| it.get_region_error().get_not_leader());
-                        let hint = hint.map(|it| it.get_leader().get_store_id());
-                        let place = stores.iter().position(|it| *it == store).unwrap_or(0);
-                        let next = stores[(place + 1) % stores.len()];
-                        store = hint.filter(|it| stores.contains(it)).unwrap_or(next);
-                        if hint.is_none_or(|it| it == 0) {
-                            // Back off as client libraries do when there is no leader hint.
-                            let wait = Instant::now() + BACKOFF;
-                            tokio::time::interval_at(wait.into(), BACKOFF).tick().await;
-                        }
-                    }
-                }
-                anyhow::Ok((took, given_up))
-            }
-        });
-        let members = &mut self.members;
-        let restarts = async {
-            for member in members.values_mut() {
-                let wait = Instant::now() + rest;
-                tokio::time::interval_at(wait.into(), rest).tick().await;
-                member.server.terminate()?;
-                member.server.wait(TIMEOUT).await?;
-                member.server.restart().await?;
-            }
-            let wait = Instant::now() + rest;
-            tokio::time::interval_at(wait.into(), rest).tick().await;
-            anyhow::Ok(())
-        };
-        let restarts = async {
-            let restarted = restarts.await;
-            is_over.store(true, Ordering::Relaxed);
-            restarted
-        };
-        let (written, restarted) =
-            tokio.block_on(async { futures::join!(join_all(writers), restarts) });
-        restarted?;
-        let (mut all, mut given_up) = (Vec::new(), 0);
-        for written in written {
-            let (took, lost) = written?;
-            all.extend(took);
-            given_up += lost;
-        }
-        Ok((all, given_up))
     }
 
     /// Returns the write latency at capacity, when every `step`th region is written without a
@@ -378,6 +302,8 @@ impl Trio {
 
     /// Writes to some regions at half the capacity, and injects `fault` into their leader after
     /// `before`. Returns how long each region was unavailable.
+    ///
+    /// It probes the stores in turn, so that no client's backoff adds to the result.
     pub(crate) fn lose_leader(
         &mut self,
         tokio: &Runtime,
@@ -448,6 +374,6 @@ fn put(context: kvrpcpb::Context, number: usize) -> kvrpcpb::RawPutRequest {
     let mut put = kvrpcpb::RawPutRequest::default();
     put.set_context(context);
     put.set_key(key(number));
-    put.set_value(b"value".to_vec());
+    put.set_value(VALUE.into());
     put
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::client::Client;
+use ::client::internal::{KeyForm, ToolClient};
 use anyhow::{Context as _, ensure};
 use futures::future::{try_join, try_join_all};
 use grpcio::Environment;
@@ -12,8 +14,9 @@ use kvproto::{kvrpcpb, pdpb};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::time::{MissedTickBehavior, interval};
+use txn_types::KeyRange;
 
-use super::{PAUSE, TIMEOUT, Trio, context, key, put};
+use super::{PAUSE, TIMEOUT, Trio, VALUE, key};
 use crate::client::connect;
 use crate::procfs;
 use crate::random::Random;
@@ -22,7 +25,6 @@ use crate::random::Random;
 const CLIENTS: usize = 16;
 const HOT_KEYS: u64 = 1000;
 const LOOK: Duration = Duration::from_millis(250);
-const RETRY: Duration = Duration::from_millis(2);
 
 /// A client of the cluster's PD.
 struct Pd {
@@ -57,20 +59,37 @@ impl Pd {
             .take_regions()
             .into())
     }
+}
 
-    /// Returns the context for the leader of a key, as soon as PD knows one.
-    async fn route(&self, number: usize) -> anyhow::Result<kvrpcpb::Context> {
-        let mut retries = interval(RETRY);
-        retries.tick().await;
-        loop {
-            retries.tick().await;
-            if let [found] = &self.scan(number, 1).await?[..]
-                && let Ok(context) = context(found.get_region(), found.get_leader().get_store_id())
-            {
-                return Ok(context);
-            }
+/// Writes one key at a steady rate. Returns the latencies of the writes that have met a merge.
+async fn write_through_merges(
+    config: ::client::Config,
+    key: Vec<u8>,
+    is_done: &Cell<bool>,
+) -> anyhow::Result<Vec<Duration>> {
+    // The region cache is the writer's own, so it changes only when one of its writes is rejected.
+    let tool = ToolClient::connect(config).await?;
+    let client = tool.in_keyspace(None).raw();
+    let range = KeyRange::new(&key, b"");
+
+    let mut latencies = Vec::new();
+    let mut turns = interval(PAUSE);
+    turns.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
+    while !is_done.get() {
+        turns.tick().await;
+        let before = tool.locate(KeyForm::Plain, &range).await?;
+
+        let began = Instant::now();
+        client.put(&key, VALUE).await?;
+        let latency = began.elapsed();
+
+        let after = tool.locate(KeyForm::Plain, &range).await?;
+        if after.region() != before.region() {
+            latencies.push(latency);
         }
     }
+    Ok(latencies)
 }
 
 impl Trio {
@@ -99,29 +118,12 @@ impl Trio {
         (tokio, env): (&Runtime, &Arc<Environment>),
         goal: usize,
     ) -> anyhow::Result<(Duration, Vec<Duration>)> {
-        let (pd, is_done, began) = (self.pd(env)?, Cell::new(false), Instant::now());
-        let write = async |number: usize| {
-            let (mut route, mut paused, mut ticks) =
-                (pd.route(number).await?, Vec::new(), interval(PAUSE));
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-            while !is_done.get() {
-                ticks.tick().await;
-                let (sent, mut was_rejected) = (Instant::now(), false);
-                loop {
-                    let client = &self.members[&route.get_peer().get_store_id()].client;
-                    if !client
-                        .raw_put_async(&put(route.clone(), number))?
-                        .await?
-                        .has_region_error()
-                    {
-                        break;
-                    }
-                    (route, was_rejected) = (pd.route(number).await?, true);
-                }
-                paused.extend(was_rejected.then(|| sent.elapsed()));
-            }
-            anyhow::Ok(paused)
-        };
+        let pd = self.pd(env)?;
+        let config = self.client_config()?;
+        let is_done = Cell::new(false);
+        let began = Instant::now();
+
+        let write = |number| write_through_merges(config.clone(), key(number), &is_done);
         let merge = async {
             pd.configure(json!({ "split-merge-interval": "1s", "merge-schedule-limit": 64 }))
                 .await?;
@@ -145,19 +147,17 @@ impl Trio {
         (tokio, env): (&Runtime, &Arc<Environment>),
         length: Duration,
     ) -> anyhow::Result<(Option<Duration>, usize)> {
-        let (pd, began) = (self.pd(env)?, Instant::now());
-        let read = async |client: usize| {
-            let mut random = Random::new(client as u64);
-            let mut routes = vec![pd.route(0).await?; HOT_KEYS as usize];
+        let pd = self.pd(env)?;
+        let client = tokio
+            .block_on(Client::connect_with(self.client_config()?))?
+            .raw();
+        let began = Instant::now();
+
+        let read = async |reader: usize| {
+            let mut random = Random::new(reader as u64);
+
             while began.elapsed() < length {
-                let number = random.below(HOT_KEYS) as usize;
-                let mut get = kvrpcpb::RawGetRequest::default();
-                get.set_context(routes[number].clone());
-                get.set_key(key(number));
-                let client = &self.members[&routes[number].get_peer().get_store_id()].client;
-                if client.raw_get_async(&get)?.await?.has_region_error() {
-                    routes[number] = pd.route(number).await?;
-                }
+                client.get(key(random.below(HOT_KEYS) as usize)).await?;
             }
             anyhow::Ok(())
         };
