@@ -114,7 +114,7 @@ impl Drop for Sleep {
 pub(crate) struct TimerQueue {
     clock: Clock,
     state: Mutex<State>,
-    /// Signalled when the earliest deadline moves forward, and at stop. Only the timer thread
+    /// Signalled for a deadline before [`State::parked_until`], and at stop. Only the timer thread
     /// waits.
     changed: Condvar,
 }
@@ -123,6 +123,9 @@ pub(crate) struct TimerQueue {
 struct State {
     wakers: BTreeMap<(Instant, u64), Waker>,
     last_id: u64,
+    /// When the timer thread wakes by itself. It is `None` while that thread is not parked, or has
+    /// been signalled.
+    parked_until: Option<Instant>,
     stopped: bool,
 }
 
@@ -152,11 +155,10 @@ impl TimerQueue {
                 state.wakers.insert((at, id), waker.clone());
             }
         }
-        if state
-            .wakers
-            .first_key_value()
-            .is_some_and(|(first, _)| *first == (at, id))
-        {
+
+        // Most timeouts are cancelled long before they are due. In a series of them, each is the
+        // earliest in the queue, but only the first costs a thread switch.
+        if state.parked_until.take_if(|until| at < *until).is_some() {
             self.changed.notify_one();
         }
     }
@@ -198,12 +200,17 @@ impl TimerQueue {
             if state.stopped {
                 return;
             }
+
+            let now = self.clock.now();
             let wait = match state.wakers.first_key_value() {
-                Some(((at, _), _)) => at.saturating_duration_since(self.clock.now()),
+                Some(((at, _), _)) => at.saturating_duration_since(now).min(MAX_PARK),
                 None => MAX_PARK,
             };
+
             if !wait.is_zero() {
-                self.changed.wait_for(&mut state, wait.min(MAX_PARK));
+                state.parked_until = Some(now + wait);
+                self.changed.wait_for(&mut state, wait);
+                state.parked_until = None;
             }
         }
     }
