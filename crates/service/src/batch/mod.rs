@@ -14,7 +14,8 @@
 //!    the previous one; responses that become ready meanwhile form the next message. So an idle
 //!    stream responds at once and a busy one in large messages, with no timer to tune.
 //!
-//! A get changes threads twice: from gRPC to the read pool, and back together with its run.
+//! A get changes threads twice: from gRPC to the read pool, and back together with its run. One
+//! that is alone on its stream is served like a unary call: inline, if its key is in memory.
 //!
 //! *Backpressure.* The task stops reading messages, which triggers gRPC flow control, while too
 //! many requests are outstanding or too many request or response bytes are held. The excess of a
@@ -482,7 +483,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
 
     fn start(&mut self, slot: Slot, cmd: Option<Request>) {
         match cmd {
-            Some(Request::Get(request)) => {
+            Some(Request::Get(request)) if !self.has_one_request() => {
                 let call = self
                     .service
                     .begin(GET, &request, slot.arrived, self.peer.clone());
@@ -496,7 +497,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
                     }
                 }
             }
-            Some(Request::RawGet(request)) => {
+            Some(Request::RawGet(request)) if !self.has_one_request() => {
                 let call = self
                     .service
                     .begin(RAW_GET, &request, slot.arrived, self.peer.clone());
@@ -518,6 +519,11 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             },
             None => self.replies.push(slot.reply_unserved()),
         }
+    }
+
+    /// Returns whether the request that is being started is the only one of the stream.
+    fn has_one_request(&self) -> bool {
+        self.outstanding == 1 && self.backlog.is_empty()
     }
 
     /// Returns the service for the next command. The stream's task executes small commands inline

@@ -407,6 +407,27 @@ fn pooled(world: &World, ids: std::ops::Range<u64>) -> usize {
 }
 
 #[test]
+fn only_a_get_that_is_alone_stays_off_the_read_pool() {
+    let world = World::new();
+    world.put(b"k", b"v");
+
+    let uses_pool = |ids: std::ops::Range<u64>| {
+        let gets = ids.map(|id| (id, world.raw_get(b"k")));
+        world.requests.unbounded_send(Ok(message(gets))).unwrap();
+
+        let mut has_task = false;
+        while world.stepper.step() {
+            has_task |= world.read_pool.unfinished() > 0;
+        }
+        has_task
+    };
+
+    assert!(!uses_pool(1..2));
+    assert!(uses_pool(2..4));
+    assert_eq!(world.received.ids(), [1, 2, 3]);
+}
+
+#[test]
 fn commands_run_in_the_pool_under_load() {
     const MANY: u64 = 3 * AT_ONCE_MAX as u64;
     let world = World::new();
