@@ -311,10 +311,7 @@ fn read_each<T: Clone + Default + Send>(
     add: impl Fn(&mut T, &Part) + Sync,
 ) -> Result<Vec<T>> {
     let sums = Mutex::new(vec![T::default(); ranges.len()]);
-    let phase = Phase {
-        name: "checksum",
-        renew,
-    };
+    let phase = Phase::new("checksum", renew);
 
     scan.run(phase, ranges, &|index, part| {
         add(&mut sums.lock()[index], &part);

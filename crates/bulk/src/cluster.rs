@@ -105,6 +105,10 @@ impl Cluster {
         self.has_revision(REVISION_WITH_DIGESTS)
     }
 
+    pub(crate) fn stages_unchanged_files(&self) -> bool {
+        self.has_revision(REVISION_WITH_DIGESTS)
+    }
+
     pub(crate) fn ingests_with_a_quorum(&self) -> bool {
         self.has_revision(REVISION_WITH_INGEST)
     }

@@ -18,7 +18,6 @@ mod range_set;
 mod restore;
 mod scan;
 mod session;
-mod sort;
 mod stored;
 mod totals;
 mod workers;
@@ -36,3 +35,9 @@ pub use restore::{Restore, RestoreOptions, RestoreSummary};
 pub use stored::{BackupSummary, verify};
 pub use totals::Totals;
 pub use txn_types::{KeyRange, TimeStamp};
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::import::{AscendingImport, Order, ReadAgain, Visit};
+}

@@ -18,17 +18,20 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub(crate) fn add_pair(&mut self, key_prefix: &[u8], key: &[u8], value: &[u8]) {
+    /// Returns the CRC of the pair.
+    pub(crate) fn add_pair(&mut self, key_prefix: &[u8], key: &[u8], value: &[u8]) -> u64 {
         let mut crc = crc64fast::Digest::new();
         crc.write(key_prefix);
         crc.write(key);
         crc.write(value);
+        let checksum = crc.sum64();
 
         self.add(Totals {
             pairs: 1,
             bytes: (key_prefix.len() + key.len() + value.len()) as u64,
-            checksum: crc.sum64(),
+            checksum,
         });
+        checksum
     }
 
     pub(crate) fn add(&mut self, other: Totals) {

@@ -8,6 +8,8 @@ use crate::session::Session;
 use crate::{Event, Progress, Result};
 
 const WORKERS_PER_STORE: usize = 2;
+/// A load waits for the disk of a store much of its time.
+const LOAD_WORKERS_PER_STORE: usize = 4;
 const WORKERS_MAX: usize = 16;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,23 +23,43 @@ pub(crate) type Renew<'a> = dyn Fn() -> Result<()> + Sync + 'a;
 /// One phase of a job.
 #[derive(Clone, Copy)]
 pub(crate) struct Phase<'a> {
-    pub(crate) name: &'static str,
-    pub(crate) renew: &'a Renew<'a>,
+    name: &'static str,
+    renew: &'a Renew<'a>,
+    workers_per_store: usize,
+}
+
+impl<'a> Phase<'a> {
+    pub(crate) fn new(name: &'static str, renew: &'a Renew<'a>) -> Self {
+        Phase {
+            name,
+            renew,
+            workers_per_store: WORKERS_PER_STORE,
+        }
+    }
+
+    /// Returns a phase whose tasks stage and ingest files.
+    pub(crate) fn of_loads(name: &'static str, renew: &'a Renew<'a>) -> Self {
+        Phase {
+            workers_per_store: LOAD_WORKERS_PER_STORE,
+            ..Phase::new(name, renew)
+        }
+    }
 }
 
 impl Phase<'static> {
     /// Returns a phase that has nothing to renew.
     pub(crate) fn plain(name: &'static str) -> Self {
-        Phase {
-            name,
-            renew: &|| Ok(()),
-        }
+        Phase::new(name, &|| Ok(()))
     }
 }
 
 impl Session<'_> {
     pub(crate) fn worker_count(&self) -> usize {
-        (WORKERS_PER_STORE * self.cluster.store_count()).clamp(1, WORKERS_MAX)
+        self.workers_for_all_stores(WORKERS_PER_STORE)
+    }
+
+    fn workers_for_all_stores(&self, workers_per_store: usize) -> usize {
+        (workers_per_store * self.cluster.store_count()).clamp(1, WORKERS_MAX)
     }
 
     /// Runs `work` for each task, starting them in order. `work` adds its bytes to a counter. The
@@ -63,7 +85,7 @@ impl Session<'_> {
 
         // Not the threads of `runtime`: the tasks borrow, and block on the storage client.
         std::thread::scope(|scope| {
-            for sender in vec![sender; self.worker_count()] {
+            for sender in vec![sender; self.workers_for_all_stores(phase.workers_per_store)] {
                 scope.spawn(|| run_worker(sender));
             }
 

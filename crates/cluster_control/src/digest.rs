@@ -31,8 +31,14 @@ impl Digest {
         crc.write(key);
         crc.write(value);
 
+        self.add_pair_with_crc(key, value, expire_secs, crc.sum64());
+    }
+
+    /// Like [`add_pair`](Self::add_pair), for a caller that has the CRC-64/XZ of the key with the
+    /// value.
+    pub fn add_pair_with_crc(&mut self, key: &[u8], value: &[u8], expire_secs: u64, crc: u64) {
         // The length tells where the key ends.
-        let pair_hash = mix(crc.sum64()).wrapping_add(key.len() as u64);
+        let pair_hash = mix(crc).wrapping_add(key.len() as u64);
 
         self.add(Digest {
             pairs: 1,

@@ -14,6 +14,7 @@ mod store;
 #[doc(hidden)]
 pub mod store_warnings;
 pub mod transfer;
+mod unchanged;
 
 pub use probe::{Floors, LockWait, Probe, ProbeRequest, RegionGroup, Traffic, id_digest};
 pub use recovery::{Replica, Replicas, Step, WireRegion};
@@ -29,6 +30,7 @@ pub mod internal {
         CREATE_KEYSPACE, KEYSPACES_WITH_DATA, KeyspaceCreation, KeyspaceDefinition,
         keyspaces_with_data,
     };
+    pub use crate::unchanged::{StageUnchanged, UnchangedOutcome};
 
     /// The prefix of the names in PD's global configuration that record the last backup of a part
     /// of the cluster. It is followed by the kind of the keys, a slash and the name of that part.

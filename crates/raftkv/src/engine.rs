@@ -197,6 +197,12 @@ impl<E: KvEngine> RaftEngine<E> {
         &self.inner.engine
     }
 
+    /// Returns the id of the store.
+    #[doc(hidden)]
+    pub fn store_id(&self) -> u64 {
+        self.inner.store_id
+    }
+
     /// Records that the store has fetched a timestamp from PD and updated `max_ts` since the
     /// region's leader was elected in `term`. See [`kv::Snapshot::max_ts_synced`].
     pub fn max_ts_synced(&self, region_id: u64, term: u64) {

@@ -5,19 +5,30 @@
 use std::fs::File;
 use std::io::Write as _;
 
+use cluster_control::extension::Extension as _;
+use cluster_control::internal::{StageUnchanged, UnchangedOutcome};
 use cluster_control::transfer::Frame;
 use engine_traits::KvEngine;
 use external_storage::Cipher;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use grpcio::RequestStream;
 use kvproto::import_sstpb::{DownloadRequest, DownloadResponse, Range};
+use raftstore::TempFile;
 
 use crate::error::{Error, Result};
 use crate::importer::Importer;
-use crate::rewrite;
+use crate::sst_builder::Target;
+use crate::{rewrite, unchanged};
+
+/// The result of a call that has not failed.
+pub(crate) enum Downloaded {
+    /// With the first and the last key of the staged file, or `None` if it has none.
+    Rewritten(Option<Range>),
+    Unchanged(UnchangedOutcome),
+}
 
 impl<E: KvEngine> Importer<E> {
-    pub(crate) async fn stage_download(self, request: DownloadRequest) -> Result<Option<Range>> {
+    pub(crate) async fn stage_download(self, request: DownloadRequest) -> Result<Downloaded> {
         let backend = request.get_storage_backend();
         let storage = self
             .storages()
@@ -31,7 +42,7 @@ impl<E: KvEngine> Importer<E> {
     pub(crate) async fn stage_push(
         &self,
         frames: &mut RequestStream<Frame<DownloadRequest>>,
-    ) -> Result<Option<Range>> {
+    ) -> Result<Downloaded> {
         let unexpected = || Error::invalid("the request must come first, and then only chunks");
         let Some(Frame::Message(request)) = frames.try_next().await? else {
             return Err(unexpected());
@@ -46,40 +57,68 @@ impl<E: KvEngine> Importer<E> {
     async fn stage_backup_file(
         &self,
         request: &DownloadRequest,
-        mut chunks: impl Stream<Item = Result<Vec<u8>>> + Unpin,
-    ) -> Result<Option<Range>> {
+        chunks: impl Stream<Item = Result<Vec<u8>>> + Unpin,
+    ) -> Result<Downloaded> {
         if !request.get_ssts().is_empty() || !request.get_sorted_rewrite_rules().is_empty() {
             return Err(Error::invalid(
                 "a download takes one file and one rewrite rule",
             ));
         }
+
         let sst = request.get_sst();
-        let mut cipher = Cipher::new(request.get_cipher_info(), sst.get_cipher_iv())?;
-        let target = self.admit_download(sst).await?;
+        let cipher = Cipher::new(request.get_cipher_info(), sst.get_cipher_iv())?;
+
+        if StageUnchanged::of(request).is_none() {
+            let target = self.admit_download(sst).await?;
+            let source = self.receive(&target, request, cipher, chunks).await?;
+            return rewrite::stage(&target, request, source.path()).map(Downloaded::Rewritten);
+        }
+
+        let target = self.admit(sst).await?;
+        if !self.is_range_empty(sst).await? {
+            return Ok(Downloaded::Unchanged(UnchangedOutcome::NeedsRewrite));
+        }
+        let source = self.receive(&target, request, cipher, chunks).await?;
+        unchanged::stage(&target, source).map(Downloaded::Unchanged)
+    }
+
+    /// Decrypts `chunks` into a temporary file.
+    async fn receive(
+        &self,
+        target: &Target<E>,
+        request: &DownloadRequest,
+        mut cipher: Cipher,
+        mut chunks: impl Stream<Item = Result<Vec<u8>>> + Unpin,
+    ) -> Result<TempFile> {
         let source = target.staged.temp_file()?;
-        let (mut file, mut length) = (File::create(source.path())?, 0);
+        let mut file = File::create(source.path())?;
+        let mut length = 0;
+
         while let Some(chunk) = chunks.try_next().await? {
             self.check_disk()?;
             self.pace_download(chunk.len()).await;
             length += chunk.len() as u64;
             file.write_all(&cipher.apply(chunk)?)?;
         }
+
+        let sst = request.get_sst();
         if ![0, length].contains(&sst.get_length()) {
             let (name, expected) = (request.get_name(), sst.get_length());
             return Err(Error::Invalid(format!(
                 "{name} has {length} bytes, not {expected}"
             )));
         }
-        rewrite::stage(&target, request, source.path())
+        Ok(source)
     }
 }
 
 /// Builds the response of both RPCs.
-pub(crate) fn response(staged: Result<Option<Range>>) -> DownloadResponse {
+pub(crate) fn response(staged: Result<Downloaded>) -> DownloadResponse {
     let mut response = DownloadResponse::default();
     match staged {
-        Ok(Some(range)) => response.set_range(range),
-        Ok(None) => response.set_is_empty(true),
+        Ok(Downloaded::Rewritten(Some(range))) => response.set_range(range),
+        Ok(Downloaded::Rewritten(None)) => response.set_is_empty(true),
+        Ok(Downloaded::Unchanged(outcome)) => outcome.attach(&mut response),
         Err(error) => {
             let details = response.mut_error();
             details.set_message(error.to_string());

@@ -8,6 +8,7 @@ mod importer;
 mod rewrite;
 mod service;
 mod sst_builder;
+mod unchanged;
 mod write;
 
 pub use importer::{DEFAULT_THREADS, Importer, ImporterParts};

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use engine_traits::{Cf, KvEngine};
 use kvproto::import_sstpb::{DownloadRequest, DownloadRequestType, Range, RewriteRule};
-use txn_types::{Key, KeyRange, TimeStamp, WriteRef};
+use txn_types::{Key, KeyRange, TS_LEN, TimeStamp, WriteRef};
 
 use crate::error::{Error, Result};
 use crate::sst_builder::{SstBuilder, Target};
@@ -116,7 +116,12 @@ fn replace_prefix(key: &[u8], old: &[u8], new: &[u8]) -> Result<Vec<u8>> {
     let rest = key.strip_prefix(old);
     let rest =
         rest.ok_or_else(|| Error::invalid("a key or bound lacks the prefix of the rewrite rule"))?;
-    Ok([new, rest].concat())
+
+    // The caller may append a timestamp.
+    let mut replaced = Vec::with_capacity(new.len() + rest.len() + TS_LEN);
+    replaced.extend_from_slice(new);
+    replaced.extend_from_slice(rest);
+    Ok(replaced)
 }
 
 /// Stages the part of the file `source` that `request` asks for. Returns its first and last key, or

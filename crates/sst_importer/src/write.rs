@@ -66,23 +66,21 @@ impl<E: KvEngine> Encoder<E> {
                 "a store with TTL under API V1 has only raw keys",
             ));
         }
+
+        let mut template = Write::new(WriteType::Put, ts, None);
+        template.txn_source = txn_source;
+
         for pair in batch.get_pairs() {
             self.check_key(pair, &[KeyMode::Txn, KeyMode::TiDb])?;
-            let (key, value) = (
-                Key::from_raw(pair.get_key()).append_ts(ts),
-                pair.get_value(),
-            );
-            let mut record = match pair.get_op() {
-                Pair_OP::Delete => Write::new(WriteType::Delete, ts, None),
-                Pair_OP::Put if is_short_value(value) => {
-                    Write::new(WriteType::Put, ts, Some(value.to_vec()))
-                }
-                Pair_OP::Put => {
-                    self.default.add(key.as_encoded(), Some(value))?;
-                    Write::new(WriteType::Put, ts, None)
-                }
-            };
-            record.txn_source = txn_source;
+            let key = Key::from_raw(pair.get_key()).append_ts(ts);
+            let value = pair.get_value();
+
+            let mut record = template.as_ref();
+            match pair.get_op() {
+                Pair_OP::Delete => record.write_type = WriteType::Delete,
+                Pair_OP::Put if is_short_value(value) => record.short_value = Some(value),
+                Pair_OP::Put => self.default.add(key.as_encoded(), Some(value))?,
+            }
             self.write.add(key.as_encoded(), Some(&record.to_bytes()))?;
         }
         Ok(())

@@ -69,6 +69,10 @@ use crate::region_change::Change;
 use crate::status::Status;
 use crate::versions::VersionsReport;
 
+/// An import allocates several times for each pair.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
     // SAFETY: no thread that reads the environment has been started yet.
     #[allow(unsafe_code, reason = "sets an environment variable")]

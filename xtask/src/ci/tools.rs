@@ -13,7 +13,8 @@ use crate::process::{self, ask};
 use crate::setup::{self, Machine};
 
 /// The variables of programs that no registry offers.
-const NEVER_INSTALLED: [&str; 4] = [
+const NEVER_INSTALLED: [&str; 5] = [
+    "BR",
     "GO_TPC",
     "TIDB_SERVER",
     "TIKV_RELEASED_SERVER",

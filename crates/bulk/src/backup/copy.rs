@@ -72,10 +72,8 @@ impl Backup<'_> {
             self.parts.lock().add(part);
             Ok(())
         };
-        let phase = Phase {
-            name: "backup",
-            renew: &|| self.renew(),
-        };
+        let renew = || self.renew();
+        let phase = Phase::new("backup", &renew);
         self.scan(keys, section, copy).run(phase, &missing, &take)
     }
 

@@ -277,10 +277,8 @@ impl<'a> Backup<'a> {
             }
         };
 
-        let phase = Phase {
-            name: "checking the files",
-            renew: &|| self.renew(),
-        };
+        let renew = || self.renew();
+        let phase = Phase::new("checking the files", &renew);
         self.session.run_tasks(phase, &files, check)?;
 
         let dropped = self.parts.lock().drop_with(&damaged_names.lock());

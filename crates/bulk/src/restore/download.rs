@@ -1,6 +1,11 @@
-//! Has a store stage the files of a backup, cut to a range and with a new prefix and timestamp.
+//! Has a store stage the files of a backup: as they are, or cut to a range and with a new prefix
+//! and timestamp.
+
+use std::cell::Cell;
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
+use cluster_control::extension::Extension as _;
+use cluster_control::internal::{StageUnchanged, UnchangedOutcome};
 use cluster_control::transfer::{Frame, PUSH};
 use external_storage::ExternalStorage;
 use futures::SinkExt as _;
@@ -12,10 +17,10 @@ use txn_types::{KeyRange, TS_LEN, TimeStamp};
 use super::zones::Rewrite;
 use crate::archive::Archive;
 use crate::error::{Attempt, Failure};
-use crate::ingest::STAGING_TIME_MAX;
+use crate::ingest::{Loader, STAGING_TIME_MAX};
 use crate::keys::Keys;
 use crate::session::Session;
-use crate::{Error, KeyKind};
+use crate::{Error, KeyKind, Result};
 
 pub(super) struct Download<'a> {
     pub(super) session: &'a Session<'a>,
@@ -23,13 +28,72 @@ pub(super) struct Download<'a> {
     pub(super) archive: &'a Archive,
     pub(super) files: &'a [File],
     pub(super) rewrite: &'a Rewrite,
-    /// The timestamp that the versions get.
+    /// The timestamp that the versions get in a rewrite.
     pub(super) ts: TimeStamp,
 }
 
 impl Download<'_> {
-    /// Stages the keys that go to `range` of the target. Returns the files that have any.
-    pub(super) fn stage(
+    /// Loads the keys that go to `range` of the target, with the new timestamp.
+    pub(super) fn load_rewritten(&self, loader: &Loader<'_>, range: &KeyRange) -> Result<()> {
+        loader.load(self.keys, range, &|channel, identity, part| {
+            self.stage_rewritten(channel, identity, part)
+        })
+    }
+
+    /// Loads the files as they are, all of whose keys are in `range`. Falls back to a rewrite if
+    /// they span regions, or if a replica cannot take them.
+    pub(super) fn load_unchanged(&self, loader: &Loader<'_>, range: &KeyRange) -> Result<()> {
+        let needs_rewrite = Cell::new(false);
+
+        let result = loader.load(self.keys, range, &|channel, identity, part| {
+            if part == range
+                && let Some(staged) = self.stage_unchanged(channel, identity, range)?
+            {
+                return Ok(staged);
+            }
+
+            // The error makes the loader discard what other replicas have staged.
+            needs_rewrite.set(true);
+            Err(Error::Rejected("the files need a rewrite".to_owned()).into())
+        });
+
+        match needs_rewrite.get() {
+            true => self.load_rewritten(loader, range),
+            false => result,
+        }
+    }
+
+    /// Returns `None` if the store asks for a rewrite.
+    fn stage_unchanged(
+        &self,
+        channel: &Channel,
+        identity: &SSTMeta,
+        range: &KeyRange,
+    ) -> Attempt<Option<Vec<SSTMeta>>> {
+        let mut staged = Vec::new();
+
+        for file in self.files {
+            let mut request = self.request(file, identity, range);
+            StageUnchanged {}.attach(&mut request);
+
+            // An ingest takes the range as inclusive, and checks only that it lies in the region.
+            let mut sst = request.get_sst().clone();
+            let start = sst.get_range().get_start().to_vec();
+            sst.mut_range().set_end(start);
+            sst.set_end_key_exclusive(false);
+
+            let response = self.call(channel, request);
+            let response = response.map_err(|failure| failure.at(file.get_name()))?;
+            if UnchangedOutcome::of(&response) != Some(UnchangedOutcome::Staged) {
+                return Ok(None);
+            }
+            staged.push(sst);
+        }
+        Ok(Some(staged))
+    }
+
+    /// Returns the files that have any keys for `range`.
+    fn stage_rewritten(
         &self,
         channel: &Channel,
         identity: &SSTMeta,
@@ -83,14 +147,21 @@ impl Download<'_> {
     }
 
     /// Returns `None` if the file has no keys in the range of the request.
-    fn stage_file(
-        &self,
-        channel: &Channel,
-        mut request: DownloadRequest,
-    ) -> Attempt<Option<SSTMeta>> {
+    fn stage_file(&self, channel: &Channel, request: DownloadRequest) -> Attempt<Option<SSTMeta>> {
         let mut sst = request.get_sst().clone();
 
-        let mut response = match self.archive.local() {
+        let mut response = self.call(channel, request)?;
+        if response.get_is_empty() {
+            return Ok(None);
+        }
+
+        sst.set_range(self.without_timestamps(response.take_range())?);
+        sst.set_end_key_exclusive(false);
+        Ok(Some(sst))
+    }
+
+    fn call(&self, channel: &Channel, mut request: DownloadRequest) -> Attempt<DownloadResponse> {
+        let response = match self.archive.local() {
             Some(storage) => self.push(channel, storage, request)?,
             None => {
                 request.set_storage_backend(self.archive.backend.clone());
@@ -100,19 +171,13 @@ impl Download<'_> {
             }
         };
 
-        if let Some(error) = response.error.as_ref() {
-            return Err(match error.store_error.as_ref() {
-                Some(region_error) => Failure::of_region_error(region_error),
-                None => Failure::of_message(error.get_message()),
-            });
-        }
-        if response.get_is_empty() {
-            return Ok(None);
-        }
-
-        sst.set_range(self.without_timestamps(response.take_range())?);
-        sst.set_end_key_exclusive(false);
-        Ok(Some(sst))
+        let Some(error) = response.error.as_ref() else {
+            return Ok(response);
+        };
+        Err(match error.store_error.as_ref() {
+            Some(region_error) => Failure::of_region_error(region_error),
+            None => Failure::of_message(error.get_message()),
+        })
     }
 
     /// Converts the first and the last key of a staged file to the range that an ingest names.

@@ -4,7 +4,8 @@
 //! 2. It creates the missing keyspaces.
 //! 3. If it is resumed, it compares the target with the last backup, to find what is missing.
 //! 4. It loads that. Each backup gets a new timestamp from the target: the old ones could lie ahead
-//!    of its clock, or below a deletion in a range that looks empty.
+//!    of its clock, or below a deletion in a range that looks empty. Where neither is the case, the
+//!    files of the full backup are ingested as they are.
 //! 5. It compares what a client reads with the last backup, and repeats step 4 once for the ranges
 //!    that differ.
 
@@ -53,6 +54,10 @@ pub struct RestoreOptions {
     /// Restores keys under the keyspace ids that they had, whichever names those have in the
     /// target, and creates no keyspace. A backup that records no names needs this.
     pub keeps_keyspace_ids: bool,
+    /// Rewrites every file, so that all pairs get new timestamps and the target's block size.
+    /// Otherwise the files of the full backup are ingested as they are where that is safe, which is
+    /// twice as fast.
+    pub rewrites_all_files: bool,
 }
 
 /// The description of a finished restore.
@@ -80,6 +85,7 @@ pub struct Restore<'a> {
     id: String,
     record: Mutex<Record>,
     is_resumed: bool,
+    rewrites_all_files: bool,
 }
 
 impl<'a> Restore<'a> {
@@ -123,6 +129,7 @@ impl<'a> Restore<'a> {
             keyspace_ids,
             id,
             is_resumed: interrupted.is_some(),
+            rewrites_all_files: options.rewrites_all_files,
             record: Mutex::new(interrupted.unwrap_or_else(|| Record::new(options.overwrites))),
         };
         if !restore.is_resumed && !options.overwrites {
@@ -247,6 +254,7 @@ impl<'a> Restore<'a> {
                 true => OtherKeys::beside(keys),
                 false => OtherKeys::None,
             },
+            rewrites_all_files: self.rewrites_all_files,
             renew: &|| self.renew(began_at),
         };
 

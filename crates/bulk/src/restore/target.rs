@@ -2,10 +2,12 @@
 //!
 //! The unit is a segment of that backup. It is compared by its digest, and loaded from every backup
 //! back to the last one that has copied it whole. Each backup has its own timestamp, so the order
-//! of the loads does not matter.
+//! of the loads does not matter. The files of the full backup may keep their older timestamps
+//! instead, which spares their rewrite.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use api_version::ApiVersion;
 use cluster_control::internal::{Contents, DigestRequest};
 use txn_types::{KeyRange, TimeStamp};
 
@@ -49,6 +51,12 @@ impl Load<'_> {
     fn bytes(&self) -> u64 {
         Totals::of(&self.group.files).bytes
     }
+
+    /// An incremental backup always gets a new timestamp. With its old one, it would lie below a
+    /// full backup that has had to be rewritten.
+    fn is_whole_file_of_full_backup(&self) -> bool {
+        self.backup_index == 0 && !self.rewrite.changes_keys() && self.target == self.group.range
+    }
 }
 
 pub(super) struct Target<'a> {
@@ -58,6 +66,7 @@ pub(super) struct Target<'a> {
     /// The section of the last backup.
     pub(super) section: &'a Section,
     pub(super) others: OtherKeys,
+    pub(super) rewrites_all_files: bool,
     pub(super) renew: &'a Renew<'a>,
 }
 
@@ -71,10 +80,8 @@ impl Target<'_> {
             loader.split_at(self.keys, &region_starts(&loads))?;
         }
 
-        let phase = Phase {
-            name: "restore",
-            renew: self.renew,
-        };
+        let keeps_timestamps = self.may_keep_timestamps(timestamps[0]);
+        let phase = Phase::of_loads("restore", self.renew);
         let work = |load: &Load<'_>, bytes: &AtomicU64| {
             let download = Download {
                 session: self.session,
@@ -84,9 +91,10 @@ impl Target<'_> {
                 rewrite: load.rewrite,
                 ts: timestamps[load.backup_index],
             };
-            loader.load(self.keys, &load.target, &|channel, identity, range| {
-                download.stage(channel, identity, range)
-            })?;
+            match keeps_timestamps && load.is_whole_file_of_full_backup() {
+                true => download.load_unchanged(&loader, &load.target)?,
+                false => download.load_rewritten(&loader, &load.target)?,
+            }
 
             bytes.fetch_add(load.bytes(), Ordering::Relaxed);
             Ok(())
@@ -97,6 +105,26 @@ impl Target<'_> {
             loader.until_writable(self.keys);
         }
         Ok(())
+    }
+
+    /// Returns whether the versions of the full backup may keep their timestamps, as far as that
+    /// does not depend on the replica. `now` is a timestamp of the target.
+    fn may_keep_timestamps(&self, now: TimeStamp) -> bool {
+        let are_in_the_past = match self.keys.kind {
+            KeyKind::Txn => self.chain[0].meta.get_end_version() < now.into_inner(),
+            // Under API V2, a raw key may have a timestamp above that of its backup.
+            KeyKind::Raw => self.keys.api_version != ApiVersion::V2,
+        };
+
+        // Other comparisons find the restored pairs by their new timestamps.
+        let mut segments = self.section.segments.iter();
+        let compares_all_pairs =
+            self.others == OtherKeys::None && segments.all(|segment| segment.contents.is_some());
+
+        are_in_the_past
+            && compares_all_pairs
+            && !self.rewrites_all_files
+            && self.session.cluster.stages_unchanged_files()
     }
 
     /// Under API V1, transactional clients fail on a region boundary that is a raw key.

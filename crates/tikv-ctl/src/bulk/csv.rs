@@ -17,6 +17,7 @@ use std::fmt;
 use std::io::{BufRead, Read as _};
 
 use anyhow::{Context as _, ensure};
+use bulk::internal::Visit;
 use serde::Serialize;
 
 use self::columns::{Columns, names_both_columns};
@@ -49,10 +50,14 @@ pub(super) struct Layout {
     padded_rows: u64,
     /// The first line of the first row that has a line break within quotes.
     first_multiline_row: Option<u64>,
+    #[serde(skip)]
+    quotes: Quotes,
+    #[serde(skip)]
+    columns: Columns,
 }
 
 impl Layout {
-    fn new(separator: u8, columns: &Columns) -> Layout {
+    fn new(separator: u8, quotes: Quotes, columns: &Columns) -> Layout {
         let ignored = (0..columns.ignored_before).filter(|index| !columns.is_used(*index));
 
         Layout {
@@ -64,7 +69,27 @@ impl Layout {
             quoted_rows: 0,
             padded_rows: 0,
             first_multiline_row: None,
+            quotes,
+            columns: columns.clone(),
         }
+    }
+
+    /// Reads rows that [`read`] has accepted, until `visit` breaks.
+    pub(super) fn read_again(
+        &self,
+        input: impl BufRead,
+        visit: &mut Visit<'_>,
+    ) -> anyhow::Result<()> {
+        let mut rows = Rows::new(input, u8::try_from(self.separator)?, self.quotes);
+        let mut row = Row::default();
+
+        while rows.read(&mut row)? {
+            let (key, value) = self.columns.pair(&row)?;
+            if visit(&key, &value).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Records what is worth telling about a row that was imported.
@@ -208,9 +233,11 @@ fn take_declared_separator(bytes: &mut Vec<u8>) -> Option<u8> {
     Some(separator)
 }
 
-/// Reads a file. Without a `separator`, it is detected. Returns `None` if the file has no rows.
+/// Reads a file from `position` on. Without a `separator`, it is detected. Returns `None` if the
+/// file has no rows.
 pub(super) fn read(
     mut input: impl BufRead,
+    position: u64,
     separator: Option<u8>,
     args: &TableArgs,
     take: &mut Take<'_>,
@@ -218,7 +245,10 @@ pub(super) fn read(
     let mut start = Vec::new();
     (&mut input).take(SAMPLE_BYTES).read_to_end(&mut start)?;
 
+    let sample_bytes = start.len();
     let declared = take_declared_separator(&mut start);
+    let position = position + (sample_bytes - start.len()) as u64;
+
     let separator = match separator.or(declared) {
         Some(separator) => separator,
         None => detect_separator(&start, args)?,
@@ -234,13 +264,16 @@ pub(super) fn read(
     let later_rows = sample.rows.get(1..).unwrap_or_default();
     let columns =
         Columns::of(&row, later_rows, args).with_context(|| format!("line {}", row.line))?;
-    let mut layout = Layout::new(separator, &columns);
+    let mut layout = Layout::new(separator, quotes_of(args), &columns);
 
     let mut has_row = !layout.has_header || rows.read(&mut row)?;
     while has_row {
         let taken = check_position(&row, &columns, args).and_then(|()| {
             let pair = columns.pair(&row);
-            take(pair.map_err(|error| name_separator(error, &row, separator))?)
+            let (key, value) = pair.map_err(|error| name_separator(error, &row, separator))?;
+
+            let bytes = position + row.place.start..position + row.place.end;
+            take(bytes, &key, &value)
         });
         taken.with_context(|| format!("line {}", row.line))?;
 

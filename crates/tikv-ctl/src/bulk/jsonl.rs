@@ -3,10 +3,11 @@
 use std::io::BufRead;
 
 use anyhow::{Context as _, anyhow, bail};
+use bulk::internal::Visit;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::pairs::{Pair, Take};
+use super::pairs::Take;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -27,7 +28,7 @@ fn field(name: &str, text: Option<String>, digits: Option<String>) -> anyhow::Re
     }
 }
 
-fn parse(line: &[u8]) -> anyhow::Result<Pair> {
+fn parse(line: &[u8]) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
     // Serde would take an array for the fields in their order.
     if !line.trim_ascii().starts_with(b"{") {
         bail!("expected one JSON object per line");
@@ -40,13 +41,41 @@ fn parse(line: &[u8]) -> anyhow::Result<Pair> {
     ))
 }
 
-pub(super) fn read(input: impl BufRead, take: &mut Take<'_>) -> anyhow::Result<()> {
-    for (line, number) in input.split(b'\n').zip(1_u64..) {
-        let line = line?;
+/// Reads the lines of a file from `position` on.
+pub(super) fn read(
+    mut input: impl BufRead,
+    mut position: u64,
+    take: &mut Take<'_>,
+) -> anyhow::Result<()> {
+    let mut line = Vec::new();
+
+    for number in 1_u64.. {
+        line.clear();
+        let start = position;
+        position += input.read_until(b'\n', &mut line)? as u64;
+
+        if line.is_empty() {
+            break;
+        }
         if !line.trim_ascii().is_empty() {
-            parse(&line)
-                .and_then(&mut *take)
+            parse(line.trim_ascii_end())
+                .and_then(|(key, value)| take(start..position, &key, &value))
                 .with_context(|| format!("line {number}"))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn read_again(input: impl BufRead, visit: &mut Visit<'_>) -> anyhow::Result<()> {
+    for line in input.split(b'\n') {
+        let line = line?;
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+
+        let (key, value) = parse(&line)?;
+        if visit(&key, &value).is_break() {
+            break;
         }
     }
     Ok(())

@@ -1,8 +1,10 @@
 //! Files of key-value pairs: their format, and what all formats have in common.
 
 use std::io::{BufRead, Write};
+use std::ops::Range;
 
 use anyhow::{Context as _, bail, ensure};
+use bulk::internal::Visit;
 
 use super::csv::{self, Layout};
 use super::jsonl;
@@ -13,10 +15,9 @@ const KEY_BYTES_MAX: usize = 8 << 10;
 pub(super) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 const NEEDS_A_TABLE: &str = "the flags for separators, headers, columns and quotes need CSV or TSV";
 
-pub(super) type Pair = (Vec<u8>, Vec<u8>);
-
-/// Receives the pairs of a file in its order.
-pub(super) type Take<'a> = dyn FnMut(Pair) -> anyhow::Result<()> + 'a;
+/// Receives the pairs of a file in its order: the bytes of the file that each is in, its key and its
+/// value.
+pub(super) type Take<'a> = dyn FnMut(Range<u64>, &[u8], &[u8]) -> anyhow::Result<()> + 'a;
 
 /// The format of a file, as its name and the flags tell it.
 #[derive(Clone, Copy)]
@@ -60,27 +61,42 @@ pub(super) fn read(
 ) -> anyhow::Result<Option<Layout>> {
     let start = input.fill_buf()?;
     let has_utf16_bom = start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff");
+    let mut position = 0;
     if start.starts_with(UTF8_BOM) {
         input.consume(UTF8_BOM.len());
+        position = UTF8_BOM.len() as u64;
     } else if has_utf16_bom || start.iter().take(2).any(|byte| *byte == 0) {
         bail!("line 1: the file is UTF-16; save it as UTF-8");
     }
 
-    let mut take = |(key, value): Pair| {
+    let mut take = |bytes, key: &[u8], value: &[u8]| {
         ensure!(!key.is_empty(), "the key is empty");
         ensure!(
             key.len() <= KEY_BYTES_MAX,
             "the key has more than {KEY_BYTES_MAX} bytes"
         );
-        take((key, value))
+        take(bytes, key, value)
     };
 
     match format {
         Format::Jsonl => {
             ensure!(*table == TableArgs::default(), NEEDS_A_TABLE);
-            jsonl::read(input, &mut take).map(|()| None)
+            jsonl::read(input, position, &mut take).map(|()| None)
         }
-        Format::Table { separator } => csv::read(input, separator, table, &mut take),
+        Format::Table { separator } => csv::read(input, position, separator, table, &mut take),
+    }
+}
+
+/// Reads some of the pairs that [`read`] has found, until `visit` breaks. `input` has only their
+/// bytes, and `layout` is what that call has returned.
+pub(super) fn read_again(
+    layout: Option<&Layout>,
+    input: impl BufRead,
+    visit: &mut Visit<'_>,
+) -> anyhow::Result<()> {
+    match layout {
+        Some(layout) => layout.read_again(input, visit),
+        None => jsonl::read_again(input, visit),
     }
 }
 
@@ -114,12 +130,15 @@ pub(super) fn write(
 #[cfg(test)]
 pub(super) mod tests {
     use std::io::BufReader;
+    use std::ops::ControlFlow;
 
     use clap::Parser;
     use proptest::prelude::*;
 
     use super::*;
     use crate::flags::bulk::ImportArgs;
+
+    type Pair = (Vec<u8>, Vec<u8>);
 
     #[derive(Parser)]
     struct Import {
@@ -131,19 +150,35 @@ pub(super) mod tests {
         Import::parse_from(["import"].into_iter().chain(arguments.split(' '))).args
     }
 
-    /// Reads `text` as `import` does with these arguments.
+    /// Reads `text` as `import` does with these arguments. Asserts that the second pass finds the
+    /// same pairs, wherever it starts.
     pub(in crate::bulk) fn import(
         arguments: &str,
         text: &[u8],
     ) -> anyhow::Result<(Vec<Pair>, Option<Layout>)> {
         let args = args_of(arguments);
         let mut pairs = Vec::new();
-        let mut take = |pair| {
-            pairs.push(pair);
+        let mut places = Vec::new();
+        let mut take = |bytes, key: &[u8], value: &[u8]| {
+            places.push(bytes);
+            pairs.push((key.to_vec(), value.to_vec()));
             Ok(())
         };
 
         let layout = read(format_of(&args.pairs)?, &args.table, text, &mut take)?;
+
+        for (index, first) in places.iter().enumerate() {
+            let last = &places[places.len() - 1];
+            let rest = &text[first.start as usize..last.end as usize];
+
+            let mut found = Vec::new();
+            let mut visit = |key: &[u8], value: &[u8]| {
+                found.push((key.to_vec(), value.to_vec()));
+                ControlFlow::Continue(())
+            };
+            read_again(layout.as_ref(), rest, &mut visit).unwrap();
+            assert_eq!(found, pairs[index..]);
+        }
         Ok((pairs, layout))
     }
 
@@ -187,8 +222,8 @@ pub(super) mod tests {
         for capacity in 3..8 {
             let input = BufReader::with_capacity(capacity, text.as_bytes());
             let mut values = Vec::new();
-            let error = read(format, &TableArgs::default(), input, &mut |(_, value)| {
-                values.push(value);
+            let error = read(format, &TableArgs::default(), input, &mut |_, _, value| {
+                values.push(value.to_vec());
                 Ok(())
             });
 

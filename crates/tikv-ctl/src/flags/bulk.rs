@@ -140,8 +140,11 @@ pub(crate) struct RestoreArgs {
     /// Keep the keyspace id of each key, whichever name it has in this cluster
     #[arg(long, conflicts_with = "from_keyspace")]
     pub(crate) keep_keyspace_ids: bool,
+    /// Rewrite every file, so that a read at a time before the restore finds none of its pairs
+    #[arg(long)]
+    pub(crate) new_timestamps: bool,
     /// Give up all unfinished restores; the data that they have loaded stays
-    #[arg(long, conflicts_with_all = ["sources", "overwrite", "skip_verify", "from_keyspace", "keep_keyspace_ids"])]
+    #[arg(long, conflicts_with_all = ["sources", "overwrite", "skip_verify", "from_keyspace", "keep_keyspace_ids", "new_timestamps"])]
     pub(crate) abandon: bool,
     #[command(flatten)]
     pub(crate) key: KeyArgs,

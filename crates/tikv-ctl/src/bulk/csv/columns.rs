@@ -1,9 +1,11 @@
 //! Where the key and the value are in a row, and whether the first row is a header.
 
+use std::borrow::Cow;
+
 use anyhow::{Context as _, bail, ensure};
 
 use super::rows::Row;
-use crate::bulk::pairs::{Pair, UTF8_BOM};
+use crate::bulk::pairs::UTF8_BOM;
 use crate::flags::bulk::{ColumnArg, TableArgs};
 
 /// The last words of usual column names, as in `id` or `User Name`.
@@ -36,14 +38,18 @@ const COLUMN_WORDS: [&str; 24] = [
 /// So many numbers below a word make that word look like the name of their column.
 const NUMBERS_MIN: usize = 3;
 
+/// A decoded key or value.
+type Field<'a> = Cow<'a, [u8]>;
+
 /// The column of the keys or of the values.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Column {
     pub(super) index: usize,
     /// Its name is `key_hex` or `value_hex`.
     is_hex: bool,
 }
 
+#[derive(Clone, Debug)]
 pub(super) struct Columns {
     pub(super) key: Column,
     pub(super) value: Column,
@@ -228,7 +234,7 @@ impl Columns {
         })
     }
 
-    pub(super) fn pair(&self, row: &Row) -> anyhow::Result<Pair> {
+    pub(super) fn pair<'a>(&self, row: &'a Row) -> anyhow::Result<(Field<'a>, Field<'a>)> {
         for (index, field) in row.fields().enumerate().skip(self.ignored_before) {
             ensure!(
                 field.is_empty() || self.is_used(index),
@@ -249,18 +255,19 @@ impl Columns {
 }
 
 impl Column {
-    fn decode(self, row: &Row, encoding: &[u8]) -> anyhow::Result<Vec<u8>> {
+    fn decode<'a>(self, row: &'a Row, encoding: &[u8]) -> anyhow::Result<Field<'a>> {
         let field = row.get(self.index).context("expected a key and a value")?;
         let text = std::str::from_utf8(field).ok();
         let text = text.context("the text is not UTF-8; save the file as UTF-8")?;
 
         let encoding = if self.is_hex { b"hex" } else { encoding };
         match encoding {
-            b"" => Ok(text.into()),
-            b"quoted" => Ok(text.strip_prefix('\'').unwrap_or(text).into()),
+            b"" => Ok(field.into()),
+            b"quoted" => Ok(text.strip_prefix('\'').unwrap_or(text).as_bytes().into()),
             b"hex" => {
                 let digits = text.strip_prefix("0x").unwrap_or(text);
-                hex::decode(digits).context("a field is not hexadecimal")
+                let bytes = hex::decode(digits).context("a field is not hexadecimal")?;
+                Ok(bytes.into())
             }
             _ => bail!("the encoding must be empty, quoted or hex"),
         }

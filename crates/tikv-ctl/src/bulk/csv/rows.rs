@@ -6,6 +6,7 @@
 //! or CR.
 
 use std::io::{self, BufRead};
+use std::ops::Range;
 
 use anyhow::{bail, ensure};
 use memchr::{memchr, memchr2};
@@ -20,10 +21,12 @@ pub(super) enum Quotes {
 }
 
 /// The fields of one row, without their quotes.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Row {
     /// The number of the line in which the row starts, from 1.
     pub(super) line: u64,
+    /// Where the row is in the input, with its line break.
+    pub(super) place: Range<u64>,
     pub(super) has_quotes: bool,
     pub(super) spans_lines: bool,
     bytes: Vec<u8>,
@@ -72,6 +75,8 @@ pub(super) struct Rows<R> {
     /// The length of `line` without the line break.
     text_length: usize,
     line_number: u64,
+    /// The bytes of the input up to the end of `line`.
+    position: u64,
 }
 
 impl<R: BufRead> Rows<R> {
@@ -83,6 +88,7 @@ impl<R: BufRead> Rows<R> {
             line: Vec::new(),
             text_length: 0,
             line_number: 0,
+            position: 0,
         }
     }
 
@@ -92,7 +98,9 @@ impl<R: BufRead> Rows<R> {
     /// call continues with the next line.
     pub(super) fn read(&mut self, row: &mut Row) -> anyhow::Result<bool> {
         while self.next_line()? {
+            row.place.start = self.position - self.line.len() as u64;
             self.read_fields(row)?;
+            row.place.end = self.position;
 
             if !row.is_blank() {
                 return Ok(true);
@@ -199,6 +207,8 @@ impl<R: BufRead> Rows<R> {
                 self.input.consume(1);
             }
         }
+
+        self.position += self.line.len() as u64;
         Ok(!self.line.is_empty())
     }
 }

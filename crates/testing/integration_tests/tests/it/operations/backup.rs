@@ -106,6 +106,14 @@ pub(super) fn split(site: &Site, key: &str) {
     site.run(&format!("split-region {region} {key} --wait 60s"));
 }
 
+/// Moves the leader of the first key of [`pairs`] to a server.
+pub(super) fn make_leader(site: &Site, number: usize) {
+    let region_id = region_of(site, "key0000").unwrap();
+    let transfer = format!("transfer-leader {region_id} {}", site.store_id(number));
+
+    site.until("the store leads", || site.ctl(&transfer).0 == 0);
+}
+
 #[track_caller]
 pub(super) fn assert_fails(site: &Site, words: &str, cause: &str) {
     let (code, output) = site.ctl(words);

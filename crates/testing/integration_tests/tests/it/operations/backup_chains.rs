@@ -9,8 +9,8 @@ use kvproto::tikvpb::TikvClient;
 use serde_json::json;
 
 use super::backup::{
-    Pairs, V1_TTL, assert_fails, cluster, directory, pairs, raw_client, read, read_raw, split,
-    write,
+    Pairs, V1_TTL, assert_fails, cluster, directory, make_leader, pairs, raw_client, read,
+    read_raw, split, write,
 };
 use super::site::Site;
 use crate::wire::{channel, pd_client_at};
@@ -139,6 +139,43 @@ fn chain_has_ingests_and_range_deletions_that_left_no_newer_version() {
     assert_eq!(described(1)["ranges-copied-whole"], 2);
     assert!(described(1)["totals"]["pairs"].as_u64() <= Some(121));
     assert_eq!(described(2)["ranges-copied-whole"], 1);
+}
+
+#[test]
+fn chain_lacks_the_write_that_a_recovery_has_lost() {
+    let (_dir, dir) = directory();
+
+    let mut source = Site::new(1, 3);
+    source.start(0, "");
+    for number in 1..=3 {
+        source.start(number, &format!("--pd-endpoints {}", source.machines[0].pd));
+        source.until_serving(number);
+    }
+    source.until_healthy();
+
+    let kept = pairs(30, 1);
+    write(&source, &kept);
+
+    // The store that will remain has all of `kept`, because it has led, and misses the next write.
+    make_leader(&source, 3);
+    make_leader(&source, 1);
+    source.kill(3);
+    source.run("txn put lost 1");
+    source.run(&format!("backup {dir}/0 --keep-barrier 1h"));
+
+    source.wipe(1);
+    source.wipe(2);
+    source.restart(3);
+    source.until("the recovery succeeds", || {
+        source.ctl("recover --yes").0 == 0
+    });
+    assert_eq!(read(&source), kept);
+    source.run(&format!("backup {dir}/1 --since {dir}/0"));
+
+    let target = cluster(1, "");
+    let output = target.run(&format!("restore {dir}/0 {dir}/1"));
+    assert_eq!(read(&target), kept);
+    assert!(output.contains("the checksum matches"), "{output}");
 }
 
 #[test]

@@ -71,6 +71,43 @@ fn raw_pairs_are_imported_and_exported(config: &str) {
     assert_eq!(read_raw(&site, config)["key0002"], "after the import");
 }
 
+#[test_case(""; "v1")]
+#[test_case(V2; "v2")]
+fn ascending_file_is_imported_across_regions_and_a_late_unsorted_row_is_not_lost(config: &str) {
+    let site = cluster(1, config);
+    let (_dir, dir) = directory();
+    let keyspace = match config {
+        V2 => "--keyspace DEFAULT ",
+        _ => {
+            split(&site, "key1000");
+            ""
+        }
+    };
+
+    let import = |lines: &[String]| {
+        let file = format!("{dir}/a.csv");
+        std::fs::write(&file, format!("\u{feff}key,value\n{}", lines.concat())).unwrap();
+
+        let output = site.run(&format!("{keyspace}import {file} --overwrite"));
+        assert!(output.contains("the checksum matches"), "{output}");
+        site.run(&format!("{keyspace}export - --format csv"))
+    };
+    let lines_of = |pairs: &Pairs| -> Vec<String> {
+        let line = |(key, value)| format!("{key},v{value}\n");
+        pairs.iter().map(line).collect()
+    };
+    let has = |exported: &str, line: &String| exported.contains(&line.replace('\n', ",\n"));
+
+    let ascending = lines_of(&pairs(2000, 1));
+    let exported = import(&ascending);
+    assert!(ascending.iter().all(|line| has(&exported, line)));
+
+    let mut unsorted = lines_of(&pairs(2000, 2));
+    unsorted.swap(1998, 1999);
+    let exported = import(&unsorted);
+    assert!(unsorted.iter().all(|line| has(&exported, line)));
+}
+
 #[test]
 fn a_bad_line_or_existing_data_changes_nothing() {
     let (site, (_dir, dir)) = (cluster(1, ""), directory());

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use test_tools::object_server::{ObjectServer, Response};
 
 use super::backup::{
-    V1_TTL, assert_fails, cluster, directory, pairs, raw_client, read, read_raw, region_of, ssts,
+    V1_TTL, assert_fails, cluster, directory, make_leader, pairs, raw_client, read, read_raw, ssts,
     write,
 };
 use super::backup_storage::s3_url;
@@ -155,8 +155,6 @@ fn restore_goes_on_with_a_quorum_and_leaves_no_staged_files() {
     // The replica that was left out gets the data, and serves it as the leader.
     target.restart(2);
     target.until_healthy();
-    let region_id = region_of(&target, "key0000").unwrap();
-    let transfer = format!("transfer-leader {region_id} {}", target.store_id(2));
-    target.until("the store leads", || target.ctl(&transfer).0 == 0);
+    make_leader(&target, 2);
     assert_eq!(read(&target), expected);
 }

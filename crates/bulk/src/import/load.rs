@@ -1,5 +1,6 @@
-//! An import: it sorts pairs, and loads them by SST ingest at one timestamp.
+//! Loads the runs of an import at one timestamp, and compares the cluster with them.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster_control::internal::{Contents, DigestRequest};
@@ -8,117 +9,64 @@ use grpcio::{Channel, ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
 use kvproto::import_sstpb::{ImportSstClient, Pair, RawWriteRequest, SSTMeta, WriteRequest};
 use txn_types::{KeyRange, TimeStamp};
 
+use super::run::Run;
+use super::{ImportOptions, ImportSummary};
 use crate::barrier::Barrier;
 use crate::check::{OtherKeys, TotalsComparison, Verdict, mismatch};
 use crate::error::{Attempt, Failure};
-use crate::ingest::{Loader, REGION_BYTES, STAGING_TIME_MAX};
-use crate::keys::{Keys, successor};
+use crate::ingest::{Loader, STAGING_TIME_MAX};
+use crate::keys::Keys;
 use crate::session::Session;
-use crate::sort::{Run, Sorter};
 use crate::workers::{Phase, Renew};
 use crate::{Check, Cluster, Error, KeyKind, Result, Totals};
 
 /// The bytes of keys and values in one message.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// What an import writes.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct ImportOptions {
-    /// The kind of the keys.
-    pub kind: KeyKind,
-    /// Imports although there are keys between the first and the last one.
-    pub overwrites: bool,
-}
-
-/// The description of a finished import.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ImportSummary {
-    /// The pairs that it has written.
-    pub totals: Totals,
-    /// The pairs that a later one with the same key has replaced.
-    pub replaced_pairs: u64,
-    /// How the cluster compares with the pairs.
-    pub check: Check,
-}
-
-/// An import that collects its pairs, in any order and in bounded memory. It needs space for them
-/// in the temporary directory, and twice that unless the keys ascend.
-///
-/// ```no_run
-/// # fn example(cluster: &bulk::Cluster) -> bulk::Result<()> {
-/// let mut import = bulk::Import::prepare(cluster, &bulk::ImportOptions::default())?;
-/// for number in 0..1_000_000 {
-///     import.add(format!("user/{number}").as_bytes(), b"new")?;
-/// }
-/// println!("{}", import.run()?.check);
-/// # Ok(())
-/// # }
-/// ```
-pub struct Import<'a> {
+/// Where an import writes.
+pub(super) struct Destination<'a> {
     session: Session<'a>,
     keys: Keys,
     keyspace_id: Option<u32>,
     overwrites: bool,
-    sorter: Sorter,
-    added_pairs: u64,
 }
 
-impl<'a> Import<'a> {
-    /// Starts an import into the cluster's keyspace.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::NeedsKeyspace`] under API V2 without one.
-    pub fn prepare(cluster: &'a Cluster, options: &ImportOptions) -> Result<Import<'a>> {
+impl<'a> Destination<'a> {
+    pub(super) fn new(cluster: &'a Cluster, options: &ImportOptions) -> Result<Destination<'a>> {
         let session = Session::new(cluster);
-        let keys = cluster.keys(options.kind)?;
-        let keyspace_id = session.required_keyspace_id()?;
 
-        let sorter = Sorter::new(
-            &std::env::temp_dir(),
-            keys.prefix(keyspace_id),
-            REGION_BYTES,
-        );
-        Ok(Import {
-            session,
-            keys,
-            keyspace_id,
+        Ok(Destination {
+            keys: cluster.keys(options.kind)?,
+            keyspace_id: session.required_keyspace_id()?,
             overwrites: options.overwrites,
-            sorter: sorter.map_err(temporary_file_error)?,
-            added_pairs: 0,
+            session,
         })
     }
 
-    /// Adds a pair, and changes nothing in the cluster. Of several values for one key, the last is
-    /// kept.
-    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.session.check_stop()?;
-        if key.is_empty() {
-            return Err(Error::Invalid("the key is empty".to_owned()));
-        }
-
-        self.added_pairs += 1;
-        self.sorter.push(key, value).map_err(temporary_file_error)
+    /// Returns the prefix of the keyspace.
+    pub(super) fn prefix(&self) -> Vec<u8> {
+        self.keys.prefix(self.keyspace_id)
     }
 
-    /// Loads the pairs. They get one timestamp, but regions are loaded one by one. No transaction
-    /// may use the range meanwhile.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::NoKeys`] and [`Error::TargetNotEmpty`] change nothing. After other errors some
-    /// pairs may have been loaded.
-    pub fn run(self) -> Result<ImportSummary> {
-        let session = &self.session;
-        let sorted = self.sorter.finish().map_err(temporary_file_error)?;
+    /// Fails for a key that cannot be imported, or if the job is to stop.
+    pub(super) fn admit(&self, key: &[u8]) -> Result<()> {
+        self.session.check_stop()?;
 
-        let (Some(first), Some(last)) = (sorted.runs.first(), sorted.runs.last()) else {
+        match key.is_empty() {
+            true => Err(Error::Invalid("the key is empty".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// Loads runs that follow each other.
+    pub(super) fn load(&self, runs: &[impl Run]) -> Result<ImportSummary> {
+        let session = &self.session;
+
+        let (Some(first), Some(last)) = (runs.first(), runs.last()) else {
             return Err(Error::NoKeys);
         };
         if !self.overwrites {
-            let range = KeyRange::new(&first.first_key, &successor(&last.last_key));
+            let range = KeyRange::new(&first.summary().first_key, &last.summary().range().end);
             let skips_txn_values = !self.keys.have_versions();
             session.require_empty(self.keys, &[range], skips_txn_values)?;
         }
@@ -131,7 +79,7 @@ impl<'a> Import<'a> {
         let load = Load {
             session,
             keys: self.keys,
-            runs: &sorted.runs,
+            runs,
             ts,
             others: match self.overwrites || self.keys.have_versions() {
                 true => OtherKeys::beside(self.keys),
@@ -145,53 +93,48 @@ impl<'a> Import<'a> {
             .and_then(|()| load.check());
         barrier.release(session);
 
+        let mut totals = Totals::default();
+        runs.iter().for_each(|run| totals.add(run.summary().totals));
+
         Ok(ImportSummary {
-            totals: sorted.totals,
-            replaced_pairs: self.added_pairs - sorted.totals.pairs,
+            totals,
+            replaced_pairs: 0,
             check: check?,
         })
     }
 }
 
-fn temporary_file_error(error: std::io::Error) -> Error {
-    Error::Storage(format!(
-        "failed to use a temporary file ({error}); set TMPDIR to a directory with more space"
-    ))
-}
-
-fn range_of(run: &Run) -> KeyRange {
-    KeyRange::new(&run.first_key, &successor(&run.last_key))
-}
-
 /// Loads sorted runs.
-struct Load<'a> {
+struct Load<'a, R> {
     session: &'a Session<'a>,
     keys: Keys,
-    runs: &'a [Run],
+    runs: &'a [R],
     ts: TimeStamp,
     others: OtherKeys,
     renew: &'a Renew<'a>,
 }
 
-impl Load<'_> {
+impl<R: Run> Load<'_, R> {
     fn ingest(&self) -> Result<()> {
         let loader = Loader::new(self.session);
 
         let later_runs = self.runs.iter().skip(1);
-        let starts: Vec<Vec<u8>> = later_runs.map(|run| run.first_key.clone()).collect();
+        let starts: Vec<Vec<u8>> = later_runs
+            .map(|run| run.summary().first_key.clone())
+            .collect();
         loader.split_at(self.keys, &starts)?;
 
-        let phase = Phase {
-            name: "import",
-            renew: self.renew,
-        };
+        let phase = Phase::of_loads("import", self.renew);
         self.session
             .run_tasks(phase, self.runs, |run, bytes: &AtomicU64| {
-                loader.load(self.keys, &range_of(run), &|channel, identity, range| {
-                    self.stage(channel, identity, run, range)
-                })?;
+                loader.load(
+                    self.keys,
+                    &run.summary().range(),
+                    &|channel, identity, range| self.stage(channel, identity, run, range),
+                )?;
 
-                bytes.fetch_add(run.totals.bytes, Ordering::Relaxed);
+                run.release();
+                bytes.fetch_add(run.summary().totals.bytes, Ordering::Relaxed);
                 Ok(())
             })?;
 
@@ -200,7 +143,7 @@ impl Load<'_> {
     }
 
     fn check(&self) -> Result<Check> {
-        let ranges: Vec<KeyRange> = self.runs.iter().map(range_of).collect();
+        let ranges: Vec<KeyRange> = self.runs.iter().map(|run| run.summary().range()).collect();
 
         let verdicts = match self.session.cluster.computes_digests() {
             true => self.compare_digests(&ranges)?,
@@ -233,7 +176,7 @@ impl Load<'_> {
         let mut verdicts = Vec::new();
         for (run, found) in self.runs.iter().zip(found) {
             let expected = Contents {
-                lasting: run.digest,
+                lasting: run.summary().digest,
                 ..Contents::default()
             };
             verdicts.push(found.with_lookalikes().compare(&expected, 0, self.others));
@@ -253,7 +196,7 @@ impl Load<'_> {
                 may_have_expired: false,
                 has_new_prefix: false,
             };
-            verdicts.push(comparison.verdict(found, run.totals));
+            verdicts.push(comparison.verdict(found, run.summary().totals));
         }
         Ok(verdicts)
     }
@@ -263,7 +206,7 @@ impl Load<'_> {
         &self,
         channel: &Channel,
         identity: &SSTMeta,
-        run: &Run,
+        run: &R,
         range: &KeyRange,
     ) -> Attempt<Vec<SSTMeta>> {
         let client = ImportSstClient::new(channel.clone());
@@ -309,39 +252,63 @@ impl Load<'_> {
     }
 
     /// Sends `header`, and then the pairs of `run` that are in `range`.
-    fn send<Q, R: Unpin>(
+    fn send<Request, Response: Unpin>(
         &self,
-        (mut sink, response): (ClientCStreamSender<Q>, ClientCStreamReceiver<R>),
-        header: Q,
-        run: &Run,
+        (mut sink, response): (
+            ClientCStreamSender<Request>,
+            ClientCStreamReceiver<Response>,
+        ),
+        header: Request,
+        run: &R,
         range: &KeyRange,
-        request_of: impl Fn(Vec<Pair>) -> Q,
-    ) -> Attempt<R> {
+        request_of: impl Fn(Vec<Pair>) -> Request,
+    ) -> Attempt<Response> {
         let session = self.session;
-        let mut reader = run.read().map_err(temporary_file_error)?;
+        let mut send = |request| session.send(sink.send((request, WriteFlags::default())));
 
-        let mut next = Some(header);
-        while let Some(request) = next {
-            if !session.send(sink.send((request, WriteFlags::default())))? {
-                break;
-            }
-
-            let mut batch = Vec::new();
-            let mut bytes = 0;
-            while bytes < BATCH_BYTES && reader.advance().map_err(temporary_file_error)? {
-                if range.contains(reader.key()) {
-                    let mut pair = Pair::default();
-                    pair.set_key(reader.key().to_vec());
-                    pair.set_value(reader.value().to_vec());
-
-                    bytes += pair.key.len() + pair.value.len();
-                    batch.push(pair);
-                }
-            }
-            next = (!batch.is_empty()).then(|| request_of(batch));
+        if send(header)? {
+            for_each_batch(run, range, &mut |batch| send(request_of(batch)))?;
         }
 
         session.send(sink.close())?;
         session.wait_for(STAGING_TIME_MAX, response)
     }
+}
+
+/// Passes on the pairs of `run` that are in `range`, until `send` returns `false`.
+fn for_each_batch(
+    run: &impl Run,
+    range: &KeyRange,
+    send: &mut dyn FnMut(Vec<Pair>) -> Attempt<bool>,
+) -> Attempt<()> {
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
+    let mut is_open = Ok(true);
+
+    run.read(&mut |key, value| {
+        if range.contains(key) {
+            let mut pair = Pair::default();
+            pair.set_key(key.to_vec());
+            pair.set_value(value.to_vec());
+
+            batch.push(pair);
+            batch_bytes += key.len() + value.len();
+        }
+
+        if batch_bytes >= BATCH_BYTES {
+            let next = Vec::with_capacity(batch.len());
+            is_open = send(std::mem::replace(&mut batch, next));
+            batch_bytes = 0;
+        }
+
+        match is_open {
+            Ok(true) => ControlFlow::Continue(()),
+            Ok(false) | Err(_) => ControlFlow::Break(()),
+        }
+    })?;
+
+    if is_open? && !batch.is_empty() {
+        send(batch)?;
+    }
+    Ok(())
 }

@@ -1,35 +1,36 @@
 //! Sorts any number of pairs in bounded memory, with temporary files.
 
 use std::cmp::Ordering;
-use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
-use std::fs::File;
+use std::collections::{BinaryHeap, VecDeque};
+use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use cluster_control::internal::Digest;
+use futures::executor::block_on;
+use runtime::{JoinHandle, Spawner};
 use tempfile::{NamedTempFile, TempDir, TempPath};
 
-use crate::Totals;
+use super::run::{Run, RunSummary, Visit};
+use crate::{Error, Result};
 
 /// A merge has at most this many files open, each with a buffer.
 const FAN_IN: usize = 200;
 const BUFFER_BYTES: usize = 128 << 10;
 
+/// The buffers that are sorted and written in the background while the next one fills.
+const SPILLS_MAX: usize = 2;
+
 const LENGTH_BYTES: usize = size_of::<usize>();
 
-/// A file of pairs in ascending order, each key once. It is deleted on drop.
-pub(crate) struct Run {
+/// A run in a temporary file, which is deleted on drop.
+pub(super) struct RunFile {
     path: TempPath,
-    pub(crate) first_key: Vec<u8>,
-    pub(crate) last_key: Vec<u8>,
-    pub(crate) totals: Totals,
-    /// Of the keys without their prefix.
-    pub(crate) digest: Digest,
+    summary: RunSummary,
 }
 
-impl Run {
-    pub(crate) fn read(&self) -> io::Result<RunReader> {
+impl RunFile {
+    fn open(&self) -> io::Result<RunReader> {
         Ok(RunReader {
             file: BufReader::with_capacity(BUFFER_BYTES, File::open(&self.path)?),
             key: Vec::new(),
@@ -38,8 +39,37 @@ impl Run {
     }
 }
 
+impl Run for RunFile {
+    fn summary(&self) -> &RunSummary {
+        &self.summary
+    }
+
+    fn read(&self, visit: &mut Visit<'_>) -> Result<()> {
+        let mut reader = self.open().map_err(temporary_file_error)?;
+
+        while reader.advance().map_err(temporary_file_error)? {
+            if visit(reader.key(), reader.value()).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// A file that is deleted early may never be written to the disk.
+    fn release(&self) {
+        // The drop tries again.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+pub(super) fn temporary_file_error(error: io::Error) -> Error {
+    Error::Storage(format!(
+        "failed to use a temporary file ({error}); set TMPDIR to a directory with more space"
+    ))
+}
+
 /// A cursor that starts before the first pair of a run.
-pub(crate) struct RunReader {
+struct RunReader {
     file: BufReader<File>,
     key: Vec<u8>,
     value: Vec<u8>,
@@ -47,7 +77,7 @@ pub(crate) struct RunReader {
 
 impl RunReader {
     /// Moves to the next pair. Returns `false` at the end.
-    pub(crate) fn advance(&mut self) -> io::Result<bool> {
+    fn advance(&mut self) -> io::Result<bool> {
         if self.file.fill_buf()?.is_empty() {
             return Ok(false);
         }
@@ -62,37 +92,34 @@ impl RunReader {
         Ok(true)
     }
 
-    pub(crate) fn key(&self) -> &[u8] {
+    fn key(&self) -> &[u8] {
         &self.key
     }
 
-    pub(crate) fn value(&self) -> &[u8] {
+    fn value(&self) -> &[u8] {
         &self.value
     }
 }
 
 /// Writes ascending pairs into runs that follow each other.
-struct RunWriter<'a> {
-    dir: &'a Path,
+struct RunWriter {
+    dir: PathBuf,
     prefix_bytes: usize,
     /// A run ends when it has this many bytes of keys and values.
     run_bytes: u64,
-    open: Option<(BufWriter<File>, Run)>,
-    finished: Vec<Run>,
+    open: Option<(BufWriter<File>, RunFile)>,
+    finished: Vec<RunFile>,
 }
 
-impl RunWriter<'_> {
+impl RunWriter {
     fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let (file, run) = match &mut self.open {
             Some(open) => open,
             none => {
-                let (file, path) = NamedTempFile::new_in(self.dir)?.into_parts();
-                let run = Run {
+                let (file, path) = NamedTempFile::new_in(&self.dir)?.into_parts();
+                let run = RunFile {
                     path,
-                    first_key: key.to_vec(),
-                    last_key: Vec::new(),
-                    totals: Totals::default(),
-                    digest: Digest::default(),
+                    summary: RunSummary::default(),
                 };
                 none.insert((BufWriter::with_capacity(BUFFER_BYTES, file), run))
             }
@@ -103,11 +130,9 @@ impl RunWriter<'_> {
             file.write_all(field)?;
         }
 
-        key.clone_into(&mut run.last_key);
-        run.totals.add_pair(&[], key, value);
-        run.digest.add_pair(&key[self.prefix_bytes..], value, 0);
+        run.summary.add(self.prefix_bytes, key, value);
 
-        match run.totals.bytes >= self.run_bytes {
+        match run.summary.totals.bytes >= self.run_bytes {
             true => self.end_run(),
             false => Ok(()),
         }
@@ -121,13 +146,13 @@ impl RunWriter<'_> {
         Ok(())
     }
 
-    fn finish(mut self) -> io::Result<Vec<Run>> {
+    fn finish(mut self) -> io::Result<Vec<RunFile>> {
         self.end_run()?;
         Ok(self.finished)
     }
 }
 
-/// Where a pair is in the buffer of a [`Sorter`].
+/// Where a pair is in a [`Buffer`].
 #[derive(Clone, Copy)]
 struct Slot {
     key_start: usize,
@@ -135,60 +160,125 @@ struct Slot {
     end: usize,
 }
 
+/// The pairs of one run, in the order in which they came.
+#[derive(Default)]
+struct Buffer {
+    bytes: Vec<u8>,
+    slots: Vec<Slot>,
+}
+
+impl Buffer {
+    fn push(&mut self, prefix: &[u8], key: &[u8], value: &[u8]) {
+        let key_start = self.bytes.len();
+        self.bytes.extend_from_slice(prefix);
+        self.bytes.extend_from_slice(key);
+
+        let value_start = self.bytes.len();
+        self.bytes.extend_from_slice(value);
+        self.slots.push(Slot {
+            key_start,
+            value_start,
+            end: self.bytes.len(),
+        });
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        (self.bytes.len() + size_of_val(self.slots.as_slice())) as u64
+    }
+
+    /// Writes the pairs in key order, and empties the buffer.
+    fn drain_into(&mut self, mut writer: RunWriter) -> io::Result<Vec<RunFile>> {
+        let bytes = &self.bytes;
+        let key_of = |slot: &Slot| &bytes[slot.key_start..slot.value_start];
+
+        // The sort is stable, so the pairs of one key stay in the order in which they came.
+        self.slots
+            .sort_by(|left, right| key_of(left).cmp(key_of(right)));
+
+        for same_key in self
+            .slots
+            .chunk_by(|left, right| key_of(left) == key_of(right))
+        {
+            let last = &same_key[same_key.len() - 1];
+            writer.push(key_of(last), &bytes[last.value_start..last.end])?;
+        }
+
+        self.bytes.clear();
+        self.slots.clear();
+        writer.finish()
+    }
+}
+
+/// The result of a spill, with its buffer for reuse.
+type Spilled = io::Result<(Vec<RunFile>, Buffer)>;
+
+/// The threads that write buffers as runs, oldest first.
+#[derive(Default)]
+struct Spills(VecDeque<JoinHandle<Spilled>>);
+
+impl Spills {
+    fn join_oldest(&mut self) -> Option<Spilled> {
+        let ended = block_on(self.0.pop_front()?);
+        Some(ended.unwrap_or_else(|error| Err(io::Error::other(error))))
+    }
+}
+
+impl Drop for Spills {
+    /// A thread that went on could create its file while the directory is being deleted.
+    fn drop(&mut self) {
+        while self.join_oldest().is_some() {}
+    }
+}
+
 /// Collects pairs, and puts a prefix before each key. Of those with one key, the last wins.
-pub(crate) struct Sorter {
+pub(super) struct Sorter {
+    /// It is dropped before `dir`.
+    spills: Spills,
     dir: TempDir,
+    spawner: Spawner,
     prefix: Vec<u8>,
     run_bytes: u64,
-    /// The keys and values since the last run.
-    buffer: Vec<u8>,
-    slots: Vec<Slot>,
-    runs: Vec<Run>,
+    buffer: Buffer,
+    runs: Vec<RunFile>,
 }
 
 /// All pairs, in runs that follow each other.
-pub(crate) struct Sorted {
-    pub(crate) runs: Vec<Run>,
-    pub(crate) totals: Totals,
+pub(super) struct Sorted {
+    pub(super) runs: Vec<RunFile>,
     _dir: TempDir,
 }
 
 impl Sorter {
-    /// `run_bytes` limits both the memory and each run of the result.
-    pub(crate) fn new(parent: &Path, prefix: Vec<u8>, run_bytes: u64) -> io::Result<Sorter> {
+    /// `run_bytes` limits each buffer, and each run of the result.
+    pub(super) fn new(
+        parent: &Path,
+        spawner: Spawner,
+        prefix: Vec<u8>,
+        run_bytes: u64,
+    ) -> io::Result<Sorter> {
         Ok(Sorter {
+            spills: Spills::default(),
             dir: TempDir::with_prefix_in("tikv-import-", parent)?,
+            spawner,
             prefix,
             run_bytes,
-            buffer: Vec::new(),
-            slots: Vec::new(),
+            buffer: Buffer::default(),
             runs: Vec::new(),
         })
     }
 
-    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        let key_start = self.buffer.len();
-        self.buffer.extend_from_slice(&self.prefix);
-        self.buffer.extend_from_slice(key);
+    pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.buffer.push(&self.prefix, key, value);
 
-        let value_start = self.buffer.len();
-        self.buffer.extend_from_slice(value);
-        self.slots.push(Slot {
-            key_start,
-            value_start,
-            end: self.buffer.len(),
-        });
-
-        let memory_bytes = self.buffer.len() + size_of_val(self.slots.as_slice());
-        match memory_bytes as u64 >= self.run_bytes {
+        match self.buffer.memory_bytes() >= self.run_bytes {
             true => self.spill(),
             false => Ok(()),
         }
     }
 
-    fn writer(&self, run_bytes: u64) -> RunWriter<'_> {
+    fn writer(&self, run_bytes: u64) -> RunWriter {
         RunWriter {
-            dir: self.dir.path(),
+            dir: self.dir.path().to_owned(),
             prefix_bytes: self.prefix.len(),
             run_bytes,
             open: None,
@@ -196,39 +286,40 @@ impl Sorter {
         }
     }
 
-    /// Writes the buffer as one run.
+    /// Starts to write the buffer as one run.
     fn spill(&mut self) -> io::Result<()> {
-        let buffer = &self.buffer;
-        let key_of = |slot: &Slot| &buffer[slot.key_start..slot.value_start];
+        let reused = match self.spills.0.len() >= SPILLS_MAX {
+            true => self.finish_oldest_spill()?,
+            false => None,
+        };
 
-        // The sort is stable, so the pairs of one key stay in the order in which they came.
-        self.slots
-            .sort_by(|left, right| key_of(left).cmp(key_of(right)));
+        let mut full = std::mem::replace(&mut self.buffer, reused.unwrap_or_default());
+        let writer = self.writer(u64::MAX);
+        let spill = async move { Ok((full.drain_into(writer)?, full)) };
 
-        let mut writer = self.writer(u64::MAX);
-        for same_key in self
-            .slots
-            .chunk_by(|left, right| key_of(left) == key_of(right))
-        {
-            let last = &same_key[same_key.len() - 1];
-            writer.push(key_of(last), &buffer[last.value_start..last.end])?;
-        }
-
-        let runs = writer.finish()?;
-        self.runs.extend(runs);
-        self.buffer.clear();
-        self.slots.clear();
+        let thread = self.spawner.spawn_dedicated("import-sort", spill);
+        self.spills.0.push_back(thread);
         Ok(())
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<Sorted> {
+    /// Returns its empty buffer, or `None` if there is no spill.
+    fn finish_oldest_spill(&mut self) -> io::Result<Option<Buffer>> {
+        let Some((runs, buffer)) = self.spills.join_oldest().transpose()? else {
+            return Ok(None);
+        };
+
+        self.runs.extend(runs);
+        Ok(Some(buffer))
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<Sorted> {
         self.spill()?;
-        self.buffer = Vec::new();
-        self.slots = Vec::new();
+        self.buffer = Buffer::default();
+        while self.finish_oldest_spill()?.is_some() {}
         let mut runs = std::mem::take(&mut self.runs);
 
         // Input in key order, such as an export, needs no merge.
-        if !runs.is_sorted_by(|left, right| left.last_key < right.first_key) {
+        if !runs.is_sorted_by(|left, right| left.summary.last_key < right.summary.first_key) {
             while runs.len() > FAN_IN {
                 let mut fewer = Vec::new();
                 for group in runs.chunks(FAN_IN) {
@@ -239,11 +330,8 @@ impl Sorter {
             runs = merge(&runs, self.writer(self.run_bytes))?;
         }
 
-        let mut totals = Totals::default();
-        runs.iter().for_each(|run| totals.add(run.totals));
         Ok(Sorted {
             runs,
-            totals,
             _dir: self.dir,
         })
     }
@@ -277,10 +365,10 @@ impl PartialEq for Head {
 impl Eq for Head {}
 
 /// Merges runs into `writer`. Of equal keys, that of the latest run wins.
-fn merge(runs: &[Run], mut writer: RunWriter<'_>) -> io::Result<Vec<Run>> {
+fn merge(runs: &[RunFile], mut writer: RunWriter) -> io::Result<Vec<RunFile>> {
     let mut heads = BinaryHeap::new();
     for (run_index, run) in runs.iter().enumerate() {
-        let mut reader = run.read()?;
+        let mut reader = run.open()?;
         if reader.advance()? {
             heads.push(Head { reader, run_index });
         }
@@ -310,7 +398,10 @@ mod tests {
     use super::*;
 
     fn assert_result_is_that_of_a_map(pairs: &[(u8, u8)], run_bytes: u64) {
-        let mut sorter = Sorter::new(&std::env::temp_dir(), b"p".to_vec(), run_bytes).unwrap();
+        let runtime = runtime::Runtime::system("test", 1).unwrap();
+        let spawner = runtime.spawner.clone();
+        let mut sorter =
+            Sorter::new(&std::env::temp_dir(), spawner, b"p".to_vec(), run_bytes).unwrap();
         let mut expected = BTreeMap::new();
         for (key, value) in pairs {
             sorter.push(&[*key], &[*value]).unwrap();
@@ -321,12 +412,13 @@ mod tests {
 
         let mut found = Vec::new();
         for run in &sorted.runs {
-            let mut reader = run.read().unwrap();
+            let mut reader = run.open().unwrap();
             while reader.advance().unwrap() {
                 found.push((reader.key().to_vec(), reader.value().to_vec()));
             }
         }
-        assert_eq!(sorted.totals.pairs, expected.len() as u64);
+        let counts = sorted.runs.iter().map(|run| run.summary.totals.pairs);
+        assert_eq!(counts.sum::<u64>(), expected.len() as u64);
         assert_eq!(found, Vec::from_iter(expected));
 
         let files = sorted._dir.path().read_dir().unwrap();

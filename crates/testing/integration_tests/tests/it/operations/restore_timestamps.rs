@@ -1,0 +1,101 @@
+//! When a restore keeps the timestamps of a backup, and when it must give the pairs new ones.
+
+use client::Client;
+use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
+use kvproto::tikvpb::TikvClient;
+use serde_json::json;
+use test_case::test_case;
+
+use super::backup::{Pairs, cluster, directory, make_leader, pairs, read, write};
+use super::site::Site;
+use crate::wire::channel;
+
+/// Backs up a new cluster with `pairs` to `{dir}/full`.
+fn back_up(pairs: &Pairs, dir: &str) -> Site {
+    let source = cluster(1, "");
+
+    write(&source, pairs);
+    source.run(&format!("backup {dir}/full --keep-barrier 1h"));
+    source
+}
+
+/// Restores, and asserts that no range had to be loaded twice.
+fn restore(target: &Site, arguments: &str) {
+    let output = target.run(&format!("restore {arguments}"));
+
+    assert!(output.contains("the checksum matches"), "{output}");
+    assert!(!output.contains("loading them again"), "{output}");
+}
+
+/// Returns how many of `pairs` a read at `ts` finds.
+fn count_at(site: &Site, ts: u64, pairs: &Pairs) -> usize {
+    site.runtime.block_on(async {
+        let client = Client::connect(&site.machines[0].pd).await.unwrap();
+        let snapshot = client.snapshot_at(ts.into()).await.unwrap();
+
+        snapshot.batch_get(pairs.keys()).await.unwrap().len()
+    })
+}
+
+#[test_case("", 300; "by default")]
+#[test_case(" --new-timestamps", 0; "unless new ones are asked for")]
+fn empty_target_keeps_the_timestamps(flag: &str, older_count: usize) {
+    let (_dir, dir) = directory();
+    let expected = pairs(300, 1);
+    back_up(&expected, &dir);
+
+    let target = cluster(1, "");
+    let before_restore = target.timestamp();
+    restore(&target, &format!("{dir}/full{flag}"));
+
+    assert_eq!(read(&target), expected);
+    assert_eq!(count_at(&target, before_restore, &expected), older_count);
+}
+
+#[test]
+fn backup_from_the_future_of_the_target_gets_new_timestamps() {
+    const HOUR_IN_TIMESTAMPS: u64 = 3_600_000 << 18;
+
+    let (_dir, dir) = directory();
+    let expected = pairs(30, 1);
+
+    let source = cluster(1, "");
+    let ahead = source.timestamp() + HOUR_IN_TIMESTAMPS;
+    source.api("POST /admin/reset-ts", &json!({"tso": ahead.to_string()}));
+    write(&source, &expected);
+    source.run(&format!("backup {dir}/full"));
+
+    let target = cluster(1, "");
+    restore(&target, &format!("{dir}/full"));
+    assert_eq!(read(&target), expected);
+}
+
+#[test]
+fn deletion_that_only_a_follower_still_has_hides_no_restored_pair() {
+    let (_dir, dir) = directory();
+    let source = back_up(&pairs(30, 1), &dir);
+    source.run("txn put key0002 changed");
+    source.run(&format!("backup {dir}/changes --since {dir}/full"));
+
+    let target = cluster(3, "");
+    make_leader(&target, 0);
+    target.run("txn delete key0001");
+
+    // Each replica collects garbage at its own time. This stands for a GC on the leader alone.
+    let mut request = UnsafeDestroyRangeRequest::default();
+    request.set_start_key(b"key".to_vec());
+    request.set_end_key(b"kez".to_vec());
+    let leader = TikvClient::new(channel(&target.machines[0].addr));
+    assert_eq!(
+        leader.unsafe_destroy_range(&request).unwrap(),
+        Default::default()
+    );
+
+    restore(&target, &format!("{dir}/full {dir}/changes"));
+
+    let expected = read(&source);
+    for number in 0..3 {
+        make_leader(&target, number);
+        assert_eq!(read(&target), expected, "server {number}");
+    }
+}
