@@ -116,6 +116,11 @@ pub(crate) fn ingest(
         );
     }
 
+    // By default the index and the filter of each file enter the block cache, where those of a
+    // bulk load would displace blocks that are in use.
+    // SAFETY: as above.
+    unsafe { sys::rocksdb_ingestexternalfileoptions_set_fill_cache(options, u8::from(false)) };
+
     // SAFETY: `pointers` has the given length, and `paths` keeps its strings alive.
     let ingested = checked(|error| unsafe {
         sys::rocksdb_ingest_external_file_cf(

@@ -121,3 +121,16 @@ fn manual_says_whether_snapshot_files_have_the_range_index_of_tikv() {
     let is_listed_as_missing = DIFFERENCES.contains(&format!("\"{PROPERTY}\" | not written"));
     assert_eq!(is_listed_as_missing, !is_written);
 }
+
+#[test]
+fn ingest_leaves_the_index_and_the_filter_out_of_the_block_cache() {
+    let directories = Directories::new();
+    let engine = RocksEngine::open(directories.fresh(), &Config::default()).unwrap();
+    let file = directories.fresh();
+    write_file(&engine, &file, 0..2000);
+
+    let bytes_before = engine.stats().block_cache_bytes;
+    engine.ingest(Cf::Default, &[file]).unwrap();
+
+    assert_eq!(engine.stats().block_cache_bytes, bytes_before);
+}
