@@ -173,18 +173,18 @@ impl Found {
 
         let may_have_others = others == OtherKeys::Counted && pairs > expected.lasting.pairs;
         match self.compare_by_class(expected, origin_secs) {
-            Verdict::Different(_) if may_have_others => Verdict::Unproven(Caveat::OtherRawKeys),
-            Verdict::Different(_) => different(),
-            verdict => verdict,
+            Some(verdict) => verdict,
+            None if may_have_others => Verdict::Unproven(Caveat::OtherRawKeys),
+            None => different(),
         }
     }
 
-    /// A difference is one that expiry does not explain. The caller puts it in words.
-    fn compare_by_class(&self, expected: &Contents, origin_secs: u64) -> Verdict {
+    /// Returns `None` for a difference that expiry does not explain.
+    fn compare_by_class(&self, expected: &Contents, origin_secs: u64) -> Option<Verdict> {
         let found = &self.contents;
         let is_foreign = |class| !expected.expiring.contains_key(class);
         if found.lasting != expected.lasting || found.expiring.keys().any(is_foreign) {
-            return Verdict::Different(String::new());
+            return None;
         }
 
         let has_begun_to_expire =
@@ -202,11 +202,11 @@ impl Found {
                 continue;
             }
             if !has_begun_to_expire(*class) || found.pairs >= expected.pairs {
-                return Verdict::Different(String::new());
+                return None;
             }
             verdict = Verdict::Unproven(Caveat::Expired);
         }
-        verdict
+        Some(verdict)
     }
 }
 

@@ -105,6 +105,7 @@ impl Cluster {
         self.has_revision(REVISION_WITH_DIGESTS)
     }
 
+    /// Both came with one revision. A store also confirms each file that it stages so.
     pub(crate) fn stages_unchanged_files(&self) -> bool {
         self.has_revision(REVISION_WITH_DIGESTS)
     }

@@ -1,5 +1,14 @@
 //! Stages a backup file as it is, if the replica has nothing in its range.
 //!
+//! The versions in the file keep their old timestamps, so any record above them could hide them.
+//!
+//! 1. The replica applies every committed write, as for a follower read.
+//! 2. It must have no write record in the range, and no value that GC is about to delete.
+//! 3. It must have no lock there. The lock of a crashed client may yet become a lock record, which
+//!    tells readers that there is no version below it.
+//! 4. It syncs the engine. GC deletes without a sync, so a power loss could bring a deletion back.
+//! 5. From then until the ingest, no client may use the range. That is the rule of every restore.
+//!
 //! The entries of the file are not read, which would cost half as much as a rewrite. The engine
 //! checks the checksum of each block, and the first and the last key.
 
@@ -23,8 +32,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const READ_PAUSE: Duration = Duration::from_millis(10);
 
 impl<E: KvEngine> Importer<E> {
-    /// Returns whether this store's replica is known to have no value and no write record in the
-    /// range of `sst`.
+    /// Returns whether this store's replica is known to have no entry in the range of `sst`.
     pub(crate) async fn is_range_empty(&self, sst: &SSTMeta) -> Result<bool> {
         let timer = &self.0.parts.runtime.timer;
         let Ok(snapshot) = timer
@@ -35,7 +43,7 @@ impl<E: KvEngine> Importer<E> {
         };
 
         let range = range_of(sst);
-        for cf in [Cf::Default, Cf::Write] {
+        for cf in Cf::DATA {
             let options = IterOptions {
                 upper: Some(range.end.clone()).filter(|end| !end.is_empty()),
                 fill_cache: false,
@@ -101,6 +109,7 @@ pub(crate) fn stage<E: KvEngine>(target: &Target<E>, source: TempFile) -> Result
     }
 
     target.engine.sync_file(&File::open(source.path())?)?;
+    target.engine.sync_wal()?;
     target.staged.stage(source, &id)?;
     Ok(UnchangedOutcome::Staged)
 }

@@ -23,9 +23,9 @@ pub enum Order {
     Unsorted,
 }
 
-/// The bytes of the file that make one run.
-struct Stretch {
-    bytes: Range<u64>,
+/// A run that is a part of the file.
+struct FileRun {
+    byte_range: Range<u64>,
     summary: RunSummary,
 }
 
@@ -35,7 +35,7 @@ pub struct AscendingImport<'a> {
     prefix: Vec<u8>,
     /// The current key, with the prefix.
     key: Vec<u8>,
-    stretches: Vec<Stretch>,
+    runs: Vec<FileRun>,
 }
 
 impl<'a> AscendingImport<'a> {
@@ -47,64 +47,61 @@ impl<'a> AscendingImport<'a> {
             prefix: destination.prefix(),
             destination,
             key: Vec::new(),
-            stretches: Vec::new(),
+            runs: Vec::new(),
         })
     }
 
-    /// Records the pair that is in `bytes` of the file, and changes nothing in the cluster.
-    pub fn add(&mut self, bytes: Range<u64>, key: &[u8], value: &[u8]) -> Result<Order> {
+    /// Records the pair that is in `byte_range` of the file, and changes nothing in the cluster.
+    pub fn add(&mut self, byte_range: Range<u64>, key: &[u8], value: &[u8]) -> Result<Order> {
         self.destination.admit(key)?;
         self.key.clone_from(&self.prefix);
         self.key.extend_from_slice(key);
 
-        let last = self.stretches.last().map(|stretch| &stretch.summary);
+        let last = self.runs.last().map(|run| &run.summary);
         if last.is_some_and(|last| self.key <= last.last_key) {
             return Ok(Order::Unsorted);
         }
         if last.is_none_or(|last| last.totals.bytes >= REGION_BYTES) {
-            self.stretches.push(Stretch {
-                bytes: bytes.clone(),
+            self.runs.push(FileRun {
+                byte_range: byte_range.clone(),
                 summary: RunSummary::default(),
             });
         }
 
-        let stretch = self
-            .stretches
-            .last_mut()
-            .expect("there is a stretch by now");
-        stretch.bytes.end = bytes.end;
-        stretch.summary.add(self.prefix.len(), &self.key, value);
+        let run = self.runs.last_mut().expect("there is a run by now");
+        run.byte_range.end = byte_range.end;
+        run.summary.add(self.prefix.len(), &self.key, value);
         Ok(Order::Ascending)
     }
 
     /// Loads the pairs, as [`Import::run`](super::Import::run) does.
     pub fn run(self, read_again: &ReadAgain<'_>) -> Result<ImportSummary> {
-        let run_of = |stretch| StretchRun {
-            stretch,
+        let run_of = |run| ReadableRun {
+            run,
             prefix: &self.prefix,
             read_again,
         };
 
-        let runs: Vec<StretchRun<'_>> = self.stretches.iter().map(run_of).collect();
+        let runs: Vec<ReadableRun<'_>> = self.runs.iter().map(run_of).collect();
         self.destination.load(&runs)
     }
 }
 
-struct StretchRun<'a> {
-    stretch: &'a Stretch,
+struct ReadableRun<'a> {
+    run: &'a FileRun,
     prefix: &'a [u8],
     read_again: &'a ReadAgain<'a>,
 }
 
-impl Run for StretchRun<'_> {
+impl Run for ReadableRun<'_> {
     fn summary(&self) -> &RunSummary {
-        &self.stretch.summary
+        &self.run.summary
     }
 
     fn read(&self, visit: &mut Visit<'_>) -> Result<()> {
         let mut prefixed_key = self.prefix.to_vec();
 
-        let result = (self.read_again)(self.stretch.bytes.clone(), &mut |key, value| {
+        let result = (self.read_again)(self.run.byte_range.clone(), &mut |key, value| {
             prefixed_key.truncate(self.prefix.len());
             prefixed_key.extend_from_slice(key);
             visit(&prefixed_key, value)

@@ -1,8 +1,6 @@
 //! Has a store stage the files of a backup: as they are, or cut to a range and with a new prefix
 //! and timestamp.
 
-use std::cell::Cell;
-
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _};
 use cluster_control::extension::Extension as _;
 use cluster_control::internal::{StageUnchanged, UnchangedOutcome};
@@ -17,7 +15,7 @@ use txn_types::{KeyRange, TS_LEN, TimeStamp};
 use super::zones::Rewrite;
 use crate::archive::Archive;
 use crate::error::{Attempt, Failure};
-use crate::ingest::{Loader, STAGING_TIME_MAX};
+use crate::ingest::{Acceptance, Loader, STAGING_TIME_MAX};
 use crate::keys::Keys;
 use crate::session::Session;
 use crate::{Error, KeyKind, Result};
@@ -43,23 +41,14 @@ impl Download<'_> {
     /// Loads the files as they are, all of whose keys are in `range`. Falls back to a rewrite if
     /// they span regions, or if a replica cannot take them.
     pub(super) fn load_unchanged(&self, loader: &Loader<'_>, range: &KeyRange) -> Result<()> {
-        let needs_rewrite = Cell::new(false);
+        let stage = |channel: &Channel, identity: &SSTMeta, part: &KeyRange| match part == range {
+            true => self.stage_unchanged(channel, identity, range),
+            false => Ok(None),
+        };
 
-        let result = loader.load(self.keys, range, &|channel, identity, part| {
-            if part == range
-                && let Some(staged) = self.stage_unchanged(channel, identity, range)?
-            {
-                return Ok(staged);
-            }
-
-            // The error makes the loader discard what other replicas have staged.
-            needs_rewrite.set(true);
-            Err(Error::Rejected("the files need a rewrite".to_owned()).into())
-        });
-
-        match needs_rewrite.get() {
-            true => self.load_rewritten(loader, range),
-            false => result,
+        match loader.try_load(self.keys, range, &stage)? {
+            Acceptance::Accepted => Ok(()),
+            Acceptance::Declined => self.load_rewritten(loader, range),
         }
     }
 
@@ -76,7 +65,8 @@ impl Download<'_> {
             let mut request = self.request(file, identity, range);
             StageUnchanged {}.attach(&mut request);
 
-            // An ingest takes the range as inclusive, and checks only that it lies in the region.
+            // An ingest requires both bounds to be in the region, which an exclusive end may not
+            // be. The store has checked the keys of the file, so the start can stand for both.
             let mut sst = request.get_sst().clone();
             let start = sst.get_range().get_start().to_vec();
             sst.mut_range().set_end(start);

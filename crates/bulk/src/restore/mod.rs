@@ -13,6 +13,7 @@ mod download;
 mod keyspaces;
 mod record;
 mod target;
+mod turns;
 mod zones;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -85,7 +86,6 @@ pub struct Restore<'a> {
     id: String,
     record: Mutex<Record>,
     is_resumed: bool,
-    rewrites_all_files: bool,
 }
 
 impl<'a> Restore<'a> {
@@ -122,6 +122,13 @@ impl<'a> Restore<'a> {
         };
         let interrupted = interrupted.filter(can_resume);
 
+        let may_have_kept = |record: &Record| !record.rewrites_all_files && !record.overwrites;
+        if options.rewrites_all_files && interrupted.as_ref().is_some_and(may_have_kept) {
+            return Err(Error::Invalid(
+                "the interrupted restore has not asked for new timestamps".to_owned(),
+            ));
+        }
+
         let restore = Restore {
             session,
             chain,
@@ -129,8 +136,7 @@ impl<'a> Restore<'a> {
             keyspace_ids,
             id,
             is_resumed: interrupted.is_some(),
-            rewrites_all_files: options.rewrites_all_files,
-            record: Mutex::new(interrupted.unwrap_or_else(|| Record::new(options.overwrites))),
+            record: Mutex::new(interrupted.unwrap_or_else(|| Record::new(options))),
         };
         if !restore.is_resumed && !options.overwrites {
             restore.require_empty()?;
@@ -245,16 +251,17 @@ impl<'a> Restore<'a> {
         check: &mut Check,
     ) -> Result<()> {
         let keys = self.session.cluster.keys(section.kind)?;
+        let record = self.record.lock().clone();
         let target = Target {
             session: &self.session,
             keys,
             chain: &self.chain,
             section,
-            others: match self.record.lock().overwrites {
+            others: match record.overwrites {
                 true => OtherKeys::beside(keys),
                 false => OtherKeys::None,
             },
-            rewrites_all_files: self.rewrites_all_files,
+            rewrites_all_files: record.rewrites_all_files,
             renew: &|| self.renew(began_at),
         };
 

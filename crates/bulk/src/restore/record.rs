@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::barrier::{Barrier, RESUME_TIME};
 use crate::session::Session;
-use crate::{Cluster, Result};
+use crate::{Cluster, RestoreOptions, Result};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -17,13 +17,17 @@ pub(super) struct Record {
     pub(super) timestamps: Vec<u64>,
     /// Whether the range may have had keys when the restore began.
     pub(super) overwrites: bool,
+    /// Whether the restore began with [`RestoreOptions::rewrites_all_files`].
+    #[serde(default)]
+    pub(super) rewrites_all_files: bool,
     saved_at_ms: u64,
 }
 
 impl Record {
-    pub(super) fn new(overwrites: bool) -> Record {
+    pub(super) fn new(options: &RestoreOptions) -> Record {
         Record {
-            overwrites,
+            overwrites: options.overwrites,
+            rewrites_all_files: options.rewrites_all_files,
             ..Record::default()
         }
     }

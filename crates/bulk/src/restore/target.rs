@@ -12,6 +12,7 @@ use cluster_control::internal::{Contents, DigestRequest};
 use txn_types::{KeyRange, TimeStamp};
 
 use super::download::Download;
+use super::turns::Turns;
 use super::zones::Rewrite;
 use crate::check::{OtherKeys, TotalsComparison, Verdict};
 use crate::ingest::{Loader, REGION_BYTES};
@@ -52,6 +53,17 @@ impl Load<'_> {
         Totals::of(&self.group.files).bytes
     }
 
+    /// Returns the key by which loads are ordered: the start for the full backup, and the end for
+    /// an incremental one. An empty end is the greatest.
+    fn position(&self) -> (bool, &[u8], usize) {
+        let KeyRange { start, end } = &self.target;
+
+        match self.backup_index {
+            0 => (false, start, 0),
+            backup_index => (end.is_empty(), end, backup_index),
+        }
+    }
+
     /// An incremental backup always gets a new timestamp. With its old one, it would lie below a
     /// full backup that has had to be rewritten.
     fn is_whole_file_of_full_backup(&self) -> bool {
@@ -81,6 +93,7 @@ impl Target<'_> {
         }
 
         let keeps_timestamps = self.may_keep_timestamps(timestamps[0]);
+        let turns = Turns::default();
         let phase = Phase::of_loads("restore", self.renew);
         let work = |load: &Load<'_>, bytes: &AtomicU64| {
             let download = Download {
@@ -91,6 +104,9 @@ impl Target<'_> {
                 rewrite: load.rewrite,
                 ts: timestamps[load.backup_index],
             };
+
+            // A replica declines the files of the full backup once it has those of a later one.
+            let _turn = keeps_timestamps.then(|| turns.wait_for(&load.target));
             match keeps_timestamps && load.is_whole_file_of_full_backup() {
                 true => download.load_unchanged(&loader, &load.target)?,
                 false => download.load_rewritten(&loader, &load.target)?,
@@ -110,18 +126,18 @@ impl Target<'_> {
     /// Returns whether the versions of the full backup may keep their timestamps, as far as that
     /// does not depend on the replica. `now` is a timestamp of the target.
     fn may_keep_timestamps(&self, now: TimeStamp) -> bool {
-        let are_in_the_past = match self.keys.kind {
+        let no_version_is_in_the_future = match self.keys.kind {
             KeyKind::Txn => self.chain[0].meta.get_end_version() < now.into_inner(),
-            // Under API V2, a raw key may have a timestamp above that of its backup.
+            // Only under API V2 do raw keys have timestamps. They may lie above the backup's.
             KeyKind::Raw => self.keys.api_version != ApiVersion::V2,
         };
 
-        // Other comparisons find the restored pairs by their new timestamps.
+        // With `overwrites`, or without digests, the restored pairs are found by their timestamps.
         let mut segments = self.section.segments.iter();
         let compares_all_pairs =
             self.others == OtherKeys::None && segments.all(|segment| segment.contents.is_some());
 
-        are_in_the_past
+        no_version_is_in_the_future
             && compares_all_pairs
             && !self.rewrites_all_files
             && self.session.cluster.stages_unchanged_files()
@@ -135,6 +151,7 @@ impl Target<'_> {
     }
 
     /// Returns the loads in key order, so that an interruption leaves the first units complete.
+    /// Each load of an incremental backup follows those of the full one that overlap it.
     fn loads_for<'a>(&'a self, units: &[Unit<'a>]) -> Vec<Load<'a>> {
         let kind = self.keys.kind;
         let copied_whole = |backup: &StoredBackup| {
@@ -165,9 +182,7 @@ impl Target<'_> {
             }
         }
 
-        loads.sort_by(|left, right| {
-            (&left.target.start, left.backup_index).cmp(&(&right.target.start, right.backup_index))
-        });
+        loads.sort_by(|left, right| left.position().cmp(&right.position()));
         loads
     }
 
@@ -257,7 +272,10 @@ fn region_starts(loads: &[Load<'_>]) -> Vec<Vec<u8>> {
     let mut starts = Vec::new();
     let mut bytes = 0;
 
-    for load in loads {
+    let mut by_start: Vec<&Load<'_>> = loads.iter().collect();
+    by_start.sort_by_key(|load| &load.target.start);
+
+    for load in by_start {
         if bytes >= REGION_BYTES && starts.last() != Some(&load.target.start) {
             starts.push(load.target.start.clone());
             bytes = 0;

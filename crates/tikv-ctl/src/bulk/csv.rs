@@ -272,7 +272,7 @@ pub(super) fn read(
             let pair = columns.pair(&row);
             let (key, value) = pair.map_err(|error| name_separator(error, &row, separator))?;
 
-            let bytes = position + row.place.start..position + row.place.end;
+            let bytes = position + row.byte_range.start..position + row.byte_range.end;
             take(bytes, &key, &value)
         });
         taken.with_context(|| format!("line {}", row.line))?;

@@ -35,7 +35,7 @@ pub(super) fn run(console: &Console, args: &ImportArgs) -> anyhow::Result<Output
 
     let cluster = console.connect()?;
     let source = Source { console, args };
-    let (layout, result) = source
+    let Loaded { layout, result } = source
         .import(&cluster, &options)
         .with_context(nothing_imported)?;
 
@@ -73,8 +73,17 @@ pub(super) fn run(console: &Console, args: &ImportArgs) -> anyhow::Result<Output
     Ok(Output::both(lines.join("\n"), json))
 }
 
-/// How a valid file was read, if it is a table, and the result of its load.
-type Loaded = (Option<Layout>, bulk::Result<ImportSummary>);
+/// The load of a valid file.
+struct Loaded {
+    /// How the file was read, if it is a table.
+    layout: Option<Layout>,
+    result: bulk::Result<ImportSummary>,
+}
+
+/// Ends the attempt to read a file as one whose keys ascend.
+#[derive(Debug, thiserror::Error)]
+#[error("the keys do not ascend")]
+struct Unsorted;
 
 /// The file of an import.
 struct Source<'a> {
@@ -102,7 +111,10 @@ impl Source<'_> {
 
         let mut import = Import::prepare(cluster, options)?;
         let layout = self.read(&mut |_, key, value| Ok(import.add(key, value)?))?;
-        Ok((layout, import.run()))
+        Ok(Loaded {
+            layout,
+            result: import.run(),
+        })
     }
 
     /// Returns `None` if the keys do not ascend.
@@ -115,24 +127,24 @@ impl Source<'_> {
         let version = FileVersion::of(&fs::metadata(path)?);
 
         let mut import = AscendingImport::prepare(cluster, options)?;
-        let mut order = Order::Ascending;
-        let layout = self.read(&mut |bytes, key, value| {
-            order = import.add(bytes, key, value)?;
-            ensure!(order == Order::Ascending, "the keys do not ascend");
-            Ok(())
-        });
-        if order == Order::Unsorted {
-            return Ok(None);
-        }
+        let first_pass = self.read(
+            &mut |bytes, key, value| match import.add(bytes, key, value)? {
+                Order::Ascending => Ok(()),
+                Order::Unsorted => Err(Unsorted.into()),
+            },
+        );
 
-        let layout = layout?;
+        let layout = match first_pass {
+            Err(error) if error.is::<Unsorted>() => return Ok(None),
+            result => result?,
+        };
         version.require_current(&File::open(path)?)?;
 
         let result = import.run(&|bytes, visit| {
             let result = read_again(path, version, layout.as_ref(), bytes, visit);
             result.map_err(|error| format!("{}: {error:#}", path.display()))
         });
-        Ok(Some((layout, result)))
+        Ok(Some(Loaded { layout, result }))
     }
 
     /// Returns how the file was read, if it is a table.

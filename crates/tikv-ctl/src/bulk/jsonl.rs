@@ -33,7 +33,7 @@ fn parse(line: &[u8]) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
     if !line.trim_ascii().starts_with(b"{") {
         bail!("expected one JSON object per line");
     }
-    let line: Line = serde_json::from_slice(line)
+    let line: Line = serde_json::from_slice(line.trim_ascii_end())
         .map_err(|error| anyhow!(error.to_string().replace("line 1 ", "")))?;
     Ok((
         field("key", line.key, line.key_hex)?,
@@ -58,7 +58,7 @@ pub(super) fn read(
             break;
         }
         if !line.trim_ascii().is_empty() {
-            parse(line.trim_ascii_end())
+            parse(&line)
                 .and_then(|(key, value)| take(start..position, &key, &value))
                 .with_context(|| format!("line {number}"))?;
         }
@@ -96,6 +96,7 @@ mod tests {
     use crate::bulk::pairs::tests::parse;
 
     #[test_case("\u{feff}{\"key\":\"a\",\"value\":\"1\"}\r\n\r\n{\"value\":\"\",\"key_hex\":\"62\"}", "a=1|b="; "as saved on Windows")]
+    #[test_case("{\"key\":\"a\",\"value\":\"1\"}\x0c\n", "a=1"; "form feed")]
     #[test_case("\n{\"key\":\"a\",\"value\":1}", "line 2: invalid type: integer `1`, expected a string at column 20"; "number")]
     #[test_case("{\"key\":\"a\",\"value\":null}", "line 1: exactly one of value and value_hex must be a string"; "null")]
     #[test_case("{\"key\":\"\",\"value\":\"\"}", "line 1: the key is empty"; "empty key")]

@@ -24,8 +24,9 @@ pub(crate) enum BulkCommand {
     Restore(RestoreArgs),
     /// Load key-value pairs from a JSON Lines, CSV or TSV file by SST ingest
     ///
-    /// The file is checked and sorted before anything is written, which needs twice its size in
-    /// TMPDIR. Of several values for one key, the last is kept.
+    /// The file is checked before anything is written, and must not change during the import.
+    /// Unless its keys ascend, it is sorted, which needs twice its size in TMPDIR. Of several
+    /// values for one key, the last is kept.
     Import(ImportArgs),
     /// Write the key-value pairs of a range to a JSON Lines, CSV or TSV file
     Export(ExportArgs),

@@ -26,7 +26,7 @@ pub(super) struct Row {
     /// The number of the line in which the row starts, from 1.
     pub(super) line: u64,
     /// Where the row is in the input, with its line break.
-    pub(super) place: Range<u64>,
+    pub(super) byte_range: Range<u64>,
     pub(super) has_quotes: bool,
     pub(super) spans_lines: bool,
     bytes: Vec<u8>,
@@ -98,9 +98,9 @@ impl<R: BufRead> Rows<R> {
     /// call continues with the next line.
     pub(super) fn read(&mut self, row: &mut Row) -> anyhow::Result<bool> {
         while self.next_line()? {
-            row.place.start = self.position - self.line.len() as u64;
+            row.byte_range.start = self.position - self.line.len() as u64;
             self.read_fields(row)?;
-            row.place.end = self.position;
+            row.byte_range.end = self.position;
 
             if !row.is_blank() {
                 return Ok(true);

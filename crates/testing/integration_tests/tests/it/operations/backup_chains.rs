@@ -21,7 +21,7 @@ fn encoded(key: &str) -> Vec<u8> {
 }
 
 /// Returns the store's address and the request context for the region of a transactional key.
-fn route(site: &Site, key: &str) -> (String, Context) {
+pub(super) fn route(site: &Site, key: &str) -> (String, Context) {
     let pd = pd_client_at(&site.machines[0].pd);
     let header = pd.get_members(&Default::default()).unwrap().take_header();
 

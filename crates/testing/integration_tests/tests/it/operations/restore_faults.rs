@@ -67,6 +67,13 @@ fn resumed_restore_loads_what_was_deleted_meanwhile() {
     target.run("txn put key0002 other");
     target.run("unsafe-destroy-range key0200 key0300 --yes");
 
+    let with_new_timestamps = format!("{restore} --new-timestamps");
+    assert_fails(
+        &target,
+        &with_new_timestamps,
+        "has not asked for new timestamps",
+    );
+
     drop(server.take_requests());
     let output = target.run(&restore);
     assert_eq!(read(&target), read(&source));

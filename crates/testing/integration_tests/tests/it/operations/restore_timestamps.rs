@@ -1,14 +1,15 @@
 //! When a restore keeps the timestamps of a backup, and when it must give the pairs new ones.
 
 use client::Client;
-use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
+use kvproto::kvrpcpb::{CommitRequest, Op, PrewriteRequest, UnsafeDestroyRangeRequest};
 use kvproto::tikvpb::TikvClient;
 use serde_json::json;
 use test_case::test_case;
 
 use super::backup::{Pairs, cluster, directory, make_leader, pairs, read, write};
+use super::backup_chains::route;
 use super::site::Site;
-use crate::wire::channel;
+use crate::wire::{channel, put};
 
 /// Backs up a new cluster with `pairs` to `{dir}/full`.
 fn back_up(pairs: &Pairs, dir: &str) -> Site {
@@ -98,4 +99,59 @@ fn deletion_that_only_a_follower_still_has_hides_no_restored_pair() {
         make_leader(&target, number);
         assert_eq!(read(&target), expected, "server {number}");
     }
+}
+
+#[test]
+fn lock_of_a_crashed_client_hides_no_restored_pair_when_it_commits() {
+    let (_dir, dir) = directory();
+    let expected = pairs(30, 1);
+    back_up(&expected, &dir);
+
+    let target = cluster(1, "");
+    let (address, context) = route(&target, "key0001");
+    let store = TikvClient::new(channel(&address));
+
+    // It blocks no read, and records that the key has no version.
+    let mut lock = put(b"key0001", b"");
+    lock.set_op(Op::Lock);
+
+    let mut prewrite = PrewriteRequest::default();
+    prewrite.set_context(context.clone());
+    prewrite.set_start_version(target.timestamp());
+    prewrite.set_primary_lock(b"key0001".to_vec());
+    prewrite.set_lock_ttl(600_000);
+    prewrite.mut_mutations().push(lock);
+    assert_eq!(store.kv_prewrite(&prewrite).unwrap().get_errors(), []);
+
+    // The transaction has its commit timestamp before the restore, and its request comes after it.
+    let mut commit = CommitRequest::default();
+    commit.set_context(context);
+    commit.set_start_version(prewrite.get_start_version());
+    commit.set_commit_version(target.timestamp());
+    commit.mut_keys().push(b"key0001".to_vec());
+
+    restore(&target, &format!("{dir}/full"));
+
+    let response = store.kv_commit(&commit).unwrap();
+    assert!(
+        !response.has_error() && !response.has_region_error(),
+        "{response:?}"
+    );
+    assert_eq!(read(&target), expected);
+}
+
+#[test]
+fn full_backup_of_a_chain_keeps_its_timestamps() {
+    let (_dir, dir) = directory();
+    let full = pairs(600, 1);
+    let source = back_up(&full, &dir);
+    source.run("txn put key0002 changed");
+    source.run(&format!("backup {dir}/changes --since {dir}/full"));
+
+    let target = cluster(1, "");
+    let before_restore = target.timestamp();
+    restore(&target, &format!("{dir}/full {dir}/changes"));
+
+    assert_eq!(read(&target), read(&source));
+    assert_eq!(count_at(&target, before_restore, &full), full.len());
 }
