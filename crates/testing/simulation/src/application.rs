@@ -103,7 +103,7 @@ impl Application {
         outcome
     }
 
-    /// Tries once to release a lock that a hand-written request has met. Returns whether it is gone.
+    /// Tries to release a lock that a hand-written request has met. Returns whether it is gone.
     pub(crate) async fn resolve(&self, lock: &LockInfo) -> bool {
         // GC must spare the records that hold the transaction's status.
         let _guard = self.cluster.pd.keep(lock.get_lock_version().into());

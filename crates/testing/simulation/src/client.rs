@@ -119,7 +119,7 @@ impl Client {
         unreachable!("the loop ends only with a response")
     }
 
-    /// Resolves a lock whose transaction has ended, or else backs off. The caller repeats its request.
+    /// Resolves a lock whose transaction has ended, or else backs off. The caller then retries.
     pub(crate) async fn resolve(&self, lock: &LockInfo) {
         // A new process remembers no outcome, so that it asks the primary key each time.
         let application = Application::start(&self.cluster);

@@ -15,8 +15,7 @@ const KEY_BYTES_MAX: usize = 8 << 10;
 pub(super) const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 const NEEDS_A_TABLE: &str = "the flags for separators, headers, columns and quotes need CSV or TSV";
 
-/// Receives the pairs of a file in its order: the bytes of the file that each is in, its key and its
-/// value.
+/// Receives the pairs of a file in its order: where each is in the file, its key and its value.
 pub(super) type Take<'a> = dyn FnMut(Range<u64>, &[u8], &[u8]) -> anyhow::Result<()> + 'a;
 
 /// The format of a file, as its name and the flags tell it.

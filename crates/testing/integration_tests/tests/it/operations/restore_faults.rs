@@ -56,7 +56,9 @@ const LAST_KEY: &str = "q-LAST-Q";
 fn resumed_restore_loads_what_was_deleted_meanwhile() {
     let source = cluster(1, "");
     let server = ObjectServer::start();
-    write(&source, &pairs(1000, 1));
+
+    // Many more parts than the workers load at once, so that most are complete at the failure.
+    write(&source, &pairs(3000, 1));
     source.run(&format!("txn put {LAST_KEY} 1"));
     source.run(&format!("backup {} --compression lz4", s3_url(&server)));
 
