@@ -62,7 +62,7 @@ pub(super) fn write(site: &Site, pairs: &Pairs) {
 
 /// Like [`write`], which may leave the locks of secondary keys behind. A backup would resolve those
 /// one by one.
-fn write_and_unlock(site: &Site, pairs: &Pairs) {
+pub(super) fn write_and_unlock(site: &Site, pairs: &Pairs) {
     write(site, pairs);
 
     let exported = site.run("export - --format jsonl");
