@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use client::internal::{Located, Resolution};
+use client::internal::Located;
 use cluster_control::extension::Extension as _;
 use cluster_control::internal::{DigestRequest, PartDigests};
 use cluster_control::transfer::{Frame, PULL};
@@ -207,7 +207,7 @@ impl<'a> Scan<'a> {
         })
     }
 
-    /// Gets past a lock as a reading client does.
+    /// Gets past a lock, and those that follow it, as a reading client does.
     fn resolve(&self, lock: LockInfo, request: &mut BackupRequest) -> Attempt<()> {
         let start_ts = lock.get_lock_version();
         let keyspace_id = match self.keys.api_version {
@@ -216,14 +216,21 @@ impl<'a> Scan<'a> {
         };
 
         let client = self.session.client();
-        let resolution = client.resolve(keyspace_id, lock, request.end_version.into());
-        match self.session.wait(resolution)? {
-            Resolution::Released => {}
-            Resolution::Pushed => request.mut_context().mut_resolved_locks().push(start_ts),
-            Resolution::Alive => {
-                let cause = format!("the transaction {start_ts} holds a lock");
-                return Err(Failure::Transient(cause));
-            }
+        let read_ts = request.end_version.into();
+        let resolution = client.resolve_from(keyspace_id, lock, &request.end_key, read_ts);
+        let remaining = self.session.wait(resolution)?;
+
+        // The scan may ignore the locks of these transactions.
+        let ignored = request.mut_context().mut_resolved_locks();
+        ignored.extend(remaining.pushed);
+        ignored.sort_unstable();
+        ignored.dedup();
+
+        // The scan reaches the other live transactions later, or never.
+        let is_blocked = |lock: &LockInfo| lock.get_lock_version() == start_ts;
+        if remaining.alive.iter().any(is_blocked) {
+            let cause = format!("the transaction {start_ts} holds a lock");
+            return Err(Failure::Transient(cause));
         }
         Ok(())
     }

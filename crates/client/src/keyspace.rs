@@ -72,12 +72,17 @@ impl Keyspace {
         keys
     }
 
+    /// Returns the range of all its request keys.
+    pub(crate) fn whole_range(&self) -> KeyRange {
+        KeyRange::with_prefix(&self.prefix)
+    }
+
     /// Returns the request keys in `span`, or `None` if it is empty.
     pub(crate) fn request_range(&self, span: &KeySpan) -> Option<KeyRange> {
         let end = match &span.end {
             Some(end) if *end <= span.start => return None,
             Some(end) => self.request_key(end),
-            None => KeyRange::with_prefix(&self.prefix).end,
+            None => self.whole_range().end,
         };
 
         Some(KeyRange {

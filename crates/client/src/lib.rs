@@ -38,6 +38,7 @@ pub mod internal {
     pub use crate::client::over_transport;
     pub use crate::grpc::call_unary;
     pub use crate::lock_collector::{Collected, LockCollector, LockOutcome, LockPage};
+    pub use crate::lock_resolver::Remaining;
     pub use crate::message::{Request, Response};
     pub use crate::tool::{KeyForm, Located, Resolution, ToolClient, resolve_lock};
     pub use crate::transport::{CallError, PlacementDriver, Transport};

@@ -58,11 +58,11 @@ enum Primary {
 
 /// The locks that the resolver could not release.
 #[derive(Default)]
-pub(crate) struct Remaining {
+pub struct Remaining {
     /// The start timestamps of the transactions whose locks the reader may ignore.
-    pub(crate) pushed: Vec<u64>,
+    pub pushed: Vec<u64>,
     /// One lock of each transaction that the caller must wait for.
-    pub(crate) alive: Vec<LockInfo>,
+    pub alive: Vec<LockInfo>,
 }
 
 /// Locks that share a status check: those of one kind, one transaction and one primary key.

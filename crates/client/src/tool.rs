@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{Channel, ChannelBuilder, Environment};
-use kvproto::kvrpcpb::{Context, LockInfo};
+use kvproto::kvrpcpb::{Context, LockInfo, Op, ScanLockRequest};
 use kvproto::metapb::{Peer, Region};
 use pd_client::RpcClient;
 use runtime::Runtime;
@@ -13,9 +13,13 @@ use security::Security;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::grpc::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use crate::lock_resolver::Remaining;
 use crate::region_cache::Route;
-use crate::router::Router;
+use crate::router::{Router, Sent};
 use crate::{Client, Config, Result, grpc};
+
+/// The most locks that one call of [`ToolClient::resolve_from`] scans.
+const LOCK_PAGE_LIMIT: u32 = 1024;
 
 /// How the keys of a request compare with region boundaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,15 +165,57 @@ impl ToolClient {
         cluster.regions.set_leader(&located.route, leader);
     }
 
-    /// Resolves a lock in a keyspace, or outside of any, as a read at `read_ts` does.
-    pub async fn resolve(
+    /// Resolves `lock` as a read at `read_ts` does, and with it a page of the locks that follow it
+    /// in its region and keyspace, up to `end`.
+    ///
+    /// A request such as `Backup` reports only the first lock that it meets. One request for each
+    /// lock of a crashed client would take minutes.
+    pub async fn resolve_from(
         &self,
         keyspace_id: Option<u32>,
         lock: LockInfo,
+        end: &[u8],
         read_ts: TimeStamp,
-    ) -> Result<Resolution> {
-        resolve_lock(&self.in_keyspace(keyspace_id), lock, Some(read_ts)).await
+    ) -> Result<Remaining> {
+        let client = self.in_keyspace(keyspace_id);
+        let unread = KeyRange::new(&lock.key, end);
+
+        let mut locks = blocking_locks(client.router(), &unread, read_ts).await?;
+        locks.push(lock);
+
+        client.resolver().resolve(locks, Some(read_ts)).await
     }
+}
+
+/// Returns the first locks in `range` that block a read at `read_ts`, from the region of its start.
+/// It makes one attempt, and returns no locks if that fails: the read will meet them again.
+async fn blocking_locks(
+    router: &Router,
+    range: &KeyRange,
+    read_ts: TimeStamp,
+) -> Result<Vec<LockInfo>> {
+    let Some(range) = range.intersection(&router.keyspace().whole_range()) else {
+        return Ok(Vec::new());
+    };
+
+    let mut attempts = router.attempts();
+    let route = router.locate(&range.start, &mut attempts).await?;
+    let part = router.part_in(&range, &route);
+
+    let mut request = ScanLockRequest::default();
+    request.set_max_version(read_ts.into_inner());
+    request.set_start_key(part.start);
+    request.set_end_key(part.end);
+    request.set_limit(LOCK_PAGE_LIMIT);
+
+    let mut locks = match router.send(&route, request, &mut attempts).await? {
+        Sent::Served(response) => response.locks.into_vec(),
+        Sent::Retry | Sent::TooLarge(_) => Vec::new(),
+    };
+
+    // Other locks announce no new value, so a read ignores them.
+    locks.retain(|lock| matches!(lock.get_lock_type(), Op::Put | Op::Del));
+    Ok(locks)
 }
 
 /// Resolves a lock that a request of the caller's own has met. A reader passes its timestamp.

@@ -60,15 +60,6 @@ pub(super) fn write(site: &Site, pairs: &Pairs) {
     site.runtime.block_on(clients::write(&client(site), &pairs));
 }
 
-/// Like [`write`], which may leave the locks of secondary keys behind. A backup would resolve those
-/// one by one.
-pub(super) fn write_and_unlock(site: &Site, pairs: &Pairs) {
-    write(site, pairs);
-
-    let exported = site.run("export - --format jsonl");
-    assert_eq!(exported.matches("\"key\"").count(), pairs.len());
-}
-
 /// Returns all transactional pairs that start with a lowercase letter up to `q`.
 pub(super) fn read(site: &Site) -> Pairs {
     let mut found = None;
@@ -379,7 +370,7 @@ fn a_damaged_backup_or_a_wrong_key_changes_nothing() {
 fn an_interrupted_backup_resumes_at_its_timestamp() {
     let (source, (_dir, dir)) = (cluster(1, ""), directory());
     let expected = pairs(3000, 5);
-    write_and_unlock(&source, &expected);
+    write(&source, &expected);
     let mut backup = spawn_ctl(&source, &format!("backup {dir}/b --rate-limit 30KiB"), &dir);
     source.until("files are written", || ssts(Path::new(&dir)).len() > 4);
     backup.kill().unwrap();
@@ -398,7 +389,7 @@ fn resumed_backup_replaces_files_that_are_missing_or_altered() {
     let source = cluster(1, "");
     let (_dir, dir) = directory();
     let expected = pairs(3000, 5);
-    write_and_unlock(&source, &expected);
+    write(&source, &expected);
 
     // An interrupt saves the checkpoint.
     let mut backup = spawn_ctl(&source, &format!("backup {dir}/b --rate-limit 30KiB"), &dir);

@@ -3,6 +3,7 @@
 mod backup;
 mod backup_chains;
 mod backup_keyspaces;
+mod backup_locks;
 mod backup_storage;
 mod br;
 mod deployment;

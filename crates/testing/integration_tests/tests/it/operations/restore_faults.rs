@@ -7,7 +7,7 @@ use test_tools::object_server::{ObjectServer, Response};
 
 use super::backup::{
     V1_TTL, assert_fails, cluster, directory, make_leader, pairs, raw_client, read, read_raw, ssts,
-    write, write_and_unlock,
+    write,
 };
 use super::backup_storage::s3_url;
 use super::site::Site;
@@ -58,7 +58,7 @@ fn resumed_restore_loads_what_was_deleted_meanwhile() {
     let server = ObjectServer::start();
 
     // Many more parts than the workers load at once, so that most are complete at the failure.
-    write_and_unlock(&source, &pairs(3000, 1));
+    write(&source, &pairs(3000, 1));
     source.run(&format!("txn put {LAST_KEY} 1"));
     source.run(&format!("backup {} --compression lz4", s3_url(&server)));
 
