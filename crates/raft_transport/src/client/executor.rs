@@ -1,4 +1,4 @@
-//! The thread that drives the outgoing Raft streams of a client.
+//! The thread on which the outgoing Raft streams of a client connect, and wait after a failure.
 //!
 //! The background threads of the runtime also run work that grows with the data, such as region
 //! heartbeats. No region commits while its messages wait, so the streams do not share them.

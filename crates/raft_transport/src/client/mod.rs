@@ -5,7 +5,8 @@
 //! resends a message, but it reports each loss.
 //!
 //! 1. A store gets 1 to 4 streams, created with the first message to it. A region always uses the
-//!    same stream, so that its messages stay in order. All streams run on one dedicated thread.
+//!    same stream, so that its messages stay in order. The streams connect on one dedicated thread,
+//!    and each then sends on the gRPC thread of its connection.
 //! 2. Each stream has a queue that is bounded in bytes. A message that does not fit is reported to
 //!    [`RaftReports`] and dropped. So is a message above the size limit, which would end the stream
 //!    for all other regions.

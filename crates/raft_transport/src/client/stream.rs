@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::SinkExt as _;
+use futures::channel::oneshot;
 use futures::future::{Either, FutureExt as _, select};
 use grpcio::{ClientCStreamSender, WriteFlags};
 use kvproto::raft_serverpb::RaftMessage;
@@ -109,17 +110,44 @@ impl Stream {
         Some(())
     }
 
+    /// Connects, and sends until the call ends.
+    ///
+    /// The sending runs on the gRPC thread of the connection, which receives the completion of each
+    /// write anyway. On another thread, each batch would cost three wake-ups instead of one.
     async fn connect_and_send(&mut self) -> Result<Infallible, StreamError> {
-        // Dropping a channel cancels its calls, so it must live as long as the stream.
         let client = TikvClient::new(self.target.connect().await?);
         self.target.outage.lock().end();
+
+        // The task takes the place of this one as the consumer of the queue, until it has ended.
+        let mut stream = Stream::new(self.target.clone(), self.queue.clone());
+        stream.waiting = std::mem::take(&mut self.waiting);
+
+        let (result_sender, result) = oneshot::channel();
+        let executor = client.clone();
+        let task = async move {
+            let Err(error) = stream.call(&client).await;
+            let _ = result_sender.send((error, stream.waiting));
+        };
+        executor.spawn(self.target.until_stop(task));
+
+        let stopped = |_| StreamError::Broken("the node is stopping".to_owned());
+        let (error, unsent) = result.await.map_err(stopped)?;
+
+        self.waiting = unsent;
+        Err(error)
+    }
+
+    /// Makes a `BatchRaft` call, and sends messages until it ends.
+    async fn call(&mut self, client: &TikvClient) -> Result<Infallible, StreamError> {
         let (sender, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
+
         let ended = match select(end, pin!(self.send(sender))).await {
             Either::Left((ended, _)) => ended,
             // The status of the call is more informative than the error of sending a message.
             Either::Right(((), end)) => end.await,
         };
         ended?;
+
         let reason = "the other store has ended the stream".to_owned();
         Err(StreamError::Broken(reason))
     }
