@@ -38,6 +38,7 @@ mod rejected_steps;
 mod removal;
 mod resolved_ts;
 mod resource_groups;
+mod saturation;
 mod server;
 pub mod signal;
 mod stale_peers;

@@ -66,12 +66,11 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
         };
         resolved_ts.start(&config.resolved_ts, shutdown.clone());
         let regions = self.storage.engine().clone();
-        drop(crate::load_split::start(
-            regions,
-            config,
-            runtime,
-            shutdown.clone(),
-        ));
+
+        // The CPU usage of the process says nothing about a store that shares it with others.
+        let thresholds = config.split.thresholds();
+        crate::load_split::start(regions, move || thresholds, runtime, shutdown.clone());
+
         RegionWatch::new(self.storage, self.detector, self.pd, runtime, shutdown)
             .start(self.events);
     }

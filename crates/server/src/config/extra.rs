@@ -39,16 +39,20 @@ const STATUS_BODY_SIZE_MAX: ReadableSize = ReadableSize::mb(1);
 pub struct ExtraConfig {
     /// More keys of `[server]`.
     pub server: ExtraServerConfig,
+    /// More keys of `[split]`.
+    pub split: ExtraSplitConfig,
 }
 
 /// The keys that `POST /config` can change. Each is applied by the component that subscribed to it.
 impl OnlineConfig for ExtraConfig {
-    const ONLINE_KEYS: &'static [&'static str] = &["server.status-max-body-size"];
+    const ONLINE_KEYS: &'static [&'static str] =
+        &["server.status-max-body-size", "split.cpu-threshold"];
 }
 
 impl ExtraConfig {
     pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
         self.server.validate(problems);
+        self.split.validate(problems);
     }
 }
 
@@ -80,5 +84,35 @@ impl ExtraServerConfig {
             &STATUS_BODY_SIZE_MIN,
             &STATUS_BODY_SIZE_MAX,
         );
+    }
+}
+
+/// The keys of `[split]` beyond those of [`LoadSplitConfig`](super::LoadSplitConfig).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExtraSplitConfig {
+    /// Regions are split by load only while a gRPC thread or the whole process uses this share of
+    /// its CPU, or while reads queue up in the read pool. From 0 to 1. With 0 they are split
+    /// however idle the store is.
+    pub cpu_threshold: f64,
+}
+
+impl Default for ExtraSplitConfig {
+    fn default() -> Self {
+        ExtraSplitConfig { cpu_threshold: 0.8 }
+    }
+}
+
+impl ExtraSplitConfig {
+    fn validate(&self, problems: &mut Vec<Problem>) {
+        if !(0.0..=1.0).contains(&self.cpu_threshold) {
+            let value = self.cpu_threshold.to_string();
+            problems.push(Problem::new(
+                "split.cpu-threshold",
+                &value,
+                "must be from 0 to 1",
+            ));
+        }
     }
 }

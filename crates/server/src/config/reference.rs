@@ -56,7 +56,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("raftstore", &["RaftstoreConfig"]),
     ("raft-engine", &["RaftEngineConfig"]),
     ("coprocessor", &["CoprocessorConfig"]),
-    ("split", &["LoadSplitConfig"]),
+    ("split", &["LoadSplitConfig", "ExtraSplitConfig"]),
     ("resolved-ts", &["ResolvedTsConfig"]),
     ("backup", &["BackupConfig"]),
     ("import", &["ImportConfig"]),

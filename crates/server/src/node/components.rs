@@ -26,6 +26,7 @@ use futures::future::{join, select};
 use kv::OnFatal;
 use kvproto::metapb::Store;
 use lock_manager::Detector;
+use parking_lot::Mutex;
 use pd_client::{PdClient, RpcClient};
 use pd_group::Host as _;
 use raft_transport::SnapshotLimits;
@@ -42,6 +43,7 @@ use super::peer_port::PeerPort;
 use super::{Addrs, NodeBuilder};
 use crate::bootstrap::{Identity, bootstrap, highest_id, read_ident};
 use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
@@ -53,6 +55,7 @@ use crate::net::{self, Reservation};
 use crate::node_engine::{EngineContext, NodeEngine};
 use crate::node_state::NodeState;
 use crate::readiness::Readiness;
+use crate::saturation::Saturation;
 use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
@@ -551,8 +554,6 @@ impl Components {
         controller.register(keys, move |config| changed.set(&config.raftstore));
 
         crate::stale_peers::start(regions, pd.clone(), &self.runtime, shutdown.clone());
-        let set = load_split::start(regions.clone(), config, &self.runtime, shutdown.clone());
-        controller.register_prefix("split.", set);
         let heartbeats = Heartbeats {
             store_id: store.get_id(),
             registered: Some(store),
@@ -576,6 +577,37 @@ impl Components {
     fn heartbeat_shutdown(&mut self) -> Shutdown {
         let (_, shutdown) = self.heartbeats.get_or_insert_with(shutdown_pair);
         shutdown.clone()
+    }
+
+    /// Starts to split hot regions whenever the store is saturated.
+    fn split_by_load<N: NodeEngine>(&mut self, regions: &N, read_pool: &Pool) {
+        let controller = self.state.config();
+        let settings_of = |config: &NodeConfig| {
+            let cpu_threshold = config.extra.split.cpu_threshold;
+            (config.base.split.thresholds(), cpu_threshold)
+        };
+
+        let settings = Arc::new(Mutex::new(settings_of(&controller.config())));
+        let changed = settings.clone();
+        let keys = &[
+            "split.qps-threshold",
+            "split.byte-threshold",
+            "split.cpu-threshold",
+        ];
+        controller.subscribe(keys, move |config| *changed.lock() = settings_of(config));
+
+        let mut saturation = Saturation::new(read_pool.clone(), self.runtime.clock.clone());
+        let thresholds = move || {
+            let (thresholds, cpu_threshold) = *settings.lock();
+
+            match saturation.check(cpu_threshold) {
+                true => thresholds,
+                false => load_split::NEVER,
+            }
+        };
+
+        let shutdown = self.heartbeat_shutdown();
+        load_split::start(regions.clone(), thresholds, &self.runtime, shutdown);
     }
 
     fn pool(&mut self, name: &str, threads: usize) -> Result<Pool> {

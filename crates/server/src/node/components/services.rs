@@ -44,6 +44,7 @@ impl Components {
     ) -> Result<()> {
         let settings = config.storage();
         let reads = self.pool("unified-read", config.readpool.threads())?;
+        self.split_by_load(&storage_builder.regions, &reads);
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
         services.push(self.debug_service(config, &storage_builder));
@@ -135,8 +136,7 @@ impl Components {
                 slow_log: self.slow_log.clone(),
             };
             let (health, env) = (HealthService::new(), threads.env());
-            let mut server =
-                Server::with_service(options, service.clone(), health, env, &self.runtime)?;
+            let mut server = Server::with_service(options, service.clone(), health, env, &self.runtime)?;
             server.start();
             Ok(Some(server))
         };

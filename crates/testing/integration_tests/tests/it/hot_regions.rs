@@ -13,7 +13,7 @@ use crate::failures::{ctl, text};
 use crate::pd_ctl::Admin;
 
 const CONFIG: &str = "[raftstore]\npd-store-heartbeat-tick-interval = \"2s\"\n\
-    pd-heartbeat-tick-interval = \"2s\"\n[split]\nqps-threshold = 20";
+    pd-heartbeat-tick-interval = \"2s\"\n[split]\nqps-threshold = 20\ncpu-threshold = 0";
 const KEYS: usize = 48;
 
 /// Returns the stores that lead a hot region, and the number of those regions.

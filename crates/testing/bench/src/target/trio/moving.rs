@@ -23,6 +23,8 @@ use crate::random::Random;
 
 /// The clients that write during merges, and those that read a hot range.
 const CLIENTS: usize = 16;
+/// Enough to saturate a store, without which it splits no region.
+const HOT_READERS: usize = 512;
 const HOT_KEYS: u64 = 1000;
 const LOOK: Duration = Duration::from_millis(250);
 
@@ -176,7 +178,7 @@ impl Trio {
             let is_spread = BTreeSet::from_iter(&leaders).len() == self.members.len();
             Ok((is_spread.then_some(changed), leaders.len()))
         };
-        let readers = try_join_all((0..CLIENTS).map(read));
+        let readers = try_join_all((0..HOT_READERS).map(read));
         Ok(tokio.block_on(try_join(watch, readers))?.0)
     }
 
