@@ -44,6 +44,7 @@ pub use slow_log::SlowLog;
 /// release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::batch::GrpcYield;
     pub use crate::pessimistic::{
         future_acquire as pessimistic_lock, future_rollback as pessimistic_rollback,
     };

@@ -29,7 +29,7 @@ use runtime::{Clock, Runtime};
 use storage::Storage;
 use tracker::TrackerHandle;
 
-use crate::batch::WaitingBytes;
+use crate::batch::{GrpcYield, WaitingBytes};
 use crate::feedback::HealthFeedback;
 use crate::forward::{Forward, ForwardTargets};
 use crate::in_flight::InFlight;
@@ -55,6 +55,7 @@ pub struct Service<E: Engine, L: LockManager, F: KvFormat> {
     pub(crate) feedback: HealthFeedback,
     pub(crate) message_bytes_max: usize,
     pub(crate) waiting_bytes: WaitingBytes,
+    pub(crate) grpc_yield: Option<GrpcYield>,
     /// Receives Raft messages and snapshots from other stores.
     stores: RaftService,
     forward_targets: Option<Arc<dyn ForwardTargets>>,
@@ -71,6 +72,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
             feedback: self.feedback.clone(),
             message_bytes_max: self.message_bytes_max,
             waiting_bytes: self.waiting_bytes.clone(),
+            grpc_yield: self.grpc_yield.clone(),
             stores: self.stores.clone(),
             forward_targets: self.forward_targets.clone(),
         }
@@ -90,6 +92,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             slow_log: SlowLog::default(),
             message_bytes_max: MESSAGE_BYTES_MAX,
             waiting_bytes: WaitingBytes::default(),
+            grpc_yield: None,
             stores: RaftService::new(identity),
             forward_targets: None,
         }
@@ -118,6 +121,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     #[must_use]
     pub fn with_message_bytes_max(mut self, bytes: usize) -> Self {
         self.message_bytes_max = bytes;
+        self
+    }
+
+    /// Lets `BatchCommands` streams answer a burst of messages with one message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_grpc_yield(mut self, grpc_yield: GrpcYield) -> Self {
+        self.grpc_yield = Some(grpc_yield);
         self
     }
 

@@ -13,11 +13,24 @@ use api_version::KvFormat;
 use futures::future::Either;
 use kv::Engine;
 use lock_manager::LockManager;
+use mvcc::ValueEntry;
 
-use crate::get_runs::PointRead;
+use crate::get_runs::{GetCommand, PointRead, RawGetCommand};
 use crate::{Error, Result, Storage, metrics, statistics};
 
 impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
+    /// Returns the result of a get if it needs neither waiting nor disk I/O.
+    #[doc(hidden)]
+    pub fn try_get(&self, get: &GetCommand) -> Option<Result<Option<ValueEntry>>> {
+        self.get_from_memory(get)
+    }
+
+    /// Returns the result of a raw get if it needs neither waiting nor disk I/O.
+    #[doc(hidden)]
+    pub fn try_raw_get(&self, get: &RawGetCommand) -> Option<Result<Option<Vec<u8>>>> {
+        self.get_from_memory(get)
+    }
+
     /// Runs a single get, inline if possible.
     pub(crate) fn get_one<R: PointRead<E, L, F>>(
         &self,

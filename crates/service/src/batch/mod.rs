@@ -4,18 +4,16 @@
 //! any order and grouping. One task serves a stream, on the thread to which gRPC bound it:
 //!
 //! 1. *Receive.* The task reads a message, rejects it entirely if it is invalid as a whole, and
-//!    starts its sub-requests. Gets are grouped into runs for the read pool ([`runs`]). Every other
-//!    command starts in the storage at once and the task only awaits its result, so no sub-request
-//!    needs a task of its own here. Small commands execute inline while there are few, and in the
-//!    pool while there are many.
+//!    starts its sub-requests. It serves the gets of a small message inline, if their keys are in
+//!    memory. Other gets are grouped into runs for the read pool ([`runs`]). Every other command
+//!    starts in the storage at once and the task only awaits its result, so no sub-request needs a
+//!    task of its own here. Small commands execute inline while there are few, and in the pool
+//!    while there are many.
 //! 2. *Gather.* Runs push their responses into [`replies::ReplyQueue`] and wake the task; the other
 //!    futures wake it themselves.
-//! 3. *Send.* All ready responses go out as one message, unless the transport is still accepting
-//!    the previous one; responses that become ready meanwhile form the next message. So an idle
+//! 3. *Send.* All ready responses go out as one message, once the task has read the messages that
+//!    have already arrived ([`burst`]) and the transport has accepted the previous one. So an idle
 //!    stream responds at once and a busy one in large messages, with no timer to tune.
-//!
-//! A get changes threads twice: from gRPC to the read pool, and back together with its run. One
-//! that is alone on its stream is served like a unary call: inline, if its key is in memory.
 //!
 //! *Backpressure.* The task stops reading messages, which triggers gRPC flow control, while too
 //! many requests are outstanding or too many request or response bytes are held. The excess of a
@@ -39,6 +37,7 @@
 
 mod backlog;
 mod bulk;
+mod burst;
 mod deadline;
 mod dispatch;
 mod replies;
@@ -58,6 +57,7 @@ use futures::{FutureExt as _, Sink, SinkExt as _, Stream, StreamExt as _};
 use grpcio::{DuplexSink, RequestStream, RpcStatus, RpcStatusCode, WriteFlags};
 use kv::Engine;
 use kvproto::bounded;
+use kvproto::kvrpcpb::{GetRequest, RawGetRequest};
 use kvproto::tikvpb::{
     BatchCommandsRequest, BatchCommandsRequest_Request_oneof_cmd as Request, BatchCommandsResponse,
     BatchCommandsResponse_Response_oneof_cmd as Response,
@@ -74,6 +74,8 @@ use crate::{metrics, raw, txn};
 pub(crate) use backlog::WaitingBytes;
 use backlog::{Backlog, Entry};
 use bulk::BulkReads;
+use burst::Burst;
+pub use burst::GrpcYield;
 use deadline::Late;
 pub(crate) use dispatch::CARRIED;
 use dispatch::{Kind, Slot};
@@ -86,6 +88,9 @@ use transit::Transit;
 const REQUESTS_MAX: usize = 8192;
 /// Commands start in the pool while more than this number of requests are outstanding.
 const AT_ONCE_MAX: usize = 16;
+/// The gets of a message with more requests go to the read pool, even if they are cached. The two
+/// thread switches of a run then cost little for each get, and the pool has more threads.
+const INLINE_MESSAGE_MAX: usize = runs::RUN_MAX;
 /// Maximum total size of started requests. One message can exceed it.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 /// Maximum total size of unsent responses. It can be exceeded by one response per read pool thread,
@@ -130,11 +135,14 @@ struct Session<E: Engine, L: LockManager, F: KvFormat> {
     backlog: Backlog,
     arrived: Instant,
     transit: Transit,
+    /// Whether the last message is small enough for its gets to be tried on this thread.
+    tries_inline_gets: bool,
     gets: Run<GetCommand>,
     raw_gets: Run<RawGetCommand>,
     pending: FuturesUnordered<BoxFuture<'static, Event>>,
     replies: Arc<ReplyQueue>,
     ready: VecDeque<Reply>,
+    burst: Burst,
     sent: Sent,
     /// Requests that are started or queued and whose response has not been sent.
     outstanding: usize,
@@ -185,11 +193,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
         let waiting = service.waiting_bytes.clone();
         Session {
             pooled_service: service.clone().in_pool(),
+            burst: Burst::new(service.grpc_yield.clone()),
             service,
             peer,
             backlog: Backlog::new(Default::default(), Vec::new(), &waiting),
             arrived: now,
             transit: Transit::default(),
+            tries_inline_gets: false,
             gets: Run::default(),
             raw_gets: Run::default(),
             pending: FuturesUnordered::from_iter([closing.boxed()]),
@@ -295,6 +305,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             if self.ready.is_empty() || matches!(self.end, Some(End::Now(_))) {
                 return Poll::Ready(Ok(()));
             }
+
+            // A stream that is ending takes no further message.
+            if self.end.is_none() {
+                futures::ready!(self.burst.poll_end(cx, self.replies.bytes()));
+            }
+
             let message = self.compose();
             // If more follows, the transport may buffer this message before writing to the socket.
             let flags = WriteFlags::default().buffer_hint(!self.ready.is_empty());
@@ -382,9 +398,16 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
         {
             return Err(status);
         }
+
+        self.burst.on_message();
+        if self.sent.replies > 0 {
+            self.burst.on_overlap();
+        }
+
         self.arrived = self.service.clock.now();
         let sent_ns = message.get_client_send_time_ns();
         self.transit.take_in(sent_ns, self.arrived);
+        self.tries_inline_gets = requests <= INLINE_MESSAGE_MAX;
         self.backlog = Backlog::new(message, undecoded, &self.service.waiting_bytes);
         self.start_backlog();
         if !self.backlog.is_empty() {
@@ -483,35 +506,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
 
     fn start(&mut self, slot: Slot, cmd: Option<Request>) {
         match cmd {
-            Some(Request::Get(request)) if !self.has_one_request() => {
-                let call = self
-                    .service
-                    .begin(GET, &request, slot.arrived, self.peer.clone());
-                if let Some(error) = slot.rejection().or_else(|| request.check().err()) {
-                    let response = call.reject(error);
-                    self.replies.push(slot.reply(call, response, Response::Get));
-                } else {
-                    let command = txn::get_command(request, call.tracker());
-                    if self.gets.push(slot, call, command) {
-                        self.start_gets();
-                    }
-                }
-            }
-            Some(Request::RawGet(request)) if !self.has_one_request() => {
-                let call = self
-                    .service
-                    .begin(RAW_GET, &request, slot.arrived, self.peer.clone());
-                if let Some(error) = slot.rejection() {
-                    let response = call.reject(error);
-                    self.replies
-                        .push(slot.reply(call, response, Response::RawGet));
-                } else {
-                    let command = raw::get_command(request, call.tracker());
-                    if self.raw_gets.push(slot, call, command) {
-                        self.start_raw_gets();
-                    }
-                }
-            }
+            Some(Request::Get(request)) => self.start_get(slot, request),
+            Some(Request::RawGet(request)) => self.start_raw_get(slot, request),
             Some(Request::Empty(request)) => self.replies.push(slot.reply_empty(&request)),
             Some(cmd) => match self.service_now().start_batched(slot, cmd, &self.peer) {
                 Some(reply) => self.pending.push(reply),
@@ -521,9 +517,52 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
         }
     }
 
-    /// Returns whether the request that is being started is the only one of the stream.
-    fn has_one_request(&self) -> bool {
-        self.outstanding == 1 && self.backlog.is_empty()
+    fn start_get(&mut self, slot: Slot, request: GetRequest) {
+        let peer = self.peer.clone();
+        let call = self.service.begin(GET, &request, slot.arrived, peer);
+
+        if let Some(error) = slot.rejection().or_else(|| request.check().err()) {
+            let response = call.reject(error);
+            return self.replies.push(slot.reply(call, response, Response::Get));
+        }
+
+        let command = txn::get_command(request, call.tracker());
+        if self.tries_inline_gets
+            && let Some(found) = self.service.storage.try_get(&command)
+        {
+            let response = txn::get_response(call.region_id(), found);
+            return self.replies.push(slot.reply(call, response, Response::Get));
+        }
+
+        if self.gets.push(slot, call, command) {
+            self.start_gets();
+        }
+    }
+
+    fn start_raw_get(&mut self, slot: Slot, request: RawGetRequest) {
+        let peer = self.peer.clone();
+        let call = self.service.begin(RAW_GET, &request, slot.arrived, peer);
+
+        if let Some(error) = slot.rejection() {
+            let response = call.reject(error);
+            return self
+                .replies
+                .push(slot.reply(call, response, Response::RawGet));
+        }
+
+        let command = raw::get_command(request, call.tracker());
+        if self.tries_inline_gets
+            && let Some(found) = self.service.storage.try_raw_get(&command)
+        {
+            let response = raw::get_response(call.region_id(), found);
+            return self
+                .replies
+                .push(slot.reply(call, response, Response::RawGet));
+        }
+
+        if self.raw_gets.push(slot, call, command) {
+            self.start_raw_gets();
+        }
     }
 
     /// Returns the service for the next command. The stream's task executes small commands inline

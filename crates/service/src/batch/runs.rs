@@ -1,10 +1,10 @@
 //! Executes the point gets of one message in groups, called runs.
 //!
-//! Reading a cached key takes about as long as dispatching a task to another thread, so the gets of
-//! a message go to the read pool in runs that share a snapshot. The pool thread also builds the
-//! responses and pushes each to the stream's queue as soon as it is ready. It wakes the stream at
-//! the end of the run, or earlier if the run is slow: a stream woken for each response would send
-//! each in its own message.
+//! Dispatching a task to another thread takes longer than most gets. So the gets that the stream
+//! does not serve inline go to the read pool in runs that share a snapshot. The pool thread builds
+//! the responses and pushes each to the stream's queue as soon as it is ready. It wakes the stream
+//! at the end of the run, or earlier if the run is slow: a stream woken for each response would
+//! send each in its own message.
 
 use std::marker::PhantomData;
 use std::sync::Arc;

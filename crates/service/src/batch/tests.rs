@@ -22,6 +22,8 @@ use txn_types::TimeStamp;
 use super::*;
 use crate::ServiceIdentity;
 
+mod bursts;
+mod costs;
 mod ends;
 mod long_messages;
 
@@ -130,6 +132,10 @@ impl World {
     }
 
     fn with_message_bytes_max(bytes: usize) -> World {
+        Self::with_service(|service| service.with_message_bytes_max(bytes))
+    }
+
+    fn with_service(configure: impl FnOnce(TestService) -> TestService) -> World {
         let stepper = Stepper::new(1);
         let runtime = stepper.runtime();
         let engine = MemEngine::new();
@@ -160,8 +166,7 @@ impl World {
             cluster_id: 7,
             store_id: STORE,
         };
-        let service: TestService =
-            Service::new(storage, identity, runtime.clock.clone()).with_message_bytes_max(bytes);
+        let service = configure(Service::new(storage, identity, runtime.clock.clone()));
         let mut session = Session::new(service.clone(), "test".to_owned());
         let replies = session.replies.clone();
         let (requests, mut taken) = mpsc::unbounded();
@@ -407,7 +412,8 @@ fn pooled(world: &World, ids: std::ops::Range<u64>) -> usize {
 }
 
 #[test]
-fn only_a_get_that_is_alone_stays_off_the_read_pool() {
+fn cached_gets_of_a_small_message_stay_off_the_read_pool() {
+    const SMALL: u64 = INLINE_MESSAGE_MAX as u64;
     let world = World::new();
     world.put(b"k", b"v");
 
@@ -422,9 +428,9 @@ fn only_a_get_that_is_alone_stays_off_the_read_pool() {
         has_task
     };
 
-    assert!(!uses_pool(1..2));
-    assert!(uses_pool(2..4));
-    assert_eq!(world.received.ids(), [1, 2, 3]);
+    assert!(!uses_pool(0..SMALL));
+    assert!(uses_pool(SMALL..2 * SMALL + 1));
+    assert_eq!(world.received.ids(), Vec::from_iter(0..=2 * SMALL));
 }
 
 #[test]

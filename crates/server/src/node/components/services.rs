@@ -136,7 +136,8 @@ impl Components {
                 slow_log: self.slow_log.clone(),
             };
             let (health, env) = (HealthService::new(), threads.env());
-            let mut server = Server::with_service(options, service.clone(), health, env, &self.runtime)?;
+            let service = service.clone().with_grpc_yield(threads.grpc_yield());
+            let mut server = Server::with_service(options, service, health, env, &self.runtime)?;
             server.start();
             Ok(Some(server))
         };
