@@ -16,6 +16,10 @@ use crate::members::Group;
 use crate::port::Backend;
 use crate::{Error, PdConfig, Result, health, http};
 
+/// The new calls that gRPC can hand to a thread at once. Debian's gRPC visits every slot in each
+/// operation of the thread, which an embedded PD shares with its store.
+const CALL_SLOTS: usize = 64;
+
 /// The maximum size of a received message, far above any heartbeat or client request. Decoding
 /// holds up to 3 copies of it in memory.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -119,7 +123,9 @@ pub fn grpc_server(
         .keepalive_time(Duration::from_secs(10))
         .keepalive_timeout(Duration::from_secs(3))
         .build_args();
-    ServerBuilder::new(env).channel_args(args)
+    ServerBuilder::new(env)
+        .channel_args(args)
+        .requests_slot_per_cq(CALL_SLOTS)
 }
 
 /// Stores the defaults that clients expect in every cluster, before the first client can connect. A

@@ -22,6 +22,10 @@ use crate::config::ServerConfig;
 /// The largest message that gRPC can send.
 pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
+/// The new calls that gRPC can hand to a thread at once. Further ones wait inside gRPC. With
+/// grpcio's default of 1,024, Debian's gRPC spends 4 % of a get on a check that visits every slot.
+const CALL_SLOTS: usize = 64;
+
 /// Creates a gRPC service to register next to the store's services.
 pub type ServiceFactory = Box<dyn Fn() -> grpcio::Service + Send>;
 
@@ -92,6 +96,7 @@ impl<S: Tikv + Send + Clone + 'static> GrpcBuilderFactory for BuilderFactory<S> 
             .build_args();
         let mut builder = ServerBuilder::new(env)
             .channel_args(args)
+            .requests_slot_per_cq(CALL_SLOTS)
             .register_service(create_tikv(self.kv_service.clone()))
             .register_service(create_health(self.health.clone()));
         for factory in &self.more {

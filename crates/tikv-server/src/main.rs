@@ -1,6 +1,8 @@
 //! The server binary: flags, logging, one node, signals. Everything else is in the `server` crate.
 #![doc = include_str!("../README.md")]
 
+#[cfg(system_abseil)]
+mod abseil;
 mod flags;
 mod heap;
 
@@ -47,6 +49,10 @@ fn main() {
     unsafe {
         security::use_system_resolver();
     }
+
+    #[cfg(system_abseil)]
+    abseil::ignore_lock_order();
+
     let status = run(Flags::parse()).unwrap_or_else(|error| {
         print_line(
             &mut std::io::stderr(),

@@ -172,7 +172,7 @@ pub struct ServerConfig {
     /// Status server address advertised to PD. If empty, `server.status-addr` is used, or no
     /// address if that is a wildcard address.
     pub advertise_status_addr: String,
-    /// Number of gRPC threads. 0 means a third of the CPUs, at least 1 and at most 5.
+    /// Number of gRPC threads. 0 means half of the CPUs, at least 1 and at most 8.
     pub grpc_concurrency: usize,
     /// Maximum number of concurrent streams on one gRPC connection.
     pub grpc_concurrent_stream: u32,
@@ -298,7 +298,7 @@ impl ServerConfig {
     /// Returns the number of gRPC threads.
     pub fn grpc_threads(&self) -> usize {
         match self.grpc_concurrency {
-            0 => (sys::cpu_count() / 3).clamp(1, 5),
+            0 => (sys::cpu_count() / 2).clamp(1, 8),
             set => set,
         }
     }
