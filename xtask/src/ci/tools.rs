@@ -13,9 +13,10 @@ use crate::process::{self, ask};
 use crate::setup::{self, Machine};
 
 /// The variables of programs that no registry offers.
-const NEVER_INSTALLED: [&str; 5] = [
+const NEVER_INSTALLED: [&str; 6] = [
     "BR",
     "GO_TPC",
+    "GO_YCSB",
     "TIDB_SERVER",
     "TIKV_RELEASED_SERVER",
     "TIKV_TEST_PD_CTL",

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
+const ROCKSDB_THREAD_PREFIX: &str = "rocksdb";
+
 /// RocksDB counts as idle after this time without CPU use.
 const COMPACTION_PAUSE: Duration = Duration::from_millis(500);
 const COMPACTIONS_MAX: Duration = Duration::from_secs(600);
@@ -43,9 +45,57 @@ fn duration_of(ticks: u64) -> Duration {
     Duration::from_secs_f64(ticks as f64 / per_second as f64)
 }
 
+/// What processes have used, in counts that do not depend on the speed of the machine.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    /// Those of the threads that are alive.
+    pub(crate) context_switches: u64,
+    /// The bytes for the disk, without those of files that were deleted before their writeback.
+    pub(crate) written_bytes: u64,
+}
+
+impl Counts {
+    pub(crate) fn of(pids: &[u32]) -> anyhow::Result<Counts> {
+        let mut counts = Counts::default();
+
+        for pid in pids {
+            let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
+            let cancelled_bytes = count_of(&io, "cancelled_write_bytes:");
+            counts.written_bytes += count_of(&io, "write_bytes:").saturating_sub(cancelled_bytes);
+
+            for thread in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
+                // A thread may end during the scan.
+                let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+                counts.context_switches += count_of(&status, "voluntary_ctxt_switches:");
+                counts.context_switches += count_of(&status, "nonvoluntary_ctxt_switches:");
+            }
+        }
+        Ok(counts)
+    }
+
+    pub(crate) fn since(self, earlier: Counts) -> Counts {
+        Counts {
+            context_switches: self
+                .context_switches
+                .saturating_sub(earlier.context_switches),
+            written_bytes: self.written_bytes.saturating_sub(earlier.written_bytes),
+        }
+    }
+}
+
+fn count_of(text: &str, name: &str) -> u64 {
+    let count = value_of(text, name).and_then(|value| value.parse().ok());
+    count.unwrap_or(0)
+}
+
 /// Waits until the RocksDB threads of these processes have been idle for a moment.
 pub(crate) fn until_compactions_end(pids: &[u32]) -> anyhow::Result<()> {
-    until_idle(pids, "rocksdb")
+    until_idle(pids, ROCKSDB_THREAD_PREFIX)
+}
+
+/// Returns the CPU time of the flushes and compactions of a process.
+pub(crate) fn rocksdb_cpu_time(pid: u32) -> anyhow::Result<Duration> {
+    cpu_time_of(pid, |name| name.starts_with(ROCKSDB_THREAD_PREFIX))
 }
 
 /// Waits until the threads whose names start with `prefix` have been idle for a moment.

@@ -7,11 +7,14 @@ mod checks;
 mod closed;
 mod mux;
 mod open;
+mod program;
 mod redis;
 mod rows;
+pub(crate) mod sql;
 mod stream;
 mod threads;
 mod tso;
+pub(crate) mod ycsb;
 
 pub(crate) use batched::{Batched, batched};
 pub(crate) use checks::{
@@ -20,6 +23,7 @@ pub(crate) use checks::{
 pub(crate) use closed::{closed_loop, closed_loop_with_rest};
 pub(crate) use mux::Mux;
 pub(crate) use open::{OpenLoop, OpenSample, open_loop};
+pub(crate) use program::Completed;
 pub(crate) use redis::{RedisCommand, encode, exchange, redis};
 pub(crate) use rows::scan_rows;
 pub(crate) use threads::threads;

@@ -26,10 +26,13 @@ mod region_layer;
 mod regions;
 mod release;
 mod replication;
+mod rivals;
 mod rust_client;
 mod service;
+mod sql;
 mod three_nodes;
 mod writes;
+mod ycsb;
 
 use anyhow::Context;
 
@@ -57,6 +60,36 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "idle-connections",
         about: "memory per idle connection",
         run: |lab| repeated(lab, service::idle_connections),
+    },
+    Scenario {
+        name: "idle-cpu",
+        about: "CPU of three idle servers, against those of the last release",
+        run: release::idle_cpu,
+    },
+    Scenario {
+        name: "ycsb",
+        about: "go-ycsb on 12 regions, against TiKV",
+        run: ycsb::even_layout,
+    },
+    Scenario {
+        name: "ycsb-defaults",
+        about: "go-ycsb with default settings and no split by hand, against TiKV",
+        run: ycsb::default_layout,
+    },
+    Scenario {
+        name: "ycsb-large",
+        about: "go-ycsb on data beyond the block cache and on 64 KB values, against TiKV",
+        run: ycsb::large_data,
+    },
+    Scenario {
+        name: "sysbench",
+        about: "sysbench through TiDB, against TiKV",
+        run: sql::sysbench,
+    },
+    Scenario {
+        name: "tpcc",
+        about: "TPC-C through TiDB, against TiKV",
+        run: sql::tpcc,
     },
     Scenario {
         name: "kv-get",

@@ -10,11 +10,12 @@ use integration_tests::{ServerBuilder, TikvServer};
 use super::failover::{LED, WRITTEN_REGIONS, quantile};
 use super::line::{Line, Target};
 use super::loads;
+use super::rivals::{self, BLOCK_CACHE_MIB, Rival};
 use crate::lab::{Lab, Load};
 use crate::load::{self, Batched};
 use crate::procfs;
 use crate::sample::Sample;
-use crate::target::{Tikv, Trio};
+use crate::target::{Layout, Stores, Tikv, Trio};
 use crate::window::Timing;
 
 const SCENARIO: &str = "release";
@@ -78,6 +79,37 @@ pub(super) fn release(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         lab.compare(line(what, goal), &workload(&ours), &released, metric)
     };
     ROWS.into_iter().map(compare).collect()
+}
+
+/// Compares the CPU time of three idle servers, each with a PD member. Both sides idle at once.
+pub(super) fn idle_cpu(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let what = "3 nodes: CPU when idle ÷ the last release";
+    let line = Line::new("idle-cpu", what).target(Target::AtMost(0.5));
+
+    let rival = match Rival::released() {
+        Ok(rival) => rival,
+        Err(reason) => return Ok(vec![line.remark(reason)]),
+    };
+    let sides = rivals::start_both(lab, &rival, |build| {
+        Stores::start(&lab.tokio, build, Layout::Automatic, BLOCK_CACHE_MIB)
+    })?;
+
+    let cpu_seconds = |stores: &Stores| {
+        let times = stores.pids().into_iter().map(procfs::cpu_time);
+        Ok(times.sum::<anyhow::Result<Duration>>()?.as_secs_f64())
+    };
+
+    // The idle periods are the measurement. The first lets the work of the start end.
+    std::thread::sleep(lab.settings.settle);
+
+    let ratio = lab.repeat(line.target, |lab, _| {
+        let before = sides.try_map(cpu_seconds)?;
+        std::thread::sleep(lab.settings.settle);
+        let after = sides.try_map(cpu_seconds)?;
+
+        Ok((after.ours - before.ours) / (after.rival - before.rival).max(f64::EPSILON))
+    })?;
+    Ok(vec![line.estimate(ratio, "")])
 }
 
 /// Compares the idle memory and the failover time of three servers with many regions.

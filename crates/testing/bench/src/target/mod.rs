@@ -14,6 +14,8 @@ mod regions;
 mod replicated;
 mod slow_compaction;
 mod store;
+mod stores;
+mod tidb;
 mod tikv;
 mod trio;
 
@@ -28,5 +30,7 @@ pub(crate) use redis::{Fsync, Redis};
 pub(crate) use regions::LargeRegion;
 pub(crate) use slow_compaction::SlowCompactionStore;
 pub(crate) use store::{Pending, Store, bytes_of_thread};
+pub(crate) use stores::{Build, Layout, Stores};
+pub(crate) use tidb::Tidb;
 pub(crate) use tikv::{CommandTimes, Tikv};
 pub(crate) use trio::{Fault, Trio};

@@ -1,7 +1,9 @@
 //! Runs each load against the server until it has completed an operation. Checks that the loads
 //! produce results, but not the values.
 
-use bench::{Lab, Programs, Progress, Settings, Verdict, run_scenario};
+use std::process::Command;
+
+use bench::{Lab, Programs, Progress, Report, Settings, Verdict, run_scenario};
 use integration_tests::binaries;
 
 #[test]
@@ -51,6 +53,33 @@ fn flood_produces_results() {
     for line in lines {
         assert!(line.value.is_some_and(f64::is_finite), "{line:?}");
     }
+}
+
+/// Our own server stands in for the last release.
+#[test]
+fn published_load_generator_produces_results() {
+    let Some(ycsb) = test_tools::skip::program("GO_YCSB") else {
+        return;
+    };
+    let server = binaries::tikv_server().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
+    bench.args(["--mode", "smoke", "--only", "ycsb", "--out"]);
+    bench.arg(directory.path());
+    bench.env("TIKV_TEST_BINARIES", server.parent().unwrap());
+    bench.env("TIKV_RELEASED_SERVER", &server);
+    bench.env("GO_YCSB", ycsb);
+    bench.env_remove("REAL_TIKV_SERVER");
+    assert!(bench.status().unwrap().success());
+
+    let json = std::fs::read_to_string(directory.path().join("latest.json")).unwrap();
+    let report = Report::from_json(&json).unwrap();
+
+    // Seven workloads, two APIs and two numbers of threads, and their mean.
+    let values: Vec<f64> = report.lines.iter().filter_map(|line| line.value).collect();
+    assert_eq!(values.len(), 7 * 2 * 2 + 1);
+    assert!(values.iter().all(|value| *value > 0.0), "{values:?}");
 }
 
 /// Memory usage is deterministic, so this test checks the verdicts.

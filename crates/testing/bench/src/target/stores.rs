@@ -1,0 +1,298 @@
+//! Three stores and their PD for the published clients: this build, the last release, or TiKV.
+//!
+//! All sides get the same block cache, and otherwise their own defaults. They are set up only
+//! through PD's HTTP API, which they share.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use integration_tests::{Process, TikvServer, free_address, request};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use super::ready::{ready, until};
+use super::replicated::NO_LOAD_SPLITS;
+
+const STORES: usize = 3;
+
+/// How long a cluster may take for each step of its set-up.
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// TiKV would reserve 5 GiB on the disk. Without a capacity, PD would judge it by the free share of
+/// the whole disk, and might place no replicas.
+const TIKV_CONFIG: &str = "[storage]\nreserve-space = '0MiB'\n[raftstore]\ncapacity = '16GiB'\n";
+
+/// TiKV has no value that turns the first two thresholds off.
+const TIKV_NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 1000000000\n\
+    byte-threshold = 1000000000000\nregion-cpu-overload-threshold-ratio = 0.0\n";
+
+const TIKV_PD_CONFIG: &str = "[dashboard]\nenable-telemetry = false\n";
+
+/// The programs of a cluster.
+#[derive(Clone, Debug)]
+pub(crate) enum Build {
+    Ours,
+    Released(PathBuf),
+    Tikv { server: PathBuf, pd: PathBuf },
+}
+
+/// How the regions get their boundaries and leaders.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Layout<'a> {
+    /// The stores and PD, with their default settings.
+    Automatic,
+    /// The regions start at these keys, the stores lead them in turn, and nothing changes that.
+    Fixed(&'a [Vec<u8>]),
+}
+
+/// The processes of a cluster. Dropping them kills them and removes their data.
+enum Servers {
+    WithEmbeddedPd(Vec<TikvServer>),
+    // The processes come first: they must be dead before their directory is removed.
+    WithSeparatePd {
+        processes: Vec<Process>,
+        _home: TempDir,
+    },
+}
+
+/// A running cluster with three replicas of each region.
+pub(crate) struct Stores {
+    servers: Servers,
+    pd: SocketAddr,
+}
+
+impl Stores {
+    pub(crate) fn start(
+        tokio: &Runtime,
+        build: &Build,
+        layout: Layout<'_>,
+        block_cache_mib: u64,
+    ) -> anyhow::Result<Stores> {
+        let mut config = match (layout, build) {
+            (Layout::Automatic, _) => String::new(),
+            (Layout::Fixed(_), Build::Tikv { .. }) => TIKV_NO_LOAD_SPLITS.to_owned(),
+            (Layout::Fixed(_), _) => format!("{NO_LOAD_SPLITS}\n"),
+        };
+        config += &format!("[storage.block-cache]\ncapacity = '{block_cache_mib}MiB'\n");
+
+        let stores = match build {
+            Build::Ours => start_ours(tokio, None, &config)?,
+            Build::Released(program) => start_ours(tokio, Some(program), &config)?,
+            Build::Tikv { server, pd } => start_tikv(tokio, server, pd, &config)?,
+        };
+
+        stores.until_replicated(tokio)?;
+        if let Layout::Fixed(split_keys) = layout {
+            stores.split(tokio, split_keys)?;
+            stores.spread_leaders(tokio)?;
+        }
+        Ok(stores)
+    }
+
+    /// Returns the address of a PD member.
+    pub(crate) fn pd(&self) -> SocketAddr {
+        self.pd
+    }
+
+    /// Returns the process ids of the stores and of PD.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        match &self.servers {
+            Servers::WithEmbeddedPd(servers) => servers.iter().map(TikvServer::pid).collect(),
+            Servers::WithSeparatePd { processes, .. } => {
+                processes.iter().map(Process::pid).collect()
+            }
+        }
+    }
+
+    /// Returns the regions in key order.
+    fn regions(&self, tokio: &Runtime) -> anyhow::Result<Vec<Value>> {
+        let response = call_pd(tokio, self.pd, "regions", None)?;
+
+        let mut regions = response["regions"].as_array().cloned().unwrap_or_default();
+        regions.sort_by_key(|region| region["start_key"].as_str().map(str::to_owned));
+        Ok(regions)
+    }
+
+    fn until_replicated(&self, tokio: &Runtime) -> anyhow::Result<()> {
+        until(TIMEOUT, || {
+            // PD fails the request until the first store has bootstrapped the cluster.
+            let regions = self.regions(tokio).unwrap_or_default();
+            let is_done = !regions.is_empty() && regions.iter().all(is_replicated);
+
+            let missing = || format!("not all regions have {STORES} voters: {regions:?}");
+            Ok(is_done.then_some(()).ok_or_else(missing))
+        })
+    }
+
+    fn split(&self, tokio: &Runtime, split_keys: &[Vec<u8>]) -> anyhow::Result<()> {
+        let no_scheduling = json!({
+            "merge-schedule-limit": 0,
+            "leader-schedule-limit": 0,
+            "hot-region-schedule-limit": 0,
+        });
+        call_pd(tokio, self.pd, "config", Some(&no_scheduling))?;
+
+        let hex_keys: Vec<String> = split_keys.iter().map(|key| hex(key)).collect();
+        let split = json!({ "split_keys": hex_keys, "retry_limit": 5 });
+        call_pd(tokio, self.pd, "regions/split", Some(&split))?;
+
+        until(TIMEOUT, || {
+            let regions = self.regions(tokio)?;
+            let starts_region =
+                |key: &&String| regions.iter().any(|region| region["start_key"] == **key);
+
+            Ok(match hex_keys.iter().find(|key| !starts_region(key)) {
+                Some(key) => Err(format!("no region starts at {key}")),
+                None => Ok(()),
+            })
+        })
+    }
+
+    fn spread_leaders(&self, tokio: &Runtime) -> anyhow::Result<()> {
+        let response = call_pd(tokio, self.pd, "stores", None)?;
+        let stores = response["stores"]
+            .as_array()
+            .context("PD lists no stores")?;
+        let store_ids: Vec<&Value> = stores.iter().map(|entry| &entry["store"]["id"]).collect();
+
+        until(TIMEOUT, || {
+            let mut misplaced = 0;
+
+            for (region, store_id) in self.regions(tokio)?.iter().zip(store_ids.iter().cycle()) {
+                if region["leader"]["store_id"] == **store_id {
+                    continue;
+                }
+                misplaced += 1;
+
+                // PD rejects the operator while the region has one, and the next poll tries again.
+                let transfer = json!({
+                    "name": "transfer-leader",
+                    "region_id": region["id"],
+                    "to_store_id": store_id,
+                });
+                let _ = call_pd(tokio, self.pd, "operators", Some(&transfer));
+            }
+
+            Ok(match misplaced {
+                0 => Ok(()),
+                _ => Err(format!("{misplaced} leaders have not moved")),
+            })
+        })
+    }
+}
+
+fn start_ours(tokio: &Runtime, program: Option<&Path>, config: &str) -> anyhow::Result<Stores> {
+    let builder = || {
+        let builder = TikvServer::builder().config(config).any_pd_peer_port();
+
+        match program {
+            Some(program) => builder.installed(program.to_owned()),
+            None => builder,
+        }
+    };
+
+    let mut servers = vec![tokio.block_on(builder().start())?];
+    while servers.len() < STORES {
+        let joining = builder().join(&servers[0]);
+        servers.push(tokio.block_on(joining.start())?);
+    }
+
+    let endpoints = servers[0].pd_endpoints();
+    let pd = endpoints.first().context("no PD endpoint")?.parse()?;
+
+    Ok(Stores {
+        servers: Servers::WithEmbeddedPd(servers),
+        pd,
+    })
+}
+
+fn start_tikv(
+    tokio: &Runtime,
+    server_program: &Path,
+    pd_program: &Path,
+    config: &str,
+) -> anyhow::Result<Stores> {
+    let home = TempDir::with_prefix("bench-tikv-")?;
+    fs::write(home.path().join("pd.toml"), TIKV_PD_CONFIG)?;
+    fs::write(
+        home.path().join("tikv.toml"),
+        format!("{TIKV_CONFIG}{config}"),
+    )?;
+
+    let pd = free_address();
+    let mut command = Command::new(pd_program);
+    command.current_dir(&home);
+    command.args(["--config=pd.toml", "--data-dir=pd", "--name=pd"]);
+    command.arg(format!("--client-urls=http://{pd}"));
+    command.arg(format!("--peer-urls=http://{}", free_address()));
+
+    let mut pd_process = Process::spawn_command("PD", command, &home.path().join("pd.log"))?;
+    ready("PD", &mut pd_process, TIMEOUT, || {
+        call_pd(tokio, pd, "leader", None)
+    })?;
+
+    let mut processes = vec![pd_process];
+    for number in 0..STORES {
+        let status = free_address();
+
+        let mut command = Command::new(server_program);
+        command.current_dir(&home);
+        command.arg("--config=tikv.toml");
+        command.arg(format!("--data-dir=store-{number}"));
+        command.arg(format!("--pd-endpoints={pd}"));
+        command.arg(format!("--addr={}", free_address()));
+        command.arg(format!("--status-addr={status}"));
+
+        let log = home.path().join(format!("store-{number}.log"));
+        let mut process = Process::spawn_command("TiKV", command, &log)?;
+        ready("TiKV", &mut process, TIMEOUT, || {
+            tokio.block_on(integration_tests::get(status, "/status"))
+        })?;
+        processes.push(process);
+    }
+
+    Ok(Stores {
+        servers: Servers::WithSeparatePd {
+            processes,
+            _home: home,
+        },
+        pd,
+    })
+}
+
+/// Sends a `GET` to PD's API, or a `POST` if there is a body.
+fn call_pd(
+    tokio: &Runtime,
+    pd: SocketAddr,
+    path: &str,
+    body: Option<&Value>,
+) -> anyhow::Result<Value> {
+    let path = format!("/pd/api/v1/{path}");
+    let (method, body) = match body {
+        Some(body) => ("POST", body.to_string()),
+        None => ("GET", String::new()),
+    };
+
+    let response = tokio.block_on(request(pd, method, &path, &[], body.as_bytes()))?;
+    ensure!(response.status == 200, "{method} {path}: {}", response.body);
+
+    serde_json::from_str(&response.body).with_context(|| format!("{method} {path}"))
+}
+
+fn is_replicated(region: &Value) -> bool {
+    let peers = region["peers"].as_array().into_iter().flatten();
+    let voters = peers.filter(|peer| peer["role_name"] == "Voter");
+
+    voters.count() == STORES
+}
+
+/// Formats a key as PD does.
+fn hex(key: &[u8]) -> String {
+    let digits: Vec<String> = key.iter().map(|byte| format!("{byte:02X}")).collect();
+    digits.concat()
+}
