@@ -188,10 +188,10 @@ impl Stores {
 
 fn start_ours(tokio: &Runtime, program: Option<&Path>, config: &str) -> anyhow::Result<Stores> {
     let builder = || {
-        let builder = TikvServer::builder().config(config).any_pd_peer_port();
+        let builder = TikvServer::builder().config(config);
 
         match program {
-            Some(program) => builder.installed(program.to_owned()),
+            Some(program) => builder.installed(program.to_owned()).any_pd_peer_port(),
             None => builder,
         }
     };
