@@ -10,9 +10,9 @@ use txn_types::Key;
 
 use super::program::{self, Completed, number_after};
 
-/// A key is this prefix and a hash in decimal. Nine in ten hashes have 19 digits.
-const KEY_PREFIX: &str = "usertable:user";
-const LONG_HASHES: Range<u64> = 10_u64.pow(18)..i64::MAX as u64;
+/// The parameters of the 64-bit FNV-1a hash.
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
 
 /// The connections to each store, as in TiDB. go-ycsb's own default of 128 would batch nothing.
 const CONNECTIONS: usize = 4;
@@ -32,20 +32,34 @@ impl Api {
         }
     }
 
-    /// Returns the boundaries of `count` regions with about equally many records.
-    pub(crate) fn split_keys(self, count: u64) -> Vec<Vec<u8>> {
-        let step = (LONG_HASHES.end - LONG_HASHES.start) / count;
+    /// Returns the boundaries of `count` regions that share the first `records` records evenly.
+    ///
+    /// They must come from the keys themselves, because the hash does not scatter small numbers:
+    /// the keys of the first 15,000 records all start with the digits 62 or 63.
+    pub(crate) fn split_keys(self, records: u64, count: usize) -> Vec<Vec<u8>> {
+        let mut keys: Vec<String> = (0..records).map(key_of).collect();
+        keys.sort_unstable();
 
-        let boundary = |number: u64| {
-            let key = format!("{KEY_PREFIX}{}", LONG_HASHES.start + number * step);
+        let boundary = |region: usize| {
+            let key = keys[keys.len() * region / count].as_bytes();
 
             match self {
-                Api::Raw => key.into_bytes(),
-                Api::Txn => Key::from_raw(key.as_bytes()).into_encoded(),
+                Api::Raw => key.to_vec(),
+                Api::Txn => Key::from_raw(key).into_encoded(),
             }
         };
         (1..count).map(boundary).collect()
     }
+}
+
+/// Returns the key under which go-ycsb stores a record.
+fn key_of(record: u64) -> String {
+    let mut hash = FNV_OFFSET_BASIS;
+    for byte in record.to_be_bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+    }
+
+    format!("usertable:user{}", hash.cast_signed().unsigned_abs())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,12 +231,19 @@ mod tests {
     }
 
     #[test]
-    fn split_keys_ascend() {
-        for api in [Api::Raw, Api::Txn] {
-            let keys = api.split_keys(12);
+    fn first_record_has_the_key_that_ycsb_gives_it() {
+        assert_eq!(key_of(0), "usertable:user6284781860667377211");
+    }
 
-            assert_eq!(keys.len(), 11);
-            assert!(keys.is_sorted_by(|left, right| left < right));
+    #[test]
+    fn regions_have_equally_many_records() {
+        let split_keys = Api::Raw.split_keys(1200, 12);
+
+        let mut counts = [0; 12];
+        for key in (0..1200).map(key_of) {
+            let region = split_keys.partition_point(|start| start.as_slice() <= key.as_bytes());
+            counts[region] += 1;
         }
+        assert_eq!(counts, [100; 12]);
     }
 }

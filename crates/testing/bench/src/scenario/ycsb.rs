@@ -11,7 +11,7 @@ use crate::sample::Sample;
 use crate::sequential::Estimate;
 use crate::target::{Layout, Stores};
 
-const REGIONS: u64 = 12;
+const REGIONS: usize = 12;
 
 /// The threads of the first load, which is not measured.
 const FILL_THREADS: u64 = 128;
@@ -39,7 +39,7 @@ struct Plan {
     /// What tells its lines from those of the other plans.
     label: &'static str,
     /// `None` leaves the regions to the default settings.
-    regions: Option<u64>,
+    regions: Option<usize>,
     block_cache_mib: u64,
     field_bytes: u64,
     records: u64,
@@ -88,7 +88,9 @@ impl Plan {
             field_bytes: self.field_bytes,
         };
 
-        let split_keys = self.regions.map(|count| api.split_keys(count));
+        let split_keys = self
+            .regions
+            .map(|count| api.split_keys(self.records, count));
         let layout = split_keys
             .as_deref()
             .map_or(Layout::Automatic, Layout::Fixed);
