@@ -78,7 +78,12 @@ async fn panic_on_the_raft_thread_aborts_the_process() {
     router.put(b"last", VALUE).await;
     let is_everywhere = || servers.iter().all(|it| !copies(it).is_empty());
     eventually("the entry on all stores", is_everywhere).await;
-    servers.iter_mut().for_each(|it| it.kill().unwrap());
+
+    // The follower dies first. In an election it would store the commit index with its vote.
+    for server in servers.iter_mut().rev() {
+        server.kill().unwrap();
+    }
+
     // As after a power loss, the follower has the entry and does not know that it is committed.
     let data = servers[2].data_dir().join("db");
     fs::remove_dir_all(&data).unwrap();

@@ -263,7 +263,7 @@ fn a_server_waits_for_pd_and_remembers_its_addresses() {
     (1..4).for_each(|it| site.kill(it));
     site.restart(2);
     site.until_logged(2, "waiting for other PD members");
-    assert!(site.machines[2].log().contains(&site.machines[1].pd));
+    site.until_logged(2, &site.machines[1].pd);
     assert_eq!(site.http(&site.machines[2].status, "GET /ready", "").0, 500);
     // The fourth warning comes more than 30 s after the start.
     site.until("it goes on waiting", || {
