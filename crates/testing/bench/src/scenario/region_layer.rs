@@ -128,14 +128,25 @@ pub(super) fn safe_ts(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 }
 
 pub(super) fn hot_range(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    const LENGTH: Duration = Duration::from_secs(60);
+
     let on = (&lab.tokio, &lab.env);
-    let (settled, regions) = lab.progress.during(
+    let spread = lab.progress.during(
         "hot-range: start three servers, read one range for a minute",
-        || Trio::start(on.0, on.1, 1)?.spread_hot_range(on, Duration::from_secs(60)),
-        |(_, regions)| format!("{regions} regions"),
+        || Trio::start(on.0, on.1, 1)?.spread_hot_range(on, LENGTH),
+        |spread| format!("{} regions", spread.regions),
     )?;
-    let what = "time of the last split or leader move, until a hot range is led by all 3 stores";
-    let seconds = settled.map_or(60.0, |it| it.as_secs_f64());
-    let line = at_most("hot-range", what, 30.0).value(seconds, "s");
-    Ok(vec![line.remark(format!("{regions} regions after 60 s"))])
+
+    let line = |what: &str, time: Option<Duration>| {
+        let seconds = time.unwrap_or(LENGTH).as_secs_f64();
+        at_most("hot-range", what, 30.0).value(seconds, "s")
+    };
+    let relieved = line(
+        "time until the hot range of a saturated store is led by all 3 stores",
+        spread.relieved,
+    );
+    let settled = line("time of its last split or leader move", spread.last_change);
+
+    let regions = format!("{} regions after 60 s", spread.regions);
+    Ok(vec![relieved, settled.remark(regions)])
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::client::Client;
 use ::client::internal::{KeyForm, ToolClient};
+use ::client::{Client, Scan};
 use anyhow::{Context as _, ensure};
+use futures::TryStreamExt as _;
 use futures::future::{try_join, try_join_all};
 use grpcio::Environment;
 use kvproto::{kvrpcpb, pdpb};
@@ -24,8 +25,11 @@ use crate::random::Random;
 /// The clients that write during merges, and those that read a hot range.
 const CLIENTS: usize = 16;
 /// Enough to saturate a store, without which it splits no region.
-const HOT_READERS: usize = 512;
-const HOT_KEYS: u64 = 1000;
+const HOT_READERS: usize = 64;
+const HOT_KEYS: usize = 40_000;
+/// All other keys of the hot range are deleted. A get would cost the client as much as the store,
+/// which it could then not saturate on a small machine. A scan that skips deleted keys can.
+const HOT_KEYS_PER_ROW: usize = 400;
 const LOOK: Duration = Duration::from_millis(250);
 
 /// A client of the cluster's PD.
@@ -94,6 +98,30 @@ async fn write_through_merges(
     Ok(latencies)
 }
 
+/// What has become of a hot range.
+#[derive(Default)]
+pub(crate) struct Spread {
+    /// When each store first led a part of it.
+    pub(crate) relieved: Option<Duration>,
+    /// The last split or leader move, if each store has led a part since.
+    pub(crate) last_change: Option<Duration>,
+    pub(crate) regions: usize,
+}
+
+async fn write_hot_range(client: &Client) -> anyhow::Result<()> {
+    let mut transaction = client.begin().await?;
+
+    for number in 0..=HOT_KEYS {
+        match number.is_multiple_of(HOT_KEYS_PER_ROW) {
+            true => transaction.put(key(number), "value").await?,
+            false => transaction.delete(key(number)).await?,
+        }
+    }
+
+    transaction.commit().await?;
+    Ok(())
+}
+
 impl Trio {
     fn pd(&self, env: &Arc<Environment>) -> anyhow::Result<Pd> {
         let first = self.members.values().next().context("no server")?;
@@ -142,41 +170,57 @@ impl Trio {
         Ok((took, paused.concat()))
     }
 
-    /// Reads a range of keys without a pause. Returns the time of the last change within `length`
-    /// to its regions or their leaders, if every store has a leader by then.
+    /// Reads a range of keys without a pause for `length`, and watches its regions and leaders.
     pub(crate) fn spread_hot_range(
         &self,
         (tokio, env): (&Runtime, &Arc<Environment>),
         length: Duration,
-    ) -> anyhow::Result<(Option<Duration>, usize)> {
+    ) -> anyhow::Result<Spread> {
         let pd = self.pd(env)?;
-        let client = tokio
-            .block_on(Client::connect_with(self.client_config()?))?
-            .raw();
+        let client = tokio.block_on(Client::connect_with(self.client_config()?))?;
+        tokio.block_on(write_hot_range(&client))?;
+
+        let snapshot = tokio.block_on(client.snapshot())?;
         let began = Instant::now();
 
         let read = async |reader: usize| {
             let mut random = Random::new(reader as u64);
 
             while began.elapsed() < length {
-                client.get(key(random.below(HOT_KEYS) as usize)).await?;
+                let start = key(random.below(HOT_KEYS as u64) as usize);
+                snapshot
+                    .scan(Scan::from(start..).limit(1))
+                    .try_next()
+                    .await?;
             }
             anyhow::Ok(())
         };
         let watch = async {
             pd.configure(json!({ "leader-schedule-limit": 4 })).await?;
-            let (mut looks, mut leaders, mut changed) =
-                (interval(LOOK), Vec::new(), Duration::ZERO);
+
+            let mut looks = interval(LOOK);
+            let mut leaders = Vec::new();
+            let mut spread = Spread::default();
+
             while began.elapsed() < length {
                 looks.tick().await;
+
                 let regions = pd.scan(0, 0).await?;
-                let now = Vec::from_iter(regions.iter().map(|it| it.get_leader().get_store_id()));
-                if now != leaders {
-                    (leaders, changed) = (now, began.elapsed());
+                let stores = regions
+                    .iter()
+                    .map(|region| region.get_leader().get_store_id());
+                let current: Vec<u64> = stores.collect();
+                if current == leaders {
+                    continue;
                 }
+                leaders = current;
+
+                let is_spread = BTreeSet::from_iter(&leaders).len() == self.members.len();
+                spread.last_change = is_spread.then(|| began.elapsed());
+                spread.relieved = spread.relieved.or(spread.last_change);
+                spread.regions = leaders.len();
             }
-            let is_spread = BTreeSet::from_iter(&leaders).len() == self.members.len();
-            Ok((is_spread.then_some(changed), leaders.len()))
+            Ok(spread)
         };
         let readers = try_join_all((0..HOT_READERS).map(read));
         Ok(tokio.block_on(try_join(watch, readers))?.0)
