@@ -23,9 +23,22 @@ const STORES: usize = 3;
 /// How long a cluster may take for each step of its set-up.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// TiKV would reserve 5 GiB on the disk. Without a capacity, PD would judge it by the free share of
-/// the whole disk, and might place no replicas.
-const TIKV_CONFIG: &str = "[storage]\nreserve-space = '0MiB'\n[raftstore]\ncapacity = '16GiB'\n";
+/// What TiKV needs to run on a small machine.
+const TIKV_CONFIG: &str = "
+# It would reserve 5 GiB on the disk.
+[storage]
+reserve-space = '0MiB'
+
+# PD would judge it by the free share of the whole disk, and might place no replicas.
+[raftstore]
+capacity = '16GiB'
+
+# It would demand a limit of more than 120,000 open files.
+[rocksdb]
+max-open-files = 2048
+[raftdb]
+max-open-files = 2048
+";
 
 /// TiKV has no value that turns the first two thresholds off.
 const TIKV_NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 1000000000\n\
