@@ -117,11 +117,13 @@ impl Plan {
                     ycsb(stores).load(first..first + ops, threads)
                 };
 
-                let (api, workload_name) = (api.name(), workload.name());
+                let api_name = api.name();
+                let workload_name = workload.name();
+
                 let work = Work {
                     scenario: self.scenario,
                     name: &format!(
-                        "YCSB {workload_name}, {api}, {threads} threads, {}",
+                        "YCSB {workload_name}, {api_name}, {threads} threads, {}",
                         self.label
                     ),
                     stores: |stores| stores,
