@@ -1,7 +1,8 @@
 //! Follower reads: linearizable reads on a replica that is not the leader.
 //!
-//! 1. The follower sends `MsgReadIndex` with a new id, one for the reads of a round. It names their
-//!    highest timestamp and their key ranges.
+//! 1. The follower sends `MsgReadIndex` with a new id, one for all queued reads. It names their
+//!    highest timestamp and their key ranges. While it awaits a nearby leader, new reads
+//!    stay queued, so a busy follower has one request in flight instead of one for each round.
 //! 2. The leader raises `max_ts` and checks its memory locks, as for a read of its own. It confirms
 //!    its leadership, applies what was committed until then, and responds with its applied index.
 //! 3. The follower serves the reads once it has applied that index.
@@ -12,6 +13,8 @@
 //!
 //! A leader advertises no commit index beyond its applied index (`outbox`). So what a follower has
 //! served is visible to every later read on the leader.
+
+use std::time::Duration;
 
 use fail::fail_point;
 use kvproto_messages::eraftpb::{Message, MessageType};
@@ -28,11 +31,16 @@ use crate::rejections;
 const TICKS_MAX: usize = 3;
 /// With more ranges than this, the leader checks the whole region for locks.
 const RANGES_MAX: usize = 256;
+/// New reads wait for the response to an earlier request only if it should take less than this. On
+/// a longer link, the added latency would matter more than the saved messages.
+const SHORT_ROUND_TRIP: Duration = Duration::from_millis(5);
 
 struct Request {
     id: ReadId,
     reads: Vec<FollowerRead>,
     state: State,
+    /// When it was last sent. `None` before that, and once its round trip has been measured.
+    sent_at: Option<Instant>,
     ticks: usize,
 }
 
@@ -54,6 +62,14 @@ impl Request {
                 State::Sent { leader_id } => leader_id != facts.leader_id,
                 State::Confirmed(_) => false,
             }
+    }
+
+    /// Returns whether the current leader has had less than a short round trip to respond.
+    fn is_awaiting_response(&self, facts: &Facts<'_>, now: Instant) -> bool {
+        let leader_id = facts.leader_id;
+        let is_recent = |sent_at| now < sent_at + SHORT_ROUND_TRIP;
+
+        self.state == State::Sent { leader_id } && self.sent_at.is_some_and(is_recent)
     }
 
     fn read_index(&self) -> Option<Position> {
@@ -79,7 +95,12 @@ impl Request {
 #[derive(Default)]
 pub(in crate::peer) struct FollowerReads {
     queued: Vec<FollowerRead>,
+    /// The queued reads wait for a response. The round after the next read, response or tick
+    /// decides again. So if a response is lost, they may wait for a tick, as its own reads do.
+    is_queue_held: bool,
     pending: Vec<Request>,
+    /// The round-trip time of the last confirmed request.
+    round_trip: Duration,
     last_id: u64,
 }
 
@@ -106,15 +127,19 @@ impl FollowerReads {
             Ok(()) if is_rebuilding => {
                 reject([read], &facts.not_ready("the replica is being rebuilt"));
             }
-            Ok(()) => self.queued.push(read),
+            Ok(()) => {
+                self.queued.push(read);
+                self.is_queue_held = false;
+            }
         }
     }
 
     /// Returns whether [`take_requests`](Self::take_requests) has work.
     pub(in crate::peer) fn has_requests(&self, facts: &Facts<'_>) -> bool {
+        let has_new_reads = !self.queued.is_empty() && !self.is_queue_held;
         let mut pending = self.pending.iter();
 
-        !self.queued.is_empty() || pending.any(|request| request.needs_sending(facts))
+        has_new_reads || pending.any(|request| request.needs_sending(facts))
     }
 
     /// Returns the new requests, and those whose leader has changed or has not responded.
@@ -132,22 +157,20 @@ impl FollowerReads {
             return messages;
         }
 
-        // The maximum timestamp raises no `max_ts`, so it cannot stand for lower ones.
-        let queued = std::mem::take(&mut self.queued).into_iter();
-        let (latest, others): (Vec<_>, Vec<_>) =
-            queued.partition(|read| read.read.start_ts == u64::MAX);
+        self.measure_round_trip(now);
 
-        let salt = mix(facts.seed ^ mix(facts.peer_id()) ^ now.as_nanos());
-        for reads in [latest, others] {
-            if !reads.is_empty() {
-                self.add_request(reads, salt);
-            }
+        let mut pending = self.pending.iter();
+        self.is_queue_held = self.round_trip < SHORT_ROUND_TRIP
+            && pending.any(|request| request.is_awaiting_response(facts, now));
+        if !self.is_queue_held {
+            self.add_queued_reads(facts, now);
         }
 
         let leader_id = facts.leader_id;
         for request in &mut self.pending {
             if request.needs_sending(facts) {
                 request.state = State::Sent { leader_id };
+                request.sent_at = Some(now);
 
                 let context = ReadContext {
                     id: request.id,
@@ -161,6 +184,31 @@ impl FollowerReads {
         messages
     }
 
+    /// A response wakes the peer, so the round after it marks its arrival.
+    fn measure_round_trip(&mut self, now: Instant) {
+        for request in &mut self.pending {
+            if request.read_index().is_some()
+                && let Some(sent_at) = request.sent_at.take()
+            {
+                self.round_trip = now.saturating_duration_since(sent_at);
+            }
+        }
+    }
+
+    fn add_queued_reads(&mut self, facts: &Facts<'_>, now: Instant) {
+        // The maximum timestamp raises no `max_ts`, so it cannot stand for lower ones.
+        let queued = std::mem::take(&mut self.queued).into_iter();
+        let (latest, others): (Vec<_>, Vec<_>) =
+            queued.partition(|read| read.read.start_ts == u64::MAX);
+
+        let salt = mix(facts.seed ^ mix(facts.peer_id()) ^ now.as_nanos());
+        for reads in [latest, others] {
+            if !reads.is_empty() {
+                self.add_request(reads, salt);
+            }
+        }
+    }
+
     /// `salt` keeps the ids apart from those of an earlier run of the peer.
     fn add_request(&mut self, reads: Vec<FollowerRead>, salt: u64) {
         self.last_id += 1;
@@ -170,6 +218,7 @@ impl FollowerReads {
             id: id.to_be_bytes(),
             reads,
             state: State::Unsent,
+            sent_at: None,
             ticks: 0,
         });
     }
@@ -192,6 +241,7 @@ impl FollowerReads {
         if self.pending[place].read_index().is_some() {
             return None;
         }
+        self.is_queue_held = false;
 
         let Some(lock) = context.lock else {
             let read_index = Position {
@@ -232,6 +282,8 @@ impl FollowerReads {
 
     /// Repeats the requests that have no response, and fails the reads that have waited too long.
     pub(in crate::peer) fn tick(&mut self, facts: &Facts<'_>) {
+        self.is_queue_held = false;
+
         for request in &mut self.pending {
             request.ticks += 1;
             if let State::Sent { .. } = request.state {
@@ -301,6 +353,16 @@ mod tests {
     /// Queues reads with these names and timestamps.
     fn queued(facts: &Facts<'_>, calls: &Calls, reads: &[(&'static str, u64)]) -> FollowerReads {
         let mut queue = FollowerReads::default();
+        enqueue(&mut queue, facts, calls, reads);
+        queue
+    }
+
+    fn enqueue(
+        queue: &mut FollowerReads,
+        facts: &Facts<'_>,
+        calls: &Calls,
+        reads: &[(&'static str, u64)],
+    ) {
         for &(name, start_ts) in reads {
             let mut read = calls.read(name, facts);
             read.start_ts = start_ts;
@@ -313,7 +375,6 @@ mod tests {
             };
             queue.enqueue(facts, read, false);
         }
-        queue
     }
 
     fn respond(reads: &mut FollowerReads, request: &Message, lock: Option<LockInfo>) {
@@ -352,6 +413,53 @@ mod tests {
         facts.applied.term = TERM;
         reads.serve(&facts);
         assert_eq!(calls.take(), ["a served at 101", "b served at 101"]);
+    }
+
+    #[test]
+    fn reads_that_arrive_while_a_response_is_awaited_share_the_next_request() {
+        let fixture = Fixture::new();
+        let mut facts = fixture.follower();
+        let calls = Calls::default();
+        let mut reads = queued(&facts, &calls, &[("a", 5)]);
+        let first = reads.take_requests(&facts, second(0));
+
+        for read in [("b", 6), ("c", 7)] {
+            enqueue(&mut reads, &facts, &calls, &[read]);
+            assert_eq!(reads.take_requests(&facts, second(0)), []);
+            assert!(!reads.has_requests(&facts));
+        }
+
+        respond(&mut reads, &first[0], None);
+        assert!(reads.has_requests(&facts));
+        let next = reads.take_requests(&facts, second(0));
+        assert_eq!(next.len(), 1);
+
+        // The first response is older than the later reads, and must not serve them.
+        facts.applied = position(LAST_INDEX + 1);
+        reads.serve(&facts);
+        assert_eq!(calls.take(), ["a served at 101"]);
+
+        respond(&mut reads, &next[0], None);
+        reads.serve(&facts);
+        assert_eq!(calls.take(), ["b served at 101", "c served at 101"]);
+    }
+
+    #[test]
+    fn reads_wait_neither_for_an_overdue_response_nor_for_a_distant_leader() {
+        let fixture = Fixture::new();
+        let facts = fixture.follower();
+        let calls = Calls::default();
+        let mut reads = queued(&facts, &calls, &[("a", 5)]);
+        let first = reads.take_requests(&facts, second(0));
+        let late = second(0) + SHORT_ROUND_TRIP;
+
+        enqueue(&mut reads, &facts, &calls, &[("b", 6)]);
+        assert_eq!(reads.take_requests(&facts, late).len(), 1);
+
+        // The second request is recent, but the first has shown that the link is long.
+        respond(&mut reads, &first[0], None);
+        enqueue(&mut reads, &facts, &calls, &[("c", 7)]);
+        assert_eq!(reads.take_requests(&facts, late).len(), 1);
     }
 
     #[test]
