@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use engine_traits::internal::RangeLatches;
+use engine_traits::internal::{RangeLatches, WalBypassState};
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, EngineStats, Error, IterOptions, Iterable, KvEngine,
     Peekable, ReadOptions, Result, Snapshot, Verdict, WriteBatch, WriteOptions, WritePressure,
@@ -48,6 +48,7 @@ pub(crate) struct Shared {
     writes: AtomicU64,
     failing: AtomicBool,
     full: AtomicBool,
+    reports_wal_bypass: AtomicBool,
     pressure: RwLock<Option<WritePressure>>,
     /// One in this many cache-only reads misses; 0 means never.
     miss_every: AtomicU64,
@@ -89,6 +90,7 @@ impl MemEngine {
             writes: AtomicU64::new(0),
             failing: AtomicBool::new(false),
             full: AtomicBool::new(false),
+            reports_wal_bypass: AtomicBool::new(false),
             pressure: RwLock::default(),
             miss_every: AtomicU64::new(0),
             memory_reads: AtomicU64::new(0),
@@ -135,6 +137,13 @@ impl MemEngine {
     /// Sets the compaction backlog that the engine reports. It does not delay writes.
     pub fn set_write_pressure(&self, pressure: Option<WritePressure>) {
         *self.shared.pressure.write() = pressure;
+    }
+
+    /// Sets whether the engine reports that it writes past its WAL. What a crash loses is the same.
+    #[doc(hidden)]
+    pub fn report_wal_bypass(&self, is_reported: bool) {
+        let reports_wal_bypass = &self.shared.reports_wal_bypass;
+        reports_wal_bypass.store(is_reported, Ordering::SeqCst);
     }
 
     /// Makes one in `reads` cache-only point reads and seeks ([`ReadOptions::only_cached`]) fail as
@@ -417,6 +426,19 @@ impl KvEngine for MemEngine {
 
     fn approximate_keys(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
         Ok(self.shared.state.read().store.measure(cf, start, end).0)
+    }
+
+    fn wal_bypass(&self) -> Option<WalBypassState> {
+        if !self.shared.reports_wal_bypass.load(Ordering::SeqCst) {
+            return None;
+        }
+
+        let state = self.shared.state.read();
+        Some(WalBypassState {
+            last_sequence: state.store.last_seq(),
+            last_flushed_sequence: state.log.base_seq(),
+            bypassed_bytes: state.log.logged_bytes(),
+        })
     }
 
     fn write_pressure(&self) -> Option<WritePressure> {

@@ -43,7 +43,8 @@ pub struct Config {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct CfConfig {
-    /// Size at which a memtable is flushed.
+    /// Size at which a memtable is flushed. A store then flushes all column families together. 0
+    /// means 32 MiB, except that a server derives up to 128 MiB from its memory and its disk.
     pub write_buffer_size: ReadableSize,
     /// Maximum number of active and immutable memtables before writes stall. Flow control
     /// (`storage.flow-control`) starts at half of this number. At least 2.
@@ -54,7 +55,8 @@ pub struct CfConfig {
     pub level0_file_num_compaction_trigger: i32,
     /// Target size of an SST in the base level. It doubles with each further level.
     pub target_file_size_base: ReadableSize,
-    /// Target size of the base level, the first level below level 0.
+    /// Target size of the base level, the first level below level 0. 0 means 128 MiB, except that a
+    /// server raises that to four times `write-buffer-size`.
     pub max_bytes_for_level_base: ReadableSize,
     /// Bits per key of the SST and memtable bloom filters, which avoid reads for absent keys; 0
     /// disables them.
@@ -73,6 +75,22 @@ impl Default for CfConfig {
             max_bytes_for_level_base: ReadableSize::mb(128),
             bloom_filter_bits_per_key: 10.0,
             block_size: ReadableSize::kb(16),
+        }
+    }
+}
+
+impl CfConfig {
+    pub(crate) fn memtable_bytes(&self) -> u64 {
+        match self.write_buffer_size.0 {
+            0 => CfConfig::default().write_buffer_size.0,
+            set => set,
+        }
+    }
+
+    pub(crate) fn base_level_bytes(&self) -> u64 {
+        match self.max_bytes_for_level_base.0 {
+            0 => CfConfig::default().max_bytes_for_level_base.0,
+            set => set,
         }
     }
 }
@@ -194,7 +212,7 @@ impl Config {
             let (low, high) = (1 << 16, 8 * GIB);
             within(
                 named("write-buffer-size"),
-                bytes(cf.write_buffer_size),
+                bytes(ReadableSize(cf.memtable_bytes())),
                 low,
                 high,
             );
@@ -204,7 +222,7 @@ impl Config {
                 low,
                 high,
             );
-            let base = bytes(cf.max_bytes_for_level_base);
+            let base = bytes(ReadableSize(cf.base_level_bytes()));
             within(named("max-bytes-for-level-base"), base, 1 << 20, 4096 * GIB);
             within(named("block-size"), bytes(cf.block_size), 1 << 10, 16 << 20);
             let buffers = cf.max_write_buffer_number.into();

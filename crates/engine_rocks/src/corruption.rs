@@ -17,8 +17,9 @@ use engine_traits::{Cf, Compression, Error, Result};
 use parking_lot::{Condvar, Mutex};
 use rocksdb::{LiveFile, properties};
 
-use crate::database::{COMPRESSION, Database, LAST_LEVEL};
+use crate::database::Database;
 use crate::error::from_rocks;
+use crate::options::{COMPRESSION, LAST_LEVEL};
 use crate::sst_index::file_name;
 use crate::{external, ffi};
 
@@ -141,7 +142,7 @@ impl CorruptSsts {
             .and_then(|()| set_options(&[("disable_auto_compactions", "false")]))
             .and_then(|()| self.wait_for_move(database, file));
 
-        let base_level_bytes = database.cf_config(file.cf).max_bytes_for_level_base.0;
+        let base_level_bytes = database.cf_config(file.cf).base_level_bytes();
         let compression = COMPRESSION.map(|(_, name)| name).join(":");
         set_options(&[
             ("disable_auto_compactions", "false"),

@@ -1,4 +1,4 @@
-//! The open database: options, column families, and the calls that all handles share.
+//! The open database: its column families, and the calls that all handles share.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_traits::internal::RangeLatches;
 use engine_traits::{Cf, CompactionFilterFactory, Error, Result};
-use rocksdb::properties::{CURRENT_SUPER_VERSION_NUMBER, TOTAL_SST_FILES_SIZE};
-use rocksdb::statistics::{StatsLevel, Ticker};
+use rocksdb::properties::{
+    CUR_SIZE_ALL_MEM_TABLES, CURRENT_SUPER_VERSION_NUMBER, TOTAL_SST_FILES_SIZE,
+};
+use rocksdb::statistics::Ticker;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
-    DBWithThreadMode, LiveFile, MultiThreaded, Options, WriteBatch,
+    Cache, ColumnFamilyDescriptor, DBRecoveryMode, DBWithThreadMode, ErrorKind, LiveFile,
+    MultiThreaded, Options, WriteBatch,
 };
 
 use crate::batch::{CfIds, cf_id_of_probe};
@@ -21,36 +23,20 @@ use crate::disk_full;
 use crate::disk_usage::DiskUsage;
 use crate::error::{from_open, from_rocks, is_failed_wal_append};
 use crate::external;
-use crate::ffi;
+use crate::ffi::{self, Flush};
 use crate::filter::{FilterSource, Slot, SlotFactory};
 use crate::live_log::{self, LiveLog};
+use crate::lock_tombstones::LockTombstones;
+use crate::options::{BYTES_PER_SYNC, cf_options, db_options, for_wal_bypass, size, table_options};
 use crate::owned::{CfHandle, OpenDb};
-use crate::prefix;
-use crate::pressure::{self, StallLimits};
+use crate::pressure::StallLimits;
 use crate::sst_index::SstIndexes;
 use crate::sst_totals::SstTotals;
+use crate::wal_bypass::{Mode, WalBypass};
 use crate::wal_recovery;
 
 /// The only mode for which the binding exposes the pointer that `ffi` needs.
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
-
-/// Files are synced incrementally while they are written, so that the final sync is short.
-const BYTES_PER_SYNC: u64 = 1 << 20;
-
-/// Compression by level: none or fast for levels that are rewritten soon, strong for the bulk of
-/// the data. Each type comes with its name in RocksDB's option strings.
-pub(crate) const COMPRESSION: [(DBCompressionType, &str); LAST_LEVEL as usize + 1] = [
-    (DBCompressionType::None, "kNoCompression"),
-    (DBCompressionType::None, "kNoCompression"),
-    (DBCompressionType::Lz4, "kLZ4Compression"),
-    (DBCompressionType::Lz4, "kLZ4Compression"),
-    (DBCompressionType::Lz4, "kLZ4Compression"),
-    (DBCompressionType::Zstd, "kZSTD"),
-    (DBCompressionType::Zstd, "kZSTD"),
-];
-
-/// RocksDB has seven levels by default.
-pub(crate) const LAST_LEVEL: i32 = 6;
 
 /// An open RocksDB database and the state that its handles share.
 pub(crate) struct Database {
@@ -65,6 +51,9 @@ pub(crate) struct Database {
     /// By column family.
     stall_limits: [StallLimits; Cf::ALL.len()],
     live_log: LiveLog,
+    /// `None` unless the database was opened with the fence, for replicated regions.
+    pub(crate) wal_bypass: Option<WalBypass>,
+    pub(crate) lock_tombstones: LockTombstones,
     config: Config,
     pub(crate) writes: AtomicU64,
     pub(crate) sst_indexes: SstIndexes,
@@ -82,6 +71,11 @@ pub(crate) struct Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
+        if self.wal_bypass.as_ref().is_some_and(WalBypass::is_on) {
+            // After a failure, the store applies these writes again from its Raft log.
+            let _ = self.flush(&Cf::ALL, Flush::Wait);
+        }
+
         // A compaction filter may share `db`. Once the compactions have ended, this thread is the
         // last owner, and closes the database.
         let wait = true;
@@ -123,6 +117,12 @@ impl Database {
             ffi::listen_to_compactions(&mut options, corrupt_ssts.clone());
         }
 
+        let wal_bypass = fence.then(|| WalBypass::new(config));
+        if let Some(wal_bypass) = &wal_bypass {
+            options = for_wal_bypass(options, config)?;
+            ffi::listen_to_flushes(&mut options, wal_bypass.last_flushed_sequence.clone());
+        }
+
         let filters = Cf::ALL.map(|_| Slot::default());
         let cfs = || {
             let cfs = Cf::ALL.map(|cf| {
@@ -161,6 +161,8 @@ impl Database {
             filters,
             stall_limits: Cf::ALL.map(|cf| StallLimits::of(config.cf(cf))),
             live_log: LiveLog::opened(path),
+            wal_bypass,
+            lock_tombstones: LockTombstones::default(),
             config: config.clone(),
             writes: AtomicU64::new(0),
             sst_indexes: SstIndexes::default(),
@@ -289,13 +291,26 @@ impl Database {
 
     /// Writes a finished batch. With `sync` it returns after the WAL is on stable storage.
     pub(crate) fn write(&self, rep: &[u8], sync: bool, disable_wal: bool) -> Result<()> {
+        if self.lock_tombstones.take_flush_request(self) {
+            // If the flush cannot start, the write reports the cause, or the next scan asks again.
+            let _ = self.start_flush(Cf::Lock);
+        }
+
+        let held_mode = match &self.wal_bypass {
+            None => None,
+            Some(bypass) if sync => Some(bypass.end_and_hold(self)?),
+            Some(bypass) => Some(bypass.hold_for_write(self, rep.len() as u64)),
+        };
+        let is_bypassed = held_mode.as_deref() == Some(&Mode::Bypassed);
+
         let mut options = rocksdb::WriteOptions::default();
         options.set_sync(sync);
-        options.disable_wal(disable_wal);
+        options.disable_wal(disable_wal || is_bypassed);
+
         let write = || {
             let written = self.db().write_opt(WriteBatch::from_data(rep), &options);
             self.live_log.set_last_write_failed(written.is_err());
-            written.map_err(|error| self.write_error(&error))
+            written.map_err(|error| self.write_error(from_rocks(&error)))
         };
         match sync {
             true => self.live_log.synced(write, || self.wal_state())?,
@@ -305,18 +320,54 @@ impl Database {
         Ok(())
     }
 
-    fn write_error(&self, error: &rocksdb::Error) -> Error {
+    fn write_error(&self, error: Error) -> Error {
         // RocksDB waits for the space of its largest memtable, and then flushes all of them.
-        let largest = Cf::ALL.map(|cf| self.config.cf(cf).write_buffer_size.0);
-        let used =
-            Cf::ALL.map(|cf| self.property(cf, rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES));
-        let needed = largest.into_iter().chain([used.iter().sum()]).max();
-        let needed = needed.unwrap_or_default();
+        let memtable_sizes = Cf::ALL.map(|cf| self.config.cf(cf).memtable_bytes());
+        let needed = memtable_sizes
+            .into_iter()
+            .fold(self.memtable_memory(), u64::max);
+
         self.disk_full.write_error(&self.path, needed, error)
     }
 
-    /// Makes every earlier write to the WAL durable.
+    pub(crate) fn has_last_write_failed(&self) -> bool {
+        self.live_log.has_last_write_failed()
+    }
+
+    fn memtable_memory(&self) -> u64 {
+        let sizes = Cf::ALL.map(|cf| self.property(cf, CUR_SIZE_ALL_MEM_TABLES));
+        sizes.into_iter().sum()
+    }
+
+    /// Flushes exactly `cfs`. While the WAL may be bypassed, only a flush of all is safe.
+    pub(crate) fn flush(&self, cfs: &[Cf], flush: Flush) -> Result<()> {
+        // A flush starts a new WAL file. RocksDB tries that even after it has stopped, and never
+        // resumes if it fails.
+        self.check_is_writable()?;
+        if !disk_full::has_space(&self.path, self.memtable_memory()) {
+            let reason = format!("{}: no space for a flush", self.path.display());
+            return Err(Error::NoSpace(reason));
+        }
+
+        let handles: Vec<_> = cfs.iter().map(|cf| self.cf(*cf)).collect();
+
+        ffi::flush(self.db(), &handles, flush).map_err(|error| self.write_error(error))
+    }
+
+    fn start_flush(&self, cf: Cf) -> Result<()> {
+        match &self.wal_bypass {
+            Some(bypass) => bypass.start_flush(self, cf),
+            None => self.flush(&[cf], Flush::Start),
+        }
+    }
+
+    /// Makes every earlier write durable, except those for which the caller has disabled the WAL.
     pub(crate) fn sync_wal(&self) -> Result<()> {
+        if let Some(bypass) = &self.wal_bypass {
+            // Later writes may bypass the WAL again, so the mode need not be held.
+            drop(bypass.end_and_hold(self)?);
+        }
+
         if self.live_log.has_last_write_failed() {
             self.check_wal_is_appendable()?;
         }
@@ -324,7 +375,7 @@ impl Database {
         let sync = || {
             self.db()
                 .flush_wal(true)
-                .map_err(|error| self.write_error(&error))
+                .map_err(|error| self.write_error(from_rocks(&error)))
         };
         self.live_log.synced(sync, || self.wal_state())
     }
@@ -335,12 +386,23 @@ impl Database {
     /// which it never resumes. After a failed flush the sync works, and lets the Raft log free its
     /// space. An append that fails between this check and the sync still costs a restart.
     fn check_wal_is_appendable(&self) -> Result<()> {
-        let sync = false;
-        let disable_wal = false;
-
-        // An engine that has stopped answers every write with the error that has stopped it.
-        match self.write(WriteBatch::default().data(), sync, disable_wal) {
+        match self.check_is_writable() {
             Err(error) if is_failed_wal_append(&error) => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// An engine that has stopped answers every write with the error that has stopped it.
+    fn check_is_writable(&self) -> Result<()> {
+        let mut options = rocksdb::WriteOptions::default();
+        options.disable_wal(true);
+        // A write stall is no error here, and the caller must not wait for it.
+        options.set_no_slowdown(true);
+
+        match self.db().write_opt(WriteBatch::default(), &options) {
+            Err(error) if error.kind() != ErrorKind::Incomplete => {
+                Err(self.write_error(from_rocks(&error)))
+            }
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -367,113 +429,6 @@ fn cf_id(db: &OpenDb, cf: Cf) -> Result<u32> {
     probe.put_cf(db.cf(cf), b"", b"");
     cf_id_of_probe(probe.data())
         .ok_or_else(|| Error::Engine(format!("the column family {cf} has no id")))
-}
-
-fn db_options(config: &Config) -> Result<Options> {
-    // Disable preallocation, or the WAL would take a memtable's size on disk from the start. The
-    // binding has no setter for it.
-    let mut options = Options::default()
-        .get_options_from_string("allow_fallocate=false;track_and_verify_wals=true")
-        .map_err(|error| from_rocks(&error))?;
-    options.create_if_missing(true);
-    options.create_missing_column_families(true);
-    // `wal_recovery` explains this mode and `track_and_verify_wals`, which has no setter either.
-    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // A missing synced WAL file fails the open. This option covers closed files; `live_log` covers
-    // the active one.
-    options.set_track_and_verify_wals_in_manifest(true);
-    options.set_paranoid_checks(true);
-    options.set_max_total_wal_size(config.max_total_wal_size.0);
-    // Zero means no limit there as well.
-    let buffers = usize::try_from(config.write_buffer_limit.0).unwrap_or(usize::MAX);
-    options.set_db_write_buffer_size(buffers);
-    options.set_manifest_preallocation_size(64 << 10);
-    options.set_max_manifest_file_size(16 << 20);
-    options.set_max_background_jobs(config.background_jobs());
-    options.set_max_open_files(config.open_files());
-    options.set_bytes_per_sync(BYTES_PER_SYNC);
-    options.set_skip_stats_update_on_db_open(true);
-    let log_size = usize::try_from(config.info_log_max_size.0).unwrap_or(usize::MAX);
-    options.set_max_log_file_size(log_size);
-    options.set_keep_log_file_num(3);
-    options.set_stats_dump_period_sec(0);
-    options.set_stats_persist_period_sec(0);
-    options.enable_statistics();
-    options.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
-    Ok(options)
-}
-
-/// Tombstones of released locks that a scan may skip in a memtable before the memtable is flushed.
-/// Every transaction leaves some, and every scan skips those in its range: 4096 of them take less
-/// than 0.5 ms, and a flush for that many is cheap.
-const DEAD_LOCKS_MAX: u32 = 4096;
-
-/// Tombstones of write records that a seek may skip in a memtable before it is flushed, or in a row
-/// in an SST before it is compacted. Rollbacks on a contended key leave them, and so does GC.
-const DEAD_RECORDS_MAX: u32 = 1024;
-
-/// The ratio of tombstones at which an SST of values is compacted, whatever its size. Tombstones
-/// free no space until they are compacted with the values that they delete.
-const DEAD_VALUES_SHARE: f64 = 0.25;
-
-/// Returns column family options that flush the memtable once an iterator has skipped `dead`
-/// entries in it.
-fn flushed_after(dead: u32) -> Result<Options> {
-    Options::default()
-        .get_options_from_string(format!("memtable_op_scan_flush_trigger={dead}"))
-        .map_err(|error| from_rocks(&error))
-}
-
-fn size(bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX)
-}
-
-fn table_options(cf: Cf, config: &CfConfig, cache: &Cache) -> BlockBasedOptions {
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
-    table.set_block_size(size(config.block_size.0));
-    // Indexes and filters live in the cache too, so that the cache's size bounds them.
-    table.set_cache_index_and_filter_blocks(true);
-    table.set_cache_index_and_filter_blocks_with_high_priority(true);
-    table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    let bits = config.bloom_filter_bits_per_key;
-    if bits > 0.0 {
-        table.set_bloom_filter(bits, false);
-        // Lookups in a column family with prefixes are prefix seeks, hardly ever point gets.
-        table.set_whole_key_filtering(cf.prefix(&[]).is_none());
-    }
-    table
-}
-
-fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Options> {
-    let mut options = match cf {
-        // The binding has no setter for it.
-        Cf::Lock => flushed_after(DEAD_LOCKS_MAX)?,
-        Cf::Write => flushed_after(DEAD_RECORDS_MAX)?,
-        Cf::Default | Cf::Raft => Options::default(),
-    };
-    prefix::set_filters(&mut options, cf, config.bloom_filter_bits_per_key);
-    if cf == Cf::Write {
-        // An SST with this many consecutive tombstones is compacted, whatever its size, until they
-        // are gone.
-        let (window, trigger) = (2 * DEAD_RECORDS_MAX as usize, DEAD_RECORDS_MAX as usize);
-        options.add_compact_on_deletion_collector_factory(window, trigger, 0.0);
-    }
-    if cf == Cf::Default {
-        options.add_compact_on_deletion_collector_factory(0, 0, DEAD_VALUES_SHARE);
-    }
-    options.set_level_zero_file_num_compaction_trigger(config.level0_file_num_compaction_trigger);
-    options.set_block_based_table_factory(&table_options(cf, config, cache));
-    options.set_write_buffer_size(size(config.write_buffer_size.0));
-    options.set_max_write_buffer_number(config.max_write_buffer_number);
-    options.set_target_file_size_base(config.target_file_size_base.0);
-    // Larger files in the lower levels keep the file count of a large store manageable.
-    options.set_target_file_size_multiplier(2);
-    options.set_max_bytes_for_level_base(config.max_bytes_for_level_base.0);
-    options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_compression_per_level(&COMPRESSION.map(|(compression, _)| compression));
-    pressure::set_stall_triggers(&mut options, config);
-    Ok(options)
 }
 
 /// A key below `end` with few keys between: `end` without its last byte when that is zero, or

@@ -15,8 +15,6 @@ use engine_traits::Error;
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};
 
-use crate::error::from_rocks;
-
 /// A name that RocksDB treats as its own leftover temporary file, and removes when it opens.
 const PROBE: &str = "000000.dbtmp";
 /// Bytes that must fit.
@@ -37,20 +35,12 @@ pub(crate) struct DiskFull {
 impl DiskFull {
     /// Converts the error of a write to the engine in `directory`, which needs `resume_bytes` of
     /// free space to resume.
-    pub(crate) fn write_error(
-        &self,
-        directory: &Path,
-        resume_bytes: u64,
-        error: &rocksdb::Error,
-    ) -> Error {
-        let text = match from_rocks(error) {
+    pub(crate) fn write_error(&self, directory: &Path, resume_bytes: u64, error: Error) -> Error {
+        let text = match error {
             Error::NoSpace(text) => text,
             error => return error,
         };
-        let could_resume = rustix::fs::statvfs(directory).is_ok_and(|it| {
-            let has_inodes = it.f_files == 0 || it.f_favail > 0;
-            has_inodes && it.f_bavail.saturating_mul(it.f_frsize) >= resume_bytes
-        });
+        let could_resume = has_space(directory, resume_bytes);
         let has_given_up = self.has_given_up(could_resume, Clock::system().now());
         if (has_given_up || is_permanent(&text)) && has_free_space(directory) {
             return Error::Io(format!(
@@ -68,6 +58,14 @@ impl DiskFull {
         *stuck = could_resume.then_some((first, now));
         could_resume && now >= first + RESUME_MAX
     }
+}
+
+/// Returns whether the file system of `directory` reports room for a new file of `bytes`.
+pub(crate) fn has_space(directory: &Path, bytes: u64) -> bool {
+    rustix::fs::statvfs(directory).is_ok_and(|disk| {
+        let has_inodes = disk.f_files == 0 || disk.f_favail > 0;
+        has_inodes && disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes
+    })
 }
 
 /// Only the message of the RocksDB error shows this.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use engine_traits::internal::{CompactionEstimate, CorruptFile, RangeLatches};
+use engine_traits::internal::{CompactionEstimate, CorruptFile, RangeLatches, WalBypassState};
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, Compression, EngineIterator, EngineStats, EntryVisitor,
     Error, FileWriter, IterOptions, Iterable, KvEngine, Peekable, ReadOptions, Result, Snapshot,
@@ -68,7 +68,9 @@ impl RocksEngine {
     /// without Raft log support. Those would ignore writes that exist only in the Raft log.
     ///
     /// Such an engine keeps accepting writes after a compaction has found a corrupt SST, because
-    /// its store replaces the affected replicas.
+    /// its store replaces the affected replicas. And while it is busy, its unsynced writes bypass
+    /// the WAL. The end of the process can then lose them as a power loss would, and a sync has to
+    /// flush the memtables.
     pub fn open_fenced(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
         let database = Arc::new(Database::open(path.as_ref(), config, true)?);
         Ok(RocksEngine { database })
@@ -207,14 +209,24 @@ impl KvEngine for RocksEngine {
         // RocksDB syncs the WAL only if a flush leaves part of a batch unflushed in other column
         // families, but the trait always guarantees it.
         self.sync_wal()?;
+        if cfs.is_empty() {
+            // For RocksDB an empty list means all.
+            return Ok(());
+        }
+
+        // A flush of only some column families must not contain writes that bypassed the WAL.
+        let is_partial = !Cf::ALL.iter().all(|cf| cfs.contains(cf));
+        let _logged = match &self.database.wal_bypass {
+            Some(bypass) if is_partial => Some(bypass.end_and_hold(&self.database)?),
+            Some(_) | None => None,
+        };
+
         let mut options = rocksdb::FlushOptions::default();
         options.set_wait(true);
-        for cf in cfs {
-            let handle = self.database.cf(*cf);
-            let flushed = self.database.db().flush_cf_opt(handle, &options);
-            flushed.map_err(|error| from_rocks(&error))?;
-        }
-        Ok(())
+        let handles: Vec<_> = cfs.iter().map(|cf| self.database.cf(*cf)).collect();
+
+        let flushed = self.database.db().flush_cfs_opt(&handles, &options);
+        flushed.map_err(|error| from_rocks(&error))
     }
 
     fn compact_range(&self, cf: Cf, start: Option<&[u8]>, end: Option<&[u8]>) -> Result<()> {
@@ -356,6 +368,10 @@ impl KvEngine for RocksEngine {
 
     fn last_change(&self) -> Option<u64> {
         Some(self.database.db().latest_sequence_number())
+    }
+
+    fn wal_bypass(&self) -> Option<WalBypassState> {
+        self.database.wal_bypass.as_ref()?.state(&self.database)
     }
 
     fn write_pressure(&self) -> Option<WritePressure> {

@@ -93,6 +93,14 @@ pub(crate) fn compaction(
     })
 }
 
+/// Estimates the bytes of all entries in the memtables. RocksDB's properties would also count the
+/// bloom filters and the unused space, which are megabytes even in an almost empty memtable.
+pub(crate) fn unflushed_bytes(database: &Database) -> u64 {
+    let of_cf = |cf| memtable_bytes(database, cf, b"", MAX_KEY).unwrap_or(0);
+
+    Cf::ALL.into_iter().map(of_cf).sum()
+}
+
 /// Sums an `amount` of each SST, in proportion to the part of the SST that is in `[start, end)`.
 fn sum_over_ssts(
     database: &Database,

@@ -5,11 +5,12 @@
 
 #![allow(unsafe_code, reason = "calls the C API; argued at each call")]
 
-use std::ffi::{CStr, CString, c_char, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::ptr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_traits::{Error, Result};
 use librocksdb_sys as sys;
@@ -179,6 +180,70 @@ pub(crate) fn compact_files(
     compacted
 }
 
+/// When a flush call returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flush {
+    /// When the memtables are immutable.
+    Start,
+    /// When the SSTs are durable.
+    Wait,
+}
+
+/// Flushes the memtables of some column families.
+pub(crate) fn flush(db: &Db, cfs: &[&impl AsColumnFamilyRef], flush: Flush) -> Result<()> {
+    let mut handles: Vec<_> = cfs.iter().map(|cf| cf.inner()).collect();
+    let count = c_int::try_from(handles.len()).expect("there are few column families");
+
+    // SAFETY: the call has no precondition.
+    let options = unsafe { sys::rocksdb_flushoptions_create() };
+    // SAFETY: `options` is valid until it is destroyed below.
+    unsafe { sys::rocksdb_flushoptions_set_wait(options, u8::from(flush == Flush::Wait)) };
+
+    // By default the call first waits until level 0 is short. A corrupt SST there would block the
+    // synced write that begins its repair.
+    // SAFETY: as above.
+    unsafe { sys::rocksdb_flushoptions_set_allow_write_stall(options, u8::from(true)) };
+
+    // SAFETY: `handles` has `count` elements.
+    let flushed = checked(|error| unsafe {
+        sys::rocksdb_flush_cfs(raw(db), options, handles.as_mut_ptr(), count, error);
+    });
+
+    // SAFETY: `options` is not used again.
+    unsafe { sys::rocksdb_flushoptions_destroy(options) };
+    flushed
+}
+
+/// Adds an event listener that raises `last_flushed` to the highest sequence number of each flush,
+/// once the flush is durable.
+pub(crate) fn listen_to_flushes(options: &mut Options, last_flushed: Arc<AtomicU64>) {
+    let state = Arc::into_raw(last_flushed).cast_mut().cast();
+
+    // SAFETY: the listener owns `state` until it calls `drop_state`. It calls every callback
+    // without a null check, so all are given.
+    let listener = unsafe {
+        sys::rocksdb_eventlistener_create(
+            state,
+            Some(drop_state::<AtomicU64>),
+            Some(ignore_db_event), // flush begins
+            Some(on_flush_completed),
+            Some(ignore_db_event), // compaction begins
+            Some(ignore_db_event), // compaction completed
+            Some(ignore_event),    // subcompaction begins
+            Some(ignore_event),    // subcompaction completed
+            Some(ignore_db_event), // file ingested
+            Some(ignore_background_error),
+            Some(ignore_event), // write stall changed
+            Some(ignore_event), // memtable sealed
+        )
+    };
+
+    // SAFETY: the pointer is used only while `options` is borrowed.
+    let raw_options = unsafe { options.as_raw_ptr() };
+    // SAFETY: the options take ownership of the listener, which is not used again.
+    unsafe { sys::rocksdb_options_add_eventlistener(raw_options, listener) };
+}
+
 /// Adds an event listener that reports the outcome of compactions to `corrupt_ssts`.
 pub(crate) fn listen_to_compactions(options: &mut Options, corrupt_ssts: Arc<CorruptSsts>) {
     let state = Arc::into_raw(corrupt_ssts).cast_mut().cast();
@@ -188,7 +253,7 @@ pub(crate) fn listen_to_compactions(options: &mut Options, corrupt_ssts: Arc<Cor
     let listener = unsafe {
         sys::rocksdb_eventlistener_create(
             state,
-            Some(drop_state),
+            Some(drop_state::<CorruptSsts>),
             Some(ignore_db_event), // flush begins
             Some(ignore_db_event), // flush completed
             Some(ignore_db_event), // compaction begins
@@ -212,9 +277,24 @@ extern "C" fn ignore_event<Info>(_: *mut c_void, _: *const Info) {}
 
 extern "C" fn ignore_db_event<Info>(_: *mut c_void, _: *mut sys::rocksdb_t, _: *const Info) {}
 
-unsafe extern "C" fn drop_state(state: *mut c_void) {
+extern "C" fn ignore_background_error(_: *mut c_void, _: u32, _: *mut sys::rocksdb_status_ptr_t) {}
+
+unsafe extern "C" fn drop_state<State>(state: *mut c_void) {
     // SAFETY: `state` comes from `Arc::into_raw`, and the listener is destroyed once.
-    drop(unsafe { Arc::from_raw(state.cast::<CorruptSsts>()) });
+    drop(unsafe { Arc::from_raw(state.cast::<State>()) });
+}
+
+unsafe extern "C" fn on_flush_completed(
+    state: *mut c_void,
+    _: *mut sys::rocksdb_t,
+    flush: *const sys::rocksdb_flushjobinfo_t,
+) {
+    // SAFETY: the listener keeps `state` alive.
+    let last_flushed = unsafe { &*state.cast::<AtomicU64>() };
+    // SAFETY: `flush` is valid during the callback.
+    let sequence_number = unsafe { sys::rocksdb_flushjobinfo_largest_seqno(flush) };
+
+    last_flushed.fetch_max(sequence_number, Ordering::SeqCst);
 }
 
 unsafe extern "C" fn on_compaction_completed(

@@ -4,15 +4,16 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, EngineIterator, IterOptions, Result};
-use rocksdb::ReadOptions;
+use rocksdb::{DBRawIteratorWithThreadMode, ReadOptions};
 
-use crate::database::Database;
+use crate::database::{Database, Db};
 use crate::engine::read_tier;
 use crate::owned::{OwnedIterator, OwnedSnapshot};
 
 /// An iterator over a [`RocksEngine`](crate::RocksEngine).
 pub struct RocksIterator {
     iter: OwnedIterator,
+    cf: Cf,
     /// The bounds admit no key. RocksDB's behaviour with such bounds is undefined.
     empty: bool,
     within_prefix: bool,
@@ -48,6 +49,7 @@ impl RocksIterator {
         let iter = OwnedIterator::new(database.clone(), snapshot.cloned(), cf, options);
         Ok(RocksIterator {
             iter,
+            cf,
             empty,
             within_prefix: opts.within_prefix,
             valid: false,
@@ -59,8 +61,18 @@ impl RocksIterator {
         IterOptions::check_free(self.within_prefix).inspect_err(|_| self.valid = false)
     }
 
-    /// Returns the result of the last movement. An invalid cursor has reached an end or an error.
-    fn outcome(&mut self) -> Result<bool> {
+    /// Moves the cursor, and returns whether it is on an entry. An invalid cursor has reached an
+    /// end or an error.
+    fn move_cursor(
+        &mut self,
+        movement: impl FnOnce(&mut DBRawIteratorWithThreadMode<'static, Db>),
+    ) -> Result<bool> {
+        let (cursor, database) = self.iter.get_mut();
+        match self.cf {
+            Cf::Lock => database.lock_tombstones.watch(|| movement(cursor)),
+            Cf::Default | Cf::Write | Cf::Raft => movement(cursor),
+        }
+
         self.valid = self.iter.get().valid();
         if self.valid {
             return Ok(true);
@@ -78,8 +90,7 @@ impl EngineIterator for RocksIterator {
         if self.empty {
             return Ok(false);
         }
-        self.iter.get_mut().seek(key);
-        self.outcome()
+        self.move_cursor(|cursor| cursor.seek(key))
     }
 
     fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
@@ -87,8 +98,7 @@ impl EngineIterator for RocksIterator {
         if self.empty {
             return Ok(false);
         }
-        self.iter.get_mut().seek_for_prev(key);
-        self.outcome()
+        self.move_cursor(|cursor| cursor.seek_for_prev(key))
     }
 
     fn seek_to_first(&mut self) -> Result<bool> {
@@ -96,8 +106,7 @@ impl EngineIterator for RocksIterator {
         if self.empty {
             return Ok(false);
         }
-        self.iter.get_mut().seek_to_first();
-        self.outcome()
+        self.move_cursor(|cursor| cursor.seek_to_first())
     }
 
     fn seek_to_last(&mut self) -> Result<bool> {
@@ -105,16 +114,14 @@ impl EngineIterator for RocksIterator {
         if self.empty {
             return Ok(false);
         }
-        self.iter.get_mut().seek_to_last();
-        self.outcome()
+        self.move_cursor(|cursor| cursor.seek_to_last())
     }
 
     fn next(&mut self) -> Result<bool> {
         if !self.valid() {
             return Ok(false);
         }
-        self.iter.get_mut().next();
-        self.outcome()
+        self.move_cursor(|cursor| cursor.next())
     }
 
     fn prev(&mut self) -> Result<bool> {
@@ -122,8 +129,7 @@ impl EngineIterator for RocksIterator {
         if !self.valid() {
             return Ok(false);
         }
-        self.iter.get_mut().prev();
-        self.outcome()
+        self.move_cursor(|cursor| cursor.prev())
     }
 
     fn valid(&self) -> bool {

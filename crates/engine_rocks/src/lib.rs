@@ -16,12 +16,15 @@ mod ffi;
 mod filter;
 mod iterator;
 mod live_log;
+mod lock_tombstones;
+mod options;
 mod owned;
 mod prefix;
 mod pressure;
 mod sst_index;
 mod sst_properties;
 mod sst_totals;
+mod wal_bypass;
 mod wal_recovery;
 
 pub use batch::RocksWriteBatch;

@@ -166,9 +166,9 @@ impl OwnedIterator {
         &self.iter
     }
 
-    /// The cursor, for as long as this is borrowed.
-    pub(crate) fn get_mut(&mut self) -> &mut DBRawIteratorWithThreadMode<'static, Db> {
-        &mut self.iter
+    /// The cursor and its database, for as long as this is borrowed.
+    pub(crate) fn get_mut(&mut self) -> (&mut DBRawIteratorWithThreadMode<'static, Db>, &Database) {
+        (&mut self.iter, &self.database)
     }
 }
 

@@ -39,7 +39,7 @@ impl StallLimits {
                 level0_files: level0_slowdown(config).into(),
                 pending_compaction_bytes: PENDING_COMPACTION_SLOWDOWN,
             },
-            mem_table_bytes: config.write_buffer_size.0,
+            mem_table_bytes: config.memtable_bytes(),
         }
     }
 }

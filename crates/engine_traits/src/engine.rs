@@ -6,7 +6,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use crate::internal::{CompactionEstimate, CorruptFile, RangeLatches};
+use crate::internal::{CompactionEstimate, CorruptFile, RangeLatches, WalBypassState};
 use crate::{
     Cf, CompactionFilterFactory, Compression, EngineStats, EntryVisitor, Error, FileWriter,
     IterOptions, ReadOptions, Result, WriteBatch, WriteOptions, WritePressure, plain_file,
@@ -362,6 +362,13 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// It increases by one with each change and survives a restart, so two equal results mean that
     /// nothing was written in between.
     fn last_change(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the engine's progress while it has chosen to write past its WAL. A sync then has to
+    /// flush the memtables, so a caller that can wait for the next flush should do that instead.
+    #[doc(hidden)]
+    fn wal_bypass(&self) -> Option<WalBypassState> {
         None
     }
 

@@ -1,5 +1,6 @@
 //! The tombstones of released locks do not keep slowing down scans.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use engine_rocks::{Config, RocksEngine};
@@ -7,8 +8,11 @@ use engine_traits::{
     Cf, EngineIterator, Error, IterOptions, Iterable, KvEngine, WriteBatch, WriteOptions,
 };
 use runtime::Runtime;
+use test_case::test_case;
 
-use crate::fixture::Directories;
+use crate::fixture::{Directories, put};
+
+type Open = fn(PathBuf, &Config) -> Result<RocksEngine, Error>;
 
 /// Locks that are taken and released, as many as ten thousand transactions leave.
 fn take_and_release(engine: &RocksEngine) {
@@ -33,10 +37,16 @@ fn scan(engine: &RocksEngine, max_skipped_internal: u64) -> Result<bool, Error> 
     iter.seek_to_first()
 }
 
-#[test]
-fn scan_over_many_tombstones_triggers_their_removal() {
+#[test_case(RocksEngine::open; "plain")]
+#[test_case(RocksEngine::open_fenced; "fenced")]
+fn scan_over_many_tombstones_triggers_their_removal(open: Open) {
     let directories = Directories::new();
-    let engine = RocksEngine::open(directories.fresh(), &Config::default()).unwrap();
+    let engine = open(directories.fresh(), &Config::default()).unwrap();
+    put(&engine, b"other", b"value");
+    let mut unlock = engine.write_batch();
+    unlock.delete(Cf::Lock, b"other");
+    engine.write(unlock, &WriteOptions::default()).unwrap();
+
     let runtime = Runtime::system("dead-locks", 1).unwrap();
     take_and_release(&engine);
     assert_eq!(scan(&engine, 100), Err(Error::TooManySkipped));
@@ -54,4 +64,9 @@ fn scan_over_many_tombstones_triggers_their_removal() {
         engine.write(write, &WriteOptions::default()).unwrap();
         futures::executor::block_on(runtime.timer.sleep(Duration::from_millis(50)));
     }
+
+    // Such flushes can be frequent, and would leave many small SSTs in the other column families.
+    let mut others = engine.stats().cfs;
+    others.retain(|stats| stats.cf != Cf::Lock);
+    assert!(others.iter().all(|stats| stats.live_file_bytes == 0));
 }

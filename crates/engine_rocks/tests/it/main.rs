@@ -12,6 +12,7 @@ mod only_cached;
 mod open;
 mod power_loss;
 mod size;
+mod wal_bypass;
 mod write_errors;
 
 use engine_rocks::RocksEngine;

@@ -34,3 +34,14 @@ pub struct CompactionEstimate {
     /// The bytes of the memtables and of the SSTs that overlap the range.
     pub input_bytes: u64,
 }
+
+/// The progress of an engine that is writing past its WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalBypassState {
+    /// The sequence number of the last write.
+    pub last_sequence: u64,
+    /// All writes up to this sequence number are durable.
+    pub last_flushed_sequence: u64,
+    /// The bytes that have bypassed the WAL since the engine was opened.
+    pub bypassed_bytes: u64,
+}

@@ -26,6 +26,8 @@ const GUARANTEED_BYTES: u64 = 64 << 10;
 pub(crate) struct ApplyTasks {
     /// Batches of at least this many bytes are submitted, if they hold only data writes.
     pub(crate) min_bytes: Option<usize>,
+    /// Batches with an admin command are submitted, because their sync would wait for a flush.
+    pub(crate) takes_admin_commands: bool,
     /// Every batch is submitted.
     pub(crate) takes_all: bool,
     pub(crate) tasks: Vec<ApplyTask>,
@@ -132,7 +134,9 @@ impl Unapplied {
 
         let is_large_write = async_tasks.min_bytes.is_some_and(|least| bytes >= least)
             && committed.entries.iter().all(writes_data);
-        if async_tasks.takes_all || is_ingest || is_large_write {
+        let may_wait_for_flush =
+            async_tasks.takes_admin_commands && !committed.entries.iter().all(writes_data);
+        if async_tasks.takes_all || is_ingest || is_large_write || may_wait_for_flush {
             // The entries that follow an ingest are waiting again.
             self.task_bytes = Some(bytes - self.waiting_bytes);
 

@@ -23,6 +23,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let is_enabled = self.pipeline.submit_apply.is_some();
         ApplyTasks {
             min_bytes: is_enabled.then_some(self.context.config.apply_apart_bytes),
+            takes_admin_commands: is_enabled && self.engine.wal_bypass().is_some(),
             takes_all: self.pipeline.offload.apply,
             tasks: Vec::new(),
         }

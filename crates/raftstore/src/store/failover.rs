@@ -222,7 +222,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         }
         let mut batch = self.engine.write_batch();
         batch.put(Cf::Raft, SHORT_VOTE_GUARD_KEY, b"1");
-        match self.engine.write(batch, &WriteOptions::SYNCED) {
+
+        // A lost marker only delays the first vote after a restart, which is not worth a flush.
+        let options = match self.engine.wal_bypass() {
+            Some(_) => WriteOptions::default(),
+            None => WriteOptions::SYNCED,
+        };
+        match self.engine.write(batch, &options) {
             // The next call retries.
             Err(engine_traits::Error::NoSpace(_)) => return Ok(()),
             written => written?,

@@ -1,27 +1,36 @@
 //! Raft log GC.
 //!
 //! The leader proposes `CompactLog`, and every replica advances its truncated state when it applies
-//! the command. A task deletes the entries later, after it has synced the engine.
+//! the command. A task deletes the entries later, once their writes are durable in the engine.
 //!
 //! That bounds the log of each region. The log engine bounds their sum: above its purge threshold
 //! it names the regions with the oldest entries, and these compact their logs by force.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use engine_traits::KvEngine;
+use kvproto_messages::disk_usage::DiskUsage;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use super::Store;
-use crate::tasks::{Job, JobResult, unless_full};
+use super::deferred_deletions::DeferredDeletions;
+use crate::tasks::{EntryDeletion, FirstIndexes, Job, JobResult, unless_full};
 use crate::{Result, Task};
+
+/// After a call for space, deletions wait for no flush during so many ticks. By then the
+/// compactions that the call has started are applied.
+const URGENT_TICKS: u64 = 3;
 
 #[derive(Default)]
 pub(super) struct LogGc {
     /// The regions whose logs may have something to compact.
     candidates: BTreeSet<u64>,
     /// The new first log index of each region, to take effect once the engine is synced.
-    compacted: BTreeMap<u64, u64>,
+    compacted: FirstIndexes,
+    deferred: DeferredDeletions,
+    /// No deletion is deferred before this tick.
+    urgent_until: u64,
     /// The regions of the tasks in flight.
     deleting: BTreeSet<u64>,
     /// The bytes appended since the last pass.
@@ -42,6 +51,7 @@ impl LogGc {
 
     pub(super) fn forget(&mut self, region_id: u64) {
         self.compacted.remove(&region_id);
+        self.deferred.forget(region_id);
     }
 
     pub(super) fn is_deleting(&self, region_id: u64) -> bool {
@@ -69,6 +79,8 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
     /// Makes the leaders propose `CompactLog` for all unneeded entries, however few.
     pub fn propose_all_compactions(&mut self, now: Instant) {
+        self.log_gc.urgent_until = self.ticks + URGENT_TICKS;
+
         for (region_id, peer) in &mut self.peers {
             if peer.propose_compaction(1, now) {
                 self.awake.insert(*region_id);
@@ -99,6 +111,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 self.awake.insert(*region_id);
                 self.ticking.insert(*region_id);
                 self.log_gc.forced_at.get_or_insert(self.ticks);
+                self.log_gc.urgent_until = self.ticks + URGENT_TICKS;
             }
         }
     }
@@ -137,29 +150,49 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         unless_full(self.context.log.reclaim_all().map_err(Into::into)).map(drop)
     }
 
-    fn deletion(&mut self) -> Option<Job<E>> {
-        let mut firsts = BTreeMap::new();
-        let LogGc {
-            compacted,
-            deleting,
-            ..
-        } = &mut self.log_gc;
-        compacted.retain(|region_id, first| {
-            let Some(peer) = self.peers.get_mut(region_id) else {
-                return false;
-            };
-            if peer.is_restoring() || !deleting.insert(*region_id) {
-                return true;
+    /// Takes the compacted entries that are to be deleted now, and defers the others.
+    fn take_compacted(&mut self) -> EntryDeletion {
+        let log_gc = &mut self.log_gc;
+        let compacted = std::mem::take(&mut log_gc.compacted);
+        let mut deletion = EntryDeletion::default();
+
+        if let Some(bypass) = self.engine.wal_bypass() {
+            let needs_space =
+                self.ticks < log_gc.urgent_until || self.meta.disk_usage() != DiskUsage::Normal;
+            deletion.flushed = log_gc.deferred.take_flushed(bypass.last_flushed_sequence);
+
+            if !needs_space && log_gc.deferred.sample_rate(bypass, self.ticks) {
+                log_gc.deferred.defer(compacted, bypass.last_sequence);
+                return deletion;
             }
-            peer.set_deleting_entries(true);
-            // Only a deletion that keeps the last entry may run beside the region's appends.
-            firsts.insert(*region_id, peer.applied().0.min(*first));
-            false
-        });
-        (!firsts.is_empty()).then_some(Job::DeleteEntries(firsts))
+        }
+
+        deletion.unsynced = log_gc.deferred.take_all_with(compacted);
+        deletion
     }
 
-    pub(super) fn entries_deleted(&mut self, firsts: BTreeMap<u64, u64>, is_done: bool) {
+    fn deletion(&mut self) -> Option<Job<E>> {
+        let mut deletion = self.take_compacted();
+
+        for (region_id, first) in deletion.firsts() {
+            let Some(peer) = self.peers.get_mut(&region_id) else {
+                deletion.remove(region_id);
+                continue;
+            };
+            if peer.is_restoring() || !self.log_gc.deleting.insert(region_id) {
+                deletion.remove(region_id);
+                self.log_gc.compacted.insert(region_id, first);
+                continue;
+            }
+
+            peer.set_deleting_entries(true);
+            // Only a deletion that keeps the last entry may run beside the region's appends.
+            deletion.limit(region_id, peer.applied().0);
+        }
+        (!deletion.is_empty()).then_some(Job::DeleteEntries(deletion))
+    }
+
+    pub(super) fn entries_deleted(&mut self, firsts: FirstIndexes, is_done: bool) {
         for (region_id, first) in firsts {
             self.log_gc.deleting.remove(&region_id);
             let Some(peer) = self.peers.get_mut(&region_id) else {

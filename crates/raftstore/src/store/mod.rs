@@ -9,6 +9,7 @@ mod async_apply;
 mod catch_up;
 mod consistency;
 mod corrupt_files;
+mod deferred_deletions;
 mod election_backoff;
 mod failover;
 mod held_requests;

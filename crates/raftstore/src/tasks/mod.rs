@@ -4,21 +4,21 @@
 //! runs the same tasks itself.
 
 mod corrupt_files;
+mod delete_entries;
 mod destroy;
 mod hash;
 mod log_write;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use engine_traits::KvEngine;
-use fail::fail_point;
 use kvproto_messages::eraftpb::Entry;
 use kvproto_messages::metapb::Region;
-use raft_log_engine::{Durability, LogBatch, LogChange, RaftLog};
+use raft_log_engine::RaftLog;
 
 use crate::Result;
 pub(crate) use corrupt_files::DeleteCorruptFiles;
+pub(crate) use delete_entries::{EntryDeletion, FirstIndexes};
 pub(crate) use destroy::{Destroy, destroy_all};
 pub(crate) use hash::ComputeHash;
 pub use hash::{RegionHasher, hash_all_data};
@@ -44,8 +44,7 @@ pub struct Task<E: KvEngine>(pub(crate) Job<E>);
 
 pub(crate) enum Job<E: KvEngine> {
     Fetch(Fetch),
-    /// The new first index of each region's log.
-    DeleteEntries(BTreeMap<u64, u64>),
+    DeleteEntries(EntryDeletion),
     Destroy(Vec<Destroy>),
     Hash(ComputeHash<E>),
     DeleteCorruptFiles(DeleteCorruptFiles),
@@ -69,7 +68,7 @@ pub struct TaskResult(pub(crate) JobResult);
 pub(crate) enum JobResult {
     Fetched(Fetch, raft_log_engine::Result<Vec<Entry>>),
     EntriesDeleted {
-        firsts: BTreeMap<u64, u64>,
+        firsts: FirstIndexes,
         is_done: bool,
     },
     Destroyed {
@@ -116,8 +115,9 @@ impl<E: KvEngine> Task<E> {
                 let entries = log.entries(fetch.region_id, fetch.indexes.clone(), fetch.max_bytes);
                 JobResult::Fetched(fetch, entries)
             }
-            Job::DeleteEntries(firsts) => {
-                let is_done = unless_full(delete_entries(&firsts, engine, log))?;
+            Job::DeleteEntries(deletion) => {
+                let is_done = unless_full(deletion.run(engine, log))?;
+                let firsts = deletion.firsts();
                 JobResult::EntriesDeleted { firsts, is_done }
             }
             Job::Destroy(replicas) => {
@@ -136,26 +136,4 @@ pub(crate) fn unless_full(written: Result<()>) -> Result<bool> {
         Err(error) if error.is_disk_full() => Ok(false),
         written => written.map(|()| true),
     }
-}
-
-/// Syncs the engine first: until then, the entries are the only durable copy of their writes.
-fn delete_entries(
-    firsts: &BTreeMap<u64, u64>,
-    engine: &impl KvEngine,
-    log: &impl RaftLog,
-) -> Result<()> {
-    if syncs_before_deleting() {
-        engine.sync_wal()?;
-    }
-    let mut batch = LogBatch::default();
-    for (region_id, first) in firsts {
-        batch.push(*region_id, LogChange::Compact(*first));
-    }
-    Ok(log.write(batch, Durability::Buffered)?)
-}
-
-/// Returns true, except in the mutant with which the simulator proves its check.
-fn syncs_before_deleting() -> bool {
-    fail_point!("raftstore_log_removed_early", |_| false);
-    true
 }

@@ -23,3 +23,4 @@ mod restarts;
 mod scripts;
 mod stalls;
 mod unsupported;
+mod wal_bypass;

@@ -48,6 +48,7 @@ impl SlowDisk {
     }
 
     /// Adds 1 s to every later write to RocksDB's WAL. Apply then stalls, and the Raft log goes on.
+    /// A store that bypasses its WAL is not affected.
     ///
     /// # Errors
     ///

@@ -16,6 +16,12 @@ const MIB_PER_REGION: usize = 14;
 /// The backlog's budget is 64 MiB at this memory limit, and the writes come to 448 MiB.
 const CONFIG: &str = "memory-usage-limit = '512MiB'\n\
     [raftstore]\nstore-pool-size = 4\napply-pool-size = 4\nstore-io-pool-size = 1";
+/// The stall is in the WAL, which a store bypasses after writing an eighth of a memtable. The
+/// memory limit still bounds these memtables, but not their bloom filters.
+const KEEP_WAL: &str = "[rocksdb]\n\
+    defaultcf = { write-buffer-size = '4GiB', bloom-filter-bits-per-key = 0.0 }\n\
+    writecf = { write-buffer-size = '4GiB', bloom-filter-bits-per-key = 0.0 }\n\
+    lockcf = { write-buffer-size = '4GiB', bloom-filter-bits-per-key = 0.0 }";
 const GROWTH_BYTES_MAX: u64 = 224 << 20;
 
 const WRITERS: usize = 4;
@@ -74,7 +80,7 @@ async fn memory_of_a_stalled_follower_does_not_follow_the_bytes_written() {
     )
     .await;
     let _other = builder().start().await.unwrap();
-    let follower = builder().environment(disk.environment());
+    let follower = builder().config(KEEP_WAL).environment(disk.environment());
     let follower = follower.start().await.unwrap();
     until_all_regions_have_three_current_voters(&pd).await;
 

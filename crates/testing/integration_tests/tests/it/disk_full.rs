@@ -6,6 +6,7 @@ use std::time::Duration;
 use integration_tests::{SmallDisk, TikvServer};
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{RawDeleteRequest, RawGetRequest, RawPutRequest, UnsafeDestroyRangeRequest};
+use test_case::test_case;
 use tokio::time::Instant;
 
 use crate::wire::{Outcome, Wire};
@@ -121,12 +122,17 @@ fn key(number: u32) -> Vec<u8> {
     format!("disk-full-{number:08}").into_bytes()
 }
 
+/// The disk has no space for eight memtables of the default size, so those keep the WAL. With the
+/// smaller ones, the writes of each round start a bypass.
+#[test_case(""; "with the WAL")]
+#[test_case("rocksdb.defaultcf.write-buffer-size = '8MiB'"; "past the WAL")]
 #[tokio::test]
-async fn writes_resume_after_another_process_fills_and_frees_the_disk() {
+async fn writes_resume_after_another_process_fills_and_frees_the_disk(config: &str) {
     let Some((disk, home)) = SmallDisk::mount(192).unwrap() else {
         return;
     };
     let mut server = TikvServer::builder()
+        .config(config)
         .one_region()
         .start_in(home)
         .await
