@@ -129,11 +129,7 @@ impl Default for Config {
             pd: PdConfig::default(),
             replication: toml::Table::new(),
             schedule: toml::Table::new(),
-            rocksdb: engine_rocks::Config {
-                max_background_jobs: 0,
-                max_open_files: 0,
-                ..engine_rocks::Config::default()
-            },
+            rocksdb: sizing::underived_rocksdb(),
             security: SecurityConfig::default(),
         }
     }
@@ -384,7 +380,7 @@ impl Config {
             max_open_files,
             block_cache_size: ReadableSize(plan.block_cache),
             write_buffer_limit: ReadableSize(plan.write_buffers),
-            ..self.rocksdb.clone()
+            ..self.with_memtable_sizes(plan.write_buffers, self.store_capacity())
         }
     }
 
@@ -434,6 +430,7 @@ impl Config {
         let plan = self.memory_plan();
         config.memory_usage_limit = ReadableSize(plan.limit);
         config.storage.block_cache.capacity = ReadableSize(plan.block_cache);
+        config.rocksdb = self.with_memtable_sizes(plan.write_buffers, self.store_capacity());
         config.rocksdb.write_buffer_limit = ReadableSize(plan.write_buffers);
         config.pessimistic_txn = self.pessimistic_txn();
         config.storage.storage = self.storage();

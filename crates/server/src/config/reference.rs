@@ -357,10 +357,7 @@ mod tests {
 
         assert_eq!(
             entries,
-            [concat!(
-                r#"**`write-buffer-size`** = `"32MiB"`, "#,
-                r#"`"16MiB"` in `[rocksdb.lockcf]`, `"8MiB"` in `[rocksdb.raftcf]`"#
-            )]
+            [r#"**`write-buffer-size`** = `"0KiB"`, `"8MiB"` in `[rocksdb.raftcf]`"#]
         );
     }
 

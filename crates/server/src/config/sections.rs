@@ -593,7 +593,8 @@ pub struct RaftstoreConfig {
     /// stops responding, and idle regions hibernate at almost no cost. Without them, leaders are
     /// replaced after the election timeout. Must be the same on all stores.
     pub store_liveness: bool,
-    /// Interval between store liveness heartbeats.
+    /// Interval between store liveness heartbeats. An idle store sends every third, and adds the
+    /// other two intervals to its timeout.
     pub store_liveness_interval: ReadableDuration,
     /// A store loses its region leaders when it sends no liveness heartbeat for this long. Must be
     /// at least 3 times `store-liveness-interval` and at most 1 s. Set it above the longest

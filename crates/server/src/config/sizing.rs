@@ -5,11 +5,24 @@ use raftkv::Pools;
 use serde::{Deserialize, Serialize};
 
 use super::{Config, Problem};
+use crate::sys;
 
 const MIB: u64 = 1 << 20;
 
 /// With fewer cores, passing a write between threads costs more than their overlap gains.
 const PIPELINE_CORES_MIN: usize = 4;
+
+const MEMTABLE_BYTES_MIN: u64 = 32 * MIB;
+/// After a crash, a store applies the contents of its memtables again before it serves.
+const MEMTABLE_BYTES_MAX: u64 = 128 * MIB;
+/// The memory holds two memtables of each of the three data column families: one being flushed.
+const MEMTABLES_IN_MEMORY: u64 = 6;
+/// The Raft log keeps the entries of the memtables, and should not have to force their flush.
+const MEMTABLES_IN_RAFT_LOG: u64 = 4;
+/// A compaction of level 0 writes four memtables, and a base level of the same size.
+const MEMTABLES_IN_DISK_RESERVE: u64 = 8;
+/// Level 0 is compacted at four SSTs. A smaller base level would pass most of them on at once.
+const MEMTABLES_IN_BASE_LEVEL: u64 = 4;
 
 /// `[raft-engine]`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +71,68 @@ fn or_derived<T: Default + PartialEq>(set: T, derived: T) -> T {
     if set == T::default() { derived } else { set }
 }
 
+/// Returns the defaults of `[rocksdb]`, with 0 for what a server derives from its machine.
+pub(super) fn underived_rocksdb() -> engine_rocks::Config {
+    let mut rocksdb = engine_rocks::Config {
+        max_background_jobs: 0,
+        max_open_files: 0,
+        ..engine_rocks::Config::default()
+    };
+
+    for cf in data_cfs(&mut rocksdb) {
+        cf.write_buffer_size = ReadableSize(0);
+        cf.max_bytes_for_level_base = ReadableSize(0);
+    }
+    rocksdb
+}
+
+fn data_cfs(rocksdb: &mut engine_rocks::Config) -> [&mut engine_rocks::CfConfig; 3] {
+    [
+        &mut rocksdb.defaultcf,
+        &mut rocksdb.writecf,
+        &mut rocksdb.lockcf,
+    ]
+}
+
 impl Config {
+    /// Returns the bytes that the store may use, or 0 if its disk cannot be measured.
+    pub(super) fn store_capacity(&self) -> u64 {
+        // The data directory may not exist yet.
+        let data_dir = std::path::absolute(&self.storage.data_dir).unwrap_or_default();
+        let mut directories = data_dir.ancestors();
+        let disk = directories.find_map(|directory| sys::disk_space(directory).ok());
+
+        self.capacity_on(disk.map_or(0, |space| space.capacity))
+    }
+
+    /// Returns the bytes that the store may use on a disk of `disk_bytes`.
+    pub(crate) fn capacity_on(&self, disk_bytes: u64) -> u64 {
+        or_derived(self.raftstore.capacity.0, disk_bytes).min(disk_bytes)
+    }
+
+    /// Returns `[rocksdb]` with the sizes of the memtables and base levels filled in, for a store
+    /// of `capacity` bytes whose memtables may take `memory` bytes together.
+    pub(super) fn with_memtable_sizes(&self, memory: u64, capacity: u64) -> engine_rocks::Config {
+        let raft_log = self.raft_engine.on_disk(capacity).purge_threshold.0;
+        let disk_reserve = or_derived(self.storage.reserve_space.0, u64::MAX);
+        let affordable = (memory / MEMTABLES_IN_MEMORY)
+            .min(raft_log / MEMTABLES_IN_RAFT_LOG)
+            .min(disk_reserve / MEMTABLES_IN_DISK_RESERVE);
+        let derived = (affordable / MIB * MIB).clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX);
+
+        let mut rocksdb = self.rocksdb.clone();
+        for cf in data_cfs(&mut rocksdb) {
+            let memtable = or_derived(cf.write_buffer_size.0, derived);
+            let base_level = memtable
+                .max(MEMTABLE_BYTES_MIN)
+                .saturating_mul(MEMTABLES_IN_BASE_LEVEL);
+
+            cf.write_buffer_size = ReadableSize(memtable);
+            cf.max_bytes_for_level_base.0 = or_derived(cf.max_bytes_for_level_base.0, base_level);
+        }
+        rocksdb
+    }
+
     /// Returns the number of Raft threads, and the sizes of the other pools.
     pub(crate) fn raft_threads(&self, cores: usize) -> (usize, Pools) {
         let set = &self.raftstore;
@@ -124,6 +198,22 @@ mod tests {
         (
             sizes.purge_threshold.0 / MIB,
             sizes.target_file_size.0 / MIB,
+        )
+    }
+
+    #[test_case(1024, 1 << 20, "" => (128, 512); "large machine")]
+    #[test_case(300, 1 << 20, "" => (50, 200); "little memory")]
+    #[test_case(1024, 16 << 10, "" => (64, 256); "small disk")]
+    #[test_case(30, 600, "" => (32, 128); "smallest machine")]
+    #[test_case(1024, 1 << 20, "storage.reserve-space = '320MiB'" => (40, 160); "small reserve")]
+    #[test_case(1024, 1 << 20, "rocksdb.writecf.write-buffer-size = '1MiB'" => (1, 128); "key")]
+    fn memtables_follow_memory_and_disk(memory_mib: u64, disk_mib: u64, text: &str) -> (u64, u64) {
+        let config = Config::from_toml(text).unwrap().config;
+        let rocksdb = config.with_memtable_sizes(memory_mib * MIB, disk_mib * MIB);
+
+        (
+            rocksdb.writecf.write_buffer_size.0 / MIB,
+            rocksdb.writecf.max_bytes_for_level_base.0 / MIB,
         )
     }
 

@@ -51,10 +51,8 @@ pub fn replicated<E: KvEngine>(context: EngineContext<E>) -> Result<RaftEngine<E
 /// Returns the sizes of the Raft log for the store's capacity.
 fn log_sizes<E>(context: &EngineContext<E>) -> RaftEngineConfig {
     let disk = sys::disk_space(&context.data_dir).map_or(0, |space| space.capacity);
-    let capacity = match context.config.raftstore.capacity.0 {
-        0 => disk,
-        set => set.min(disk),
-    };
+    let capacity = context.config.capacity_on(disk);
+
     context.config.raft_engine.on_disk(capacity)
 }
 
