@@ -43,7 +43,6 @@ pub async fn run(
     shutdown: Shutdown,
 ) {
     let (clock, timer) = (&runtime.clock, &runtime.timer);
-    let interval = liveness.settings().beat_interval;
     let mut next = clock.now();
     let mut in_flight = FuturesUnordered::new();
     while !shutdown.is_triggered() {
@@ -52,7 +51,7 @@ pub async fn run(
         liveness.expire(now);
         let is_urgent = liveness.take_urgent();
         if is_urgent || now >= next {
-            next = now + interval;
+            next = now + liveness.choose_interval(now);
             if !liveness.is_stuck(now) {
                 let targets = match is_urgent {
                     true => liveness.targets(),

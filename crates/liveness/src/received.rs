@@ -117,6 +117,16 @@ impl ReceivedSupport {
         due.collect()
     }
 
+    /// Returns whether every store supports this one, without delays that extend the support.
+    pub(crate) fn has_only_good_links(&self, settings: &Settings) -> bool {
+        let is_good = |remote: &RemoteStore| {
+            let support = remote.pacing.duration(settings);
+            remote.supporter.is_some() && support < settings.promise + settings.beat_interval
+        };
+
+        self.by.values().all(is_good)
+    }
+
     pub(crate) fn pacing(&self, store_id: u64) -> Option<&Pacing> {
         self.by.get(&store_id).map(|remote| &remote.pacing)
     }

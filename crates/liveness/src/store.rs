@@ -11,11 +11,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime::Instant;
 
+use crate::activity::Activity;
 use crate::granted::GrantedSupport;
 use crate::messages::{Heartbeat, HeartbeatResponse};
 use crate::pacing::Pacing;
@@ -43,6 +45,8 @@ pub struct Liveness {
     incarnation: u64,
     settings: Settings,
     state: Mutex<State>,
+    /// A client's request has arrived since the last heartbeats.
+    has_had_request: AtomicBool,
     /// The watchdog of [`begin_work`](Self::begin_work).
     work: Watchdog,
     watchdogs: Mutex<Vec<Arc<Watchdog>>>,
@@ -54,6 +58,7 @@ struct State {
     granted: GrantedSupport,
     received: ReceivedSupport,
     changes: SupportChanges,
+    activity: Activity,
     /// This store has withdrawn support and has not yet sent that to the other stores.
     is_urgent: bool,
 }
@@ -80,6 +85,7 @@ impl Liveness {
             incarnation,
             settings,
             state: Mutex::default(),
+            has_had_request: AtomicBool::new(false),
             work: Watchdog::new(STUCK_TIMEOUT),
             watchdogs: Mutex::default(),
             listener: Mutex::default(),
@@ -96,8 +102,33 @@ impl Liveness {
         self.incarnation
     }
 
-    pub(crate) fn settings(&self) -> &Settings {
-        &self.settings
+    /// Records that the store serves a client, so that its failure must be noticed quickly.
+    #[doc(hidden)]
+    pub fn record_request(&self) {
+        // The load spares the callers a write to a shared cache line.
+        if !self.has_had_request.load(Ordering::Relaxed) {
+            self.has_had_request.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Chooses the pace of the heartbeats from now on. Returns the time until the next are due.
+    pub(crate) fn choose_interval(&self, now: Instant) -> Duration {
+        let has_had_request = self.has_had_request.swap(false, Ordering::Relaxed);
+        let mut state = self.state.lock();
+
+        // Each store with a good link gets a heartbeat now, and so learns of the longer support.
+        let is_quiet = !has_had_request && state.received.has_only_good_links(&self.settings);
+        if is_quiet {
+            state.activity.record_quiet(now, &self.settings);
+        } else {
+            state.activity.record_busy();
+        }
+
+        self.timing(&state).beat_interval
+    }
+
+    fn timing(&self, state: &State) -> Settings {
+        state.activity.pace.timing(&self.settings)
     }
 
     /// Calls `listener` whenever there is something for [`take_changes`](Self::take_changes), on
@@ -142,7 +173,9 @@ impl Liveness {
     pub fn support_duration(&self, store_id: u64) -> Duration {
         let state = self.state.lock();
         let pacing = state.received.pacing(store_id);
-        pacing.map_or(self.settings.promise, |it| it.duration(&self.settings))
+        let timing = self.timing(&state);
+
+        pacing.map_or(timing.promise, |pacing| pacing.duration(&timing))
     }
 
     /// Records when heartbeat `number` was sent and when its response arrived, so that later
@@ -155,8 +188,10 @@ impl Liveness {
         response: HeartbeatResponse,
     ) {
         let mut state = self.state.lock();
+        let timing = self.timing(&state);
+
         if let Some(pacing) = state.received.pacing_if_newest(store_id, number) {
-            pacing.record(times, response.generation != 0, &self.settings);
+            pacing.record(times, response.generation != 0, &timing);
         }
     }
 
@@ -180,7 +215,9 @@ impl Liveness {
     /// Builds the next heartbeat to store `to`. The caller must read the clock before this call.
     pub fn next_heartbeat(&self, to: u64) -> Heartbeat {
         let mut state = self.state.lock();
-        let (number, acked, duration) = state.received.next_request(to, &self.settings);
+        let timing = self.timing(&state);
+        let (number, acked, duration) = state.received.next_request(to, &timing);
+
         Heartbeat {
             store_id: self.store_id,
             life: self.incarnation,

@@ -398,6 +398,12 @@ impl<E: KvEngine> Inner<E> {
         true
     }
 
+    fn record_request(&self) {
+        if let Some(liveness) = &self.liveness {
+            liveness.record_request();
+        }
+    }
+
     /// Rejects a write that is too large or for which there is not enough disk space.
     fn check_write_size(
         &self,
@@ -462,6 +468,8 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         &self,
         ctx: SnapshotContext,
     ) -> impl Future<Output = Result<Self::Snap>> + Send + 'static + use<E> {
+        self.inner.record_request();
+
         if !ctx.flashback {
             let check = |region: &Region| check_ranges(region, &ctx.key_ranges);
             let taken = self.try_stale_read(&ctx.ctx, ctx.start_ts, check);
@@ -506,6 +514,8 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         start_ts: TimeStamp,
         key: Option<&Key>,
     ) -> Option<Result<Self::Snap>> {
+        self.inner.record_request();
+
         let check = |region: &Region| match key {
             Some(key) => check_key(region, key.as_encoded()),
             None => Ok(()),
@@ -521,6 +531,8 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         data: WriteData,
         subscribed: Subscribed,
     ) -> impl Stream<Item = WriteEvent> + Send + Unpin + 'static + use<E> {
+        self.inner.record_request();
+
         let Inner {
             commands,
             regions,

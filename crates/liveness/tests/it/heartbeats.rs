@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use liveness::{Heartbeat, HeartbeatError, HeartbeatResponse, Liveness, Settings, Transport, run};
 use parking_lot::Mutex;
-use runtime::{Clock, Stepper, shutdown_pair};
+use runtime::{Clock, ShutdownTrigger, Stepper, shutdown_pair};
 
 /// Delivers heartbeats instantly, except to and from partitioned stores.
 struct Network {
@@ -99,4 +99,100 @@ fn silent_store_loses_support_within_500_ms() {
     assert!(!stores[0].has_withdrawn_support(1, (2, 2)));
     stop.trigger();
     stepper.advance(Duration::from_secs(1));
+}
+
+/// Three stores that support each other.
+struct Trio {
+    stepper: Stepper,
+    network: Arc<Network>,
+    _stop: ShutdownTrigger,
+}
+
+impl Trio {
+    fn start(settings: &Settings) -> Trio {
+        let stepper = Stepper::new(1);
+        let runtime = stepper.runtime();
+        let stores = [1, 2, 3].map(|id| Arc::new(Liveness::new(id, id, settings.clone())));
+        let network = Arc::new(Network {
+            clock: runtime.clock.clone(),
+            stores: stores.to_vec(),
+            partitioned: Mutex::default(),
+            heartbeats: Mutex::default(),
+        });
+
+        let (stop, stopped) = shutdown_pair();
+        for store in stores {
+            let mut others = vec![1, 2, 3];
+            others.retain(|store_id| *store_id != store.store_id());
+            store.request_support_from(&others);
+
+            let task = run(store, network.clone(), runtime.clone(), stopped.clone());
+            drop(runtime.spawner.spawn(task));
+        }
+
+        Trio {
+            stepper,
+            network,
+            _stop: stop,
+        }
+    }
+
+    /// Lets the stores idle for a while, and returns their heartbeats in the 3 s after that.
+    fn heartbeats_after_idling(&self) -> u64 {
+        self.stepper.advance(Duration::from_secs(15));
+        *self.network.heartbeats.lock() = 0;
+
+        self.stepper.advance(Duration::from_secs(3));
+        *self.network.heartbeats.lock()
+    }
+
+    /// Partitions store 1, and returns after how many milliseconds store 2 withdraws its support.
+    fn millis_to_detect_failure(&self) -> u32 {
+        self.network.partitioned.lock().push(1);
+
+        let mut millis = 0;
+        while !self.network.stores[1].has_withdrawn_support(2, (1, 1)) {
+            self.stepper.advance(Duration::from_millis(1));
+            millis += 1;
+        }
+        millis
+    }
+}
+
+#[test]
+fn idle_store_sends_a_third_of_its_heartbeats_and_tolerates_the_same_delay() {
+    let trio = Trio::start(&Settings::default());
+
+    assert_eq!(trio.heartbeats_after_idling(), 60);
+    for store in &trio.network.stores {
+        assert!(store.take_changes().given_up.is_empty());
+    }
+    assert!((350..=650).contains(&trio.millis_to_detect_failure()));
+
+    // Each store has lost a supporter, and must notice its return quickly.
+    assert_eq!(trio.heartbeats_after_idling(), 180);
+}
+
+#[test]
+fn request_restores_the_quick_failure_detection() {
+    let trio = Trio::start(&Settings::default());
+    trio.heartbeats_after_idling();
+    let store = &trio.network.stores[0];
+    assert_eq!(store.support_duration(2), Duration::from_millis(650));
+
+    store.record_request();
+    trio.stepper.advance(Duration::from_millis(650));
+
+    assert_eq!(store.support_duration(2), Duration::from_millis(450));
+    assert!(trio.millis_to_detect_failure() <= 450);
+}
+
+#[test]
+fn store_keeps_its_pace_if_its_support_cannot_be_extended() {
+    let trio = Trio::start(&Settings {
+        promise: Duration::from_millis(900),
+        ..Settings::default()
+    });
+
+    assert_eq!(trio.heartbeats_after_idling(), 180);
 }
