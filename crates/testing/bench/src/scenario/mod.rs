@@ -6,6 +6,7 @@
 mod backup;
 mod bulk_load;
 mod cluster;
+mod counts;
 mod experiment;
 mod failover;
 mod flow_control;
@@ -65,6 +66,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "idle-cpu",
         about: "CPU of three idle servers, against those of the last release",
         run: release::idle_cpu,
+    },
+    Scenario {
+        name: "counts",
+        about: "instructions, clock reads and allocations per request, under callgrind",
+        run: counts::counts,
     },
     Scenario {
         name: "ycsb",

@@ -3,6 +3,7 @@
 
 mod alone;
 mod bulk;
+mod callgrind;
 mod etcd;
 mod keyspace;
 pub(crate) mod lineitem;
@@ -21,6 +22,7 @@ mod trio;
 
 pub use alone::Alone;
 pub(crate) use bulk::{BULK_PREFIX, BULK_ROW_BYTES, Usage, write_bulk_csv};
+pub(crate) use callgrind::{Callgrind, Executed};
 pub(crate) use etcd::{Etcd, put as etcd_put};
 pub(crate) use keyspace::{KEYS, Keyspace, VALUE_BYTES, key};
 pub(crate) use local::{PlainFile, RaftLog, Rocks};
