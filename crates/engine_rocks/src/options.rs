@@ -125,7 +125,8 @@ pub(crate) fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Opt
     if cf == Cf::Write {
         // An SST with this many consecutive tombstones is compacted, whatever its size, until they
         // are gone.
-        let (window, trigger) = (2 * DEAD_RECORDS_MAX as usize, DEAD_RECORDS_MAX as usize);
+        let trigger = DEAD_RECORDS_MAX as usize;
+        let window = 2 * trigger;
         options.add_compact_on_deletion_collector_factory(window, trigger, 0.0);
     }
     if cf == Cf::Default {
