@@ -17,6 +17,19 @@ struct Network {
     heartbeats: Mutex<u64>,
 }
 
+impl Network {
+    fn of_three_stores(clock: &Clock, settings: &Settings) -> Arc<Network> {
+        let stores = [1, 2, 3].map(|id| Arc::new(Liveness::new(id, id, settings.clone())));
+
+        Arc::new(Network {
+            clock: clock.clone(),
+            stores: stores.to_vec(),
+            partitioned: Mutex::default(),
+            heartbeats: Mutex::default(),
+        })
+    }
+}
+
 impl Transport for Network {
     fn ask(
         &self,
@@ -42,13 +55,8 @@ impl Transport for Network {
 fn silent_store_loses_support_within_500_ms() {
     let stepper = Stepper::new(1);
     let runtime = stepper.runtime();
-    let stores = [1, 2, 3].map(|id| Arc::new(Liveness::new(id, id, Settings::default())));
-    let network = Arc::new(Network {
-        clock: runtime.clock.clone(),
-        stores: stores.to_vec(),
-        partitioned: Mutex::default(),
-        heartbeats: Mutex::default(),
-    });
+    let network = Network::of_three_stores(&runtime.clock, &Settings::default());
+    let stores = network.stores.clone();
     let (stop, stopped) = shutdown_pair();
     for store in &stores {
         let others = [1, 2, 3, 4]
@@ -112,13 +120,8 @@ impl Trio {
     fn start(settings: &Settings) -> Trio {
         let stepper = Stepper::new(1);
         let runtime = stepper.runtime();
-        let stores = [1, 2, 3].map(|id| Arc::new(Liveness::new(id, id, settings.clone())));
-        let network = Arc::new(Network {
-            clock: runtime.clock.clone(),
-            stores: stores.to_vec(),
-            partitioned: Mutex::default(),
-            heartbeats: Mutex::default(),
-        });
+        let network = Network::of_three_stores(&runtime.clock, settings);
+        let stores = network.stores.clone();
 
         let (stop, stopped) = shutdown_pair();
         for store in stores {
