@@ -1,8 +1,11 @@
-//! Tracks the SSTs in which a read or a compaction has found corruption, and deletes them.
+//! Tracks the files in which a read or a compaction has found corruption, and deletes their SSTs.
 //!
-//! RocksDB names the file only in the text of its error. An empty marker file beside the SST keeps
+//! RocksDB names an SST only in the text of its error. An empty marker file beside the SST keeps
 //! the finding across a restart. The finding ends when the SST is no longer live: it was deleted,
 //! or a compaction could read it after all.
+//!
+//! A corrupt blob file gets a marker too. Every SST that points into it then counts as corrupt, and
+//! the finding ends with the last of them.
 //!
 //! No compaction can drop a corrupt SST, because it reads its inputs even if a range tombstone
 //! covers them. RocksDB deletes SSTs unread only by key range, and only below level 0.
@@ -20,8 +23,8 @@ use rocksdb::{LiveFile, properties};
 use crate::database::Database;
 use crate::error::from_rocks;
 use crate::options::{COMPRESSION, LAST_LEVEL};
-use crate::sst_index::file_name;
-use crate::{external, ffi};
+use crate::sst_index::{Sst, file_name};
+use crate::{blobs, external, ffi};
 
 /// The marker of `000012.sst` is `000012.sst.corrupt`, a name that RocksDB ignores.
 const MARKER_SUFFIX: &str = ".corrupt";
@@ -35,14 +38,14 @@ const PLACEHOLDER_KEY: &[u8] = b"\xff\xff\xff\xffplaceholder";
 /// The name of a placeholder SST until it is ingested.
 const PLACEHOLDER_FILE: &str = "placeholder.tmp";
 
-/// The SSTs of one database that are known to be corrupt.
-pub(crate) struct CorruptSsts {
+/// The SSTs and blob files of one database that are known to be corrupt.
+pub(crate) struct CorruptFiles {
     directory: PathBuf,
     names: Mutex<BTreeSet<String>>,
     compaction_completed: Condvar,
 }
 
-impl CorruptSsts {
+impl CorruptFiles {
     /// Loads the markers in `directory`, which need not exist.
     pub(crate) fn load(directory: &Path) -> Self {
         let mut names = BTreeSet::new();
@@ -53,19 +56,20 @@ impl CorruptSsts {
             }
         }
 
-        CorruptSsts {
+        CorruptFiles {
             directory: directory.to_owned(),
             names: Mutex::new(names),
             compaction_completed: Condvar::new(),
         }
     }
 
-    /// Records the SST that `error` reports as corrupt. Returns whether there is one.
+    /// Records the file that `error` reports as corrupt. Returns whether there is one.
     pub(crate) fn record(&self, error: &Error) -> bool {
         let Error::Corruption(message) = error else {
             return false;
         };
-        let Some(name) = sst_named_in(message) else {
+        let blob_file = || blobs::corrupt_file(message).map(blobs::file_name);
+        let Some(name) = sst_named_in(message).or_else(blob_file) else {
             return false;
         };
 
@@ -80,19 +84,38 @@ impl CorruptSsts {
         self.compaction_completed.notify_all();
     }
 
-    /// Returns the corrupt SSTs that are still live, and forgets the others.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.lock().is_empty()
+    }
+
+    /// Returns the live SSTs that are corrupt or point into a corrupt blob file. Forgets the files
+    /// that are no longer in use.
     pub(crate) fn list(&self, database: &Database) -> Result<Vec<CorruptFile>> {
-        let mut unmatched = self.names.lock().clone();
+        let names = self.names.lock().clone();
+        let mut unmatched = names.clone();
         let mut files = Vec::new();
-        if unmatched.is_empty() {
+        if names.is_empty() {
             return Ok(files);
         }
 
         for cf in Cf::ALL {
             for sst in database.sst_indexes.get(database, cf)?.all() {
-                if let Some(name) = unmatched.take(&sst.name) {
-                    let range = sst.range();
-                    files.push(CorruptFile { name, cf, range });
+                let mut is_corrupt = false;
+
+                for name in &names {
+                    let depends = depends_on(database, cf, sst, name);
+                    is_corrupt |= depends == Some(true);
+                    if depends != Some(false) {
+                        unmatched.remove(name);
+                    }
+                }
+
+                if is_corrupt {
+                    files.push(CorruptFile {
+                        name: sst.name.clone(),
+                        cf,
+                        range: sst.range(),
+                    });
                 }
             }
         }
@@ -167,6 +190,17 @@ impl CorruptSsts {
     fn marker(&self, name: &str) -> PathBuf {
         self.directory.join(format!("{name}{MARKER_SUFFIX}"))
     }
+}
+
+/// Returns whether `sst` is the file `name`, or points into it. Returns `None` if the SST cannot be
+/// read, usually because a compaction has just replaced it.
+fn depends_on(database: &Database, cf: Cf, sst: &Sst, name: &str) -> Option<bool> {
+    let Some(blob_file) = blobs::file_number(name).filter(|_| cf == Cf::Default) else {
+        return Some(sst.name == name);
+    };
+
+    let references = sst.properties(database)?.blobs.as_ref();
+    Some(references.is_some_and(|references| references.points_into(blob_file)))
 }
 
 fn is_in_level0(database: &Database, file: &CorruptFile) -> Result<bool> {

@@ -16,8 +16,9 @@ use rocksdb::{
 };
 
 use crate::batch::{CfIds, cf_id_of_probe};
+use crate::blobs::{self, BlobGcSwitch};
 use crate::config::{CfConfig, Config};
-use crate::corruption::CorruptSsts;
+use crate::corruption::CorruptFiles;
 use crate::directory::{self, FENCE};
 use crate::disk_full;
 use crate::disk_usage::DiskUsage;
@@ -38,6 +39,15 @@ use crate::wal_recovery;
 /// The only mode for which the binding exposes the pointer that `ffi` needs.
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
 
+/// What a database is opened for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Data without replicas.
+    Standalone,
+    /// Replicated regions. Values of at least `min_blob_bytes` go to blob files.
+    Replicated { min_blob_bytes: Option<u64> },
+}
+
 /// An open RocksDB database and the state that its handles share.
 pub(crate) struct Database {
     db: Arc<OpenDb>,
@@ -47,13 +57,14 @@ pub(crate) struct Database {
     /// Holds the statistics that the database counts in.
     options: Options,
     /// By column family. The slot of the raft column family stays empty.
-    filters: [Slot; Cf::ALL.len()],
+    filters: [Arc<Slot>; Cf::ALL.len()],
     /// By column family.
     stall_limits: [StallLimits; Cf::ALL.len()],
     live_log: LiveLog,
     /// `None` unless the database was opened with the fence, for replicated regions.
     pub(crate) wal_bypass: Option<WalBypass>,
     pub(crate) lock_tombstones: LockTombstones,
+    pub(crate) blob_gc: BlobGcSwitch,
     config: Config,
     pub(crate) writes: AtomicU64,
     pub(crate) sst_indexes: SstIndexes,
@@ -66,7 +77,7 @@ pub(crate) struct Database {
     pub(crate) range_latches: RangeLatches,
     /// `None` unless the database was opened with the fence, for replicated regions. Other data has
     /// no replica to be repaired from, so a corrupt SST stops all writes at its next compaction.
-    pub(crate) corrupt_ssts: Option<Arc<CorruptSsts>>,
+    pub(crate) corrupt_files: Option<Arc<CorruptFiles>>,
 }
 
 impl Drop for Database {
@@ -100,8 +111,13 @@ impl BlockCache {
 }
 
 impl Database {
-    /// Opens the database, with the fence column family if it exists or `fence` is set.
-    pub(crate) fn open(path: &Path, config: &Config, fence: bool) -> Result<Self> {
+    /// Opens the database, with the fence column family if it exists or the data is replicated.
+    pub(crate) fn open(path: &Path, config: &Config, role: Role) -> Result<Self> {
+        let (fence, min_blob_bytes) = match role {
+            Role::Standalone => (false, None),
+            Role::Replicated { min_blob_bytes } => (true, min_blob_bytes),
+        };
+
         let problems = config.validate();
         if !problems.is_empty() {
             return Err(Error::InvalidArgument(problems.join("; ")));
@@ -112,9 +128,10 @@ impl Database {
         let cache = Cache::new_lru_cache(usize::try_from(cache_capacity).unwrap_or(usize::MAX));
         let mut options = db_options(config)?;
 
-        let corrupt_ssts = fence.then(|| Arc::new(CorruptSsts::load(path)));
-        if let Some(corrupt_ssts) = &corrupt_ssts {
-            ffi::listen_to_compactions(&mut options, corrupt_ssts.clone());
+        let corrupt_files = fence.then(|| Arc::new(CorruptFiles::load(path)));
+        if let Some(corrupt_files) = &corrupt_files {
+            ffi::listen_to_compactions(&mut options, corrupt_files.clone());
+            blobs::listen_to_reads(&mut options);
         }
 
         let wal_bypass = fence.then(|| WalBypass::new(config));
@@ -123,12 +140,16 @@ impl Database {
             ffi::listen_to_flushes(&mut options, wal_bypass.last_flushed_sequence.clone());
         }
 
-        let filters = Cf::ALL.map(|_| Slot::default());
+        let filters = Cf::ALL.map(|_| Arc::<Slot>::default());
         let cfs = || {
             let cfs = Cf::ALL.map(|cf| {
                 let mut options = cf_options(cf, config.cf(cf), &cache)?;
+                let slot = &filters[cf.index()];
                 if Cf::DATA.contains(&cf) {
-                    options.set_compaction_filter_factory(SlotFactory(filters[cf.index()].clone()));
+                    options.set_compaction_filter_factory(SlotFactory(slot.clone()));
+                }
+                if cf == Cf::Default {
+                    blobs::configure(&mut options, min_blob_bytes, &cache, slot.clone());
                 }
                 Ok(ColumnFamilyDescriptor::new(cf.name(), options))
             });
@@ -163,6 +184,7 @@ impl Database {
             live_log: LiveLog::opened(path),
             wal_bypass,
             lock_tombstones: LockTombstones::default(),
+            blob_gc: BlobGcSwitch::default(),
             config: config.clone(),
             writes: AtomicU64::new(0),
             sst_indexes: SstIndexes::default(),
@@ -172,7 +194,7 @@ impl Database {
             disk_usage: DiskUsage::default(),
             disk_full: Default::default(),
             range_latches: RangeLatches::default(),
-            corrupt_ssts,
+            corrupt_files,
         })
     }
 
@@ -196,7 +218,7 @@ impl Database {
         self.config.cf(cf)
     }
 
-    /// Converts the error of a read, and records the SST that it reports as corrupt.
+    /// Converts the error of a read, and records the file that it reports as corrupt.
     pub(crate) fn read_error(&self, error: &rocksdb::Error) -> Error {
         let error = from_rocks(error);
         self.record_corruption(&error);
@@ -204,8 +226,8 @@ impl Database {
     }
 
     pub(crate) fn record_corruption(&self, error: &Error) {
-        if let Some(corrupt_ssts) = &self.corrupt_ssts {
-            corrupt_ssts.record(error);
+        if let Some(corrupt_files) = &self.corrupt_files {
+            corrupt_files.record(error);
         }
     }
 
@@ -248,9 +270,14 @@ impl Database {
     /// Installs the compaction filter factory of a column family.
     pub(crate) fn set_filter(&self, cf: Cf, factory: CompactionFilterFactory) -> Result<()> {
         let db = Arc::downgrade(&self.db);
-        self.filters[cf.index()]
+        self.filter_slot(cf)
+            .source
             .set(FilterSource { factory, db, cf })
             .map_err(|_| Error::InvalidArgument(format!("{cf} has a filter already")))
+    }
+
+    pub(crate) fn filter_slot(&self, cf: Cf) -> &Slot {
+        &self.filters[cf.index()]
     }
 
     /// Returns the write stall limits of a column family.
@@ -416,7 +443,7 @@ impl Database {
 
     /// Bytes that the directory takes on the disk, blocks allocated in advance included.
     pub(crate) fn disk_usage(&self) -> Result<u64> {
-        let of_cf = |cf| self.property(cf, TOTAL_SST_FILES_SIZE);
+        let of_cf = |cf| self.property(cf, TOTAL_SST_FILES_SIZE) + self.live_blob_bytes(cf);
         let ssts = Cf::ALL.into_iter().map(of_cf).sum();
         let usage = self.disk_usage.get(&self.path, ssts);
         usage.map_err(|error| Error::Io(format!("{}: {error}", self.path.display())))

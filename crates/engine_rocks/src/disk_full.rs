@@ -62,10 +62,19 @@ impl DiskFull {
 
 /// Returns whether the file system of `directory` reports room for a new file of `bytes`.
 pub(crate) fn has_space(directory: &Path, bytes: u64) -> bool {
-    rustix::fs::statvfs(directory).is_ok_and(|disk| {
-        let has_inodes = disk.f_files == 0 || disk.f_favail > 0;
-        has_inodes && disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes
-    })
+    space_for_new_file(directory).is_some_and(|space| space >= bytes)
+}
+
+/// Returns the free space of the file system of `directory`, or 0 if it has no room for a file.
+pub(crate) fn free_bytes(directory: &Path) -> u64 {
+    space_for_new_file(directory).unwrap_or(0)
+}
+
+fn space_for_new_file(directory: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(directory).ok()?;
+
+    let has_inodes = disk.f_files == 0 || disk.f_favail > 0;
+    has_inodes.then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Only the message of the RocksDB error shows this.

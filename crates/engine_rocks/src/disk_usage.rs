@@ -1,7 +1,8 @@
 //! The disk space of a database, at a cost that does not grow with its number of files.
 //!
-//! RocksDB counts the bytes of its SSTs. The rest (WAL, manifest, unfinished and obsolete files)
-//! shows only in a listing of the directory, so a large directory is listed less often.
+//! RocksDB counts the bytes of its SSTs, and blob files count as SSTs here. The rest (WAL,
+//! manifest, unfinished and obsolete files) shows only in a listing of the directory, so a large
+//! directory is listed less often.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

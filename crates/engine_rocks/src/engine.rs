@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use engine_traits::internal::{CompactionEstimate, CorruptFile, RangeLatches, WalBypassState};
+use engine_traits::internal::{
+    BlobGc, CompactionEstimate, CorruptFile, RangeLatches, WalBypassState,
+};
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, Compression, EngineIterator, EngineStats, EntryVisitor,
     Error, FileWriter, IterOptions, Iterable, KvEngine, Peekable, ReadOptions, Result, Snapshot,
@@ -14,8 +16,9 @@ use rocksdb::properties;
 use rocksdb::statistics::Ticker;
 
 use crate::batch::RocksWriteBatch;
+use crate::blobs;
 use crate::config::Config;
-use crate::database::{BlockCache, Database};
+use crate::database::{BlockCache, Database, Role};
 use crate::error::from_rocks;
 use crate::estimate;
 use crate::external;
@@ -60,7 +63,7 @@ impl RocksEngine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
-        let database = Arc::new(Database::open(path.as_ref(), config, false)?);
+        let database = Arc::new(Database::open(path.as_ref(), config, Role::Standalone)?);
         Ok(RocksEngine { database })
     }
 
@@ -72,7 +75,19 @@ impl RocksEngine {
     /// the WAL. The end of the process can then lose them as a power loss would, and a sync has to
     /// flush the memtables.
     pub fn open_fenced(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
-        let database = Arc::new(Database::open(path.as_ref(), config, true)?);
+        Self::open_fenced_with_blobs(path, config, None)
+    }
+
+    /// Like [`RocksEngine::open_fenced`], but values of at least `min_blob_bytes` in the default
+    /// column family go to blob files. The caller must call `adjust_blob_gc` regularly.
+    #[doc(hidden)]
+    pub fn open_fenced_with_blobs(
+        path: impl AsRef<Path>,
+        config: &Config,
+        min_blob_bytes: Option<u64>,
+    ) -> Result<Self> {
+        let role = Role::Replicated { min_blob_bytes };
+        let database = Arc::new(Database::open(path.as_ref(), config, role)?);
         Ok(RocksEngine { database })
     }
 
@@ -247,9 +262,10 @@ impl KvEngine for RocksEngine {
                 .property(Cf::Default, properties::BACKGROUND_ERRORS)
         };
         let errors_before = error_count();
-        self.database
-            .db()
-            .compact_range_cf_opt(self.database.cf(cf), start, end, &options);
+        self.database.filter_slot(cf).with_blobs_of(start, end, || {
+            let db = self.database.db();
+            db.compact_range_cf_opt(self.database.cf(cf), start, end, &options);
+        });
 
         let is_in_range = |file: &CorruptFile| {
             file.cf == cf
@@ -278,7 +294,10 @@ impl KvEngine for RocksEngine {
     }
 
     fn delete_files_in_range(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<()> {
-        self.database.delete_files(cf, start, end)
+        for range in blobs::ranges_between_blob_ssts(&self.database, cf, start, end)? {
+            self.database.delete_files(cf, &range.start, &range.end)?;
+        }
+        Ok(())
     }
 
     fn write_file(
@@ -341,7 +360,7 @@ impl KvEngine for RocksEngine {
         let cf_stats = |cf| CfStats {
             cf,
             estimated_keys: database.property(cf, properties::ESTIMATE_NUM_KEYS),
-            live_file_bytes: database.live_file_bytes(cf),
+            live_file_bytes: database.live_sst_bytes(cf) + database.live_blob_bytes(cf),
             mem_table_bytes: database.property(cf, properties::SIZE_ALL_MEM_TABLES),
             table_reader_bytes: database.table_reader_bytes(cf),
             pending_compaction_bytes: database
@@ -374,6 +393,10 @@ impl KvEngine for RocksEngine {
         self.database.wal_bypass.as_ref()?.state(&self.database)
     }
 
+    fn adjust_blob_gc(&self) -> Result<BlobGc> {
+        self.database.blob_gc.adjust(&self.database)
+    }
+
     fn write_pressure(&self) -> Option<WritePressure> {
         Some(pressure::of(&self.database))
     }
@@ -387,16 +410,16 @@ impl KvEngine for RocksEngine {
     }
 
     fn corrupt_files(&self) -> Vec<CorruptFile> {
-        match &self.database.corrupt_ssts {
+        match &self.database.corrupt_files {
             // After an error the files stay recorded, and the next call lists them.
-            Some(corrupt_ssts) => corrupt_ssts.list(&self.database).unwrap_or_default(),
+            Some(corrupt_files) => corrupt_files.list(&self.database).unwrap_or_default(),
             None => Vec::new(),
         }
     }
 
     fn delete_corrupt_file(&self, file: &CorruptFile) -> Result<()> {
-        match &self.database.corrupt_ssts {
-            Some(corrupt_ssts) => corrupt_ssts.delete(&self.database, file),
+        match &self.database.corrupt_files {
+            Some(corrupt_files) => corrupt_files.delete(&self.database, file),
             None => Err(Error::InvalidArgument(format!(
                 "{} is not known to be corrupt",
                 file.name

@@ -2,7 +2,7 @@
 //!
 //! RocksDB estimates the bytes that a range takes in all SSTs together, to within a block per SST.
 //! The uncompressed bytes and the keys come from the table properties of each SST, which counts in
-//! proportion to its part in the range.
+//! proportion to its part in the range. [`blobs`] adds the values that lie outside the SSTs.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use engine_traits::{Cf, EngineIterator, IterOptions, Result};
 use rocksdb::{Range, properties};
 
 use crate::database::Database;
-use crate::ffi;
 use crate::iterator::RocksIterator;
 use crate::sst_index::Sst;
 use crate::sst_properties::SstProperties;
+use crate::{blobs, ffi};
 
 /// An end key above the keys of a store.
 const MAX_KEY: &[u8] = &[0xff; 16];
 
-/// Estimates the space of `[start, end)` in memtables and SSTs. The range is assigned the same
+/// Estimates the space of `[start, end)` in memtables and files. The range is assigned the same
 /// share of the memtables as it has of the SSTs, or all of them while there are no SSTs.
 pub(crate) fn range_bytes(
     database: &Arc<Database>,
@@ -31,9 +31,10 @@ pub(crate) fn range_bytes(
         return Ok(0);
     }
     let in_files = file_bytes(database, cf, start, end);
-    let total = database.live_file_bytes(cf);
+    let total = database.live_sst_bytes(cf);
     let buffered = database.property(cf, properties::CUR_SIZE_ALL_MEM_TABLES);
-    Ok(in_files + share(buffered, in_files, total))
+    let in_blobs = blobs::range_bytes(database, cf, start, end)?;
+    Ok(in_files + in_blobs + share(buffered, in_files, total))
 }
 
 /// Estimates the bytes of the keys and values in `[start, end)`, before compression.
@@ -52,7 +53,8 @@ pub(crate) fn range_data_bytes(
     let saved = sum_over_ssts(database, cf, start, end, |sst, properties| {
         properties.data_bytes.saturating_sub(sst.bytes)
     })?;
-    Ok(stored_bytes(database, cf, start, end)? + saved)
+    let in_blobs = blobs::range_data_bytes(database, cf, start, end)?;
+    Ok(stored_bytes(database, cf, start, end)? + saved + in_blobs)
 }
 
 /// Estimates the entries of `[start, end)`.
@@ -87,8 +89,11 @@ pub(crate) fn compaction(
 
     let index = database.sst_indexes.get(database, cf)?;
     let sst_bytes: u64 = index.overlapping(start, end).map(|sst| sst.bytes).sum();
+    // The compaction turns the blobs into garbage without reading them.
+    let in_blobs = blobs::range_bytes(database, cf, start, end)?;
+
     Ok(CompactionEstimate {
-        range_bytes: stored_bytes(database, cf, start, end)?,
+        range_bytes: stored_bytes(database, cf, start, end)? + in_blobs,
         input_bytes: sst_bytes + database.property(cf, properties::CUR_SIZE_ALL_MEM_TABLES),
     })
 }
@@ -107,7 +112,7 @@ fn sum_over_ssts(
     cf: Cf,
     start: &[u8],
     end: &[u8],
-    amount: impl Fn(&Sst, SstProperties) -> u64,
+    amount: impl Fn(&Sst, &SstProperties) -> u64,
 ) -> Result<u64> {
     let index = database.sst_indexes.get(database, cf)?;
     let mut sum = 0;
@@ -171,6 +176,7 @@ mod tests {
 
     use super::*;
     use crate::Config;
+    use crate::database::Role;
 
     /// A store estimates each region for its heartbeats. If each estimate visited all SSTs, an idle
     /// store would need time for regions times files.
@@ -179,8 +185,9 @@ mod tests {
         const REGIONS: u8 = 200;
 
         let directory = tempfile::tempdir().unwrap();
-        let database =
-            Arc::new(Database::open(directory.path(), &Config::default(), false).unwrap());
+        let database = Arc::new(
+            Database::open(directory.path(), &Config::default(), Role::Standalone).unwrap(),
+        );
 
         // One SST starts no compaction, so the set of SSTs stays the same.
         let cf = database.cf(Cf::Default);

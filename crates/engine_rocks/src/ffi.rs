@@ -16,7 +16,7 @@ use engine_traits::{Error, Result};
 use librocksdb_sys as sys;
 use rocksdb::{AsColumnFamilyRef, AsRawPtr as _, Options};
 
-use crate::corruption::CorruptSsts;
+use crate::corruption::CorruptFiles;
 use crate::database::Db;
 use crate::error::from_message;
 
@@ -244,16 +244,16 @@ pub(crate) fn listen_to_flushes(options: &mut Options, last_flushed: Arc<AtomicU
     unsafe { sys::rocksdb_options_add_eventlistener(raw_options, listener) };
 }
 
-/// Adds an event listener that reports the outcome of compactions to `corrupt_ssts`.
-pub(crate) fn listen_to_compactions(options: &mut Options, corrupt_ssts: Arc<CorruptSsts>) {
-    let state = Arc::into_raw(corrupt_ssts).cast_mut().cast();
+/// Adds an event listener that reports the outcome of compactions to `corrupt_files`.
+pub(crate) fn listen_to_compactions(options: &mut Options, corrupt_files: Arc<CorruptFiles>) {
+    let state = Arc::into_raw(corrupt_files).cast_mut().cast();
 
     // SAFETY: the listener owns `state` until it calls `drop_state`. It calls every callback
     // without a null check, so all are given.
     let listener = unsafe {
         sys::rocksdb_eventlistener_create(
             state,
-            Some(drop_state::<CorruptSsts>),
+            Some(drop_state::<CorruptFiles>),
             Some(ignore_db_event), // flush begins
             Some(ignore_db_event), // flush completed
             Some(ignore_db_event), // compaction begins
@@ -303,8 +303,8 @@ unsafe extern "C" fn on_compaction_completed(
     _: *const sys::rocksdb_compactionjobinfo_t,
 ) {
     // SAFETY: the listener keeps `state` alive.
-    let corrupt_ssts = unsafe { &*state.cast::<CorruptSsts>() };
-    corrupt_ssts.notify_compaction_completed();
+    let corrupt_files = unsafe { &*state.cast::<CorruptFiles>() };
+    corrupt_files.notify_compaction_completed();
 }
 
 unsafe extern "C" fn on_background_error(
@@ -313,13 +313,13 @@ unsafe extern "C" fn on_background_error(
     status: *mut sys::rocksdb_status_ptr_t,
 ) {
     // SAFETY: the listener keeps `state` alive.
-    let corrupt_ssts = unsafe { &*state.cast::<CorruptSsts>() };
+    let corrupt_files = unsafe { &*state.cast::<CorruptFiles>() };
     // SAFETY: `status` is valid during the callback.
     let outcome = checked(|error| unsafe { sys::rocksdb_status_ptr_get_error(status, error) });
 
     // RocksDB would reject all writes from now on. A failed compaction has changed nothing, so the
     // engine can go on, and RocksDB retries the compaction after a second.
-    if reason == REASON_COMPACTION && outcome.is_err_and(|error| corrupt_ssts.record(&error)) {
+    if reason == REASON_COMPACTION && outcome.is_err_and(|error| corrupt_files.record(&error)) {
         // SAFETY: as above.
         unsafe { sys::rocksdb_reset_status(status) };
     }

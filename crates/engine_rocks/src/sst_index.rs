@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rocksdb::LiveFile;
 use rocksdb::properties::CURRENT_SUPER_VERSION_NUMBER;
 
+use crate::blobs::BlobReferences;
 use crate::database::Database;
 use crate::sst_properties::SstProperties;
 
@@ -52,13 +53,18 @@ impl Sst {
     }
 
     /// Returns `None` if the file cannot be read, usually because a compaction has just deleted it.
-    pub(crate) fn properties(&self, database: &Database) -> Option<SstProperties> {
+    pub(crate) fn properties(&self, database: &Database) -> Option<&SstProperties> {
         if let Some(properties) = self.properties.get() {
-            return Some(*properties);
+            return Some(properties);
         }
 
         let properties = SstProperties::read(&database.path().join(&self.name))?;
-        Some(*self.properties.get_or_init(|| properties))
+        Some(self.properties.get_or_init(|| properties))
+    }
+
+    /// Returns `None` if the SST points to no blob, or cannot be read.
+    pub(crate) fn blobs(&self, database: &Database) -> Option<&BlobReferences> {
+        self.properties(database)?.blobs.as_deref()
     }
 }
 
@@ -140,6 +146,7 @@ mod tests {
 
     use super::*;
     use crate::Config;
+    use crate::database::Role;
 
     #[test]
     fn finds_the_same_ssts_as_a_scan_of_all() {
@@ -178,7 +185,8 @@ mod tests {
     #[test]
     fn files_are_listed_again_only_after_they_have_changed() {
         let directory = tempfile::tempdir().unwrap();
-        let database = Database::open(directory.path(), &Config::default(), false).unwrap();
+        let database =
+            Database::open(directory.path(), &Config::default(), Role::Standalone).unwrap();
         let (indexes, cf) = (SstIndexes::default(), database.cf(Cf::Write));
         let get = || indexes.get(&database, Cf::Write).unwrap();
         let empty = get();

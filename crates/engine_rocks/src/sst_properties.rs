@@ -2,12 +2,15 @@
 //!
 //! The footer of a block-based table locates the metaindex block, which locates the properties
 //! block. Neither block is compressed. Checksums are not verified here: RocksDB has done so when it
-//! opened the file, and the numbers only feed estimates.
+//! opened the file, and nothing that is read here reaches a client.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::Arc;
+
+use crate::blobs::{self, BlobReferences};
 
 const FOOTER_BYTES: u64 = 53;
 /// The offset of the format version in the footer.
@@ -21,7 +24,7 @@ const METAINDEX_SIZE_AT: usize = 13;
 /// The compression type and the checksum that follow each block.
 const BLOCK_TRAILER_BYTES: u64 = 5;
 /// A larger metaindex or properties block is taken for corrupt.
-const BLOCK_BYTES_MAX: u64 = 1 << 20;
+const BLOCK_BYTES_MAX: u64 = 256 << 20;
 /// The bits of a block's last word that count its restart points. The others are flags.
 const RESTART_COUNT_MASK: u32 = (1 << 28) - 1;
 
@@ -29,12 +32,14 @@ const RESTART_COUNT_MASK: u32 = (1 << 28) - 1;
 const KEY_SUFFIX_BYTES: u64 = 8;
 
 /// What an SST holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SstProperties {
-    /// The bytes of keys and values before compression.
+    /// The bytes of keys and values before compression, without blobs.
     pub(crate) data_bytes: u64,
     /// The estimated number of live keys.
     pub(crate) keys: u64,
+    /// `None` if the SST points to no blob.
+    pub(crate) blobs: Option<Arc<BlobReferences>>,
 }
 
 impl SstProperties {
@@ -52,7 +57,13 @@ impl SstProperties {
         let key_bytes = number("rocksdb.raw.key.size")?.saturating_sub(suffix_bytes);
         let value_bytes = number("rocksdb.raw.value.size")?;
 
+        let blobs = match properties.get(blobs::PROPERTY_NAME.to_bytes()) {
+            Some(property) => Some(Arc::new(BlobReferences::decode(property)?)),
+            None => None,
+        };
+
         Some(SstProperties {
+            blobs,
             data_bytes: key_bytes.checked_add(value_bytes)?,
             // A deletion is an entry, and hides another one.
             keys: entries.saturating_sub(deletions.saturating_mul(2)),

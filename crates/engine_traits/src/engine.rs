@@ -6,7 +6,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use crate::internal::{CompactionEstimate, CorruptFile, RangeLatches, WalBypassState};
+use crate::internal::{BlobGc, CompactionEstimate, CorruptFile, RangeLatches, WalBypassState};
 use crate::{
     Cf, CompactionFilterFactory, Compression, EngineStats, EntryVisitor, Error, FileWriter,
     IterOptions, ReadOptions, Result, WriteBatch, WriteOptions, WritePressure, plain_file,
@@ -370,6 +370,13 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn wal_bypass(&self) -> Option<WalBypassState> {
         None
+    }
+
+    /// Starts or stops the garbage collection of blob files, depending on how much garbage they
+    /// have. It may block. While the result is `Running`, the next call must follow soon.
+    #[doc(hidden)]
+    fn adjust_blob_gc(&self) -> Result<BlobGc> {
+        Ok(BlobGc::Idle)
     }
 
     /// Returns the backlog of flushes and compactions, or `None` if the engine has no background

@@ -43,7 +43,7 @@ fn corrupt_newest_sst(engine: &RocksEngine) -> PathBuf {
     sst
 }
 
-fn delete_corrupt_files(engine: &RocksEngine) {
+pub(crate) fn delete_corrupt_files(engine: &RocksEngine) {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(30);
 

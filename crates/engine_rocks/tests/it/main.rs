@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test code")]
 
+mod blobs;
 mod corrupt_sst;
 mod corruption;
 mod estimates;

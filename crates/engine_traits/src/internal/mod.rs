@@ -15,7 +15,7 @@ pub fn overlap(left: &EngineRange, right: &EngineRange) -> bool {
     left.start < right.end && right.start < left.end
 }
 
-/// A live SST in which a read or a compaction has found corruption.
+/// A live SST in which, or in whose blobs, a read or a compaction has found corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorruptFile {
     /// The name of the file in the engine's directory.
@@ -29,7 +29,7 @@ pub struct CorruptFile {
 /// What the compaction of a deleted range would gain and cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionEstimate {
-    /// The bytes that the range takes in memtables and SSTs, including deleted entries.
+    /// The bytes that the range takes in memtables and files, including deleted entries.
     pub range_bytes: u64,
     /// The bytes of the memtables and of the SSTs that overlap the range.
     pub input_bytes: u64,
@@ -44,4 +44,13 @@ pub struct WalBypassState {
     pub last_flushed_sequence: u64,
     /// The bytes that have bypassed the WAL since the engine was opened.
     pub bypassed_bytes: u64,
+}
+
+/// Whether an engine is collecting the garbage of its blob files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BlobGc {
+    /// There is too little garbage, or too little free space to move the live blobs.
+    Idle,
+    /// Compactions move the live blobs out of the oldest files.
+    Running,
 }

@@ -1,0 +1,163 @@
+// Three extension points of RocksDB that its C API lacks. They only call back into hooks.rs.
+
+#include <cstdint>
+#include <memory>
+#include <string>
+#include <utility>
+
+#include <rocksdb/compaction_filter.h>
+#include <rocksdb/listener.h>
+#include <rocksdb/options.h>
+#include <rocksdb/table_properties.h>
+
+using rocksdb::CompactionFilter;
+using rocksdb::CompactionFilterFactory;
+using rocksdb::Slice;
+using rocksdb::Status;
+
+// These three mirror the structs of the same names in hooks.rs.
+
+struct Bytes {
+  const char* data;
+  size_t len;
+};
+
+struct CollectorCalls {
+  const char* property_name;
+  void* (*create)();
+  void (*add)(void* collector, Bytes key, Bytes blob_index);
+  Bytes (*finish)(void* collector);
+  void (*destroy)(void* collector);
+};
+
+struct BlobSelector {
+  const void* state;
+  bool (*selects)(const void* state, Bytes key);
+  void (*destroy)(const void* state);
+};
+
+namespace {
+
+Bytes ToBytes(const Slice& slice) { return {slice.data(), slice.size()}; }
+
+// Passes the blob indexes of a new SST on, and stores the result as a table property.
+class Collector : public rocksdb::TablePropertiesCollector {
+ public:
+  explicit Collector(CollectorCalls calls) : calls_(calls), state_(calls.create()) {}
+  ~Collector() override { calls_.destroy(state_); }
+
+  Status AddUserKey(const Slice& key, const Slice& value, rocksdb::EntryType type,
+                    rocksdb::SequenceNumber, uint64_t) override {
+    if (type == rocksdb::kEntryBlobIndex) {
+      calls_.add(state_, ToBytes(key), ToBytes(value));
+    }
+    return Status::OK();
+  }
+
+  Status Finish(rocksdb::UserCollectedProperties* properties) override {
+    Bytes property = calls_.finish(state_);
+    if (property.len > 0) {
+      properties->emplace(calls_.property_name, std::string(property.data, property.len));
+    }
+    return Status::OK();
+  }
+
+  rocksdb::UserCollectedProperties GetReadableProperties() const override { return {}; }
+  const char* Name() const override { return calls_.property_name; }
+
+ private:
+  CollectorCalls calls_;
+  void* state_;
+};
+
+class CollectorFactory : public rocksdb::TablePropertiesCollectorFactory {
+ public:
+  explicit CollectorFactory(CollectorCalls calls) : calls_(calls) {}
+
+  rocksdb::TablePropertiesCollector* CreateTablePropertiesCollector(Context) override {
+    return new Collector(calls_);
+  }
+
+  const char* Name() const override { return calls_.property_name; }
+
+ private:
+  CollectorCalls calls_;
+};
+
+// Keeps the blobs that are not selected without reading them. All else goes to the inner filter.
+class SelectiveFilter : public CompactionFilter {
+ public:
+  SelectiveFilter(std::unique_ptr<CompactionFilter> inner, const BlobSelector* selector)
+      : inner_(std::move(inner)), selector_(selector) {}
+
+  // This is the only method that a filter of the C API overrides.
+  bool Filter(int level, const Slice& key, const Slice& value, std::string* new_value,
+              bool* is_changed) const override {
+    return inner_->Filter(level, key, value, new_value, is_changed);
+  }
+
+  Decision FilterBlobByKey(int, const Slice& key, std::string*, std::string*) const override {
+    bool is_selected = selector_->selects(selector_->state, ToBytes(key));
+    return is_selected ? Decision::kUndetermined : Decision::kKeep;
+  }
+
+  const char* Name() const override { return inner_->Name(); }
+
+ private:
+  std::unique_ptr<CompactionFilter> inner_;
+  // Belongs to the factory, which outlives every compaction.
+  const BlobSelector* selector_;
+};
+
+class SelectiveFilterFactory : public CompactionFilterFactory {
+ public:
+  SelectiveFilterFactory(std::shared_ptr<CompactionFilterFactory> inner, BlobSelector selector)
+      : inner_(std::move(inner)), selector_(selector) {}
+  ~SelectiveFilterFactory() override { selector_.destroy(selector_.state); }
+
+  std::unique_ptr<CompactionFilter> CreateCompactionFilter(
+      const CompactionFilter::Context& context) override {
+    return std::make_unique<SelectiveFilter>(inner_->CreateCompactionFilter(context), &selector_);
+  }
+
+  const char* Name() const override { return inner_->Name(); }
+
+ private:
+  std::shared_ptr<CompactionFilterFactory> inner_;
+  BlobSelector selector_;
+};
+
+class ReadListener : public rocksdb::EventListener {
+ public:
+  explicit ReadListener(void (*on_read)(Bytes path)) : on_read_(on_read) {}
+
+  bool ShouldBeNotifiedOnFileIO() override { return true; }
+
+  void OnFileReadFinish(const rocksdb::FileOperationInfo& read) override {
+    on_read_(ToBytes(read.path));
+  }
+
+ private:
+  void (*on_read_)(Bytes path);
+};
+
+}  // namespace
+
+// The `rocksdb_options_t` of the C API has the `Options` as its only member.
+extern "C" {
+
+void engine_rocks_add_collector(rocksdb::Options* options, CollectorCalls calls) {
+  auto factory = std::make_shared<CollectorFactory>(calls);
+  options->table_properties_collector_factories.push_back(std::move(factory));
+}
+
+void engine_rocks_select_filtered_blobs(rocksdb::Options* options, BlobSelector selector) {
+  auto& factory = options->compaction_filter_factory;
+  factory = std::make_shared<SelectiveFilterFactory>(factory, selector);
+}
+
+void engine_rocks_listen_to_reads(rocksdb::Options* options, void (*on_read)(Bytes path)) {
+  options->listeners.push_back(std::make_shared<ReadListener>(on_read));
+}
+
+}  // extern "C"

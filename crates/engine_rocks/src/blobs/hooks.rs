@@ -1,0 +1,159 @@
+//! The Rust side of `hooks.cc`: three extension points of RocksDB that its C API lacks.
+
+#![allow(unsafe_code, reason = "calls C++; argued at each call")]
+
+use std::cell::Cell;
+use std::ffi::{c_char, c_void};
+use std::sync::Arc;
+
+use librocksdb_sys::rocksdb_options_t;
+use rocksdb::{AsRawPtr as _, Options};
+
+use super::references::{Collector, PROPERTY_NAME};
+use super::{FileNumber, file_number};
+use crate::filter::Slot;
+
+#[repr(C)]
+struct Bytes {
+    data: *const u8,
+    len: usize,
+}
+
+impl Bytes {
+    /// # Safety
+    /// The bytes must stay valid for as long as `self` is borrowed.
+    unsafe fn as_slice(&self) -> &[u8] {
+        // SAFETY: the caller guarantees it. RocksDB's slices are not null, even if they are empty.
+        unsafe { std::slice::from_raw_parts(self.data, self.len) }
+    }
+}
+
+#[repr(C)]
+struct CollectorCalls {
+    property_name: *const c_char,
+    create: extern "C" fn() -> *mut c_void,
+    add: unsafe extern "C" fn(*mut c_void, Bytes, Bytes),
+    finish: unsafe extern "C" fn(*mut c_void) -> Bytes,
+    destroy: unsafe extern "C" fn(*mut c_void),
+}
+
+#[repr(C)]
+struct BlobSelector {
+    state: *const c_void,
+    selects: unsafe extern "C" fn(*const c_void, Bytes) -> bool,
+    destroy: unsafe extern "C" fn(*const c_void),
+}
+
+unsafe extern "C" {
+    fn engine_rocks_add_collector(options: *mut rocksdb_options_t, calls: CollectorCalls);
+
+    fn engine_rocks_select_filtered_blobs(options: *mut rocksdb_options_t, selector: BlobSelector);
+
+    fn engine_rocks_listen_to_reads(
+        options: *mut rocksdb_options_t,
+        on_read: unsafe extern "C" fn(Bytes),
+    );
+}
+
+thread_local! {
+    static LAST_FILE_READ: Cell<Option<FileNumber>> = const { Cell::new(None) };
+}
+
+fn raw(options: &mut Options) -> *mut rocksdb_options_t {
+    // SAFETY: the callers use the pointer only while they borrow `options`.
+    unsafe { options.as_raw_ptr() }
+}
+
+/// Makes each new SST of a column family record its blobs in a table property.
+pub(super) fn collect_references(options: &mut Options) {
+    let calls = CollectorCalls {
+        property_name: PROPERTY_NAME.as_ptr(),
+        create: create_collector,
+        add: add_to_collector,
+        finish: finish_collector,
+        destroy: destroy_collector,
+    };
+
+    // SAFETY: the name is static, and the calls belong together.
+    unsafe { engine_rocks_add_collector(raw(options), calls) };
+}
+
+extern "C" fn create_collector() -> *mut c_void {
+    Box::into_raw(Box::<Collector>::default()).cast()
+}
+
+unsafe extern "C" fn add_to_collector(collector: *mut c_void, key: Bytes, blob_index: Bytes) {
+    // SAFETY: it comes from `create_collector`, and one thread at a time adds to an SST.
+    let collector = unsafe { &mut *collector.cast::<Collector>() };
+    // SAFETY: the key is valid during the callback.
+    let key = unsafe { key.as_slice() };
+    // SAFETY: so is the blob index.
+    let blob_index = unsafe { blob_index.as_slice() };
+
+    collector.add(key, blob_index);
+}
+
+/// The caller copies the result before it uses the collector again.
+unsafe extern "C" fn finish_collector(collector: *mut c_void) -> Bytes {
+    // SAFETY: as in `add_to_collector`.
+    let collector = unsafe { &mut *collector.cast::<Collector>() };
+    let property = collector.finish();
+
+    Bytes {
+        data: property.as_ptr(),
+        len: property.len(),
+    }
+}
+
+unsafe extern "C" fn destroy_collector(collector: *mut c_void) {
+    // SAFETY: it comes from `create_collector`, and is destroyed once.
+    drop(unsafe { Box::from_raw(collector.cast::<Collector>()) });
+}
+
+/// Lets `slot` decide which blobs its compaction filter sees. By default RocksDB reads all of them.
+/// `options` must have the filter's factory already.
+pub(super) fn select_filtered_blobs(options: &mut Options, slot: Arc<Slot>) {
+    let selector = BlobSelector {
+        state: Arc::into_raw(slot).cast(),
+        selects: slot_selects,
+        destroy: drop_slot,
+    };
+
+    // SAFETY: the new factory owns `state` until it calls `destroy`.
+    unsafe { engine_rocks_select_filtered_blobs(raw(options), selector) };
+}
+
+unsafe extern "C" fn slot_selects(slot: *const c_void, key: Bytes) -> bool {
+    // SAFETY: the factory keeps it alive.
+    let slot = unsafe { &*slot.cast::<Slot>() };
+    // SAFETY: the key is valid during the callback.
+    let key = unsafe { key.as_slice() };
+
+    slot.filters_blob_of(key)
+}
+
+unsafe extern "C" fn drop_slot(slot: *const c_void) {
+    // SAFETY: it comes from `Arc::into_raw`, and the factory is destroyed once.
+    drop(unsafe { Arc::from_raw(slot.cast::<Slot>()) });
+}
+
+/// Makes a database record the reads for [`take_last_file_read`].
+pub(crate) fn listen_to_reads(options: &mut Options) {
+    // SAFETY: the call has no precondition.
+    unsafe { engine_rocks_listen_to_reads(raw(options), on_read) };
+}
+
+unsafe extern "C" fn on_read(path: Bytes) {
+    // SAFETY: the path is valid during the callback.
+    let path = unsafe { path.as_slice() };
+
+    let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    if let Some(number) = str::from_utf8(name).ok().and_then(file_number) {
+        LAST_FILE_READ.set(Some(number));
+    }
+}
+
+/// Returns the blob file that RocksDB has last read on this thread, and forgets it.
+pub(super) fn take_last_file_read() -> Option<FileNumber> {
+    LAST_FILE_READ.take()
+}

@@ -1,0 +1,186 @@
+//! Large values of the default column family, which a flush writes to blob files. The SSTs hold
+//! only their positions, so compactions do not copy them again.
+//!
+//! RocksDB leaves four things to its user:
+//!
+//! 1. The size of the blobs in a key range. Each SST records it ([`references`]).
+//! 2. When to collect garbage ([`gc`]).
+//! 3. Which blobs a compaction reads for its filter ([`crate::filter`]).
+//! 4. Which blob file is corrupt: the error names none, so it is the one that was last read.
+
+mod gc;
+mod hooks;
+mod references;
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use engine_traits::internal::EngineRange;
+use engine_traits::{Cf, Result};
+use rocksdb::{Cache, DBCompressionType, Options};
+
+pub(crate) use self::gc::BlobGcSwitch;
+pub(crate) use self::hooks::listen_to_reads;
+use self::references::{Blob, Span};
+pub(crate) use self::references::{BlobReferences, PROPERTY_NAME};
+use crate::database::Database;
+use crate::filter::Slot;
+
+/// The number in the name of a blob file.
+pub(crate) type FileNumber = u64;
+
+/// The size at which a flush or a compaction starts the next blob file.
+const FILE_BYTES: u64 = 64 << 20;
+
+/// The blobs that one estimate reads to learn how well its range compresses.
+const SAMPLES_MAX: usize = 8;
+/// A compressed blob begins with its original size, as a varint of up to this many bytes.
+const SIZE_PREFIX_BYTES_MAX: usize = 5;
+
+/// Completes the options of the default column family, which have the filter factory of `slot`.
+///
+/// Without `min_blob_bytes` no new blob is written, but the database may have old ones.
+pub(crate) fn configure(
+    options: &mut Options,
+    min_blob_bytes: Option<u64>,
+    cache: &Cache,
+    slot: Arc<Slot>,
+) {
+    if let Some(min_blob_bytes) = min_blob_bytes {
+        options.set_enable_blob_files(true);
+        options.set_min_blob_size(min_blob_bytes);
+    }
+    options.set_blob_file_size(FILE_BYTES);
+    options.set_blob_compression_type(DBCompressionType::Lz4);
+    options.set_blob_cache(cache);
+
+    hooks::collect_references(options);
+    hooks::select_filtered_blobs(options, slot);
+}
+
+pub(crate) fn file_name(number: FileNumber) -> String {
+    format!("{number:06}.blob")
+}
+
+/// Returns `None` unless `name` is that of a blob file.
+pub(crate) fn file_number(name: &str) -> Option<FileNumber> {
+    name.strip_suffix(".blob")?.parse().ok()
+}
+
+/// Returns the blob file that the message of a corruption error is about, if any. It must be called
+/// on the thread that got the error.
+pub(crate) fn corrupt_file(message: &str) -> Option<FileNumber> {
+    // The second message is about the header of a blob file.
+    let is_about_blob =
+        message.to_lowercase().contains("blob") || message.contains("Column family ID mismatch");
+
+    hooks::take_last_file_read().filter(|_| is_about_blob)
+}
+
+fn property(database: &Database, name: &str) -> u64 {
+    let value = database
+        .db()
+        .property_int_value_cf(database.cf(Cf::Default), name);
+    value.ok().flatten().unwrap_or(0)
+}
+
+fn file_count(database: &Database) -> u64 {
+    property(database, "rocksdb.num-blob-files")
+}
+
+/// Returns the size of all live blob files, with their garbage. It visits each of them.
+pub(crate) fn file_bytes(database: &Database) -> u64 {
+    property(database, "rocksdb.live-blob-file-size")
+}
+
+fn has_blobs(database: &Database, cf: Cf) -> bool {
+    cf == Cf::Default && file_count(database) > 0
+}
+
+/// Estimates the space that the blobs of `[start, end)` take in their files.
+pub(crate) fn range_bytes(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {
+    let spans = spans_in(database, cf, start, end)?;
+
+    Ok(spans.iter().map(|span| span.bytes).sum())
+}
+
+/// Estimates the bytes of the blobs of `[start, end)` before compression.
+pub(crate) fn range_data_bytes(
+    database: &Database,
+    cf: Cf,
+    start: &[u8],
+    end: &[u8],
+) -> Result<u64> {
+    let spans = spans_in(database, cf, start, end)?;
+    let group_len = spans.len().div_ceil(SAMPLES_MAX).max(1);
+
+    let mut data_bytes = 0.0;
+    for group in spans.chunks(group_len) {
+        let bytes: u64 = group.iter().map(|span| span.bytes).sum();
+        let sample = group[group.len() / 2].last_blob;
+
+        // The GC may just have deleted the file.
+        let ratio = compression_ratio(database, sample).unwrap_or(1.0);
+        data_bytes += bytes as f64 * ratio;
+    }
+    Ok(data_bytes as u64)
+}
+
+fn spans_in(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<Vec<Span>> {
+    let mut spans = Vec::new();
+    if !has_blobs(database, cf) {
+        return Ok(spans);
+    }
+
+    let index = database.sst_indexes.get(database, cf)?;
+    for sst in index.overlapping(start, end) {
+        if let Some(blobs) = sst.blobs(database) {
+            spans.extend_from_slice(blobs.spans_in(start, end));
+        }
+    }
+    Ok(spans)
+}
+
+fn compression_ratio(database: &Database, blob: Blob) -> Option<f64> {
+    let file = File::open(database.path().join(file_name(blob.file))).ok()?;
+    let mut prefix = [0; SIZE_PREFIX_BYTES_MAX];
+    file.read_exact_at(&mut prefix, blob.offset).ok()?;
+
+    let data_bytes = codec::number::decode_var_u64(&mut prefix.as_slice()).ok()?;
+    Some(data_bytes as f64 / blob.bytes.max(1) as f64)
+}
+
+/// Returns the parts of `[start, end)` that remain without the SSTs in it that point to blobs.
+///
+/// Those SSTs should not be deleted unread. RocksDB would not notice that their blobs are garbage,
+/// and would keep the files for as long as an older one is in use. A compaction frees them at once.
+pub(crate) fn ranges_between_blob_ssts(
+    database: &Database,
+    cf: Cf,
+    start: &[u8],
+    end: &[u8],
+) -> Result<Vec<EngineRange>> {
+    let mut excluded = Vec::new();
+    if has_blobs(database, cf) {
+        let index = database.sst_indexes.get(database, cf)?;
+        let with_blobs = index
+            .overlapping(start, end)
+            .filter(|sst| start <= sst.first.as_slice() && sst.last.as_slice() < end)
+            .filter(|sst| sst.blobs(database).is_some());
+
+        excluded.extend(with_blobs.map(|sst| sst.range()));
+        excluded.sort_by(|left, right| left.start.cmp(&right.start));
+    }
+
+    let mut ranges = Vec::new();
+    let mut next_start = start.to_vec();
+    for range in excluded {
+        ranges.push(next_start.clone()..range.start);
+        next_start = next_start.max(range.end);
+    }
+    ranges.push(next_start..end.to_vec());
+
+    ranges.retain(|range| range.start < range.end);
+    Ok(ranges)
+}
