@@ -38,14 +38,19 @@ pub trait Engines {
 
 /// RocksDB for replicated regions, fenced so that versions that would ignore the Raft logs cannot
 /// open it.
-pub(crate) struct FencedRocks;
+pub(crate) struct FencedRocks {
+    /// `None` keeps all values in the SSTs.
+    pub(crate) min_blob_bytes: Option<u64>,
+}
 
 impl Engines for FencedRocks {
     type Kv = RocksEngine;
     type Pd = RocksEngine;
 
     fn open_kv(&self, path: &Path, config: &Config) -> Result<RocksEngine> {
-        Ok(RocksEngine::open_fenced(path, &config.kv_engine())?)
+        let config = config.kv_engine();
+        let opened = RocksEngine::open_fenced_with_blobs(path, &config, self.min_blob_bytes);
+        Ok(opened?)
     }
 
     fn open_pd(&self, path: &Path, config: &Config) -> Result<RocksEngine> {

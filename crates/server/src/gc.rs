@@ -38,6 +38,7 @@ pub(crate) struct GarbageCollection {
     settings: Settings,
     trigger: ShutdownTrigger,
     running: JoinHandle<()>,
+    blob_gc: JoinHandle<()>,
 }
 
 /// Fetches the current safe points for data in `format` and publishes them to readers.
@@ -106,6 +107,10 @@ impl GarbageCollection {
         let settings = Settings::new(&config.gc);
         let engine = regions.kv_engine().clone();
         let (trigger, stop) = shutdown_pair();
+
+        let blob_gc = crate::blob_gc::run(engine.clone(), runtime.timer.clone(), stop.clone());
+        let blob_gc = runtime.spawner.spawn_dedicated("blob-gc", blob_gc);
+
         let running = if let Some(data) = data::<F>() {
             let data = (*region_id, data);
             let collector = Collector::new(engine, safe_point, settings.clone(), data, runtime);
@@ -127,6 +132,7 @@ impl GarbageCollection {
             settings,
             trigger,
             running,
+            blob_gc,
         })
     }
 
@@ -138,10 +144,15 @@ impl GarbageCollection {
     /// Stops GC and waits until it has released the engine.
     pub(crate) async fn stop(self, runtime: &Runtime) {
         let GarbageCollection {
-            trigger, running, ..
+            trigger,
+            running,
+            blob_gc,
+            ..
         } = self;
         trigger.trigger();
-        if runtime.timer.timeout(END_MAX, running).await.is_err() {
+
+        let ended = futures::future::join(running, blob_gc);
+        if runtime.timer.timeout(END_MAX, ended).await.is_err() {
             tracing::warn!("timed out waiting for garbage collection to stop");
         }
     }

@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 
 mod addresses;
+mod blob_gc;
 mod bootstrap;
 mod builder;
 mod cgroup;

@@ -188,7 +188,8 @@ impl NodeBuilder {
     /// Returns the errors of [`start_with`](Self::start_with), and [`Error::RaftLog`] if the Raft
     /// logs or the persisted region state cannot be loaded.
     pub fn start(self) -> Result<Node> {
-        self.start_with(FencedRocks, replicated)
+        let min_blob_bytes = self.extra_config.rocksdb.min_blob_bytes();
+        self.start_with(FencedRocks { min_blob_bytes }, replicated)
     }
 
     /// Starts the node on `engines`, with a single unreplicated region. Returns the running node

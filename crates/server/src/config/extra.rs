@@ -16,6 +16,9 @@ const STATUS_BODY_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
 /// Each connection of the status server may buffer one body, outside the memory plan.
 const STATUS_BODY_SIZE_MAX: ReadableSize = ReadableSize::mb(1);
 
+/// The position of a smaller value would save little over the value itself.
+const BLOB_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
+
 /// The settings of a node beyond those of [`Config`](super::Config).
 ///
 /// Start from the defaults, assign fields, and pass the result to
@@ -41,6 +44,8 @@ pub struct ExtraConfig {
     pub server: ExtraServerConfig,
     /// More keys of `[split]`.
     pub split: ExtraSplitConfig,
+    /// More keys of `[rocksdb]`.
+    pub rocksdb: ExtraRocksdbConfig,
 }
 
 /// The keys that `POST /config` can change. Each is applied by the component that subscribed to it.
@@ -53,6 +58,7 @@ impl ExtraConfig {
     pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
         self.server.validate(problems);
         self.split.validate(problems);
+        self.rocksdb.validate(problems);
     }
 }
 
@@ -112,6 +118,45 @@ impl ExtraSplitConfig {
                 "split.cpu-threshold",
                 &value,
                 "must be from 0 to 1",
+            ));
+        }
+    }
+}
+
+/// The keys of `[rocksdb]` beyond those of [`engine_rocks::Config`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExtraRocksdbConfig {
+    /// Values of at least this size are stored in blob files, which compactions do not rewrite.
+    /// That saves disk writes and CPU. But these values are compressed less, and their garbage may
+    /// grow to a third of all values. At least 1 KiB; 0 keeps new values in the SSTs.
+    pub min_blob_size: ReadableSize,
+}
+
+impl Default for ExtraRocksdbConfig {
+    fn default() -> Self {
+        ExtraRocksdbConfig {
+            min_blob_size: ReadableSize::kb(32),
+        }
+    }
+}
+
+impl ExtraRocksdbConfig {
+    /// Returns `None` if blob files are off.
+    pub(crate) fn min_blob_bytes(&self) -> Option<u64> {
+        Some(self.min_blob_size.0).filter(|bytes| *bytes > 0)
+    }
+
+    fn validate(&self, problems: &mut Vec<Problem>) {
+        if self
+            .min_blob_bytes()
+            .is_some_and(|bytes| bytes < BLOB_SIZE_MIN.0)
+        {
+            problems.push(Problem::new(
+                "rocksdb.min-blob-size",
+                &self.min_blob_size.to_string(),
+                "must be 0 or at least 1KiB",
             ));
         }
     }

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::backup::{BackupConfig, ImportConfig};
-pub use self::extra::{ExtraConfig, ExtraServerConfig, ExtraSplitConfig};
+pub use self::extra::{ExtraConfig, ExtraRocksdbConfig, ExtraServerConfig, ExtraSplitConfig};
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;
 pub(crate) use self::load::nearest_key;

@@ -63,7 +63,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("pd", &["PdConfig"]),
     ("pd.embedded", &["EmbeddedPdConfig"]),
     ("pd.embedded.etcd", &["EmbeddedEtcdConfig"]),
-    ("rocksdb", &["engine_rocks::Config"]),
+    ("rocksdb", &["engine_rocks::Config", "ExtraRocksdbConfig"]),
     ("rocksdb.defaultcf", &["CfConfig"]),
     ("rocksdb.writecf", &["CfConfig"]),
     ("rocksdb.lockcf", &["CfConfig"]),

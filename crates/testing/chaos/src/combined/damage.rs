@@ -41,7 +41,7 @@ const SST_TAIL_BYTES: usize = 4 << 10;
 pub(super) enum Damage {
     /// Some writes and syncs take up to 80 ms longer, so that threads overtake each other.
     UnevenLatency,
-    /// One bit of a data block of an SST changes.
+    /// One bit of a data block of an SST, or of a blob file, changes.
     FlippedBit,
     /// The disk has little more free than the reserve. The store must not use up the rest.
     LowSpace,
@@ -266,20 +266,25 @@ fn copy_directory(source: &Path, destination: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Flips a bit in a data block of an SST with user data. Returns the file, if there is one.
+/// Flips a bit in a data block of an SST with user data, or in a blob file. Returns the file, if
+/// there is one.
 fn flip_a_bit(db: &Path, rng: &mut StdRng) -> anyhow::Result<Option<PathBuf>> {
     let mut candidates = Vec::new();
     for entry in fs::read_dir(db)? {
         let path = entry?.path();
-        if path.extension().is_none_or(|extension| extension != "sst") {
-            continue;
-        }
+        let is_blob_file = match path.extension().and_then(|extension| extension.to_str()) {
+            Some("sst") => false,
+            Some("blob") => true,
+            _ => continue,
+        };
 
         // A compaction may have deleted the file, or may still be writing it.
         let bytes = fs::read(&path).unwrap_or_default();
         let tail = &bytes[bytes.len().saturating_sub(SST_TAIL_BYTES)..];
         let has = |text: &[u8]| tail.windows(text.len()).any(|window| window == text);
-        if bytes.len() >= SST_BYTES_MIN && has(b"rocksdb.") && !has(RAFT_CF_PROPERTY) {
+
+        let has_user_data = is_blob_file || (has(b"rocksdb.") && !has(RAFT_CF_PROPERTY));
+        if bytes.len() >= SST_BYTES_MIN && has_user_data {
             candidates.push((path, bytes.len() as u64));
         }
     }

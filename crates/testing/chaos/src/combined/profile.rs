@@ -82,6 +82,8 @@ pub(super) struct Profile {
     pools: Pools,
     log_entries_max: u64,
     write_buffer_bytes: u64,
+    /// 0 for no blob files.
+    min_blob_bytes: u64,
     /// Whether the cluster starts with separate regions for raw and transactional keyspaces.
     /// Without them, a write with a TTL can share a region with a transaction.
     separates_keyspaces: bool,
@@ -152,6 +154,7 @@ impl Profile {
             log_entries_max: one_of(&[20, 100, 100_000], rng),
             write_buffer_bytes: value_bytes_max.max(32 * KIB) * one_of(&[4, 16], rng),
             separates_keyspaces: api != Api::V2 || rng.random(),
+            min_blob_bytes: one_of(&[0, KIB, KIB, 32 * KIB], rng),
         }
     }
 
@@ -193,6 +196,7 @@ impl Profile {
                 "pd.embedded.separate-keyspaces = {}",
                 self.separates_keyspaces
             ),
+            format!("rocksdb.min-blob-size = '{}B'", self.min_blob_bytes),
         ];
         for cf in ["defaultcf", "writecf", "lockcf"] {
             let buffer = self.write_buffer_bytes;
@@ -246,7 +250,7 @@ impl fmt::Display for Profile {
         writeln!(
             f,
             "API {:?}, {} servers, pools: {:?}, GC: {:?} with {:?}, compactions: {:?}, \
-             values up to {} KiB, logs up to {} entries",
+             values up to {} KiB, min-blob-size {} KiB, logs up to {} entries",
             self.api,
             self.servers,
             self.pools,
@@ -254,6 +258,7 @@ impl fmt::Display for Profile {
             self.collector,
             self.compactions,
             self.value_bytes_max as u64 / KIB,
+            self.min_blob_bytes / KIB,
             self.log_entries_max,
         )?;
         writeln!(f, "operations: {:?}", self.operations)?;
