@@ -12,10 +12,11 @@ use std::{
     future::Future,
     io,
     sync::Arc,
+    task::Waker,
     thread::{self, JoinHandle as ThreadHandle},
 };
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     join::{JoinError, JoinHandle, observed},
@@ -46,10 +47,20 @@ impl Parking {
         self.changed.notify_one();
     }
 
-    fn park(&self) {
+    /// Parks until the task is woken, by another thread or by a deadline in `timers`.
+    fn park(&self, timers: &TimerQueue) {
         let mut wanted = self.wanted.lock();
+
+        // Only the task adds deadlines, so none can appear meanwhile.
         while !*wanted {
-            self.changed.wait(&mut wanted);
+            let Some(wait) = timers.time_to_next() else {
+                self.changed.wait(&mut wanted);
+                continue;
+            };
+
+            if self.changed.wait_for(&mut wanted, wait).timed_out() {
+                MutexGuard::unlocked(&mut wanted, || timers.fire());
+            }
         }
         *wanted = false;
     }
@@ -239,13 +250,15 @@ impl Threads {
 }
 
 fn dedicated_loop(task: &Arc<Task<Home>>) {
-    let Home::Dedicated { parking, .. } = &task.executor else {
+    let Home::Dedicated { threads, parking } = &task.executor else {
         return;
     };
+    let timers = threads.timers.dedicate(Waker::from(task.clone()));
+
     loop {
         match task.run() {
             RunOutcome::Woken => {}
-            RunOutcome::Waiting => parking.park(),
+            RunOutcome::Waiting => parking.park(&timers),
             RunOutcome::Finished | RunOutcome::Panicked(_) => return,
         }
     }

@@ -1,10 +1,15 @@
 //! Timers: a queue of wakers ordered by deadline, and the futures that register in it. The executor
 //! fires the queue, from a timer thread (`threads`) or from the stepper. This module only wakes
 //! tasks and never runs them.
+//!
+//! A task with a dedicated thread has a queue of its own, which that thread fires while it is
+//! parked. Each of its sleeps then wakes one thread instead of two.
 
 use std::{
+    cell::OnceCell,
     collections::BTreeMap,
     future::Future,
+    num::NonZeroU64,
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -17,6 +22,20 @@ use crate::time::{Clock, Instant};
 
 /// The timer thread checks the queue at least this often, so the OS never gets an extreme timeout.
 const MAX_PARK: Duration = Duration::from_secs(3_600);
+
+thread_local! {
+    /// Set on dedicated threads.
+    static DEDICATED_TIMERS: OnceCell<DedicatedTimers> = const { OnceCell::new() };
+}
+
+/// The timer queue of a dedicated thread.
+struct DedicatedTimers {
+    /// The waker of the thread's task.
+    task: Waker,
+    /// The queue of the task's runtime.
+    shared: Arc<TimerQueue>,
+    own: Arc<TimerQueue>,
+}
 
 /// Creates sleeps and timeouts. Cheap to clone.
 #[derive(Clone)]
@@ -64,15 +83,28 @@ impl Timer {
 pub struct Elapsed;
 
 /// A future that completes at a deadline. It is registered in the timer queue from its first poll
-/// until it completes or is dropped. It never completes once its runtime is shut down.
+/// until it completes or is dropped. Nothing wakes it once its runtime is shut down.
 #[must_use = "a future does nothing unless awaited"]
 pub struct Sleep {
     queue: Arc<TimerQueue>,
     deadline: Instant,
     /// The deadline on the queue's axis.
     at: Instant,
-    /// Key in the queue, present between the first poll and readiness.
-    registered: Option<u64>,
+    /// Present between the first poll and readiness.
+    registered: Option<Registration>,
+}
+
+struct Registration {
+    /// The queue of a dedicated thread, if the sleep is not in that of its runtime.
+    own_queue: Option<Arc<TimerQueue>>,
+    /// The key in the queue. Its niche keeps a `Sleep` small, of which request tasks have several.
+    id: NonZeroU64,
+}
+
+impl Registration {
+    fn is_in(&self, own_queue: Option<&Arc<TimerQueue>>) -> bool {
+        self.own_queue.as_ref().map(Arc::as_ptr) == own_queue.map(Arc::as_ptr)
+    }
 }
 
 impl Sleep {
@@ -83,8 +115,9 @@ impl Sleep {
     }
 
     fn leave(&mut self) {
-        if let Some(id) = self.registered.take() {
-            self.queue.remove(self.at, id);
+        if let Some(Registration { own_queue, id }) = self.registered.take() {
+            let queue = own_queue.as_ref().unwrap_or(&self.queue);
+            queue.remove(self.at, id.get());
         }
     }
 }
@@ -97,9 +130,22 @@ impl Future for Sleep {
             self.leave();
             return Poll::Ready(());
         }
+
+        // The sleep may have moved to another task since its last poll.
+        let own_queue = self.queue.own_queue_of(cx.waker());
+        let registered = self.registered.as_ref();
+        if registered.is_some_and(|registered| !registered.is_in(own_queue.as_ref())) {
+            self.leave();
+        }
+
         let this = &mut *self;
-        let id = *this.registered.get_or_insert_with(|| this.queue.next_id());
-        this.queue.insert(this.at, id, cx.waker());
+        let queue = own_queue.as_ref().unwrap_or(&this.queue);
+        let registered = this.registered.get_or_insert_with(|| Registration {
+            own_queue: own_queue.clone(),
+            id: queue.next_id(),
+        });
+
+        queue.insert(this.at, registered.id.get(), cx.waker());
         Poll::Pending
     }
 }
@@ -138,10 +184,46 @@ impl TimerQueue {
         })
     }
 
-    fn next_id(&self) -> u64 {
+    /// Gives `task`, to which the calling thread is dedicated, a queue of its own. The thread must
+    /// fire that queue whenever it would otherwise stay parked.
+    pub(crate) fn dedicate(self: &Arc<Self>, task: Waker) -> Arc<TimerQueue> {
+        let create = || DedicatedTimers {
+            task,
+            shared: self.clone(),
+            own: TimerQueue::new(self.clock.clone()),
+        };
+
+        DEDICATED_TIMERS.with(|cell| cell.get_or_init(create).own.clone())
+    }
+
+    /// Returns the queue of this thread if `waker` is that of its task. Any other waker must be
+    /// woken even while the thread is busy, for example that of a `block_on` within the task.
+    fn own_queue_of(self: &Arc<Self>, waker: &Waker) -> Option<Arc<TimerQueue>> {
+        let find = |cell: &OnceCell<DedicatedTimers>| {
+            let timers = cell.get()?;
+
+            // The vtables are not compared, because the compiler may make several copies of one.
+            let is_own = timers.task.data() == waker.data() && Arc::ptr_eq(&timers.shared, self);
+            is_own.then(|| timers.own.clone())
+        };
+
+        DEDICATED_TIMERS.try_with(find).ok().flatten()
+    }
+
+    /// Returns how long a thread may park before it must fire this queue.
+    pub(crate) fn time_to_next(&self) -> Option<Duration> {
+        let wait = self
+            .next_deadline()?
+            .saturating_duration_since(self.clock.now());
+        Some(wait.min(MAX_PARK))
+    }
+
+    fn next_id(&self) -> NonZeroU64 {
         let mut state = self.state.lock();
-        state.last_id += 1;
-        state.last_id
+
+        let id = NonZeroU64::MIN.saturating_add(state.last_id);
+        state.last_id = id.get();
+        id
     }
 
     fn insert(&self, at: Instant, id: u64, waker: &Waker) {
@@ -224,5 +306,56 @@ impl TimerQueue {
         };
         self.changed.notify_one();
         drop(forgotten);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::channel::oneshot;
+    use futures::executor::block_on;
+
+    use super::*;
+    use crate::Runtime;
+
+    const SHORT: Duration = Duration::from_millis(20);
+
+    #[test]
+    fn dedicated_task_sleeps_without_the_timer_thread() {
+        let runtime = Runtime::system("test", 1).unwrap();
+        let timer = runtime.timer.clone();
+
+        let task = runtime.spawner.spawn_dedicated("sleeper", async move {
+            let mut long_sleep = timer.sleep(MAX_PARK);
+            assert!(futures::poll!(&mut long_sleep).is_pending());
+            assert_eq!(timer.queue.next_deadline(), None);
+
+            timer.sleep(SHORT).await;
+        });
+
+        block_on(task).unwrap();
+        runtime.shutdown();
+    }
+
+    #[test]
+    fn sleep_of_a_dedicated_task_ends_for_another_waker_while_its_thread_is_blocked() {
+        let runtime = Runtime::system("test", 1).unwrap();
+        let timer = runtime.timer.clone();
+        let (sleep_sender, moved_sleep) = oneshot::channel();
+        let (end_sender, has_ended) = oneshot::channel();
+
+        let task = runtime.spawner.spawn_dedicated("sleeper", async move {
+            let mut sleep = timer.sleep(SHORT);
+            let _ = futures::poll!(&mut sleep);
+            assert!(sleep_sender.send(sleep).is_ok());
+
+            block_on(timer.sleep(SHORT));
+            block_on(has_ended).unwrap();
+        });
+
+        block_on(async { moved_sleep.await.unwrap().await });
+        end_sender.send(()).unwrap();
+
+        block_on(task).unwrap();
+        runtime.shutdown();
     }
 }
