@@ -103,9 +103,10 @@ impl CorruptFiles {
                 let mut is_corrupt = false;
 
                 for name in &names {
-                    let depends = depends_on(database, cf, sst, name);
-                    is_corrupt |= depends == Some(true);
-                    if depends != Some(false) {
+                    let dependency = Dependency::of(database, cf, sst, name);
+                    is_corrupt |= dependency == Dependency::Certain;
+
+                    if dependency != Dependency::None {
                         unmatched.remove(name);
                     }
                 }
@@ -192,15 +193,34 @@ impl CorruptFiles {
     }
 }
 
-/// Returns whether `sst` is the file `name`, or points into it. Returns `None` if the SST cannot be
-/// read, usually because a compaction has just replaced it.
-fn depends_on(database: &Database, cf: Cf, sst: &Sst, name: &str) -> Option<bool> {
-    let Some(blob_file) = blobs::file_number(name).filter(|_| cf == Cf::Default) else {
-        return Some(sst.name == name);
-    };
+/// Whether an SST is a certain file, or points into it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dependency {
+    Certain,
+    None,
+    /// The SST cannot be read, usually because a compaction has just replaced it.
+    Unknown,
+}
 
-    let references = sst.properties(database)?.blobs.as_ref();
-    Some(references.is_some_and(|references| references.points_into(blob_file)))
+impl Dependency {
+    fn of(database: &Database, cf: Cf, sst: &Sst, name: &str) -> Dependency {
+        let depends = match blobs::file_number(name) {
+            Some(blob_file) if cf == Cf::Default => {
+                let Some(properties) = sst.properties(database) else {
+                    return Dependency::Unknown;
+                };
+
+                let references = properties.blobs.as_ref();
+                references.is_some_and(|references| references.points_into(blob_file))
+            }
+            Some(_) | None => sst.name == name,
+        };
+
+        match depends {
+            true => Dependency::Certain,
+            false => Dependency::None,
+        }
+    }
 }
 
 fn is_in_level0(database: &Database, file: &CorruptFile) -> Result<bool> {

@@ -48,6 +48,15 @@ pub(crate) enum Role {
     Replicated { min_blob_bytes: Option<u64> },
 }
 
+impl Role {
+    fn min_blob_bytes(self) -> Option<u64> {
+        match self {
+            Role::Standalone => None,
+            Role::Replicated { min_blob_bytes } => min_blob_bytes,
+        }
+    }
+}
+
 /// An open RocksDB database and the state that its handles share.
 pub(crate) struct Database {
     db: Arc<OpenDb>,
@@ -57,7 +66,7 @@ pub(crate) struct Database {
     /// Holds the statistics that the database counts in.
     options: Options,
     /// By column family. The slot of the raft column family stays empty.
-    filters: [Arc<Slot>; Cf::ALL.len()],
+    filters: [Slot; Cf::ALL.len()],
     /// By column family.
     stall_limits: [StallLimits; Cf::ALL.len()],
     live_log: LiveLog,
@@ -66,6 +75,7 @@ pub(crate) struct Database {
     pub(crate) lock_tombstones: LockTombstones,
     pub(crate) blob_gc: BlobGcSwitch,
     config: Config,
+    role: Role,
     pub(crate) writes: AtomicU64,
     pub(crate) sst_indexes: SstIndexes,
     pub(crate) sst_totals: SstTotals,
@@ -113,10 +123,7 @@ impl BlockCache {
 impl Database {
     /// Opens the database, with the fence column family if it exists or the data is replicated.
     pub(crate) fn open(path: &Path, config: &Config, role: Role) -> Result<Self> {
-        let (fence, min_blob_bytes) = match role {
-            Role::Standalone => (false, None),
-            Role::Replicated { min_blob_bytes } => (true, min_blob_bytes),
-        };
+        let fence = role != Role::Standalone;
 
         let problems = config.validate();
         if !problems.is_empty() {
@@ -140,16 +147,15 @@ impl Database {
             ffi::listen_to_flushes(&mut options, wal_bypass.last_flushed_sequence.clone());
         }
 
-        let filters = Cf::ALL.map(|_| Arc::<Slot>::default());
+        let filters = Cf::ALL.map(|_| Slot::default());
         let cfs = || {
             let cfs = Cf::ALL.map(|cf| {
                 let mut options = cf_options(cf, config.cf(cf), &cache)?;
-                let slot = &filters[cf.index()];
                 if Cf::DATA.contains(&cf) {
-                    options.set_compaction_filter_factory(SlotFactory(slot.clone()));
+                    options.set_compaction_filter_factory(SlotFactory(filters[cf.index()].clone()));
                 }
                 if cf == Cf::Default {
-                    blobs::configure(&mut options, min_blob_bytes, &cache, slot.clone());
+                    blobs::configure(&mut options, role.min_blob_bytes(), &cache);
                 }
                 Ok(ColumnFamilyDescriptor::new(cf.name(), options))
             });
@@ -186,6 +192,7 @@ impl Database {
             lock_tombstones: LockTombstones::default(),
             blob_gc: BlobGcSwitch::default(),
             config: config.clone(),
+            role,
             writes: AtomicU64::new(0),
             sst_indexes: SstIndexes::default(),
             sst_totals: SstTotals::default(),
@@ -269,15 +276,15 @@ impl Database {
 
     /// Installs the compaction filter factory of a column family.
     pub(crate) fn set_filter(&self, cf: Cf, factory: CompactionFilterFactory) -> Result<()> {
+        if cf == Cf::Default && self.role.min_blob_bytes().is_some() {
+            let reason = format!("a filter of {cf} would not see its values in blob files");
+            return Err(Error::InvalidArgument(reason));
+        }
+
         let db = Arc::downgrade(&self.db);
-        self.filter_slot(cf)
-            .source
+        self.filters[cf.index()]
             .set(FilterSource { factory, db, cf })
             .map_err(|_| Error::InvalidArgument(format!("{cf} has a filter already")))
-    }
-
-    pub(crate) fn filter_slot(&self, cf: Cf) -> &Slot {
-        &self.filters[cf.index()]
     }
 
     /// Returns the write stall limits of a column family.
@@ -420,7 +427,7 @@ impl Database {
     }
 
     /// An engine that has stopped answers every write with the error that has stopped it.
-    fn check_is_writable(&self) -> Result<()> {
+    pub(crate) fn check_is_writable(&self) -> Result<()> {
         let mut options = rocksdb::WriteOptions::default();
         options.disable_wal(true);
         // A write stall is no error here, and the caller must not wait for it.
@@ -444,8 +451,8 @@ impl Database {
     /// Bytes that the directory takes on the disk, blocks allocated in advance included.
     pub(crate) fn disk_usage(&self) -> Result<u64> {
         let of_cf = |cf| self.property(cf, TOTAL_SST_FILES_SIZE) + self.live_blob_bytes(cf);
-        let ssts = Cf::ALL.into_iter().map(of_cf).sum();
-        let usage = self.disk_usage.get(&self.path, ssts);
+        let table_bytes = Cf::ALL.into_iter().map(of_cf).sum();
+        let usage = self.disk_usage.get(&self.path, table_bytes);
         usage.map_err(|error| Error::Io(format!("{}: {error}", self.path.display())))
     }
 }

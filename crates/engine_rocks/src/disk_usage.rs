@@ -1,8 +1,8 @@
 //! The disk space of a database, at a cost that does not grow with its number of files.
 //!
-//! RocksDB counts the bytes of its SSTs, and blob files count as SSTs here. The rest (WAL,
-//! manifest, unfinished and obsolete files) shows only in a listing of the directory, so a large
-//! directory is listed less often.
+//! RocksDB counts the bytes of its tables: SSTs and blob files. The rest (WAL, manifest, unfinished
+//! and obsolete files) shows only in a listing of the directory, so a large directory is listed
+//! less often.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -21,19 +21,19 @@ pub(crate) struct DiskUsage(Mutex<Listing>);
 #[derive(Default)]
 struct Listing {
     bytes: u64,
-    /// The bytes of the SSTs at the time of the listing.
-    sst_bytes: u64,
+    /// The bytes of the tables at the time of the listing.
+    table_bytes: u64,
     /// The calls that may still use it.
     calls_left: u64,
 }
 
 impl DiskUsage {
-    /// Returns the bytes of `directory`, whose SSTs now take `sst_bytes`.
-    pub(crate) fn get(&self, directory: &Path, sst_bytes: u64) -> io::Result<u64> {
+    /// Returns the bytes of `directory`, whose tables now take `table_bytes`.
+    pub(crate) fn get(&self, directory: &Path, table_bytes: u64) -> io::Result<u64> {
         let mut last = self.0.lock();
         if last.calls_left > 0 {
             last.calls_left -= 1;
-            return Ok((last.bytes + sst_bytes).saturating_sub(last.sst_bytes));
+            return Ok((last.bytes + table_bytes).saturating_sub(last.table_bytes));
         }
         let (mut bytes, mut files) = (0, 0);
         for entry in fs::read_dir(directory)? {
@@ -43,7 +43,7 @@ impl DiskUsage {
         }
         *last = Listing {
             bytes,
-            sst_bytes,
+            table_bytes,
             calls_left: files / FILES_PER_CALL,
         };
         Ok(bytes)
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn large_directory_is_listed_less_often_and_follows_its_ssts_meanwhile() {
         let (directory, usage) = (tempfile::tempdir().unwrap(), DiskUsage::default());
-        let get = |sst_bytes| usage.get(directory.path(), sst_bytes).unwrap();
+        let get = |table_bytes| usage.get(directory.path(), table_bytes).unwrap();
         assert_eq!(get(0), 0);
         for number in 0..2 * FILES_PER_CALL {
             fs::write(directory.path().join(number.to_string()), "").unwrap();

@@ -79,7 +79,8 @@ impl RocksEngine {
     }
 
     /// Like [`RocksEngine::open_fenced`], but values of at least `min_blob_bytes` in the default
-    /// column family go to blob files. The caller must call `adjust_blob_gc` regularly.
+    /// column family go to blob files. That column family then accepts no compaction filter, and
+    /// the caller must call `adjust_blob_gc` regularly.
     #[doc(hidden)]
     pub fn open_fenced_with_blobs(
         path: impl AsRef<Path>,
@@ -262,10 +263,9 @@ impl KvEngine for RocksEngine {
                 .property(Cf::Default, properties::BACKGROUND_ERRORS)
         };
         let errors_before = error_count();
-        self.database.filter_slot(cf).with_blobs_of(start, end, || {
-            let db = self.database.db();
-            db.compact_range_cf_opt(self.database.cf(cf), start, end, &options);
-        });
+        self.database
+            .db()
+            .compact_range_cf_opt(self.database.cf(cf), start, end, &options);
 
         let is_in_range = |file: &CorruptFile| {
             file.cf == cf
@@ -395,6 +395,10 @@ impl KvEngine for RocksEngine {
 
     fn adjust_blob_gc(&self) -> Result<BlobGc> {
         self.database.blob_gc.adjust(&self.database)
+    }
+
+    fn rewrite_blob_files(&self) {
+        blobs::rewrite_all(&self.database);
     }
 
     fn write_pressure(&self) -> Option<WritePressure> {

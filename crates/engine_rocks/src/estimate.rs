@@ -30,11 +30,12 @@ pub(crate) fn range_bytes(
     if is_empty(database, cf, start, end)? {
         return Ok(0);
     }
-    let in_files = file_bytes(database, cf, start, end);
+    let in_ssts = file_bytes(database, cf, start, end);
+    let in_blobs = blobs::range_bytes(database, cf, start, end)?;
+
     let total = database.live_sst_bytes(cf);
     let buffered = database.property(cf, properties::CUR_SIZE_ALL_MEM_TABLES);
-    let in_blobs = blobs::range_bytes(database, cf, start, end)?;
-    Ok(in_files + in_blobs + share(buffered, in_files, total))
+    Ok(in_ssts + in_blobs + share(buffered, in_ssts, total))
 }
 
 /// Estimates the bytes of the keys and values in `[start, end)`, before compression.

@@ -13,16 +13,11 @@
 //!
 //! A range that is replaced after the lookup needs no care. A removal has the sequence number of
 //! the removed entry, so it cannot affect anything that is written after the compaction began.
-//!
-//! A filter sees a blob only if `compact_range` is running for its key. One small SST can point to
-//! the blobs of a whole store, and each compaction of it would read them all. To the filter, the
-//! other blobs are like entries in an SST outside the compaction.
 
 use std::ffi::CStr;
 use std::sync::{Arc, OnceLock, Weak};
 
 use engine_traits::{Cf, CompactionFilter, CompactionFilterFactory, Verdict};
-use parking_lot::Mutex;
 use rocksdb::compaction_filter_factory::CompactionFilterContext;
 use rocksdb::{CompactionDecision, ReadOptions};
 
@@ -39,59 +34,8 @@ const ENTRIES_PER_CURSOR: u64 = 4096;
 /// The lookup of a deleted key gives up after this many tombstones.
 const SKIPPED_TOMBSTONES_MAX: u64 = 16;
 
-/// The key range of a manual compaction. `None` is unbounded.
-#[derive(Clone, PartialEq)]
-struct ManualRange {
-    start: Option<Vec<u8>>,
-    end: Option<Vec<u8>>,
-}
-
-impl ManualRange {
-    fn contains(&self, key: &[u8]) -> bool {
-        self.start.as_deref().is_none_or(|start| start <= key)
-            && self.end.as_deref().is_none_or(|end| key < end)
-    }
-}
-
 /// Where the factory of a column family will be.
-#[derive(Default)]
-pub(crate) struct Slot {
-    pub(crate) source: OnceLock<FilterSource>,
-    /// One for each running manual compaction.
-    manual_ranges: Mutex<Vec<ManualRange>>,
-}
-
-impl Slot {
-    /// Runs the manual compaction of a range, during which the filter sees the blobs of that range.
-    pub(crate) fn with_blobs_of(
-        &self,
-        start: Option<&[u8]>,
-        end: Option<&[u8]>,
-        compact: impl FnOnce(),
-    ) {
-        let range = ManualRange {
-            start: start.map(<[u8]>::to_vec),
-            end: end.map(<[u8]>::to_vec),
-        };
-        self.manual_ranges.lock().push(range.clone());
-
-        compact();
-
-        let mut ranges = self.manual_ranges.lock();
-        let position = ranges.iter().position(|other| *other == range);
-        ranges.swap_remove(position.expect("only this call removes its range"));
-    }
-
-    /// Returns whether a compaction should read the blob of `key` for the filter.
-    pub(crate) fn filters_blob_of(&self, key: &[u8]) -> bool {
-        if self.source.get().is_none() {
-            return false;
-        }
-
-        let ranges = self.manual_ranges.lock();
-        ranges.iter().any(|range| range.contains(key))
-    }
-}
+pub(crate) type Slot = Arc<OnceLock<FilterSource>>;
 
 /// What the compactions of one column family need to create their filters.
 #[derive(Clone)]
@@ -115,13 +59,13 @@ impl FilterSource {
 }
 
 /// The factory that RocksDB has.
-pub(crate) struct SlotFactory(pub(crate) Arc<Slot>);
+pub(crate) struct SlotFactory(pub(crate) Slot);
 
 impl rocksdb::compaction_filter_factory::CompactionFilterFactory for SlotFactory {
     type Filter = Filter;
 
     fn create(&mut self, _: CompactionFilterContext) -> Filter {
-        Filter(self.0.source.get().map(CheckedFilter::new))
+        Filter(self.0.get().map(CheckedFilter::new))
     }
 
     fn name(&self) -> &CStr {

@@ -379,6 +379,11 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
         Ok(BlobGc::Idle)
     }
 
+    /// Rewrites all blob files without their garbage, if the disk has room for that. It blocks
+    /// meanwhile. The next `compact_range` reports a failure.
+    #[doc(hidden)]
+    fn rewrite_blob_files(&self) {}
+
     /// Returns the backlog of flushes and compactions, or `None` if the engine has no background
     /// work.
     fn write_pressure(&self) -> Option<WritePressure> {

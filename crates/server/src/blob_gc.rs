@@ -1,12 +1,10 @@
 //! The task that lets the engine start and stop the garbage collection of its blob files.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use engine_traits::KvEngine;
 use engine_traits::internal::BlobGc;
-use futures::future::{Either, select};
-use runtime::{Shutdown, Timer};
+use runtime::{Elapsed, Shutdown, Timer};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A running GC keeps copying blobs until it is stopped, even if no garbage is left.
@@ -16,7 +14,7 @@ const RUNNING_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(engine: impl KvEngine, timer: Timer, stop: Shutdown) {
     let mut interval = IDLE_INTERVAL;
 
-    while let Either::Right(_) = select(stop.wait(), pin!(timer.sleep(interval))).await {
+    while timer.timeout(interval, stop.wait()).await == Err(Elapsed) {
         interval = match engine.adjust_blob_gc() {
             Ok(BlobGc::Idle) => IDLE_INTERVAL,
             Ok(BlobGc::Running) => RUNNING_INTERVAL,

@@ -111,6 +111,16 @@ fn compact<E: KvEngine>(engine: &E, compaction: &Compaction) -> engine_traits::R
     tracing::info!(?cfs, "starting manual compaction");
     // Flush first: tombstones that are only in a memtable would not be compacted.
     engine.flush(cfs)?;
+
+    // A blob file has keys from everywhere, so the rewrite of a part would free nothing.
+    let has_all_data = start
+        .as_deref()
+        .is_none_or(|start| start <= keys::DATA_MIN_KEY)
+        && end.as_deref().is_none_or(|end| end >= keys::DATA_MAX_KEY);
+    if has_all_data && cfs.contains(&Cf::Default) {
+        engine.rewrite_blob_files();
+    }
+
     cfs.iter()
         .try_for_each(|cf| engine.compact_range(*cf, start.as_deref(), end.as_deref()))
 }

@@ -188,7 +188,10 @@ impl NodeBuilder {
     /// Returns the errors of [`start_with`](Self::start_with), and [`Error::RaftLog`] if the Raft
     /// logs or the persisted region state cannot be loaded.
     pub fn start(self) -> Result<Node> {
-        let min_blob_bytes = self.extra_config.rocksdb.min_blob_bytes();
+        let min_blob_bytes = self
+            .extra_config
+            .rocksdb
+            .min_blob_bytes(&self.config.storage);
         self.start_with(FencedRocks { min_blob_bytes }, replicated)
     }
 

@@ -300,8 +300,9 @@ pub(crate) enum Command {
     },
     /// Destroy all data in a key range on every store, including all versions and locks
     ///
-    /// The space is reclaimed immediately, and the data cannot be recovered. No client may read or
-    /// write the range meanwhile. Raw keys of API V1 between the bounds are destroyed too.
+    /// The space is reclaimed immediately, except in blob files that have other values too. The
+    /// data cannot be recovered. No client may read or write the range meanwhile. Raw keys of API
+    /// V1 between the bounds are destroyed too.
     UnsafeDestroyRange {
         /// Start key (inclusive)
         start: String,

@@ -5,13 +5,16 @@
 //! with blobs are small and span many keys, so a load would copy its data over and over.
 //!
 //! So the GC runs only from when a third of the column family is garbage until a fifth is. In the
-//! worst case it then copies four bytes for each byte that it frees.
+//! worst case it then copies four bytes for each byte that it frees. On a disk with less free space
+//! than garbage it starts earlier, and may copy more.
+
+use std::fs;
 
 use engine_traits::internal::BlobGc;
-use engine_traits::{Cf, Result};
+use engine_traits::{Cf, Error, Result};
 use parking_lot::Mutex;
 
-use super::{FILE_BYTES, file_bytes, file_count};
+use super::{FILE_BYTES, FileNumber, file_bytes, file_count, file_number};
 use crate::database::Database;
 use crate::disk_full;
 use crate::error::from_rocks;
@@ -19,14 +22,16 @@ use crate::error::from_rocks;
 /// Less garbage than this is never collected.
 const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 /// The GC starts when there are fewer live bytes than this for each byte of garbage.
-const LIVE_PER_GARBAGE_AT_START: u64 = 2;
-const LIVE_PER_GARBAGE_AT_STOP: u64 = 4;
+const LIVE_PER_GARBAGE: u64 = 2;
+/// The same on a full disk.
+const LIVE_PER_GARBAGE_MAX: u64 = 32;
 
 /// The bytes of the oldest files from which compactions relocate blobs. Such a compaction keeps
 /// others from its key range, so it must not take long.
 const BATCH_BYTES: u64 = 1 << 30;
-/// The old files stay until their last blob has moved, so a batch gets only part of the free space.
-const FREE_SPACE_PER_BATCH: u64 = 4;
+/// The old files stay until their last blob has moved, so a batch may take only this fraction of
+/// the free space.
+const FREE_SPACE_DIVISOR: u64 = 4;
 
 /// What RocksDB has last been told.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -45,11 +50,21 @@ impl BlobGcSwitch {
     pub(crate) fn adjust(&self, database: &Database) -> Result<BlobGc> {
         let mut setting = self.0.lock();
 
-        let wanted = match Space::measure(database)? {
-            Some(space) => space.setting_after(*setting),
+        let space = Space::measure(database)?;
+        let wanted = match space.and_then(|space| space.batch_bytes_after(*setting)) {
+            Some(batch_bytes) => Setting::On {
+                age_cutoff: age_cutoff(&file_sizes(database)?, batch_bytes, file_count(database)),
+            },
             None => Setting::Off,
         };
+
         if wanted != *setting {
+            // A change of options makes RocksDB forget a failed write to its manifest. It would
+            // then delete files that the manifest may name. Meanwhile no compaction runs.
+            if database.check_is_writable().is_err() {
+                return Ok(BlobGc::Running);
+            }
+
             // RocksDB applies the options even if it then fails to write them to its options file.
             *setting = wanted;
             apply(database, wanted)?;
@@ -63,10 +78,11 @@ impl BlobGcSwitch {
 }
 
 fn apply(database: &Database, setting: Setting) -> Result<()> {
-    let (is_enabled, age_cutoff) = match setting {
-        Setting::Off => (false, 0.0),
-        Setting::On { age_cutoff } => (true, age_cutoff),
+    let age_cutoff = match setting {
+        Setting::Off => 0.0,
+        Setting::On { age_cutoff } => age_cutoff,
     };
+    let is_enabled = setting != Setting::Off;
 
     let options = [
         ("enable_blob_garbage_collection", &*is_enabled.to_string()),
@@ -83,10 +99,44 @@ fn apply(database: &Database, setting: Setting) -> Result<()> {
     changed.map_err(|error| from_rocks(&error))
 }
 
+/// Returns the size of each blob file in the directory, from the oldest to the newest.
+fn file_sizes(database: &Database) -> Result<Vec<u64>> {
+    let directory = database.path();
+    let entries = fs::read_dir(directory);
+    let entries =
+        entries.map_err(|error| Error::Io(format!("{}: {error}", directory.display())))?;
+
+    let mut files: Vec<(FileNumber, u64)> = Vec::new();
+    for entry in entries.flatten() {
+        // A file may be deleted between the listing and the `stat`.
+        if let Some(number) = entry.file_name().to_str().and_then(file_number)
+            && let Ok(metadata) = entry.metadata()
+        {
+            files.push((number, metadata.len()));
+        }
+    }
+
+    files.sort_unstable();
+    Ok(files.into_iter().map(|(_, bytes)| bytes).collect())
+}
+
+/// Returns the fraction of `file_count` that selects the oldest files up to `batch_bytes`, and at
+/// least one. RocksDB counts files, which have very different sizes.
+fn age_cutoff(file_sizes: &[u64], batch_bytes: u64, file_count: u64) -> f64 {
+    let mut bytes = 0;
+    let fitting = file_sizes.iter().take_while(|size| {
+        bytes += **size;
+        bytes <= batch_bytes
+    });
+
+    // RocksDB rounds down, so half a file more guards against a rounding error.
+    let files = fitting.count().max(1) as f64 + 0.5;
+    (files / file_count.max(1) as f64).min(1.0)
+}
+
 /// The space of the default column family, and of its disk.
 #[derive(Clone, Copy)]
 struct Space {
-    file_count: u64,
     file_bytes: u64,
     /// The bytes of the blobs that SSTs point to.
     live_bytes: u64,
@@ -98,7 +148,6 @@ impl Space {
     /// Returns `None` if there is nothing to collect, or if the GC cannot run now.
     fn measure(database: &Database) -> Result<Option<Space>> {
         // Read before the SSTs, so that a flush in between does not look like garbage.
-        let file_count = file_count(database);
         let file_bytes = file_bytes(database);
         if file_bytes <= GARBAGE_BYTES_MIN {
             return Ok(None);
@@ -120,7 +169,6 @@ impl Space {
         }
 
         Ok(Some(Space {
-            file_count,
             file_bytes,
             live_bytes,
             sst_bytes: database.live_sst_bytes(Cf::Default),
@@ -128,33 +176,32 @@ impl Space {
         }))
     }
 
-    fn setting_after(&self, current: Setting) -> Setting {
-        let live_per_garbage = match current {
-            Setting::Off => LIVE_PER_GARBAGE_AT_START,
-            Setting::On { .. } => LIVE_PER_GARBAGE_AT_STOP,
+    /// Returns how many bytes of files the GC should work on, or `None` if it should be off.
+    fn batch_bytes_after(&self, current: Setting) -> Option<u64> {
+        // The SSTs count as live data, because the GC may have to rewrite all of them.
+        let data_bytes = self.live_bytes + self.sst_bytes;
+        let start_at = self.free_bytes.clamp(
+            data_bytes / LIVE_PER_GARBAGE_MAX,
+            data_bytes / LIVE_PER_GARBAGE,
+        );
+        let tolerated = match current {
+            Setting::Off => start_at,
+            Setting::On { .. } => start_at / 2,
         };
 
-        // The SSTs count as live data, because the GC may have to rewrite all of them.
-        let tolerated = (self.live_bytes + self.sst_bytes) / live_per_garbage;
         let garbage = self.file_bytes.saturating_sub(self.live_bytes);
         if garbage <= tolerated.max(GARBAGE_BYTES_MIN) {
-            return Setting::Off;
+            return None;
         }
 
-        let usable_bytes = self.free_bytes / FREE_SPACE_PER_BATCH;
+        // Even the smallest batch, one file, must not fill the disk.
+        let usable_bytes = self.free_bytes / FREE_SPACE_DIVISOR;
         if usable_bytes < self.live_bytes.min(FILE_BYTES) {
-            return Setting::Off;
+            return None;
         }
 
         // A batch is at least as large as the SSTs that may be rewritten for it.
-        let batch_bytes = BATCH_BYTES.max(self.sst_bytes).min(usable_bytes);
-        let batches = (self.file_bytes / batch_bytes.max(1)).min(self.file_count);
-
-        // Rounding to a power of two keeps the options from changing with every flush.
-        let batches = 1_u64 << batches.max(1).ilog2();
-        Setting::On {
-            age_cutoff: 1.0 / batches as f64,
-        }
+        Some(BATCH_BYTES.max(self.sst_bytes).min(usable_bytes))
     }
 }
 
@@ -167,15 +214,13 @@ mod tests {
     const GIB: u64 = 1 << 30;
     const RUNNING: Setting = Setting::On { age_cutoff: 1.0 };
 
-    /// 100 GiB of live blobs beside `garbage_gib`, on a large disk.
-    fn space(garbage_gib: u64) -> Space {
-        let file_bytes = (100 + garbage_gib) * GIB;
+    /// 100 GiB of live blobs beside `garbage_gib`.
+    fn space(garbage_gib: u64, free_bytes: u64) -> Space {
         Space {
-            file_count: file_bytes / FILE_BYTES,
-            file_bytes,
+            file_bytes: (100 + garbage_gib) * GIB,
             live_bytes: 100 * GIB,
             sst_bytes: 0,
-            free_bytes: 1_000 * GIB,
+            free_bytes,
         }
     }
 
@@ -184,26 +229,35 @@ mod tests {
     #[test_case(26, RUNNING => true)]
     #[test_case(25, RUNNING => false)]
     fn runs_from_a_third_down_to_a_fifth(garbage_gib: u64, current: Setting) -> bool {
-        space(garbage_gib).setting_after(current) != Setting::Off
+        let space = space(garbage_gib, 1_000 * GIB);
+        space.batch_bytes_after(current).is_some()
     }
 
-    #[test_case(1_000 * GIB => Setting::On { age_cutoff: 1.0 / 128.0 })]
-    #[test_case(GIB => Setting::On { age_cutoff: 1.0 / 512.0 })]
-    #[test_case(FILE_BYTES => Setting::Off)]
-    fn batch_fits_into_the_free_space(free_bytes: u64) -> Setting {
-        let space = Space {
-            free_bytes,
-            ..space(100)
-        };
-        space.setting_after(Setting::Off)
+    #[test_case(10, 20 * GIB => None; "more free space than garbage")]
+    #[test_case(10, 8 * GIB => Some(GIB); "less free space than garbage")]
+    #[test_case(10, GIB => Some(GIB / 4); "a smaller batch")]
+    #[test_case(3, GIB => None; "too little to gain")]
+    #[test_case(10, FILE_BYTES => None; "no room for a file")]
+    fn starts_earlier_on_a_full_disk(garbage_gib: u64, free_bytes: u64) -> Option<u64> {
+        space(garbage_gib, free_bytes).batch_bytes_after(Setting::Off)
     }
 
     #[test]
     fn few_blobs_are_not_worth_rewriting_many_ssts() {
         let space = Space {
             sst_bytes: 1_000 * GIB,
-            ..space(100)
+            ..space(100, 1_000 * GIB)
         };
-        assert_eq!(space.setting_after(Setting::Off), Setting::Off);
+        assert_eq!(space.batch_bytes_after(Setting::Off), None);
+    }
+
+    #[test_case(&[100, 100, 100, 1, 1, 1, 1] => 2)]
+    #[test_case(&[1, 1, 1, 1, 100, 100, 100] => 6)]
+    #[test_case(&[500, 1, 1] => 1)]
+    #[test_case(&[1, 1] => 2)]
+    fn cutoff_selects_the_oldest_files_that_fit(file_sizes: &[u64]) -> u64 {
+        let file_count = file_sizes.len() as u64;
+
+        (age_cutoff(file_sizes, 250, file_count) * file_count as f64) as u64
     }
 }

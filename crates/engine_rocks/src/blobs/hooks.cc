@@ -1,4 +1,4 @@
-// Three extension points of RocksDB that its C API lacks. They only call back into hooks.rs.
+// Three extension points of RocksDB that its C API lacks. Their logic is in hooks.rs.
 
 #include <cstdint>
 #include <memory>
@@ -15,7 +15,7 @@ using rocksdb::CompactionFilterFactory;
 using rocksdb::Slice;
 using rocksdb::Status;
 
-// These three mirror the structs of the same names in hooks.rs.
+// These two mirror the structs of the same names in hooks.rs.
 
 struct Bytes {
   const char* data;
@@ -28,12 +28,6 @@ struct CollectorCalls {
   void (*add)(void* collector, Bytes key, Bytes blob_index);
   Bytes (*finish)(void* collector);
   void (*destroy)(void* collector);
-};
-
-struct BlobSelector {
-  const void* state;
-  bool (*selects)(const void* state, Bytes key);
-  void (*destroy)(const void* state);
 };
 
 namespace {
@@ -84,11 +78,10 @@ class CollectorFactory : public rocksdb::TablePropertiesCollectorFactory {
   CollectorCalls calls_;
 };
 
-// Keeps the blobs that are not selected without reading them. All else goes to the inner filter.
-class SelectiveFilter : public CompactionFilter {
+// Keeps every blob without reading it. All other entries go to the inner filter.
+class BlobKeepingFilter : public CompactionFilter {
  public:
-  SelectiveFilter(std::unique_ptr<CompactionFilter> inner, const BlobSelector* selector)
-      : inner_(std::move(inner)), selector_(selector) {}
+  explicit BlobKeepingFilter(std::unique_ptr<CompactionFilter> inner) : inner_(std::move(inner)) {}
 
   // This is the only method that a filter of the C API overrides.
   bool Filter(int level, const Slice& key, const Slice& value, std::string* new_value,
@@ -96,35 +89,31 @@ class SelectiveFilter : public CompactionFilter {
     return inner_->Filter(level, key, value, new_value, is_changed);
   }
 
-  Decision FilterBlobByKey(int, const Slice& key, std::string*, std::string*) const override {
-    bool is_selected = selector_->selects(selector_->state, ToBytes(key));
-    return is_selected ? Decision::kUndetermined : Decision::kKeep;
+  // With the default result, RocksDB would read the blob and call `Filter`.
+  Decision FilterBlobByKey(int, const Slice&, std::string*, std::string*) const override {
+    return Decision::kKeep;
   }
 
   const char* Name() const override { return inner_->Name(); }
 
  private:
   std::unique_ptr<CompactionFilter> inner_;
-  // Belongs to the factory, which outlives every compaction.
-  const BlobSelector* selector_;
 };
 
-class SelectiveFilterFactory : public CompactionFilterFactory {
+class BlobKeepingFilterFactory : public CompactionFilterFactory {
  public:
-  SelectiveFilterFactory(std::shared_ptr<CompactionFilterFactory> inner, BlobSelector selector)
-      : inner_(std::move(inner)), selector_(selector) {}
-  ~SelectiveFilterFactory() override { selector_.destroy(selector_.state); }
+  explicit BlobKeepingFilterFactory(std::shared_ptr<CompactionFilterFactory> inner)
+      : inner_(std::move(inner)) {}
 
   std::unique_ptr<CompactionFilter> CreateCompactionFilter(
       const CompactionFilter::Context& context) override {
-    return std::make_unique<SelectiveFilter>(inner_->CreateCompactionFilter(context), &selector_);
+    return std::make_unique<BlobKeepingFilter>(inner_->CreateCompactionFilter(context));
   }
 
   const char* Name() const override { return inner_->Name(); }
 
  private:
   std::shared_ptr<CompactionFilterFactory> inner_;
-  BlobSelector selector_;
 };
 
 class ReadListener : public rocksdb::EventListener {
@@ -151,9 +140,9 @@ void engine_rocks_add_collector(rocksdb::Options* options, CollectorCalls calls)
   options->table_properties_collector_factories.push_back(std::move(factory));
 }
 
-void engine_rocks_select_filtered_blobs(rocksdb::Options* options, BlobSelector selector) {
+void engine_rocks_hide_blobs_from_filter(rocksdb::Options* options) {
   auto& factory = options->compaction_filter_factory;
-  factory = std::make_shared<SelectiveFilterFactory>(factory, selector);
+  factory = std::make_shared<BlobKeepingFilterFactory>(factory);
 }
 
 void engine_rocks_listen_to_reads(rocksdb::Options* options, void (*on_read)(Bytes path)) {

@@ -4,14 +4,12 @@
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_void};
-use std::sync::Arc;
 
 use librocksdb_sys::rocksdb_options_t;
 use rocksdb::{AsRawPtr as _, Options};
 
 use super::references::{Collector, PROPERTY_NAME};
 use super::{FileNumber, file_number};
-use crate::filter::Slot;
 
 #[repr(C)]
 struct Bytes {
@@ -37,17 +35,10 @@ struct CollectorCalls {
     destroy: unsafe extern "C" fn(*mut c_void),
 }
 
-#[repr(C)]
-struct BlobSelector {
-    state: *const c_void,
-    selects: unsafe extern "C" fn(*const c_void, Bytes) -> bool,
-    destroy: unsafe extern "C" fn(*const c_void),
-}
-
 unsafe extern "C" {
     fn engine_rocks_add_collector(options: *mut rocksdb_options_t, calls: CollectorCalls);
 
-    fn engine_rocks_select_filtered_blobs(options: *mut rocksdb_options_t, selector: BlobSelector);
+    fn engine_rocks_hide_blobs_from_filter(options: *mut rocksdb_options_t);
 
     fn engine_rocks_listen_to_reads(
         options: *mut rocksdb_options_t,
@@ -110,31 +101,10 @@ unsafe extern "C" fn destroy_collector(collector: *mut c_void) {
     drop(unsafe { Box::from_raw(collector.cast::<Collector>()) });
 }
 
-/// Lets `slot` decide which blobs its compaction filter sees. By default RocksDB reads all of them.
-/// `options` must have the filter's factory already.
-pub(super) fn select_filtered_blobs(options: &mut Options, slot: Arc<Slot>) {
-    let selector = BlobSelector {
-        state: Arc::into_raw(slot).cast(),
-        selects: slot_selects,
-        destroy: drop_slot,
-    };
-
-    // SAFETY: the new factory owns `state` until it calls `destroy`.
-    unsafe { engine_rocks_select_filtered_blobs(raw(options), selector) };
-}
-
-unsafe extern "C" fn slot_selects(slot: *const c_void, key: Bytes) -> bool {
-    // SAFETY: the factory keeps it alive.
-    let slot = unsafe { &*slot.cast::<Slot>() };
-    // SAFETY: the key is valid during the callback.
-    let key = unsafe { key.as_slice() };
-
-    slot.filters_blob_of(key)
-}
-
-unsafe extern "C" fn drop_slot(slot: *const c_void) {
-    // SAFETY: it comes from `Arc::into_raw`, and the factory is destroyed once.
-    drop(unsafe { Arc::from_raw(slot.cast::<Slot>()) });
+/// Keeps compactions from reading blobs for the filter, whose factory `options` must have already.
+pub(super) fn hide_blobs_from_filter(options: &mut Options) {
+    // SAFETY: the call has no other precondition.
+    unsafe { engine_rocks_hide_blobs_from_filter(raw(options)) };
 }
 
 /// Makes a database record the reads for [`take_last_file_read`].

@@ -1,11 +1,13 @@
 //! Large values of the default column family, which a flush writes to blob files. The SSTs hold
-//! only their positions, so compactions do not copy them again.
+//! only a blob index for each, so compactions do not copy the values again.
 //!
 //! RocksDB leaves four things to its user:
 //!
 //! 1. The size of the blobs in a key range. Each SST records it ([`references`]).
 //! 2. When to collect garbage ([`gc`]).
-//! 3. Which blobs a compaction reads for its filter ([`crate::filter`]).
+//! 3. The compaction filter. One small SST can point to the blobs of a whole store, and each
+//!    compaction of it would read them all. So no filter sees a blob, and an engine that writes
+//!    blobs accepts no filter for this column family.
 //! 4. Which blob file is corrupt: the error names none, so it is the one that was last read.
 
 mod gc;
@@ -14,7 +16,6 @@ mod references;
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::sync::Arc;
 
 use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, Result};
@@ -25,7 +26,7 @@ pub(crate) use self::hooks::listen_to_reads;
 use self::references::{Blob, Span};
 pub(crate) use self::references::{BlobReferences, PROPERTY_NAME};
 use crate::database::Database;
-use crate::filter::Slot;
+use crate::{disk_full, ffi};
 
 /// The number in the name of a blob file.
 pub(crate) type FileNumber = u64;
@@ -38,15 +39,21 @@ const SAMPLES_MAX: usize = 8;
 /// A compressed blob begins with its original size, as a varint of up to this many bytes.
 const SIZE_PREFIX_BYTES_MAX: usize = 5;
 
-/// Completes the options of the default column family, which have the filter factory of `slot`.
+/// The phrases with which RocksDB rejects what it has just read from a blob file.
+const CORRUPT_READS: [&str; 7] = [
+    "Blob CRC mismatch",
+    "Column family ID mismatch",
+    "Error while decoding blob log",
+    "Error while decoding blob record",
+    "Failed to read data from blob file",
+    "Unexpected TTL blob file",
+    "mismatch when reading blob",
+];
+
+/// Completes the options of the default column family, which have their filter factory.
 ///
 /// Without `min_blob_bytes` no new blob is written, but the database may have old ones.
-pub(crate) fn configure(
-    options: &mut Options,
-    min_blob_bytes: Option<u64>,
-    cache: &Cache,
-    slot: Arc<Slot>,
-) {
+pub(crate) fn configure(options: &mut Options, min_blob_bytes: Option<u64>, cache: &Cache) {
     if let Some(min_blob_bytes) = min_blob_bytes {
         options.set_enable_blob_files(true);
         options.set_min_blob_size(min_blob_bytes);
@@ -56,7 +63,7 @@ pub(crate) fn configure(
     options.set_blob_cache(cache);
 
     hooks::collect_references(options);
-    hooks::select_filtered_blobs(options, slot);
+    hooks::hide_blobs_from_filter(options);
 }
 
 pub(crate) fn file_name(number: FileNumber) -> String {
@@ -71,9 +78,7 @@ pub(crate) fn file_number(name: &str) -> Option<FileNumber> {
 /// Returns the blob file that the message of a corruption error is about, if any. It must be called
 /// on the thread that got the error.
 pub(crate) fn corrupt_file(message: &str) -> Option<FileNumber> {
-    // The second message is about the header of a blob file.
-    let is_about_blob =
-        message.to_lowercase().contains("blob") || message.contains("Column family ID mismatch");
+    let is_about_blob = CORRUPT_READS.iter().any(|phrase| message.contains(phrase));
 
     hooks::take_last_file_read().filter(|_| is_about_blob)
 }
@@ -115,16 +120,19 @@ pub(crate) fn range_data_bytes(
     let spans = spans_in(database, cf, start, end)?;
     let group_len = spans.len().div_ceil(SAMPLES_MAX).max(1);
 
-    let mut data_bytes = 0.0;
+    let mut sampled_bytes = 0;
+    let mut sampled_data_bytes = 0;
     for group in spans.chunks(group_len) {
-        let bytes: u64 = group.iter().map(|span| span.bytes).sum();
         let sample = group[group.len() / 2].last_blob;
 
         // The GC may just have deleted the file.
-        let ratio = compression_ratio(database, sample).unwrap_or(1.0);
-        data_bytes += bytes as f64 * ratio;
+        sampled_data_bytes += original_size(database, sample).unwrap_or(sample.bytes);
+        sampled_bytes += sample.bytes;
     }
-    Ok(data_bytes as u64)
+
+    let bytes: u64 = spans.iter().map(|span| span.bytes).sum();
+    let compression_ratio = sampled_data_bytes as f64 / sampled_bytes.max(1) as f64;
+    Ok((bytes as f64 * compression_ratio) as u64)
 }
 
 fn spans_in(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<Vec<Span>> {
@@ -142,13 +150,22 @@ fn spans_in(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<Vec
     Ok(spans)
 }
 
-fn compression_ratio(database: &Database, blob: Blob) -> Option<f64> {
+fn original_size(database: &Database, blob: Blob) -> Option<u64> {
     let file = File::open(database.path().join(file_name(blob.file))).ok()?;
     let mut prefix = [0; SIZE_PREFIX_BYTES_MAX];
     file.read_exact_at(&mut prefix, blob.offset).ok()?;
 
-    let data_bytes = codec::number::decode_var_u64(&mut prefix.as_slice()).ok()?;
-    Some(data_bytes as f64 / blob.bytes.max(1) as f64)
+    codec::number::decode_var_u64(&mut prefix.as_slice()).ok()
+}
+
+/// Compacts the whole column family and moves every live blob, to a new file or into an SST. Does
+/// nothing unless the disk has room for two copies, because the old files are deleted last.
+pub(crate) fn rewrite_all(database: &Database) {
+    let bytes = file_bytes(database);
+
+    if bytes > 0 && disk_full::has_space(database.path(), 2 * bytes) {
+        ffi::compact_with_blobs(database.db(), database.cf(Cf::Default));
+    }
 }
 
 /// Returns the parts of `[start, end)` that remain without the SSTs in it that point to blobs.

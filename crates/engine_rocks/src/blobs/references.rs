@@ -25,7 +25,7 @@ const RECORD_HEADER_BYTES: u64 = 32;
 /// A span ends at this fraction of the bytes before it, so that a small SST is described finely.
 const SPAN_FRACTION: u64 = 64;
 const SPAN_BYTES_MAX: u64 = 4 << 20;
-/// Few bytes can be much data, if the blobs compress well.
+/// Without this limit, a span of blobs that compress well could cover several regions.
 const SPAN_BLOBS_MAX: u32 = 128;
 
 /// The place of one blob.

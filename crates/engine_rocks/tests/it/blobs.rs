@@ -1,9 +1,8 @@
-//! Large values lie in blob files, and count for sizes, filters, freed space and corruption.
+//! Large values lie in blob files, and count for sizes, freed space and corruption.
 
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use engine_rocks::{Config, RocksEngine};
@@ -96,7 +95,7 @@ fn conforms_with_every_value_in_a_blob_file() {
     let directories = Directories::new();
     let open = || RocksEngine::open_fenced_with_blobs(directories.fresh(), &tiny(), Some(1));
 
-    conformance::run_all(|| open().unwrap(), 10);
+    conformance::run_reads_and_writes(|| open().unwrap(), 10);
 }
 
 #[test]
@@ -118,6 +117,11 @@ fn compactions_leave_blob_files_alone_and_an_engine_without_blobs_reads_them() {
     flush_rows(&engine, 100..110, large_value);
     assert_eq!(files(&path, ".blob"), flushed);
     assert_has_rows(&engine, 0..110);
+
+    engine.rewrite_blob_files();
+    assert_has_rows(&engine, 0..110);
+    drop(engine);
+    assert!(files(&path, ".blob").is_empty());
 }
 
 #[test]
@@ -171,33 +175,44 @@ fn read_from_memory_does_not_touch_a_blob_file() {
 }
 
 #[test]
-fn filter_sees_only_the_blobs_in_the_range_of_a_manual_compaction() {
+fn filter_is_rejected_beside_new_blobs_and_does_not_see_old_ones() {
+    let remove_all = || -> CompactionFilter { Box::new(|_, _| Verdict::Remove) };
     let directories = Directories::new();
-    let engine = open(&directories.fresh());
+    let path = directories.fresh();
 
-    let seen = Arc::new(AtomicU32::new(0));
-    let counter = seen.clone();
-    let remove_all = move || -> CompactionFilter {
-        let counter = counter.clone();
-        Box::new(move |_, value| {
-            assert_eq!(value.len() as u64, VALUE_BYTES);
-            counter.fetch_add(1, Ordering::Relaxed);
-            Verdict::Remove
-        })
-    };
+    let engine = open(&path);
+    let installed = engine.filter_compactions(Cf::Default, Arc::new(remove_all));
+    assert!(matches!(installed, Err(Error::InvalidArgument(_))));
+    flush_rows(&engine, 0..10, large_value);
+    drop(engine);
+
+    let engine = RocksEngine::open_fenced(&path, &Config::default()).unwrap();
     engine
         .filter_compactions(Cf::Default, Arc::new(remove_all))
         .unwrap();
-    flush_rows(&engine, 0..30, large_value);
+    flush_rows(&engine, 10..20, large_value);
+    compact(&engine);
 
-    engine
-        .compact_range(Cf::Default, Some(&key(10)), Some(&key(20)))
-        .unwrap();
-
-    assert_eq!(seen.load(Ordering::Relaxed), 10);
     assert_has_rows(&engine, 0..10);
-    assert_eq!(engine.get(Cf::Default, &key(19)).unwrap(), None);
-    assert_has_rows(&engine, 20..30);
+    assert_eq!(engine.get(Cf::Default, &key(10)).unwrap(), None);
+}
+
+#[test]
+fn rewrite_drops_all_garbage_and_ends_the_finding_of_a_corrupt_blob_that_is_deleted() {
+    let directories = Directories::new();
+    let engine = open(&directories.fresh());
+    flush_rows(&engine, 0..100, large_value);
+    flip(&files(engine.path(), ".blob")[0], 1_000);
+    assert!(engine.get(Cf::Default, &key(0)).is_err());
+    assert_eq!(engine.corrupt_files().len(), 1);
+
+    delete_rows(&engine, 0..20);
+    engine.rewrite_blob_files();
+
+    compact(&engine);
+    assert_eq!(engine.corrupt_files(), []);
+    assert_near(live_file_bytes(&engine), 80 * VALUE_BYTES);
+    assert_has_rows(&engine, 20..100);
 }
 
 #[test]

@@ -23,13 +23,19 @@ use crate::{Cf, EngineIterator, IterOptions, Iterable, KvEngine, WriteBatch, Wri
 
 /// Runs all checks except crashes, and compares `model_cases` random histories with a `BTreeMap`.
 pub fn run_all<E: KvEngine>(make: impl Fn() -> E, model_cases: u32) {
+    run_reads_and_writes(&make, model_cases);
+    maintenance::run(&make);
+}
+
+/// Like [`run_all`], for an engine that accepts no compaction filter.
+#[doc(hidden)]
+pub fn run_reads_and_writes<E: KvEngine>(make: impl Fn() -> E, model_cases: u32) {
     points::run(&make);
     batches::run(&make);
     iterators::run(&make);
     prefixes::run(&make);
     snapshots::run(&make);
     files::run(&make);
-    maintenance::run(&make);
     model::run(&make, model_cases);
 }
 

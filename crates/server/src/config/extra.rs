@@ -5,18 +5,19 @@
 //! the sections of the file, and a section may have keys on both sides: `server.addr` is a field of
 //! `Config`, and `server.status-max-body-size` one of [`ExtraConfig`].
 
+use api_version::ApiVersion;
 use online_config::{OnlineConfig, ReadableSize};
 use serde::{Deserialize, Serialize};
 
-use super::Problem;
 use super::sections::within;
+use super::{Problem, StorageConfig};
 
 /// Leaves room for the `POST /config` that raises the limit again.
 const STATUS_BODY_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
 /// Each connection of the status server may buffer one body, outside the memory plan.
 const STATUS_BODY_SIZE_MAX: ReadableSize = ReadableSize::mb(1);
 
-/// The position of a smaller value would save little over the value itself.
+/// A smaller blob would save too little to pay for its blob index and its extra read.
 const BLOB_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
 
 /// The settings of a node beyond those of [`Config`](super::Config).
@@ -55,10 +56,10 @@ impl OnlineConfig for ExtraConfig {
 }
 
 impl ExtraConfig {
-    pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
+    pub(super) fn validate(&self, storage: &StorageConfig, problems: &mut Vec<Problem>) {
         self.server.validate(problems);
         self.split.validate(problems);
-        self.rocksdb.validate(problems);
+        self.rocksdb.validate(storage, problems);
     }
 }
 
@@ -129,8 +130,8 @@ impl ExtraSplitConfig {
 #[non_exhaustive]
 pub struct ExtraRocksdbConfig {
     /// Values of at least this size are stored in blob files, which compactions do not rewrite.
-    /// That saves disk writes and CPU. But these values are compressed less, and their garbage may
-    /// grow to a third of all values. At least 1 KiB; 0 keeps new values in the SSTs.
+    /// That saves disk writes and CPU, but they are compressed less and their space is freed later.
+    /// At least 1 KiB; 0 keeps new values in the SSTs. A store with TTLs or API V2 has no blobs.
     pub min_blob_size: ReadableSize,
 }
 
@@ -143,21 +144,48 @@ impl Default for ExtraRocksdbConfig {
 }
 
 impl ExtraRocksdbConfig {
-    /// Returns `None` if blob files are off.
-    pub(crate) fn min_blob_bytes(&self) -> Option<u64> {
-        Some(self.min_blob_size.0).filter(|bytes| *bytes > 0)
+    /// Returns `None` if blob files are off. They are wherever values can expire, because the
+    /// compaction filter that drops expired values sees no blobs.
+    pub(crate) fn min_blob_bytes(&self, storage: &StorageConfig) -> Option<u64> {
+        let bytes = self.min_blob_size.0;
+
+        (bytes > 0 && storage.format() == ApiVersion::V1).then_some(bytes)
     }
 
-    fn validate(&self, problems: &mut Vec<Problem>) {
-        if self
-            .min_blob_bytes()
-            .is_some_and(|bytes| bytes < BLOB_SIZE_MIN.0)
-        {
-            problems.push(Problem::new(
-                "rocksdb.min-blob-size",
-                &self.min_blob_size.to_string(),
-                "must be 0 or at least 1KiB",
-            ));
+    fn validate(&self, storage: &StorageConfig, problems: &mut Vec<Problem>) {
+        if self.min_blob_size.0 == 0 || *self == ExtraRocksdbConfig::default() {
+            return;
         }
+
+        let requirement = match self.min_blob_bytes(storage) {
+            None => "has no effect with storage.enable-ttl or API V2; remove it",
+            Some(bytes) if bytes < BLOB_SIZE_MIN.0 => "must be 0 or at least 1KiB",
+            Some(_) => return,
+        };
+
+        let value = self.min_blob_size.to_string();
+        problems.push(Problem::new("rocksdb.min-blob-size", &value, requirement));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use crate::config::NodeConfig;
+
+    #[test_case("" => Ok(Some(32 << 10)); "default")]
+    #[test_case("rocksdb.min-blob-size = '4KiB'" => Ok(Some(4 << 10)); "set")]
+    #[test_case("rocksdb.min-blob-size = 0" => Ok(None); "off")]
+    #[test_case("storage.enable-ttl = true" => Ok(None); "default with TTL")]
+    #[test_case("storage.enable-ttl = true\nrocksdb.min-blob-size = '4KiB'" => Err(()); "with TTL")]
+    #[test_case("rocksdb.min-blob-size = 100" => Err(()); "too small")]
+    fn min_blob_bytes(file: &str) -> Result<Option<u64>, ()> {
+        let config = NodeConfig::from_toml(file).map_err(drop)?.config;
+        if !config.validate().is_empty() {
+            return Err(());
+        }
+
+        Ok(config.extra.rocksdb.min_blob_bytes(&config.base.storage))
     }
 }

@@ -70,7 +70,7 @@ impl NodeConfig {
     /// Returns all invalid values; the list is empty if the configuration is valid.
     pub fn validate(&self) -> Vec<Problem> {
         let mut problems = self.base.validate();
-        self.extra.validate(&mut problems);
+        self.extra.validate(&self.base.storage, &mut problems);
         problems
     }
 

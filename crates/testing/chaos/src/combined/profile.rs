@@ -154,7 +154,10 @@ impl Profile {
             log_entries_max: one_of(&[20, 100, 100_000], rng),
             write_buffer_bytes: value_bytes_max.max(32 * KIB) * one_of(&[4, 16], rng),
             separates_keyspaces: api != Api::V2 || rng.random(),
-            min_blob_bytes: one_of(&[0, KIB, KIB, 32 * KIB], rng),
+            min_blob_bytes: match api {
+                Api::V1 => one_of(&[0, KIB, KIB, KIB, 32 * KIB], rng),
+                Api::V1Ttl | Api::V2 => 0,
+            },
         }
     }
 
