@@ -18,6 +18,9 @@ pub(crate) struct Plan {
     /// Only this scenario; can be given several times. `--list` prints their names.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
+    /// Only the scenarios behind the tables of the README. Most need other programs, such as TiKV.
+    #[arg(long, conflicts_with = "only")]
+    headline: bool,
     /// Take a third of the time, with noisier measurements.
     #[arg(long)]
     quick: bool,
@@ -84,6 +87,9 @@ fn arguments(plan: &Plan) -> Vec<String> {
     if plan.list {
         arguments.push("--list".to_owned());
     }
+    if plan.headline {
+        arguments.push("--headline".to_owned());
+    }
     if plan.renew {
         arguments.push("--renew".to_owned());
     }
@@ -127,6 +133,7 @@ mod tests {
     fn flags_are_passed_on() {
         let plan = Plan {
             only: vec!["kv-get".to_owned(), "txn".to_owned()],
+            headline: false,
             quick: true,
             list: false,
             save: false,

@@ -29,6 +29,9 @@ struct Flags {
     /// Run only this scenario; can be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
+    /// Run the scenarios behind the headline of the report
+    #[arg(long, conflicts_with = "only")]
+    headline: bool,
     /// List the scenarios and what they measure
     #[arg(long)]
     list: bool,
@@ -115,7 +118,11 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     if flags.renew {
         return renew(&flags.out);
     }
-    let names = chosen(&flags.only)?;
+    let mut names = chosen(&flags.only)?;
+    if flags.headline {
+        names.retain(|name| Report::is_headline(name));
+    }
+
     let earlier = flags.amend.then(|| saved(&flags.out)).transpose()?;
     bench::kill_children_on_signal().context("failed to install signal handlers")?;
     let machine = Machine::look();

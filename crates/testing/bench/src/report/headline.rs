@@ -1,90 +1,161 @@
-//! The summary of a report that the top-level README shows.
+//! The headline rows of a report, which the top-level README shows too. A row stands for one
+//! measurement or for a group of them.
 
 use std::fmt::Write as _;
 
-use super::Report;
-use super::table::found;
+use super::table::goal;
+use super::{Report, format_value, with_unit};
 use crate::scenario::{Line, Target, Verdict};
+use crate::sequential::Estimate;
 
-/// A row of the throughput table. Lines are identified by their position within the scenario.
-struct Row {
+const PER_CPU_SECOND: &str = "per server CPU-second ÷ TiKV";
+
+/// Selects the lines of `scenario` whose label contains all of `phrases`.
+struct Selection {
     label: &'static str,
-    baseline: &'static str,
     scenario: &'static str,
-    batched: usize,
-    unary: Option<usize>,
+    phrases: &'static [&'static str],
 }
 
-const ROWS: [Row; 4] = [
-    Row {
-        label: "Synced RawPut, 1 node, 256 in flight",
-        baseline: "etcd",
-        scenario: "raw-put-etcd",
-        batched: 0,
-        unary: Some(1),
-    },
-    Row {
-        label: "Synced RawPut, 3 nodes, 256 in flight",
-        baseline: "etcd",
-        scenario: "three-nodes",
-        batched: 0,
-        unary: Some(1),
-    },
-    Row {
-        label: "Linearizable RawGet, 3 nodes, 64 in flight",
-        baseline: "etcd",
-        scenario: "three-nodes",
-        batched: 2,
-        unary: Some(3),
-    },
-    Row {
-        label: "RawGet, 1 node, 128 in flight (Redis without pipelining)",
-        baseline: "Redis",
-        scenario: "batch-redis",
-        batched: 0,
-        unary: None,
-    },
+const fn select(
+    label: &'static str,
+    scenario: &'static str,
+    phrases: &'static [&'static str],
+) -> Selection {
+    Selection {
+        label,
+        scenario,
+        phrases,
+    }
+}
+
+/// Operations per CPU-second of the servers, as a multiple of TiKV's.
+#[rustfmt::skip]
+const BESIDE_TIKV: [Selection; 8] = [
+    select("YCSB on 12 regions, raw", "ycsb", &[" raw,", PER_CPU_SECOND]),
+    select("YCSB on 12 regions, transactions", "ycsb", &[" txn,", PER_CPU_SECOND]),
+    select("YCSB with default settings", "ycsb-defaults", &[PER_CPU_SECOND]),
+    select("YCSB on data of ten block caches", "ycsb-large", &["block caches", PER_CPU_SECOND]),
+    select("YCSB with 64 KB values", "ycsb-large", &["64 KB", PER_CPU_SECOND]),
+    select("sysbench point select", "sysbench", &["point_select", PER_CPU_SECOND]),
+    select("sysbench read-write", "sysbench", &["read_write", PER_CPU_SECOND]),
+    select("TPC-C", "tpcc", &[PER_CPU_SECOND]),
 ];
 
-pub(super) fn render(report: &Report) -> String {
-    let line = |scenario: &str, position: usize| {
-        let mut lines = report.lines.iter().filter(|it| it.scenario == scenario);
-        lines.nth(position)
-    };
-    let mut text = "| Throughput | BatchCommands | Unary | Goal |\n|---|---|---|---|\n".to_owned();
-    for row in &ROWS {
-        let batched = line(row.scenario, row.batched);
-        let unary = row.unary.and_then(|at| line(row.scenario, at));
-        let goal = match batched.and_then(|it| it.target) {
-            Some(Target::AtLeast(goal)) => format!("≥ {goal:.1}×"),
-            Some(Target::AtMost(goal)) => format!("≤ {goal:.1}×"),
-            None => "-".to_owned(),
-        };
-        let [batched, unary] = [batched, unary].map(|it| ratio(it, row.baseline));
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "| {} | {batched} | {unary} | {goal} |", row.label);
-    }
-    let [memory, startup] =
-        [0, 1].map(|at| line("idle-server", at).map_or_else(|| "-".to_owned(), found));
-    let [met, missed] = [Verdict::Met, Verdict::Missed].map(|verdict| {
-        let lines = report.lines.iter();
-        lines.filter(|it| it.verdict() == verdict).count()
-    });
-    let inconclusive = report.lines.iter().filter(|it| it.is_inconclusive());
-    let _ = writeln!(
-        text,
-        "\nAn idle standalone server uses {memory} of memory and is ready {startup} after it starts.\n\
-         Of all benchmark goals, {met} are met and {missed} are missed\n\
-         ({} of these because the result is inconclusive).",
-        inconclusive.count()
-    );
-    text
+#[rustfmt::skip]
+const OTHERS: [Selection; 9] = [
+    select("Lowest YCSB throughput ÷ TiKV", "ycsb-defaults", &["throughput ÷ TiKV"]),
+    select("Highest YCSB p99 latency ÷ TiKV", "ycsb-defaults", &["p99 ÷ TiKV"]),
+    select("Bytes written for TPC-C's load ÷ TiKV", "tpcc", &["to disk ÷ TiKV"]),
+    select("CPU of a follower read ÷ a leader read", "replica-reads", &["follower read"]),
+    select("CPU of three idle servers ÷ the last release", "idle-cpu", &[]),
+    select("Latency of one get and one put ÷ the last release", "release", &["latency"]),
+    select("Median failover after a kill", "failover", &["median", "killed"]),
+    select("Recovery from a crash under write load", "crash-under-load", &[]),
+    select("Memory of an idle server", "idle-server", &["memory"]),
+];
+
+/// Returns whether a headline row needs this scenario.
+pub(super) fn uses(scenario: &str) -> bool {
+    let mut selections = BESIDE_TIKV.iter().chain(&OTHERS);
+    selections.any(|selection| selection.scenario == scenario)
 }
 
-fn ratio(line: Option<&Line>, baseline: &str) -> String {
-    match line.and_then(|it| Some((it.value?, it.verdict()))) {
-        None => "not measured".to_owned(),
-        Some((value, Verdict::Missed)) => format!("{value:.1}× {baseline} (**goal missed**)"),
-        Some((value, _)) => format!("{value:.1}× {baseline}"),
+/// A headline row with at least one result.
+pub(super) struct Row {
+    pub(super) label: &'static str,
+    /// The geometric mean of the results.
+    pub(super) mean: f64,
+    pub(super) lowest: f64,
+    pub(super) highest: f64,
+    /// They share their unit and their goal.
+    lines: Vec<Line>,
+}
+
+impl Row {
+    fn of(report: &Report, selection: &Selection) -> Option<Row> {
+        let is_selected = |line: &&Line| {
+            let mut phrases = selection.phrases.iter();
+            line.scenario == selection.scenario
+                && line.value.is_some()
+                && phrases.all(|phrase| line.what.contains(phrase))
+        };
+        let lines: Vec<Line> = report.lines.iter().filter(is_selected).cloned().collect();
+        let values: Vec<f64> = lines.iter().filter_map(|line| line.value).collect();
+
+        Some(Row {
+            label: selection.label,
+            lowest: values.iter().copied().reduce(f64::min)?,
+            highest: values.iter().copied().reduce(f64::max)?,
+            mean: Estimate::of(&values).value,
+            lines,
+        })
     }
+
+    pub(super) fn target(&self) -> Option<Target> {
+        self.lines[0].target
+    }
+
+    fn result(&self) -> String {
+        let mean = with_unit(self.mean, &self.lines[0].unit);
+        if self.lines.len() == 1 {
+            return mean;
+        }
+
+        let lowest = format_value(self.lowest);
+        let highest = format_value(self.highest);
+        format!("{mean} ({lowest} to {highest})")
+    }
+
+    fn verdict(&self) -> String {
+        let all = self.lines.len();
+        let is_met = |line: &&Line| line.verdict() == Verdict::Met;
+        let met = self.lines.iter().filter(is_met).count();
+
+        match all {
+            _ if met == all => "met".to_owned(),
+            1 if self.lines[0].is_inconclusive() => "**not shown**".to_owned(),
+            1 => "**missed**".to_owned(),
+            _ => format!("**met in {met} of {all}**"),
+        }
+    }
+}
+
+fn rows(report: &Report, selections: &[Selection]) -> Vec<Row> {
+    let row = |selection| Row::of(report, selection);
+    selections.iter().filter_map(row).collect()
+}
+
+pub(super) fn beside_tikv(report: &Report) -> Vec<Row> {
+    rows(report, &BESIDE_TIKV)
+}
+
+/// Returns the Markdown tables of the rows that the report has results for.
+pub(super) fn render(report: &Report) -> String {
+    let tables = [
+        (
+            "Operations per server CPU-second ÷ TiKV",
+            beside_tikv(report),
+        ),
+        ("Other measurements", rows(report, &OTHERS)),
+    ];
+
+    let with_rows = tables.iter().filter(|(_, rows)| !rows.is_empty());
+    let texts: Vec<String> = with_rows.map(|(title, rows)| table(title, rows)).collect();
+    texts.join("\n")
+}
+
+fn table(title: &str, rows: &[Row]) -> String {
+    let mut text = format!("| {title} | Result | Goal | Verdict |\n|---|---:|---:|---|\n");
+
+    for row in rows {
+        let label = row.label;
+        let result = row.result();
+        let goal = goal(&row.lines[0]);
+        let verdict = row.verdict();
+
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "| {label} | {result} | {goal} | {verdict} |");
+    }
+    text
 }

@@ -1,14 +1,23 @@
-//! Renders `REPORT.md`: the goals, the explanations of missed goals, and every run.
+//! Renders `REPORT.md`: the headline, and then every measurement. The runs are only in the JSON.
 
 use std::fmt::Write as _;
 
 use super::table::{caveat, found, goal, interval, rounds};
-use super::{Report, format_value};
-use crate::scenario::{Line, Run, Verdict};
+use super::{NOTES, Report};
+use crate::scenario::{Line, Verdict};
 
 pub(super) fn render(report: &Report, notes: &str) -> String {
     let mut text = String::new();
     head(&mut text, report);
+
+    let headline = report.headline();
+    if !headline.is_empty() {
+        text.push_str("\n## Headline\n\n");
+        text.push_str("A group of measurements shows its geometric mean and its range.\n\n");
+        text.push_str(&headline);
+    }
+    text.push_str("\n![Plot of the results](plot.svg)\n");
+
     let (goals, others): (Vec<&Line>, Vec<&Line>) =
         report.lines.iter().partition(|line| line.target.is_some());
     if !goals.is_empty() {
@@ -17,13 +26,12 @@ pub(super) fn render(report: &Report, notes: &str) -> String {
             "Intervals are 95 % confidence intervals, corrected for repeated looks. An interval \
              marked \"A/A spread\" is only the result ± the difference between two runs of the same \
              load. A row without an interval comes from a single experiment.\n\n\
-             | measurement | result | goal | interval | rounds | verdict |\n\
-             |---|---:|---:|---:|---:|---|\n",
+             | measurement | result | goal | interval | rounds | verdict | remark |\n\
+             |---|---:|---:|---:|---:|---|---|\n",
         );
         for line in &goals {
             row(&mut text, line);
         }
-        text.push_str("\n![Result relative to each goal](plot.svg)\n");
         missed(&mut text, &goals, notes);
     }
     if !others.is_empty() {
@@ -39,7 +47,6 @@ pub(super) fn render(report: &Report, notes: &str) -> String {
             );
         }
     }
-    runs(&mut text, &report.runs);
     text
 }
 
@@ -80,96 +87,35 @@ fn row(text: &mut String, line: &Line) {
     };
     let _ = writeln!(
         text,
-        "| {} | {} | {} | {} | {} | {verdict}{} |",
+        "| {} | {} | {} | {} | {} | {verdict}{} | {} |",
         line.what,
         found(line),
         goal(line),
         interval(line),
         rounds(line),
         caveat(line),
+        line.details(),
     );
 }
 
+/// Links to the notes on the scenarios that have missed a goal.
 fn missed(text: &mut String, goals: &[&Line], notes: &str) {
-    let mut explained: Vec<&str> = Vec::new();
-    for line in goals {
-        let clear = matches!(line.verdict(), Verdict::Met | Verdict::Shown);
-        if clear || explained.contains(&line.scenario.as_str()) {
-            continue;
-        }
-        if explained.is_empty() {
-            text.push_str("\n### Missed goals\n");
-        }
-        explained.push(&line.scenario);
-        let reason = match (section(notes, &line.scenario), line.remark.as_str()) {
-            (Some(note), _) => note.to_owned(),
-            (None, remark) if remark.is_empty() || remark.ends_with(" rounds") => {
-                "Not explained yet.".to_owned()
-            }
-            (None, remark) => format!("{remark}."),
-        };
-        let _ = writeln!(text, "\n**{}** ({}). {reason}", line.what, line.scenario);
-    }
-}
-
-/// Returns the text under the heading `## name`.
-fn section<'a>(notes: &'a str, name: &str) -> Option<&'a str> {
-    let heading = format!("## {name}\n");
-    let at = if notes.starts_with(&heading) {
-        0
-    } else {
-        notes.find(&format!("\n{heading}"))? + 1
-    };
-    let body = &notes[at + heading.len()..];
-    let end = body.find("\n## ").unwrap_or(body.len());
-    Some(body[..end].trim()).filter(|body| !body.is_empty())
-}
-
-fn runs(text: &mut String, runs: &[Run]) {
-    if runs.is_empty() {
+    let missed = goals
+        .iter()
+        .filter(|line| line.verdict() == Verdict::Missed);
+    let mut scenarios: Vec<&str> = missed.map(|line| line.scenario.as_str()).collect();
+    scenarios.dedup();
+    if scenarios.is_empty() {
         return;
     }
-    text.push_str(
-        "\n## Runs\n\nCPU time is per operation, in microseconds; latencies are in \
-         microseconds.\n\n\
-         | scenario | load | round | operations/s | server CPU | client CPU | p50 | p90 | p99 | \
-         p99.9 | max | failed |\n\
-         |---|---|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n",
-    );
-    for run in runs {
-        let sample = &run.sample;
-        let latency = &sample.latency_us;
-        let server = sample
-            .server_cpu_us_per_op()
-            .map_or_else(String::new, format_value);
-        let _ = writeln!(
-            text,
-            "| {} | {} | {} | {} | {server} | {} | {} | {} | {} | {} | {} | {} |",
-            run.scenario,
-            run.load,
-            run.place,
-            format_value(sample.ops_per_second()),
-            format_value(sample.client_cpu_us_per_op()),
-            format_value(latency.p50),
-            format_value(latency.p90),
-            format_value(latency.p99),
-            format_value(latency.p999),
-            format_value(latency.max),
-            sample.errors,
-        );
-    }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::section;
+    text.push_str("\nThe causes of the missed goals:\n\n");
+    for scenario in scenarios {
+        let heading = format!("## {scenario}");
 
-    #[test]
-    fn a_section_ends_at_the_next() {
-        let notes = "# Notes\n\n## kv-get\n\nToo slow.\nBecause.\n\n## kv-get-more\n\nNo.\n";
-        assert_eq!(section(notes, "kv-get"), Some("Too slow.\nBecause."));
-        assert_eq!(section(notes, "kv-get-more"), Some("No."));
-        assert_eq!(section(notes, "kv"), None);
-        assert_eq!(section("## a\n\n## b\nx", "a"), None);
+        let _ = match notes.lines().any(|line| line == heading) {
+            true => writeln!(text, "- [{scenario}]({NOTES}#{scenario})"),
+            false => writeln!(text, "- {scenario}: not explained"),
+        };
     }
 }

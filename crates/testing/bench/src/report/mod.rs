@@ -122,7 +122,7 @@ impl Report {
     }
 
     /// Writes `latest.json`, `REPORT.md` and `plot.svg` into `directory`. For each scenario with a
-    /// missed goal, the report includes its section of `NOTES.md` from that directory.
+    /// missed goal, the report links to its section of `NOTES.md` in that directory.
     pub fn save(&self, directory: &Path) -> anyhow::Result<Saved> {
         fs::create_dir_all(directory)
             .with_context(|| format!("failed to create {}", directory.display()))?;
@@ -151,7 +151,7 @@ impl Report {
         serde_json::from_str(text).context("failed to parse the report")
     }
 
-    /// Renders the report as Markdown, with the explanations from `notes`.
+    /// Renders the report as Markdown, with links to the explanations that `notes` has.
     pub fn markdown(&self, notes: &str) -> String {
         markdown::render(self, notes)
     }
@@ -161,7 +161,12 @@ impl Report {
         headline::render(self)
     }
 
-    /// Renders the plot as SVG.
+    /// Returns whether the headline has a row for this scenario.
+    pub fn is_headline(scenario: &str) -> bool {
+        headline::uses(scenario)
+    }
+
+    /// Renders the plot as SVG: the comparison with TiKV if there is one, and else all goals.
     pub fn plot(&self) -> anyhow::Result<String> {
         plot::render(self)
     }

@@ -1,4 +1,5 @@
-//! The plot: each result relative to its goal, and the latency percentiles.
+//! The plot: the comparison with TiKV, or else each result relative to its goal and the latency
+//! percentiles.
 
 use anyhow::{Result, anyhow};
 use plotters::coord::Shift;
@@ -7,11 +8,14 @@ use plotters::prelude::{
     IntoLogRange as _, LineSeries, PathElement, RED, RGBColor, Rectangle, SVGBackend, Text, WHITE,
 };
 
+use super::headline::{self, Row};
 use super::{Report, format_value};
-use crate::scenario::{Line, Run, Verdict};
+use crate::scenario::{Line, Run, Target, Verdict};
 
 const WIDTH: u32 = 960;
 const ROW: u32 = 26;
+/// A row with its label above its bar.
+const TALL_ROW: u32 = 44;
 const MARGIN: u32 = 60;
 const CURVES: u32 = 360;
 const FONT: (&str, i32) = ("sans-serif", 13);
@@ -22,6 +26,7 @@ const ATTAINMENT_MIN: f64 = 0.1;
 
 const GOOD: RGBColor = RGBColor(64, 145, 108);
 const BAD: RGBColor = RGBColor(193, 80, 62);
+const GREY: RGBColor = RGBColor(60, 60, 60);
 const PALETTE: [RGBColor; 6] = [
     RGBColor(38, 84, 124),
     RGBColor(193, 80, 62),
@@ -34,6 +39,81 @@ const PALETTE: [RGBColor; 6] = [
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
 pub(super) fn render(report: &Report) -> Result<String> {
+    match headline::beside_tikv(report).as_slice() {
+        [] => render_goals(report),
+        rows => render_beside_tikv(rows),
+    }
+}
+
+fn render_beside_tikv(rows: &[Row]) -> Result<String> {
+    let height = TALL_ROW * rows.len() as u32 + 2 * MARGIN;
+
+    let mut svg = String::new();
+    {
+        let root = SVGBackend::with_string(&mut svg, (WIDTH, height)).into_drawing_area();
+        root.fill(&WHITE).map_err(|error| failed(&error))?;
+        draw_beside_tikv(&root, rows)?;
+        root.present().map_err(|error| failed(&error))?;
+    }
+    Ok(svg)
+}
+
+/// Draws a bar for the mean of each row, a line for its range, and a mark for its goal.
+fn draw_beside_tikv(area: &Area<'_>, rows: &[Row]) -> Result<()> {
+    const TIKV: f64 = 1.0;
+    const RIGHT_END_MIN: f64 = 2.5;
+
+    let right_end = rows
+        .iter()
+        .map(|row| row.highest)
+        .fold(RIGHT_END_MIN, f64::max)
+        * 1.05;
+    let top = rows.len() as f64;
+
+    let caption = "Operations per server CPU-second ÷ TiKV (bar: mean, line: range, red: goal)";
+    let mut chart = ChartBuilder::on(area)
+        .caption(caption, TITLE)
+        .margin(12)
+        .x_label_area_size(30)
+        .build_cartesian_2d(0.0..right_end, 0.0..top)
+        .map_err(|error| failed(&error))?;
+    chart
+        .configure_mesh()
+        .disable_mesh()
+        .disable_y_axis()
+        .x_label_formatter(&|value| format!("{value:.1}×"))
+        .label_style(FONT)
+        .draw()
+        .map_err(|error| failed(&error))?;
+
+    let mut lines = vec![PathElement::new([(TIKV, 0.0), (TIKV, top)], GREY.mix(0.4))];
+
+    for (position, row) in rows.iter().enumerate() {
+        let bottom = top - 1.0 - position as f64;
+        let middle = bottom + 0.3;
+
+        let corners = [(0.0, middle - 0.2), (row.mean, middle + 0.2)];
+        let bar = Rectangle::new(corners, GOOD.mix(0.6).filled());
+        chart.draw_series([bar]).map_err(|error| failed(&error))?;
+
+        let label = format!("{}: {}×", row.label, format_value(row.mean));
+        let text = EmptyElement::at((0.0, bottom + 0.85)) + Text::new(label, (2, 0), FONT);
+        chart.draw_series([text]).map_err(|error| failed(&error))?;
+
+        let range = [(row.lowest, middle), (row.highest, middle)];
+        lines.push(PathElement::new(range, GREY.stroke_width(2)));
+
+        if let Some(Target::AtLeast(goal)) = row.target() {
+            let mark = [(goal, middle - 0.25), (goal, middle + 0.25)];
+            lines.push(PathElement::new(mark, BAD.stroke_width(2)));
+        }
+    }
+
+    chart.draw_series(lines).map_err(|error| failed(&error))?;
+    Ok(())
+}
+
+fn render_goals(report: &Report) -> Result<String> {
     let goals: Vec<(&Line, f64)> = report
         .lines
         .iter()

@@ -1,17 +1,18 @@
-//! The instructions, clock reads and allocations of one request, counted under callgrind.
+//! What one request costs in counts that do not depend on the speed of the machine.
 
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use integration_tests::binaries;
+use integration_tests::{TikvServer, binaries};
 
 use super::line::Line;
 use super::loads;
 use super::rivals;
 use crate::lab::{Lab, Load};
 use crate::load::Batched;
-use crate::target::{Callgrind, Executed, Tikv};
+use crate::procfs::Counts;
+use crate::target::{Callgrind, Executed, Tikv, can_count_system_calls, count_system_calls};
 use crate::window::Timing;
 
 const SCENARIO: &str = "counts";
@@ -33,15 +34,31 @@ const COUNTERS: [(&str, Counter); 3] = [
     ("allocations", |executed| executed.allocations),
 ];
 
-pub(super) fn counts(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    if !Callgrind::is_installed() {
-        let line = Line::new(SCENARIO, "instructions per request");
-        return Ok(vec![line.remark("valgrind is not installed")]);
-    }
+/// Returns the name and the value of some counts for a server program.
+type Measure = fn(&Lab, &Path) -> anyhow::Result<Vec<(String, f64)>>;
 
-    let ours = per_request(lab, &binaries::tikv_server()?)?;
+pub(super) fn counts(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let missing = |what, reason| vec![Line::new(SCENARIO, what).remark(reason)];
+
+    let in_user_space = match Callgrind::is_installed() {
+        true => lines_of(lab, in_user_space)?,
+        false => missing("instructions per request", "valgrind is not installed"),
+    };
+    let in_kernel = match can_count_system_calls() {
+        true => lines_of(lab, in_kernel)?,
+        false => missing(
+            "system calls per request",
+            "perf is not installed, or may not trace",
+        ),
+    };
+
+    Ok([in_user_space, in_kernel].concat())
+}
+
+fn lines_of(lab: &Lab, measure: Measure) -> anyhow::Result<Vec<Line>> {
+    let ours = measure(lab, &binaries::tikv_server()?)?;
     let released = match rivals::program("TIKV_RELEASED_SERVER") {
-        Ok(program) => per_request(lab, &program)?,
+        Ok(program) => measure(lab, &program)?,
         Err(_) => Vec::new(),
     };
 
@@ -58,20 +75,51 @@ pub(super) fn counts(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     Ok(lines)
 }
 
-/// Returns the name and the value of each count.
-fn per_request(lab: &Lab, program: &Path) -> anyhow::Result<Vec<(String, f64)>> {
+/// The counters would include a warm-up within the run, so it is a run of its own.
+fn without_warmup(lab: &Lab) -> Timing {
+    Timing {
+        warmup: Duration::ZERO,
+        window: lab.settings.timing.window,
+    }
+}
+
+/// These come from a server outside Valgrind, which runs one thread at a time.
+fn in_kernel(lab: &Lab, program: &Path) -> anyhow::Result<Vec<(String, f64)>> {
+    let builder = TikvServer::builder().installed(program.to_owned());
+    let tikv = Rc::new(Tikv::start_with_few_keys(&lab.tokio, &lab.env, builder)?);
+    let pid = tikv.pid();
+
+    let mut counts = Vec::new();
+    for (request, workload) in WORKLOADS {
+        let load = workload(&tikv);
+        let run = || (load.run)(without_warmup(lab))?.clean();
+        run()?;
+
+        let before = Counts::of(&[pid])?;
+        let (sample, system_calls) = count_system_calls(pid, run)?;
+        let switches = Counts::of(&[pid])?.since(before).context_switches;
+
+        for (name, count) in [
+            ("system calls", system_calls),
+            ("context switches", switches),
+        ] {
+            counts.push((
+                format!("{name} per {request}"),
+                count as f64 / sample.ops as f64,
+            ));
+        }
+    }
+    Ok(counts)
+}
+
+fn in_user_space(lab: &Lab, program: &Path) -> anyhow::Result<Vec<(String, f64)>> {
     let (callgrind, tikv) = lab.progress.during(
         &format!("counts: start {} under callgrind", program.display()),
         || Callgrind::start(&lab.tokio, &lab.env, program),
         |_| "ready".to_owned(),
     )?;
     let tikv = Rc::new(tikv);
-
-    // The counters would include a warm-up within the run, so it is a run of its own.
-    let timing = Timing {
-        warmup: Duration::ZERO,
-        window: lab.settings.timing.window,
-    };
+    let timing = without_warmup(lab);
 
     // The server's timers run during the requests too. This idle period measures their share.
     let ((), idle) = callgrind.count(|| {

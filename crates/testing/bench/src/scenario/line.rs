@@ -134,6 +134,14 @@ impl Line {
         self.remark.split_once(ROUNDS)?.0.parse().ok()
     }
 
+    /// Returns the remark without the number of rounds.
+    pub(crate) fn details(&self) -> &str {
+        match (self.rounds(), self.remark.split_once(ROUNDS)) {
+            (Some(_), Some((_, details))) => details.trim_start_matches("; "),
+            _ => &self.remark,
+        }
+    }
+
     /// Returns the confidence interval, or for a line without rounds the value ± its A/A spread.
     pub(crate) fn interval(&self) -> Option<(f64, f64)> {
         let (value, margin) = (self.value?, self.noise?);

@@ -69,7 +69,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "counts",
-        about: "instructions, clock reads and allocations per request, under callgrind",
+        about: "instructions, allocations, system calls and context switches per request",
         run: counts::counts,
     },
     Scenario {
@@ -281,6 +281,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "restart",
         about: "recovery time after a crash with a long Raft log",
         run: |lab| repeated(lab, regions::restart),
+    },
+    Scenario {
+        name: "crash-under-load",
+        about: "recovery time after a crash with full memtables",
+        run: |lab| repeated(lab, regions::crash_under_load),
     },
     Scenario {
         name: "snapshot",

@@ -18,6 +18,9 @@ const SPLITTERS: usize = 64;
 const LOG_BYTES: u64 = 512 << 20;
 /// The number of regions in that log.
 const LOG_REGIONS: usize = 100;
+/// Rows of this size and total almost fill a memtable of 128 MiB.
+const SMALL_VALUE_BYTES: u64 = 100;
+const UNFLUSHED_BYTES: u64 = 80 << 20;
 /// The size of the region that is sent as a snapshot.
 const REGION_BYTES: u64 = 1 << 30;
 
@@ -74,6 +77,32 @@ pub(super) fn restart(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
             5.0,
         ),
     ])
+}
+
+/// A busy store writes no WAL, so it must apply all unflushed rows again from its Raft log.
+pub(super) fn crash_under_load(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let bytes = lab.settings.amount(UNFLUSHED_BYTES);
+
+    let crash = || {
+        let tikv = Tikv::start(&lab.tokio, &lab.env)?;
+        let parts = tikv.split(LOG_REGIONS)?;
+        parts.fill_with(&tikv, bytes, SMALL_VALUE_BYTES)?;
+
+        tikv.killed_and_restarted(&lab.tokio, &lab.env, &parts)
+    };
+    let (_, all_serve) = lab.progress.during(
+        "crash-under-load: write small rows, kill the server, start it",
+        crash,
+        |(_, all_serve)| format!("all regions serve after {all_serve:.1?}"),
+    )?;
+
+    let rows = bytes / SMALL_VALUE_BYTES;
+    let what = format!("time until all {LOG_REGIONS} regions serve after a crash under write load");
+    let line = Line::new("crash-under-load", what)
+        .value(all_serve.as_secs_f64(), "s")
+        .target(Target::AtMost(10.0))
+        .remark(format!("{rows} rows were written"));
+    Ok(vec![line])
 }
 
 /// Returns a configuration that delays log GC until the Raft logs reach twice `bytes`.

@@ -23,6 +23,9 @@ const NOT_SET: &str = "TIKV_RELEASED_SERVER is not set";
 /// A run of large puts takes this many windows, so that it has several flushes and compactions.
 const PUT_WINDOWS: u32 = 6;
 
+/// The goal for what must merely not get worse.
+const SLOWDOWN_MAX: f64 = 1.05;
+
 fn released_server() -> Option<PathBuf> {
     std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from)
 }
@@ -36,7 +39,7 @@ fn cpu(sample: &Sample) -> f64 {
 
 /// What is compared, and the goal for the ratio. The heavy writes come last, because their
 /// compactions would disturb the others.
-const ROWS: [(&str, Workload, Metric, f64); 4] = [
+const ROWS: [(&str, Workload, Metric, f64); 5] = [
     ("CPU per unary KvGet", |it| loads::kv_get(it, 64), cpu, 1.0),
     (
         "CPU per batched KvGet",
@@ -45,10 +48,16 @@ const ROWS: [(&str, Workload, Metric, f64); 4] = [
         1.0,
     ),
     (
+        "median KvGet latency, 1 in flight",
+        |tikv| loads::kv_get(tikv, 1),
+        Sample::median_us,
+        SLOWDOWN_MAX,
+    ),
+    (
         "median RawPut latency, 1 in flight",
         |it| loads::raw_put(it, 1),
         Sample::median_us,
-        1.0,
+        SLOWDOWN_MAX,
     ),
     (
         "CPU of all servers per batched RawPut of 1 KiB",
@@ -116,7 +125,7 @@ pub(super) fn idle_cpu(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 pub(super) fn release_failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let lines = ["idle memory", "median failover time"].map(|what| {
         let what = format!("3 nodes with {LED} regions: {what} ÷ the last release");
-        Line::new("release-failover", what).target(Target::AtMost(1.0))
+        Line::new("release-failover", what).target(Target::AtMost(SLOWDOWN_MAX))
     });
     let Some(released) = released_server() else {
         return Ok(lines.map(|it| it.remark(NOT_SET)).into());

@@ -8,11 +8,10 @@ use std::sync::Arc;
 use anyhow::{Context as _, ensure};
 use grpcio::Environment;
 use integration_tests::TikvServer;
-use kvproto::tikvpb::TikvClient;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use super::tikv::{CONFIG, LOAD_BATCH, Tikv, load};
+use super::tikv::Tikv;
 
 /// Valgrind's options must precede the server's path, and the server's flags follow it.
 const LAUNCHER: &str = r#"exec valgrind --tool=callgrind --quiet --compress-strings=no \
@@ -69,21 +68,8 @@ impl Callgrind {
         ];
         let builder = TikvServer::builder()
             .program(PathBuf::from("sh"), script)
-            .environment(variables)
-            .any_pd_peer_port()
-            .one_region()
-            .config(CONFIG);
-        let mut tikv = Tikv::over(tokio.block_on(builder.start())?, env, true)?;
-
-        tikv.keyspace.keys = LOAD_BATCH;
-        load(
-            &TikvClient::new(tikv.connections.channel(0)),
-            &tikv.keyspace,
-        )?;
-
-        // Reads need a timestamp from after the load.
-        let mut tikv = Tikv::over(tikv.into_server(), env, true)?;
-        tikv.keyspace.keys = LOAD_BATCH;
+            .environment(variables);
+        let tikv = Tikv::start_with_few_keys(tokio, env, builder)?;
 
         let pid = tikv.pid();
         Ok((Callgrind { pid, dumps }, tikv))

@@ -18,10 +18,9 @@ use super::tikv::Tikv;
 use crate::client::connect;
 use crate::random::Random;
 
-/// Bytes of one value while data are written.
+/// The bytes of the values of one request, and of one value unless the caller chooses.
+const REQUEST_BYTES: u64 = 1 << 20;
 const VALUE_BYTES: u64 = 16 << 10;
-/// Values of one request.
-const VALUES: u64 = 64;
 /// How long a region may take to serve after a restart.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -94,16 +93,28 @@ impl Parts {
 
     /// Writes `bytes` bytes, round-robin across the parts.
     pub(crate) fn fill(&self, tikv: &Tikv, bytes: u64) -> anyhow::Result<()> {
+        self.fill_with(tikv, bytes, VALUE_BYTES)
+    }
+
+    /// Like [`Parts::fill`], with values of `value_bytes`.
+    pub(crate) fn fill_with(
+        &self,
+        tikv: &Tikv,
+        bytes: u64,
+        value_bytes: u64,
+    ) -> anyhow::Result<()> {
         let client = TikvClient::new(tikv.connections.channel(0));
-        let requests = bytes.div_ceil(VALUE_BYTES * VALUES);
+        let values = REQUEST_BYTES / value_bytes;
+        let requests = bytes.div_ceil(REQUEST_BYTES);
+
         for request in 0..requests {
             let part = request as usize % self.parts.len();
             let mut put = kvrpcpb::RawBatchPutRequest::default();
             put.set_context(self.part(part).lock().context());
-            for number in request * VALUES..(request + 1) * VALUES {
+            for number in request * values..(request + 1) * values {
                 let mut pair = kvrpcpb::KvPair::default();
                 pair.set_key(key(part, number));
-                pair.set_value(Random::new(number).bytes(VALUE_BYTES as usize));
+                pair.set_value(Random::new(number).bytes(value_bytes as usize));
                 put.mut_pairs().push(pair);
             }
             let response = client.raw_batch_put(&put)?;

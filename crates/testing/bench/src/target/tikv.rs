@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{Environment, WriteFlags};
-use integration_tests::TikvServer;
+use integration_tests::{ServerBuilder, TikvServer};
 use kvproto::kvrpcpb::PrewriteRequest;
 use kvproto::pdpb;
 use kvproto::tikvpb::TikvClient;
@@ -92,6 +92,27 @@ impl Tikv {
         let builder = TikvServer::builder().program(program, "serve-alone");
         let server = tokio.block_on(builder.config(CONFIG).start())?;
         Tikv::over(server, env, true)?.loaded(tokio, env, keys)
+    }
+
+    /// Starts a server with one region and one batch of keys, which stay in its memtables.
+    pub(crate) fn start_with_few_keys(
+        tokio: &Runtime,
+        env: &Arc<Environment>,
+        builder: ServerBuilder,
+    ) -> anyhow::Result<Tikv> {
+        let builder = builder.any_pd_peer_port().one_region().config(CONFIG);
+        let mut tikv = Tikv::over(tokio.block_on(builder.start())?, env, true)?;
+
+        tikv.keyspace.keys = LOAD_BATCH;
+        load(
+            &TikvClient::new(tikv.connections.channel(0)),
+            &tikv.keyspace,
+        )?;
+
+        // Reads need a timestamp from after the load.
+        let mut tikv = Tikv::over(tikv.into_server(), env, true)?;
+        tikv.keyspace.keys = LOAD_BATCH;
+        Ok(tikv)
     }
 
     fn loaded(

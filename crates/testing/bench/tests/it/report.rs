@@ -187,7 +187,7 @@ fn a_report_is_saved_with_the_notes_beside_it() {
     fs::write(place.join("NOTES.md"), NOTES).unwrap();
     let saved = report().save(&place).unwrap();
     let text = fs::read_to_string(saved.markdown).unwrap();
-    assert!(text.contains("Half of the time goes into copies."));
+    assert!(text.contains("- [kv-scan](NOTES.md#kv-scan)\n- idle-server: not explained"));
     let json = fs::read_to_string(saved.json).unwrap();
     assert_eq!(Report::from_json(&json).unwrap(), report());
     assert!(saved.plot.is_file());
@@ -215,16 +215,36 @@ fn report_prints_interval_rounds_and_a_binary_verdict() {
 }
 
 #[test]
-fn headline_shows_batched_and_unary_with_missed_goals() {
-    let put = |value| line("raw-put-etcd", "", Some(value), Some(Target::AtLeast(2.0)));
+fn headline_and_plot_sum_up_the_comparisons_with_tikv() {
+    let ycsb = |workload: &str, rival: &str, value| {
+        let what =
+            format!("YCSB {workload}, 32 threads: operations per server CPU-second ÷ {rival}");
+        line("ycsb", &what, Some(value), Some(Target::AtLeast(2.0)))
+    };
     let report = Report {
-        lines: vec![put(5.96), put(1.26)],
+        lines: vec![
+            ycsb("A, raw", "TiKV", 1.0),
+            ycsb("C, raw", "TiKV", 4.0),
+            ycsb("C, raw", "the last release", 9.0),
+            ycsb("A, txn", "TiKV", 3.0),
+            line(
+                "tpcc",
+                "operations per server CPU-second ÷ TiKV",
+                None,
+                None,
+            ),
+        ],
         ..Report::default()
     };
-    let text = report.headline();
-    let row = "| 6.0× etcd | 1.3× etcd (**goal missed**) | ≥ 2.0× |";
-    assert!(text.contains(row), "{text}");
-    assert!(text.contains("1 are met and 1 are missed\n(0 of"), "{text}");
+
+    let expected = "| Operations per server CPU-second ÷ TiKV | Result | Goal | Verdict |\n\
+        |---|---:|---:|---|\n\
+        | YCSB on 12 regions, raw | 2.00 (1.00 to 4.00) | ≥ 2.00 | **met in 1 of 2** |\n\
+        | YCSB on 12 regions, transactions | 3.00 | ≥ 2.00 | met |\n";
+    assert_eq!(report.headline(), expected);
+
+    let plot = report.plot().unwrap();
+    assert!(plot.contains("YCSB on 12 regions, raw: 2.00×"));
 }
 
 /// `BLESS=1` rewrites the text between the markers.
