@@ -193,7 +193,7 @@ impl CorruptFiles {
     }
 }
 
-/// Whether an SST is a certain file, or points into it.
+/// Whether an SST depends on a corrupt file: it is that file, or it points into it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Dependency {
     Certain,

@@ -23,7 +23,8 @@ const METAINDEX_SIZE_AT: usize = 13;
 
 /// The compression type and the checksum that follow each block.
 const BLOCK_TRAILER_BYTES: u64 = 5;
-/// A larger metaindex or properties block is taken for corrupt.
+/// A larger metaindex or properties block is taken for corrupt. The blob references of an SST take
+/// about 10 MB for each TB of blobs.
 const BLOCK_BYTES_MAX: u64 = 256 << 20;
 /// The bits of a block's last word that count its restart points. The others are flags.
 const RESTART_COUNT_MASK: u32 = (1 << 28) - 1;

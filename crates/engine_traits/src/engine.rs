@@ -380,7 +380,7 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     }
 
     /// Rewrites all blob files without their garbage, if the disk has room for that. It blocks
-    /// meanwhile. The next `compact_range` reports a failure.
+    /// meanwhile, and has no result: a corrupt blob shows in `corrupt_files`.
     #[doc(hidden)]
     fn rewrite_blob_files(&self) {}
 

@@ -14,7 +14,7 @@ use engine_traits::internal::BlobGc;
 use engine_traits::{Cf, Error, Result};
 use parking_lot::Mutex;
 
-use super::{FILE_BYTES, FileNumber, file_bytes, file_count, file_number};
+use super::{FILE_BYTES, FileNumber, file_count, file_number};
 use crate::database::Database;
 use crate::disk_full;
 use crate::error::from_rocks;
@@ -148,7 +148,7 @@ impl Space {
     /// Returns `None` if there is nothing to collect, or if the GC cannot run now.
     fn measure(database: &Database) -> Result<Option<Space>> {
         // Read before the SSTs, so that a flush in between does not look like garbage.
-        let file_bytes = file_bytes(database);
+        let file_bytes = database.live_blob_bytes(Cf::Default);
         if file_bytes <= GARBAGE_BYTES_MIN {
             return Ok(None);
         }
