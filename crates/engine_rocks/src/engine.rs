@@ -397,8 +397,8 @@ impl KvEngine for RocksEngine {
         self.database.blob_gc.adjust(&self.database)
     }
 
-    fn rewrite_blob_files(&self) {
-        blobs::rewrite_all(&self.database);
+    fn rewrite_blob_files(&self) -> Result<()> {
+        blobs::rewrite_all(&self.database)
     }
 
     fn write_pressure(&self) -> Option<WritePressure> {

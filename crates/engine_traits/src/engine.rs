@@ -379,10 +379,12 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
         Ok(BlobGc::Idle)
     }
 
-    /// Rewrites all blob files without their garbage, if the disk has room for that. It blocks
-    /// meanwhile, and has no result: a corrupt blob shows in `corrupt_files`.
+    /// Rewrites all blob files without their garbage, and blocks meanwhile. If the disk has no room
+    /// for that, it changes nothing and returns `NoSpace`.
     #[doc(hidden)]
-    fn rewrite_blob_files(&self) {}
+    fn rewrite_blob_files(&self) -> Result<()> {
+        Ok(())
+    }
 
     /// Returns the backlog of flushes and compactions, or `None` if the engine has no background
     /// work.

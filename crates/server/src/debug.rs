@@ -117,12 +117,16 @@ fn compact<E: KvEngine>(engine: &E, compaction: &Compaction) -> engine_traits::R
         .as_deref()
         .is_none_or(|start| start <= keys::DATA_MIN_KEY)
         && end.as_deref().is_none_or(|end| end >= keys::DATA_MAX_KEY);
-    if has_all_data && cfs.contains(&Cf::Default) {
-        engine.rewrite_blob_files();
-    }
+    let blob_rewrite = match has_all_data && cfs.contains(&Cf::Default) {
+        true => engine.rewrite_blob_files(),
+        false => Ok(()),
+    };
 
-    cfs.iter()
-        .try_for_each(|cf| engine.compact_range(*cf, start.as_deref(), end.as_deref()))
+    // On a disk that is too full for the blob files, the SSTs can still free some space.
+    for cf in cfs {
+        engine.compact_range(*cf, start.as_deref(), end.as_deref())?;
+    }
+    blob_rewrite
 }
 
 impl<N: NodeEngine> Debug for DebugService<N> {

@@ -57,7 +57,8 @@ impl KeyRange {
     }
 }
 
-/// Compacts the range on every store.
+/// Compacts the range on every store, also after one has failed: when all disks are full, each
+/// store may fail and yet free some space.
 pub(crate) async fn compact(
     cluster: &Cluster,
     keyspace: Option<&str>,
@@ -69,11 +70,19 @@ pub(crate) async fn compact(
     request.set_cf(cf);
     request.set_from_key(start);
     request.set_to_key(end);
+
+    let mut failures = Vec::new();
     for store in cluster.stores().await? {
         let client = DebugClient::new(cluster.channel(&store));
-        let compacted = client.compact_async_opt(&request, CallOption::default())?;
-        let of_store = || format!("store {}", store.get_id());
-        compacted.await.with_context(of_store)?;
+        let compaction = client.compact_async_opt(&request, CallOption::default())?;
+
+        if let Err(error) = compaction.await {
+            failures.push(format!("store {}: {error}", store.get_id()));
+        }
+    }
+
+    if !failures.is_empty() {
+        bail!("{}", failures.join("\n"));
     }
     Ok(Output::done("compacted"))
 }

@@ -18,7 +18,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
 use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, Result};
+use engine_traits::{Cf, Error, Result};
+use rocksdb::properties::BACKGROUND_ERRORS;
 use rocksdb::{Cache, DBCompressionType, Options};
 
 pub(crate) use self::gc::BlobGcSwitch;
@@ -158,14 +159,35 @@ fn original_size(database: &Database, blob: Blob) -> Option<u64> {
     codec::number::decode_var_u64(&mut prefix.as_slice()).ok()
 }
 
-/// Compacts the whole column family and moves every live blob, to a new file or into an SST. Does
-/// nothing unless the disk has room for two copies, because the old files are deleted last.
-pub(crate) fn rewrite_all(database: &Database) {
-    let bytes = file_bytes(database);
+/// Compacts the whole column family and moves every live blob, to a new file or into an SST. The
+/// disk must have room for two copies, because the old files are deleted last.
+pub(crate) fn rewrite_all(database: &Database) -> Result<()> {
+    const MIB: u64 = 1 << 20;
 
-    if bytes > 0 && disk_full::has_space(database.path(), 2 * bytes) {
-        ffi::compact_with_blobs(database.db(), database.cf(Cf::Default));
+    let needed_bytes = 2 * file_bytes(database);
+    if needed_bytes == 0 {
+        return Ok(());
     }
+
+    let free_bytes = disk_full::free_bytes(database.path());
+    if free_bytes < needed_bytes {
+        return Err(Error::NoSpace(format!(
+            "the blob files were not rewritten, which needs {} MiB of free space and not {} MiB",
+            needed_bytes.div_ceil(MIB),
+            free_bytes / MIB
+        )));
+    }
+
+    // The call has no result, but RocksDB counts the compactions that fail.
+    let error_count = || database.property(Cf::Default, BACKGROUND_ERRORS);
+    let errors_before = error_count();
+    ffi::compact_with_blobs(database.db(), database.cf(Cf::Default));
+
+    if error_count() > errors_before {
+        let text = "failed to rewrite the blob files, see the RocksDB log";
+        return Err(Error::Engine(text.to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the parts of `[start, end)` that remain without the SSTs in it that point to blobs.

@@ -118,7 +118,7 @@ fn compactions_leave_blob_files_alone_and_an_engine_without_blobs_reads_them() {
     assert_eq!(files(&path, ".blob"), flushed);
     assert_has_rows(&engine, 0..110);
 
-    engine.rewrite_blob_files();
+    engine.rewrite_blob_files().unwrap();
     assert_has_rows(&engine, 0..110);
     drop(engine);
     assert!(files(&path, ".blob").is_empty());
@@ -207,12 +207,27 @@ fn rewrite_drops_all_garbage_and_ends_the_finding_of_a_corrupt_blob_that_is_dele
     assert_eq!(engine.corrupt_files().len(), 1);
 
     delete_rows(&engine, 0..20);
-    engine.rewrite_blob_files();
+    engine.rewrite_blob_files().unwrap();
 
     compact(&engine);
     assert_eq!(engine.corrupt_files(), []);
     assert_near(live_file_bytes(&engine), 80 * VALUE_BYTES);
     assert_has_rows(&engine, 20..100);
+}
+
+#[test]
+fn rewrite_that_meets_a_corrupt_blob_fails_and_keeps_the_file() {
+    let directories = Directories::new();
+    let engine = open(&directories.fresh());
+    flush_rows(&engine, 0..100, large_value);
+    let flushed = files(engine.path(), ".blob");
+    flip(&flushed[0], 1_000);
+
+    let error = engine.rewrite_blob_files().unwrap_err();
+
+    assert!(error.to_string().contains("blob files"), "{error}");
+    assert!(flushed[0].exists());
+    assert_has_rows(&engine, 1..100);
 }
 
 #[test]

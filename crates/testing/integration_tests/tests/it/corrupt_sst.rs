@@ -120,6 +120,22 @@ async fn corrupt_replica_stays_for_as_long_as_the_quorum_needs_it() {
 }
 
 #[tokio::test]
+async fn compaction_goes_on_after_a_store_that_fails() {
+    let (pd, mut servers) = three_stores(CONFIG).await;
+    let endpoint = pd.address().to_string();
+    write_rows(&servers[0]).await;
+    until_consistent(&endpoint).await;
+
+    servers[0].kill().unwrap();
+    let output = ctl(&[endpoint], "compact");
+
+    assert!(!output.status.success(), "{}", text(&output));
+    for server in &servers[1..] {
+        assert!(server.log().contains("starting manual compaction"));
+    }
+}
+
+#[tokio::test]
 async fn only_copy_is_reported_and_keeps_serving_its_other_keys() {
     let mut server = TikvServer::builder().one_region().start().await.unwrap();
     write_rows(&server).await;

@@ -9,6 +9,7 @@ use kvproto::kvrpcpb::{RawDeleteRequest, RawGetRequest, RawPutRequest, UnsafeDes
 use test_case::test_case;
 use tokio::time::Instant;
 
+use crate::failures::{ctl, text};
 use crate::wire::{Outcome, Wire};
 
 /// The server checks the disk every second; RocksDB, after an error of its own, every 5 s.
@@ -232,6 +233,31 @@ async fn a_small_disk_is_emptied_by_deletions() {
         writer.delete_all().await;
         writer.until_accepted().await;
     }
+    server.stop().await.unwrap();
+    drop(server);
+    drop(disk);
+}
+
+#[tokio::test]
+async fn compaction_without_room_for_the_blob_files_says_so() {
+    let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
+        return;
+    };
+    let mut server = TikvServer::builder()
+        .one_region()
+        .start_in(home)
+        .await
+        .unwrap();
+    let mut writer = Writer::new(&server, 500_000).await;
+    writer.until_rejected().await;
+
+    let output = ctl(&server.pd_endpoints(), "compact");
+
+    let message = text(&output);
+    assert!(!output.status.success(), "{message}");
+    assert!(message.contains("blob files were not"), "{message}");
+    writer.check_acknowledged().await;
+
     server.stop().await.unwrap();
     drop(server);
     drop(disk);
