@@ -41,6 +41,9 @@ pub(crate) struct Campaign {
     /// With --combined, the number of seeds that run at the same time.
     #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "combined")]
     jobs: usize,
+    /// With --combined, give every seed frequent power losses instead of its own faults.
+    #[arg(long, requires = "combined")]
+    only_power_losses: bool,
     /// Use a release build.
     #[arg(long)]
     release: bool,
@@ -65,6 +68,7 @@ pub(crate) fn chaos(machine: &Machine, campaign: &Campaign) -> anyhow::Result<()
         command.arg("--combined");
         command.args(["--seeds", &campaign.seeds.to_string()]);
         command.args(["--jobs", &campaign.jobs.to_string()]);
+        command.args(campaign.only_power_losses.then_some("--only-power-losses"));
     }
     run(&mut command)
 }

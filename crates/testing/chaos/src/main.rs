@@ -47,6 +47,9 @@ struct Arguments {
     /// The number of seeds that run at the same time.
     #[arg(long, value_name = "COUNT", default_value = "1", requires = "combined")]
     jobs: NonZeroUsize,
+    /// Give every seed frequent power losses instead of the faults that it would pick.
+    #[arg(long, requires = "combined")]
+    only_power_losses: bool,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -61,6 +64,7 @@ fn main() -> anyhow::Result<ExitCode> {
         combined,
         seeds,
         jobs,
+        only_power_losses,
     } = Arguments::parse();
     let plan = Plan {
         seed,
@@ -74,6 +78,7 @@ fn main() -> anyhow::Result<ExitCode> {
     };
     let mut combined_plan = CombinedPlan::new(seed..seed.saturating_add(seeds), plan.length);
     combined_plan.jobs = jobs.get();
+    combined_plan.has_only_power_losses = only_power_losses;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;

@@ -67,6 +67,8 @@ const FIRST_SPLITS: usize = 10;
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Long enough that the cluster is available most of the time, and the operations meet each other.
 const FAULT_PAUSE_MS: Range<u64> = 1_000..14_000;
+/// The same in a campaign of power losses only. It gives about ten of them in a minute.
+const POWER_LOSS_PAUSE_MS: Range<u64> = 1_000..7_000;
 /// Faults are injected for at least this long, also after a slow upgrade or recovery.
 const FAULT_TIME_MIN: Duration = Duration::from_secs(10);
 
@@ -82,6 +84,8 @@ pub struct CombinedPlan {
     pub jobs: usize,
     /// The `tikv-server` from which an upgrade starts. Without one it is a rolling restart.
     pub released_server: Option<PathBuf>,
+    /// Whether every seed has frequent power losses instead of the faults that it would pick.
+    pub has_only_power_losses: bool,
 }
 
 impl CombinedPlan {
@@ -93,6 +97,7 @@ impl CombinedPlan {
             length,
             jobs: 1,
             released_server: std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from),
+            has_only_power_losses: false,
         }
     }
 }
@@ -209,7 +214,10 @@ impl<'a> Run<'a> {
         log: &'a dyn Fn(&str),
     ) -> anyhow::Result<Run<'a>> {
         let mut rng = StdRng::seed_from_u64(seed);
-        let profile = Profile::pick(&mut rng);
+        let profile = match plan.has_only_power_losses {
+            true => Profile::pick(&mut rng).with_only_power_losses(),
+            false => Profile::pick(&mut rng),
+        };
         profile.to_string().lines().for_each(log);
 
         let released_server = plan.released_server.as_ref();
@@ -256,7 +264,10 @@ impl<'a> Run<'a> {
             log,
         };
 
-        run.faults.pause_ms = FAULT_PAUSE_MS;
+        run.faults.pause_ms = match plan.has_only_power_losses {
+            true => POWER_LOSS_PAUSE_MS,
+            false => FAULT_PAUSE_MS,
+        };
         run.world.release.set_running(released_server.is_some());
 
         let world = Arc::clone(&run.world);

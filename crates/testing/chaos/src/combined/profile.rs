@@ -21,6 +21,8 @@ pub(super) const MEMORY_LIMIT_BYTES: u64 = 512 * MIB;
 pub(super) const RESERVE_BYTES: u64 = 64 * MIB;
 
 const VALUE_BYTES_MAX: u64 = 256 * KIB;
+/// The limit in a seed with power losses. The record of unsynced writes is too slow for more.
+const SMALL_VALUE_BYTES: u64 = 4 * KIB;
 
 /// The writers that keep the data changing. Every seed has at least one for each key mode.
 const STEADY_WRITERS: [Operation; 2] = [Operation::TwoPhaseCommit, Operation::RawWrite];
@@ -121,10 +123,10 @@ impl Profile {
             false => one_of(&[3, 3, 4], rng),
         };
 
-        // The record of unsynced writes is too slow for large values.
-        let value_bytes_max = one_of(&[4 * KIB, 64 * KIB, VALUE_BYTES_MAX], rng);
+        let value_bytes_max = one_of(&[SMALL_VALUE_BYTES, 64 * KIB, VALUE_BYTES_MAX], rng);
         let mut faults = subset(Fault::KINDS, one_of(&[0.1, 0.4], rng), rng);
-        faults.retain(|fault| value_bytes_max == 4 * KIB || !fault.loses_unsynced_writes());
+        faults
+            .retain(|fault| value_bytes_max == SMALL_VALUE_BYTES || !fault.loses_unsynced_writes());
 
         let compactions = match operations.contains(&Operation::Compaction) {
             true => Compactions::Frequent,
@@ -158,6 +160,24 @@ impl Profile {
                 Api::V1 => one_of(&[0, KIB, KIB, KIB, 32 * KIB], rng),
                 Api::V1Ttl | Api::V2 => 0,
             },
+        }
+    }
+
+    /// Replaces all faults by power losses, a quarter of them of the whole cluster.
+    pub(super) fn with_only_power_losses(self) -> Profile {
+        let mut faults = vec![Fault::PowerLoss; 3];
+        faults.push(Fault::ClusterPowerLoss);
+
+        Profile {
+            faults,
+            faulty_max: 2,
+            damages: Vec::new(),
+            value_bytes_max: SMALL_VALUE_BYTES as usize,
+            // Small values must still cause frequent purges and flushes, and become blobs.
+            purge_threshold_bytes: MIB,
+            write_buffer_bytes: self.write_buffer_bytes.min(512 * KIB),
+            min_blob_bytes: self.min_blob_bytes.min(KIB),
+            ..self
         }
     }
 
