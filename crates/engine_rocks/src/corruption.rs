@@ -88,6 +88,20 @@ impl CorruptFiles {
         self.names.lock().is_empty()
     }
 
+    /// Returns the name of the corrupt blob file that `file` points into, or else its own.
+    pub(crate) fn cause_of(&self, database: &Database, file: &CorruptFile) -> Result<String> {
+        let names = self.names.lock().clone();
+        let index = database.sst_indexes.get(database, file.cf)?;
+        let sst = index.all().find(|sst| sst.name == file.name);
+
+        let cause = sst.and_then(|sst| {
+            let is_cause =
+                |name: &String| Dependency::of(database, file.cf, sst, name) == Dependency::Certain;
+            names.into_iter().find(is_cause)
+        });
+        Ok(cause.unwrap_or_else(|| file.name.clone()))
+    }
+
     /// Returns the live SSTs that are corrupt or point into a corrupt blob file. Forgets the files
     /// that are no longer in use.
     pub(crate) fn list(&self, database: &Database) -> Result<Vec<CorruptFile>> {

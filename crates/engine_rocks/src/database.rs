@@ -176,7 +176,8 @@ impl Database {
         for cf in Cf::ALL {
             cf_ids[cf.index()] = cf_id(&db, cf)?;
         }
-        Ok(Database {
+
+        let database = Database {
             db,
             cf_ids,
             path: path.to_owned(),
@@ -202,7 +203,10 @@ impl Database {
             disk_full: Default::default(),
             range_latches: RangeLatches::default(),
             corrupt_files,
-        })
+        };
+
+        blobs::check_files(&database)?;
+        Ok(database)
     }
 
     pub(crate) fn db(&self) -> &Db {

@@ -272,10 +272,12 @@ impl KvEngine for RocksEngine {
                 && start.is_none_or(|start| start < file.range.end.as_slice())
                 && end.is_none_or(|end| file.range.start.as_slice() < end)
         };
-        if let Some(file) = self.corrupt_files().into_iter().find(is_in_range) {
+        if let Some(corrupt_files) = &self.database.corrupt_files
+            && let Some(file) = self.corrupt_files().into_iter().find(is_in_range)
+        {
+            let name = corrupt_files.cause_of(&self.database, &file)?;
             return Err(Error::Corruption(format!(
-                "failed to compact column family {cf}: {} is corrupt",
-                file.name
+                "failed to compact column family {cf}: {name} is corrupt"
             )));
         }
         if error_count() > errors_before {

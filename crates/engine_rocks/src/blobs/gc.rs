@@ -82,14 +82,12 @@ fn apply(database: &Database, setting: Setting) -> Result<()> {
         Setting::Off => 0.0,
         Setting::On { age_cutoff } => age_cutoff,
     };
-    let is_enabled = setting != Setting::Off;
+    let age_cutoff = age_cutoff.to_string();
+    let is_enabled = (setting != Setting::Off).to_string();
 
     let options = [
-        ("enable_blob_garbage_collection", &*is_enabled.to_string()),
-        (
-            "blob_garbage_collection_age_cutoff",
-            &*age_cutoff.to_string(),
-        ),
+        ("enable_blob_garbage_collection", is_enabled.as_str()),
+        ("blob_garbage_collection_age_cutoff", age_cutoff.as_str()),
         // RocksDB starts compactions for the oldest files even if the garbage is in younger ones.
         ("blob_garbage_collection_force_threshold", "0"),
     ];
@@ -123,14 +121,18 @@ fn file_sizes(database: &Database) -> Result<Vec<u64>> {
 /// Returns the fraction of `file_count` that selects the oldest files up to `batch_bytes`, and at
 /// least one. RocksDB counts files, which have very different sizes.
 fn age_cutoff(file_sizes: &[u64], batch_bytes: u64, file_count: u64) -> f64 {
-    let mut bytes = 0;
-    let fitting = file_sizes.iter().take_while(|size| {
-        bytes += **size;
-        bytes <= batch_bytes
-    });
+    let mut total_bytes = 0;
+    let mut fitting_files: u32 = 0;
+    for size in file_sizes {
+        total_bytes += size;
+        if total_bytes > batch_bytes {
+            break;
+        }
+        fitting_files += 1;
+    }
 
     // RocksDB rounds down, so half a file more guards against a rounding error.
-    let files = fitting.count().max(1) as f64 + 0.5;
+    let files = f64::from(fitting_files.max(1)) + 0.5;
     (files / file_count.max(1) as f64).min(1.0)
 }
 

@@ -1,4 +1,4 @@
-// Three extension points of RocksDB that its C API lacks. Their logic is in hooks.rs.
+// The calls and extension points of RocksDB that its C API lacks. Their logic is in hooks.rs.
 
 #include <cstdint>
 #include <memory>
@@ -6,7 +6,9 @@
 #include <utility>
 
 #include <rocksdb/compaction_filter.h>
+#include <rocksdb/db.h>
 #include <rocksdb/listener.h>
+#include <rocksdb/metadata.h>
 #include <rocksdb/options.h>
 #include <rocksdb/table_properties.h>
 
@@ -147,6 +149,17 @@ void engine_rocks_hide_blobs_from_filter(rocksdb::Options* options) {
 
 void engine_rocks_listen_to_reads(rocksdb::Options* options, void (*on_read)(Bytes path)) {
   options->listeners.push_back(std::make_shared<ReadListener>(on_read));
+}
+
+// Likewise, a `rocksdb_t` has the pointer to the `DB` as its only member.
+void engine_rocks_list_blob_files(rocksdb::DB** db, void* files,
+                                  void (*add)(void* files, uint64_t number, uint64_t bytes)) {
+  rocksdb::ColumnFamilyMetaData default_cf;
+  (*db)->GetColumnFamilyMetaData(&default_cf);
+
+  for (const auto& file : default_cf.blob_files) {
+    add(files, file.blob_file_number, file.blob_file_size);
+  }
 }
 
 }  // extern "C"

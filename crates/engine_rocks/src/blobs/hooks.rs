@@ -1,15 +1,17 @@
-//! The Rust side of `hooks.cc`: three extension points of RocksDB that its C API lacks.
+//! The Rust side of `hooks.cc`: the calls and extension points of RocksDB that its C API lacks.
 
 #![allow(unsafe_code, reason = "calls C++; argued at each call")]
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ffi::{c_char, c_void};
 
-use librocksdb_sys::rocksdb_options_t;
+use librocksdb_sys::{rocksdb_options_t, rocksdb_t};
 use rocksdb::{AsRawPtr as _, Options};
 
 use super::references::{Collector, PROPERTY_NAME};
 use super::{FileNumber, file_number};
+use crate::database::Db;
 
 #[repr(C)]
 struct Bytes {
@@ -43,6 +45,12 @@ unsafe extern "C" {
     fn engine_rocks_listen_to_reads(
         options: *mut rocksdb_options_t,
         on_read: unsafe extern "C" fn(Bytes),
+    );
+
+    fn engine_rocks_list_blob_files(
+        db: *mut rocksdb_t,
+        files: *mut c_void,
+        add: unsafe extern "C" fn(*mut c_void, FileNumber, u64),
     );
 }
 
@@ -126,4 +134,23 @@ unsafe extern "C" fn on_read(path: Bytes) {
 /// Returns the blob file that RocksDB has last read on this thread, and forgets it.
 pub(super) fn take_last_file_read() -> Option<FileNumber> {
     LAST_FILE_READ.take()
+}
+
+/// Returns the blob files that the manifest names now, each with its size in bytes.
+pub(super) fn live_files(db: &Db) -> BTreeMap<FileNumber, u64> {
+    let mut files = BTreeMap::new();
+
+    // SAFETY: the pointer is used only while `db` is borrowed.
+    let raw_db = unsafe { db.as_raw_ptr() };
+    // SAFETY: `files` has the type that `add_file` expects, and outlives the call.
+    unsafe { engine_rocks_list_blob_files(raw_db, (&raw mut files).cast(), add_file) };
+
+    files
+}
+
+unsafe extern "C" fn add_file(files: *mut c_void, number: FileNumber, bytes: u64) {
+    // SAFETY: it comes from `live_files`, which does not use it meanwhile.
+    let files = unsafe { &mut *files.cast::<BTreeMap<FileNumber, u64>>() };
+
+    files.insert(number, bytes);
 }

@@ -1,7 +1,7 @@
 //! Large values of the default column family, which a flush writes to blob files. The SSTs hold
 //! only a blob index for each, so compactions do not copy the values again.
 //!
-//! RocksDB leaves four things to its user:
+//! RocksDB leaves five things to its user:
 //!
 //! 1. The size of the blobs in a key range. Each SST records it ([`references`]).
 //! 2. When to collect garbage ([`gc`]).
@@ -9,12 +9,14 @@
 //!    compaction of it would read them all. So no filter sees a blob, and an engine that writes
 //!    blobs accepts no filter for this column family.
 //! 4. Which blob file is corrupt: the error names none, so it is the one that was last read.
+//! 5. To notice a lost blob file when it opens the database. It checks only its SSTs.
 
 mod gc;
 mod hooks;
 mod references;
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 
 use engine_traits::internal::EngineRange;
@@ -82,6 +84,29 @@ pub(crate) fn corrupt_file(message: &str) -> Option<FileNumber> {
     let is_about_blob = CORRUPT_READS.iter().any(|phrase| message.contains(phrase));
 
     hooks::take_last_file_read().filter(|_| is_about_blob)
+}
+
+/// Fails if a blob file that the manifest names is missing or truncated.
+pub(crate) fn check_files(database: &Database) -> Result<()> {
+    for (number, expected_bytes) in hooks::live_files(database.db()) {
+        let path = database.path().join(file_name(number));
+
+        let problem = match fs::metadata(&path).map(|file| file.len()) {
+            Ok(bytes) if bytes >= expected_bytes => continue,
+            Ok(bytes) => format!("has only {bytes} of its {expected_bytes} bytes"),
+            Err(error) if error.kind() == ErrorKind::NotFound => "is missing".to_owned(),
+            Err(error) => return Err(Error::Io(format!("{}: {error}", path.display()))),
+        };
+
+        // A compaction may have deleted the file since it was listed.
+        if hooks::live_files(database.db()).contains_key(&number) {
+            return Err(Error::Corruption(format!(
+                "{}: the blob file {problem}",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn property(database: &Database, name: &str) -> u64 {
@@ -172,7 +197,7 @@ pub(crate) fn rewrite_all(database: &Database) -> Result<()> {
     let free_bytes = disk_full::free_bytes(database.path());
     if free_bytes < needed_bytes {
         return Err(Error::NoSpace(format!(
-            "the blob files were not rewritten, which needs {} MiB of free space and not {} MiB",
+            "the blob files were not rewritten: that needs {} MiB, but only {} MiB are free",
             needed_bytes.div_ceil(MIB),
             free_bytes / MIB
         )));

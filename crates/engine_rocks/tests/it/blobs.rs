@@ -1,5 +1,6 @@
 //! Large values lie in blob files, and count for sizes, freed space and corruption.
 
+use std::fs;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -228,6 +229,34 @@ fn rewrite_that_meets_a_corrupt_blob_fails_and_keeps_the_file() {
     assert!(error.to_string().contains("blob files"), "{error}");
     assert!(flushed[0].exists());
     assert_has_rows(&engine, 1..100);
+
+    let error = engine.compact_range(Cf::Default, None, None).unwrap_err();
+    assert!(error.to_string().contains(".blob is corrupt"), "{error}");
+}
+
+#[test]
+fn engine_does_not_open_until_a_missing_or_truncated_blob_file_is_restored() {
+    let directories = Directories::new();
+    let path = directories.fresh();
+    flush_rows(&open(&path), 0..10, large_value);
+    let [blob_file] = files(&path, ".blob").try_into().unwrap();
+    let content = fs::read(&blob_file).unwrap();
+
+    for kept_bytes in [None, Some(0), Some(content.len() - 1)] {
+        match kept_bytes {
+            None => fs::remove_file(&blob_file).unwrap(),
+            Some(bytes) => fs::write(&blob_file, &content[..bytes]).unwrap(),
+        }
+
+        let error = RocksEngine::open_fenced(&path, &Config::default()).err();
+        let Some(Error::Corruption(message)) = error else {
+            panic!("{kept_bytes:?}: {error:?}");
+        };
+        assert!(message.contains(blob_file.to_str().unwrap()), "{message}");
+    }
+
+    fs::write(&blob_file, content).unwrap();
+    assert_has_rows(&open(&path), 0..10);
 }
 
 #[test]
