@@ -301,8 +301,11 @@ pub(crate) enum Command {
     /// Destroy all data in a key range on every store, including all versions and locks
     ///
     /// The space is reclaimed immediately, except in blob files that have other values too. The
-    /// data cannot be recovered. No client may read or write the range meanwhile. Raw keys of API
-    /// V1 between the bounds are destroyed too.
+    /// data cannot be recovered. No client may read or write the range meanwhile.
+    ///
+    /// The bounds are transactional keys. Raw keys of API V1 sort differently: those between the
+    /// bounds are mostly destroyed too, and so may be some just outside, such as END itself. Use
+    /// `raw delete-range` for raw keys.
     UnsafeDestroyRange {
         /// Start key (inclusive)
         start: String,
