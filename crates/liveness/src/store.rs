@@ -116,7 +116,8 @@ impl Liveness {
         let has_had_request = self.has_had_request.swap(false, Ordering::Relaxed);
         let mut state = self.state.lock();
 
-        // Each store with a good link gets a heartbeat now, and so learns of the longer support.
+        // A slower pace needs good links: only over those does every store get the heartbeat that
+        // is sent now, and so learn of the longer support.
         let is_quiet = !has_had_request && state.received.has_only_good_links(&self.settings);
         if is_quiet {
             state.activity.record_quiet(now, &self.settings);

@@ -17,7 +17,7 @@ const BYTES_PER_TICK_MIN: u64 = 128 << 10;
 struct Deferred {
     /// The engine's last sequence number when these logs had been compacted.
     sequence: u64,
-    firsts: FirstIndexes,
+    first_indexes: FirstIndexes,
 }
 
 #[derive(Clone, Copy)]
@@ -52,25 +52,28 @@ impl DeferredDeletions {
         sample.bypassed_bytes - earlier.bypassed_bytes >= ticks * BYTES_PER_TICK_MIN
     }
 
-    /// Keeps `firsts` until the engine has flushed the write with the number `sequence`.
-    pub(super) fn defer(&mut self, firsts: FirstIndexes, sequence: u64) {
-        if !firsts.is_empty() {
-            self.queue.push_back(Deferred { sequence, firsts });
+    /// Keeps `first_indexes` until the engine has flushed the write with the number `sequence`.
+    pub(super) fn defer(&mut self, first_indexes: FirstIndexes, sequence: u64) {
+        if !first_indexes.is_empty() {
+            self.queue.push_back(Deferred {
+                sequence,
+                first_indexes,
+            });
         }
     }
 
-    /// Returns `firsts` together with all deferred deletions. The caller must sync the engine.
-    pub(super) fn take_all_with(&mut self, firsts: FirstIndexes) -> FirstIndexes {
+    /// Returns `first_indexes` together with all deferred deletions. The caller must sync the engine.
+    pub(super) fn take_all_with(&mut self, first_indexes: FirstIndexes) -> FirstIndexes {
         self.last_sample = None;
 
         let mut all = self.take_flushed(u64::MAX);
-        merge(&mut all, firsts);
+        merge(&mut all, first_indexes);
         all
     }
 
     pub(super) fn forget(&mut self, region_id: u64) {
         for deferred in &mut self.queue {
-            deferred.firsts.remove(&region_id);
+            deferred.first_indexes.remove(&region_id);
         }
     }
 
@@ -80,14 +83,14 @@ impl DeferredDeletions {
 
         let mut flushed = FirstIndexes::new();
         while let Some(deferred) = self.queue.pop_front_if(is_flushed) {
-            merge(&mut flushed, deferred.firsts);
+            merge(&mut flushed, deferred.first_indexes);
         }
         flushed
     }
 }
 
-fn merge(merged: &mut FirstIndexes, firsts: FirstIndexes) {
-    for (region_id, first) in firsts {
+fn merge(merged: &mut FirstIndexes, first_indexes: FirstIndexes) {
+    for (region_id, first) in first_indexes {
         let highest = merged.entry(region_id).or_default();
         *highest = first.max(*highest);
     }

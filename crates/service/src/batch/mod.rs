@@ -523,7 +523,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
 
         if let Some(error) = slot.rejection().or_else(|| request.check().err()) {
             let response = call.reject(error);
-            return self.replies.push(slot.reply(call, response, Response::Get));
+            self.replies.push(slot.reply(call, response, Response::Get));
+            return;
         }
 
         let command = txn::get_command(request, call.tracker());
@@ -531,7 +532,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             && let Some(found) = self.service.storage.try_get(&command)
         {
             let response = txn::get_response(call.region_id(), found);
-            return self.replies.push(slot.reply(call, response, Response::Get));
+            self.replies.push(slot.reply(call, response, Response::Get));
+            return;
         }
 
         if self.gets.push(slot, call, command) {
@@ -545,9 +547,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
 
         if let Some(error) = slot.rejection() {
             let response = call.reject(error);
-            return self
-                .replies
+            self.replies
                 .push(slot.reply(call, response, Response::RawGet));
+            return;
         }
 
         let command = raw::get_command(request, call.tracker());
@@ -555,9 +557,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             && let Some(found) = self.service.storage.try_raw_get(&command)
         {
             let response = raw::get_response(call.region_id(), found);
-            return self
-                .replies
+            self.replies
                 .push(slot.reply(call, response, Response::RawGet));
+            return;
         }
 
         if self.raw_gets.push(slot, call, command) {

@@ -34,6 +34,8 @@ const RANGES_MAX: usize = 256;
 /// New reads wait for the response to an earlier request only if it should take less than this. On
 /// a longer link, the added latency would matter more than the saved messages.
 const SHORT_ROUND_TRIP: Duration = Duration::from_millis(5);
+/// The upper half of a request's id is a salt, and the lower half a counter.
+const SALT_SHIFT: u32 = u64::BITS;
 
 struct Request {
     id: ReadId,
@@ -91,13 +93,22 @@ impl Request {
     }
 }
 
+/// What the next round does with the queued reads.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum QueueState {
+    /// It decides whether to send a request for them.
+    #[default]
+    Undecided,
+    /// Nothing: they wait for the response to an earlier request. A read, a response or a tick
+    /// ends this state. So if a response is lost, they may wait for a tick, as its own reads do.
+    Held,
+}
+
 /// The reads that wait on a follower.
 #[derive(Default)]
 pub(in crate::peer) struct FollowerReads {
     queued: Vec<FollowerRead>,
-    /// The queued reads wait for a response. The round after the next read, response or tick
-    /// decides again. So if a response is lost, they may wait for a tick, as its own reads do.
-    is_queue_held: bool,
+    queue_state: QueueState,
     pending: Vec<Request>,
     /// The round-trip time of the last confirmed request.
     round_trip: Duration,
@@ -129,14 +140,14 @@ impl FollowerReads {
             }
             Ok(()) => {
                 self.queued.push(read);
-                self.is_queue_held = false;
+                self.queue_state = QueueState::Undecided;
             }
         }
     }
 
     /// Returns whether [`take_requests`](Self::take_requests) has work.
     pub(in crate::peer) fn has_requests(&self, facts: &Facts<'_>) -> bool {
-        let has_new_reads = !self.queued.is_empty() && !self.is_queue_held;
+        let has_new_reads = !self.queued.is_empty() && self.queue_state != QueueState::Held;
         let mut pending = self.pending.iter();
 
         has_new_reads || pending.any(|request| request.needs_sending(facts))
@@ -160,9 +171,12 @@ impl FollowerReads {
         self.measure_round_trip(now);
 
         let mut pending = self.pending.iter();
-        self.is_queue_held = self.round_trip < SHORT_ROUND_TRIP
+        let expects_response_soon = self.round_trip < SHORT_ROUND_TRIP
             && pending.any(|request| request.is_awaiting_response(facts, now));
-        if !self.is_queue_held {
+        if expects_response_soon {
+            self.queue_state = QueueState::Held;
+        } else {
+            self.queue_state = QueueState::Undecided;
             self.add_queued_reads(facts, now);
         }
 
@@ -212,7 +226,7 @@ impl FollowerReads {
     /// `salt` keeps the ids apart from those of an earlier run of the peer.
     fn add_request(&mut self, reads: Vec<FollowerRead>, salt: u64) {
         self.last_id += 1;
-        let id = u128::from(salt) << 64 | u128::from(self.last_id);
+        let id = u128::from(salt) << SALT_SHIFT | u128::from(self.last_id);
 
         self.pending.push(Request {
             id: id.to_be_bytes(),
@@ -241,7 +255,7 @@ impl FollowerReads {
         if self.pending[place].read_index().is_some() {
             return None;
         }
-        self.is_queue_held = false;
+        self.queue_state = QueueState::Undecided;
 
         let Some(lock) = context.lock else {
             let read_index = Position {
@@ -255,7 +269,7 @@ impl FollowerReads {
         let mut request = self.pending.remove(place);
         if request.reads.len() > 1 {
             // The lock may block only some of the reads, so each asks on its own.
-            let previous_salt = (u128::from_be_bytes(request.id) >> 64) as u64;
+            let previous_salt = (u128::from_be_bytes(request.id) >> SALT_SHIFT) as u64;
             for read in request.reads {
                 self.add_request(vec![read], mix(previous_salt));
             }
@@ -282,7 +296,7 @@ impl FollowerReads {
 
     /// Repeats the requests that have no response, and fails the reads that have waited too long.
     pub(in crate::peer) fn tick(&mut self, facts: &Facts<'_>) {
-        self.is_queue_held = false;
+        self.queue_state = QueueState::Undecided;
 
         for request in &mut self.pending {
             request.ticks += 1;
