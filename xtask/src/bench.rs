@@ -9,6 +9,7 @@ use anyhow::Context;
 use clap::Args;
 
 use crate::compile::{self, Profile};
+use crate::optimize;
 use crate::process::{ask, run};
 use crate::setup::{self, Machine};
 
@@ -24,6 +25,9 @@ pub(crate) struct Plan {
     /// Take a third of the time, with noisier measurements.
     #[arg(long)]
     quick: bool,
+    /// Measure the server as `dist` builds it, with LTO and PGO. That build takes long.
+    #[arg(long, conflicts_with_all = ["list", "renew"])]
+    optimized: bool,
     /// Print the scenarios and measure nothing.
     #[arg(long)]
     list: bool,
@@ -44,14 +48,16 @@ pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     if !plan.list && !plan.renew {
         install_baselines();
     }
-    compile::programs(
-        machine,
-        Profile::Release,
-        &["tikv-server", "tikv-ctl", "bench"],
-    )?;
+    let programs = match plan.optimized {
+        true => optimize::build_programs(machine, &["tikv-ctl", "bench"])?,
+        false => {
+            let programs = ["tikv-server", "tikv-ctl", "bench"];
+            compile::programs(machine, Profile::Release, &programs)?
+        }
+    };
 
     let target = machine.target_directory();
-    let mut measure = Command::new(target.join("release/bench"));
+    let mut measure = Command::new(programs.join("bench"));
     measure.current_dir(machine.repo().root());
     // Servers keep their data below the target directory, which is on a disk; /tmp may not be.
     let data = target.join("bench-data");
@@ -60,7 +66,7 @@ pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     // Under overload the server rejects thousands of requests per second. A backtrace for each of
     // these errors would take CPU from the server.
     measure.env("RUST_LIB_BACKTRACE", "0");
-    measure.env("TIKV_TEST_BINARIES", target.join("release"));
+    measure.env("TIKV_TEST_BINARIES", &programs);
     measure.args(arguments(plan));
     let out = match plan.save || plan.renew {
         true => PathBuf::from("docs/bench"),
@@ -135,6 +141,7 @@ mod tests {
             only: vec!["kv-get".to_owned(), "txn".to_owned()],
             headline: false,
             quick: true,
+            optimized: false,
             list: false,
             save: false,
             renew: false,

@@ -47,7 +47,7 @@ pub(crate) fn packages(machine: &Machine, subcommand: &str, packages: &[&str]) -
 }
 
 /// Returns a cargo command whose compilers use huge pages, which halves their time in the kernel.
-fn cargo(machine: &Machine) -> Command {
+pub(crate) fn cargo(machine: &Machine) -> Command {
     let mut command = machine.cargo();
     if Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
         // The allocator of rustc is jemalloc.

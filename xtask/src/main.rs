@@ -18,6 +18,7 @@ mod compile;
 mod dist;
 mod fuzz;
 mod lint;
+mod optimize;
 mod process;
 mod promises;
 mod repo;
@@ -92,6 +93,8 @@ enum Command {
     Sim(sim::Seeds),
     /// Inject faults into real servers under client load.
     Chaos(chaos::Campaign),
+    /// Build tikv-server with LTO and profile-guided optimisation, as `dist` does.
+    Optimize,
     /// Make a Debian package and a tarball of the three programs.
     Dist(dist::Plan),
     /// Run every check of .ci/run: setup, tidy, promises --check, lint, codegen --check, test.
@@ -141,6 +144,7 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
         Command::Fuzz(fuzzing) => fuzz::fuzz(&setup::setup(repo)?, &fuzzing),
         Command::Sim(seeds) => sim::sim(&setup::setup(repo)?, &seeds),
         Command::Chaos(campaign) => chaos::chaos(&setup::setup(repo)?, &campaign),
+        Command::Optimize => optimize::optimize(&setup::setup(repo)?),
         Command::Dist(plan) => dist::dist(&setup::setup(repo)?, &plan),
         Command::Ci => ci::ci(repo),
     }

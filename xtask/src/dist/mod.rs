@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use clap::Args;
 
-use crate::compile::{self, Profile};
+use crate::optimize;
 use crate::process::{ask, read, run};
 use crate::setup::{self, Machine};
 
@@ -30,7 +30,7 @@ const PROGRAMS: [(&str, &str); 3] = [
 /// What to package, and where to put it.
 #[derive(Args)]
 pub(crate) struct Plan {
-    /// Package tikv-server, pd-server and tikv-ctl from this directory instead of a release build.
+    /// Package tikv-server, pd-server and tikv-ctl from this directory instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// Where the packages go [default: dist in the target directory].
@@ -47,8 +47,8 @@ pub(crate) fn dist(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     let programs = match &plan.programs {
         Some(directory) => directory.clone(),
         None => {
-            println!("dist: making a release build, which takes long the first time");
-            compile::programs(machine, Profile::Release, &PROGRAMS.map(|(name, _)| name))?
+            println!("dist: building the programs, which takes over an hour on two cores");
+            optimize::build_programs(machine, &["pd-server", "tikv-ctl"])?
         }
     };
     let programs = fs::canonicalize(&programs)
