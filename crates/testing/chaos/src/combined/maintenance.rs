@@ -37,9 +37,11 @@ impl Run<'_> {
             self.cluster.restart(number)?;
             self.log(&format!("server {number} is upgraded"));
         }
+
+        // Until the last store has registered again, PD and its clients see its old version.
+        self.until_healthy().await?;
         self.world.release.set_running(false);
 
-        self.until_healthy().await?;
         self.world
             .note_activity_everywhere(Operation::Upgrade, began);
         Ok(())
