@@ -62,7 +62,8 @@ impl DeferredDeletions {
         }
     }
 
-    /// Returns `first_indexes` together with all deferred deletions. The caller must sync the engine.
+    /// Returns `first_indexes` together with all deferred deletions. The caller must sync the
+    /// engine.
     pub(super) fn take_all_with(&mut self, first_indexes: FirstIndexes) -> FirstIndexes {
         self.last_sample = None;
 
