@@ -1,5 +1,7 @@
 //! What a peer remembers about its Raft role over time: the term that it leads, how long it has
-//! missed a leader, and how long its leader transfer has lasted.
+//! missed a leader, and the state of a leader transfer from it or to it.
+
+use kvproto_messages::eraftpb::Message;
 
 use super::Facts;
 use crate::Config;
@@ -15,6 +17,8 @@ pub(super) struct Role {
     leaderless_ticks: usize,
     /// Ticks since the pending leader transfer began.
     transfer_ticks: usize,
+    /// A `MsgTimeoutNow` that raft-rs has ignored, and the commit index at that time.
+    deferred_transfer: Option<(Message, u64)>,
     /// An unsafe recovery has stopped the peer: see `recovery`.
     is_fenced: bool,
 }
@@ -75,6 +79,26 @@ impl Role {
             self.transfer_ticks = 0;
         }
         has_timed_out
+    }
+
+    /// Keeps a `MsgTimeoutNow` that has started no campaign, if unapplied entries can be the cause:
+    /// raft-rs does not campaign while a committed conf change is unapplied.
+    pub(super) fn defer_transfer(&mut self, facts: &Facts<'_>, timeout_now: Message) {
+        let is_ignored = timeout_now.term == facts.term;
+
+        if is_ignored && facts.applied.index < facts.commit_index {
+            self.deferred_transfer = Some((timeout_now, facts.commit_index));
+        }
+    }
+
+    /// Returns the deferred `MsgTimeoutNow` once its entries are applied, unless its term is over.
+    /// To the leader it is a message that the network has delayed.
+    pub(super) fn take_deferred_transfer(&mut self, facts: &Facts<'_>) -> Option<Message> {
+        let (timeout_now, _) = self
+            .deferred_transfer
+            .take_if(|(_, commit_index)| *commit_index <= facts.applied.index)?;
+
+        (timeout_now.term == facts.term).then_some(timeout_now)
     }
 
     pub(super) fn is_fenced(&self) -> bool {

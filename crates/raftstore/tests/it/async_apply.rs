@@ -4,7 +4,7 @@ use kvproto_messages::eraftpb::ConfChangeType;
 use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use raftstore::{Config, Done};
 
-use crate::cluster::requests::{conf_change, split};
+use crate::cluster::requests::{conf_change, remove_peer, split};
 use crate::cluster::{Cluster, Outcome, peer};
 
 fn led_by_store_1() -> Cluster {
@@ -207,4 +207,30 @@ fn followers_of_a_store_share_one_budget_for_unapplied_entries() {
             expected
         );
     }
+}
+
+/// PD transfers a leader right after it has changed the members. raft-rs ignores `MsgTimeoutNow`
+/// until the change is applied, and the region would accept no writes until the transfer times out.
+#[test]
+fn transferee_campaigns_as_soon_as_it_has_applied_a_conf_change() {
+    let mut cluster = led_by_store_1();
+    cluster.put(1, 1, "a", "1");
+    deliver(&mut cluster);
+    apply_all(&mut cluster, 1);
+
+    // Store 2 commits the conf change while it still applies the write.
+    cluster.administer(1, 1, remove_peer(13, 3));
+    deliver(&mut cluster);
+    apply_all(&mut cluster, 1);
+    deliver(&mut cluster);
+
+    let leader = cluster.store(1).wake(1).unwrap();
+    leader.transfer_leader(12).unwrap();
+    cluster.run(1);
+    deliver(&mut cluster);
+    assert_eq!(cluster.leader(1), Some(1));
+
+    apply_all(&mut cluster, 2);
+    cluster.settle();
+    assert_eq!(cluster.leader(1), Some(2));
 }

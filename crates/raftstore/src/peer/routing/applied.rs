@@ -185,6 +185,7 @@ impl<L: RaftLog> Peer<L> {
     /// Continues everything that has waited for the applied index or for an acknowledgement.
     fn continue_waiting_work(&mut self, now: Instant, output: &mut Output) {
         self.group.advance_apply();
+        self.resume_transfer();
 
         let responses = self.leader_reads.serve(&self.group.facts());
         self.send(responses);

@@ -1,5 +1,6 @@
 //! Routes what begins and ends a leadership: campaigns, transfers, step-downs and the vote guard.
 
+use kvproto_messages::eraftpb::Message;
 use kvproto_messages::metapb;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
@@ -42,6 +43,21 @@ impl<L: RaftLog> Peer<L> {
 
         self.group.transfer_leader(peer_id);
         Ok(())
+    }
+
+    /// Campaigns on the leader's `MsgTimeoutNow`, at once or when apply has caught up.
+    pub(super) fn accept_transfer(&mut self, timeout_now: Message) {
+        self.group.step(timeout_now.clone());
+        self.role.defer_transfer(&self.group.facts(), timeout_now);
+    }
+
+    /// Campaigns for a transfer that has waited for apply.
+    pub(super) fn resume_transfer(&mut self) {
+        if let Some(timeout_now) = self.role.take_deferred_transfer(&self.group.facts())
+            && self.can_campaign()
+        {
+            self.accept_transfer(timeout_now);
+        }
     }
 
     /// Aborts the pending transfer at once if the transferee's store has gone silent.

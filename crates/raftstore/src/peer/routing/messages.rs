@@ -79,7 +79,8 @@ impl<L: RaftLog> Peer<L> {
             Verdict::ClearAndPass => self.clear_vote_guard(),
             Verdict::Drop => return,
         }
-        if message.get_msg_type() == MessageType::MsgTimeoutNow && !self.can_campaign() {
+        let is_timeout_now = message.get_msg_type() == MessageType::MsgTimeoutNow;
+        if is_timeout_now && !self.can_campaign() {
             return;
         }
         if !message_check::correct_rejection(self.group.raft(), &mut message) {
@@ -96,7 +97,10 @@ impl<L: RaftLog> Peer<L> {
 
         let claimed_leadership =
             wire::is_from_leader(&message).then_some((message.from, message.term));
-        self.group.step(message);
+        match is_timeout_now {
+            true => self.accept_transfer(message),
+            false => self.group.step(message),
+        }
         self.charge_backlog();
         self.end_lease_if_deposed();
 
