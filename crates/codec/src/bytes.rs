@@ -29,6 +29,7 @@ pub const fn encoded_len(raw_len: usize) -> usize {
 }
 
 /// Appends `raw` in ascending memcomparable form.
+#[inline]
 pub fn encode_bytes(out: &mut Vec<u8>, raw: &[u8]) {
     out.reserve(encoded_len(raw.len()));
     let (groups, tail) = raw.as_chunks::<GROUP>();

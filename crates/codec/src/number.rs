@@ -95,6 +95,7 @@ pub fn encode_var_u64(out: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Decodes a number written by [`encode_var_u64`]. Overlong forms that fit 64 bits are accepted.
+#[inline]
 pub fn decode_var_u64(input: &mut &[u8]) -> Result<u64> {
     let mut value = 0_u64;
     for (i, &byte) in input.iter().take(MAX_VAR_LEN).enumerate() {

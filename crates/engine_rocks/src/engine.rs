@@ -101,6 +101,22 @@ impl RocksEngine {
     pub fn block_cache(&self) -> BlockCache {
         self.database.block_cache()
     }
+
+    /// Changes [`Config::max_background_jobs`] to at least 2. Running jobs are not interrupted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if RocksDB cannot write its options file. The new limit holds nevertheless.
+    pub fn set_background_jobs(&self, jobs: i32) -> Result<()> {
+        let db = self.database.db();
+        let jobs = jobs.max(2);
+
+        match self.database.wal_bypass {
+            // Such an engine has exactly one thread for flushes: see `for_wal_bypass`.
+            Some(_) => crate::ffi::set_db_option(db, c"max_background_compactions", jobs - 1),
+            None => crate::ffi::set_db_option(db, c"max_background_jobs", jobs),
+        }
+    }
 }
 
 /// A point-in-time view of a [`RocksEngine`].
@@ -161,7 +177,11 @@ impl Iterable for RocksSnapshot {
     }
 }
 
-impl Snapshot for RocksSnapshot {}
+impl Snapshot for RocksSnapshot {
+    fn thread_read_counts() -> engine_traits::internal::ReadCounts {
+        crate::thread_counters::read_counts()
+    }
+}
 
 impl Peekable for RocksEngine {
     fn get_with<R>(

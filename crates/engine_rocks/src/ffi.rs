@@ -361,3 +361,20 @@ unsafe extern "C" fn on_background_error(
         unsafe { sys::rocksdb_reset_status(status) };
     }
 }
+
+/// Changes one option of the whole database.
+pub(crate) fn set_db_option(db: &Db, name: &CStr, value: i32) -> Result<()> {
+    let value = CString::new(value.to_string()).unwrap_or_default();
+    let option_count = 1;
+
+    // SAFETY: each array has `option_count` C strings.
+    checked(|error| unsafe {
+        sys::rocksdb_set_db_options(
+            raw(db),
+            option_count,
+            &name.as_ptr(),
+            &value.as_ptr(),
+            error,
+        );
+    })
+}

@@ -63,17 +63,17 @@ impl RocksIterator {
 
     /// Moves the cursor, and returns whether it is on an entry. An invalid cursor has reached an
     /// end or an error.
+    #[inline]
     fn move_cursor(
         &mut self,
         movement: impl FnOnce(&mut DBRawIteratorWithThreadMode<'static, Db>),
     ) -> Result<bool> {
-        let (cursor, database) = self.iter.get_mut();
-        match self.cf {
+        self.iter.move_cursor(|cursor, database| match self.cf {
             Cf::Lock => database.lock_tombstones.watch(|| movement(cursor)),
             Cf::Default | Cf::Write | Cf::Raft => movement(cursor),
-        }
+        });
 
-        self.valid = self.iter.get().valid();
+        self.valid = self.iter.key().is_some();
         if self.valid {
             return Ok(true);
         }
@@ -117,6 +117,7 @@ impl EngineIterator for RocksIterator {
         self.move_cursor(|cursor| cursor.seek_to_last())
     }
 
+    #[inline]
     fn next(&mut self) -> Result<bool> {
         if !self.valid() {
             return Ok(false);
@@ -124,6 +125,7 @@ impl EngineIterator for RocksIterator {
         self.move_cursor(|cursor| cursor.next())
     }
 
+    #[inline]
     fn prev(&mut self) -> Result<bool> {
         self.check_free()?;
         if !self.valid() {
@@ -132,14 +134,17 @@ impl EngineIterator for RocksIterator {
         self.move_cursor(|cursor| cursor.prev())
     }
 
+    #[inline]
     fn valid(&self) -> bool {
         self.valid
     }
 
+    #[inline]
     fn key(&self) -> &[u8] {
-        self.iter.get().key().unwrap_or_default()
+        self.iter.key().unwrap_or_default()
     }
 
+    #[inline]
     fn value(&self) -> &[u8] {
         self.iter.get().value().unwrap_or_default()
     }

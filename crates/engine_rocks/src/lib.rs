@@ -25,6 +25,7 @@ mod pressure;
 mod sst_index;
 mod sst_properties;
 mod sst_totals;
+mod thread_counters;
 mod wal_bypass;
 mod wal_recovery;
 

@@ -7,19 +7,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_traits::Cf;
-use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::properties::{NUM_ENTRIES_ACTIVE_MEM_TABLE, NUM_IMMUTABLE_MEM_TABLE};
 
 use crate::database::Database;
+use crate::thread_counters::memtable_steps;
 
 /// The memtable entries that one movement of an iterator may skip. So many take less than 0.5 ms,
 /// and a flush for them is cheap.
 const SKIPPED_ENTRIES_MAX: u64 = 4096;
-
-thread_local! {
-    /// The counters that RocksDB keeps for the calling thread.
-    static COUNTERS: PerfContext = PerfContext::default();
-}
 
 #[derive(Default)]
 pub(crate) struct LockTombstones {
@@ -48,15 +43,4 @@ impl LockTombstones {
             && database.property(Cf::Lock, NUM_IMMUTABLE_MEM_TABLE) == 0
             && database.property(Cf::Lock, NUM_ENTRIES_ACTIVE_MEM_TABLE) >= SKIPPED_ENTRIES_MAX
     }
-}
-
-/// Returns how often the iterators of this thread have moved by one entry in a memtable.
-fn memtable_steps() -> u64 {
-    let steps = COUNTERS.try_with(|counters| {
-        counters.metric(PerfMetric::NextOnMemtableCount)
-            + counters.metric(PerfMetric::PrevOnMemtableCount)
-    });
-
-    // A thread that is exiting has no counters.
-    steps.unwrap_or(0)
 }

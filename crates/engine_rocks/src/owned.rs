@@ -26,6 +26,7 @@
 )]
 
 use std::path::Path;
+use std::ptr::NonNull;
 use std::sync::Arc;
 
 use engine_traits::{Cf, Error, FileWriter};
@@ -127,6 +128,9 @@ impl OwnedSnapshot {
 
 /// A cursor over an open database.
 pub(crate) struct OwnedIterator {
+    /// The current key, which borrows from `iter` until that moves. A scan reads it several times,
+    /// and each call into RocksDB costs two virtual calls.
+    key: Option<NonNull<[u8]>>,
     iter: DBRawIteratorWithThreadMode<'static, Db>,
     /// The snapshot that `iter` reads, if any. RocksDB keeps a pointer to it in the iterator's
     /// options.
@@ -151,6 +155,7 @@ impl OwnedIterator {
         let db = unsafe { extend_lifetime(database.db()) };
         let iter = db.raw_iterator_cf_opt(database.cf(cf), options);
         OwnedIterator {
+            key: None,
             iter,
             _snapshot: snapshot,
             database,
@@ -166,11 +171,32 @@ impl OwnedIterator {
         &self.iter
     }
 
-    /// The cursor and its database, for as long as this is borrowed.
-    pub(crate) fn get_mut(&mut self) -> (&mut DBRawIteratorWithThreadMode<'static, Db>, &Database) {
-        (&mut self.iter, &self.database)
+    /// Runs a movement, which gets the cursor and its database.
+    #[inline]
+    pub(crate) fn move_cursor(
+        &mut self,
+        movement: impl FnOnce(&mut DBRawIteratorWithThreadMode<'static, Db>, &Database),
+    ) {
+        self.key = None;
+        movement(&mut self.iter, &self.database);
+        self.key = self.iter.key().map(NonNull::from);
+    }
+
+    /// Returns the current key, or `None` if the cursor is on no entry.
+    #[inline]
+    pub(crate) fn key(&self) -> Option<&[u8]> {
+        // SAFETY: RocksDB keeps the key, outside this struct, until the cursor moves or is dropped.
+        // Both need `&mut self`, and `move_cursor` replaces the pointer.
+        self.key.map(|key| unsafe { key.as_ref() })
     }
 }
+
+// SAFETY: `key` points into memory that `iter` owns, and all other fields are `Send`.
+unsafe impl Send for OwnedIterator {}
+
+// SAFETY: the memory behind `key` changes only through `&mut self`, and all other fields are
+// `Sync`.
+unsafe impl Sync for OwnedIterator {}
 
 /// An SST that is being written.
 pub(crate) struct OwnedFileWriter {

@@ -135,7 +135,13 @@ pub trait EngineIterator: Send + 'static {
 /// assert_eq!(length, Some(5));
 /// # Ok::<(), engine_traits::Error>(())
 /// ```
-pub trait Snapshot: Peekable + Iterable + Clone + Send + Sync + 'static {}
+pub trait Snapshot: Peekable + Iterable + Clone + Send + Sync + 'static {
+    /// Returns what all reads of the calling thread have cost the engine so far.
+    #[doc(hidden)]
+    fn thread_read_counts() -> crate::internal::ReadCounts {
+        crate::internal::ReadCounts::default()
+    }
+}
 
 /// An ordered key-value store with column families. Clones share the store.
 ///

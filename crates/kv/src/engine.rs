@@ -230,6 +230,12 @@ pub trait Snapshot: Clone + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Returns what all reads of the calling thread have cost the engine so far.
+    #[doc(hidden)]
+    fn thread_read_counts() -> engine_traits::internal::ReadCounts {
+        engine_traits::internal::ReadCounts::default()
+    }
+
     /// Returns the receiver of the region's client reads, if the engine counts them.
     fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {
         None

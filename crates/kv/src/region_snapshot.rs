@@ -237,6 +237,10 @@ impl<S: engine_traits::Snapshot> Snapshot for RegionSnapshot<S> {
         .flatten())
     }
 
+    fn thread_read_counts() -> engine_traits::internal::ReadCounts {
+        S::thread_read_counts()
+    }
+
     fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {
         self.bounds.meter.as_ref()
     }

@@ -103,6 +103,11 @@ impl<I: EngineIterator> Cursor<I> {
         Ok(self.valid())
     }
 
+    /// Returns the seeks since the statistics were taken.
+    pub(crate) fn seek_count(&self) -> u64 {
+        self.statistics.seek
+    }
+
     /// One more entry contributed to a result.
     pub(crate) fn count_processed(&mut self) {
         self.statistics.processed_keys += 1;
@@ -130,11 +135,17 @@ impl<I: EngineIterator> Cursor<I> {
     /// The record of the current entry.
     #[inline]
     pub(crate) fn write(&self) -> Result<WriteRef<'_>> {
-        WriteRef::parse(self.value())
-            .map_err(|error| Error::corruption(Cf::Write, self.key(), error))
+        self.parse_write(self.value())
+    }
+
+    /// Parses the value of the current entry, for a caller that also needs its bytes.
+    #[inline]
+    pub(crate) fn parse_write<'a>(&self, value: &'a [u8]) -> Result<WriteRef<'a>> {
+        WriteRef::parse(value).map_err(|error| Error::corruption(Cf::Write, self.key(), error))
     }
 
     /// Commit timestamp of the current entry when it is a version of `user_key`.
+    #[inline]
     pub(crate) fn commit_ts_of(&self, user_key: &[u8]) -> Result<Option<TimeStamp>> {
         if !self.valid() || !Key::is_user_key_eq(self.key(), user_key) {
             return Ok(None);

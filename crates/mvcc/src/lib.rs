@@ -23,6 +23,12 @@ pub use statistics::{CfStatistics, Statistics};
 pub use txn::{MvccTxn, PendingLock};
 pub use view::{ReadView, ValueEntry};
 
+/// Items that only the workspace needs. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::scanner::ranges::{RangesScanner, ScanRange};
+}
+
 /// Number of steps that a cursor takes before it seeks, and the distance from which a reader
 /// follows the last-change pointer of a record instead of stepping.
 ///

@@ -104,6 +104,7 @@ impl Key {
     }
 
     /// Splits encoded bytes into the user key and its timestamp.
+    #[inline]
     pub fn split_on_ts_for(ts_key: &[u8]) -> Result<(&[u8], TimeStamp)> {
         match ts_key.split_last_chunk::<TS_LEN>() {
             Some((user, ts)) => Ok((user, TimeStamp::new(!u64::from_be_bytes(*ts)))),
@@ -113,6 +114,7 @@ impl Key {
 
     /// Returns whether `ts_key` is a version of the encoded user key `user`.
     #[must_use]
+    #[inline]
     pub fn is_user_key_eq(ts_key: &[u8], user: &[u8]) -> bool {
         ts_key.len() == user.len() + TS_LEN && ts_key.starts_with(user)
     }

@@ -339,6 +339,7 @@ pub(crate) fn put_short_value(out: &mut Vec<u8>, value: &[u8]) {
 }
 
 /// Reads a value written by [`put_short_value`], after its tag.
+#[inline]
 pub(crate) fn take_short_value<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (len, rest) = input.split_first()?;
     let (value, rest) = rest.split_at_checked(usize::from(*len))?;

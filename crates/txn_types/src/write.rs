@@ -42,6 +42,7 @@ impl WriteType {
         }
     }
 
+    #[inline]
     fn from_u8(byte: u8) -> Result<Self> {
         match byte {
             TYPE_PUT => Ok(Self::Put),
@@ -220,7 +221,7 @@ pub struct WriteRef<'a> {
 
 impl<'a> WriteRef<'a> {
     /// Decodes a write record.
-    #[inline]
+    #[inline(always)]
     pub fn parse(bytes: &'a [u8]) -> Result<Self> {
         let (first, mut input) = bytes.split_first().ok_or(Error::Write("empty value"))?;
         let write_type = WriteType::from_u8(*first)?;
@@ -307,6 +308,7 @@ impl<'a> WriteRef<'a> {
     /// therefore revive a version that GC removed together with the newer version that hid it. The
     /// GC fence names that newer version: a reader that would have seen it must not see the revived
     /// one.
+    #[inline]
     #[must_use]
     pub fn is_valid_at(&self, read_ts: TimeStamp) -> bool {
         self.gc_fence

@@ -1,11 +1,13 @@
 //! Items that only the workspace needs. They are not part of the public API.
 
 mod range_latch;
+mod read_counts;
 
 use std::ops::Range;
 
 use crate::Cf;
 pub use range_latch::{RangeLatch, RangeLatches, ReplacedRanges, ReplacementWatch};
+pub use read_counts::ReadCounts;
 
 /// A range of engine keys.
 pub type EngineRange = Range<Vec<u8>>;

@@ -5,63 +5,167 @@
 //! the timestamp instead, and reads as a forward scan does. Either way it then moves to the
 //! previous key.
 
-use kv::Snapshot;
-use txn_types::{Key, TimeStamp, Write, WriteType};
+use std::ops::ControlFlow;
 
-use super::{Cursors, Present};
+use kv::Snapshot;
+use txn_types::{Key, TimeStamp, Write, WriteRef, WriteType};
+
+use super::cursors::decode;
+use super::{Cursors, Direction, Present, Row};
+use crate::cursor::Cursor;
 use crate::view::newest_data;
 use crate::{IsolationLevel, REVERSE_SEEK_BOUND, Result};
 
 /// The result of stepping through the versions of a key.
-enum Stepped {
-    /// It reached the newest version that the read may see.
-    ToTheEnd(Option<(TimeStamp, Write)>),
-    /// It reached the step limit.
+struct Stepped {
+    /// The commit timestamp of the visible put, whose record is in [`Cursors::record`].
+    visible: Option<TimeStamp>,
+    end: End,
+}
+
+/// Where the steps through the versions of a key have ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    PreviousKey,
+    /// On a version above the read's timestamp.
+    NewerVersion,
+    /// Before the visible version is known.
     TooFar,
+}
+
+/// Lends the next keys for as long as they have no lock. This is the hot loop of large scans.
+pub(super) fn lend_unlocked<S: Snapshot, B>(
+    cursors: &mut Cursors<S>,
+    keys: &mut usize,
+    visit: &mut impl FnMut(Row<'_>) -> ControlFlow<B>,
+) -> Result<ControlFlow<B>> {
+    // Under this level a key may fail alone, and the general path continues after that.
+    if cursors.view.isolation == IsolationLevel::RcCheckTs {
+        return Ok(ControlFlow::Continue(()));
+    }
+
+    while cursors.write.valid() && *keys > 0 {
+        let (key, _) = cursors.write.version()?;
+        let next_lock = cursors.lock.as_ref().filter(|lock| lock.valid());
+        if next_lock.map(Cursor::key).is_some_and(|lock| lock >= key) {
+            break;
+        }
+        key.clone_into(&mut cursors.user_key);
+        *keys -= 1;
+
+        let Stepped { visible, end } = step_versions(cursors)?;
+        let flow = match (end, visible) {
+            (End::TooFar, _) => {
+                let version = seek_version(cursors)?;
+                match cursors.read_version(version)? {
+                    Some(entry) => cursors.lend_entry(&entry, &mut *visit)?,
+                    None => ControlFlow::Continue(()),
+                }
+            }
+            (_, Some(commit_ts)) => lend_record(cursors, commit_ts, visit)?,
+            (_, None) => ControlFlow::Continue(()),
+        };
+
+        if end != End::PreviousKey {
+            leave_versions(cursors)?;
+        }
+        if flow.is_break() {
+            return Ok(flow);
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+fn parse_record(record: &[u8]) -> WriteRef<'_> {
+    WriteRef::parse(record).expect("it was parsed before it was copied")
+}
+
+/// Lends the current key with the put in [`Cursors::record`].
+#[inline]
+fn lend_record<S: Snapshot, B>(
+    cursors: &mut Cursors<S>,
+    commit_ts: TimeStamp,
+    visit: &mut impl FnMut(Row<'_>) -> ControlFlow<B>,
+) -> Result<ControlFlow<B>> {
+    let write = parse_record(&cursors.record);
+    let value = match write.short_value {
+        _ if cursors.view.key_only => &[],
+        Some(value) => value,
+        None => {
+            let version = (&cursors.user_key[..], write.start_ts);
+            let long_values = &mut cursors.long_values;
+            long_values.get(
+                &cursors.snapshot,
+                &cursors.view,
+                Direction::Backward,
+                version,
+            )?
+        }
+    };
+
+    cursors.statistics.processed_size += (cursors.user_key.len() + value.len()) as u64;
+    Ok(visit(Row {
+        key: decode(&cursors.user_key, &mut cursors.raw_key)?,
+        value,
+        commit_ts: Some(commit_ts),
+    }))
 }
 
 /// Returns the visible data version of the current key. The write cursor is on its oldest version.
 pub(super) fn find_version<S: Snapshot>(
     cursors: &mut Cursors<S>,
 ) -> Result<Option<(TimeStamp, Write)>> {
-    match step_versions(cursors)? {
-        Stepped::ToTheEnd(version) => Ok(version),
-        Stepped::TooFar => seek_version(cursors),
+    let Stepped { visible, end } = step_versions(cursors)?;
+    if end == End::TooFar {
+        return seek_version(cursors);
     }
+
+    Ok(visible.map(|commit_ts| (commit_ts, parse_record(&cursors.record).to_owned())))
 }
 
 /// Steps through the versions, starting with the oldest.
+#[inline]
 fn step_versions<S: Snapshot>(cursors: &mut Cursors<S>) -> Result<Stepped> {
     let Cursors {
         view,
         write: cursor,
         user_key,
+        record,
         ..
     } = cursors;
-    let mut newest = None;
+    let mut visible = None;
+
     for _ in 0..REVERSE_SEEK_BOUND {
         let Some(commit_ts) = cursor.commit_ts_of(user_key)? else {
-            return Ok(Stepped::ToTheEnd(newest));
+            let end = End::PreviousKey;
+            return Ok(Stepped { visible, end });
         };
         if commit_ts > view.ts {
             cursors.met_newer_version = true;
+
             // The check is about the newest version of all, which is further up.
-            if view.isolation == IsolationLevel::RcCheckTs {
-                return Ok(Stepped::TooFar);
-            }
-            return Ok(Stepped::ToTheEnd(newest));
+            let end = match view.isolation {
+                IsolationLevel::RcCheckTs => End::TooFar,
+                IsolationLevel::Si | IsolationLevel::Rc => End::NewerVersion,
+            };
+            return Ok(Stepped { visible, end });
         }
-        let write = cursor.write()?;
+
+        let bytes = cursor.value();
+        let write = cursor.parse_write(bytes)?;
         if !write.is_valid_at(view.ts) {
-            newest = None;
+            visible = None;
         } else if write.write_type.is_data() {
             // Deletions hide what is below just the same.
-            newest = (write.write_type == WriteType::Put).then(|| (commit_ts, write.to_owned()));
+            visible = (write.write_type == WriteType::Put).then_some(commit_ts);
+            bytes.clone_into(record);
             cursor.count_processed();
         }
         cursor.prev()?;
     }
-    Ok(Stepped::TooFar)
+
+    let end = End::TooFar;
+    Ok(Stepped { visible, end })
 }
 
 /// Finds the version by a seek, and reads on from there as a forward scan does.
@@ -95,9 +199,15 @@ pub(super) fn leave_key<S: Snapshot>(cursors: &mut Cursors<S>, present: Present)
     {
         lock.prev()?;
     }
-    if !present.write {
-        return Ok(());
+
+    match present.write {
+        true => leave_versions(cursors),
+        false => Ok(()),
     }
+}
+
+/// Moves the write cursor before the current key.
+fn leave_versions<S: Snapshot>(cursors: &mut Cursors<S>) -> Result<()> {
     // The bare user key sorts before all its versions. A forward read may have run off the end
     // of the range, from where there are no steps back.
     if cursors.write.valid() {

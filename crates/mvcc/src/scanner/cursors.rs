@@ -7,9 +7,21 @@ use kv::Snapshot;
 use txn_types::{Key, TimeStamp, Write};
 
 use super::long_values::LongValues;
+use super::ranges::ScanRange;
 use super::{Direction, Row};
 use crate::cursor::Cursor;
 use crate::{Error, IsolationLevel, ReadView, Result, Statistics, ValueEntry};
+
+/// The steps towards the next of several ranges that take about as long as a seek.
+const STEPS_TO_NEAR_RANGE: u64 = 24;
+
+/// How far the next of several ranges is from the cursors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Distance {
+    /// Within a few steps.
+    Near,
+    Far,
+}
 
 /// The state of a scan in either direction.
 pub(super) struct Cursors<S: Snapshot> {
@@ -21,12 +33,16 @@ pub(super) struct Cursors<S: Snapshot> {
     pub(super) statistics: Statistics,
     /// Whether the cursors were positioned.
     started: bool,
+    /// The end of the current one of several ranges, as an encoded user key. The cursors go beyond.
+    pub(super) range_end: Option<Vec<u8>>,
     /// The current encoded user key; reused to save allocations.
     pub(super) user_key: Vec<u8>,
     /// The seek target; reused to save allocations.
     pub(super) seek_key: Vec<u8>,
     /// The raw key of the row that is lent; reused to save allocations.
     pub(super) raw_key: Vec<u8>,
+    /// The visible write record in a backward scan, whose cursor has moved on.
+    pub(super) record: Vec<u8>,
     pub(super) long_values: LongValues<S>,
     /// Whether a key that was read may have a version above the read's timestamp.
     pub(super) met_newer_version: bool,
@@ -48,16 +64,19 @@ pub(super) struct Present {
 }
 
 impl<S: Snapshot> Cursors<S> {
-    /// Both cursors over `[lower, upper)`, not yet positioned.
+    /// Both cursors over `[lower, upper)`, not yet positioned. See
+    /// [`IterOptions::max_skipped_internal`].
     pub(super) fn new(
         snapshot: S,
         view: ReadView,
         (lower, upper): (Option<Key>, Option<Key>),
+        max_skipped_internal: u64,
     ) -> Result<Self> {
         let options = IterOptions {
             lower: lower.map(Key::into_encoded),
             upper: upper.map(Key::into_encoded),
             fill_cache: view.fill_cache,
+            max_skipped_internal,
             ..IterOptions::default()
         };
         let lock = match view.isolation {
@@ -68,13 +87,15 @@ impl<S: Snapshot> Cursors<S> {
         };
         Ok(Self {
             lock,
-            long_values: LongValues::new(options.upper.clone()),
+            long_values: LongValues::new(options.lower.clone(), options.upper.clone()),
             met_newer_version: false,
             write: Cursor::new(snapshot.iter(Cf::Write, options)?),
             snapshot,
             view,
             statistics: Statistics::default(),
             started: false,
+            range_end: None,
+            record: Vec::new(),
             user_key: Vec::new(),
             seek_key: Vec::new(),
             raw_key: Vec::new(),
@@ -94,6 +115,44 @@ impl<S: Snapshot> Cursors<S> {
         }
         self.started = true;
         Ok(())
+    }
+
+    /// Moves forward to the next of several ranges, and returns how far that was.
+    pub(super) fn enter(&mut self, range: &ScanRange, expected: Distance) -> Result<Distance> {
+        self.start(Direction::Forward)?;
+        let lower = range.lower.as_encoded();
+
+        self.range_end = match (&range.upper, range.is_point) {
+            (None, false) => None,
+            (upper, is_point) => {
+                let mut end = self.range_end.take().unwrap_or_default();
+                match upper.as_ref().filter(|_| !is_point) {
+                    Some(upper) => upper.as_encoded().clone_into(&mut end),
+                    // No encoded key lies between this one and its extension.
+                    None => {
+                        lower.clone_into(&mut end);
+                        end.push(0);
+                    }
+                }
+                Some(end)
+            }
+        };
+
+        if let Some(lock) = &mut self.lock {
+            lock.near_seek(lower)?;
+        }
+
+        let seeks = self.write.seek_count();
+        let steps = match expected {
+            Distance::Near => STEPS_TO_NEAR_RANGE,
+            Distance::Far => 0,
+        };
+        self.write.near_seek_within(steps, lower)?;
+
+        match self.write.seek_count() == seeks {
+            true => Ok(Distance::Near),
+            false => Ok(Distance::Far),
+        }
     }
 
     /// Sets `seek_key` to the current key with the timestamp `ts`.
@@ -128,6 +187,10 @@ impl<S: Snapshot> Cursors<S> {
                 _ => (written, false, true),
             },
         };
+        if self.range_end.as_ref().is_some_and(|end| key >= &end[..]) {
+            return Ok(None);
+        }
+
         self.user_key.clear();
         self.user_key.extend_from_slice(key);
         Ok(Some(Present { lock, write }))

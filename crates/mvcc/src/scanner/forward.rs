@@ -9,8 +9,8 @@ use kv::Snapshot;
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use super::cursors::decode;
-use super::{Cursors, Present, Row};
-use crate::cursor::append_after_versions;
+use super::{Cursors, Direction, Present, Row};
+use crate::cursor::{Cursor, append_after_versions};
 use crate::view::newest_data;
 use crate::{IsolationLevel, Result, SEEK_BOUND};
 
@@ -28,15 +28,14 @@ pub(super) fn lend_newest<S: Snapshot, B>(
         statistics,
         ..
     } = cursors;
-    let next_lock = cursors
-        .lock
-        .as_ref()
-        .filter(|it| it.valid())
-        .map(|it| it.key());
+    let next_lock = cursors.lock.as_ref().filter(|lock| lock.valid());
+    let ends = [next_lock.map(Cursor::key), cursors.range_end.as_deref()];
+    let end = ends.into_iter().flatten().min();
+
     let mut is_valid = cursor.valid();
     while is_valid && *keys > 0 {
         let (key, commit_ts) = cursor.version()?;
-        if commit_ts > view.ts || next_lock.is_some_and(|it| it <= key) {
+        if commit_ts > view.ts || end.is_some_and(|end| end <= key) {
             break;
         }
         let write = cursor.write()?;
@@ -46,10 +45,13 @@ pub(super) fn lend_newest<S: Snapshot, B>(
         let value = match write.short_value {
             _ if view.key_only => &[],
             Some(value) => value,
-            None => cursors
-                .long_values
-                .get(&cursors.snapshot, view, key, write.start_ts)?,
+            None => {
+                let version = (key, write.start_ts);
+                let long_values = &mut cursors.long_values;
+                long_values.get(&cursors.snapshot, view, Direction::Forward, version)?
+            }
         };
+
         *keys -= 1;
         statistics.write.processed_keys += 1;
         statistics.processed_size += (key.len() + value.len()) as u64;
@@ -60,6 +62,7 @@ pub(super) fn lend_newest<S: Snapshot, B>(
             value,
             commit_ts: Some(commit_ts),
         });
+
         is_valid = cursor.next()?;
         if is_valid && Key::is_user_key_eq(cursor.key(), user_key) {
             append_after_versions(user_key);

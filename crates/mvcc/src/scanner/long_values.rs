@@ -1,4 +1,4 @@
-//! Reads the values that a forward scan finds in the default column family.
+//! Reads the values that a scan finds in the default column family.
 //!
 //! The first few are point reads. After them an iterator pays off, because the values are in the
 //! order of the scan.
@@ -7,6 +7,7 @@ use engine_traits::{Cf, IterOptions};
 use kv::Snapshot;
 use txn_types::TimeStamp;
 
+use super::Direction;
 use crate::cursor::Cursor;
 use crate::view::load_long_value;
 use crate::{CfStatistics, Error, ReadView, Result};
@@ -14,7 +15,8 @@ use crate::{CfStatistics, Error, ReadView, Result};
 const POINT_READS: usize = 4;
 
 pub(super) struct LongValues<S: Snapshot> {
-    /// The end of the scan, until the cursor exists.
+    /// The bounds of the scan, until the cursor exists.
+    lower: Option<Vec<u8>>,
     upper: Option<Vec<u8>>,
     point_reads: usize,
     cursor: Option<Cursor<S::Iter>>,
@@ -24,8 +26,9 @@ pub(super) struct LongValues<S: Snapshot> {
 }
 
 impl<S: Snapshot> LongValues<S> {
-    pub(super) fn new(upper: Option<Vec<u8>>) -> Self {
+    pub(super) fn new(lower: Option<Vec<u8>>, upper: Option<Vec<u8>>) -> Self {
         Self {
+            lower,
             upper,
             point_reads: 0,
             cursor: None,
@@ -34,13 +37,14 @@ impl<S: Snapshot> LongValues<S> {
         }
     }
 
-    /// Returns the value that a transaction wrote to a key. The keys of the calls must ascend.
+    /// Returns the value that a transaction wrote to a key. The keys of the calls must be in the
+    /// order of `direction`.
     pub(super) fn get(
         &mut self,
         snapshot: &S,
         view: &ReadView,
-        user_key: &[u8],
-        start_ts: TimeStamp,
+        direction: Direction,
+        (user_key, start_ts): (&[u8], TimeStamp),
     ) -> Result<&[u8]> {
         if self.point_reads < POINT_READS {
             self.point_reads += 1;
@@ -59,6 +63,7 @@ impl<S: Snapshot> LongValues<S> {
             Some(cursor) => cursor,
             none => {
                 let options = IterOptions {
+                    lower: self.lower.take(),
                     upper: self.upper.take(),
                     fill_cache: view.fill_cache,
                     ..IterOptions::default()
@@ -68,7 +73,12 @@ impl<S: Snapshot> LongValues<S> {
                 cursor
             }
         };
-        if !cursor.near_seek(&self.buffer)? || cursor.key() != self.buffer {
+
+        let is_valid = match direction {
+            Direction::Forward => cursor.near_seek(&self.buffer)?,
+            Direction::Backward => cursor.near_seek_for_prev(&self.buffer)?,
+        };
+        if !is_valid || cursor.key() != self.buffer {
             return Err(Error::DefaultNotFound {
                 key: self.buffer.clone(),
             });

@@ -10,6 +10,7 @@ mod backward;
 mod cursors;
 mod forward;
 mod long_values;
+pub(crate) mod ranges;
 
 use std::ops::ControlFlow;
 
@@ -91,7 +92,7 @@ impl<S: Snapshot> Scanner<S> {
     ) -> Result<Self> {
         Ok(Self {
             direction,
-            cursors: Cursors::new(snapshot, view, range)?,
+            cursors: Cursors::new(snapshot, view, range, 0)?,
         })
     }
 
@@ -121,8 +122,8 @@ impl<S: Snapshot> Scanner<S> {
     }
 
     /// Passes rows to `visit` until it breaks, with the budget and the errors of
-    /// [`step`](Self::step). A forward scan allocates nothing for an unlocked key whose newest
-    /// version is visible and has a short value.
+    /// [`step`](Self::step). A scan allocates nothing for an unlocked key whose newest version is
+    /// visible.
     pub fn lend<B>(
         &mut self,
         keys: &mut usize,
@@ -130,12 +131,15 @@ impl<S: Snapshot> Scanner<S> {
     ) -> Result<Stop<B>> {
         self.cursors.start(self.direction)?;
         loop {
-            if self.direction == Direction::Forward
-                && let ControlFlow::Break(value) =
-                    forward::lend_newest(&mut self.cursors, keys, &mut visit)?
-            {
+            let cursors = &mut self.cursors;
+            let flow = match self.direction {
+                Direction::Forward => forward::lend_newest(cursors, keys, &mut visit)?,
+                Direction::Backward => backward::lend_unlocked(cursors, keys, &mut visit)?,
+            };
+            if let ControlFlow::Break(value) = flow {
                 return Ok(Stop::Break(value));
             }
+
             if *keys == 0 {
                 return Ok(Stop::Pause);
             }

@@ -4,6 +4,7 @@
 
 mod histories;
 mod model;
+mod ranges;
 mod scan_locks;
 mod script;
 mod store;
