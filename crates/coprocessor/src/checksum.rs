@@ -1,10 +1,12 @@
 //! The checksum of key ranges: the XOR of the CRC-64/XZ of each key with its value.
 
+use sql_expr::internal::EvalContext;
 use sql_types::{Context, Error, Result};
 use tipb::{ChecksumRequest, ChecksumResponse, ChecksumRewriteRule};
 
-use crate::batch::Pairs;
-use crate::job::{Progress, Task, encode};
+use crate::batch::PairRun;
+use crate::task::{StageInput, Task};
+use crate::wire::encode;
 
 pub(crate) struct Checksum {
     /// After a restore, keys count with the prefix that they had in the backup.
@@ -29,23 +31,24 @@ impl Checksum {
 }
 
 impl Task for Checksum {
-    fn process(&mut self, _: &mut Context, pairs: &Pairs) -> Result<Progress> {
+    fn consume(&mut self, _: &mut EvalContext, pairs: PairRun<'_>) -> Result<Option<StageInput>> {
         let Checksum { rule, totals } = self;
+
         for pair in pairs.iter() {
-            let (rest, mut crc) = (
-                pair.whole_key.strip_prefix(rule.get_new_prefix()),
-                crc64fast::Digest::new(),
-            );
-            let rest =
-                rest.ok_or_else(|| Error::plan("a key lacks the prefix of the rewrite rule"))?;
-            for part in [rule.get_old_prefix(), rest, pair.value] {
+            let Some(key_suffix) = pair.whole_key.strip_prefix(rule.get_new_prefix()) else {
+                return Err(Error::plan("a key lacks the prefix of the rewrite rule"));
+            };
+
+            let mut crc = crc64fast::Digest::new();
+            for part in [rule.get_old_prefix(), key_suffix, pair.value] {
                 crc.write(part);
                 totals.set_total_bytes(totals.get_total_bytes() + part.len() as u64);
             }
+
             totals.set_checksum(totals.get_checksum() ^ crc.sum64());
             totals.set_total_kvs(totals.get_total_kvs() + 1);
         }
-        Ok(Progress::More)
+        Ok(None)
     }
 
     fn memory(&self) -> usize {

@@ -6,6 +6,12 @@
 use protobuf::{CodedOutputStream, Message, ProtobufResult};
 use sql_types::{Error, Result};
 
+pub(crate) fn encode(message: &dyn Message) -> Result<Vec<u8>> {
+    message
+        .write_to_bytes()
+        .map_err(|error| Error::plan(error.to_string()))
+}
+
 /// Appends the fields that `write` produces to `out`.
 fn append(
     out: &mut Vec<u8>,

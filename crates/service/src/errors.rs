@@ -89,7 +89,8 @@ fn region_error(error: &Error, region_id: u64) -> Option<errorpb::Error> {
         }
         Error::ValueTooLarge { size, limit } | Error::WriteTooLarge { size, limit } => {
             region_error.set_message(format!(
-                "raft entry is too large, region {region_id}, entry size {size}, limit {limit}"
+                "raft entry is too large, region {region_id}, entry size {size}, limit {limit}; \
+                 the limit is storage.max-write-size"
             ));
             let too_large = region_error.mut_raft_entry_too_large();
             too_large.set_region_id(region_id);

@@ -124,7 +124,7 @@ pub fn register() {
 
 /// Returns every metric of this crate.
 pub fn all() -> Vec<&'static dyn Collector> {
-    vec![
+    let mut collectors: Vec<&'static dyn Collector> = vec![
         &*GRPC_MSG_HISTOGRAM,
         &*GRPC_MSG_FAIL,
         &*FORWARDED,
@@ -132,7 +132,10 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*REQUEST_SOURCE_DURATION,
         &*BATCH_REQUESTS,
         &*BATCH_RESPONSES,
-    ]
+    ];
+
+    collectors.extend(crate::pushdown::metrics::all());
+    collectors
 }
 
 struct SourceSeries {

@@ -2,17 +2,25 @@
 
 use std::borrow::Cow;
 
-use sql_types::{Column, Context, EvalType, FieldType, Json, Result, Value, vector_elements};
+use sql_types::internal::Meter;
+use sql_types::{Column, Context, EvalType, FieldType, Result, Value};
 
-use crate::functions::read_as_real;
+use crate::context::EvalContext;
+use crate::functions::logic::is_true;
 use crate::lazy::Lazy;
 
 /// The largest number of rows in a batch.
 pub const BATCH_ROWS_MAX: usize = 1024;
 
+/// The work of a node beside that for its rows, and for each row.
+const NODE_WORK: usize = 256;
+const ROW_WORK: usize = 8;
+
 static ZEROS: [u16; BATCH_ROWS_MAX] = [0; BATCH_ROWS_MAX];
 static ASCENDING: [u16; BATCH_ROWS_MAX] = {
-    let (mut rows, mut row) = ([0; BATCH_ROWS_MAX], 0);
+    let mut rows = [0; BATCH_ROWS_MAX];
+
+    let mut row = 0;
     while row < BATCH_ROWS_MAX {
         rows[row] = row as u16;
         row += 1;
@@ -43,27 +51,39 @@ impl Values<'_> {
     /// Returns the row of `column` for each selected row.
     #[inline]
     pub fn indexes(&self) -> impl ExactSizeIterator<Item = usize> + Clone {
-        self.rows.iter().map(|it| usize::from(*it))
+        self.rows.iter().map(|row| usize::from(*row))
     }
 
     /// Returns the results in order. Fails if a copy would exceed the memory limit.
     pub fn into_column(self, cx: &mut Context) -> Result<Column> {
-        if let Cow::Owned(column) = self.column {
-            return Ok(column);
-        }
-        if self.column.byte_count() > 0 {
-            let bytes = self.indexes().map(|row| self.column.bytes(row).len()).sum();
-            cx.take_bytes(bytes)?;
-        }
-        Ok(self.column.gather(self.indexes()))
+        EvalContext::lend(cx, |cx| into_column(self, &mut cx.meter))
     }
+}
+
+/// Like [`Values::into_column`], under a meter.
+pub fn into_column(values: Values<'_>, meter: &mut Meter) -> Result<Column> {
+    if let Cow::Owned(column) = values.column {
+        return Ok(column);
+    }
+
+    // The copy of a constant has its bytes once for each row.
+    let mut bytes = values.rows.len() * size_of::<u64>();
+    if values.column.byte_count() > 0 {
+        let lengths = values.indexes().map(|row| values.column.bytes(row).len());
+        bytes += lengths.sum::<usize>();
+    }
+    meter.reserve(bytes)?;
+    meter.work(bytes / 8)?;
+
+    Ok(values.column.gather(values.indexes()))
 }
 
 /// Appends the results for a number of rows, given the values of the arguments.
 pub(crate) type Kernel =
-    dyn FnMut(&mut Context, &[Values<'_>], usize, &mut Column) -> Result<()> + Send;
+    dyn FnMut(&mut EvalContext, &[Values<'_>], usize, &mut Column) -> Result<()> + Send;
 
 pub(crate) enum Node {
+    /// The input column at this offset.
     Input(usize),
     /// A column of one row.
     Constant(Box<Column>),
@@ -75,19 +95,29 @@ pub(crate) enum Node {
 pub struct Expr {
     /// The type of its results.
     pub field_type: FieldType,
-    pub(crate) node: Node,
-    pub(crate) args: Vec<Expr>,
+    node: Node,
+    args: Vec<Expr>,
+    /// The functions on the longest path from it to a leaf. Evaluation recurses this deep.
+    pub(crate) depth: usize,
 }
 
 impl Expr {
+    pub(crate) fn new(field_type: FieldType, node: Node, args: Vec<Expr>) -> Expr {
+        let depth = args.iter().map(|arg| arg.depth + 1).max().unwrap_or(0);
+
+        Expr {
+            field_type,
+            node,
+            args,
+            depth,
+        }
+    }
+
     pub(crate) fn constant(field_type: FieldType, value: &Value<'_>) -> Expr {
         let mut column = Column::new(&field_type, 1);
         column.push(value);
-        Expr {
-            field_type,
-            node: Node::Constant(column.into()),
-            args: Vec::new(),
-        }
+
+        Expr::new(field_type, Node::Constant(column.into()), Vec::new())
     }
 
     pub(crate) fn as_constant(&self) -> Option<Value<'_>> {
@@ -99,9 +129,12 @@ impl Expr {
 
     /// Marks the input columns that it reads.
     pub fn mark_inputs(&self, is_read: &mut [bool]) {
-        match self.node {
-            Node::Input(offset) => is_read[offset] = true,
-            _ => self.args.iter().for_each(|it| it.mark_inputs(is_read)),
+        if let Node::Input(offset) = self.node {
+            is_read[offset] = true;
+        }
+
+        for arg in &self.args {
+            arg.mark_inputs(is_read);
         }
     }
 
@@ -116,69 +149,108 @@ impl Expr {
         input: &'a [Column],
         rows: &'a [u16],
     ) -> Result<Values<'a>> {
-        let (bytes_left, mut out);
-        match &mut self.node {
-            Node::Input(offset) => {
-                return Ok(Values {
-                    column: Cow::Borrowed(&input[*offset]),
-                    rows,
-                });
-            }
-            Node::Constant(column) => {
-                return Ok(Values {
-                    column: Cow::Borrowed(column),
-                    rows: &ZEROS[..rows.len()],
-                });
-            }
-            Node::Function(kernel) => {
-                (bytes_left, out) = (cx.bytes_left, Column::new(&self.field_type, rows.len()));
-                let mut args = Vec::with_capacity(self.args.len());
-                for arg in &mut self.args {
-                    args.push(arg.eval(cx, input, rows)?);
-                }
-                kernel(cx, &args, rows.len(), &mut out)?;
-            }
-            Node::Lazy(lazy) => {
-                (bytes_left, out) = (cx.bytes_left, Column::new(&self.field_type, rows.len()));
-                lazy.eval(cx, &mut self.args, (input, rows), &mut out)?;
-            }
-        }
-        // The results of the arguments are freed.
-        cx.bytes_left = bytes_left;
-        cx.take_bytes(out.memory())?;
-        Ok(Values {
-            column: Cow::Owned(out),
-            rows: all_rows(rows.len()),
-        })
+        EvalContext::lend(cx, |cx| eval(self, cx, input, rows))
     }
 
     /// Returns those of `rows` for which it is true. Fails like [`Expr::eval`].
     pub fn filter(&mut self, cx: &mut Context, input: &[Column], rows: &[u16]) -> Result<Vec<u16>> {
-        let is_int = self.field_type.eval_type == EvalType::Int;
-        let (values, mut kept, mut count) = (self.eval(cx, input, rows)?, vec![0; rows.len()], 0);
-        let column = &*values.column;
-        for (row, at) in rows.iter().zip(values.indexes()) {
-            kept[count] = *row;
-            count += usize::from(if is_int {
-                column.word(at) != 0
-            } else {
-                is_true(cx, &column.value(at))?
-            });
-        }
-        kept.truncate(count);
-        Ok(kept)
+        EvalContext::lend(cx, |cx| filter(self, cx, input, rows))
     }
 }
 
-pub(crate) fn is_true(cx: &mut Context, value: &Value<'_>) -> Result<bool> {
-    Ok(match value {
-        Value::Null => false,
-        Value::Int(it) => *it != 0,
-        Value::Real(_) | Value::String(_) => read_as_real(cx, value)? != 0.0,
-        Value::Decimal(it) => !it.is_zero(),
-        Value::Time(it) => !it.is_zero(),
-        Value::Duration(it) => it.nanos() != 0,
-        Value::Json(it) => Json::decode(it)?.compare(&Json::Integer(0)).is_ne(),
-        Value::Vector(it) => vector_elements(it).len() > 0,
+/// Like [`Expr::eval`], under a meter. The memory of the results stays reserved.
+///
+/// This recurses, so what it does beside that is in functions whose frames are gone by then.
+pub fn eval<'a>(
+    expr: &'a mut Expr,
+    cx: &mut EvalContext,
+    input: &'a [Column],
+    rows: &'a [u16],
+) -> Result<Values<'a>> {
+    let bytes_left = cx.meter.bytes_left;
+
+    let results = match &mut expr.node {
+        Node::Input(offset) => return borrowed(&input[*offset], rows),
+        Node::Constant(column) => return borrowed(column, &ZEROS[..rows.len()]),
+        Node::Lazy(lazy) => lazy.eval(cx, &mut expr.args, &expr.field_type, (input, rows)),
+        Node::Function(kernel) => {
+            let mut args = Vec::with_capacity(expr.args.len());
+            for arg in &mut expr.args {
+                push_values(&mut args, eval(arg, cx, input, rows))?;
+            }
+            run_kernel(kernel, cx, &args, &expr.field_type, rows.len())
+        }
+    };
+
+    // The results of the arguments are freed.
+    cx.meter.bytes_left = bytes_left;
+    owned(results, &mut cx.meter)
+}
+
+fn borrowed<'a>(column: &'a Column, rows: &'a [u16]) -> Result<Values<'a>> {
+    let column = Cow::Borrowed(column);
+
+    Ok(Values { column, rows })
+}
+
+fn push_values<'a>(args: &mut Vec<Values<'a>>, values: Result<Values<'a>>) -> Result<()> {
+    args.push(values?);
+    Ok(())
+}
+
+fn run_kernel(
+    kernel: &mut Kernel,
+    cx: &mut EvalContext,
+    args: &[Values<'_>],
+    result_type: &FieldType,
+    rows: usize,
+) -> Result<Column> {
+    cx.meter.work(rows * ROW_WORK * args.len())?;
+
+    let mut results = Column::new(result_type, rows);
+    kernel(cx, args, rows, &mut results)?;
+    Ok(results)
+}
+
+fn owned(results: Result<Column>, meter: &mut Meter) -> Result<Values<'static>> {
+    let column = results?;
+    meter.check_uninterrupted()?;
+    meter.reserve(column.memory())?;
+    meter.work(NODE_WORK + column.byte_count())?;
+
+    Ok(Values {
+        rows: all_rows(column.rows()),
+        column: Cow::Owned(column),
     })
+}
+
+/// Like [`Expr::filter`], under a meter.
+pub fn filter(
+    expr: &mut Expr,
+    cx: &mut EvalContext,
+    input: &[Column],
+    rows: &[u16],
+) -> Result<Vec<u16>> {
+    let bytes_left = cx.meter.bytes_left;
+    let is_integer = expr.field_type.eval_type == EvalType::Int;
+    let values = eval(expr, cx, input, rows)?;
+    let column = &*values.column;
+
+    // Each row is written, and stays if the count moves on. That needs no unpredictable branch.
+    let mut kept = vec![0; rows.len()];
+    let mut kept_count = 0;
+    for (row, result_row) in rows.iter().zip(values.indexes()) {
+        let passes = match is_integer {
+            // The word of NULL is 0.
+            true => column.word(result_row) != 0,
+            false => is_true(cx, &column.value(result_row))?,
+        };
+        kept[kept_count] = *row;
+        kept_count += usize::from(passes);
+    }
+    kept.truncate(kept_count);
+
+    cx.meter.bytes_left = bytes_left;
+    cx.meter.work(rows.len() * ROW_WORK)?;
+    Ok(kept)
 }

@@ -9,8 +9,10 @@ use crate::{Column, EvalType, FieldType};
 fn write_words(words: &[u64], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + size_of_val(words), 0);
-    for (to, word) in out[start..].as_chunks_mut().0.iter_mut().zip(words) {
-        *to = word.to_le_bytes();
+
+    let (slots, _) = out[start..].as_chunks_mut();
+    for (slot, word) in slots.iter_mut().zip(words) {
+        *slot = word.to_le_bytes();
     }
 }
 
@@ -20,37 +22,60 @@ fn write_strings(ends: &[u64], bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
+/// Appends a bit for each row, from the lowest bit of each byte. It is 0 for NULL.
+fn write_validity(nulls: &[bool], out: &mut Vec<u8>) {
+    for group in nulls.chunks(8) {
+        let mut bits = 0;
+        for (position, is_null) in group.iter().enumerate() {
+            bits |= u8::from(!is_null) << position;
+        }
+        out.push(bits);
+    }
+}
+
+/// A BIT is sent as its bytes, and an ENUM or a SET as its number followed by its name.
+fn write_hybrids(column: &Column, field_type: &FieldType, out: &mut Vec<u8>) {
+    let mut ends = Vec::with_capacity(column.rows());
+    let mut bytes = Vec::new();
+
+    for (number, is_null) in column.words.iter().zip(&column.nulls) {
+        if !is_null {
+            if field_type.tp != tp::BIT {
+                bytes.extend(number.to_le_bytes());
+            }
+            bytes.extend(field_type.hybrid_text(*number));
+        }
+        ends.push(bytes.len() as u64);
+    }
+
+    write_strings(&ends, &bytes, out);
+}
+
 /// Appends a column of the type `field_type`.
 pub fn encode(column: &Column, field_type: &FieldType, out: &mut Vec<u8>) {
-    let nulls = column.nulls.iter().filter(|it| **it).count();
+    let null_count = column.nulls.iter().filter(|is_null| **is_null).count();
     out.extend((column.rows() as u32).to_le_bytes());
-    out.extend((nulls as u32).to_le_bytes());
-    if nulls > 0 {
-        let byte = |nulls: &[bool]| nulls.iter().rfold(0, |bits, it| bits << 1 | u8::from(!it));
-        out.extend(column.nulls.chunks(8).map(byte));
+    out.extend((null_count as u32).to_le_bytes());
+
+    if null_count > 0 {
+        write_validity(&column.nulls, out);
     }
+
     match field_type.eval_type {
-        EvalType::Int if field_type.is_hybrid() => {
-            let (mut ends, mut bytes) = (Vec::new(), Vec::new());
-            for (number, is_null) in column.words.iter().zip(&column.nulls) {
-                if !is_null {
-                    if field_type.tp != tp::BIT {
-                        bytes.extend(number.to_le_bytes());
-                    }
-                    bytes.extend(field_type.hybrid_text(*number));
-                }
-                ends.push(bytes.len() as u64);
-            }
-            write_strings(&ends, &bytes, out);
-        }
+        EvalType::Int if field_type.is_hybrid() => write_hybrids(column, field_type, out),
         EvalType::Real if field_type.tp == tp::FLOAT => {
-            let floats = column.words.iter().map(|it| f64::from_bits(*it) as f32);
-            out.extend(floats.flat_map(f32::to_le_bytes));
+            for bits in &column.words {
+                out.extend((f64::from_bits(*bits) as f32).to_le_bytes());
+            }
         }
         EvalType::Int | EvalType::Real | EvalType::Time | EvalType::Duration => {
             write_words(&column.words, out)
         }
-        EvalType::Decimal => column.decimals.iter().for_each(|it| it.write_words(out)),
+        EvalType::Decimal => {
+            for decimal in &column.decimals {
+                decimal.write_words(out);
+            }
+        }
         EvalType::String | EvalType::Json | EvalType::Vector => {
             write_strings(&column.words, &column.bytes, out)
         }
@@ -69,9 +94,11 @@ mod tests {
     #[test_case(tp::VARCHAR, Value::String(b"ab".into()), "0000000000000000020000000000000002000000000000006162")]
     fn value_and_null_follow_the_counts_and_the_bitmap(tp: u8, value: Value<'_>, expected: &str) {
         let field_type = FieldType::new(tp.into()).unwrap();
-        let (mut column, mut out) = (Column::new(&field_type, 0), Vec::new());
+        let mut column = Column::new(&field_type, 0);
         column.push(&value);
         column.push_null();
+
+        let mut out = Vec::new();
         encode(&column, &field_type, &mut out);
         assert_eq!(hex::encode(out), format!("020000000100000001{expected}"));
     }

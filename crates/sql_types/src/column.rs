@@ -6,7 +6,7 @@ use crate::{Decimal, Duration, EvalType, FieldType, Time, Value};
 /// A vector of nullable values of one [`EvalType`]. Callers use the accessors of that type.
 #[derive(Clone, Debug)]
 pub struct Column {
-    eval_type: EvalType,
+    pub(crate) eval_type: EvalType,
     is_unsigned: bool,
     pub(crate) nulls: Vec<bool>,
     /// The bits of each value of 8 bytes, or the end of each value in `bytes`.
@@ -22,18 +22,18 @@ impl Column {
     }
 
     fn of(eval_type: EvalType, is_unsigned: bool, rows: usize) -> Column {
-        let decimals = if eval_type == EvalType::Decimal {
-            rows
-        } else {
-            0
+        let (word_rows, decimal_rows) = match eval_type {
+            EvalType::Decimal => (0, rows),
+            _ => (rows, 0),
         };
+
         Column {
             eval_type,
             is_unsigned,
             nulls: Vec::with_capacity(rows),
-            words: Vec::with_capacity(rows - decimals),
+            words: Vec::with_capacity(word_rows),
             bytes: Vec::new(),
-            decimals: Vec::with_capacity(decimals),
+            decimals: Vec::with_capacity(decimal_rows),
         }
     }
 
@@ -105,6 +105,7 @@ impl Column {
     }
 
     /// Appends NULL.
+    #[inline]
     pub fn push_null(&mut self) {
         self.nulls.push(true);
         match self.eval_type {
@@ -139,12 +140,14 @@ impl Column {
     pub fn push(&mut self, value: &Value<'_>) {
         match value {
             Value::Null => self.push_null(),
-            Value::Int(it) => self.push_word(*it as u64),
-            Value::Real(it) => self.push_word(it.to_bits()),
-            Value::Decimal(it) => self.push_decimal(it.clone()),
-            Value::Time(it) => self.push_word(it.bits()),
-            Value::Duration(it) => self.push_word(it.nanos() as u64),
-            Value::String(it) | Value::Json(it) | Value::Vector(it) => self.push_bytes(it),
+            Value::Int(integer) => self.push_word(*integer as u64),
+            Value::Real(real) => self.push_word(real.to_bits()),
+            Value::Decimal(decimal) => self.push_decimal(decimal.clone()),
+            Value::Time(time) => self.push_word(time.bits()),
+            Value::Duration(duration) => self.push_word(duration.nanos() as u64),
+            Value::String(bytes) | Value::Json(bytes) | Value::Vector(bytes) => {
+                self.push_bytes(bytes)
+            }
         }
     }
 
@@ -152,16 +155,32 @@ impl Column {
     pub fn gather(&self, rows: impl ExactSizeIterator<Item = usize> + Clone) -> Column {
         let mut copy = Column::of(self.eval_type, self.is_unsigned, rows.len());
         copy.nulls.extend(rows.clone().map(|row| self.nulls[row]));
-        match self.eval_type {
-            EvalType::Decimal => copy
-                .decimals
-                .extend(rows.map(|row| self.decimals[row].clone())),
-            _ if self.bytes.is_empty() => copy.words.extend(rows.map(|row| self.words[row])),
-            _ => copy.words.extend(rows.map(|row| {
+
+        if self.eval_type == EvalType::Decimal {
+            copy.decimals
+                .extend(rows.map(|row| self.decimals[row].clone()));
+        } else if self.bytes.is_empty() {
+            // This also holds for strings that are all empty: each ends at 0.
+            copy.words.extend(rows.map(|row| self.words[row]));
+        } else {
+            for row in rows {
                 copy.bytes.extend_from_slice(self.bytes(row));
-                copy.bytes.len() as u64
-            })),
+                copy.words.push(copy.bytes.len() as u64);
+            }
         }
         copy
     }
+}
+
+/// Returns the buffer to which the next string, document or vector of a column is appended. It
+/// begins with the earlier values, which must not be changed.
+#[inline]
+pub fn value_buffer(column: &mut Column) -> &mut Vec<u8> {
+    &mut column.bytes
+}
+
+/// Makes a row of what was appended to [`value_buffer`].
+#[inline]
+pub fn end_value(column: &mut Column) {
+    column.push_word(column.bytes.len() as u64);
 }

@@ -6,9 +6,11 @@ use std::cell::Cell;
 
 use runtime::{Clock, Rng};
 
+use crate::meter::memory_limit_exceeded;
 use crate::time::Zone;
 use crate::{Error, Result, Time, code};
 
+// The bits of `DAGRequest.flags`.
 const IGNORE_TRUNCATION: u64 = 1;
 const TRUNCATION_WARNS: u64 = 2;
 const IN_INSERT: u64 = 8;
@@ -60,6 +62,7 @@ impl Context {
     /// Adds a warning.
     pub fn warn(&mut self, warning: Error) {
         self.warning_count += 1;
+
         if self.warnings.len() < self.warnings_max {
             self.warnings.push(warning);
         }
@@ -87,6 +90,7 @@ impl Context {
         if self.flags & DIVISION_BY_ZERO_WARNS == 0 {
             return Err(error);
         }
+
         self.warn(error);
         Ok(None)
     }
@@ -104,18 +108,17 @@ impl Context {
     /// Fails if a result of this size exceeds `bytes_left`.
     #[inline]
     pub fn check_size(&self, bytes: usize) -> Result<()> {
-        match bytes <= self.bytes_left {
-            true => Ok(()),
-            false => Err(Error::sql(
-                code::UNKNOWN,
-                "the result of an expression exceeds the memory limit of the request",
-            )),
+        if bytes > self.bytes_left {
+            return Err(memory_limit_exceeded());
         }
+        Ok(())
     }
 
     /// Takes from `bytes_left`, or fails.
     pub fn take_bytes(&mut self, bytes: usize) -> Result<()> {
-        self.check_size(bytes).map(|()| self.bytes_left -= bytes)
+        self.check_size(bytes)?;
+        self.bytes_left -= bytes;
+        Ok(())
     }
 
     /// Returns the time in the session's zone.
@@ -129,7 +132,7 @@ impl Context {
 impl Context {
     pub(crate) fn of_select() -> Context {
         let mut cx = Context::new(runtime::Stepper::new(0).runtime().clock, Rng::from_seed(0));
-        cx.flags = 482;
+        cx.flags = TRUNCATION_WARNS | ZERO_IN_DATE_ALLOWED | DIVISION_BY_ZERO_WARNS;
         cx
     }
 }

@@ -15,8 +15,9 @@ use crate::internal::datum_flag::{
     BYTES, COMPACT_BYTES, DECIMAL, DURATION, FLOAT, INT, JSON, NULL, UINT, VAR_INT, VAR_UINT,
     VECTOR,
 };
+use crate::json::view::JsonRef;
 use crate::time::{Kind, Zone};
-use crate::{Column, Decimal, Error, EvalType, FieldType, Json, Result, Time, Value};
+use crate::{Column, Decimal, Error, EvalType, FieldType, Result, Time, Value};
 
 /// Takes `length` bytes from the start of `input`.
 #[inline]
@@ -29,30 +30,44 @@ pub fn take<'a>(input: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
 /// Takes an unsigned little-endian number of up to 8 bytes.
 #[inline]
 pub fn take_number(input: &mut &[u8], length: usize) -> Result<u64> {
-    Ok(take(input, length)?
+    let bytes = take(input, length)?;
+
+    Ok(bytes
         .iter()
-        .rfold(0, |sum, it| sum << 8 | u64::from(*it)))
+        .rfold(0, |number, byte| number << 8 | u64::from(*byte)))
 }
 
+#[inline]
+fn take_flag(datum: &mut &[u8]) -> Result<u8> {
+    Ok(take(datum, 1)?[0])
+}
+
+/// A vector has the count of its elements, and the elements. Each takes four bytes.
 fn vector_length(mut payload: &[u8]) -> Result<usize> {
-    Ok(4 + 4 * take_number(&mut payload, 4)? as usize)
+    let elements = take_number(&mut payload, 4)? as usize;
+
+    Ok(4 * (1 + elements))
 }
 
 /// Takes one datum without decoding it.
 pub fn split<'a>(input: &mut &'a [u8]) -> Result<&'a [u8]> {
     let mut rest = *input;
-    let unread = match take(&mut rest, 1)?[0] {
+
+    // Some payloads have a known length. The others are read to their end.
+    let unread = match take_flag(&mut rest)? {
         NULL => 0,
         BYTES => encoded_prefix_len(rest)?,
-        COMPACT_BYTES => decode_compact_bytes(&mut rest).map(|_| 0)?,
         INT | UINT | FLOAT | DURATION => 8,
+        JSON => JsonRef::encoded_length(rest)?,
+        VECTOR => vector_length(rest)?,
+        COMPACT_BYTES => decode_compact_bytes(&mut rest).map(|_| 0)?,
         DECIMAL => Decimal::decode(&mut rest).map(|_| 0)?,
         VAR_INT | VAR_UINT => decode_var_u64(&mut rest).map(|_| 0)?,
-        JSON => Json::encoded_length(rest)?,
-        VECTOR => vector_length(rest)?,
         flag => return Err(Error::corrupt(format!("unknown datum flag {flag}"))),
     };
-    take(input, input.len() - rest.len() + unread)
+
+    let read = input.len() - rest.len();
+    take(input, read + unread)
 }
 
 /// Returns whether a datum is NULL.
@@ -63,7 +78,7 @@ pub fn is_null(datum: &[u8]) -> bool {
 /// Returns the bits of an integer datum.
 #[inline]
 pub fn integer(mut datum: &[u8]) -> Result<u64> {
-    Ok(match take(&mut datum, 1)?[0] {
+    Ok(match take_flag(&mut datum)? {
         INT | DURATION => decode_i64(&mut datum)? as u64,
         UINT => decode_u64(&mut datum)?,
         VAR_INT => decode_var_i64(&mut datum)? as u64,
@@ -80,6 +95,7 @@ fn wrong_type() -> Error {
 #[inline]
 pub fn time(packed: u64, field_type: &FieldType, zone: &Zone) -> Time {
     let time = Time::from_packed(packed).with_type(field_type.time_kind(), field_type.fsp());
+
     if field_type.tp == tp::TIMESTAMP {
         zone.utc_to_local(time)
     } else {
@@ -90,7 +106,8 @@ pub fn time(packed: u64, field_type: &FieldType, zone: &Zone) -> Time {
 /// Decodes one datum into a column.
 pub fn decode(datum: &[u8], field_type: &FieldType, zone: &Zone, to: &mut Column) -> Result<()> {
     let mut payload = datum;
-    match (take(&mut payload, 1)?[0], field_type.eval_type) {
+
+    match (take_flag(&mut payload)?, field_type.eval_type) {
         (NULL, _) => to.push_null(),
         (_, EvalType::Int | EvalType::Duration) => to.push_word(integer(datum)?),
         (_, EvalType::Time) => to.push_word(time(integer(datum)?, field_type, zone).bits()),
@@ -114,6 +131,29 @@ pub fn unsigned_cell(cell: &[u8]) -> Result<u64> {
         [a, b, c, d] => u32::from_le_bytes([a, b, c, d]).into(),
         _ => u64::from_le_bytes(cell.try_into().map_err(|_| wrong_type())?),
     })
+}
+
+/// Returns the integer in a cell, extended with its sign.
+#[inline(always)]
+fn signed_cell(cell: &[u8]) -> Result<u64> {
+    let bits = unsigned_cell(cell)?;
+    let unused_bits = 64 - 8 * cell.len();
+
+    Ok(((bits << unused_bits) as i64 >> unused_bits) as u64)
+}
+
+/// Fails unless a cell has the length that its document or vector states.
+fn check_length(cell: &[u8], eval_type: EvalType) -> Result<()> {
+    let length = match eval_type {
+        EvalType::Json => JsonRef::encoded_length(cell)?,
+        EvalType::Vector => vector_length(cell)?,
+        _ => return Ok(()),
+    };
+
+    match length == cell.len() {
+        true => Ok(()),
+        false => Err(wrong_type()),
+    }
 }
 
 /// Decodes a cell of row format 2 into a column.
@@ -148,15 +188,14 @@ pub fn decode_cells<'a>(
 ) -> Result<()> {
     to.nulls.resize(to.rows() + cells.len(), false);
     let words = &mut to.words;
+
     match field_type.eval_type {
         EvalType::Int if field_type.is_stored_unsigned() => append(words, cells, unsigned_cell),
-        EvalType::Int | EvalType::Duration => append(words, cells, |cell| {
-            let (bits, spare) = (unsigned_cell(cell)?, 64 - 8 * cell.len());
-            Ok(((bits << spare) as i64 >> spare) as u64)
-        }),
+        EvalType::Int | EvalType::Duration => append(words, cells, signed_cell),
         EvalType::Time => append(words, cells, |cell| {
             Ok(time(unsigned_cell(cell)?, field_type, zone).bits())
         }),
+        // A FLOAT is stored as a double, which may have more digits than the column.
         EvalType::Real if field_type.tp == tp::FLOAT => append(words, cells, |mut cell| {
             Ok(f64::from(decode_f64(&mut cell)? as f32).to_bits())
         }),
@@ -167,29 +206,24 @@ pub fn decode_cells<'a>(
         ),
         EvalType::Decimal => {
             let mut layout = ShortLayout::default();
+
             for cell in cells {
                 let mut cell = cell?;
                 match layout.coefficient(cell) {
-                    Some(it) => to.decimals.push(Decimal::new(it.into(), cell[1])),
+                    Some(coefficient) => {
+                        let decimal = Decimal::new(coefficient.into(), layout.scale());
+                        to.decimals.push(decimal);
+                    }
                     None => to.decimals.push(Decimal::decode(&mut cell)?),
                 }
             }
             Ok(())
         }
-        kind @ (EvalType::String | EvalType::Json | EvalType::Vector) => {
-            append(words, cells, |cell| {
-                match kind {
-                    EvalType::Json if Json::encoded_length(cell)? != cell.len() => {
-                        return Err(wrong_type());
-                    }
-                    EvalType::Vector if vector_length(cell)? != cell.len() => {
-                        return Err(wrong_type());
-                    }
-                    _ => to.bytes.extend_from_slice(cell),
-                }
-                Ok(to.bytes.len() as u64)
-            })
-        }
+        EvalType::String | EvalType::Json | EvalType::Vector => append(words, cells, |cell| {
+            check_length(cell, field_type.eval_type)?;
+            to.bytes.extend_from_slice(cell);
+            Ok(to.bytes.len() as u64)
+        }),
     }
 }
 
@@ -202,6 +236,22 @@ pub enum Integers {
     Compact,
 }
 
+impl Integers {
+    fn encode_unsigned(self, integer: u64, out: &mut Vec<u8>) {
+        match self {
+            Integers::Fixed => encode_u64(flagged(out, UINT), integer),
+            Integers::Compact => encode_var_u64(flagged(out, VAR_UINT), integer),
+        }
+    }
+
+    fn encode_signed(self, fixed_flag: u8, integer: i64, out: &mut Vec<u8>) {
+        match self {
+            Integers::Fixed => encode_i64(flagged(out, fixed_flag), integer),
+            Integers::Compact => encode_var_i64(flagged(out, VAR_INT), integer),
+        }
+    }
+}
+
 /// Appends a value as a datum.
 pub fn encode(
     value: &Value<'_>,
@@ -209,29 +259,29 @@ pub fn encode(
     (zone, integers): (&Zone, Integers),
     out: &mut Vec<u8>,
 ) {
-    let mut integer = |flag: u8, bits: u64| match (integers, flag) {
-        (Integers::Fixed, UINT) => encode_u64(flagged(out, flag), bits),
-        (Integers::Fixed, _) => encode_i64(flagged(out, flag), bits as i64),
-        (Integers::Compact, UINT) => encode_var_u64(flagged(out, VAR_UINT), bits),
-        (Integers::Compact, _) => encode_var_i64(flagged(out, VAR_INT), bits as i64),
-    };
     match value {
         Value::Null => out.push(NULL),
-        Value::Int(it) if field_type.is_stored_unsigned() => integer(UINT, *it as u64),
-        Value::Int(it) => integer(INT, *it as u64),
-        Value::Duration(it) => integer(DURATION, it.nanos() as u64),
-        Value::Time(it) if field_type.time_kind() == Kind::Timestamp => {
-            integer(UINT, zone.local_to_utc(*it).packed())
+        Value::Int(integer) if field_type.is_stored_unsigned() => {
+            integers.encode_unsigned(*integer as u64, out)
         }
-        Value::Time(it) => integer(UINT, it.packed()),
-        Value::Real(it) => encode_f64(flagged(out, FLOAT), *it),
-        Value::Decimal(it) => it.encode(field_type.length.unwrap_or(0), flagged(out, DECIMAL)),
-        Value::String(it) => encode_compact_bytes(flagged(out, COMPACT_BYTES), it),
-        Value::Json(it) => flagged(out, JSON).extend_from_slice(it),
-        Value::Vector(it) => flagged(out, VECTOR).extend_from_slice(it),
+        Value::Int(integer) => integers.encode_signed(INT, *integer as i64, out),
+        Value::Duration(duration) => integers.encode_signed(DURATION, duration.nanos(), out),
+        Value::Time(time) if field_type.time_kind() == Kind::Timestamp => {
+            integers.encode_unsigned(zone.local_to_utc(*time).packed(), out)
+        }
+        Value::Time(time) => integers.encode_unsigned(time.packed(), out),
+        Value::Real(real) => encode_f64(flagged(out, FLOAT), *real),
+        Value::Decimal(decimal) => {
+            let precision = field_type.length.unwrap_or(0);
+            decimal.encode(precision, flagged(out, DECIMAL));
+        }
+        Value::String(text) => encode_compact_bytes(flagged(out, COMPACT_BYTES), text),
+        Value::Json(document) => flagged(out, JSON).extend_from_slice(document),
+        Value::Vector(vector) => flagged(out, VECTOR).extend_from_slice(vector),
     }
 }
 
+/// Appends the flag of a datum, and returns the buffer for its payload.
 fn flagged(out: &mut Vec<u8>, flag: u8) -> &mut Vec<u8> {
     out.push(flag);
     out
@@ -259,14 +309,15 @@ mod tests {
     )]
     #[test_case(tp::JSON, "0a0401", Value::Json(b"\x04\x01".into()))]
     fn datum_round_trips_and_its_prefixes_are_rejected(tp: u8, text: &str, value: Value<'_>) {
-        let (field_type, bytes) = (
-            FieldType::new(tp.into()).unwrap(),
-            hex::decode(text).unwrap(),
-        );
-        let (mut column, mut encoded) = (Column::new(&field_type, 0), Vec::new());
+        let field_type = FieldType::new(tp.into()).unwrap();
+        let bytes = hex::decode(text).unwrap();
         assert_eq!(split(&mut &bytes.repeat(2)[..]).unwrap(), bytes);
+
+        let mut column = Column::new(&field_type, 0);
         decode(&bytes, &field_type, &Zone::UTC, &mut column).unwrap();
         assert_eq!(column.value(0), value);
+
+        let mut encoded = Vec::new();
         let integers = if bytes.len() == 9 {
             Integers::Fixed
         } else {
@@ -274,6 +325,7 @@ mod tests {
         };
         encode(&value, &field_type, (&Zone::UTC, integers), &mut encoded);
         assert_eq!(encoded, bytes);
+
         assert!((0..bytes.len()).all(|end| split(&mut &bytes[..end]).is_err()));
     }
 }

@@ -66,7 +66,10 @@ impl Error {
     /// Reports that only a part of `text` is a value of the type `name`.
     #[cold]
     pub fn truncated(name: &str, text: impl AsRef<[u8]>) -> Error {
-        let text = String::from_utf8_lossy(text.as_ref());
+        // The message shows 128 characters, and a long value must not be copied for them.
+        let text = text.as_ref();
+        let text = String::from_utf8_lossy(&text[..text.len().min(4 * 128)]);
+
         Error::Sql(
             code::WRONG_VALUE,
             format!("Truncated incorrect {name} value: '{text:.128}'"),
@@ -105,6 +108,7 @@ impl From<Error> for tipb::Error {
             Error::Plan(text) => (code::UNKNOWN, text),
             Error::Sql(code, text) => (code, text),
         };
+
         let mut message = tipb::Error::default();
         message.set_code(code);
         message.set_msg(text);

@@ -69,6 +69,9 @@ pub enum EvalType {
     Vector,
 }
 
+/// The largest scale that TiDB sends, which it uses for a real number without a fixed scale.
+const SCALE_MAX: i32 = 31;
+
 /// A checked SQL type.
 #[derive(Clone, Debug)]
 pub struct FieldType {
@@ -86,6 +89,7 @@ pub struct FieldType {
     pub collation: Collation,
     /// The character set of its values.
     pub charset: Charset,
+    /// The members of an ENUM or a SET.
     names: Option<Arc<[String]>>,
 }
 
@@ -106,6 +110,7 @@ impl FieldType {
             }
             _ => return Err(Error::plan(format!("unknown field type {code}"))),
         };
+
         Ok(FieldType {
             tp: code as u8,
             eval_type,
@@ -119,37 +124,50 @@ impl FieldType {
     }
 
     /// Returns the type of an expression.
-    pub fn of(it: &tipb::FieldType) -> Result<FieldType> {
-        let size = (it.get_flen(), it.get_decimal());
-        let plain = FieldType::new(it.get_tp())?;
-        let mut this = plain.with(it.get_flag(), size, it.get_collate(), it.get_elems())?;
-        this.charset = match it.get_charset() {
+    pub fn of(message: &tipb::FieldType) -> Result<FieldType> {
+        let mut field_type = FieldType::new(message.get_tp())?;
+        field_type.flags = message.get_flag();
+        field_type.set_size(message.get_flen(), message.get_decimal());
+        field_type.set_collation(message.get_collate())?;
+        field_type.set_names(message.get_elems());
+
+        // A function's collation is that of its arguments, and may belong to another character set.
+        field_type.charset = match message.get_charset() {
             "binary" => Charset::Binary,
             "ascii" => Charset::Ascii,
             "latin1" => Charset::Latin1,
             "utf8" | "utf8mb4" => Charset::Utf8,
             "gbk" => Charset::Gbk,
-            _ => this.charset,
+            _ => field_type.charset,
         };
-        Ok(this)
+        Ok(field_type)
     }
 
     /// Returns the type of a column.
-    pub fn of_column(it: &tipb::ColumnInfo) -> Result<FieldType> {
-        let (flags, size) = (it.get_flag() as u32, (it.get_columnLen(), it.get_decimal()));
-        FieldType::new(it.get_tp())?.with(flags, size, it.get_collation(), it.get_elems())
+    pub fn of_column(column: &tipb::ColumnInfo) -> Result<FieldType> {
+        let mut field_type = FieldType::new(column.get_tp())?;
+        field_type.flags = column.get_flag() as u32;
+        field_type.set_size(column.get_columnLen(), column.get_decimal());
+        field_type.set_collation(column.get_collation())?;
+        field_type.set_names(column.get_elems());
+
+        Ok(field_type)
     }
 
-    fn with(self, flags: u32, size: (i32, i32), collation: i32, names: &[String]) -> Result<Self> {
-        Ok(FieldType {
-            flags,
-            length: size.0.try_into().ok(),
-            scale: size.1.min(31).try_into().ok(),
-            collation: Collation::of(collation)?,
-            charset: Collation::of(collation)?.charset,
-            names: (!names.is_empty()).then(|| names.into()),
-            ..self
-        })
+    /// A negative number means that it is not specified.
+    fn set_size(&mut self, length: i32, scale: i32) {
+        self.length = length.try_into().ok();
+        self.scale = scale.min(SCALE_MAX).try_into().ok();
+    }
+
+    fn set_collation(&mut self, id: i32) -> Result<()> {
+        self.collation = Collation::of(id)?;
+        self.charset = self.collation.charset;
+        Ok(())
+    }
+
+    fn set_names(&mut self, names: &[String]) {
+        self.names = (!names.is_empty()).then(|| names.into());
     }
 
     /// Returns whether it has one of [`flag`].
@@ -189,20 +207,24 @@ impl FieldType {
     /// Returns the string of a BIT, ENUM or SET. An index that an ENUM lacks has the empty name.
     pub fn hybrid_text(&self, number: u64) -> Vec<u8> {
         let names = self.names.as_deref().unwrap_or_default();
+
         match self.tp {
             tp::ENUM => {
+                // The first member has the number 1.
                 let name = names.get((number as usize).wrapping_sub(1));
                 name.cloned().unwrap_or_default().into()
             }
             tp::SET => {
-                let members = (0..64).zip(names).filter(|(bit, _)| number >> bit & 1 == 1);
-                Vec::from_iter(members.map(|(_, name)| name.as_str()))
-                    .join(",")
-                    .into()
+                let members = (0..u64::BITS)
+                    .zip(names)
+                    .filter(|(bit, _)| number & (1 << bit) != 0)
+                    .map(|(_, name)| name.as_str());
+                Vec::from_iter(members).join(",").into()
             }
             _ => {
-                let bytes = self.length.unwrap_or(64).clamp(1, 64).div_ceil(8);
-                number.to_be_bytes()[8 - bytes..].to_vec()
+                let bits = self.length.unwrap_or(64).clamp(1, 64);
+                let bytes = number.to_be_bytes();
+                bytes[bytes.len() - bits.div_ceil(8)..].to_vec()
             }
         }
     }

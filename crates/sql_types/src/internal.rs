@@ -1,5 +1,26 @@
 //! Items that other crates of the workspace need. They are not part of the promised API.
 
+pub use crate::collation::ascii_folding;
+pub use crate::column::{end_value, value_buffer};
+pub use crate::meter::{Interruption, Meter, Pace, TIME_SLICE, memory_limit_exceeded};
+pub use crate::text::{
+    is_continuation, push_char, push_display, take_char, take_prefix, trim_space,
+};
+pub use crate::time::with_zero_date;
+pub use crate::value::{sort_word, write_sort_key};
+
+/// JSON documents in their binary form, which are read in place.
+pub mod json {
+    pub use crate::json::build::{Document, check_depth, write_array, write_object, write_scalar};
+    pub use crate::json::contains::contains;
+    pub use crate::json::edit::{edit, remove};
+    pub use crate::json::merge::{merge_patch, merge_preserve};
+    pub use crate::json::parse::{check_syntax, parse, unescape};
+    pub use crate::json::print::print;
+    pub use crate::json::select::{find, select};
+    pub use crate::json::view::{Container, JsonRef, Member, View};
+}
+
 /// The first byte of a datum, which names the encoding of its payload.
 pub mod datum_flag {
     /// NULL, without a payload.

@@ -12,7 +12,9 @@ pub mod field_type;
 #[doc(hidden)]
 pub mod internal;
 pub mod json;
+mod meter;
 mod real;
+mod text;
 pub mod time;
 mod value;
 

@@ -7,12 +7,19 @@ use std::str::FromStr;
 /// the same distance, TiDB takes the even one, while `to_string` takes the one further from zero.
 pub fn real_text<T: Display + FromStr + PartialEq>(number: T) -> String {
     let shortest = number.to_string();
-    shortest
-        .split_once('.')
-        .filter(|(_, fraction)| fraction.ends_with(['1', '3', '5', '7', '9']))
-        .map(|(_, fraction)| format!("{number:.*}", fraction.len()))
-        .filter(|nearest| nearest.parse().ok() == Some(number))
-        .unwrap_or(shortest)
+    let Some((_, fraction)) = shortest.split_once('.') else {
+        return shortest;
+    };
+    if !fraction.ends_with(['1', '3', '5', '7', '9']) {
+        return shortest;
+    }
+
+    // With a fixed number of digits, Rust rounds a tie to even.
+    let nearest = format!("{number:.*}", fraction.len());
+    match nearest.parse().ok() == Some(number) {
+        true => nearest,
+        false => shortest,
+    }
 }
 
 #[cfg(test)]

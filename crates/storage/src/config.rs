@@ -129,7 +129,7 @@ pub struct Config {
     pub max_key_size: ReadableSize,
     /// Maximum bytes that one request may write (keys and values of the resulting write batch). The
     /// default is the maximum size of a Raft entry. A higher value lets one request delay all
-    /// requests behind it.
+    /// requests behind it. TiKV's `raftstore.raft-entry-max-size` also sets it.
     pub max_write_size: ReadableSize,
     /// Maximum memory for the result of one read, including an overhead of 128 bytes per pair. A
     /// larger read fails with `max read size exceeded` instead of exhausting memory. The default is

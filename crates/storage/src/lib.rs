@@ -16,6 +16,7 @@ mod memory;
 mod memory_locks;
 pub mod metrics;
 mod mvcc_debug;
+mod own_thread;
 mod pipelined;
 mod range_budget;
 mod range_reads;
@@ -47,6 +48,13 @@ pub use txn::commands::{
     CleanupResult, Commit, Flush, KeyLocked, PessimisticLocked, PessimisticRollback, Prewrite,
     PrewriteResult, ResolveLock, SecondaryLocksStatus, TxnHeartBeat, TxnStatus,
 };
+
+/// Items that only the workspace needs. They are not part of the public API.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::range_reads::read_ranges_in_turns;
+    pub use crate::range_reads::turns::{Next, PlanCost, Thread, TurnConsumer};
+}
 
 /// Makes the program on the manual's page about embedding a doctest.
 #[cfg(doctest)]

@@ -48,7 +48,7 @@ impl RangeBudget {
         }
     }
 
-    /// Counts a scanned row, which raises the limit of the result.
+    /// Counts a scanned row, or a large plan, which raises the limit of the result.
     #[inline]
     pub(crate) fn add_scanned(&mut self, bytes: usize) {
         self.scanned_bytes += bytes;

@@ -11,7 +11,7 @@
 //! 4. The deadline is checked again before each poll of the read: a long scan yields periodically,
 //!    and continues only while its deadline has not passed.
 //!
-//! Must never: queue without bound, or start a read whose caller is gone.
+//! Must never: queue without bound, or start or continue a read whose caller is gone.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -30,6 +30,7 @@ use yatp::{MeanTime, Pool, Priority, TaskOptions};
 
 use crate::deadline::Deadline;
 use crate::memory::{MemoryLease, MemoryQuota, REQUEST_OVERHEAD};
+use crate::own_thread::OwnThreads;
 use crate::reads::SCAN_YIELD_KEYS;
 use crate::txn::scheduler::task_options;
 use crate::{Config, Error, Result, metrics, statistics};
@@ -45,6 +46,7 @@ pub(crate) struct ReadPool {
     /// Mean service time of reads.
     service: Arc<MeanTime>,
     pub(crate) background: Option<BackgroundLimits>,
+    pub(crate) own_threads: OwnThreads,
 }
 
 /// An admitted read: its kind, deadline, task options and memory lease.
@@ -78,6 +80,7 @@ impl ReadPool {
             memory,
             service: Arc::default(),
             background: None,
+            own_threads: OwnThreads::new(runtime),
         };
         this.reconfigure(config);
         this
@@ -202,7 +205,7 @@ impl ReadPool {
             memory,
             throttle,
         } = ticket;
-        let (sender, receiver) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         let (clock, timer) = (self.clock.clone(), self.timer.clone());
         let submitted = clock.now();
         let service = Arc::clone(&self.service);
@@ -220,6 +223,10 @@ impl ReadPool {
                 let timed = poll_fn(|cx| {
                     let (resumed, polled) = (clock.now(), work.as_mut().poll(cx));
                     running += clock.now() - resumed;
+
+                    if polled.is_pending() && sender.poll_canceled(cx).is_ready() {
+                        return Poll::Ready(Err(Error::Closed));
+                    }
                     polled
                 });
                 let result = in_time(deadline, (&clock, &timer), throttle.run(timed)).await;

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use engine_traits::internal::ReadCounts;
 use mvcc::{CfStatistics, Statistics};
 use runtime::Instant;
 use tracker::{CfScan, TrackerHandle};
@@ -41,6 +42,23 @@ pub(crate) fn record(kind: &'static str, statistics: &Statistics, tracker: &Trac
         scan.lock.add(&cf_scan(&statistics.lock));
         scan.write.add(&cf_scan(&statistics.write));
     });
+}
+
+/// Adds what the reads between two counts have cost the engine.
+pub(crate) fn record_engine_reads(tracker: &TrackerHandle, before: ReadCounts, after: ReadCounts) {
+    tracker.with(|details| {
+        let scan = &mut details.scan;
+        scan.engine_delete_skipped += after.tombstones_skipped - before.tombstones_skipped;
+        scan.engine_key_skipped += after.entries_skipped - before.entries_skipped;
+        scan.block_cache_hits += after.block_cache_hits - before.block_cache_hits;
+        scan.block_reads += after.block_reads - before.block_reads;
+        scan.block_read_bytes += after.block_read_bytes - before.block_read_bytes;
+    });
+}
+
+/// Adds the time for which a read has run outside the pool.
+pub(crate) fn record_own_thread(tracker: &TrackerHandle, time: Duration) {
+    tracker.with(|details| details.time.process_ns += nanos(time));
 }
 
 fn cf_scan(counted: &CfStatistics) -> CfScan {

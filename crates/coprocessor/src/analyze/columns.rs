@@ -6,15 +6,15 @@
 
 use std::collections::BTreeMap;
 
+use sql_expr::internal::EvalContext;
 use sql_types::datum::{self, Integers};
 use sql_types::{Context, Error, Result, Value};
-use tipb::{AnalyzeColumnsResp, AnalyzeReq, AnalyzeType, RowSampleCollector, SampleCollector};
+use tipb::{AnalyzeColumnsReq, AnalyzeColumnsResp, AnalyzeReq, AnalyzeType, RowSampleCollector};
 
 use super::sketches::{DistinctSketch, FrequencySketch, Histogram};
-use crate::batch::{Batch, Pairs};
-use crate::job::encode;
+use crate::batch::{Batch, PairRun};
 use crate::scan::Scan;
-use crate::wire;
+use crate::wire::{self, encode};
 
 /// The memory of a sample beside its bytes: its entry in the map, and its allocation.
 const SAMPLE_OVERHEAD: usize = 64;
@@ -67,11 +67,97 @@ struct Summary {
     distinct: DistinctSketch,
 }
 
+/// The samples of version 2.
+struct RowSamples {
+    reservoir: Reservoir,
+    /// The probability of a row, unless the size of the sample is given.
+    rate: Option<f64>,
+}
+
+/// The samples of version 1.
+struct ColumnSamples {
+    /// One entry for each summary.
+    columns: Vec<(Reservoir, FrequencySketch)>,
+    /// The first column has no summary if it is an integer primary key.
+    key_histogram: Option<Histogram>,
+}
+
 enum Samples {
-    /// With the probability of a row, unless the size of the sample is given.
-    Rows(Reservoir, Option<f64>),
-    /// One entry for each summary, and the histogram of the primary key.
-    Columns(Vec<(Reservoir, FrequencySketch)>, Option<Histogram>),
+    Rows(RowSamples),
+    Columns(ColumnSamples),
+}
+
+impl RowSamples {
+    fn new(request: &AnalyzeColumnsReq) -> RowSamples {
+        match request.get_sample_size() {
+            ..=0 => RowSamples {
+                reservoir: Reservoir::new(usize::MAX),
+                rate: Some(request.get_sample_rate()),
+            },
+            size => RowSamples {
+                reservoir: Reservoir::new(size as usize),
+                rate: None,
+            },
+        }
+    }
+
+    fn offer(&mut self, weight: i64, row_number: i64, datums: &[Vec<u8>]) -> Result<()> {
+        // TiDB needs the weights only to merge reservoirs.
+        let weight = match self.rate {
+            Some(rate) if weight as f64 > rate * i64::MAX as f64 => return Ok(()),
+            Some(_) => 0,
+            None => weight,
+        };
+
+        let sample = || wire::encode_row_sample(datums, weight);
+        self.reservoir.offer((weight, row_number), sample)
+    }
+}
+
+impl ColumnSamples {
+    fn new(cx: &mut Context, request: &AnalyzeColumnsReq) -> Result<ColumnSamples> {
+        let infos = request.get_columns_info();
+        let has_integer_key = infos.first().is_some_and(|first| first.get_pk_handle());
+        let size = request.get_sample_size().max(0) as usize;
+        let depth = request.get_cmsketch_depth();
+        let width = request.get_cmsketch_width();
+
+        let mut columns = Vec::new();
+        for _ in usize::from(has_integer_key)..infos.len() {
+            columns.push((
+                Reservoir::new(size),
+                FrequencySketch::new(cx, depth, width)?,
+            ));
+        }
+
+        Ok(ColumnSamples {
+            columns,
+            key_histogram: has_integer_key.then(|| Histogram::new(request.get_bucket_size())),
+        })
+    }
+
+    fn offer(&mut self, weight: i64, row_number: i64, datums: &[Vec<u8>]) -> Result<()> {
+        let mut datums = datums.iter();
+        if let Some(histogram) = &mut self.key_histogram
+            && let Some(key) = datums.next()
+        {
+            histogram.add(key);
+        }
+
+        for ((reservoir, frequencies), datum) in self.columns.iter_mut().zip(datums) {
+            if !datum::is_null(datum) {
+                reservoir.offer((weight, row_number), || Ok(datum.clone()))?;
+                frequencies.add(datum, 1);
+            }
+        }
+        Ok(())
+    }
+
+    fn memory(&self) -> usize {
+        let reservoirs = self.columns.iter().map(|(reservoir, _)| reservoir.memory);
+
+        reservoirs.sum::<usize>() + self.key_histogram.as_ref().map_or(0, Histogram::memory)
+    }
 }
 
 pub(super) struct ColumnStatistics {
@@ -86,43 +172,35 @@ pub(super) struct ColumnStatistics {
 
 impl ColumnStatistics {
     pub(super) fn new(cx: &mut Context, request: &AnalyzeReq) -> Result<ColumnStatistics> {
-        let (samples_rows, request) = (
-            request.get_tp() == AnalyzeType::TypeFullSampling,
-            request.get_col_req(),
-        );
-        let (columns, size) = (
-            request.get_columns_info(),
-            request.get_sample_size().max(0) as usize,
-        );
-        let first = columns
-            .first()
-            .ok_or_else(|| Error::plan("ANALYZE needs a column"))?;
-        let has_histogram = !samples_rows && first.get_pk_handle();
-        let mut groups =
-            Vec::from_iter((usize::from(has_histogram)..columns.len()).map(|it| vec![it]));
+        let samples_rows = request.get_tp() == AnalyzeType::TypeFullSampling;
+        let request = request.get_col_req();
+        let columns = request.get_columns_info();
+        if columns.is_empty() {
+            return Err(Error::plan("ANALYZE needs a column"));
+        }
+
+        let mut groups = Vec::from_iter((0..columns.len()).map(|offset| vec![offset]));
         let samples = if samples_rows {
-            let more = request.get_column_groups().iter();
-            groups.extend(more.map(|it| it.column_offsets.iter().map(|it| *it as usize).collect()));
-            match size {
-                0 => Samples::Rows(Reservoir::new(usize::MAX), Some(request.get_sample_rate())),
-                _ => Samples::Rows(Reservoir::new(size), None),
+            for group in request.get_column_groups() {
+                let offsets = group.column_offsets.iter();
+                groups.push(offsets.map(|offset| *offset as usize).collect());
             }
+            Samples::Rows(RowSamples::new(request))
         } else {
-            let (depth, width) = (request.get_cmsketch_depth(), request.get_cmsketch_width());
-            let each = groups.iter().map(|_| {
-                Ok((
-                    Reservoir::new(size),
-                    FrequencySketch::new(cx, depth, width)?,
-                ))
-            });
-            Samples::Columns(
-                each.collect::<Result<_>>()?,
-                has_histogram.then(|| Histogram::new(request.get_bucket_size())),
-            )
+            let samples = ColumnSamples::new(cx, request)?;
+            if samples.key_histogram.is_some() {
+                groups.remove(0);
+            }
+            Samples::Columns(samples)
         };
-        if groups.iter().flatten().any(|it| *it >= columns.len()) {
+        if groups
+            .iter()
+            .flatten()
+            .any(|offset| *offset >= columns.len())
+        {
             return Err(Error::plan("the offset in a column group is out of range"));
         }
+
         let summary = |offsets| Summary {
             offsets,
             nulls: 0,
@@ -139,70 +217,80 @@ impl ColumnStatistics {
         })
     }
 
+    pub(super) fn summary_count(&self) -> usize {
+        self.summaries.len()
+    }
+
+    /// Fills `datums` and `hashed`.
     fn encode_row(&mut self, cx: &Context, batch: &Batch, row: usize) {
         for (offset, field_type) in self.scan.schema.iter().enumerate() {
-            let (value, out, hashed) = (
-                batch.columns[offset].value(row),
-                &mut self.datums[offset],
-                &mut self.hashed[offset],
-            );
+            let value = batch.columns[offset].value(row);
             let sort_key = match &value {
                 Value::String(text) => Some(field_type.collation.sort_key(text)),
                 _ => None,
             };
-            let (stored, integers, bare) = match &self.samples {
-                Samples::Rows(..) => (None, Integers::Fixed, sort_key),
-                Samples::Columns(_, Some(_)) if offset == 0 => (None, Integers::Fixed, None),
-                Samples::Columns(..) => (sort_key.map(Value::String), Integers::Compact, None),
+
+            let datum = &mut self.datums[offset];
+            datum.clear();
+            let mut encode = |value: &Value<'_>, integers| {
+                datum::encode(value, field_type, (&cx.zone, integers), datum);
             };
-            out.clear();
-            datum::encode(
-                stored.as_ref().unwrap_or(&value),
-                field_type,
-                (&cx.zone, integers),
-                out,
-            );
-            bare.as_deref().unwrap_or(out).clone_into(hashed);
+
+            // Version 2 samples a string and hashes its sort key. Version 1 has the datum of the
+            // sort key for both.
+            let mut bare_key = None;
+            match &self.samples {
+                Samples::Rows(_) => {
+                    encode(&value, Integers::Fixed);
+                    bare_key = sort_key;
+                }
+                Samples::Columns(samples) if offset == 0 && samples.key_histogram.is_some() => {
+                    encode(&value, Integers::Fixed);
+                }
+                Samples::Columns(_) => match sort_key {
+                    Some(key) => encode(&Value::String(key), Integers::Compact),
+                    None => encode(&value, Integers::Compact),
+                },
+            }
+
+            let hashed = bare_key.as_deref().unwrap_or(datum);
+            hashed.clone_into(&mut self.hashed[offset]);
         }
     }
 
-    pub(super) fn add(&mut self, cx: &mut Context, pairs: &Pairs) -> Result<()> {
-        let (batch, rng, mut joined) = (self.scan.decode(cx, pairs)?, cx.rng.fork(), Vec::new());
-        for row in 0..batch.rows {
-            self.encode_row(cx, &batch, row);
-            self.rows += 1;
-            for summary in &mut self.summaries {
-                if matches!(summary.offsets[..], [only] if datum::is_null(&self.datums[only])) {
-                    summary.nulls += 1;
-                    continue;
-                }
-                joined.clear();
-                for offset in &summary.offsets {
-                    joined.extend_from_slice(&self.hashed[*offset]);
-                    summary.bytes += self.datums[*offset].len() as i64 - 1;
-                }
-                summary.distinct.add(&joined);
+    /// Adds the current row to each summary. `joined` is a buffer.
+    fn summarize_row(&mut self, joined: &mut Vec<u8>) {
+        for summary in &mut self.summaries {
+            if matches!(summary.offsets[..], [only] if datum::is_null(&self.datums[only])) {
+                summary.nulls += 1;
+                continue;
             }
+
+            joined.clear();
+            for offset in &summary.offsets {
+                joined.extend_from_slice(&self.hashed[*offset]);
+
+                // The flag of a datum does not count.
+                summary.bytes += self.datums[*offset].len() as i64 - 1;
+            }
+            summary.distinct.add(joined);
+        }
+    }
+
+    pub(super) fn add(&mut self, cx: &mut EvalContext, pairs: PairRun<'_>) -> Result<()> {
+        let batch = self.scan.decode(cx, pairs)?;
+        let rng = cx.rng.fork();
+        let mut joined = Vec::new();
+
+        for row in 0..batch.rows {
+            self.rows += 1;
+            self.encode_row(cx, &batch, row);
+            self.summarize_row(&mut joined);
+
             let weight = rng.below(i64::MAX as u64) as i64;
             match &mut self.samples {
-                Samples::Rows(_, Some(rate)) if weight as f64 > *rate * i64::MAX as f64 => {}
-                Samples::Rows(rows, rate) => {
-                    let weight = if rate.is_some() { 0 } else { weight };
-                    let sample = || wire::encode_row_sample(&self.datums, weight);
-                    rows.offer((weight, self.rows), sample)?;
-                }
-                Samples::Columns(each, histogram) => {
-                    histogram.iter_mut().for_each(|it| it.add(&self.datums[0]));
-                    let datums = self.datums.chunks(1).skip(histogram.iter().count());
-                    for ((rows, frequencies), cell) in each
-                        .iter_mut()
-                        .zip(datums)
-                        .filter(|it| !datum::is_null(&it.1[0]))
-                    {
-                        rows.offer((weight, self.rows), || Ok(cell[0].clone()))?;
-                        frequencies.add(&cell[0], 1);
-                    }
-                }
+                Samples::Rows(samples) => samples.offer(weight, self.rows, &self.datums)?,
+                Samples::Columns(samples) => samples.offer(weight, self.rows, &self.datums)?,
             }
         }
         Ok(())
@@ -210,48 +298,51 @@ impl ColumnStatistics {
 
     pub(super) fn memory(&self) -> usize {
         let samples = match &self.samples {
-            Samples::Rows(rows, _) => rows.memory,
-            Samples::Columns(each, histogram) => each
-                .iter()
-                .map(|it| it.0.memory)
-                .chain(histogram.iter().map(Histogram::memory))
-                .sum(),
+            Samples::Rows(samples) => samples.reservoir.memory,
+            Samples::Columns(samples) => samples.memory(),
         };
-        samples
-            + self
-                .summaries
-                .iter()
-                .map(|it| it.distinct.memory())
-                .sum::<usize>()
+        let sketches = self
+            .summaries
+            .iter()
+            .map(|summary| summary.distinct.memory());
+
+        samples + sketches.sum::<usize>()
     }
 
     /// Returns the encoded `AnalyzeColumnsResp`.
     pub(super) fn finish(self) -> Result<Vec<u8>> {
         match self.samples {
-            Samples::Rows(rows, _) => {
-                let mut collector = RowSampleCollector::default();
-                collector.set_count(self.rows);
-                for summary in self.summaries {
-                    collector.null_counts.push(summary.nulls);
-                    collector.total_size.push(summary.bytes);
-                    collector.fm_sketch.push(summary.distinct.finish());
-                }
-                wire::encode_row_samples(&collector, rows.finish())
-            }
-            Samples::Columns(each, histogram) => {
-                let mut response = AnalyzeColumnsResp::default();
-                response.set_pk_hist(histogram.map(|it| it.finish(1)).unwrap_or_default());
-                for (summary, (rows, frequencies)) in self.summaries.into_iter().zip(each) {
-                    let collector: &mut SampleCollector = response.collectors.push_default();
-                    collector.set_samples(rows.finish().into());
-                    collector.set_null_count(summary.nulls);
-                    collector.set_count(self.rows - summary.nulls);
-                    collector.set_total_size(summary.bytes);
-                    collector.set_fm_sketch(summary.distinct.finish());
-                    collector.cm_sketch = frequencies.finish().into();
-                }
-                encode(&response)
-            }
+            Samples::Rows(samples) => encode_version_2(samples, self.summaries, self.rows),
+            Samples::Columns(samples) => encode_version_1(samples, self.summaries, self.rows),
         }
     }
+}
+
+fn encode_version_2(samples: RowSamples, summaries: Vec<Summary>, rows: i64) -> Result<Vec<u8>> {
+    let mut collector = RowSampleCollector::default();
+    collector.set_count(rows);
+
+    for summary in summaries {
+        collector.null_counts.push(summary.nulls);
+        collector.total_size.push(summary.bytes);
+        collector.fm_sketch.push(summary.distinct.finish());
+    }
+    wire::encode_row_samples(&collector, samples.reservoir.finish())
+}
+
+fn encode_version_1(samples: ColumnSamples, summaries: Vec<Summary>, rows: i64) -> Result<Vec<u8>> {
+    let mut response = AnalyzeColumnsResp::default();
+    let key_histogram = samples.key_histogram.map(|histogram| histogram.finish(1));
+    response.set_pk_hist(key_histogram.unwrap_or_default());
+
+    for (summary, (reservoir, frequencies)) in summaries.into_iter().zip(samples.columns) {
+        let collector = response.collectors.push_default();
+        collector.set_samples(reservoir.finish().into());
+        collector.set_null_count(summary.nulls);
+        collector.set_count(rows - summary.nulls);
+        collector.set_total_size(summary.bytes);
+        collector.set_fm_sketch(summary.distinct.finish());
+        collector.cm_sketch = frequencies.finish().into();
+    }
+    encode(&response)
 }

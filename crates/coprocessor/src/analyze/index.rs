@@ -7,6 +7,10 @@ use tipb::{AnalyzeIndexReq, AnalyzeIndexResp};
 
 use super::sketches::{DistinctSketch, FrequencySketch, Histogram};
 
+/// The memory of a frequent value beside its bytes.
+const FREQUENT_VALUE_BYTES: usize = 64;
+
+/// Returns the datums in a key.
 type DatumsOf = fn(&[u8]) -> Result<&[u8]>;
 
 pub(super) struct IndexStatistics {
@@ -41,39 +45,49 @@ impl IndexStatistics {
 
     /// Ranks the last value, unless `next` repeats it.
     fn end_run(&mut self, next: Option<&[u8]>) {
-        let last = self
-            .histogram
-            .last()
-            .filter(|it| self.request.get_version() >= 2 && Some(it.0) != next);
-        self.frequent
-            .extend(last.map(|(value, count)| (count, value.to_vec())));
+        // Only version 2 of the statistics has the most frequent values.
+        if let Some((value, count)) = self.histogram.last()
+            && self.request.get_version() >= 2
+            && Some(value) != next
+        {
+            self.frequent.insert((count, value.to_vec()));
+        }
+
         if self.frequent.len() as i64 > self.request.get_top_n_size().into() {
             self.frequent.pop_first();
         }
     }
 
     pub(super) fn add(&mut self, key: &[u8]) -> Result<()> {
-        let (datums, mut end) = ((self.datums_of)(key)?, 0);
+        let datums = (self.datums_of)(key)?;
+
+        // TiDB also estimates conditions on the first columns alone, so each prefix is counted.
+        let mut end = 0;
         for _ in 0..self.request.get_num_columns() {
             end += datum::split(&mut &datums[end..])?.len();
             self.frequencies.add(&datums[..end], 1);
         }
-        self.end_run(Some(&datums[..end]));
-        self.histogram.add(&datums[..end]);
-        self.distinct.add(&datums[..end]);
+
+        let value = &datums[..end];
+        self.end_run(Some(value));
+        self.histogram.add(value);
+        self.distinct.add(value);
         Ok(())
     }
 
     pub(super) fn memory(&self) -> usize {
-        let frequent = self.frequent.len() * self.frequent.last().map_or(0, |it| 64 + it.1.len());
+        let value_bytes = self.frequent.last().map_or(0, |(_, value)| value.len());
+        let frequent = self.frequent.len() * (FREQUENT_VALUE_BYTES + value_bytes);
+
         self.histogram.memory() + self.distinct.memory() + frequent
     }
 
     pub(super) fn finish(mut self) -> AnalyzeIndexResp {
         self.end_run(None);
-        self.frequent
-            .into_iter()
-            .for_each(|(count, value)| self.frequencies.single_out(value, count));
+        for (count, value) in self.frequent {
+            self.frequencies.single_out(value, count);
+        }
+
         let mut response = AnalyzeIndexResp::default();
         response.set_hist(self.histogram.finish(self.request.get_version()));
         response.cms = self.frequencies.finish().into();

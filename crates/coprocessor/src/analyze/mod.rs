@@ -6,13 +6,15 @@ mod sketches;
 
 use columns::ColumnStatistics;
 use index::IndexStatistics;
+use sql_expr::internal::EvalContext;
 use sql_types::{Context, Error, Result};
 use tipb::{AnalyzeReq, AnalyzeType};
 
-use crate::batch::Pairs;
-use crate::job::{Progress, ScanPlan, Task, encode};
+use crate::batch::PairRun;
+use crate::job::ScanPlan;
 use crate::scan::{handle_of, index_datums_of};
-use crate::wire;
+use crate::task::{StageInput, Task};
+use crate::wire::{self, encode};
 
 pub(crate) struct Analyze {
     columns: Option<ColumnStatistics>,
@@ -21,23 +23,25 @@ pub(crate) struct Analyze {
 
 impl Analyze {
     pub(crate) fn new(cx: &mut Context, request: &AnalyzeReq) -> Result<Analyze> {
-        let (kind, index) = (request.get_tp(), request.get_idx_req());
-        Ok(Analyze {
-            index: match kind {
-                AnalyzeType::TypeIndex => Some(IndexStatistics::new(cx, index, index_datums_of)?),
-                AnalyzeType::TypeCommonHandle | AnalyzeType::TypeMixed => {
-                    Some(IndexStatistics::new(cx, index, handle_of)?)
-                }
-                AnalyzeType::TypeColumn | AnalyzeType::TypeFullSampling => None,
-                AnalyzeType::TypeSampleIndex => {
-                    return Err(Error::plan("the sampling of an index is not supported"));
-                }
-            },
-            columns: match kind {
-                AnalyzeType::TypeIndex | AnalyzeType::TypeCommonHandle => None,
-                _ => Some(ColumnStatistics::new(cx, request)?),
-            },
-        })
+        let kind = request.get_tp();
+        let of_keys = request.get_idx_req();
+
+        let index = match kind {
+            AnalyzeType::TypeIndex => Some(IndexStatistics::new(cx, of_keys, index_datums_of)?),
+            AnalyzeType::TypeCommonHandle | AnalyzeType::TypeMixed => {
+                Some(IndexStatistics::new(cx, of_keys, handle_of)?)
+            }
+            AnalyzeType::TypeColumn | AnalyzeType::TypeFullSampling => None,
+            AnalyzeType::TypeSampleIndex => {
+                return Err(Error::plan("the sampling of an index is not supported"));
+            }
+        };
+        let columns = match kind {
+            AnalyzeType::TypeIndex | AnalyzeType::TypeCommonHandle => None,
+            _ => Some(ColumnStatistics::new(cx, request)?),
+        };
+
+        Ok(Analyze { columns, index })
     }
 }
 
@@ -49,14 +53,20 @@ impl Task for Analyze {
         }
     }
 
-    fn process(&mut self, cx: &mut Context, pairs: &Pairs) -> Result<Progress> {
+    fn column_count(&self) -> usize {
+        self.columns
+            .as_ref()
+            .map_or(1, ColumnStatistics::summary_count)
+    }
+
+    fn consume(&mut self, cx: &mut EvalContext, pairs: PairRun<'_>) -> Result<Option<StageInput>> {
         if let Some(columns) = &mut self.columns {
             columns.add(cx, pairs)?;
         }
         if let Some(index) = &mut self.index {
-            pairs.iter().try_for_each(|it| index.add(it.key))?;
+            pairs.iter().try_for_each(|pair| index.add(pair.key))?;
         }
-        Ok(Progress::More)
+        Ok(None)
     }
 
     fn memory(&self) -> usize {

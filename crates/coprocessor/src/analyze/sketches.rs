@@ -13,6 +13,7 @@ fn hash(value: &[u8]) -> (u64, u64) {
 #[derive(Clone)]
 pub(super) struct DistinctSketch {
     size_max: usize,
+    /// A hash is kept if these bits are zero. Each further bit drops half of the hashes.
     mask: u64,
     hashes: BTreeSet<u64>,
 }
@@ -28,9 +29,10 @@ impl DistinctSketch {
 
     pub(super) fn add(&mut self, value: &[u8]) {
         let (hash, _) = hash(value);
+
         if hash & self.mask == 0 && self.hashes.insert(hash) && self.hashes.len() > self.size_max {
             self.mask = self.mask << 1 | 1;
-            self.hashes.retain(|it| it & self.mask == 0);
+            self.hashes.retain(|hash| hash & self.mask == 0);
         }
     }
 
@@ -51,7 +53,9 @@ pub(super) struct FrequencySketch(CMSketch);
 
 impl FrequencySketch {
     pub(super) fn new(cx: &mut Context, depth: i32, width: i32) -> Result<FrequencySketch> {
-        let (mut message, width) = (CMSketch::default(), width.max(0) as usize);
+        let width = width.max(0) as usize;
+
+        let mut message = CMSketch::default();
         for _ in (0..depth).take_while(|_| width > 0) {
             cx.take_bytes(size_of::<CMSketch>() + 4 * width)?;
             message
@@ -64,9 +68,10 @@ impl FrequencySketch {
 
     pub(super) fn add(&mut self, value: &[u8], count: i32) {
         let (mut position, step) = hash(value);
+
         for row in self.0.mut_rows().iter_mut() {
-            let at = (position % row.counters.len() as u64) as usize;
-            row.counters[at] = row.counters[at].saturating_add_signed(count);
+            let index = (position % row.counters.len() as u64) as usize;
+            row.counters[index] = row.counters[index].saturating_add_signed(count);
             position = position.wrapping_add(step);
         }
     }
@@ -74,13 +79,14 @@ impl FrequencySketch {
     /// Moves a frequent value from the counters to the list of exact counts.
     pub(super) fn single_out(&mut self, value: Vec<u8>, count: i64) {
         self.add(&value, (-count).try_into().unwrap_or(i32::MIN));
+
         let entry = self.0.mut_top_n().push_default();
         entry.set_data(value);
         entry.set_count(count as u64);
     }
 
     pub(super) fn finish(self) -> Option<CMSketch> {
-        Some(self.0).filter(|it| !it.rows.is_empty())
+        Some(self.0).filter(|sketch| !sketch.rows.is_empty())
     }
 }
 
@@ -113,47 +119,63 @@ impl Histogram {
     pub(super) fn last(&self) -> Option<(&[u8], i64)> {
         self.buckets
             .last()
-            .map(|it| (it.get_upper_bound(), it.get_repeats()))
+            .map(|bucket| (bucket.get_upper_bound(), bucket.get_repeats()))
     }
 
     pub(super) fn add(&mut self, value: &[u8]) {
         let count = self.buckets.last().map_or(0, Bucket::get_count) + 1;
-        let repeats = self.last().filter(|it| it.0 == value).map_or(0, |it| it.1);
-        if repeats == 0 && self.is_last_full() && self.buckets.len() >= self.buckets_max {
-            let merge = |pair: &[Bucket]| {
-                let mut merged = pair[pair.len() - 1].clone();
-                merged.set_lower_bound(pair[0].get_lower_bound().to_vec());
-                merged.set_ndv(pair.iter().map(Bucket::get_ndv).sum());
-                merged
-            };
-            (self.buckets, self.depth) =
-                (self.buckets.chunks(2).map(merge).collect(), self.depth * 2);
+        let repeats = match self.last() {
+            Some((last_value, repeats)) if last_value == value => repeats,
+            _ => 0,
+        };
+
+        // All rows of one value are in one bucket, however full that gets.
+        let is_new_value = repeats == 0;
+        if is_new_value && self.is_last_full() && self.buckets.len() >= self.buckets_max {
+            self.merge_neighbours();
         }
-        if repeats == 0 && self.is_last_full() {
-            self.buckets
-                .push_mut(Bucket::default())
-                .set_lower_bound(value.to_vec());
+        if is_new_value && self.is_last_full() {
+            let bucket = self.buckets.push_mut(Bucket::default());
+            bucket.set_lower_bound(value.to_vec());
         }
+
         if let Some(last) = self.buckets.last_mut() {
             value.clone_into(last.mut_upper_bound());
             last.set_count(count);
             last.set_repeats(repeats + 1);
-            last.set_ndv(last.get_ndv() + i64::from(repeats == 0));
+            last.set_ndv(last.get_ndv() + i64::from(is_new_value));
         }
     }
 
+    /// Halves the number of buckets, and doubles their depth.
+    fn merge_neighbours(&mut self) {
+        let merge = |neighbours: &[Bucket]| {
+            let mut merged = neighbours[neighbours.len() - 1].clone();
+            merged.set_lower_bound(neighbours[0].get_lower_bound().to_vec());
+            merged.set_ndv(neighbours.iter().map(Bucket::get_ndv).sum());
+            merged
+        };
+
+        self.buckets = self.buckets.chunks(2).map(merge).collect();
+        self.depth *= 2;
+    }
+
     pub(super) fn memory(&self) -> usize {
-        self.buckets.len() * (size_of::<Bucket>() + self.last().map_or(0, |it| 2 * it.0.len()))
+        let bound_bytes = self.last().map_or(0, |(value, _)| value.len());
+
+        self.buckets.len() * (size_of::<Bucket>() + 2 * bound_bytes)
     }
 
     /// Only version 2 of the statistics has the distinct values of each bucket.
     pub(super) fn finish(mut self, version: i32) -> tipb::Histogram {
         let mut message = tipb::Histogram::default();
         message.set_ndv(self.buckets.iter().map(Bucket::get_ndv).sum());
-        self.buckets
-            .iter_mut()
-            .filter(|_| version < 2)
-            .for_each(|it| it.set_ndv(0));
+
+        if version < 2 {
+            for bucket in &mut self.buckets {
+                bucket.set_ndv(0);
+            }
+        }
         message.set_buckets(self.buckets.into());
         message
     }
@@ -171,15 +193,16 @@ mod tests {
     #[test]
     fn histogram_merges_neighbours_and_keeps_a_value_in_one_bucket() {
         let mut histogram = Histogram::new(2);
-        [1, 2, 2, 3, 4, 5, 5]
-            .iter()
-            .for_each(|it| histogram.add(&[*it]));
-        let show = |it: Bucket| {
+        for value in [1, 2, 2, 3, 4, 5, 5] {
+            histogram.add(&[value]);
+        }
+
+        let show = |bucket: Bucket| {
             (
-                it.get_lower_bound()[0]..=it.get_upper_bound()[0],
-                it.get_count(),
-                it.get_repeats(),
-                it.get_ndv(),
+                bucket.get_lower_bound()[0]..=bucket.get_upper_bound()[0],
+                bucket.get_count(),
+                bucket.get_repeats(),
+                bucket.get_ndv(),
             )
         };
         let buckets = Vec::from_iter(histogram.finish(2).buckets.into_iter().map(show));
@@ -189,8 +212,12 @@ mod tests {
     #[test]
     fn distinct_sketch_estimates_within_its_size() {
         let mut sketch = DistinctSketch::new(500);
-        (0..40_000_u32).for_each(|it| sketch.add(&(it / 2).to_le_bytes()));
-        let (size, factor) = (sketch.hashes.len() as u64, sketch.mask + 1);
+        for number in 0..40_000_u32 {
+            sketch.add(&(number / 2).to_le_bytes());
+        }
+
+        let size = sketch.hashes.len() as u64;
+        let factor = sketch.mask + 1;
         assert!(size <= 500 && (16_000..24_000).contains(&(size * factor)));
     }
 }

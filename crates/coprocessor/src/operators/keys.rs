@@ -1,22 +1,36 @@
 //! The expressions by which an operator sorts or groups, and their values as one key of bytes.
 
+use sql_expr::internal::{EvalContext, eval};
 use sql_expr::{Expr, Values, all_rows};
+use sql_types::internal::{sort_word, write_sort_key};
 use sql_types::{Collation, Context, FieldType, Result};
 use tipb::ByItem;
 
 use super::build_all;
 use crate::batch::Batch;
 
+/// The work of building a key, beside that for its strings.
+const KEY_WORK: usize = 32;
+/// A sort key usually takes up to this many times the bytes of its string, with its copy.
+const KEY_EXPANSION: usize = 5;
+
+#[derive(Clone, Copy)]
+struct Order {
+    collation: Collation,
+    descends: bool,
+}
+
 pub(super) struct Keys {
     pub(super) exprs: Vec<Expr>,
-    /// The collation of each expression, and whether it descends.
-    orders: Vec<(Collation, bool)>,
+    /// One for each expression.
+    orders: Vec<Order>,
 }
 
 /// The values of [`Keys`] for one batch.
 pub(super) struct KeyValues<'a> {
     pub(super) values: Vec<Values<'a>>,
-    orders: &'a [(Collation, bool)],
+    orders: &'a [Order],
+    /// The last key.
     key: Vec<u8>,
 }
 
@@ -27,11 +41,13 @@ impl Keys {
         schema: &[FieldType],
     ) -> Result<Keys> {
         let exprs = build_all(cx, messages, schema)?;
+        let ascending = |expr: &Expr| Order {
+            collation: expr.field_type.collation,
+            descends: false,
+        };
+
         Ok(Keys {
-            orders: exprs
-                .iter()
-                .map(|it| (it.field_type.collation, false))
-                .collect(),
+            orders: exprs.iter().map(ascending).collect(),
             exprs,
         })
     }
@@ -42,24 +58,36 @@ impl Keys {
         schema: &[FieldType],
     ) -> Result<Keys> {
         let mut keys = Keys::new(cx, items.iter().map(ByItem::get_expr), schema)?;
-        keys.orders
-            .iter_mut()
-            .zip(items)
-            .for_each(|(order, item)| order.1 = item.get_desc());
+
+        for (order, item) in keys.orders.iter_mut().zip(items) {
+            order.descends = item.get_desc();
+        }
         Ok(keys)
     }
 
+    /// Also charges the meter for the keys, which it cannot interrupt later.
     pub(super) fn eval<'a>(
         &'a mut self,
-        cx: &mut Context,
+        cx: &mut EvalContext,
         batch: &'a Batch,
     ) -> Result<KeyValues<'a>> {
-        let values = self
-            .exprs
-            .iter_mut()
-            .map(|it| it.eval(cx, &batch.columns, all_rows(batch.rows)));
+        let mut all_values = Vec::with_capacity(self.exprs.len());
+
+        for expr in &mut self.exprs {
+            let values = eval(expr, cx, &batch.columns, all_rows(batch.rows))?;
+            cx.meter.work(batch.rows * KEY_WORK)?;
+
+            if values.column.byte_count() > 0 {
+                let lengths = values.indexes().map(|row| values.column.bytes(row).len());
+                cx.meter.work(lengths.clone().sum())?;
+                cx.meter
+                    .reserve(lengths.max().unwrap_or(0) * KEY_EXPANSION)?;
+            }
+            all_values.push(values);
+        }
+
         Ok(KeyValues {
-            values: values.collect::<Result<_>>()?,
+            values: all_values,
             orders: &self.orders,
             key: Vec::new(),
         })
@@ -70,18 +98,36 @@ impl KeyValues<'_> {
     #[inline]
     pub(super) fn key(&mut self, row: usize) -> Result<&[u8]> {
         self.key.clear();
-        for (values, (collation, descends)) in self.values.iter().zip(self.orders) {
+
+        for (values, order) in self.values.iter().zip(self.orders) {
             let start = self.key.len();
-            values.get(row).write_key(*collation, &mut self.key)?;
-            if *descends {
-                self.key[start..].iter_mut().for_each(|it| *it = !*it);
+            let value_row = values.rows[row].into();
+            write_sort_key(&values.column, value_row, order.collation, &mut self.key)?;
+
+            if order.descends {
+                self.key[start..].iter_mut().for_each(|byte| *byte = !*byte);
             }
         }
         Ok(&self.key)
     }
 
+    /// Returns a number with the order of the first expression, if that is an integer, a time or a
+    /// duration. It costs much less than a key.
+    #[inline]
+    pub(super) fn first_word(&self, row: usize) -> Option<i128> {
+        let values = self.values.first()?;
+        let word = sort_word(&values.column, values.rows[row].into())?;
+
+        Some(if self.orders[0].descends { !word } else { word })
+    }
+
     /// Stores the key of a row in `last`, and returns whether that has changed it.
+    #[inline]
     pub(super) fn starts_run(&mut self, row: usize, last: &mut Vec<u8>) -> Result<bool> {
+        if self.values.is_empty() {
+            return Ok(false);
+        }
+
         let is_new = self.key(row)? != *last;
         std::mem::swap(&mut self.key, last);
         Ok(is_new)

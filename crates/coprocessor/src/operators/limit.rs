@@ -1,5 +1,6 @@
 //! The first rows of the input, or of each run of rows with equal `partition_by` values.
 
+use sql_expr::internal::EvalContext;
 use sql_types::{Context, FieldType, Result};
 
 use super::Operator;
@@ -15,6 +16,7 @@ pub(super) struct Limit {
     /// Rows beyond the limit are returned too while these equal those of the row before.
     ties_by: Keys,
     last_tie: Vec<u8>,
+    /// Whether the last row was returned, and a next one can tie with it.
     is_tied: bool,
 }
 
@@ -37,26 +39,28 @@ impl Limit {
 }
 
 impl Operator for Limit {
-    fn push(&mut self, cx: &mut Context, mut batch: Batch) -> Result<Option<Batch>> {
-        let (mut partitions, mut ties) = (
-            self.partition_by.eval(cx, &batch)?,
-            self.ties_by.eval(cx, &batch)?,
-        );
+    fn push(&mut self, cx: &mut EvalContext, batch: &mut Batch) -> Result<Option<Batch>> {
+        let mut partitions = self.partition_by.eval(cx, batch)?;
+        let mut ties = self.ties_by.eval(cx, batch)?;
+
         let mut kept = Vec::with_capacity(batch.rows);
         for row in 0..batch.rows {
             if partitions.starts_run(row, &mut self.last_partition)? {
                 self.left = self.limit;
             }
-            let is_kept =
-                (!ties.starts_run(row, &mut self.last_tie)? && self.is_tied) || self.left > 0;
-            kept.extend(is_kept.then_some(row as u16));
-            (self.left, self.is_tied) = (
-                self.left.saturating_sub(1),
-                is_kept && !ties.values.is_empty(),
-            );
+
+            let continues_tie = !ties.starts_run(row, &mut self.last_tie)? && self.is_tied;
+            let is_kept = self.left > 0 || continues_tie;
+            if is_kept {
+                kept.push(row as u16);
+            }
+
+            self.left = self.left.saturating_sub(1);
+            self.is_tied = is_kept && !ties.values.is_empty();
         }
+
         batch.retain(&kept);
-        Ok(Some(batch))
+        Ok(Some(std::mem::take(batch)))
     }
 
     fn rows_wanted(&self) -> usize {

@@ -6,6 +6,7 @@ mod keys;
 mod limit;
 mod top_n;
 
+use sql_expr::internal::{EvalContext, eval, filter, into_column};
 use sql_expr::{Expr, all_rows};
 use sql_types::{Context, Error, FieldType, Result};
 use tipb::{ExecType, Executor};
@@ -13,12 +14,18 @@ use tipb::{ExecType, Executor};
 use crate::batch::Batch;
 use crate::scan::COLUMNS_MAX;
 
+/// [`Operator::drain`] ends a batch at about this size.
+const DRAINED_BYTES_MAX: usize = 1 << 20;
+
 pub(crate) trait Operator: Send {
     /// Takes rows, and returns those that are ready.
-    fn push(&mut self, cx: &mut Context, batch: Batch) -> Result<Option<Batch>>;
+    ///
+    /// It must evaluate all its expressions before it changes itself or `batch`: see
+    /// [`Task`](crate::task::Task).
+    fn push(&mut self, cx: &mut EvalContext, batch: &mut Batch) -> Result<Option<Batch>>;
 
-    /// Returns the rows that it holds.
-    fn finish(&mut self) -> Option<Batch> {
+    /// After the last input, returns the next batch of the rows that it holds.
+    fn drain(&mut self) -> Option<Batch> {
         None
     }
 
@@ -46,7 +53,7 @@ pub(crate) fn build(
         ExecType::TypeSelection => Box::new(Selection::new(cx, executor.get_selection(), schema)?),
         ExecType::TypeProjection => {
             let exprs = build_all(cx, executor.get_Projection().get_exprs(), schema)?;
-            *schema = exprs.iter().map(|it| it.field_type.clone()).collect();
+            *schema = exprs.iter().map(|expr| expr.field_type.clone()).collect();
             Box::new(Projection(exprs))
         }
         ExecType::TypeLimit => Box::new(limit::Limit::new(cx, executor.get_limit(), schema)?),
@@ -60,6 +67,7 @@ pub(crate) fn build(
             )));
         }
     };
+
     match schema.len() {
         ..=COLUMNS_MAX => Ok(operator),
         _ => Err(Error::plan(format!(
@@ -75,7 +83,7 @@ fn build_all<'a>(
 ) -> Result<Vec<Expr>> {
     messages
         .into_iter()
-        .map(|it| Expr::build(cx, it, schema))
+        .map(|message| Expr::build(cx, message, schema))
         .collect()
 }
 
@@ -94,36 +102,47 @@ impl Selection {
     /// Marks those of the input columns that it reads.
     pub(crate) fn inputs(&self, columns: usize) -> Vec<bool> {
         let mut is_read = vec![false; columns];
-        self.0.iter().for_each(|it| it.mark_inputs(&mut is_read));
+
+        for condition in &self.0 {
+            condition.mark_inputs(&mut is_read);
+        }
         is_read
     }
 
-    pub(crate) fn select(&mut self, cx: &mut Context, batch: &Batch) -> Result<Vec<u16>> {
-        let all = all_rows(batch.rows).to_vec();
-        self.0
-            .iter_mut()
-            .try_fold(all, |rows, it| it.filter(cx, &batch.columns, &rows))
+    /// Returns the rows that pass.
+    pub(crate) fn select(&mut self, cx: &mut EvalContext, batch: &Batch) -> Result<Vec<u16>> {
+        let mut rows = all_rows(batch.rows).to_vec();
+
+        for condition in &mut self.0 {
+            rows = filter(condition, cx, &batch.columns, &rows)?;
+            if rows.is_empty() {
+                break;
+            }
+        }
+        Ok(rows)
     }
 }
 
 impl Operator for Selection {
-    fn push(&mut self, cx: &mut Context, mut batch: Batch) -> Result<Option<Batch>> {
-        batch.retain(&self.select(cx, &batch)?);
-        Ok(Some(batch))
+    fn push(&mut self, cx: &mut EvalContext, batch: &mut Batch) -> Result<Option<Batch>> {
+        let rows = self.select(cx, batch)?;
+
+        batch.retain(&rows);
+        Ok(Some(std::mem::take(batch)))
     }
 }
 
 struct Projection(Vec<Expr>);
 
 impl Operator for Projection {
-    fn push(&mut self, cx: &mut Context, Batch { columns, rows }: Batch) -> Result<Option<Batch>> {
-        let results = self
-            .0
-            .iter_mut()
-            .map(|it| it.eval(cx, &columns, all_rows(rows))?.into_column(cx));
-        Ok(Some(Batch {
-            columns: results.collect::<Result<_>>()?,
-            rows,
-        }))
+    fn push(&mut self, cx: &mut EvalContext, batch: &mut Batch) -> Result<Option<Batch>> {
+        let rows = batch.rows;
+
+        let mut columns = Vec::with_capacity(self.0.len());
+        for expr in &mut self.0 {
+            let values = eval(expr, cx, &batch.columns, all_rows(rows))?;
+            columns.push(into_column(values, &mut cx.meter)?);
+        }
+        Ok(Some(Batch { columns, rows }))
     }
 }

@@ -3,19 +3,26 @@
 //! A column that a row lacks comes from the common handle, or has its default, or is NULL.
 
 use codec::number::decode_i64;
+use sql_expr::internal::EvalContext;
 use sql_types::field_type::flag;
-use sql_types::{Column, Context, Error, FieldType, Result, datum};
+use sql_types::internal::datum_flag;
+use sql_types::{Column, Error, FieldType, Result, datum};
 use tipb::ColumnInfo;
 
 use super::row::{MARKER, Row, Slot};
 use super::{COMMIT_TS, PARTITION_ID, PHYSICAL_TABLE_ID, handle_of, table_id_of};
-use crate::batch::{Pair, Pairs};
+use crate::batch::{Pair, PairRun};
 
 /// This many rows of a usual size fit the L1 cache.
 const RUN_ROWS_MAX: usize = 64;
 
 /// Returns a column that is not in the value of a row.
 type Derive = fn(Pair<'_>) -> Result<i64>;
+
+struct DerivedColumn {
+    offset: usize,
+    derive: Derive,
+}
 
 struct StoredColumn {
     offset: usize,
@@ -29,64 +36,73 @@ struct StoredColumn {
 
 #[derive(Default)]
 pub(super) struct TableDecoder {
-    derived: Vec<(usize, Derive)>,
+    derived: Vec<DerivedColumn>,
     stored: Vec<StoredColumn>,
     last_header: Vec<u8>,
+}
+
+/// Consecutive rows of format 2 that have one header, with their keys.
+type Run<'a> = Vec<(&'a [u8], Row<'a>)>;
+
+fn derivation_of(column: &ColumnInfo) -> Option<Derive> {
+    match column.get_column_id() {
+        _ if column.get_pk_handle() => Some(|pair| Ok(decode_i64(&mut handle_of(pair.key)?)?)),
+        PARTITION_ID | PHYSICAL_TABLE_ID => Some(|pair| table_id_of(pair.key)),
+        COMMIT_TS => Some(|pair| Ok(pair.commit_ts as i64)),
+        _ => None,
+    }
 }
 
 impl StoredColumn {
     fn decode_absent(
         &self,
-        cx: &mut Context,
+        cx: &mut EvalContext,
         key: &[u8],
         field_type: &FieldType,
         to: &mut Column,
     ) -> Result<()> {
-        let found = match self.handle_position {
+        let datum = match self.handle_position {
             Some(position) => {
                 let mut handle = handle_of(key)?;
-                (0..=position).try_fold(handle, |_, _| datum::split(&mut handle))?
+                for _ in 0..position {
+                    datum::split(&mut handle)?;
+                }
+                datum::split(&mut handle)?
             }
-            None if !self.default.is_empty() => &self.default,
+            None if !self.default.is_empty() => {
+                // Each row gets a copy, however short the row is.
+                cx.meter.reserve(self.default.len())?;
+                &self.default
+            }
             None if field_type.has(flag::NOT_NULL) => {
-                return Err(Error::corrupt(format!(
-                    "a row lacks the NOT NULL column {}",
-                    self.id
-                )));
+                let reason = format!("a row lacks the NOT NULL column {}", self.id);
+                return Err(Error::corrupt(reason));
             }
-            None => &[0][..],
+            None => &[datum_flag::NULL][..],
         };
-        cx.take_bytes(found.len())?;
-        datum::decode(found, field_type, &cx.zone, to)
+
+        datum::decode(datum, field_type, &cx.zone, to)
     }
 }
 
 impl TableDecoder {
     pub(super) fn new(columns: &[ColumnInfo], primary_ids: &[i64]) -> TableDecoder {
-        let (mut derived, mut stored) = (Vec::<(usize, Derive)>::new(), Vec::new());
+        let mut decoder = TableDecoder::default();
+
         for (offset, column) in columns.iter().enumerate() {
-            match column.get_column_id() {
-                _ if column.get_pk_handle() => {
-                    derived.push((offset, |it| Ok(decode_i64(&mut handle_of(it.key)?)?)))
-                }
-                PARTITION_ID | PHYSICAL_TABLE_ID => {
-                    derived.push((offset, |it| table_id_of(it.key)))
-                }
-                COMMIT_TS => derived.push((offset, |it| Ok(it.commit_ts as i64))),
-                id => stored.push(StoredColumn {
+            let id = column.get_column_id();
+            match derivation_of(column) {
+                Some(derive) => decoder.derived.push(DerivedColumn { offset, derive }),
+                None => decoder.stored.push(StoredColumn {
                     offset,
                     id,
                     slot: Slot::Absent,
-                    handle_position: primary_ids.iter().position(|it| *it == id),
+                    handle_position: primary_ids.iter().position(|primary| *primary == id),
                     default: column.get_default_val().to_vec(),
                 }),
             }
         }
-        TableDecoder {
-            derived,
-            stored,
-            last_header: Vec::new(),
-        }
+        decoder
     }
 
     pub(super) fn reads_values(&self) -> bool {
@@ -95,80 +111,103 @@ impl TableDecoder {
 
     /// Keeps the marked columns, and returns a decoder for the others.
     pub(super) fn split_off(&mut self, is_marked: &[bool]) -> TableDecoder {
+        let derived = self
+            .derived
+            .extract_if(.., |column| !is_marked[column.offset]);
+        let stored = self
+            .stored
+            .extract_if(.., |column| !is_marked[column.offset]);
+
         TableDecoder {
-            derived: self.derived.extract_if(.., |it| !is_marked[it.0]).collect(),
-            stored: self
-                .stored
-                .extract_if(.., |it| !is_marked[it.offset])
-                .collect(),
+            derived: derived.collect(),
+            stored: stored.collect(),
             last_header: Vec::new(),
         }
     }
 
     pub(super) fn decode(
         &mut self,
-        cx: &mut Context,
-        (pairs, rows): (&Pairs, &[u16]),
+        cx: &mut EvalContext,
+        pairs: PairRun<'_>,
+        rows: &[u16],
         schema: &[FieldType],
         to: &mut [Column],
     ) -> Result<()> {
-        let mut run = Vec::with_capacity(rows.len().min(RUN_ROWS_MAX));
-        for pair in rows.iter().map(|row| pairs.get((*row).into())) {
-            for (offset, derive) in &self.derived {
-                to[*offset].push_word(derive(pair)? as u64);
+        let selected = || rows.iter().map(|row| pairs.get((*row).into()));
+
+        for column in &self.derived {
+            for pair in selected() {
+                to[column.offset].push_word((column.derive)(pair)? as u64);
             }
-            match pair.value {
-                _ if self.stored.is_empty() => {}
-                [MARKER, ..] => {
-                    let row = Row::parse(pair.value)?;
-                    if row.header != self.last_header {
-                        self.decode_run(cx, &mut run, schema, to)?;
-                        row.header.clone_into(&mut self.last_header);
-                        self.stored
-                            .iter_mut()
-                            .for_each(|it| it.slot = row.find(it.id));
-                    } else if run.len() == RUN_ROWS_MAX {
-                        self.decode_run(cx, &mut run, schema, to)?;
-                    }
-                    run.push((pair.key, row));
-                }
-                _ => {
-                    self.decode_run(cx, &mut run, schema, to)?;
-                    self.decode_format_1(cx, pair, schema, to)?;
-                }
+        }
+        if self.stored.is_empty() {
+            return Ok(());
+        }
+
+        let mut run = Run::with_capacity(rows.len().min(RUN_ROWS_MAX));
+        for pair in selected() {
+            if pair.value.first() != Some(&MARKER) {
+                self.decode_run(cx, &mut run, schema, to)?;
+                self.decode_format_1(cx, pair, schema, to)?;
+                continue;
             }
+
+            let row = Row::parse(pair.value)?;
+            if row.header != self.last_header {
+                self.decode_run(cx, &mut run, schema, to)?;
+                self.find_slots(cx, &row)?;
+            } else if run.len() == RUN_ROWS_MAX {
+                self.decode_run(cx, &mut run, schema, to)?;
+            }
+            run.push((pair.key, row));
         }
         self.decode_run(cx, &mut run, schema, to)
     }
 
-    /// Takes keys with rows of format 2 that have the last header, and decodes them by column.
+    fn find_slots(&mut self, cx: &mut EvalContext, row: &Row<'_>) -> Result<()> {
+        cx.meter.work(self.stored.len() * row.header.len())?;
+
+        row.header.clone_into(&mut self.last_header);
+        for column in &mut self.stored {
+            column.slot = row.find(column.id);
+        }
+        Ok(())
+    }
+
+    /// Decodes the rows of a run by column, and empties it.
     fn decode_run(
         &self,
-        cx: &mut Context,
-        run: &mut Vec<(&[u8], Row<'_>)>,
+        cx: &mut EvalContext,
+        run: &mut Run<'_>,
         schema: &[FieldType],
         to: &mut [Column],
     ) -> Result<()> {
         if run.is_empty() {
             return Ok(());
         }
+
         let cells = &mut [&[][..]; RUN_ROWS_MAX][..run.len()];
         for column in &self.stored {
-            let (field_type, to) = (&schema[column.offset], &mut to[column.offset]);
+            let field_type = &schema[column.offset];
+            let to = &mut to[column.offset];
+
             match column.slot {
                 Slot::Value(index) => {
                     // A lazy iterator over the cells would cost a call for each.
                     for (cell, (_, row)) in cells.iter_mut().zip(&*run) {
                         *cell = row.cell(index)?;
                     }
-                    datum::decode_cells(cells.iter().copied().map(Ok), field_type, &cx.zone, to)?
+                    datum::decode_cells(cells.iter().copied().map(Ok), field_type, &cx.zone, to)?;
                 }
                 Slot::Null => run.iter().for_each(|_| to.push_null()),
-                Slot::Absent => run
-                    .iter()
-                    .try_for_each(|(key, _)| column.decode_absent(cx, key, field_type, to))?,
+                Slot::Absent => {
+                    for (key, _) in &*run {
+                        column.decode_absent(cx, key, field_type, to)?;
+                    }
+                }
             }
         }
+
         run.clear();
         Ok(())
     }
@@ -176,22 +215,29 @@ impl TableDecoder {
     /// The row has a datum with the id before each value, or a single NULL.
     fn decode_format_1(
         &self,
-        cx: &mut Context,
+        cx: &mut EvalContext,
         pair: Pair<'_>,
         schema: &[FieldType],
         to: &mut [Column],
     ) -> Result<()> {
-        let (mut rest, mut cells) = (pair.value, Vec::new());
-        while !rest.is_empty() && !datum::is_null(pair.value) {
-            cells.push((
-                datum::integer(datum::split(&mut rest)?)? as i64,
-                datum::split(&mut rest)?,
-            ));
+        let mut rest = if datum::is_null(pair.value) {
+            &[]
+        } else {
+            pair.value
+        };
+        let mut cells = Vec::new();
+        while !rest.is_empty() {
+            let id = datum::integer(datum::split(&mut rest)?)? as i64;
+            cells.push((id, datum::split(&mut rest)?));
         }
+        cx.meter.work(self.stored.len() * cells.len())?;
+
         for column in &self.stored {
-            let (field_type, to) = (&schema[column.offset], &mut to[column.offset]);
+            let field_type = &schema[column.offset];
+            let to = &mut to[column.offset];
+
             match cells.iter().find(|(id, _)| *id == column.id) {
-                Some((_, found)) => datum::decode(found, field_type, &cx.zone, to)?,
+                Some((_, datum)) => datum::decode(datum, field_type, &cx.zone, to)?,
                 None => column.decode_absent(cx, pair.key, field_type, to)?,
             }
         }

@@ -20,6 +20,11 @@ const IMPORT_SST: &[Served] = &[
     ("MultiIngest", ""),
     ("DuplicateDetect", ""),
     ("SuspendImportRPC", "for at most 6 hours"),
+    (
+        "AddForcePartitionRange",
+        "a hint for compactions, which is checked and has no effect",
+    ),
+    ("RemoveForcePartitionRange", "checked, and has no effect"),
 ];
 
 const BACKUP: &[Served] = &[(

@@ -1,15 +1,16 @@
 //! Hashes, checksums and UUIDs.
 
 use openssl::hash::{MessageDigest, hash};
-use sql_types::{Context, Decimal, Error, Result, code};
-use tipb::ScalarFuncSig as Sig;
+use sql_types::{Decimal, Error, Result, code};
 
-use crate::call::Call;
-use crate::expr::Expr;
-use crate::types::{Int, Str};
+use crate::context::EvalContext;
 
-/// The Unix epoch on the clock of UUIDs, which counts 100 ns from 1582.
-const UUID_UNIX_EPOCH: u64 = 122_192_928_000_000_000;
+/// The clock of UUIDs counts ticks of 100 ns from 1582.
+const TICKS_PER_MILLISECOND: u64 = 10_000;
+const UNIX_EPOCH_TICKS: u64 = 122_192_928_000_000_000;
+
+/// Where the text of a UUID has its hyphens.
+const HYPHEN_OFFSETS: [usize; 4] = [8, 13, 18, 23];
 
 fn digest(algorithm: MessageDigest, bytes: &[u8]) -> Result<String> {
     hash(algorithm, bytes)
@@ -17,7 +18,16 @@ fn digest(algorithm: MessageDigest, bytes: &[u8]) -> Result<String> {
         .map_err(|error| Error::sql(code::UNKNOWN, error.to_string()))
 }
 
-fn sha2(_: &mut Context, bytes: &[u8], bits: i64) -> Result<Option<String>> {
+pub(crate) fn md5(bytes: &[u8]) -> Result<String> {
+    digest(MessageDigest::md5(), bytes)
+}
+
+pub(crate) fn sha1(bytes: &[u8]) -> Result<String> {
+    digest(MessageDigest::sha1(), bytes)
+}
+
+/// Any other length gives NULL, without a warning.
+pub(crate) fn sha2(bytes: &[u8], bits: i64) -> Result<Option<String>> {
     let algorithm = match bits {
         224 => MessageDigest::sha224(),
         0 | 256 => MessageDigest::sha256(),
@@ -25,100 +35,98 @@ fn sha2(_: &mut Context, bytes: &[u8], bits: i64) -> Result<Option<String>> {
         512 => MessageDigest::sha512(),
         _ => return Ok(None),
     };
+
     digest(algorithm, bytes).map(Some)
 }
 
-fn uncompressed_length(cx: &mut Context, bytes: &[u8]) -> Result<i64> {
-    match *bytes {
-        [a, b, c, d, _, ..] => return Ok(u32::from_le_bytes([a, b, c, d]).into()),
-        [] => {}
-        _ => cx.warn(Error::sql(code::ZLIB_DATA, "ZLIB: Input data corrupted")),
+pub(crate) fn crc32(bytes: &[u8]) -> u64 {
+    crc32fast::hash(bytes).into()
+}
+
+/// The result of COMPRESS starts with the uncompressed length, and has at least one more byte.
+pub(crate) fn uncompressed_length(cx: &mut EvalContext, bytes: &[u8]) -> u64 {
+    if let Some((length, [_, ..])) = bytes.split_first_chunk() {
+        return u32::from_le_bytes(*length).into();
     }
-    Ok(0)
+
+    if !bytes.is_empty() {
+        cx.warn(Error::sql(code::ZLIB_DATA, "ZLIB: Input data corrupted"));
+    }
+    0
 }
 
 /// Returns a UUID of version 1, with a random clock sequence and node.
-fn new_uuid(cx: &Context) -> String {
+pub(crate) fn new_uuid(cx: &mut EvalContext) -> String {
+    /// Marks the layout of RFC 9562.
+    const VARIANT_BIT: u16 = 1 << 15;
+    /// Marks a node that is no network address.
+    const MULTICAST_BIT: u64 = 1 << 40;
+
     cx.is_volatile.set(true);
-    let (time, random) = (
-        cx.clock.unix_millis() * 10_000 + UUID_UNIX_EPOCH,
-        cx.rng.u64(),
-    );
-    let (low, middle, high) = (time as u32, (time >> 32) as u16, time >> 48);
-    let (sequence, node) = (random as u16 >> 2 | 0x8000, random >> 16 | 1 << 40);
+
+    let ticks = cx.clock.unix_millis() * TICKS_PER_MILLISECOND + UNIX_EPOCH_TICKS;
+    let low = ticks as u32;
+    let middle = (ticks >> 32) as u16;
+    let high = ticks >> 48;
+
+    let random = cx.rng.u64();
+    let sequence = (random as u16 >> 2) | VARIANT_BIT;
+    let node = (random >> 16) | MULTICAST_BIT;
+
     format!("{low:08x}-{middle:04x}-1{high:03x}-{sequence:04x}-{node:012x}")
 }
 
-/// Returns the version of a UUID, and its first half.
-fn parse_uuid(text: &[u8]) -> Result<(i64, u64)> {
+/// The first half of a UUID, which has its version and its time.
+struct UuidHead {
+    /// The first two groups of its text.
+    first_48_bits: u64,
+    version: u64,
+    last_12_bits: u64,
+}
+
+/// The hyphens are optional, and braces may surround the digits.
+fn parse_uuid(text: &[u8]) -> Result<UuidHead> {
     let mut digits = match text {
         [b'{', inner @ .., b'}'] => inner.to_vec(),
         _ => text.to_vec(),
     };
-    if digits.len() == 36 && [8, 13, 18, 23].iter().all(|at| digits[*at] == b'-') {
-        digits.retain(|it| *it != b'-');
+    if digits.len() == 36 && HYPHEN_OFFSETS.iter().all(|offset| digits[*offset] == b'-') {
+        digits.retain(|byte| *byte != b'-');
     }
-    let wrong = |_| {
-        Error::sql(
-            code::WRONG_VALUE_FOR_FUNCTION,
-            format!("Incorrect UUID value: '{}'", text.escape_ascii()),
-        )
+
+    let Ok(bytes) = hex::FromHex::from_hex(digits) else {
+        let message = format!("Incorrect UUID value: '{}'", text.escape_ascii());
+        return Err(Error::sql(code::WRONG_VALUE_FOR_FUNCTION, message));
     };
-    let bits = u128::from_be_bytes(hex::FromHex::from_hex(digits).map_err(wrong)?);
-    Ok(((bits >> 76 & 15) as i64, (bits >> 64) as u64))
+
+    let head = (u128::from_be_bytes(bytes) >> 64) as u64;
+    Ok(UuidHead {
+        first_48_bits: head >> 16,
+        version: head >> 12 & 0xf,
+        last_12_bits: head & 0xfff,
+    })
 }
 
-fn uuid_timestamp(_: &mut Context, text: &[u8]) -> Result<Option<Decimal>> {
-    let ticks = match parse_uuid(text)? {
-        (1, it) => (it & 0xfff) << 48 | (it >> 16 & 0xffff) << 32 | it >> 32,
-        (6, it) => it >> 16 << 12 | it & 0xfff,
-        (7, it) => (it >> 16) * 10_000 + UUID_UNIX_EPOCH,
+pub(crate) fn uuid_version(text: &[u8]) -> Result<u64> {
+    Ok(parse_uuid(text)?.version)
+}
+
+/// Returns the Unix time in a UUID, or NULL if its version has none.
+pub(crate) fn uuid_timestamp(text: &[u8]) -> Result<Option<Decimal>> {
+    let head = parse_uuid(text)?;
+
+    let ticks = match head.version {
+        // Version 1 has the low part of the time first.
+        1 => {
+            let low = head.first_48_bits >> 16;
+            let middle = head.first_48_bits & 0xffff;
+            head.last_12_bits << 48 | middle << 32 | low
+        }
+        6 => head.first_48_bits << 12 | head.last_12_bits,
+        7 => head.first_48_bits * TICKS_PER_MILLISECOND + UNIX_EPOCH_TICKS,
         _ => return Ok(None),
     };
-    Ok(Some(Decimal::new(
-        (i128::from(ticks) - i128::from(UUID_UNIX_EPOCH)) / 10,
-        6,
-    )))
-}
 
-pub(super) fn build(call: Call) -> Result<Expr> {
-    match call.sig {
-        Sig::MD5 => call.unary(Str, |_, it| digest(MessageDigest::md5(), it)),
-        Sig::SHA1 => call.unary(Str, |_, it| digest(MessageDigest::sha1(), it)),
-        Sig::SHA2 => call.binary((Str, Int), sha2),
-        Sig::CRC32 => call.map(Str, |it| crc32fast::hash(it) as usize),
-        Sig::UncompressedLength => call.unary(Str, uncompressed_length),
-        Sig::UUID => call
-            .takes(0.., &[], &[])?
-            .nullable(|cx, _| Ok(new_uuid(cx))),
-        Sig::UUIDVersion => call.unary(Str, |_, it| Ok(parse_uuid(it)?.0)),
-        Sig::UUIDTimestamp => call.unary(Str, uuid_timestamp),
-        sig => Err(Error::plan(format!(
-            "the function {sig:?} is not supported; add its name to mysql.expr_pushdown_blacklist"
-        ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use runtime::{Rng, Stepper};
-
-    use super::*;
-
-    /// The examples of RFC 9562, appendix A.
-    #[test]
-    fn uuids_have_their_versions_and_times() {
-        let mut cx = Context::new(Stepper::new(0).clock(), Rng::from_seed(0));
-        let time = Some(Decimal::new(1_645_557_742, 0));
-        for (text, version, time) in [
-            ("C232AB00-9414-11EC-B3C8-9F6BDECED846", 1, time.clone()),
-            ("{1EC9414C-232A-6B00-B3C8-9F6BDECED846}", 6, time.clone()),
-            ("017F22E279B07CC398C4DC0C0C07398F", 7, time),
-            ("919108f7-52d1-4320-9bac-f847db4148a8", 4, None),
-        ] {
-            assert_eq!(parse_uuid(text.as_bytes()).unwrap().0, version);
-            assert_eq!(uuid_timestamp(&mut cx, text.as_bytes()), Ok(time));
-            assert!(parse_uuid(&text.as_bytes()[1..]).is_err());
-        }
-    }
+    let unix_micros = (i128::from(ticks) - i128::from(UNIX_EPOCH_TICKS)) / 10;
+    Ok(Some(Decimal::new(unix_micros, 6)))
 }

@@ -1,242 +1,384 @@
 //! The JSON functions. A NULL document or path gives NULL, and a NULL value is JSON's null.
 
-use std::collections::BTreeMap;
-
+use sql_types::internal::Meter;
+use sql_types::internal::json::{self, Document, JsonRef, Member};
 use sql_types::json::{Edit, Path};
-use sql_types::{Context, Error, Json, Result, code};
-use tipb::ScalarFuncSig as Sig;
+use sql_types::{Error, Json, Result, Value, code};
 
-use crate::call::{Call, Prepared, Row};
-use crate::expr::Expr;
-use crate::types::{Any, Arg as _, Doc, Str};
+use crate::cache::Cache;
+use crate::call::Call;
+use crate::context::EvalContext;
+use crate::params::{JsonOut, NodeState, Omittable, Rest, RestPairs};
 
-/// The last path of each argument.
-struct Paths(Vec<Prepared<Path>>);
+type Text = &'static [u8];
+type Doc = JsonRef<'static>;
+
+/// The most memory of a parsed path for each byte of its text.
+const PATH_BYTES_PER_BYTE: usize = 32;
+/// The work of comparing two values, beside that for their bytes.
+const COMPARISON_WORK: usize = 16;
+
+/// Appends a result.
+fn output(value: JsonRef<'_>, meter: &mut Meter, out: JsonOut<'_>) -> Result<()> {
+    meter.reserve(value.size())?;
+
+    value.write(out.0);
+    Ok(())
+}
+
+/// The last value of each path of a call.
+pub(crate) struct Paths(Vec<Cache<Path>>);
+
+impl NodeState for Paths {
+    fn new(call: &mut Call) -> Result<Paths> {
+        Ok(Paths(call.args.iter().map(|_| Cache::default()).collect()))
+    }
+}
 
 impl Paths {
-    fn get(&mut self, row: Row<'_>, arg: usize) -> Result<&Path> {
-        self.0.resize_with(row.len(), Prepared::new);
-        self.0[arg].get([row.at(arg, Str), b""], || Path::parse(row.at(arg, Str)))
-    }
-
-    /// Returns whether the document or a path is NULL. Every `step`-th further argument is a path.
-    /// Like TiDB, it first parses the paths before a NULL one, and passes them to `check`.
-    fn has_null(
-        &mut self,
-        row: Row<'_>,
-        step: usize,
-        check: impl Fn(&Path) -> Result<()>,
-    ) -> Result<bool> {
-        let paths = (1..row.len()).step_by(step);
-        let Some(null) = [0]
-            .into_iter()
-            .chain(paths)
-            .find(|arg| row.at(*arg, Any).is_null())
-        else {
-            return Ok(false);
+    /// Returns the path with this index among the paths of the call.
+    #[inline]
+    fn get(&mut self, index: usize, text: &[u8], meter: &mut Meter) -> Result<&Path> {
+        let parse = |meter: &mut Meter| {
+            meter.reserve(text.len() * PATH_BYTES_PER_BYTE)?;
+            Path::parse(text)
         };
-        (1..null)
-            .step_by(step)
-            .try_for_each(|arg| check(self.get(row, arg)?))?;
-        Ok(true)
+
+        Ok(self.0[index].get(meter, text, &[], parse)?)
     }
 
-    /// Returns the value at the path in an optional argument.
+    /// Returns whether a path is NULL. Like TiDB, it first parses the paths before that one, so
+    /// JSON_EXTRACT(j, 'bad', NULL) is an error and JSON_EXTRACT(j, NULL, 'bad') is NULL.
+    fn has_null<'a>(
+        &mut self,
+        texts: impl Iterator<Item = Option<&'a [u8]>>,
+        meter: &mut Meter,
+    ) -> Result<bool> {
+        for (index, text) in texts.enumerate() {
+            match text {
+                Some(text) => self.get(index, text, meter)?,
+                None => return Ok(true),
+            };
+        }
+        Ok(false)
+    }
+
+    /// Returns the value at an optional path.
     fn narrow<'a>(
         &mut self,
-        document: &'a Json,
-        row: Row<'_>,
-        arg: usize,
-    ) -> Result<Option<&'a Json>> {
-        match arg < row.len() {
-            true => Ok(self.get(row, arg)?.single()?.select(document).pop()),
-            false => Ok(Some(document)),
+        document: JsonRef<'a>,
+        path: Omittable<&[u8]>,
+        meter: &mut Meter,
+    ) -> Result<Option<JsonRef<'a>>> {
+        match path.0 {
+            Some(text) => json::find(document, self.get(0, text, meter)?),
+            None => Ok(Some(document)),
         }
     }
 
-    fn extract(&mut self, cx: &Context, row: Row<'_>) -> Result<Option<Json>> {
-        if self.has_null(row, 1, |_| Ok(()))? {
+    /// The matches form an array, except that of a single path without a wildcard.
+    pub(crate) fn extract(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        paths: Rest<'_, Text>,
+        out: JsonOut<'_>,
+    ) -> Result<Option<()>> {
+        let meter = &mut cx.meter;
+
+        let mut found = Vec::new();
+        for (index, text) in paths.iter().enumerate() {
+            let Some(text) = text else {
+                return Ok(None);
+            };
+            let path = self.get(index, text, meter)?;
+
+            if paths.len() == 1 && !path.is_multi_valued() {
+                let value = json::find(document, path)?;
+                return value.map(|value| output(value, meter, out)).transpose();
+            }
+            found.extend(json::select(document, path, meter)?);
+        }
+
+        if found.is_empty() {
             return Ok(None);
         }
-        cx.check_size(row.at(0, Any).memory() * row.len())?;
-        let (document, mut found) = (row.at(0, Doc)?, Vec::new());
-        for arg in 1..row.len() {
-            found.extend(self.get(row, arg)?.select(&document).into_iter().cloned());
-        }
-        let is_single = row.len() == 2 && !self.get(row, 1)?.is_multi_valued();
-        Ok(if is_single || found.is_empty() {
-            found.pop()
-        } else {
-            Some(Json::Array(found))
-        })
+        json::write_array(&found, meter, out.0).map(Some)
     }
-}
 
-fn value(row: Row<'_>, arg: usize) -> Result<Json> {
-    row.get(arg, Doc).unwrap_or(Ok(Json::Null))
-}
+    /// A scalar has the length 1.
+    pub(crate) fn length(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        path: Omittable<&[u8]>,
+    ) -> Result<Option<usize>> {
+        let Some(value) = self.narrow(document, path, &mut cx.meter)? else {
+            return Ok(None);
+        };
 
-fn edit(call: Call, edit: Edit) -> Result<Expr> {
-    let mut paths = Paths(Vec::new());
-    call.takes(3.., &[Doc::TYPE], &[Str::TYPE, Doc::TYPE])?
-        .nullable(move |_, row| {
-            let check = |path: &Path| match edit {
-                Edit::Append => path.single().map(drop),
-                _ => Ok(()),
+        Ok(Some(value.container()?.map_or(1, json::Container::count)))
+    }
+
+    pub(crate) fn contains(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        wanted: JsonRef<'_>,
+        path: Omittable<&[u8]>,
+    ) -> Result<Option<bool>> {
+        let Some(value) = self.narrow(document, path, &mut cx.meter)? else {
+            return Ok(None);
+        };
+
+        json::contains(value, wanted, &mut cx.meter).map(Some)
+    }
+
+    pub(crate) fn remove(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        paths: Rest<'_, Text>,
+        out: JsonOut<'_>,
+    ) -> Result<Option<()>> {
+        let meter = &mut cx.meter;
+        if self.has_null(paths.iter(), meter)? {
+            return Ok(None);
+        }
+
+        let mut edited = Edited::new(document, meter);
+        for (index, text) in paths.iter().flatten().enumerate() {
+            let path = self.get(index, text, meter)?;
+            let changed = json::remove(edited.root(), path, meter)?;
+            edited.update(changed, meter)?;
+        }
+        output(edited.root(), meter, out).map(Some)
+    }
+
+    /// Applies pairs of a path and a value from left to right.
+    fn edit(
+        &mut self,
+        edit: Edit,
+        meter: &mut Meter,
+        document: JsonRef<'_>,
+        changes: RestPairs<'_, Text, Doc>,
+        out: JsonOut<'_>,
+    ) -> Result<Option<()>> {
+        // JSON_ARRAY_APPEND takes its paths one by one, and the others take all at first.
+        if edit != Edit::Append && self.has_null(changes.iter().map(|(path, _)| path), meter)? {
+            return Ok(None);
+        }
+
+        let mut edited = Edited::new(document, meter);
+        for (index, (text, value)) in changes.iter().enumerate() {
+            let Some(text) = text else {
+                return Ok(None);
             };
-            if paths.has_null(row, 2, check)? {
-                return Ok(None);
-            }
-            let mut document = row.at(0, Doc)?;
-            for arg in (1..row.len()).step_by(2) {
-                paths
-                    .get(row, arg)?
-                    .edit(&mut document, edit, value(row, arg + 1)?)?;
-            }
-            Ok(Some(document))
-        })
-}
+            let path = self.get(index, text, meter)?;
 
-fn contains(outer: &Json, inner: &Json) -> bool {
-    match (outer, inner) {
-        (Json::Object(members), Json::Object(wanted)) => wanted
-            .iter()
-            .all(|(key, inner)| members.get(key).is_some_and(|it| contains(it, inner))),
-        (Json::Array(_), Json::Array(wanted)) => wanted.iter().all(|it| contains(outer, it)),
-        (Json::Array(elements), _) => elements.iter().any(|it| contains(it, inner)),
-        _ => outer.compare(inner).is_eq(),
+            let value = value.unwrap_or(JsonRef::NULL);
+            let changed = json::edit(edited.root(), path, edit, value, meter)?;
+            edited.update(changed, meter)?;
+        }
+
+        json::check_depth(edited.root(), meter)?;
+        output(edited.root(), meter, out).map(Some)
+    }
+
+    pub(crate) fn set(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        changes: RestPairs<'_, Text, Doc>,
+        out: JsonOut<'_>,
+    ) -> Result<Option<()>> {
+        self.edit(Edit::Set, &mut cx.meter, document, changes, out)
+    }
+
+    pub(crate) fn insert(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        changes: RestPairs<'_, Text, Doc>,
+        out: JsonOut<'_>,
+    ) -> Result<Option<()>> {
+        self.edit(Edit::Insert, &mut cx.meter, document, changes, out)
+    }
+
+    pub(crate) fn replace(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        changes: RestPairs<'_, Text, Doc>,
+        out: JsonOut<'_>,
+    ) -> Result<Option<()>> {
+        self.edit(Edit::Replace, &mut cx.meter, document, changes, out)
+    }
+
+    pub(crate) fn array_append(
+        &mut self,
+        cx: &mut EvalContext,
+        document: JsonRef<'_>,
+        changes: RestPairs<'_, Text, Doc>,
+        out: JsonOut<'_>,
+    ) -> Result<Option<()>> {
+        self.edit(Edit::Append, &mut cx.meter, document, changes, out)
     }
 }
 
-/// Merges adjacent objects, and concatenates all else.
-fn merge(values: Vec<Json>) -> Json {
-    let mut merged = Vec::new();
-    for value in values {
-        match (merged.last_mut(), value) {
-            (Some(Json::Object(members)), Json::Object(more)) => {
-                for (key, new) in more {
-                    let both = members.remove(&key).into_iter().chain([new]).collect();
-                    members.insert(key, merge(both));
-                }
-            }
-            (_, value) => merged.push(value),
+/// A document during a series of changes. Only its last version takes memory.
+struct Edited<'a> {
+    original: JsonRef<'a>,
+    changed: Option<Document>,
+    /// The free memory before the first change.
+    bytes_left: usize,
+}
+
+impl<'a> Edited<'a> {
+    fn new(original: JsonRef<'a>, meter: &Meter) -> Edited<'a> {
+        Edited {
+            original,
+            changed: None,
+            bytes_left: meter.bytes_left,
         }
     }
-    match <[Json; 1]>::try_from(merged) {
-        Ok([only]) => only,
-        Err(all) => Json::Array(all.into_iter().flat_map(Json::into_elements).collect()),
+
+    fn root(&self) -> JsonRef<'_> {
+        self.changed.as_ref().map_or(self.original, Document::root)
+    }
+
+    /// `None` leaves it as it is.
+    fn update(&mut self, changed: Option<Document>, meter: &mut Meter) -> Result<()> {
+        if let Some(document) = changed {
+            document.keep_only(self.bytes_left, meter)?;
+            self.changed = Some(document);
+        }
+        Ok(())
     }
 }
 
-/// Applies a patch by RFC 7396.
-fn patched(target: Json, patch: Json) -> Json {
-    let (mut members, changes) = match (target, patch) {
-        (Json::Object(members), Json::Object(changes)) => (members, changes),
-        (_, Json::Object(changes)) => (BTreeMap::new(), changes),
-        (_, other) => return other,
+pub(crate) fn merge(
+    cx: &mut EvalContext,
+    documents: Rest<'_, Doc>,
+    out: JsonOut<'_>,
+) -> Result<Option<()>> {
+    let Some(documents) = documents.iter().collect::<Option<Vec<_>>>() else {
+        return Ok(None);
     };
-    for (key, change) in changes {
-        let old = members.remove(&key).unwrap_or_default();
-        members.extend((change != Json::Null).then(|| (key, patched(old, change))));
+    cx.warn(Error::sql(
+        code::DEPRECATED,
+        "JSON_MERGE is deprecated and will be removed in a future release.",
+    ));
+
+    let merged = json::merge_preserve(&documents, &mut cx.meter)?;
+    output(merged.root(), &mut cx.meter, out).map(Some)
+}
+
+/// A patch that is not an object replaces all before it, even NULL: `NULL` and `1` give `1`.
+pub(crate) fn merge_patch(
+    cx: &mut EvalContext,
+    documents: Rest<'_, Doc>,
+    out: JsonOut<'_>,
+) -> Result<Option<()>> {
+    let meter = &mut cx.meter;
+
+    let mut first = 0;
+    for (index, document) in documents.iter().enumerate() {
+        if document
+            .map(JsonRef::object)
+            .transpose()?
+            .flatten()
+            .is_none()
+        {
+            first = index;
+        }
     }
-    Json::Object(members)
-}
-
-fn merge_patch(_: &mut Context, row: Row<'_>) -> Result<Option<Json>> {
-    row.rest(1, Doc)
-        .try_fold(row.get(0, Doc).transpose()?, |target, patch| {
-            Ok(match patch.transpose()? {
-                Some(patch @ Json::Object(_)) => target.map(|it| patched(it, patch)),
-                other => other,
-            })
-        })
-}
-
-fn object(_: &mut Context, row: Row<'_>) -> Result<Json> {
-    let null_key = || {
-        Error::sql(
-            code::JSON_NULL_KEY,
-            "JSON documents may not contain NULL member names.",
-        )
+    let Some(target) = documents.get(first) else {
+        return Ok(None);
     };
-    let member = |arg| {
-        Ok((
-            row.get(arg, Str).ok_or_else(null_key)?.to_vec(),
-            value(row, arg + 1)?,
-        ))
+
+    let mut edited = Edited::new(target, meter);
+    for patch in documents.iter().skip(first + 1).flatten() {
+        let patched = json::merge_patch(edited.root(), patch, meter)?;
+        edited.update(Some(patched), meter)?;
+    }
+    output(edited.root(), meter, out).map(Some)
+}
+
+pub(crate) fn object(
+    cx: &mut EvalContext,
+    pairs: RestPairs<'_, Text, Doc>,
+    out: JsonOut<'_>,
+) -> Result<()> {
+    let mut members = Vec::new();
+    for (key, value) in pairs.iter() {
+        let Some(key) = key else {
+            let message = "JSON documents may not contain NULL member names.";
+            return Err(Error::sql(code::JSON_NULL_KEY, message));
+        };
+        let value = value.unwrap_or(JsonRef::NULL);
+        members.push(Member { key, value });
+    }
+
+    let start = out.0.len();
+    json::write_object(members, &mut cx.meter, out.0)?;
+    json::check_depth(JsonRef::new(&out.0[start..]), &mut cx.meter)
+}
+
+pub(crate) fn array(cx: &mut EvalContext, values: Rest<'_, Doc>, out: JsonOut<'_>) -> Result<()> {
+    let elements = Vec::from_iter(values.iter().map(|value| value.unwrap_or(JsonRef::NULL)));
+
+    let start = out.0.len();
+    json::write_array(&elements, &mut cx.meter, out.0)?;
+    json::check_depth(JsonRef::new(&out.0[start..]), &mut cx.meter)
+}
+
+/// It changes only a text between double quotes, which must be a valid string.
+pub(crate) fn unquote(text: &[u8], out: &mut Vec<u8>) -> Result<()> {
+    let [b'"', escaped @ .., b'"'] = text else {
+        out.extend_from_slice(text);
+        return Ok(());
     };
-    (0..row.len())
-        .step_by(2)
-        .map(member)
-        .collect::<Result<_>>()
-        .map(Json::Object)
+
+    json::check_syntax(text)?;
+    json::unescape(escaped, out);
+    Ok(())
 }
 
-fn unquote(_: &mut Context, text: &[u8]) -> Result<Vec<u8>> {
-    match matches!(text, [b'"', .., b'"'])
-        .then(|| Json::parse(text))
-        .transpose()?
-    {
-        Some(Json::String(inner)) => Ok(inner),
-        _ => Ok(text.to_vec()),
-    }
+pub(crate) fn type_name(document: JsonRef<'_>) -> Result<&'static str> {
+    let (_, name) = document.view()?.rank_and_name();
+
+    Ok(name)
 }
 
-pub(super) fn build(call: Call) -> Result<Expr> {
-    let (mut paths, doc, text) = (Paths(Vec::new()), Doc::TYPE, Str::TYPE);
-    match call.sig {
-        Sig::JsonExtractSig => call
-            .takes(2.., &[doc], &[text])?
-            .nullable(move |cx, row| paths.extract(cx, row)),
-        Sig::JsonUnquoteSig => call.unary(Str, unquote),
-        Sig::JsonTypeSig => call.unary(Doc, |_, it| Ok(it?.rank_and_name().1)),
-        Sig::JsonSetSig => edit(call, Edit::Set),
-        Sig::JsonInsertSig => edit(call, Edit::Insert),
-        Sig::JsonReplaceSig => edit(call, Edit::Replace),
-        Sig::JsonArrayAppendSig => edit(call, Edit::Append),
-        Sig::JsonRemoveSig => call.takes(2.., &[doc], &[text])?.nullable(move |_, row| {
-            if paths.has_null(row, 1, |_| Ok(()))? {
-                return Ok(None);
-            }
-            let mut document = row.at(0, Doc)?;
-            (1..row.len()).try_for_each(|arg| paths.get(row, arg)?.remove(&mut document))?;
-            Ok(Some(document))
-        }),
-        Sig::JsonMergeSig => call.takes(2.., &[], &[doc])?.variadic(|cx, row| {
-            cx.warn(Error::sql(
-                code::DEPRECATED,
-                "JSON_MERGE is deprecated and will be removed in a future release.",
-            ));
-            Ok(merge(row.rest(0, Doc).flatten().collect::<Result<_>>()?))
-        }),
-        Sig::JsonMergePatchSig => call.takes(2.., &[], &[doc])?.nullable(merge_patch),
-        Sig::JsonObjectSig => call.takes(0.., &[], &[text, doc])?.nullable(object),
-        Sig::JsonArraySig => call.takes(0.., &[], &[doc])?.nullable(|_, row| {
-            (0..row.len())
-                .map(|arg| value(row, arg))
-                .collect::<Result<_>>()
-                .map(Json::Array)
-        }),
-        Sig::JsonValidJsonSig => call.map(Any, |_| true),
-        Sig::JsonValidOthersSig => call.map(Any, |_| false),
-        Sig::JsonValidStringSig => call.unary(Str, |_, it| Ok(Json::is_valid(it))),
-        Sig::JsonContainsSig => call
-            .takes(2.., &[doc, doc, text], &[])?
-            .variadic(move |_, row| {
-                let (outer, inner) = (row.at(0, Doc)?, row.at(1, Doc)?);
-                Ok(paths.narrow(&outer, row, 2)?.map(|it| contains(it, &inner)))
-            }),
-        Sig::JsonLengthSig => call.takes(1.., &[doc, text], &[])?.variadic(move |_, row| {
-            Ok(paths.narrow(&row.at(0, Doc)?, row, 1)?.map(|it| match it {
-                Json::Array(elements) => elements.len(),
-                Json::Object(members) => members.len(),
-                _ => 1,
-            }))
-        }),
-        Sig::JsonMemberOfSig => call.binary((Doc, Doc), |_, candidate, array| {
-            let (candidate, elements) = (candidate?, array?.into_elements());
-            Ok(elements.iter().any(|it| it.compare(&candidate).is_eq()))
-        }),
-        _ => super::vector::build(call),
+pub(crate) fn is_valid_document(_: JsonRef<'_>) -> bool {
+    true
+}
+
+pub(crate) fn is_valid_text(text: &[u8]) -> bool {
+    Json::is_valid(text)
+}
+
+/// A value of any other type is not valid JSON, not even a number.
+pub(crate) fn is_valid_other(_: Value<'_>) -> bool {
+    false
+}
+
+/// A document that is not an array counts as its own only element.
+pub(crate) fn member_of(
+    cx: &mut EvalContext,
+    candidate: JsonRef<'_>,
+    document: JsonRef<'_>,
+) -> Result<bool> {
+    let Some(array) = document.array()? else {
+        return Ok(document.compare(candidate)?.is_eq());
+    };
+
+    for element in array.values() {
+        cx.meter.work(COMPARISON_WORK)?;
+        if element?.compare(candidate)?.is_eq() {
+            return Ok(true);
+        }
     }
+    Ok(false)
 }

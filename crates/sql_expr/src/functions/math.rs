@@ -3,135 +3,197 @@
 use std::f64::consts::PI;
 
 use sql_types::decimal::{Rounding, split_sign};
-use sql_types::{Context, Decimal, Error, Result, code};
-use tipb::ScalarFuncSig as Sig;
+use sql_types::internal::trim_space;
+use sql_types::{Decimal, Error, Result, code};
 
-use crate::call::Call;
-use crate::expr::Expr;
-use crate::types::{Arg as _, Dec, Exact, Int, Real, Str};
+use crate::context::EvalContext;
 
-fn finite(result: f64, name: &str, arg: f64) -> Result<f64> {
+/// ABS of an unsigned integer, and CEIL, FLOOR and ROUND of any.
+pub(crate) fn same_int(bits: i64) -> i64 {
+    bits
+}
+
+pub(crate) fn int_as_decimal(integer: i128) -> Decimal {
+    Decimal::new(integer, 0)
+}
+
+pub(crate) fn abs_int(integer: i64) -> Result<i64> {
+    integer
+        .checked_abs()
+        .ok_or_else(|| Error::out_of_range("BIGINT", format!("abs({integer})")))
+}
+
+pub(crate) fn abs_decimal(decimal: &Decimal) -> Decimal {
+    match decimal.is_negative() {
+        true => decimal.negated(),
+        false => decimal.clone(),
+    }
+}
+
+fn decimal_to_int(decimal: &Decimal, rounding: Rounding) -> Result<i64> {
+    i64::try_from(decimal.to_units(0, rounding)).map_err(|_| Error::out_of_range("BIGINT", decimal))
+}
+
+pub(crate) fn ceil_decimal_to_int(decimal: &Decimal) -> Result<i64> {
+    decimal_to_int(decimal, Rounding::Ceiling)
+}
+
+pub(crate) fn floor_decimal_to_int(decimal: &Decimal) -> Result<i64> {
+    decimal_to_int(decimal, Rounding::Floor)
+}
+
+pub(crate) fn ceil_decimal(decimal: &Decimal) -> Decimal {
+    decimal.round(0, Rounding::Ceiling)
+}
+
+pub(crate) fn floor_decimal(decimal: &Decimal) -> Decimal {
+    decimal.round(0, Rounding::Floor)
+}
+
+/// A decimal rounds away from zero at a tie, unlike a double: 2.5 gives 3, and 2.5e0 gives 2.
+pub(crate) fn round_decimal(decimal: &Decimal) -> Decimal {
+    decimal.round(0, Rounding::Nearest)
+}
+
+pub(crate) fn sign(real: f64) -> i64 {
+    i64::from(real > 0.0) - i64::from(real < 0.0)
+}
+
+fn finite(result: f64, function: &str, argument: f64) -> Result<f64> {
     match result.is_finite() {
         true => Ok(result),
-        false => Err(Error::out_of_range("DOUBLE", format!("{name}({arg})"))),
+        false => Err(Error::out_of_range(
+            "DOUBLE",
+            format!("{function}({argument})"),
+        )),
     }
 }
 
-fn logarithm(cx: &mut Context, result: f64) -> Result<Option<f64>> {
+/// An argument outside the domain gives NULL, without a warning: `SQRT(-1)`.
+fn if_defined(result: f64) -> Option<f64> {
+    (!result.is_nan()).then_some(result)
+}
+
+/// An argument outside the domain gives NULL and a warning, even in a strict statement: `LN(0)`.
+fn logarithm(cx: &mut EvalContext, result: f64) -> Option<f64> {
     if !result.is_finite() {
-        cx.warn(Error::sql(
-            code::INVALID_LOGARITHM,
-            "Invalid argument for logarithm",
-        ));
+        let warning = Error::sql(code::INVALID_LOGARITHM, "Invalid argument for logarithm");
+        cx.warn(warning);
+        return None;
     }
-    Ok(result.is_finite().then_some(result))
+
+    Some(result)
 }
 
-fn round_to_int(call: Call, rounding: Rounding) -> Result<Expr> {
-    call.unary(Dec, move |_, it| {
-        i64::try_from(it.to_units(0, rounding)).map_err(|_| Error::out_of_range("BIGINT", it))
-    })
+pub(crate) fn ln(cx: &mut EvalContext, real: f64) -> Option<f64> {
+    logarithm(cx, real.ln())
 }
 
-/// Returns the first number of MySQL's generator.
-fn first_random(seed: i64) -> f64 {
+pub(crate) fn log2(cx: &mut EvalContext, real: f64) -> Option<f64> {
+    logarithm(cx, real.log2())
+}
+
+pub(crate) fn log10(cx: &mut EvalContext, real: f64) -> Option<f64> {
+    logarithm(cx, real.log10())
+}
+
+pub(crate) fn log(cx: &mut EvalContext, base: f64, real: f64) -> Option<f64> {
+    // With the base 0 the quotient would be a finite 0.
+    match base > 0.0 {
+        true => logarithm(cx, real.ln() / base.ln()),
+        false => logarithm(cx, f64::NAN),
+    }
+}
+
+pub(crate) fn pow(base: f64, exponent: f64) -> Result<f64> {
+    finite(base.powf(exponent), "pow", base)
+}
+
+pub(crate) fn exp(exponent: f64) -> Result<f64> {
+    finite(exponent.exp(), "exp", exponent)
+}
+
+pub(crate) fn sqrt(real: f64) -> Option<f64> {
+    if_defined(real.sqrt())
+}
+
+pub(crate) fn cot(angle: f64) -> Result<f64> {
+    finite(1.0 / angle.tan(), "cot", angle)
+}
+
+pub(crate) fn asin(sine: f64) -> Option<f64> {
+    if_defined(sine.asin())
+}
+
+pub(crate) fn acos(cosine: f64) -> Option<f64> {
+    if_defined(cosine.acos())
+}
+
+/// TiDB multiplies first, which rounds differently from the method of `f64`.
+pub(crate) fn degrees(radians: f64) -> Result<f64> {
+    finite(radians * 180.0 / PI, "degrees", radians)
+}
+
+pub(crate) fn pi() -> f64 {
+    PI
+}
+
+/// Returns the first number of MySQL's generator. A NULL seed counts as 0.
+pub(crate) fn first_random(seed: Option<i64>) -> f64 {
     const MODULUS: u64 = (1 << 30) - 1;
-    let a = u64::from((seed as u32).wrapping_mul(65_537).wrapping_add(55_555_555));
-    let b = u64::from((seed as u32).wrapping_mul(268_435_457));
-    ((3 * a + b) % MODULUS) as f64 / MODULUS as f64
+
+    let seed = seed.unwrap_or(0) as u32;
+    let first_state = u64::from(seed.wrapping_mul(65_537).wrapping_add(55_555_555));
+    let second_state = u64::from(seed.wrapping_mul(268_435_457));
+
+    ((3 * first_state + second_state) % MODULUS) as f64 / MODULUS as f64
 }
 
-/// Converts between number bases. A negative base means a signed number.
-fn conv(text: &[u8], from: i64, to: i64) -> Result<Option<String>> {
-    let (from_base, to_base, mut text) =
-        (from.unsigned_abs(), to.unsigned_abs(), text.trim_ascii());
+/// Converts between number bases. A negative base means a signed number, so `CONV('-1', 10, 16)` is
+/// sixteen Fs, and `CONV('-1', 10, -16)` is -1.
+pub(crate) fn conv(text: &[u8], from: i64, to: i64) -> Result<Option<String>> {
+    let from_base = from.unsigned_abs();
+    let to_base = to.unsigned_abs();
     if !(2..=36).contains(&from_base) || !(2..=36).contains(&to_base) {
         return Ok(None);
     }
+
+    let mut text = trim_space(text);
     let is_negative = split_sign(&mut text);
-    let mut digits = text
-        .iter()
-        .map_while(|it| char::from(*it).to_digit(from_base as u32));
-    let parsed = digits.try_fold(0_u64, |sum, it| {
-        sum.checked_mul(from_base)?.checked_add(it.into())
-    });
-    let mut bits =
-        parsed.ok_or_else(|| Error::out_of_range("BIGINT UNSIGNED", text.escape_ascii()))?;
+    let mut magnitude = parse_digits(text, from_base)?;
     if from < 0 {
-        bits = bits.min(i64::MAX as u64 + u64::from(is_negative));
+        magnitude = magnitude.min(i64::MAX as u64 + u64::from(is_negative));
     }
-    let bits = if is_negative {
-        bits.wrapping_neg()
-    } else {
-        bits
+
+    let bits = match is_negative {
+        true => magnitude.wrapping_neg(),
+        false => magnitude,
     };
-    let (sign, magnitude) = if to < 0 && (bits as i64) < 0 {
-        ("-", bits.wrapping_neg())
-    } else {
-        ("", bits)
-    };
-    let places = (0..=magnitude.max(1).ilog(to_base))
-        .rev()
-        .map(|it| magnitude / to_base.pow(it) % to_base);
-    let digits = String::from_iter(places.filter_map(|it| char::from_digit(it as u32, 36)));
-    Ok(Some(format!("{sign}{}", digits.to_uppercase())))
+    Ok(Some(match to < 0 && (bits as i64) < 0 {
+        true => format!("-{}", digits(bits.wrapping_neg(), to_base)),
+        false => digits(bits, to_base),
+    }))
 }
 
-pub(super) fn build(call: Call) -> Result<Expr> {
-    let real = |call: Call, f: fn(f64) -> f64| {
-        call.unary(Real, move |_, it| Ok(Some(f(it)).filter(|it| !it.is_nan())))
-    };
-    let log = |call: Call, f: fn(f64) -> f64| call.unary(Real, move |cx, it| logarithm(cx, f(it)));
-    match call.sig {
-        Sig::AbsUInt | Sig::CeilIntToInt | Sig::FloorIntToInt | Sig::RoundInt => {
-            call.map(Int, |it| it)
-        }
-        Sig::AbsInt => call.unary(Int, |_, it| {
-            it.checked_abs()
-                .ok_or_else(|| Error::out_of_range("BIGINT", format!("abs({it})")))
-        }),
-        Sig::AbsReal => real(call, f64::abs),
-        Sig::AbsDecimal => call.map(Dec, |it| it.negated().max(it.clone())),
-        Sig::CeilIntToDec | Sig::FloorIntToDec => call.map(Exact, |it| Decimal::new(it, 0)),
-        Sig::CeilDecToInt => round_to_int(call, Rounding::Ceiling),
-        Sig::FloorDecToInt => round_to_int(call, Rounding::Floor),
-        Sig::CeilDecToDec => call.map(Dec, |it| it.round(0, Rounding::Ceiling)),
-        Sig::FloorDecToDec => call.map(Dec, |it| it.round(0, Rounding::Floor)),
-        Sig::RoundDec => call.map(Dec, |it| it.round(0, Rounding::Nearest)),
-        Sig::CeilReal => real(call, f64::ceil),
-        Sig::FloorReal => real(call, f64::floor),
-        Sig::RoundReal => real(call, f64::round_ties_even),
-        Sig::Log1Arg => log(call, f64::ln),
-        Sig::Log2 => log(call, f64::log2),
-        Sig::Log10 => log(call, f64::log10),
-        Sig::Log2Args => call.binary((Real, Real), |cx, base, it| {
-            logarithm(
-                cx,
-                if base > 0.0 {
-                    it.ln() / base.ln()
-                } else {
-                    f64::NAN
-                },
-            )
-        }),
-        Sig::Pow => call.binary((Real, Real), |_, a, b| finite(a.powf(b), "pow", a)),
-        Sig::Exp => call.unary(Real, |_, it| finite(it.exp(), "exp", it)),
-        Sig::Sqrt => real(call, f64::sqrt),
-        Sig::Sin => real(call, f64::sin),
-        Sig::Cos => real(call, f64::cos),
-        Sig::Cot => call.unary(Real, |_, it| finite(1.0 / it.tan(), "cot", it)),
-        Sig::Asin => real(call, f64::asin),
-        Sig::Acos => real(call, f64::acos),
-        Sig::Atan1Arg => real(call, f64::atan),
-        Sig::Atan2Args => call.binary((Real, Real), |_, y, x| Ok(y.atan2(x))),
-        Sig::Degrees => call.unary(Real, |_, it| finite(it * 180.0 / PI, "degrees", it)),
-        Sig::Radians => real(call, f64::to_radians),
-        Sig::PI => call.takes(0.., &[], &[])?.nullable(|_, _| Ok(PI)),
-        Sig::Sign => call.map(Real, |it| i64::from(it > 0.0) - i64::from(it < 0.0)),
-        Sig::RandWithSeedFirstGen => call
-            .takes(1.., &[Int::TYPE], &[])?
-            .nullable(|_, row| Ok(first_random(row.get(0, Int).unwrap_or(0)))),
-        Sig::Conv => call.ternary((Str, Int, Int), |_, text, from, to| conv(text, from, to)),
-        _ => super::string::build(call),
-    }
+/// Returns the value of the digits at the start of a text, or 0 if there are none.
+fn parse_digits(text: &[u8], base: u64) -> Result<u64> {
+    let mut digits = text
+        .iter()
+        .map_while(|byte| char::from(*byte).to_digit(base as u32));
+
+    digits
+        .try_fold(0_u64, |number, digit| {
+            number.checked_mul(base)?.checked_add(digit.into())
+        })
+        .ok_or_else(|| Error::out_of_range("BIGINT UNSIGNED", text.escape_ascii()))
+}
+
+fn digits(number: u64, base: u64) -> String {
+    let places = (0..=number.max(1).ilog(base)).rev();
+
+    places
+        .map(|place| number / base.pow(place) % base)
+        .filter_map(|digit| char::from_digit(digit as u32, 36))
+        .map(|digit| digit.to_ascii_uppercase())
+        .collect()
 }

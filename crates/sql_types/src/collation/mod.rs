@@ -6,6 +6,7 @@ mod weights;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use codec::bytes::encode_bytes;
 use weights::Table;
 pub use weights::{decode_gbk, encode_gbk};
 
@@ -67,15 +68,19 @@ impl Collation {
     /// collation framework does not negate it, and compares bytes.
     pub fn of(id: i32) -> Result<Collation> {
         let (charset, pads, table) = match id.unsigned_abs() {
+            // binary, ascii_bin, latin1_bin, utf8mb4_bin and utf8_bin
             63 => (Charset::Binary, false, None),
             65 => (Charset::Ascii, true, None),
             47 => (Charset::Latin1, true, None),
             46 | 83 => (Charset::Utf8, true, None),
+            // general_ci, unicode_ci and 0900_ai_ci
             45 | 33 => (Charset::Utf8, true, Some(Table::General)),
             224 | 192 => (Charset::Utf8, true, Some(Table::Unicode)),
             255 => (Charset::Utf8, false, Some(Table::Unicode900)),
+            // gbk_bin and gbk_chinese_ci
             87 => (Charset::Gbk, true, Some(Table::GbkBin)),
             28 => (Charset::Gbk, true, Some(Table::GbkChinese)),
+            // utf8mb4_0900_bin
             _ if id == -309 || id >= 0 => (Charset::Utf8, false, None),
             other => {
                 return Err(Error::plan(format!(
@@ -83,10 +88,12 @@ impl Collation {
                 )));
             }
         };
+
+        let has_framework = id < 0;
         Ok(Collation {
             charset,
-            pads: pads && id < 0,
-            table: table.filter(|_| id < 0),
+            pads: pads && has_framework,
+            table: table.filter(|_| has_framework),
         })
     }
 
@@ -102,42 +109,78 @@ impl Collation {
 
     /// Returns whether it ignores case.
     pub fn ignores_case(self) -> bool {
-        self.table.is_some_and(|it| it != Table::GbkBin)
+        self.table.is_some_and(|table| table != Table::GbkBin)
+    }
+
+    #[inline]
+    fn without_padding(self, text: &[u8]) -> &[u8] {
+        match self.pads {
+            true => without_final_spaces(text),
+            false => text,
+        }
     }
 
     /// Returns the sort key.
     #[inline]
     pub fn sort_key(self, text: &[u8]) -> Cow<'_, [u8]> {
-        let text = if self.pads {
-            without_final_spaces(text)
-        } else {
-            text
-        };
-        self.table
-            .map_or(text.into(), |table| table.sort_key(text).into())
+        let text = self.without_padding(text);
+
+        match self.table {
+            None => text.into(),
+            Some(table) => table.weights().sort_key(text).into(),
+        }
     }
 
-    /// Compares two strings.
+    /// Appends the sort key in a form that is no prefix of another one.
+    #[inline]
+    pub(crate) fn write_key(self, text: &[u8], out: &mut Vec<u8>) {
+        encode_bytes(out, &self.sort_key(text));
+    }
+
+    /// Compares two strings. It builds no sort key, and stops at the first difference.
     #[inline]
     pub fn compare(self, a: &[u8], b: &[u8]) -> Ordering {
-        self.sort_key(a).cmp(&self.sort_key(b))
+        let a = self.without_padding(a);
+        let b = self.without_padding(b);
+
+        match self.table {
+            None => a.cmp(b),
+            Some(table) => table.weights().compare(a, b),
+        }
     }
 
     /// Returns whether two characters match in LIKE.
+    #[inline]
     pub fn matches(self, a: char, b: char) -> bool {
-        a == b
-            || match self.table {
-                None | Some(Table::GbkBin) => false,
-                Some(Table::Unicode) if a.max(b) > '\u{ffff}' || Table::Unicode.weight(a).1 > 8 => {
-                    false
-                }
-                Some(table) => table.weight(a) == table.weight(b),
-            }
+        if a == b {
+            return true;
+        }
+        let Some(table) = self.table.filter(|_| self.ignores_case()) else {
+            return false;
+        };
+
+        // Under unicode_ci, a character above U+FFFF or with more than four weights matches only
+        // itself: `'😀' = '😁'` holds, but not `'😀' LIKE '😁'`.
+        let weight = table.weights().of(a);
+        if table == Table::Unicode && (a.max(b) > '\u{ffff}' || weight.bytes > 8) {
+            return false;
+        }
+
+        weight == table.weights().of(b)
     }
+}
+
+/// Maps each ASCII character to the first one that it matches in LIKE, and every other byte to
+/// itself. Returns `None` if the collation distinguishes case.
+pub fn ascii_folding(collation: Collation) -> Option<&'static [u8; 256]> {
+    let table = collation.table.filter(|_| collation.ignores_case())?;
+
+    Some(&table.weights().ascii_folding)
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
     use test_case::test_case;
 
     use super::*;
@@ -155,5 +198,22 @@ mod tests {
             hex::encode(Collation::of(id).unwrap().sort_key(text.as_bytes())),
             expected
         );
+    }
+
+    const TEXT: &str = "[aAbB sß\\x00\\x01é中\\u{301}😀ﷺ]{0,6}";
+
+    proptest! {
+        #[test]
+        fn strings_compare_as_their_sort_keys(a in TEXT, b in TEXT, cut in 0..4_usize) {
+            // A cut character is invalid.
+            let a = &a.as_bytes()[cut.min(a.len())..];
+            let b = b.as_bytes();
+
+            for id in [-45, -224, -255, -87, -28] {
+                let collation = Collation::of(id).unwrap();
+                let expected = collation.sort_key(a).cmp(&collation.sort_key(b));
+                prop_assert_eq!(collation.compare(a, b), expected);
+            }
+        }
     }
 }

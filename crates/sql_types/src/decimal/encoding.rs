@@ -21,66 +21,108 @@ const PRECISION_MAX: usize = 65;
 /// Returns the number of digits in each group. The first and the last may have none.
 fn groups(integer: usize, fraction: usize) -> impl Iterator<Item = usize> {
     let whole = repeat_n(GROUP, integer / GROUP + fraction / GROUP);
+
     [integer % GROUP]
         .into_iter()
         .chain(whole)
         .chain([fraction % GROUP])
 }
 
+/// Set in the first byte of a number that is not negative.
+const SIGN_BIT: u8 = 0x80;
+
 /// Reads the groups of a stored decimal.
 struct GroupReader<'a> {
     bytes: &'a [u8],
     /// Inverts the bits of a negative number.
-    mask: u8,
+    negation_mask: u8,
     /// Flips the first bit, and is 0 afterwards.
-    first: u8,
+    sign_mask: u8,
     is_valid: bool,
 }
 
 impl GroupReader<'_> {
     #[inline(always)]
     fn next(&mut self, digits: usize) -> i64 {
-        let (bytes, mut group) = (self.bytes.split_off(..GROUP_BYTES[digits]), 0);
+        let bytes = self.bytes.split_off(..GROUP_BYTES[digits]);
+
+        let mut group = 0;
         for byte in bytes.unwrap_or_default() {
-            group = group << 8 | i64::from(byte ^ self.mask ^ std::mem::take(&mut self.first));
+            let plain = byte ^ self.negation_mask ^ std::mem::take(&mut self.sign_mask);
+            group = group << 8 | i64::from(plain);
         }
+
         self.is_valid &= bytes.is_some() && group < POWERS[digits] as i64;
         group
     }
+
+    /// Reads a magnitude of up to 38 digits. It wraps around only if a group is invalid.
+    #[inline(always)]
+    fn narrow_magnitude(&mut self, integer_digits: usize, scale: usize) -> i128 {
+        groups(integer_digits, scale).fold(0, |sum: i128, digits| {
+            let shifted = sum.wrapping_mul(POWERS[digits]);
+            shifted.wrapping_add(self.next(digits).into())
+        })
+    }
+
+    fn wide_magnitude(&mut self, integer_digits: usize, scale: usize) -> BigInt {
+        groups(integer_digits, scale).fold(BigInt::ZERO, |sum, digits| {
+            sum * POWERS[digits] + self.next(digits)
+        })
+    }
+}
+
+/// One of the three groups of a short decimal. It may be empty.
+#[derive(Clone, Copy, Default)]
+struct ShortGroup {
+    bits: u32,
+    /// The power of 10 that it stays below.
+    limit: u64,
 }
 
 /// Decodes stored decimals of at most 8 bytes in one register. It keeps the groups of the last
 /// precision and scale, which the values of a column share.
 #[derive(Default)]
 pub(crate) struct ShortLayout {
+    /// The precision and the scale.
     header: [u8; 2],
     /// The bytes of all groups, or 0 if the header is not that of a short decimal.
     bytes: usize,
-    /// The bits of each group, and the power of 10 that it stays below.
-    groups: [(u32, u64); 3],
+    groups: [ShortGroup; 3],
 }
 
 impl ShortLayout {
     fn of(header: [u8; 2]) -> Option<ShortLayout> {
-        let (integer, scale) = (
-            usize::from(header[0].checked_sub(header[1])?),
-            usize::from(header[1]),
-        );
-        let digits = [
-            integer % GROUP,
-            (integer / GROUP + scale / GROUP) * GROUP,
+        let [precision, scale] = header.map(usize::from);
+        let integer_digits = precision.checked_sub(scale)?;
+
+        // The middle group has all whole groups. More than one is not short.
+        let group_digits = [
+            integer_digits % GROUP,
+            (integer_digits / GROUP + scale / GROUP) * GROUP,
             scale % GROUP,
         ];
-        let bytes = digits
-            .iter()
-            .map(|it| GROUP_BYTES.get(*it))
-            .sum::<Option<usize>>()?;
-        let groups = digits.map(|it| (8 * GROUP_BYTES[it] as u32, POWERS[it] as u64));
-        (bytes <= 8).then_some(ShortLayout {
+        let mut bytes = 0;
+        for digits in group_digits {
+            bytes += GROUP_BYTES.get(digits)?;
+        }
+
+        let groups = group_digits.map(|digits| ShortGroup {
+            bits: 8 * GROUP_BYTES[digits] as u32,
+            limit: POWERS[digits] as u64,
+        });
+        (bytes <= size_of::<u64>()).then_some(ShortLayout {
             header,
             bytes,
             groups,
         })
+    }
+
+    /// Returns the scale of the last decimal.
+    #[inline(always)]
+    pub(crate) fn scale(&self) -> u8 {
+        let [_, scale] = self.header;
+        scale
     }
 
     /// Returns the coefficient, or `None` if the decimal is long or malformed.
@@ -96,63 +138,63 @@ impl ShortLayout {
         if body.is_empty() || body.len() != self.bytes {
             return None;
         }
-        let last = match stored.last_chunk() {
+
+        // The body goes to the top of a register, where its first bit becomes the sign.
+        let last_bytes = match stored.last_chunk() {
             Some(last) => u64::from_be_bytes(*last),
-            None => body.iter().fold(0, |bits, it| bits << 8 | u64::from(*it)),
+            None => body
+                .iter()
+                .fold(0, |bits, byte| bits << 8 | u64::from(*byte)),
         };
-        let signed = (last << (64 - 8 * body.len())) as i64 ^ i64::MIN;
-        let (mut bits, mut sum) = (if signed < 0 { !signed } else { signed } as u64, 0);
-        for (width, limit) in self.groups {
-            let group = bits >> 32 >> (32 - width);
+        let signed = (last_bytes << (64 - 8 * body.len())) as i64 ^ i64::MIN;
+        let is_negative = signed < 0;
+
+        let mut unread = if is_negative { !signed } else { signed } as u64;
+        let mut magnitude = 0;
+        for ShortGroup { bits, limit } in self.groups {
+            // Two shifts, because one by 64 bits for an empty group would overflow.
+            let group = unread >> 32 >> (32 - bits);
             if group >= limit {
                 return None;
             }
-            (bits, sum) = (bits << width, sum * limit + group);
+            magnitude = magnitude * limit + group;
+            unread <<= bits;
         }
-        Some(if signed < 0 {
-            -(sum as i64)
-        } else {
-            sum as i64
-        })
+
+        let magnitude = magnitude as i64;
+        Some(if is_negative { -magnitude } else { magnitude })
     }
 }
+
+/// The most digits that always fit `i128`.
+const NARROW_DIGITS_MAX: usize = 38;
 
 impl Decimal {
     /// Takes a decimal in the stored form.
     #[inline(always)]
     pub fn decode(input: &mut &[u8]) -> Result<Decimal> {
-        let (header, malformed) = (take(input, 2)?, || Error::corrupt("malformed decimal"));
-        let (precision, scale) = (usize::from(header[0]), usize::from(header[1]));
-        let integer = precision.checked_sub(scale).ok_or_else(malformed)?;
-        let sign = if input.first().is_some_and(|it| it & 0x80 == 0) {
-            -1_i8
-        } else {
-            1
-        };
+        let malformed = || Error::corrupt("malformed decimal");
+        let header = take(input, 2)?;
+        let precision = usize::from(header[0]);
+        let scale = usize::from(header[1]);
+        let integer_digits = precision.checked_sub(scale).ok_or_else(malformed)?;
+
+        let is_negative = input.first().is_some_and(|first| first & SIGN_BIT == 0);
+        let sign = if is_negative { -1 } else { 1 };
         let mut reader = GroupReader {
             bytes: input,
-            mask: (sign >> 7) as u8,
-            first: 0x80,
+            negation_mask: if is_negative { u8::MAX } else { 0 },
+            sign_mask: SIGN_BIT,
             is_valid: true,
         };
-        let decoded = if precision < POWERS.len() {
-            let mut sum = i128::from(reader.next(integer % GROUP));
-            for _ in 0..integer / GROUP + scale / GROUP {
-                sum = sum
-                    .wrapping_mul(BASE.into())
-                    .wrapping_add(reader.next(GROUP).into());
-            }
-            sum = sum
-                .wrapping_mul(POWERS[scale % GROUP])
-                .wrapping_add(reader.next(scale % GROUP).into());
-            Some(Decimal::new(
-                if sign < 0 { sum.wrapping_neg() } else { sum },
-                header[1],
-            ))
+
+        let decoded = if precision <= NARROW_DIGITS_MAX {
+            let magnitude = reader.narrow_magnitude(integer_digits, scale);
+            Some(Decimal::new(magnitude.wrapping_mul(sign), scale as u8))
         } else {
-            let add = |sum: BigInt, digits| sum * POWERS[digits] + reader.next(digits);
-            Decimal::from_big(groups(integer, scale).fold(BigInt::ZERO, add) * sign, scale)
+            Decimal::from_big(reader.wide_magnitude(integer_digits, scale) * sign, scale)
         };
+
         *input = reader.bytes;
         decoded.filter(|_| reader.is_valid).ok_or_else(malformed)
     }
@@ -162,54 +204,92 @@ impl Decimal {
         let scale = usize::from(self.scale);
         let digits = self.digits(precision.min(PRECISION_MAX).max(scale));
         out.extend([digits.len() as u8, self.scale]);
-        let (first, mut rest) = (out.len(), digits.as_bytes());
+
+        let first_byte = out.len();
+        let mut unwritten = digits.as_bytes();
         for length in groups(digits.len() - scale, scale) {
-            let group = number(rest.split_off(..length).unwrap_or_default());
+            let group = number(unwritten.split_off(..length).unwrap_or_default());
             let bits = if self.is_negative() { !group } else { group };
             out.extend_from_slice(&bits.to_be_bytes()[8 - GROUP_BYTES[length]..]);
         }
-        out[first] ^= 0x80;
+
+        out[first_byte] ^= SIGN_BIT;
     }
 
     /// Appends the 40 bytes of a chunk: the integer digits, both scales, the sign, and nine groups.
+    /// The last group of the fraction is padded with zeros on the right.
     #[inline]
     pub(crate) fn write_words(&self, out: &mut Vec<u8>) {
-        let (scale, mut words) = (usize::from(self.scale), [0_u32; 10]);
-        let integer_digits = match u64::try_from(self.narrow.unsigned_abs()) {
-            Ok(short)
-                if self.wide.is_none() && scale <= GROUP && short / BASE < POWERS[scale] as u64 =>
-            {
-                let unit = POWERS[scale] as u64;
-                words[1] = (short / unit) as u32;
-                words[2] = (short % unit * POWERS[GROUP - scale] as u64) as u32;
-                words[1].max(1).ilog10() as usize + 1
-            }
-            _ => {
-                let integer = self
-                    .integer_digits()
-                    .max(usize::from(scale <= DIGITS_MAX - GROUP));
-                let digits = self.digits(integer.next_multiple_of(GROUP) + scale);
-                for (word, group) in words[1..].iter_mut().zip(digits.as_bytes().chunks(GROUP)) {
-                    *word = number(group) as u32 * POWERS[GROUP - group.len()] as u32;
-                }
-                integer
-            }
-        };
+        let mut words = [0_u32; 10];
+        let [header, groups @ ..] = &mut words;
+
+        let integer_digits = self
+            .write_two_groups(groups)
+            .unwrap_or_else(|| self.write_all_groups(groups));
+
         let sign = self.is_negative().into();
-        words[0] = u32::from_le_bytes([integer_digits as u8, self.scale, self.display_scale, sign]);
+        *header = u32::from_le_bytes([integer_digits as u8, self.scale, self.display_scale, sign]);
         out.extend_from_slice(words.map(u32::to_le_bytes).as_flattened());
     }
 
-    /// Appends the sign, the exponent and the significant digits.
+    /// Returns the number of integer digits, if the integer and the fraction fit one group each.
+    #[inline]
+    fn write_two_groups(&self, groups: &mut [u32; 9]) -> Option<usize> {
+        let scale = usize::from(self.scale);
+        if self.wide.is_some() || scale > GROUP {
+            return None;
+        }
+
+        let magnitude = u64::try_from(self.narrow.unsigned_abs()).ok()?;
+        let unit = POWERS[scale] as u64;
+        let integer = magnitude / unit;
+        if integer >= BASE {
+            return None;
+        }
+
+        groups[0] = integer as u32;
+        groups[1] = (magnitude % unit * POWERS[GROUP - scale] as u64) as u32;
+        Some(integer.max(1).ilog10() as usize + 1)
+    }
+
+    /// Returns the number of integer digits.
+    fn write_all_groups(&self, groups: &mut [u32; 9]) -> usize {
+        // A value below 1 has the digit 0 before the point, unless its fraction fills all groups.
+        let scale = usize::from(self.scale);
+        let has_free_group = scale <= DIGITS_MAX - GROUP;
+        let integer_digits = self.integer_digits().max(has_free_group.into());
+
+        let digits = self.digits(integer_digits.next_multiple_of(GROUP) + scale);
+        for (word, group) in groups.iter_mut().zip(digits.as_bytes().chunks(GROUP)) {
+            *word = number(group) as u32 * POWERS[GROUP - group.len()] as u32;
+        }
+        integer_digits
+    }
+
+    /// Appends the sign, the exponent, the first 38 digits as a number, and any others as text.
     pub(crate) fn write_key(&self, out: &mut Vec<u8>) {
         out.push((self.narrow.signum() + 1) as u8);
-        if !self.is_zero() {
-            let (digits, mask) = (self.digits(0), if self.is_negative() { 0xff } else { 0 });
-            let exponent = (DIGITS_MAX + digits.len() - usize::from(self.scale)) as u8;
-            let bytes = [exponent]
-                .into_iter()
-                .chain(digits.trim_end_matches('0').bytes());
-            out.extend(bytes.chain([0]).map(|it| it ^ mask));
+        if self.is_zero() {
+            return;
+        }
+
+        let start = out.len();
+        let digit_count = self.digit_count();
+        out.push((DIGITS_MAX + digit_count - usize::from(self.scale)) as u8);
+
+        if let Some(padding) = NARROW_DIGITS_MAX.checked_sub(digit_count) {
+            out.extend((self.narrow.abs() * POWERS[padding]).to_be_bytes());
+        } else {
+            let digits = self.digits(0);
+            let (leading, others) = digits.split_at(NARROW_DIGITS_MAX);
+            let leading: i128 = leading.parse().expect("38 digits fit");
+            out.extend(leading.to_be_bytes());
+            out.extend(others.trim_end_matches('0').bytes());
+        }
+        out.push(0);
+
+        if self.is_negative() {
+            out[start..].iter_mut().for_each(|byte| *byte = !*byte);
         }
     }
 }

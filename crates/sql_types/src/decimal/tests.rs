@@ -62,12 +62,16 @@ const NUMBER: &str = r"-?([0-9]{1,45}|[09]{1,20}|[0-2])(\.([0-9]{1,27}|[059]{1,3
 proptest! {
     #[test]
     fn arithmetic_is_that_of_big_integers(a in NUMBER, b in NUMBER, scale in 0..20_u8) {
-        let (x, y, a, b) = (exact(&a), exact(&b), decimal(&a), decimal(&b));
+        let x = exact(&a);
+        let y = exact(&b);
+        let a = decimal(&a);
+        let b = decimal(&b);
         let unit_of = |scale: u8| power(100 - usize::from(scale));
         let is_truncated = |found: Option<Decimal>, expected: BigInt| match found {
-            Some(it) => exact(&it) == expected / unit_of(it.scale) * unit_of(it.scale),
+            Some(found) => exact(&found) == expected / unit_of(found.scale) * unit_of(found.scale),
             None => expected.magnitude() >= power(181).magnitude(),
         };
+
         let mut sum = a.clone();
         sum.accumulate(&b).unwrap();
         prop_assert_eq!(exact(sum), &x + &y);

@@ -1,27 +1,72 @@
-//! JSON paths: their syntax, the values that they select, and edits at them.
+//! JSON paths and their syntax.
 
-use std::collections::HashSet;
+use std::ops::Range;
 
 use super::Json;
-use crate::collation::to_utf8;
+use super::parse::unescape;
+use crate::text::{is_space_byte, take_prefix, take_while};
 use crate::{Error, Result, code};
 
 /// A position in an array. -1 is the last.
-type Index = i64;
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Index(pub(super) i64);
 
+impl Index {
+    fn offset(self, count: usize) -> i64 {
+        match self.0 < 0 {
+            true => self.0 + count as i64,
+            false => self.0,
+        }
+    }
+
+    /// Returns the element that it names in an array of `count` elements.
+    pub(super) fn within(self, count: usize) -> Option<usize> {
+        let offset = usize::try_from(self.offset(count)).ok()?;
+
+        (offset < count).then_some(offset)
+    }
+
+    /// Returns the elements from this one to `last`. There are none if this one does not exist.
+    pub(super) fn range_to(self, last: Index, count: usize) -> Range<usize> {
+        let end = (last.offset(count) + 1).clamp(0, count as i64) as usize;
+
+        self.within(count).unwrap_or(end)..end
+    }
+}
+
+/// One step of a path.
 #[derive(Clone, Debug, PartialEq)]
-enum Leg {
+pub(super) enum Leg {
+    /// `.name`
     Member(Vec<u8>),
+    /// `[3]` or `[last - 1]`
     Element(Index),
+    /// `.*`
     AllMembers,
+    /// `[*]`
     AllElements,
+    /// `[1 to 3]`
     Range(Index, Index),
+    /// `**`
     Descendants,
+}
+
+impl Leg {
+    /// Returns whether it selects a value that is not an array, which counts as its own first
+    /// element: `$[0]` of `7` is `7`.
+    pub(super) fn selects_non_array(&self) -> bool {
+        matches!(
+            self,
+            Leg::Element(Index(0)) | Leg::Range(Index(0), Index(-1..))
+        )
+    }
 }
 
 /// A parsed path.
 #[derive(Clone, Debug)]
-pub struct Path(Vec<Leg>);
+pub struct Path {
+    pub(super) legs: Vec<Leg>,
+}
 
 /// What [`Path::edit`] may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,225 +81,173 @@ pub enum Edit {
     Append,
 }
 
-/// Takes `token` with the white space before it, if it is next.
-fn accept(text: &mut &str, token: &str) -> bool {
-    *text = text.trim_start();
-    text.strip_prefix(token).map(|rest| *text = rest).is_some()
+/// Takes white space, and returns whether there was any.
+fn skip_space(text: &mut &[u8]) -> bool {
+    !take_while(text, is_space_byte).is_empty()
 }
 
-fn split_until<'a>(text: &mut &'a str, ends: impl Fn(char) -> bool) -> &'a str {
-    let (taken, rest) = text.split_at(text.find(ends).unwrap_or(text.len()));
-    *text = rest;
-    taken
+/// Takes the white space before `token`, and `token` if it is next.
+fn accept(text: &mut &[u8], token: &[u8]) -> bool {
+    skip_space(text);
+    take_prefix(text, token)
 }
 
-fn parse_index(text: &mut &str) -> Option<Index> {
-    let is_from_end = accept(text, "last");
-    if is_from_end && !accept(text, "-") {
-        return Some(-1);
-    }
-    *text = text.trim_start();
-    let index: u32 = split_until(text, |it| !it.is_ascii_digit()).parse().ok()?;
-    Some(if is_from_end {
-        -1 - Index::from(index)
-    } else {
-        index.into()
-    })
+fn parse_number(text: &mut &[u8]) -> Option<i64> {
+    skip_space(text);
+    let digits = take_while(text, |byte| byte.is_ascii_digit());
+
+    let number: u32 = std::str::from_utf8(digits).ok()?.parse().ok()?;
+    Some(number.into())
 }
 
-fn parse_leg(text: &mut &str) -> Option<Leg> {
-    if accept(text, "**") {
-        return (!text.trim().is_empty() && !text.starts_with('*')).then_some(Leg::Descendants);
+fn parse_index(text: &mut &[u8]) -> Option<Index> {
+    if !accept(text, b"last") {
+        return parse_number(text).map(Index);
     }
-    if accept(text, "[") {
-        let leg = if accept(text, "*") {
-            Leg::AllElements
-        } else {
-            match (parse_index(text)?, accept(text, "to ")) {
-                (index, false) => Leg::Element(index),
-                (first, true) => {
-                    let is_ordered = |last: &Index| (first < 0) != (*last < 0) || first <= *last;
-                    Leg::Range(first, parse_index(text).filter(is_ordered)?)
-                }
-            }
-        };
-        return accept(text, "]").then_some(leg);
-    }
-    accept(text, ".").then_some(())?;
-    if accept(text, "*") {
-        return Some(Leg::AllMembers);
-    }
-    if text.starts_with('"') {
-        let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
-        let name = strings.next()?.ok()?;
-        *text = &text[strings.byte_offset()..];
-        return Some(Leg::Member(name.into()));
-    }
-    let name = split_until(text, |it| it.is_whitespace() || ".[*".contains(it));
-    let is_name = name
-        .chars()
-        .all(|it| it.is_alphanumeric() || "$_".contains(it));
-    (is_name && name.starts_with(|it: char| !it.is_numeric())).then(|| Leg::Member(name.into()))
-}
 
-fn resolve(index: Index, length: usize) -> Index {
-    if index < 0 {
-        index + length as Index
-    } else {
-        index
+    // As in TiDB, this takes the white space after `last`. So no `to` can follow it.
+    match accept(text, b"-") {
+        true => Some(Index(-1 - parse_number(text)?)),
+        false => Some(Index(-1)),
     }
 }
 
-fn position(index: Index, length: usize) -> Option<usize> {
-    usize::try_from(resolve(index, length))
-        .ok()
-        .filter(|it| *it < length)
+/// Parses what stands between brackets.
+fn parse_elements(text: &mut &[u8]) -> Option<Leg> {
+    if accept(text, b"*") {
+        return Some(Leg::AllElements);
+    }
+
+    let first = parse_index(text)?;
+    let is_range = skip_space(text) && take_prefix(text, b"to") && skip_space(text);
+    if !is_range {
+        return Some(Leg::Element(first));
+    }
+
+    // Indexes from different ends have no order until the array is known.
+    let last = parse_index(text)?;
+    let is_reversed = (first.0 < 0) == (last.0 < 0) && first.0 > last.0;
+    (!is_reversed).then_some(Leg::Range(first, last))
 }
 
-/// Adds a value and all that it contains, unless they have been `seen`.
-fn descend<'a>(value: &'a Json, seen: &mut HashSet<*const Json>, found: &mut Vec<&'a Json>) {
-    if seen.insert(value) {
-        found.push(value);
-        match value {
-            Json::Array(elements) => elements.iter().for_each(|it| descend(it, seen, found)),
-            Json::Object(members) => members.values().for_each(|it| descend(it, seen, found)),
-            _ => {}
+/// Takes the rest of a string after its opening quote, and returns it without the closing one.
+pub(super) fn take_quoted<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let mut length = 0;
+    loop {
+        match *text.get(length)? {
+            b'"' => break,
+            b'\\' => length += 2,
+            _ => length += 1,
         }
     }
+
+    let escaped = &text[..length];
+    *text = &text[length + 1..];
+    Some(escaped)
 }
 
-fn find_mut<'a>(legs: &[Leg], document: &'a mut Json) -> Option<&'a mut Json> {
-    legs.iter()
-        .try_fold(document, |value, leg| match (leg, value) {
-            (Leg::Member(name), Json::Object(members)) => members.get_mut(name),
-            (Leg::Element(index), Json::Array(all)) => {
-                position(*index, all.len()).map(|at| &mut all[at])
-            }
-            (Leg::Element(0), value) => Some(value),
-            _ => None,
-        })
+/// TiDB takes every byte outside ASCII for a letter: `$.ชื่อ` and `$.€` need no quotes.
+fn is_identifier(name: &[u8]) -> bool {
+    let is_letter = |byte: &u8| byte.is_ascii_alphabetic() || b"$_".contains(byte) || *byte >= 0x80;
+
+    name.first().is_some_and(is_letter)
+        && name
+            .iter()
+            .all(|byte| is_letter(byte) || byte.is_ascii_digit())
 }
 
-fn append(target: &mut Json, values: Vec<Json>) {
-    let mut elements = std::mem::take(target).into_elements();
-    elements.extend(values);
-    *target = Json::Array(elements);
+/// Parses what follows a dot. A name may have escapes even without quotes: `$.\u0061` is `$.a`.
+fn parse_members(text: &mut &[u8]) -> Option<Leg> {
+    if accept(text, b"*") {
+        return Some(Leg::AllMembers);
+    }
+
+    let is_quoted = take_prefix(text, b"\"");
+    let escaped = match is_quoted {
+        true => take_quoted(text)?,
+        false => take_while(text, |byte| !is_space_byte(byte) && !b".[*".contains(&byte)),
+    };
+    if !Json::is_valid(&[b"\"", escaped, b"\""].concat()) {
+        return None;
+    }
+
+    let mut name = Vec::new();
+    unescape(escaped, &mut name);
+
+    (is_quoted || is_identifier(&name)).then_some(Leg::Member(name))
+}
+
+fn parse_leg(text: &mut &[u8]) -> Option<Leg> {
+    if take_prefix(text, b"**") {
+        return (!text.starts_with(b"*")).then_some(Leg::Descendants);
+    }
+
+    if take_prefix(text, b"[") {
+        let leg = parse_elements(text)?;
+        return accept(text, b"]").then_some(leg);
+    }
+
+    take_prefix(text, b".").then(|| parse_members(text))?
+}
+
+fn parse_legs(text: &mut &[u8]) -> Option<Vec<Leg>> {
+    if !accept(text, b"$") {
+        return None;
+    }
+
+    let mut legs = Vec::new();
+    skip_space(text);
+    while !text.is_empty() {
+        legs.push(parse_leg(text)?);
+        skip_space(text);
+    }
+
+    (legs.last() != Some(&Leg::Descendants)).then_some(legs)
 }
 
 impl Path {
     /// Parses a path.
     pub fn parse(text: &[u8]) -> Result<Path> {
-        let text = to_utf8(text);
-        let (mut rest, mut legs) = (&*text, Vec::new());
-        let mut is_valid = accept(&mut rest, "$");
-        while is_valid && !rest.trim_start().is_empty() {
-            is_valid = parse_leg(&mut rest).map(|leg| legs.push(leg)).is_some();
+        let mut rest = text;
+        if let Some(legs) = parse_legs(&mut rest) {
+            return Ok(Path { legs });
         }
-        is_valid.then_some(Path(legs)).ok_or_else(|| {
-            let at = text[..text.len() - rest.len()].chars().count().max(1);
-            Error::sql(
-                code::JSON_PATH,
-                format!(
-                    "Invalid JSON path expression. The error is around character position {at}."
-                ),
-            )
-        })
+
+        let position = (text.len() - rest.len()).max(1);
+        Err(Error::sql(
+            code::JSON_PATH,
+            format!(
+                "Invalid JSON path expression. The error is around character position {position}."
+            ),
+        ))
     }
 
     /// Returns whether it has a wildcard or a range.
     pub fn is_multi_valued(&self) -> bool {
-        !self
-            .0
-            .iter()
-            .all(|it| matches!(it, Leg::Member(_) | Leg::Element(_)))
+        let is_single = |leg: &Leg| matches!(leg, Leg::Member(_) | Leg::Element(_));
+
+        !self.legs.iter().all(is_single)
     }
 
     /// Fails if it has a wildcard or a range.
     pub fn single(&self) -> Result<&Path> {
-        let text = "In this situation, path expressions may not contain the * and ** tokens or an array range.";
-        match self.is_multi_valued() {
-            true => Err(Error::sql(code::JSON_PATH_WILDCARD, text)),
-            false => Ok(self),
+        if self.is_multi_valued() {
+            return Err(Error::sql(
+                code::JSON_PATH_WILDCARD,
+                "In this situation, path expressions may not contain the * and ** tokens or an \
+                 array range.",
+            ));
         }
+        Ok(self)
     }
 
-    /// Returns the values that it selects, each once.
-    pub fn select<'a>(&self, document: &'a Json) -> Vec<&'a Json> {
-        let mut found = vec![document];
-        for leg in &self.0 {
-            let mut seen = HashSet::new();
-            for value in std::mem::take(&mut found) {
-                match (leg, value) {
-                    (Leg::Member(name), Json::Object(members)) => found.extend(members.get(name)),
-                    (Leg::AllMembers, Json::Object(members)) => found.extend(members.values()),
-                    (Leg::AllElements, Json::Array(all)) => found.extend(all),
-                    (Leg::Element(index), Json::Array(all)) => {
-                        found.extend(position(*index, all.len()).map(|at| &all[at]))
-                    }
-                    (Leg::Range(first, last), Json::Array(all)) => {
-                        let end = (resolve(*last, all.len()) + 1).max(0) as usize;
-                        found.extend(
-                            all.iter()
-                                .take(end)
-                                .skip(position(*first, all.len()).unwrap_or(end)),
-                        );
-                    }
-                    (Leg::Element(0) | Leg::Range(0, -1..), _) => found.push(value),
-                    (Leg::Descendants, _) => descend(value, &mut seen, &mut found),
-                    _ => {}
-                }
-            }
-        }
-        if self.0.contains(&Leg::Descendants) {
-            let mut seen = HashSet::<*const Json>::new();
-            found.retain(|it| seen.insert(*it));
-        }
-        found
-    }
-
-    /// Changes a document. Nothing happens if the parent of the path does not exist.
-    pub fn edit(&self, document: &mut Json, edit: Edit, value: Json) -> Result<()> {
-        // Repeated edits must not build a tree that overflows the stack before it is encoded.
-        if self.0.len() > 2 * super::DEPTH_MAX {
-            return Err(super::too_deep());
-        }
-        match (
-            find_mut(&self.single()?.0, document),
-            edit,
-            self.0.split_last(),
-        ) {
-            (Some(target), Edit::Set | Edit::Replace, _) => *target = value,
-            (Some(target), Edit::Append, _) => append(target, value.into_elements()),
-            (None, Edit::Set | Edit::Insert, Some((last, legs))) => {
-                match (last, find_mut(legs, document)) {
-                    (Leg::Member(name), Some(Json::Object(members))) => {
-                        drop(members.insert(name.clone(), value))
-                    }
-                    (Leg::Element(_), Some(parent)) => append(parent, vec![value]),
-                    _ => {}
-                }
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Removes a value from a document, if it exists.
-    pub fn remove(&self, document: &mut Json) -> Result<()> {
-        let root = || {
+    /// Returns the leg of the value that it removes, and the legs to that value's parent.
+    pub(super) fn split_for_removal(&self) -> Result<(&Leg, &[Leg])> {
+        self.single()?.legs.split_last().ok_or_else(|| {
             Error::sql(
                 code::JSON_PATH_ROOT,
                 "The path expression '$' is not allowed in this context.",
             )
-        };
-        let (last, legs) = self.single()?.0.split_last().ok_or_else(root)?;
-        match (last, find_mut(legs, document)) {
-            (Leg::Member(name), Some(Json::Object(members))) => members.remove(name),
-            (Leg::Element(index), Some(Json::Array(all))) => {
-                position(*index, all.len()).map(|at| all.remove(at))
-            }
-            _ => None,
-        };
-        Ok(())
+        })
     }
 }

@@ -4,6 +4,13 @@
 const ERA: i64 = 146_097;
 /// The day number of March 1 in the year 0.
 const FIRST_MARCH: i64 = 60;
+/// The days from March to July. The lengths of these months repeat from August.
+const FIVE_MONTHS: i64 = 153;
+
+/// The bits of a mode of `WEEK`: whether weeks start on Monday, and whether the first days of a
+/// year may be in the last week of the year before, instead of in week 0.
+const MONDAY_FIRST: i64 = 1;
+const CROSSES_YEARS: i64 = 2;
 
 /// Returns the length of a month.
 pub fn days_in_month(year: i64, month: i64) -> i64 {
@@ -23,18 +30,25 @@ pub fn day_number(year: i64, month: i64, day: i64) -> i64 {
     } else {
         (year, month - 3)
     };
+
     let leap_days = year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
-    FIRST_MARCH + year * 365 + leap_days + (153 * month + 2) / 5 + day - 1
+    let days_before_month = (FIVE_MONTHS * month + 2) / 5;
+    FIRST_MARCH + year * 365 + leap_days + days_before_month + day - 1
 }
 
 /// Returns the year, month and day of a day number.
 pub fn date_of(number: i64) -> [i64; 3] {
-    let mut year = ((number - FIRST_MARCH) * 400).div_euclid(ERA) + 1;
-    while day_number(year, 3, 1) > number {
-        year -= 1;
+    // This estimates a year that starts in March, and is at most two too high.
+    let mut march_year = ((number - FIRST_MARCH) * 400).div_euclid(ERA) + 1;
+    while day_number(march_year, 3, 1) > number {
+        march_year -= 1;
     }
-    let months = year * 12 + 2 + (5 * (number - day_number(year, 3, 1)) + 2) / 153;
-    let (year, month) = (months.div_euclid(12), months.rem_euclid(12) + 1);
+
+    let days_since_march = number - day_number(march_year, 3, 1);
+    let months = march_year * 12 + 2 + (5 * days_since_march + 2) / FIVE_MONTHS;
+    let year = months.div_euclid(12);
+    let month = months.rem_euclid(12) + 1;
+
     [year, month, number - day_number(year, month, 1) + 1]
 }
 
@@ -45,21 +59,23 @@ pub fn weekday(day_number: i64) -> i64 {
 
 /// Returns the year and the number of the week of a day, for a mode of `WEEK`.
 pub fn week(number: i64, mode: i64) -> (i64, i64) {
-    let (first_weekday, crosses_years) = (mode & 1, mode & 2 != 0);
+    let first_weekday = i64::from(mode & MONDAY_FIRST != 0);
+    let crosses_years = mode & CROSSES_YEARS != 0;
+
     // Week 1 has January 4 if it needs four days of the year, and January 7 if it needs all.
-    let anchor = if matches!(mode & 7, 1 | 3 | 4 | 6) {
-        4
-    } else {
-        7
+    let anchor_day = match mode.rem_euclid(8) {
+        1 | 3 | 4 | 6 => 4,
+        _ => 7,
     };
     let start_of = |year| {
-        let day = day_number(year, 1, anchor);
-        day - weekday(day - first_weekday)
+        let anchor = day_number(year, 1, anchor_day);
+        anchor - weekday(anchor - first_weekday)
     };
-    let year = match date_of(number)[0] {
-        year if crosses_years && number < start_of(year) => year - 1,
-        year if crosses_years && number >= start_of(year + 1) => year + 1,
-        year => year,
+
+    let year = match date_of(number) {
+        [year, ..] if crosses_years && number < start_of(year) => year - 1,
+        [year, ..] if crosses_years && number >= start_of(year + 1) => year + 1,
+        [year, ..] => year,
     };
     (year, (number - start_of(year)).div_euclid(7) + 1)
 }

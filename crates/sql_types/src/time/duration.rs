@@ -3,49 +3,79 @@
 use super::parse::{fraction_micros, number};
 use super::{Kind, SECOND, Time, fraction_text, unit_of, with_fraction};
 use crate::decimal::split_digits;
+use crate::text::{is_space_byte, take_prefix, take_while, trim_space};
 use crate::{Context, Decimal, Error};
 
 /// A TIME, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Duration(i64);
 
-/// Takes up to three numbers with colons between them.
-fn split_clock(text: &mut &[u8]) -> Option<Vec<i64>> {
-    let mut fields = Vec::new();
-    loop {
-        fields.push(number(Some(split_digits(text)).filter(|it| !it.is_empty())?).min(1 << 32));
-        match text.trim_ascii_start().strip_prefix(b":") {
-            Some(rest) if fields.len() < 3 => *text = rest.trim_ascii_start(),
-            _ => return Some(fields),
-        }
-    }
+/// Any larger field is out of range too, and sums of these cannot overflow.
+const FIELD_MAX: i64 = 1 << 32;
+
+/// The hours, minutes and seconds in a text.
+type ClockFields = [i64; 3];
+
+fn without_leading_space(mut text: &[u8]) -> &[u8] {
+    take_while(&mut text, is_space_byte);
+    text
 }
 
-/// Takes `D h[:m[:s]]`, `h:m[:s]` or hhmmss. Returns the hours, minutes and seconds.
-fn split_fields(text: &mut &[u8]) -> Option<[i64; 3]> {
-    let padded = |it: Vec<i64>| std::array::from_fn(|at| it.get(at).copied().unwrap_or(0));
+fn take_number(text: &mut &[u8]) -> Option<i64> {
+    let digits = split_digits(text);
+
+    (!digits.is_empty()).then(|| number(digits))
+}
+
+/// Takes `h[:m[:s]]`, with any space around the colons. Also returns how many fields it has.
+fn take_clock(text: &mut &[u8]) -> Option<(ClockFields, usize)> {
+    let mut fields = ClockFields::default();
+    fields[0] = take_number(text)?.min(FIELD_MAX);
+
+    let mut count = 1;
+    while count < fields.len()
+        && let Some(after_colon) = without_leading_space(text).strip_prefix(b":")
+    {
+        *text = without_leading_space(after_colon);
+        fields[count] = take_number(text)?.min(FIELD_MAX);
+        count += 1;
+    }
+    Some((fields, count))
+}
+
+/// Takes `D h[:m[:s]]`, `h:m[:s]` or hhmmss: `2 3:4` is 51:04:00, and `1234` is 00:12:34.
+fn take_fields(text: &mut &[u8]) -> Option<ClockFields> {
     let mut from_start = *text;
-    let first = number(Some(split_digits(text)).filter(|it| !it.is_empty())?);
-    let mut after_days = text.trim_ascii_start();
-    if let Some([hours, minutes, seconds]) = split_clock(&mut after_days).map(padded) {
+    let first = take_number(text)?;
+
+    let mut after_days = without_leading_space(text);
+    if let Some(([hours, minutes, seconds], _)) = take_clock(&mut after_days) {
         *text = after_days;
-        return Some([first.min(1 << 32) * 24 + hours, minutes, seconds]);
+        return Some([first.min(FIELD_MAX) * 24 + hours, minutes, seconds]);
     }
-    if let Some(fields) = split_clock(&mut from_start).filter(|it| it.len() > 1) {
+
+    if let Some((fields, 2..)) = take_clock(&mut from_start) {
         *text = from_start;
-        return Some(padded(fields));
+        return Some(fields);
     }
-    (first < i64::MAX).then_some([first / 10_000, first / 100 % 100, first % 100])
+
+    let has_overflowed = first == i64::MAX;
+    (!has_overflowed).then_some([first / 10_000, first / 100 % 100, first % 100])
 }
 
+/// Returns whether a text starts like `20240209010203` or like `2024-02-09 `.
 fn looks_like_a_datetime(mut text: &[u8]) -> bool {
-    let first = split_digits(&mut text).len();
-    let mut has_field = || {
-        text.split_off_first().is_some_and(u8::is_ascii_punctuation)
-            && !split_digits(&mut text).is_empty()
+    match split_digits(&mut text).len() {
+        0 => return false,
+        12 | 14 => return true,
+        _ => {}
+    }
+
+    let mut take_date_field = || {
+        let has_separator = text.split_off_first().is_some_and(u8::is_ascii_punctuation);
+        has_separator && take_number(&mut text).is_some()
     };
-    matches!(first, 12 | 14)
-        || (first > 0 && has_field() && has_field() && matches!(text, [b' ' | b'T', ..]))
+    take_date_field() && take_date_field() && matches!(text, [b' ' | b'T', ..])
 }
 
 impl Duration {
@@ -76,29 +106,32 @@ impl Duration {
 
     /// Returns the hours, minutes, seconds and microseconds of the absolute value.
     pub fn fields(self) -> [i64; 4] {
-        let (seconds, micros) = (self.micros().abs() / SECOND, self.micros().abs() % SECOND);
+        let seconds = self.micros().abs() / SECOND;
+        let micros = self.micros().abs() % SECOND;
+
         [seconds / 3600, seconds / 60 % 60, seconds % 60, micros]
     }
 
     /// Rounds half up to `fsp` digits.
     pub fn round(self, fsp: u8) -> Duration {
         let unit = unit_of(fsp);
+
         Duration::from_micros((self.micros() + unit / 2).div_euclid(unit) * unit)
     }
 
     /// Returns the text with `fsp` fraction digits.
     pub fn text(self, fsp: u8) -> String {
-        let ([hours, minutes, seconds, micros], sign) =
-            (self.fields(), if self.0 < 0 { "-" } else { "" });
-        format!(
-            "{sign}{hours:02}:{minutes:02}:{seconds:02}{}",
-            fraction_text(micros, fsp)
-        )
+        let [hours, minutes, seconds, micros] = self.fields();
+        let sign = if self.0 < 0 { "-" } else { "" };
+        let fraction = fraction_text(micros, fsp);
+
+        format!("{sign}{hours:02}:{minutes:02}:{seconds:02}{fraction}")
     }
 
     /// Returns the number hhmmss with `fsp` fraction digits.
     pub fn to_decimal(self, fsp: u8) -> Decimal {
-        let [hours, minutes, seconds, micros] = self.fields().map(|it| it * self.0.signum());
+        let [hours, minutes, seconds, micros] = self.fields().map(|field| field * self.0.signum());
+
         with_fraction(hours * 10_000 + minutes * 100 + seconds, micros, fsp)
     }
 
@@ -109,38 +142,56 @@ impl Duration {
         text: &[u8],
         fsp: u8,
     ) -> Result<Duration, (Error, Option<Duration>)> {
-        let trimmed = text.trim_ascii();
-        let parsed = match Duration::parse_prefix(trimmed, fsp) {
-            Some((duration, true)) => Ok(duration),
+        let trimmed = trim_space(text);
+
+        let substitute = match Duration::parse_prefix(trimmed, fsp) {
+            Prefix::Exact(duration) => return Ok(duration),
             _ if looks_like_a_datetime(trimmed) => {
-                let time = Time::parse(cx, trimmed, Kind::DateTime, super::FSP_MAX);
-                time.map(|it| it.time_of_day().round(fsp)).map_err(|_| None)
+                match Time::parse(cx, trimmed, Kind::DateTime, super::FSP_MAX) {
+                    Ok(time) => return Ok(time.time_of_day().round(fsp)),
+                    Err(_) => None,
+                }
             }
-            inexact => Err(inexact.map(|(duration, _)| duration)),
+            Prefix::Truncated(duration) => Some(duration),
+            Prefix::Invalid => None,
         };
-        parsed.map_err(|substitute| (Error::truncated("time", text), substitute))
+        Err((Error::truncated("time", text), substitute))
     }
 
-    /// Returns the duration, and whether it is in range and the whole text.
-    fn parse_prefix(text: &[u8], fsp: u8) -> Option<(Duration, bool)> {
-        let unsigned = text.strip_prefix(b"-").unwrap_or(text).trim_ascii_start();
-        let (mut rest, mut fraction) = (unsigned, 0);
-        let [hours, minutes, seconds] = split_fields(&mut rest)?;
-        if let Some(after) = rest.trim_ascii_start().strip_prefix(b".") {
-            rest = after;
-            fraction = fraction_micros(split_digits(&mut rest), fsp);
+    fn parse_prefix(mut text: &[u8], fsp: u8) -> Prefix {
+        let is_negative = take_prefix(&mut text, b"-");
+        let unsigned = without_leading_space(text);
+
+        let mut rest = unsigned;
+        let Some([hours, minutes, seconds]) = take_fields(&mut rest) else {
+            return Prefix::Invalid;
+        };
+        rest = without_leading_space(rest);
+        let fraction = match take_prefix(&mut rest, b".") {
+            true => fraction_micros(split_digits(&mut rest), fsp),
+            false => 0,
+        };
+
+        // TiDB ignores other characters only after a short text: `5x` is 00:00:05.
+        let has_surplus = !rest.is_empty();
+        if minutes > 59 || seconds > 59 || (has_surplus && unsigned.len() >= 12) {
+            return Prefix::Invalid;
         }
-        if minutes > 59 || seconds > 59 || (!rest.is_empty() && unsigned.len() >= 12) {
-            return None;
-        }
+
         let micros = (hours.min(1000) * 3600 + minutes * 60 + seconds) * SECOND + fraction;
-        let (clamped, sign) = (
-            micros.min(Duration::MAX.micros()),
-            if text[0] == b'-' { -1 } else { 1 },
-        );
-        Some((
-            Duration::from_micros(sign * clamped),
-            clamped == micros && rest.is_empty(),
-        ))
+        let clamped = micros.min(Duration::MAX.micros());
+        let duration = Duration::from_micros(if is_negative { -clamped } else { clamped });
+        match clamped == micros && !has_surplus {
+            true => Prefix::Exact(duration),
+            false => Prefix::Truncated(duration),
+        }
     }
+}
+
+/// The duration at the start of a text.
+enum Prefix {
+    Exact(Duration),
+    /// It was out of range, or other characters follow it.
+    Truncated(Duration),
+    Invalid,
 }

@@ -27,7 +27,7 @@ fn times_are_parsed_in_every_form() {
             1,
         );
         assert_eq!(
-            time.map(|it| it.to_string()).unwrap_or_default(),
+            time.map(|time| time.to_string()).unwrap_or_default(),
             expected,
             "{text}"
         );
@@ -44,15 +44,16 @@ fn times_are_parsed_in_every_form() {
 fn duration_is_parsed(text: &str, expected: std::result::Result<&str, Option<&str>>) {
     let parsed = Duration::parse(&mut Context::of_select(), text.as_bytes(), 0);
     let texts = parsed
-        .map(|it| it.text(0))
-        .map_err(|it| it.1.map(|it| it.text(0)));
+        .map(|duration| duration.text(0))
+        .map_err(|(_, substitute)| substitute.map(|duration| duration.text(0)));
     assert_eq!(texts.as_deref().map_err(Option::as_deref), expected);
 }
 
 #[test]
 fn calendar_agrees_with_a_date_library() {
     for (date, step) in jiff::civil::date(1, 1, 1).series(97.days()).zip(0..) {
-        let (number, iso) = (366 + 97 * step, date.iso_week_date());
+        let number = 366 + 97 * step;
+        let iso = date.iso_week_date();
         let [year, month, day] = [date.year().into(), date.month().into(), date.day().into()];
         assert_eq!(calendar::day_number(year, month, day), number);
         assert_eq!(calendar::date_of(number), [year, month, day]);
@@ -65,7 +66,9 @@ fn calendar_agrees_with_a_date_library() {
 
 #[test]
 fn packed_timestamp_moves_to_the_zone_and_back() {
-    let (zone, packed) = (Zone::of("", 11 * 3600).unwrap(), 0x19b2_bad3_8f07_a120);
+    let zone = Zone::of("", 11 * 3600).unwrap();
+    let packed = 0x19b2_bad3_8f07_a120;
+
     let local = zone.utc_to_local(Time::from_packed(packed).with_type(Kind::Timestamp, 3));
     assert_eq!(local.to_string(), "2024-03-01 00:14:15.500");
     assert_eq!(zone.local_to_utc(local).packed(), packed);

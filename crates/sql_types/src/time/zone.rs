@@ -26,6 +26,7 @@ impl Zone {
             _ if name.eq_ignore_ascii_case("system") => Ok(TimeZone::system()),
             _ => TimeZone::get(name),
         };
+
         let unknown = |error| {
             Error::plan(format!(
                 "unknown time zone; is tzdata installed on the store? {error}"
@@ -37,6 +38,7 @@ impl Zone {
     fn offset_micros_at(&self, unix_micros: i64) -> i64 {
         let instant =
             Timestamp::from_second(unix_micros.div_euclid(SECOND)).unwrap_or(Timestamp::MAX);
+
         self.0.as_ref().map_or(0, |zone| {
             i64::from(zone.to_offset(instant).seconds()) * SECOND
         })
@@ -45,6 +47,7 @@ impl Zone {
     /// Returns the wall-clock time of an instant, or the zero date outside the years 0 to 9999.
     pub fn wall_clock(&self, unix_micros: i64) -> Time {
         let total = UNIX_EPOCH + unix_micros + self.offset_micros_at(unix_micros);
+
         Time::from_total_micros(total)
             .unwrap_or_default()
             .with_type(Kind::DateTime, FSP_MAX)
@@ -54,33 +57,43 @@ impl Zone {
     /// behind UTC and the second elsewhere, as TiDB does.
     pub fn unix_micros(&self, time: Time) -> i64 {
         let wall = time.total_micros() - UNIX_EPOCH;
-        wall - self.offset_micros_at(wall - self.offset_micros_at(wall))
+
+        // The offset is a function of the instant, so a first guess of that comes first.
+        let guess = wall - self.offset_micros_at(wall);
+        wall - self.offset_micros_at(guess)
     }
 
     /// Returns the instant at which the clocks jumped over a wall-clock time, if they did.
     pub fn jump_over(&self, time: Time) -> Option<i64> {
-        let (zone, near) = (self.0.as_ref()?, self.unix_micros(time));
-        let error = (self.wall_clock(near).total_micros() - time.total_micros()).abs();
-        let before = Timestamp::from_microsecond(near - error)
-            .ok()
-            .filter(|_| error > 0)?;
-        Some(zone.following(before).next()?.timestamp().as_microsecond())
+        let zone = self.0.as_ref()?;
+
+        // A skipped time maps to an instant whose wall clock is off by the length of the jump.
+        let instant = self.unix_micros(time);
+        let jump_length = (self.wall_clock(instant).total_micros() - time.total_micros()).abs();
+        if jump_length == 0 {
+            return None;
+        }
+
+        let before_jump = Timestamp::from_microsecond(instant - jump_length).ok()?;
+        let jump = zone.following(before_jump).next()?;
+        Some(jump.timestamp().as_microsecond())
     }
 
     pub(crate) fn utc_to_local(&self, time: Time) -> Time {
-        match self.0.is_some() && time.exists() {
-            true => self
-                .wall_clock(time.total_micros() - UNIX_EPOCH)
-                .with_type(time.kind(), time.fsp()),
-            false => time,
+        if self.0.is_none() || !time.exists() {
+            return time;
         }
+
+        self.wall_clock(time.total_micros() - UNIX_EPOCH)
+            .with_type(time.kind(), time.fsp())
     }
 
     pub(crate) fn local_to_utc(&self, time: Time) -> Time {
-        match self.0.is_some() && time.exists() {
-            true => Zone::UTC.wall_clock(self.unix_micros(time)),
-            false => time,
+        if self.0.is_none() || !time.exists() {
+            return time;
         }
+
+        Zone::UTC.wall_clock(self.unix_micros(time))
     }
 }
 
@@ -93,10 +106,9 @@ mod tests {
     #[test_case("EST5EDT,M3.2.0,M11.1.0", 10, 1_710_054_000; "behind_utc")]
     #[test_case("CET-1CEST,M3.5.0,M10.5.0/3", 31, 1_711_846_800; "ahead_of_utc")]
     fn only_the_skipped_hour_has_a_jump(rule: &str, day: i64, seconds: i64) {
-        let (zone, jump) = (
-            Zone(Some(TimeZone::posix(rule).unwrap())),
-            Some(seconds * SECOND),
-        );
+        let zone = Zone(Some(TimeZone::posix(rule).unwrap()));
+        let jump = Some(seconds * SECOND);
+
         let found = [(1, 59), (2, 0), (2, 59), (3, 0)].map(|(hour, minute)| {
             zone.jump_over(Time::new([2024, 3, day, hour, minute, 0]).unwrap())
         });

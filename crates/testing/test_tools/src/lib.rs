@@ -4,6 +4,7 @@
 
 pub mod lists;
 pub mod log;
+pub mod mysql;
 pub mod object_server;
 pub mod registers;
 pub mod script;

@@ -5,9 +5,9 @@ use std::net::TcpListener;
 use integration_tests::TikvServer;
 use tempfile::TempDir;
 
-use crate::mysql::Connection;
 use crate::tap::{self, Requests};
 use crate::tidb::Tidb;
+use test_tools::mysql::Connection;
 
 /// The tap reads only unary calls.
 const CONFIG: &str =

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use runtime::Rng;
 
-use crate::mysql::Rows;
+use test_tools::mysql::Rows;
 
 /// The definition of a table that takes a [`Dataset`].
 pub(crate) const COLUMNS: &str = "(id int primary key, k int, v varchar(400), key (k))";

@@ -2,27 +2,46 @@
 
 use std::collections::BTreeSet;
 
+use test_tools::mysql::{Connection, Rows, SqlError};
+
 use crate::cluster::Cluster;
 use crate::grammar::Grammar;
-use crate::mysql::{Connection, Rows};
 use crate::recording::Recording;
 
+/// The rows have the even ids below twice this number.
 const ROWS: u64 = 200;
+/// The table is split at these ids. So its regions are: empty, full, empty, full, one whose rows
+/// were all deleted, and empty. Among the full ones, every other row was deleted.
+const SPLIT_IDS: [i64; 6] = [0, 201, 202, 400, 500, 600];
+/// All ids from 0 up to this one have had a row.
+const INSERTED_IDS_END: u64 = 500;
+
 /// The table gets new rows after this many queries.
-const ROUND_QUERIES: u64 = 20_000;
+const ROUND_QUERIES: u64 = 5_000;
 const BATCH_ROWS: u64 = 12;
 /// Makes a query a part of a strict statement, which turns most warnings into errors.
 const STRICT: &str = "replace into sink ";
 
-type Outcome = Result<(Rows, BTreeSet<u16>), (u16, String)>;
+const INVALID_VALUE: u16 = 1292;
+
+/// The rows and the codes of the warnings, or the error.
+type Outcome = Result<(Rows, BTreeSet<u16>), SqlError>;
 
 /// TiDB replaces all but three of the codes that a store sends.
 fn shown_code(code: u16) -> u16 {
-    if matches!(code, 1292 | 1365 | 1690) {
-        code
-    } else {
-        1105
+    match code {
+        INVALID_VALUE | 1365 | 1690 => code,
+        _ => 1105,
     }
+}
+
+/// For a date with one stray character at its end, TiDB lets an error of Go's library through,
+/// which even fails DATE_ADD. A store reports an invalid date. `docs/start/tidb.md` lists this
+/// difference.
+fn is_about_stray_character(message: &str) -> bool {
+    let causes = ["strconv.Atoi", "expected integer", "unexpected newline"];
+
+    causes.iter().any(|cause| message.contains(cause))
 }
 
 fn outcome(connection: &mut Connection, sql: &str) -> Outcome {
@@ -30,168 +49,239 @@ fn outcome(connection: &mut Connection, sql: &str) -> Outcome {
     if !sql.contains("order by") {
         rows.sort();
     }
-    let warnings = if connection.has_warnings {
-        connection.run("show warnings")
-    } else {
-        Vec::new()
-    };
-    // The planner warns of what it cannot push down.
-    let warnings = warnings
-        .into_iter()
-        .filter(|it| it[1] != "1815" && !it[2].contains("push"));
-    Ok((
-        rows,
-        warnings
-            .map(|it| shown_code(it[1].parse().unwrap()))
-            .collect(),
-    ))
+
+    let mut codes = BTreeSet::new();
+    if connection.has_warnings {
+        for warning in connection.run("show warnings") {
+            let [_level, code, message] = &warning[..] else {
+                panic!("{warning:?}");
+            };
+
+            if is_about_stray_character(message) {
+                codes.insert(INVALID_VALUE);
+            } else if code != "1815" && !message.contains("push") {
+                // The others are the planner's, about what it cannot push down.
+                codes.insert(shown_code(code.parse().unwrap()));
+            }
+        }
+    }
+    Ok((rows, codes))
+}
+
+fn cells_agree(stored: &str, reference: &str, is_inexact: bool) -> bool {
+    match (stored.parse::<f64>(), reference.parse::<f64>()) {
+        (Ok(stored), Ok(reference)) if is_inexact => {
+            (stored - reference).abs() <= reference.abs() * 1e-9
+        }
+        _ => stored == reference,
+    }
 }
 
 fn agree(sql: &str, stored: &Outcome, reference: &Outcome) -> bool {
-    let is_inexact = sql.contains("/* inexact */");
-    let is_near = |(a, b): (&String, &String)| match (a.parse::<f64>(), b.parse::<f64>()) {
-        (Ok(a), Ok(b)) if is_inexact => (a - b).abs() <= b.abs() * 1e-9,
-        _ => a == b,
-    };
     match (stored, reference) {
-        (Ok(a), Ok(b)) => {
-            (a.0.len(), &a.1) == (b.0.len(), &b.1)
-                && a.0.iter().flatten().zip(b.0.iter().flatten()).all(is_near)
+        (Ok((stored_rows, stored_codes)), Ok((rows, codes))) => {
+            let is_inexact = sql.contains("/* inexact */");
+            let mut cells = stored_rows.iter().flatten().zip(rows.iter().flatten());
+
+            stored_rows.len() == rows.len()
+                && stored_codes == codes
+                && cells.all(|(stored, reference)| cells_agree(stored, reference, is_inexact))
         }
-        (Err(a), Err(b)) => shown_code(a.0) == shown_code(b.0),
+        (Err((stored_code, _)), Err((code, _))) => shown_code(*stored_code) == shown_code(*code),
         _ => false,
     }
 }
 
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |number| number.parse().unwrap())
+}
+
+/// Two sessions, in each of which `t` names another table.
 struct Sessions {
+    grammar: Grammar,
     stored: Connection,
     reference: Connection,
     differences: usize,
+    documented_differences: usize,
     /// The queries that agree only with TiDB's evaluation row by row.
     agreed_by_row: usize,
 }
 
 impl Sessions {
+    /// Runs a statement in both sessions.
     fn run(&mut self, sql: &str) {
         self.stored.run(sql);
-        let sql = sql
-            .replace("create table", "create temporary table")
-            .replace(" global", "");
+
+        // A temporary table has neither partitions nor global indexes.
+        let sql = sql.replace("create table", "create temporary table");
+        let sql = sql.replace(" global", "");
         self.reference
             .run(sql.split(" partition by").next().unwrap());
     }
 
-    fn create_tables(&mut self, grammar: &Grammar) {
-        let columns = grammar
-            .alternatives("column")
+    fn create_tables(&mut self) {
+        let columns = self.grammar.alternatives("column").to_vec();
+        let columns = columns
             .iter()
-            .map(|it| it.split_once(" = ").unwrap());
-        let (definitions, values): (Vec<_>, Vec<_>) = columns.unzip();
+            .map(|column| column.split_once(" = ").unwrap());
+        let (definitions, rules): (Vec<_>, Vec<_>) = columns.unzip();
+
         self.reference.run("drop temporary table if exists t");
         self.stored.run("drop table if exists t");
         self.run(&format!(
             "create table t (id int primary key, {})",
             definitions.join(", ")
         ));
+        let split_points = Vec::from_iter(SPLIT_IDS.map(|id| format!("({id})")));
+        self.stored
+            .run(&format!("split table t by {}", split_points.join(", ")));
+
         self.run("set time_zone = '+05:30', sql_mode = ''");
         for row in 0..ROWS {
-            let values = values.iter().map(|it| {
-                grammar.expand(if grammar.rng.chance(1, 15) {
-                    "null"
-                } else {
-                    it
-                })
-            });
+            let values = rules
+                .iter()
+                .map(|rule| match self.grammar.rng.chance(1, 15) {
+                    true => "null".to_owned(),
+                    false => self.grammar.expand(rule),
+                });
+            let values = Vec::from_iter(values).join(", ");
+
             self.run(&format!("set tidb_row_format_version = {}", 1 + row % 2));
-            self.run(&format!(
-                "insert into t values ({}, {})",
-                2 * row,
-                Vec::from_iter(values).join(", ")
-            ));
+            self.run(&format!("insert into t values ({}, {values})", 2 * row));
         }
         self.run("set sql_mode = default");
+
+        let deleted = (0..INSERTED_IDS_END).filter(|id| id % 2 == 1 || *id >= 2 * ROWS);
+        let deleted = Vec::from_iter(deleted.map(|id| format!("({id})"))).join(", ");
+        self.stored
+            .run(&format!("insert into t (id) values {deleted}"));
+        self.stored
+            .run(&format!("delete from t where id in ({deleted})"));
     }
 
     fn compare(&mut self, sql: &str) -> bool {
-        let (stored, reference) = (
-            outcome(&mut self.stored, sql),
-            outcome(&mut self.reference, sql),
-        );
-        let mut is_equal = agree(sql, &stored, &reference);
+        let stored = outcome(&mut self.stored, sql);
+        let reference = outcome(&mut self.reference, sql);
+        if agree(sql, &stored, &reference) {
+            return true;
+        }
+
+        if matches!(&reference, Err((_, message)) if is_about_stray_character(message)) {
+            self.documented_differences += 1;
+            return true;
+        }
+
         // TiDB has two evaluators, which disagree at some edge values. Its plan selects one.
-        if !is_equal {
-            self.reference
-                .run("set tidb_enable_vectorized_expression = off");
-            is_equal = agree(sql, &stored, &outcome(&mut self.reference, sql));
-            self.reference
-                .run("set tidb_enable_vectorized_expression = on");
-            self.agreed_by_row += usize::from(is_equal);
+        self.reference
+            .run("set tidb_enable_vectorized_expression = off");
+        let by_row = outcome(&mut self.reference, sql);
+        self.reference
+            .run("set tidb_enable_vectorized_expression = on");
+        if agree(sql, &stored, &by_row) {
+            self.agreed_by_row += 1;
+            return true;
         }
-        if !is_equal {
-            self.differences += 1;
-            println!(
-                "{sql}\n  pushed {:.400}\n  TiDB   {:.400}",
-                format!("{stored:?}"),
-                format!("{reference:?}")
-            );
-        }
-        is_equal
+
+        self.differences += 1;
+        println!("{sql:?}");
+        println!("  pushed {:.400}", format!("{stored:?}"));
+        println!("  TiDB   {:.400}", format!("{reference:?}"));
+        false
+    }
+
+    fn random_id(&self) -> u64 {
+        2 * self.grammar.rng.below(ROWS)
     }
 
     /// Filters, groups, sorts or aggregates some rows.
-    fn compare_statement(&mut self, grammar: &Grammar) -> bool {
-        let id = 2 * grammar.rng.below(ROWS);
-        let range = format!("id >= {id} and id < {}", id + 2 * BATCH_ROWS);
-        self.compare(&grammar.comparable("@statement").replace("RANGE", &range))
+    fn compare_statement(&mut self) -> bool {
+        let first_id = self.random_id();
+        let range = format!("id >= {first_id} and id < {}", first_id + 2 * BATCH_ROWS);
+
+        let first = self.grammar.rng.below(SPLIT_IDS.len() as u64) as usize;
+        let last = first + self.grammar.rng.below((SPLIT_IDS.len() - first) as u64) as usize;
+        let regions = match first {
+            0 => format!("id < {}", SPLIT_IDS[last]),
+            _ => format!(
+                "id >= {} and id < {}",
+                SPLIT_IDS[first - 1],
+                SPLIT_IDS[last]
+            ),
+        };
+
+        let statement = self.grammar.comparable("@statement");
+        self.compare(
+            &statement
+                .replace("RANGE", &range)
+                .replace("REGIONS", &regions),
+        )
     }
 
     /// Evaluates a random expression, mostly for one row, whose warnings no other row can hide.
-    fn compare_expression(&mut self, grammar: &Grammar) -> bool {
-        let (expression, id) = (grammar.comparable("@query"), 2 * grammar.rng.below(ROWS));
-        if grammar.rng.chance(3, 4) {
-            let start = if grammar.rng.chance(1, 4) { STRICT } else { "" };
-            return self.compare_row(grammar, start, &expression, id);
+    fn compare_expression(&mut self) -> bool {
+        let expression = self.grammar.comparable("@query");
+        let first_id = self.random_id();
+
+        if self.grammar.rng.chance(3, 4) {
+            let is_strict = self.grammar.rng.chance(1, 4);
+            return self.compare_row(&expression, first_id, is_strict);
         }
-        let end = id + 2 * BATCH_ROWS;
+
+        let end_id = first_id + 2 * BATCH_ROWS;
         let is_equal = self.compare(&format!(
             "select /*+ agg_to_cop() */ min(id), max({expression}) from t \
-             where id >= {id} and id < {end} group by id + 1"
+             where id >= {first_id} and id < {end_id} group by id + 1"
         ));
         if !is_equal {
             // This prints the first row that differs.
-            (id..end)
-                .step_by(2)
-                .all(|id| self.compare_row(grammar, "", &expression, id));
+            let mut ids = (first_id..end_id).step_by(2);
+            ids.all(|id| self.compare_row(&expression, id, false));
         }
         is_equal
     }
 
-    /// With the count and the range, TiDB pushes the expression down.
-    fn compare_row(&mut self, grammar: &Grammar, start: &str, expression: &str, id: u64) -> bool {
+    fn compare_row(&mut self, expression: &str, id: u64, is_strict: bool) -> bool {
+        // With the count and the range, TiDB pushes the expression down.
         let from = format!("from t where id between {id} and {}", id + 1);
-        let result = if start == STRICT { " is null" } else { "" };
-        if !self.compare(&format!(
-            "{start}select /*+ agg_to_cop() */ max({expression}){result}, count(*) {from}"
-        )) {
-            let is_column = |word: &&str| {
-                grammar
-                    .alternatives("column")
-                    .iter()
-                    .any(|it| it.split(' ').next() == Some(word))
-            };
-            let columns = Vec::from_iter(
-                expression
-                    .split(|it: char| !it.is_alphanumeric())
-                    .filter(is_column),
-            );
-            println!(
-                "  inputs {:?}",
-                self.reference
-                    .query(&format!("select {} {from}", columns.join(", ")))
-            );
-            return false;
+        let maximum = format!("select /*+ agg_to_cop() */ max({expression})");
+        let is_equal = self.compare(&match is_strict {
+            true => format!("{STRICT}{maximum} is null, count(*) {from}"),
+            false => format!("{maximum}, count(*) {from}"),
+        });
+
+        if !is_equal {
+            let definitions = self.grammar.alternatives("column").iter();
+            let names = Vec::from_iter(definitions.filter_map(|column| column.split(' ').next()));
+            let words = expression.split(|next: char| !next.is_alphanumeric());
+            let columns = Vec::from_iter(words.filter(|word| names.contains(word))).join(", ");
+
+            let inputs = self.reference.query(&format!("select {columns} {from}"));
+            println!("  inputs {inputs:?}");
         }
-        true
+        is_equal
+    }
+
+    /// Runs `testdata/queries.sql`, and records its requests.
+    fn run_fixed_queries(&mut self, cluster: &Cluster, recording: &mut Recording) {
+        let script = std::fs::read_to_string("testdata/queries.sql").unwrap();
+
+        for sql in script.lines() {
+            cluster.requests.lock().clear();
+            match sql.split(' ').next().unwrap() {
+                "" | "--" => {}
+                "select" => {
+                    assert!(!self.reference.run(sql).is_empty(), "{sql}");
+                    if !self.compare(sql) {
+                        continue;
+                    }
+                }
+                "admin" | "alter" | "analyze" => drop(self.stored.run(sql)),
+                _ => self.run(sql),
+            }
+
+            let kept_kinds = ["select", "analyze", "admin checksum"];
+            recording.take(cluster, kept_kinds.iter().any(|kind| sql.starts_with(kind)));
+        }
     }
 }
 
@@ -200,83 +290,62 @@ fn pushed_down_queries_have_tidbs_own_results() {
     let Some(mut cluster) = Cluster::start() else {
         return;
     };
-    let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let (grammar, count) = (
-        Grammar::new(setting("SQL_SEED", 1)),
-        setting("SQL_QUERIES", 20_000),
-    );
+    let query_count = setting("SQL_QUERIES", 20_000);
     let mut sessions = Sessions {
+        grammar: Grammar::new(setting("SQL_SEED", 1)),
         stored: cluster.connect(),
         reference: cluster.connect(),
         differences: 0,
+        documented_differences: 0,
         agreed_by_row: 0,
     };
+
     // These only cost time for so few rows.
     sessions.run("set tidb_executor_concurrency = 1, tidb_max_chunk_size = 32");
     sessions
         .stored
         .run("set global tidb_enable_stmt_summary = off");
     sessions.run("create temporary table sink (is_null int primary key, n int)");
-    sessions.create_tables(&grammar);
-    let id = sessions
+    sessions.create_tables();
+
+    let table_id = sessions
         .stored
-        .run("select tidb_table_id from information_schema.tables where table_name = 't'");
-    let mut recording = Recording::new(&cluster, id[0][0].parse().unwrap());
-    for sql in std::fs::read_to_string("testdata/queries.sql")
-        .unwrap()
-        .lines()
-    {
-        cluster.requests.lock().clear();
-        match sql.split(' ').next().unwrap() {
-            "" | "--" => {}
-            "select" => {
-                assert!(!sessions.reference.run(sql).is_empty(), "{sql}");
-                if !sessions.compare(sql) {
-                    continue;
-                }
-            }
-            "admin" | "alter" | "analyze" => drop(sessions.stored.run(sql)),
-            _ => sessions.run(sql),
-        }
-        recording.take(
-            &cluster,
-            ["select", "analyze", "admin checksum"]
-                .iter()
-                .any(|it| sql.starts_with(it)),
-        );
-    }
-    for number in 0..count {
+        .number("select tidb_table_id from information_schema.tables where table_name = 't'");
+    let mut recording = Recording::new(&cluster, table_id as i64);
+    sessions.run_fixed_queries(&cluster, &mut recording);
+
+    for number in 0..query_count {
         if number > 0 && number % ROUND_QUERIES == 0 {
             println!("{number} queries, {} differences", sessions.differences);
-            sessions.create_tables(&grammar);
+            sessions.create_tables();
         }
-        if number % ROUND_QUERIES == count.min(ROUND_QUERIES) * 3 / 4 {
+        if number % ROUND_QUERIES == query_count.min(ROUND_QUERIES) * 3 / 4 {
             sessions.run("set time_zone = 'America/New_York'");
         }
-        let is_equal = match grammar.rng.chance(1, 10) {
-            true => sessions.compare_statement(&grammar),
-            false => sessions.compare_expression(&grammar),
+
+        let is_equal = match sessions.grammar.rng.chance(1, 10) {
+            true => sessions.compare_statement(),
+            false => sessions.compare_expression(),
         };
         if !is_equal {
             cluster.requests.lock().clear();
         }
         recording.take(&cluster, false);
     }
+
+    let signature_count = recording.signatures.len();
     println!(
-        "{count} queries pushed {} signatures: {:?}",
-        recording.signatures.len(),
-        recording.signatures
-    );
-    println!(
-        "{} differences; {} agreed only row by row",
-        sessions.differences, sessions.agreed_by_row
+        "{query_count} queries pushed {signature_count} signatures: {} differences; \
+         {} documented ones; {} agreed only row by row",
+        sessions.differences, sessions.documented_differences, sessions.agreed_by_row
     );
     if std::env::var_os("BLESS").is_some() {
         recording.save();
     }
+
     assert_eq!(sessions.differences, 0);
     assert!(
-        recording.signatures.len() as u64 >= (count / 50).min(350),
+        signature_count as u64 >= (query_count / 50).min(350),
         "too little is pushed down"
     );
 }

@@ -10,8 +10,8 @@ use integration_tests::{TikvServer, binaries};
 
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::gc;
-use crate::mysql::Connection;
 use crate::replicated::{ReplicatedCluster, wait_until};
+use test_tools::mysql::Connection;
 
 const DROPPED_TABLES: usize = 130;
 const DROPPED_TABLES_PER_LIVE_TABLE: usize = 13;

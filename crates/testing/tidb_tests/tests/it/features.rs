@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::mysql::Connection;
+use test_tools::mysql::Connection;
 
 fn value(connection: &mut Connection, sql: &str) -> String {
     connection.run(sql).remove(0).remove(0)

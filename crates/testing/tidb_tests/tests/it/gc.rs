@@ -4,7 +4,7 @@
 //! every store for each range that was dropped before the safe point, and then gives the safe point
 //! to PD. TiDB keeps the safe point at least ten minutes in the past, whatever is configured.
 
-use crate::mysql::Connection;
+use test_tools::mysql::Connection;
 
 /// TiDB's encoding of integers flips this bit, so that keys sort as numbers do.
 const SIGN_BIT: u64 = 1 << 63;

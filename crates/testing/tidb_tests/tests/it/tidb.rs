@@ -8,7 +8,7 @@ use std::time::Duration;
 use integration_tests::{Process, free_address};
 use tempfile::TempDir;
 
-use crate::mysql::Connection;
+use test_tools::mysql::Connection;
 
 const START_TIME_MAX: Duration = Duration::from_secs(300);
 

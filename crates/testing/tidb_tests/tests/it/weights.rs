@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::cluster::Cluster;
-use crate::mysql::Connection;
+use test_tools::mysql::Connection;
 
 /// Returns the weights of some characters in hexadecimal. No padding removes any, because a letter
 /// follows each character.

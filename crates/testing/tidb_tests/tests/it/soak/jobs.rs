@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use super::tpcc;
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::gc;
-use crate::mysql::{Connection, Rows};
 use crate::replicated::wait_until;
 use crate::tidb::Tidb;
+use test_tools::mysql::{Connection, Rows};
 
 const ROWS_PER_IMPORT: usize = 10_000;
 

@@ -18,9 +18,9 @@ use runtime::Rng;
 
 use self::jobs::{LoadedTable, Progress, Worker};
 use self::tpcc::Tpcc;
-use crate::mysql::Connection;
 use crate::replicated::ReplicatedCluster;
 use crate::{dataset, gc};
+use test_tools::mysql::Connection;
 
 const SERVER_CONFIG: &str = "
 [raftstore]

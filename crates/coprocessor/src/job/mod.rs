@@ -1,15 +1,20 @@
 //! One request on one region: it collects the scanned rows in batches, and passes them to its task.
 
+pub(crate) mod turns;
+
 use protobuf::Message;
 use runtime::{Clock, Rng};
-use sql_expr::BATCH_ROWS_MAX;
+use sql_expr::internal::EvalContext;
+use sql_types::internal::{Meter, Pace};
 use sql_types::{Context, Error, Result};
 use tipb::Bytes;
+use turns::{TurnEnd, Turns};
 
 use crate::analyze::Analyze;
 use crate::batch::Pairs;
 use crate::checksum::Checksum;
 use crate::dag::Dag;
+use crate::task::Task;
 
 /// The type of a request with a `DAGRequest`.
 pub const DAG: i64 = 103;
@@ -18,8 +23,12 @@ pub const ANALYZE: i64 = 104;
 /// The type of a request with a `ChecksumRequest`.
 pub const CHECKSUM: i64 = 105;
 
-/// The first batch has this many rows, and each further one twice as many.
-const FIRST_BATCH_ROWS: usize = 32;
+/// A plan may take this many times its encoded size, beyond [`JobOptions::memory_max`].
+pub const PLAN_EXPANSION_MAX: usize = 16;
+/// An encoded plan of this size is built in a few milliseconds.
+pub const QUICK_PLAN_BYTES_MAX: usize = 256 << 10;
+
+/// A batch ends when it has this many bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// What a job needs besides its plan.
@@ -32,7 +41,8 @@ pub struct JobOptions {
     pub is_streamed: bool,
     /// The length of the keyspace prefix of each key.
     pub key_prefix_bytes: usize,
-    /// The limit for the plan, and for the results of its expressions on one batch.
+    /// The limit for the plan, and for the values of its expressions on one row. A large plan or
+    /// row gets more in proportion to its size.
     pub memory_max: usize,
     /// The clock of the store.
     pub clock: Clock,
@@ -73,43 +83,47 @@ pub struct Output {
     pub is_deterministic: bool,
 }
 
-/// The part of a job that depends on the type of its request.
-pub(crate) trait Task: Send {
-    fn scan_plan(&self) -> ScanPlan {
-        ScanPlan::default()
-    }
-
-    /// Returns the number of rows that it can still use.
-    fn rows_wanted(&self) -> usize {
-        usize::MAX
-    }
-
-    fn process(&mut self, cx: &mut Context, pairs: &Pairs) -> Result<Progress>;
-
-    fn memory(&self) -> usize;
-
-    fn take_rows(&mut self, _: &mut Context) -> Result<Option<Vec<u8>>> {
-        Ok(None)
-    }
-
-    fn finish(self: Box<Self>, cx: &mut Context) -> Result<Vec<u8>>;
-}
-
-pub(crate) fn encode(message: &dyn Message) -> Result<Vec<u8>> {
-    message
-        .write_to_bytes()
-        .map_err(|error| Error::plan(error.to_string()))
-}
-
 /// A running request.
 pub struct Job {
-    cx: Context,
+    cx: EvalContext,
     task: Box<dyn Task>,
     pairs: Pairs,
-    batch_rows: usize,
     last_key: Vec<u8>,
-    memory_max: usize,
-    plan_memory: usize,
+    turns: Turns,
+    plan_bytes: usize,
+}
+
+/// Decodes a plan, or a part of one, within the memory that its statement has left.
+pub(crate) fn parse<M: Message>(statement: &Context, plan: &Bytes) -> Result<M> {
+    tipb::internal::parse_within(plan, statement.bytes_left).map_err(Error::Plan)
+}
+
+fn build_task(
+    statement: &mut Context,
+    kind: i64,
+    plan: &Bytes,
+    options: &JobOptions,
+) -> Result<Box<dyn Task>> {
+    match kind {
+        DAG => {
+            let request = parse(statement, plan)?;
+            Ok(Box::new(Dag::new(statement, &request, options)?))
+        }
+        ANALYZE | CHECKSUM if options.is_streamed => {
+            Err(Error::plan("only a DAG request can be streamed"))
+        }
+        ANALYZE => {
+            // The samples are random.
+            statement.is_volatile.set(true);
+
+            let request = parse(statement, plan)?;
+            Ok(Box::new(Analyze::new(statement, &request)?))
+        }
+        CHECKSUM => Ok(Box::new(Checksum::new(parse(statement, plan)?))),
+        _ => Err(Error::plan(format!(
+            "unknown coprocessor request type {kind}"
+        ))),
+    }
 }
 
 impl Job {
@@ -119,37 +133,25 @@ impl Job {
     ///
     /// Fails if the plan is malformed or not supported.
     pub fn new(kind: i64, plan: &Bytes, options: JobOptions) -> Result<Job> {
-        let mut cx = Context::new(options.clock.clone(), options.rng.clone());
-        cx.is_volatile.set(kind == ANALYZE);
-        cx.bytes_left = options.memory_max;
-        let task: Box<dyn Task> = match kind {
-            DAG => Box::new(Dag::new(
-                &mut cx,
-                &tipb::parse(plan).map_err(Error::Plan)?,
-                &options,
-            )?),
-            ANALYZE | CHECKSUM if options.is_streamed => {
-                return Err(Error::plan("only a DAG request can be streamed"));
-            }
-            ANALYZE => Box::new(Analyze::new(
-                &mut cx,
-                &tipb::parse(plan).map_err(Error::Plan)?,
-            )?),
-            CHECKSUM => Box::new(Checksum::new(tipb::parse(plan).map_err(Error::Plan)?)),
-            _ => {
-                return Err(Error::plan(format!(
-                    "unknown coprocessor request type {kind}"
-                )));
-            }
-        };
+        let plan_bytes_max = options
+            .memory_max
+            .saturating_add(plan.len() * PLAN_EXPANSION_MAX);
+        let mut statement = Context::new(options.clock.clone(), options.rng.clone());
+        statement.bytes_left = plan_bytes_max;
+
+        let task = build_task(&mut statement, kind, plan, &options)?;
+        let plan_bytes = plan_bytes_max - statement.bytes_left;
+
         Ok(Job {
-            plan_memory: options.memory_max - cx.bytes_left,
-            batch_rows: task.rows_wanted().min(FIRST_BATCH_ROWS),
-            cx,
+            turns: Turns::new(&*task, plan_bytes, options.memory_max),
+            cx: EvalContext {
+                statement,
+                meter: Meter::new(0),
+            },
             task,
             pairs: Pairs::new(options.key_prefix_bytes),
             last_key: Vec::new(),
-            memory_max: options.memory_max,
+            plan_bytes,
         })
     }
 
@@ -163,31 +165,21 @@ impl Job {
     #[inline]
     pub fn push(&mut self, key: &[u8], value: &[u8], commit_ts: u64) -> bool {
         self.pairs.push(key, value, commit_ts);
-        self.pairs.len() >= self.batch_rows || self.pairs.byte_count() >= BATCH_BYTES_MAX
+
+        self.pairs.len() >= self.turns.batch_rows() || self.pairs.byte_count() >= BATCH_BYTES_MAX
     }
 
-    /// Processes the rows that were pushed.
+    /// Processes the rows that were pushed, however long that takes.
     ///
     /// # Errors
     ///
     /// Fails for a corrupt row, except in a DAG request, whose response has a field for errors.
     pub fn process(&mut self) -> Result<Progress> {
-        let Some(last) = self.pairs.len().checked_sub(1) else {
-            return Ok(Progress::More);
-        };
-        self.pairs
-            .get(last)
-            .whole_key
-            .clone_into(&mut self.last_key);
-        self.cx.bytes_left = self.memory_max;
-        let progress = self.task.process(&mut self.cx, &self.pairs);
-        self.pairs.clear();
-        self.batch_rows = self
-            .task
-            .rows_wanted()
-            .min(2 * self.batch_rows)
-            .min(BATCH_ROWS_MAX);
-        progress
+        loop {
+            if let TurnEnd::Finished(progress) = turns::run_turn(self, &Pace::Unlimited)? {
+                return Ok(progress);
+            }
+        }
     }
 
     /// Returns the next message of a streamed job, if it has one. The messages so far then have all
@@ -201,15 +193,19 @@ impl Job {
         &self.last_key
     }
 
-    /// Returns about the memory that it keeps between two batches.
+    /// Returns about the memory that it keeps between two batches, and that it may take for the
+    /// next.
     pub fn memory(&self) -> usize {
-        self.plan_memory + self.task.memory()
+        let kept = self.plan_bytes + self.task.memory() + self.cx.meter.retained_bytes();
+
+        kept + self.pairs.byte_count() + self.turns.memory()
     }
 
     /// Processes the last rows. Fails like [`Job::process`].
     pub fn finish(mut self) -> Result<Output> {
+        turns::end_input(&mut self);
         self.process()?;
-        self.cx.bytes_left = self.memory_max;
+
         Ok(Output {
             data: self.task.finish(&mut self.cx)?,
             is_deterministic: !self.cx.is_volatile.get(),
