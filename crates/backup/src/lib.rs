@@ -8,5 +8,6 @@ mod output;
 mod part;
 mod scan;
 mod service;
+mod slots;
 
 pub use service::{BackupParts, BackupService};

@@ -15,11 +15,11 @@ use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use resource_control::BackgroundLimits;
 use runtime::{Runtime, Shutdown};
-use tokio::sync::Semaphore;
 
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::output::Responses;
+use crate::slots::Slots;
 
 /// The arguments of [`BackupService::new`].
 pub struct BackupParts<E: KvEngine> {
@@ -48,7 +48,7 @@ pub struct BackupParts<E: KvEngine> {
 pub struct BackupService<E: KvEngine> {
     parts: Arc<BackupParts<E>>,
     storages: Opener,
-    threads: Arc<Semaphore>,
+    threads: Arc<Slots>,
     background: Option<BackgroundLimits>,
 }
 
@@ -57,7 +57,7 @@ impl<E: KvEngine> BackupService<E> {
     pub fn new(parts: BackupParts<E>) -> Self {
         BackupService {
             storages: Opener::of_store(&parts.runtime, None),
-            threads: Arc::new(Semaphore::new(parts.threads)),
+            threads: Arc::new(Slots::new(parts.threads)),
             parts: Arc::new(parts),
             background: None,
         }
@@ -76,6 +76,11 @@ impl<E: KvEngine> BackupService<E> {
     pub fn with_shutdown(mut self, shutdown: Shutdown) -> Self {
         self.storages = Opener::of_store(&self.parts.runtime, Some(shutdown));
         self
+    }
+
+    /// Changes [`BackupParts::threads`]. Running requests are not interrupted.
+    pub fn set_threads(&self, threads: usize) {
+        self.threads.set_limit(threads);
     }
 
     /// Returns the service `Backup`.
@@ -97,7 +102,7 @@ impl<E: KvEngine> BackupService<E> {
     fn start(&self, ctx: &RpcContext<'_>, request: BackupRequest, responses: Responses) {
         let this = self.clone();
         ctx.spawn(async move {
-            let _permit = this.threads.acquire().await;
+            let _slot = this.threads.acquire().await;
             let throttle = this
                 .background
                 .as_ref()

@@ -20,7 +20,7 @@
 //! safe point that has not been published to readers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use concurrency_manager::{SafePoint, SafePoints};
@@ -52,6 +52,7 @@ struct Shared {
     batch_keys: AtomicUsize,
     max_write_bytes_per_sec: AtomicU64,
     poll_millis: AtomicU64,
+    filters_compactions: AtomicBool,
 }
 
 impl Settings {
@@ -61,6 +62,7 @@ impl Settings {
             batch_keys: AtomicUsize::new(1),
             max_write_bytes_per_sec: AtomicU64::new(0),
             poll_millis: AtomicU64::new(0),
+            filters_compactions: AtomicBool::new(false),
         }));
         this.set(config);
         this
@@ -77,6 +79,14 @@ impl Settings {
             .max_write_bytes_per_sec
             .store(config.max_write_bytes_per_sec.bytes(), Ordering::Relaxed);
         shared.poll_millis.store(poll, Ordering::Relaxed);
+        shared
+            .filters_compactions
+            .store(config.enable_compaction_filter, Ordering::Relaxed);
+    }
+
+    /// Returns whether a compaction that starts now should drop obsolete versions.
+    pub fn filters_compactions(&self) -> bool {
+        self.0.filters_compactions.load(Ordering::Relaxed)
     }
 
     pub(crate) fn batch_keys(&self) -> usize {

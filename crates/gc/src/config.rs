@@ -17,8 +17,7 @@ pub struct Config {
     /// Maximum bytes of deletions that GC writes per second; `0KiB` means no limit. Set it if GC
     /// keeps the disk busy for long periods.
     pub max_write_bytes_per_sec: ReadableSize,
-    /// Also remove obsolete versions during the engine's regular compactions. It takes effect at
-    /// startup.
+    /// Also remove obsolete versions during the engine's regular compactions.
     pub enable_compaction_filter: bool,
     /// Interval at which the GC safe point is polled from PD.
     pub poll_interval: ReadableDuration,

@@ -34,6 +34,13 @@ pub trait Engines {
         let _ = engine;
         None
     }
+
+    /// Returns a function that changes the number of flushes and compactions that `engine` runs at
+    /// once, or `None` if that is not supported.
+    fn resize_background_jobs(&self, engine: &Self::Kv) -> Option<ResizeBackgroundJobs> {
+        let _ = engine;
+        None
+    }
 }
 
 /// RocksDB for replicated regions, fenced so that versions that would ignore the Raft logs cannot
@@ -60,6 +67,10 @@ impl Engines for FencedRocks {
     fn resize_cache(&self, engine: &RocksEngine) -> Option<ResizeCache> {
         RocksEngines.resize_cache(engine)
     }
+
+    fn resize_background_jobs(&self, engine: &RocksEngine) -> Option<ResizeBackgroundJobs> {
+        RocksEngines.resize_background_jobs(engine)
+    }
 }
 
 /// Opens the engine of an embedded PD.
@@ -67,6 +78,9 @@ pub type OpenPd<P> = Box<dyn Fn(&Path) -> Result<P> + Send + Sync>;
 
 /// Sets the capacity of a block cache in bytes.
 pub type ResizeCache = Box<dyn Fn(u64) + Send + Sync>;
+
+/// Sets the number of an engine's background jobs.
+pub type ResizeBackgroundJobs = Box<dyn Fn(i32) + Send + Sync>;
 
 /// RocksDB in the data directory.
 #[derive(Clone, Copy, Debug)]
@@ -93,5 +107,15 @@ impl Engines for RocksEngines {
     fn resize_cache(&self, engine: &RocksEngine) -> Option<ResizeCache> {
         let cache = engine.block_cache();
         Some(Box::new(move |bytes| cache.set_capacity(bytes)))
+    }
+
+    fn resize_background_jobs(&self, engine: &RocksEngine) -> Option<ResizeBackgroundJobs> {
+        let engine = engine.clone();
+
+        Some(Box::new(move |jobs| {
+            if let Err(error) = engine.set_background_jobs(jobs) {
+                tracing::warn!(%error, "RocksDB cannot record its new number of background jobs");
+            }
+        }))
     }
 }

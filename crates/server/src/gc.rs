@@ -11,11 +11,12 @@
 //!
 //! Must never: collect at a safe point that did not come from PD.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::{ApiVersion, KvFormat};
 use concurrency_manager::{ConcurrencyManager, SafePoint, SafePoints};
-use engine_traits::Cf;
+use engine_traits::{Cf, CompactionFilterFactory, Verdict};
 use gc::{Collector, Data, Expirer, Settings};
 use kvproto::pdpb;
 use pd_client::PdClient;
@@ -103,8 +104,8 @@ impl GarbageCollection {
         } = storage_builder;
         let pd = pd.clone();
         let safe_point = concurrency.safe_point().clone();
-        filter_compactions::<N, F>(config, regions, &safe_point, &runtime.clock)?;
         let settings = Settings::new(&config.gc);
+        filter_compactions::<N, F>(&settings, regions, &safe_point, &runtime.clock)?;
         let engine = regions.kv_engine().clone();
         let (trigger, stop) = shutdown_pair();
 
@@ -161,22 +162,39 @@ impl GarbageCollection {
 /// Installs compaction filters that drop expired values and, if enabled, obsolete MVCC versions.
 /// The data must have API version `F`.
 fn filter_compactions<N: NodeEngine, F: KvFormat>(
-    config: &Config,
+    settings: &Settings,
     regions: &N,
     safe_point: &SafePoint,
     clock: &Clock,
 ) -> Result<()> {
-    let drops_garbage = config.gc.enable_compaction_filter;
-    if drops_garbage && serves_transactions::<F>() {
-        regions.filter_compactions(Cf::Write, gc::write_filter(safe_point.clone()))?;
+    if serves_transactions::<F>() {
+        let keep_all: CompactionFilterFactory = Arc::new(|| Box::new(|_, _| Verdict::Keep));
+        let filter = if_enabled(settings, gc::write_filter(safe_point.clone()), keep_all);
+        regions.filter_compactions(Cf::Write, filter)?;
     }
+
     if let Some(mut filter) = storage::expiry_filter::<F>(clock) {
-        if drops_garbage && F::HAS_VERSIONS {
-            filter = gc::raw_filter(safe_point.clone(), filter);
+        if F::HAS_VERSIONS {
+            let with_gc = gc::raw_filter(safe_point.clone(), filter.clone());
+            filter = if_enabled(settings, with_gc, filter);
         }
         regions.filter_compactions(Cf::Default, filter)?;
     }
     Ok(())
+}
+
+/// Selects a filter at the start of each compaction, by `gc.enable-compaction-filter`.
+fn if_enabled(
+    settings: &Settings,
+    enabled: CompactionFilterFactory,
+    disabled: CompactionFilterFactory,
+) -> CompactionFilterFactory {
+    let settings = settings.clone();
+
+    Arc::new(move || match settings.filters_compactions() {
+        true => enabled(),
+        false => disabled(),
+    })
 }
 
 /// A V1TTL store serves no transactions: its column families hold arbitrary client data.
@@ -196,6 +214,25 @@ fn data<F: KvFormat>() -> Option<&'static [Data]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_compaction_follows_the_current_setting() {
+        let always = |verdict: fn() -> Verdict| -> CompactionFilterFactory {
+            Arc::new(move || Box::new(move |_, _| verdict()))
+        };
+        let mut config = gc::Config::default();
+        let settings = Settings::new(&config);
+        let factory = if_enabled(
+            &settings,
+            always(|| Verdict::Remove),
+            always(|| Verdict::Keep),
+        );
+        assert_eq!(factory()(b"key", b"value"), Verdict::Remove);
+
+        config.enable_compaction_filter = false;
+        settings.set(&config);
+        assert_eq!(factory()(b"key", b"value"), Verdict::Keep);
+    }
 
     #[test]
     fn keyspace_level_safe_points_are_kept_separate() {

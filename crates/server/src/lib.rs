@@ -53,7 +53,7 @@ pub use builder::{BuilderFactory, GrpcBuilderFactory, ServiceFactory};
 pub use control::ControlHandler;
 pub use data_dir::DataDir;
 pub use deprecated::*;
-pub use engines::{Engines, OpenPd, ResizeCache, RocksEngines};
+pub use engines::{Engines, OpenPd, ResizeBackgroundJobs, ResizeCache, RocksEngines};
 pub use error::{Error, Result};
 pub use node::{Addrs, Node, NodeBuilder};
 pub use node_engine::{EngineContext, NodeEngine, RegionEvent};

@@ -19,7 +19,7 @@ use online_config::{ConfigChange, ConfigValue, OnlineConfig as _};
 use parking_lot::Mutex;
 use serde_json::Value as Json;
 
-use crate::config::{Config, NodeConfig, Problem, nearest_key, write_keys};
+use crate::config::{Config, NodeConfig, Problem, nearest_key, own_name, write_keys};
 use crate::{Error, Result};
 
 /// Whether a change survives a restart.
@@ -147,6 +147,11 @@ impl ConfigController {
         change: &serde_json::Map<String, Json>,
         persist: Persist,
     ) -> Result<()> {
+        let renamed = change
+            .iter()
+            .map(|(key, value)| (own_name(key).to_owned(), value.clone()));
+        let change = &serde_json::Map::from_iter(renamed);
+
         let mut state = self.state.lock();
         let (candidate, values) = attempt(&state, change)?;
         if let (Persist::ToFile, Some(file)) = (persist, &self.file) {

@@ -10,6 +10,7 @@ use lock_manager::Detector;
 use pd_client::PdClient;
 use runtime::{Runtime, Shutdown};
 use storage::Storage;
+use tokio::sync::watch;
 
 use crate::config::ResolvedTsConfig;
 use crate::metrics;
@@ -26,22 +27,34 @@ pub(crate) struct ResolvedTs<N: NodeEngine, F: KvFormat> {
 }
 
 impl<N: NodeEngine, F: KvFormat> ResolvedTs<N, F> {
-    /// Runs rounds until `stop`, on a thread of their own: they may read from disk.
-    pub(crate) fn start(self, config: &ResolvedTsConfig, stop: Shutdown) {
+    /// Runs rounds until `stop`, on a thread of their own: they may read from disk. Returns the
+    /// sender of a new interval, or `None` if this store runs no rounds.
+    pub(crate) fn start(
+        self,
+        config: &ResolvedTsConfig,
+        stop: Shutdown,
+    ) -> Option<watch::Sender<Duration>> {
         if !config.enable || self.storage.engine().store_meta().is_none() {
-            return;
+            return None;
         }
-        let (interval, spawner) = (config.advance_ts_interval.0, self.runtime.spawner.clone());
+
+        let interval = watch::Sender::new(config.advance_ts_interval.0);
+        let watched = interval.clone();
+        let spawner = self.runtime.spawner.clone();
         drop(spawner.spawn_dedicated("resolved-ts", async move {
-            let rounds = async {
-                loop {
-                    let next = self.runtime.timer.sleep(interval);
-                    self.round().await;
-                    next.await;
-                }
-            };
-            select(stop.wait(), pin!(rounds)).await;
+            select(stop.wait(), pin!(self.run_rounds(watched.subscribe()))).await;
         }));
+        Some(interval)
+    }
+
+    async fn run_rounds(&self, mut interval: watch::Receiver<Duration>) {
+        loop {
+            let next = self.runtime.timer.sleep(*interval.borrow_and_update());
+            self.round().await;
+
+            // A shorter interval must not wait for the end of a long one.
+            select(pin!(next), pin!(interval.changed())).await;
+        }
     }
 
     /// The heartbeats log it if PD is unavailable.

@@ -1,5 +1,4 @@
-//! The gRPC handlers. The RPCs of log restore, the batch downloads and the compaction hints return
-//! `UNIMPLEMENTED`.
+//! The gRPC handlers. The RPCs of log restore and the batch downloads return `UNIMPLEMENTED`.
 
 use std::time::Duration;
 
@@ -206,7 +205,43 @@ fn respond<R: Send + 'static>(
     });
 }
 
+/// Answers a hint that compactions should cut their files at the bounds of a range, which is about
+/// to be ingested. RocksDB's C API can cut only at key prefixes of a fixed length, so the hint has
+/// no effect. The response has no field to say that; `docs/reference/rpc-coverage.md` does.
+fn accept_partition_hint<R: Default>(range: &pb::Range) -> Result<R> {
+    let is_bounded = !range.get_end().is_empty();
+    if is_bounded && range.get_start() >= range.get_end() {
+        return Err(Error::invalid(
+            "a partition range must start before its end",
+        ));
+    }
+
+    Ok(R::default())
+}
+
 impl<E: KvEngine> ImportSst for Importer<E> {
+    fn add_force_partition_range(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::AddPartitionRangeRequest,
+        sink: UnarySink<pb::AddPartitionRangeResponse>,
+    ) {
+        respond(&ctx, sink, async move {
+            accept_partition_hint(request.get_range())
+        });
+    }
+
+    fn remove_force_partition_range(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::RemovePartitionRangeRequest,
+        sink: UnarySink<pb::RemovePartitionRangeResponse>,
+    ) {
+        respond(&ctx, sink, async move {
+            accept_partition_hint(request.get_range())
+        });
+    }
+
     fn switch_mode(
         &mut self,
         ctx: RpcContext<'_>,

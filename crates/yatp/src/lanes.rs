@@ -19,6 +19,7 @@
 use std::iter;
 
 use crossbeam::deque::{Injector, Steal, Stealer, Worker};
+use parking_lot::RwLock;
 
 use crate::{Priority, accounts::LEVELS};
 
@@ -63,7 +64,7 @@ pub(crate) struct Lanes<T> {
     shared: [Injector<T>; LANES],
     /// Started tasks, for each level except the last.
     begun: [Injector<T>; LEVELS - 1],
-    stealers: Vec<Stealer<T>>,
+    stealers: RwLock<Vec<Stealer<T>>>,
 }
 
 /// One worker's end of the lanes.
@@ -79,23 +80,28 @@ pub(crate) struct LocalLanes<T> {
 impl<T> Lanes<T> {
     /// Lanes for `workers`, and their ends.
     pub(crate) fn new(workers: usize) -> (Self, Vec<LocalLanes<T>>) {
-        let locals: Vec<_> = (0..workers)
-            .map(|index| LocalLanes {
-                index,
-                deque: Worker::new_fifo(),
-                picks: 0,
-                normal_picks: 0,
-            })
-            .collect();
-        let stealers = locals.iter().map(|local| local.deque.stealer()).collect();
-        (
-            Self {
-                shared: std::array::from_fn(|_| Injector::new()),
-                begun: std::array::from_fn(|_| Injector::new()),
-                stealers,
-            },
-            locals,
-        )
+        let lanes = Self {
+            shared: std::array::from_fn(|_| Injector::new()),
+            begun: std::array::from_fn(|_| Injector::new()),
+            stealers: RwLock::default(),
+        };
+
+        let locals = (0..workers).map(|_| lanes.add_worker()).collect();
+        (lanes, locals)
+    }
+
+    /// Returns the end for one more worker.
+    pub(crate) fn add_worker(&self) -> LocalLanes<T> {
+        let deque = Worker::new_fifo();
+        let mut stealers = self.stealers.write();
+        stealers.push(deque.stealer());
+
+        LocalLanes {
+            index: stealers.len() - 1,
+            deque,
+            picks: 0,
+            normal_picks: 0,
+        }
     }
 
     /// Puts a task at the end of its lane.
@@ -115,7 +121,7 @@ impl<T> Lanes<T> {
     /// Returns whether all lanes and deques are empty.
     pub(crate) fn is_empty(&self) -> bool {
         let mut injectors = self.shared.iter().chain(&self.begun);
-        injectors.all(Injector::is_empty) && self.stealers.iter().all(Stealer::is_empty)
+        injectors.all(Injector::is_empty) && self.stealers.read().iter().all(Stealer::is_empty)
     }
 
     /// Takes everything, for shutdown.
@@ -125,8 +131,8 @@ impl<T> Lanes<T> {
             .iter()
             .chain(&self.begun)
             .flat_map(|lane| iter::from_fn(move || settled(|| lane.steal())));
-        let local = self
-            .stealers
+        let stealers = self.stealers.read();
+        let local = stealers
             .iter()
             .flat_map(|stealer| iter::from_fn(move || settled(|| stealer.steal())));
         shared.chain(local).collect()
@@ -176,7 +182,8 @@ impl<T> Lanes<T> {
 
     /// Steals from other workers, starting at the next one to spread contention.
     fn steal(&self, local: &LocalLanes<T>) -> Option<T> {
-        let (before, from_own) = self.stealers.split_at(local.index);
+        let stealers = self.stealers.read();
+        let (before, from_own) = stealers.split_at(local.index);
         let others = from_own.iter().skip(1).chain(before);
         others
             .into_iter()

@@ -131,7 +131,7 @@ impl Builder {
     fn into_core(self, clock: Clock, executor: Executor) -> Core {
         Core {
             name: self.name,
-            threads: self.threads,
+            threads: AtomicUsize::new(self.threads),
             on_panic: self.on_panic,
             clock,
             executor,
@@ -198,7 +198,7 @@ impl Pool {
     #[must_use]
     pub fn estimated_wait(&self, options: &TaskOptions) -> Duration {
         let (core, rank) = (&self.handle.core, rank(options));
-        let turns = core.turns.of_many(core.queued_before(rank), core.threads);
+        let turns = core.turns.of_many(core.queued_before(rank), core.threads());
         turns.max(core.unstarted[rank].wait())
     }
 
@@ -223,7 +223,33 @@ impl Pool {
     /// Returns the configured number of threads, even if the pool runs on a stepper and has none.
     #[must_use]
     pub fn threads(&self) -> usize {
-        self.handle.core.threads
+        self.handle.core.threads()
+    }
+
+    /// Changes the number of threads that run tasks, to at least one. A thread that is no longer
+    /// needed finishes its poll, and sleeps until the pool grows again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a thread cannot be started. The pool then keeps its size.
+    pub fn set_threads(&self, threads: usize) -> Result<()> {
+        let core = &self.handle.core;
+        let threads = threads.max(1);
+
+        if let Some(workers) = core.workers() {
+            workers
+                .grow(core, threads)
+                .map_err(|source| Error::Thread {
+                    name: core.name.clone(),
+                    source,
+                })?;
+        }
+
+        core.threads.store(threads, Ordering::Relaxed);
+        if let Some(workers) = core.workers() {
+            workers.wake_reserve();
+        }
+        Ok(())
     }
 
     /// Shuts the pool down: rejects new tasks, lets running polls finish, drops all other futures,
@@ -248,7 +274,7 @@ impl Drop for Handle {
 
 pub(crate) struct Core {
     name: String,
-    threads: usize,
+    threads: AtomicUsize,
     on_panic: Option<PanicHandler>,
     clock: Clock,
     executor: Executor,
@@ -324,6 +350,10 @@ impl Schedule for Member {
 impl Core {
     pub(crate) fn name(&self) -> &str {
         &self.name
+    }
+
+    pub(crate) fn threads(&self) -> usize {
+        self.threads.load(Ordering::Relaxed)
     }
 
     /// The threads, if this pool has any.

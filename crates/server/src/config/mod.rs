@@ -44,6 +44,7 @@ pub use self::sections::{
     RedactName, SecurityConfig, ServerConfig, StorageConfig, UnifiedReadPoolConfig,
 };
 pub use self::sizing::RaftEngineConfig;
+pub(crate) use self::tikv::own_name;
 use crate::{Error, Result, sys};
 use online_config::{OnlineConfig, ReadableDuration, ReadableSize};
 
@@ -138,12 +139,14 @@ impl Default for Config {
 /// The keys that `POST /config` can change. Each is applied by the component that registered it.
 impl OnlineConfig for Config {
     const ONLINE_KEYS: &'static [&'static str] = &[
+        "backup.num-threads",
         "coprocessor.batch-split-limit",
         "coprocessor.region-max-keys",
         "coprocessor.region-max-size",
         "coprocessor.region-split-keys",
         "coprocessor.region-split-size",
         "gc.batch-keys",
+        "gc.enable-compaction-filter",
         "gc.max-write-bytes-per-sec",
         "gc.poll-interval",
         "log.level",
@@ -166,6 +169,9 @@ impl OnlineConfig for Config {
         "raftstore.pd-store-heartbeat-tick-interval",
         "raftstore.region-split-check-diff",
         "raftstore.split-region-check-tick-interval",
+        "readpool.unified.max-thread-count",
+        "resolved-ts.advance-ts-interval",
+        "rocksdb.max-background-jobs",
         "security.redact-info-log",
         "server.concurrent-recv-snap-limit",
         "server.concurrent-send-snap-limit",

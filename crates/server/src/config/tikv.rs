@@ -34,6 +34,56 @@ const OLDER_NAMES: &[(&str, &str)] = &[
     ),
 ];
 
+/// TiKV's limit for the size of a Raft entry, and the key that has its role here.
+const ENTRY_SIZE_KEY: &str = "raftstore.raft-entry-max-size";
+const WRITE_SIZE_KEY: &str = "storage.max-write-size";
+/// TiDB allows no larger row.
+const ENTRY_BYTES_MAX: i64 = 128 * MIB;
+
+/// The keys against which [`WRITE_SIZE_KEY`] is validated. A file with one of them was written for
+/// this server, and TiKV's name in it must not make it invalid.
+const WRITE_SIZE_BOUNDS: &[&str] = &[
+    WRITE_SIZE_KEY,
+    "server.max-grpc-recv-msg-len",
+    "storage.max-key-size",
+    "storage.max-read-size",
+    "storage.memory-quota",
+];
+
+/// Returns the name under which this server knows a key of an online change.
+pub(crate) fn own_name(key: &str) -> &str {
+    match key {
+        ENTRY_SIZE_KEY => WRITE_SIZE_KEY,
+        _ => key,
+    }
+}
+
+/// Returns the write size for a file's Raft entry size, unless that must be ignored.
+fn write_size_of(entry_size: Value, given: &[String], notes: &mut Vec<String>) -> Option<Value> {
+    let is_given = |bound: &&&str| given.iter().any(|key| key == **bound);
+    if let Some(bound) = WRITE_SIZE_BOUNDS.iter().find(is_given) {
+        notes.push(format!(
+            "{ENTRY_SIZE_KEY} is ignored because {bound} is set; use {WRITE_SIZE_KEY}"
+        ));
+        return None;
+    }
+
+    let Some(bytes) = number(&entry_size) else {
+        notes.push(format!(
+            "{ENTRY_SIZE_KEY} is ignored because it is not a size"
+        ));
+        return None;
+    };
+    let supported = ReadableSize(bytes.clamp(MIB, ENTRY_BYTES_MAX) as u64);
+    if supported.0 != bytes as u64 {
+        notes.push(format!(
+            "{ENTRY_SIZE_KEY} = {}: replaced by {supported}, the nearest supported value",
+            shown(&entry_size)
+        ));
+    }
+    Some(Value::String(supported.to_string()))
+}
+
 /// The supported range of a key for which TiKV accepts more. A value outside the range is clamped.
 /// Values that TiKV rejects too are left to validation.
 struct SupportedRange {
@@ -85,6 +135,10 @@ pub(super) fn renamed(file: Vec<(String, Value)>, notes: &mut Vec<String>) -> Ve
     let mut kept = Vec::new();
     for (key, value) in file {
         match OLDER_NAMES.iter().find(|(old, _)| *old == key) {
+            None if key == ENTRY_SIZE_KEY => {
+                let size = write_size_of(value, &given, notes);
+                kept.extend(size.map(|size| (WRITE_SIZE_KEY.to_owned(), size)));
+            }
             None => kept.push((key, value)),
             Some((old, new)) if given.iter().any(|key| key == new) => {
                 notes.push(format!(

@@ -166,7 +166,7 @@ impl Components {
         };
         self.start_status(&config, heap, &mut addrs)?;
         let engine = engines.open_kv(&self.data_dir.kv(), &config)?;
-        self.resize_cache_on_change(&engines, &engine);
+        self.resize_engine_on_change(&engines, &engine);
         self.load_identity(&engine)?;
         self.state.engine.store(true, Ordering::Relaxed);
         addrs.pd = self.start_pd(&config, &engines, on_fatal.clone()).await?;
@@ -267,12 +267,19 @@ impl Components {
         }
     }
 
-    /// Registers the engine's block cache for online configuration changes.
-    fn resize_cache_on_change<E: Engines>(&self, engines: &E, engine: &E::Kv) {
+    /// Registers the engine's block cache and background jobs for online configuration changes.
+    fn resize_engine_on_change<E: Engines>(&self, engines: &E, engine: &E::Kv) {
+        let controller = self.state.config();
+
         if let Some(resize) = engines.resize_cache(engine) {
             let keys = &["storage.block-cache.capacity"];
-            let controller = self.state.config();
             controller.register(keys, move |config| resize(config.memory_plan().block_cache));
+        }
+        if let Some(resize) = engines.resize_background_jobs(engine) {
+            let keys = &["rocksdb.max-background-jobs"];
+            controller.register(keys, move |config| {
+                resize(config.kv_engine().max_background_jobs)
+            });
         }
     }
 

@@ -470,3 +470,41 @@ fn stepped_panic_reaches_the_stepper() {
     assert_eq!(stepper.take_panics(), ["pool pool: on purpose"]);
     assert_eq!(pool.panics(), 1);
 }
+
+/// Returns the names of the threads that have run `count` tasks, of which `at_once` wait for each
+/// other.
+fn threads_that_run(pool: &Pool, count: usize, at_once: usize) -> BTreeSet<String> {
+    let barrier = Arc::new(std::sync::Barrier::new(at_once));
+    let (sender, names) = mpsc::channel();
+
+    for _ in 0..count {
+        let barrier = barrier.clone();
+        let sender = sender.clone();
+        let task = async move {
+            barrier.wait();
+            let name = thread::current().name().unwrap().to_owned();
+            sender.send(name).unwrap();
+        };
+        pool.spawn(TaskOptions::default(), task).unwrap();
+    }
+
+    (0..count)
+        .map(|_| names.recv_timeout(TIMEOUT).unwrap())
+        .collect()
+}
+
+#[test]
+fn pool_grows_and_shrinks_while_it_runs() {
+    let (_runtime, pool) = threaded("resized", 1);
+
+    for _ in 0..20 {
+        pool.set_threads(4).unwrap();
+        assert_eq!(threads_that_run(&pool, 4, 4).len(), 4);
+
+        // A thread that has just read the old size may still take one task.
+        pool.set_threads(1).unwrap();
+        let other_threads =
+            (0..50).filter(|_| !threads_that_run(&pool, 1, 1).contains("resized-0"));
+        assert!(other_threads.count() <= 3);
+    }
+}

@@ -189,3 +189,17 @@ fn unsupported_guarantees_and_invalid_values_are_rejected() {
         rejected(text);
     }
 }
+
+#[test]
+fn raft_entry_size_sets_the_write_size_without_making_a_file_invalid() {
+    let write_size = |text: &str| accepted(text).0.storage.storage.max_write_size;
+    let entry_size = |size: &str| format!("raftstore.raft-entry-max-size = '{size}'\n");
+
+    assert_eq!(write_size(&entry_size("16MB")), ReadableSize::mb(16));
+    assert_eq!(write_size(&entry_size("3GiB")), ReadableSize::mb(128));
+    assert_eq!(write_size(&entry_size("1KiB")), ReadableSize::mb(1));
+
+    let bounded = entry_size("64MiB") + "storage.max-read-size = '8MiB'";
+    assert_eq!(write_size(&bounded), ReadableSize::mb(8));
+    assert!(accepted(&bounded).1[0].contains("use storage.max-write-size"));
+}

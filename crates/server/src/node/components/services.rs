@@ -43,7 +43,7 @@ impl Components {
         addr: SocketAddr,
     ) -> Result<()> {
         let settings = config.storage();
-        let reads = self.pool("unified-read", config.readpool.threads())?;
+        let reads = self.read_pool(config)?;
         self.split_by_load(&storage_builder.regions, &reads);
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
@@ -73,7 +73,13 @@ impl Components {
             pd: pd.clone(),
             runtime: self.runtime.clone(),
         };
-        resolved_ts.start(&config.resolved_ts, shutdown.clone());
+        if let Some(interval) = resolved_ts.start(&config.resolved_ts, shutdown.clone()) {
+            self.state
+                .config()
+                .register_prefix("resolved-ts.", move |config| {
+                    interval.send_replace(config.resolved_ts.advance_ts_interval.0);
+                });
+        }
         RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
         let changed = storage.clone();
         self.state
@@ -205,6 +211,13 @@ impl Components {
         .with_shutdown(shutdown.clone())
         .with_background_limits(background.clone());
 
+        let resized = backup.clone();
+        self.state
+            .config()
+            .register_prefix("backup.", move |config| {
+                resized.set_threads(config.backup.num_threads);
+            });
+
         let push = importer.clone();
         let pull = backup.clone();
         let kv_engine = engine.kv_engine().clone();
@@ -216,6 +229,21 @@ impl Components {
             Box::new(move || pull.pull_service()),
             Box::new(move || keyspace_data::service(kv_engine.clone(), runtime.clone())),
         ])
+    }
+
+    /// Starts the pool for reads, and registers its size for online configuration changes.
+    fn read_pool(&mut self, config: &Config) -> Result<yatp::Pool> {
+        let pool = self.pool("unified-read", config.readpool.threads())?;
+
+        let resized = pool.clone();
+        self.state
+            .config()
+            .register_prefix("readpool.", move |config| {
+                if let Err(error) = resized.set_threads(config.readpool.threads()) {
+                    tracing::error!(%error, "the read pool keeps its previous size");
+                }
+            });
+        Ok(pool)
     }
 
     fn forward_targets(

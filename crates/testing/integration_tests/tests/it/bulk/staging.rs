@@ -8,7 +8,9 @@ use grpcio::WriteFlags;
 use integration_tests::{SmallDisk, anonymous_bytes};
 use kvproto::brpb::CipherInfo;
 use kvproto::encryptionpb::EncryptionMethod;
-use kvproto::import_sstpb::{DownloadRequest, UploadRequest};
+use kvproto::import_sstpb::{
+    AddPartitionRangeRequest, DownloadRequest, RemovePartitionRangeRequest, UploadRequest,
+};
 use kvproto::kvrpcpb::SplitRegionRequest;
 
 use super::store::{Store, pair, send_all, until, write_messages};
@@ -210,4 +212,31 @@ async fn configuration_has_the_number_of_import_threads() {
     let config = integration_tests::get(store.server.status_address(), "/config");
     let config: serde_json::Value = serde_json::from_str(&config.await.unwrap().body).unwrap();
     assert_eq!(config["import"]["num-threads"], 4);
+}
+
+/// Later releases of TiDB 8.5 send them before and after it ingests a range.
+#[tokio::test]
+async fn partition_hints_are_accepted_unless_their_range_is_inverted() {
+    let store = Store::start("").await;
+    let mut addition = AddPartitionRangeRequest::default();
+    addition.mut_range().set_start(b"a".to_vec());
+    addition.mut_range().set_end(b"b".to_vec());
+    let mut removal = RemovePartitionRangeRequest::default();
+    removal.set_range(addition.get_range().clone());
+
+    store.importer.add_force_partition_range(&addition).unwrap();
+    store
+        .importer
+        .remove_force_partition_range(&removal)
+        .unwrap();
+
+    addition.mut_range().set_start(b"c".to_vec());
+    let error = store
+        .importer
+        .add_force_partition_range(&addition)
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("must start before its end"),
+        "{error}"
+    );
 }

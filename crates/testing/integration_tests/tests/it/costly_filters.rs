@@ -1,0 +1,162 @@
+//! What a coprocessor request that would run for hours does to a store, and what it reports.
+
+use std::time::Duration;
+
+use integration_tests::{TikvServer, get};
+use kvproto::coprocessor::Request;
+use protobuf::Message as _;
+use sql_scripts::{Plan, Table};
+use tikv_client::TransactionClient;
+
+use crate::clients;
+use crate::wire::Wire;
+
+const DAG: i64 = 103;
+const TABLE_ID: i64 = 1;
+const ROWS: i64 = 8;
+/// More than the server has read threads.
+const SLOW_REQUESTS: usize = 4;
+/// It tells a hang from a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Store {
+    server: TikvServer,
+    wire: Wire,
+    client: TransactionClient,
+    table: Table,
+}
+
+impl Store {
+    /// Each row has an array of 30,000 different arrays.
+    async fn start() -> Store {
+        let config = "readpool.unified.max-thread-count = 2";
+        let server = TikvServer::builder()
+            .one_region()
+            .config(config)
+            .start()
+            .await
+            .unwrap();
+        let client = clients::transactional(&server).await;
+
+        let table = Table::parse("a json");
+        let arrays = Vec::from_iter((0..30_000).map(|number| format!("[{number}]")));
+        let (_, row) = table.encode_row(&format!("'[{}]'", arrays.join(",")));
+
+        // A transaction of one key leaves no lock behind.
+        for handle in 0..ROWS {
+            let mut txn = clients::begin(&client).await;
+            txn.put(Table::row_key(TABLE_ID, handle), row.clone())
+                .await
+                .unwrap();
+            txn.commit().await.unwrap();
+        }
+
+        Store {
+            wire: Wire::connect(&server).await,
+            server,
+            client,
+            table,
+        }
+    }
+
+    async fn request(&self, condition: &str) -> Request {
+        let selection = format!("selection {condition}");
+        let executors = [
+            "table_scan",
+            &selection,
+            "hash_aggregation Count(1): bigint",
+        ];
+        let plan = Plan::parse(&self.table, executors);
+
+        let mut request = Request::default();
+        request.set_tp(DAG);
+        request.set_data(plan.request.write_to_bytes().unwrap());
+        request.set_start_ts(clients::timestamp(&self.client).await);
+
+        let range = request.ranges.push_default();
+        range.set_start(Table::row_key(TABLE_ID, 0));
+        range.set_end(Table::row_key(TABLE_ID, ROWS));
+        request
+    }
+
+    /// Searches the arrays for each of their elements, 200 times.
+    async fn endless_request(&self) -> Request {
+        let condition = "JsonContainsSig(a, JsonExtractSig(a, '$[*][0]'): json): bigint";
+
+        self.request(&[condition; 200].join(", ")).await
+    }
+
+    fn own_threads(&self) -> usize {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.server.pid())).unwrap();
+        let paths = threads.map(|thread| thread.unwrap().path().join("comm"));
+
+        let names = paths.flat_map(std::fs::read_to_string);
+        names.filter(|name| name.starts_with("slow-read")).count()
+    }
+
+    async fn until_own_threads(&self, count: usize) {
+        let wait = async {
+            while self.own_threads() != count {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+
+        tokio::time::timeout(TIMEOUT, wait).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn point_read_passes_slow_filters_which_end_with_their_caller() {
+    let store = Store::start().await;
+    let request = store.endless_request().await;
+    let calls = (0..SLOW_REQUESTS).map(|_| Box::pin(store.wire.call(request.clone())));
+
+    let point_read = async {
+        store.until_own_threads(SLOW_REQUESTS).await;
+
+        let mut txn = clients::begin(&store.client).await;
+        assert!(txn.key_exists(Table::row_key(TABLE_ID, 0)).await.unwrap());
+        txn.rollback().await.unwrap();
+    };
+    tokio::select! {
+        (response, ..) = futures::future::select_all(calls) => panic!("{response:?}"),
+        () = point_read => {}
+    }
+
+    // The calls have been dropped.
+    store.until_own_threads(0).await;
+}
+
+#[tokio::test]
+async fn slow_filter_ends_at_its_deadline() {
+    let store = Store::start().await;
+    let mut request = store.endless_request().await;
+    request.set_context(store.wire.ctx());
+    request.mut_context().set_max_execution_duration_ms(300);
+
+    let response = tokio::time::timeout(TIMEOUT, store.wire.response(&request))
+        .await
+        .unwrap();
+    assert!(
+        format!("{response:?}").contains("eadline is exceeded"),
+        "{response:?}"
+    );
+    store.until_own_threads(0).await;
+}
+
+#[tokio::test]
+async fn response_and_metrics_show_what_a_scan_has_skipped() {
+    let store = Store::start().await;
+    let response = store.wire.call(store.request("1").await).await;
+
+    let details = response.get_exec_details_v2().get_scan_detail_v2();
+    assert_eq!(details.processed_versions, ROWS as u64);
+    assert!(details.rocksdb_key_skipped_count > 0, "{details:?}");
+
+    let metrics = get(store.server.status_address(), "/metrics")
+        .await
+        .unwrap()
+        .body;
+    let series = "tikv_coprocessor_request_duration_seconds_count{req=\"select\"} 1";
+    assert!(metrics.contains(series), "{series}");
+}
