@@ -42,6 +42,8 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     // The load generator starts servers as the tests do.
     ("integration_tests", "bench"),
     ("chaos", "bench"),
+    ("sql_scripts", "bench"),
+    ("test_tools", "bench"),
     ("test_tools", "test_support"),
     ("test_tools", "integration_tests"),
     ("test_support", "simulation"),

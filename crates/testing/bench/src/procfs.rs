@@ -20,6 +20,14 @@ pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     Ok(duration_of(ticks))
 }
 
+/// Sets the peak of a process's resident memory back to its current value.
+pub(crate) fn reset_peak_memory(pid: u32) -> anyhow::Result<()> {
+    const RESET_PEAK: &str = "5";
+
+    let path = format!("/proc/{pid}/clear_refs");
+    fs::write(&path, RESET_PEAK).with_context(|| format!("failed to write {path}"))
+}
+
 /// Returns the CPU ticks of each thread of a process, by thread id and name.
 pub(crate) fn thread_ticks(pid: u32) -> anyhow::Result<BTreeMap<String, u64>> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();

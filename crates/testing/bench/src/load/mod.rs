@@ -13,6 +13,7 @@ mod rows;
 pub(crate) mod sql;
 mod stream;
 mod threads;
+pub(crate) mod tpch;
 mod tso;
 pub(crate) mod ycsb;
 

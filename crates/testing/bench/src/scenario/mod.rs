@@ -9,6 +9,7 @@ mod cluster;
 mod counts;
 mod experiment;
 mod failover;
+mod filters;
 mod flow_control;
 mod garbage;
 mod large_store;
@@ -30,8 +31,10 @@ mod replication;
 mod rivals;
 mod rust_client;
 mod service;
+mod slow_filters;
 mod sql;
 mod three_nodes;
+mod tpch;
 mod writes;
 mod ycsb;
 
@@ -98,6 +101,11 @@ pub const SCENARIOS: &[Scenario] = &[
         run: sql::tpcc,
     },
     Scenario {
+        name: "tpch",
+        about: "the 22 queries of TPC-H through TiDB, against the last release",
+        run: tpch::tpch,
+    },
+    Scenario {
         name: "kv-get",
         about: "KvGet of cached values against an empty RPC",
         run: reads::kv_get,
@@ -131,6 +139,16 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "coprocessor",
         about: "pushed-down scans and aggregations against a bare RocksDB iterator",
         run: pushdown::coprocessor,
+    },
+    Scenario {
+        name: "filters",
+        about: "JSON paths, collations and backward scans against their simplest kind",
+        run: filters::filters,
+    },
+    Scenario {
+        name: "slow-filters",
+        about: "point reads beside costly filters, their cancellation, and their memory",
+        run: |lab| repeated(lab, slow_filters::slow_filters),
     },
     Scenario {
         name: "tso",
