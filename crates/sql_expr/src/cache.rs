@@ -47,7 +47,10 @@ impl<T> Cache<T> {
                 let bytes_left = meter.bytes_left;
                 meter.reserve(text.len() + options.len())?;
                 let parsed = parse(meter)?;
-                let reserved = bytes_left - std::mem::replace(&mut meter.bytes_left, bytes_left);
+
+                // What was reserved for this step is from now on counted as retained.
+                let reserved = bytes_left - meter.bytes_left;
+                meter.bytes_left = bytes_left;
                 meter.retain(&mut self.retained_bytes, reserved);
 
                 empty.insert(Entry {

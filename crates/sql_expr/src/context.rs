@@ -11,6 +11,9 @@ pub struct EvalContext {
     pub statement: Context,
     /// Limits the evaluation.
     pub meter: Meter,
+    /// A buffer for one call of a function. If each node had its own, a plan of many nodes would
+    /// keep as many copies of a large value.
+    pub scratch: Vec<u8>,
 }
 
 impl EvalContext {
@@ -23,6 +26,7 @@ impl EvalContext {
         let mut cx = EvalContext {
             meter: Meter::new(statement.bytes_left),
             statement: std::mem::replace(statement, placeholder),
+            scratch: Vec::new(),
         };
 
         let result = evaluate(&mut cx);

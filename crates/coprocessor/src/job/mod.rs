@@ -147,6 +147,7 @@ impl Job {
             cx: EvalContext {
                 statement,
                 meter: Meter::new(0),
+                scratch: Vec::new(),
             },
             task,
             pairs: Pairs::new(options.key_prefix_bytes),
@@ -198,7 +199,7 @@ impl Job {
     pub fn memory(&self) -> usize {
         let kept = self.plan_bytes + self.task.memory() + self.cx.meter.retained_bytes();
 
-        kept + self.pairs.byte_count() + self.turns.memory()
+        kept + self.cx.scratch.capacity() + self.pairs.byte_count() + self.turns.memory()
     }
 
     /// Processes the last rows. Fails like [`Job::process`].

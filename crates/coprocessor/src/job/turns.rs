@@ -8,7 +8,8 @@
 //! 2. A single row that lacks memory gets more, after the caller has taken that from its quota.
 //! 3. A single row that lacks time runs on a thread of its own, until it is done or cancelled.
 //!
-//! So a turn on a shared thread ends within a few milliseconds, whatever the plan and the rows are.
+//! So a turn on a shared thread ends within a few milliseconds, if every function reports
+//! to the meter.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -77,7 +78,7 @@ impl Step {
 
 /// The unfinished work of a job, and the sizes of its batches and steps.
 pub(super) struct Turns {
-    /// The next step is the last.
+    /// A stack: the next step is at its end.
     steps: Vec<Step>,
     /// Whether the pushed rows are among the steps.
     has_begun_batch: bool,

@@ -150,8 +150,13 @@ impl Operator for Aggregation {
         let keys = self.group_by.eval(cx, batch)?;
         let mut arg_values = Vec::with_capacity(self.args.len());
         for arg in &mut self.args {
-            arg_values.push(eval(arg, cx, &batch.columns, all_rows(batch.rows))?);
-            cx.meter.work(batch.rows * UPDATE_WORK)?;
+            let values = eval(arg, cx, &batch.columns, all_rows(batch.rows))?;
+
+            // MIN, MAX and FIRST may copy the value of every row into a group of its own.
+            let bytes = super::keys::selected_bytes(&values);
+            cx.meter.work(batch.rows * UPDATE_WORK + bytes)?;
+            cx.meter.reserve(bytes)?;
+            arg_values.push(values);
         }
 
         let numbers = self.groups.assign(keys, batch.rows)?;

@@ -77,12 +77,10 @@ impl Keys {
             let values = eval(expr, cx, &batch.columns, all_rows(batch.rows))?;
             cx.meter.work(batch.rows * KEY_WORK)?;
 
-            if values.column.byte_count() > 0 {
-                let lengths = values.indexes().map(|row| values.column.bytes(row).len());
-                cx.meter.work(lengths.clone().sum())?;
-                cx.meter
-                    .reserve(lengths.max().unwrap_or(0) * KEY_EXPANSION)?;
-            }
+            // Any row may become a group or an entry, which keeps its key.
+            let bytes = selected_bytes(&values);
+            cx.meter.work(bytes)?;
+            cx.meter.reserve(bytes.saturating_mul(KEY_EXPANSION))?;
             all_values.push(values);
         }
 
@@ -92,6 +90,19 @@ impl Keys {
             key: Vec::new(),
         })
     }
+}
+
+/// Returns the size of the strings, documents or vectors of all rows. A constant counts for each
+/// row.
+pub(super) fn selected_bytes(values: &Values<'_>) -> usize {
+    if values.column.byte_count() == 0 {
+        return 0;
+    }
+
+    values
+        .indexes()
+        .map(|row| values.column.bytes(row).len())
+        .sum()
 }
 
 impl KeyValues<'_> {

@@ -72,6 +72,11 @@ fn slow_filters() -> Vec<(&'static str, &'static str, String)> {
             format!("'{text}', '\\\\pL{{900}}c'"),
         ),
         (
+            "a text, b text",
+            "RegexpLikeSig(a, b): bool collate utf8mb4_general_ci",
+            format!("'a', '{}'", "[ -\u{10ffff}]".repeat(3)),
+        ),
+        (
             "a text",
             "EQString(Replace(a, 'a', a): text, a): bool collate utf8mb4_unicode_ci",
             format!("'{}'", "a".repeat(12_000)),
@@ -199,6 +204,62 @@ fn result_beyond_the_limit_fails_before_it_is_allocated() {
 }
 
 #[test]
+fn nodes_keep_no_copies_of_a_large_value() {
+    let text = format!("'{}'", "a".repeat(1 << 20));
+
+    for term in ["LikeSig(a, '%x%', 92)", "InString(a, 'x', 'y')"] {
+        let conditions = list(50, |_| {
+            format!("UnaryNotInt({term}: bool collate utf8mb4_general_ci): bool")
+        });
+        let job = filter_job("a text", &conditions, &text, DEFAULT_MEMORY_MAX);
+
+        let allocations = allocation_counter::measure(|| assert_eq!(finish(job), Ok(true)));
+        assert!(allocations.bytes_max < 16 << 20, "{term}: {allocations:?}");
+    }
+}
+
+#[test]
+fn groups_take_no_more_memory_in_one_turn_than_the_job_has_announced() {
+    const UNANNOUNCED_BYTES_MAX: u64 = 16 << 20;
+    let table = Table::parse("id bigint handle");
+    let constant = format!("'{}'", "a".repeat(1 << 20));
+
+    for executor in [
+        format!("hash_aggregation Max({constant}): text by id"),
+        format!("hash_aggregation by id, {constant}"),
+        format!("top_n 100 by {constant}, id"),
+    ] {
+        let plan = Plan::parse(&table, ["table_scan", &executor]);
+        let mut job = dag_job(&plan.request, options()).unwrap();
+        for id in 0..32 {
+            let (key, value) = pair_of(&table, &id.to_string());
+            job.push(&key, &value, 1);
+        }
+
+        let shared = Pace::Shared(options().clock);
+        let allocations = allocation_counter::measure(|| {
+            let end = run_turn(&mut job, &shared).unwrap();
+            assert!(matches!(end, TurnEnd::Paused | TurnEnd::NeedsOwnThread));
+        });
+        assert!(
+            allocations.bytes_max < UNANNOUNCED_BYTES_MAX,
+            "{executor:.30}"
+        );
+    }
+}
+
+#[test]
+fn groups_of_a_long_match_are_replaced() {
+    let text = format!("'{}'", "a".repeat(5 << 20));
+    let replaced = r"RegexpReplaceSig(a, '(\\pL+) ?(\\pL*) ?(\\pL*)', '\\1'): text";
+
+    assert_eq!(
+        passes("a text", &format!("EQString(a, {replaced}): bool"), &text),
+        Ok(true)
+    );
+}
+
+#[test]
 fn long_list_after_not_in_is_accepted() {
     let numbers = list(130_000, |number| number.to_string());
     let condition = format!("UnaryNotInt(InInt(a, {numbers}): bool): bool");
@@ -222,6 +283,10 @@ fn nesting_that_tikv_accepts_is_accepted() {
         // Only the parser of the notation needs the larger stack.
         let builder = std::thread::Builder::new().stack_size(64 << 20);
         let parse = move || filter_job(columns, &condition, row, DEFAULT_MEMORY_MAX);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only a thread can have such a stack"
+        )]
         let job = builder.spawn(parse).unwrap().join().unwrap();
         assert_eq!(finish(job), Ok(true), "{opening}");
     }

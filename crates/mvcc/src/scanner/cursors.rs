@@ -122,21 +122,17 @@ impl<S: Snapshot> Cursors<S> {
         self.start(Direction::Forward)?;
         let lower = range.lower.as_encoded();
 
-        self.range_end = match (&range.upper, range.is_point) {
-            (None, false) => None,
-            (upper, is_point) => {
-                let mut end = self.range_end.take().unwrap_or_default();
-                match upper.as_ref().filter(|_| !is_point) {
-                    Some(upper) => upper.as_encoded().clone_into(&mut end),
-                    // No encoded key lies between this one and its extension.
-                    None => {
-                        lower.clone_into(&mut end);
-                        end.push(0);
-                    }
-                }
-                Some(end)
-            }
-        };
+        // The buffer is reused from range to range.
+        let mut end = self.range_end.take().unwrap_or_default();
+        if range.is_point {
+            // No encoded key lies between this one and its extension.
+            lower.clone_into(&mut end);
+            end.push(0);
+            self.range_end = Some(end);
+        } else if let Some(upper) = &range.upper {
+            upper.as_encoded().clone_into(&mut end);
+            self.range_end = Some(end);
+        }
 
         if let Some(lock) = &mut self.lock {
             lock.near_seek(lower)?;

@@ -298,13 +298,10 @@ impl<S: Snapshot> RangesScanner<S> {
             return stop;
         }
 
-        // The range begins again after the last row that was lent.
-        if self.has_lent
-            && let Some(mut range) = self.ranges.pop()
-            && !range.is_point
-        {
-            range.lower = Key::from_raw(&[&shared.cursors.raw_key[..], &[0]].concat());
-            self.ranges.push(range);
+        if self.has_lent {
+            // A scanner decodes a key only to lend its row.
+            let last_lent = std::mem::take(&mut shared.cursors.raw_key);
+            self.resume_after(last_lent);
         }
         self.stop_sharing();
 
@@ -312,6 +309,18 @@ impl<S: Snapshot> RangesScanner<S> {
             ControlFlow::Break(()) => Stop::Break(()),
             ControlFlow::Continue(()) => Stop::Pause,
         })
+    }
+
+    /// Reduces the current range to the keys after a raw key.
+    fn resume_after(&mut self, mut raw_key: Vec<u8>) {
+        let range = self.ranges.last_mut().expect("a range is being read");
+
+        if range.is_point {
+            self.ranges.pop();
+        } else {
+            raw_key.push(0);
+            range.lower = Key::from_raw(&raw_key);
+        }
     }
 
     fn stop_sharing(&mut self) {

@@ -40,16 +40,6 @@ const WRITE_SIZE_KEY: &str = "storage.max-write-size";
 /// TiDB allows no larger row.
 const ENTRY_BYTES_MAX: i64 = 128 * MIB;
 
-/// The keys against which [`WRITE_SIZE_KEY`] is validated. A file with one of them was written for
-/// this server, and TiKV's name in it must not make it invalid.
-const WRITE_SIZE_BOUNDS: &[&str] = &[
-    WRITE_SIZE_KEY,
-    "server.max-grpc-recv-msg-len",
-    "storage.max-key-size",
-    "storage.max-read-size",
-    "storage.memory-quota",
-];
-
 /// Returns the name under which this server knows a key of an online change.
 pub(crate) fn own_name(key: &str) -> &str {
     match key {
@@ -58,12 +48,30 @@ pub(crate) fn own_name(key: &str) -> &str {
     }
 }
 
-/// Returns the write size for a file's Raft entry size, unless that must be ignored.
-fn write_size_of(entry_size: Value, given: &[String], notes: &mut Vec<String>) -> Option<Value> {
-    let is_given = |bound: &&&str| given.iter().any(|key| key == **bound);
-    if let Some(bound) = WRITE_SIZE_BOUNDS.iter().find(is_given) {
+/// Returns the largest write size that the other keys of a file allow.
+fn write_bytes_max(file: &[(String, Value)]) -> i64 {
+    let bounds = file.iter().filter_map(|(key, value)| {
+        let bytes = number(value).filter(|bytes| *bytes > 0)?;
+        match key.as_str() {
+            "server.max-grpc-recv-msg-len" => Some(bytes - MESSAGE_OVERHEAD as i64),
+            "storage.max-read-size" => Some(bytes),
+            "storage.memory-quota" => Some(bytes / 2),
+            _ => None,
+        }
+    });
+
+    bounds.fold(ENTRY_BYTES_MAX, i64::min)
+}
+
+/// Returns the write size for a file's Raft entry size, which must not make the file invalid.
+fn write_size_of(
+    entry_size: Value,
+    file: &[(String, Value)],
+    notes: &mut Vec<String>,
+) -> Option<Value> {
+    if file.iter().any(|(key, _)| key == WRITE_SIZE_KEY) {
         notes.push(format!(
-            "{ENTRY_SIZE_KEY} is ignored because {bound} is set; use {WRITE_SIZE_KEY}"
+            "{ENTRY_SIZE_KEY} is ignored because {WRITE_SIZE_KEY} is set"
         ));
         return None;
     }
@@ -74,7 +82,7 @@ fn write_size_of(entry_size: Value, given: &[String], notes: &mut Vec<String>) -
         ));
         return None;
     };
-    let supported = ReadableSize(bytes.clamp(MIB, ENTRY_BYTES_MAX) as u64);
+    let supported = ReadableSize(bytes.min(write_bytes_max(file)).max(MIB) as u64);
     if supported.0 != bytes as u64 {
         notes.push(format!(
             "{ENTRY_SIZE_KEY} = {}: replaced by {supported}, the nearest supported value",
@@ -133,10 +141,10 @@ const SUPPORTED_RANGES: &[SupportedRange] = &[
 pub(super) fn renamed(file: Vec<(String, Value)>, notes: &mut Vec<String>) -> Vec<(String, Value)> {
     let given: Vec<String> = file.iter().map(|(key, _)| key.clone()).collect();
     let mut kept = Vec::new();
-    for (key, value) in file {
+    for (key, value) in file.iter().cloned() {
         match OLDER_NAMES.iter().find(|(old, _)| *old == key) {
             None if key == ENTRY_SIZE_KEY => {
-                let size = write_size_of(value, &given, notes);
+                let size = write_size_of(value, &file, notes);
                 kept.extend(size.map(|size| (WRITE_SIZE_KEY.to_owned(), size)));
             }
             None => kept.push((key, value)),

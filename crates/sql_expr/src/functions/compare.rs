@@ -117,8 +117,6 @@ pub(crate) struct InList {
     integers: HashSet<i128>,
     /// The keys of all other values.
     keys: HashSet<Vec<u8>>,
-    /// The key of the last value.
-    key: Vec<u8>,
 }
 
 impl NodeState for InList {
@@ -128,14 +126,15 @@ impl NodeState for InList {
             collation: call.field_type.collation,
             integers: HashSet::new(),
             keys: HashSet::new(),
-            key: Vec::new(),
         };
 
         for item in call.args.split_off(1) {
             match item.as_constant() {
                 // Numbers in JSON are equal within a tolerance, which no key can express.
                 None | Some(Value::Null | Value::Json(_)) => call.args.push(item),
-                Some(Value::Int(integer)) => drop(list.integers.insert(integer)),
+                Some(Value::Int(integer)) => {
+                    list.integers.insert(integer);
+                }
                 Some(value) => {
                     let mut key = Vec::new();
                     value.write_key(list.collation, &mut key)?;
@@ -155,7 +154,7 @@ impl InList {
         value: Value<'_>,
         other_items: Rest<'_, Value<'static>>,
     ) -> Result<Option<bool>> {
-        if self.has_constant(&value)?
+        if self.has_constant(&value, &mut cx.scratch)?
             || position(cx, self.collation, &value, &other_items)?.is_some()
         {
             return Ok(Some(true));
@@ -165,14 +164,14 @@ impl InList {
         Ok((!has_null).then_some(false))
     }
 
-    fn has_constant(&mut self, value: &Value<'_>) -> Result<bool> {
+    fn has_constant(&self, value: &Value<'_>, key: &mut Vec<u8>) -> Result<bool> {
         match value {
             Value::Int(integer) => Ok(self.integers.contains(integer)),
             _ if self.keys.is_empty() => Ok(false),
             _ => {
-                self.key.clear();
-                value.write_key(self.collation, &mut self.key)?;
-                Ok(self.keys.contains(&self.key))
+                key.clear();
+                value.write_key(self.collation, key)?;
+                Ok(self.keys.contains(key))
             }
         }
     }

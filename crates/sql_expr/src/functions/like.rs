@@ -19,8 +19,6 @@ const CHAR_WORK: usize = 4;
 #[derive(Default)]
 pub(crate) struct Like {
     pattern: Cache<Pattern>,
-    /// The last text, with its case folded.
-    folded: Vec<u8>,
 }
 
 impl NodeState for Like {
@@ -46,9 +44,9 @@ impl Like {
         match (&pattern.pieces, pattern.folding) {
             (Some(pieces), None) => Ok(match_pieces(pieces, text)),
             (Some(pieces), Some(folding)) if text.is_ascii() => {
-                self.folded.clear();
-                folding.apply(text, &mut self.folded);
-                Ok(match_pieces(pieces, &self.folded))
+                cx.scratch.clear();
+                folding.apply(text, &mut cx.scratch);
+                Ok(match_pieces(pieces, &cx.scratch))
             }
             _ => match_tokens(&pattern.tokens, text, collation, &mut cx.meter),
         }
@@ -237,6 +235,7 @@ mod tests {
             let text = &text.as_bytes()[cut.min(text.len())..];
             let pattern = pattern.as_bytes();
             let mut cx = EvalContext {
+                scratch: Vec::new(),
                 statement: Context::new(Stepper::new(0).clock(), Rng::from_seed(0)),
                 meter: Meter::new(usize::MAX),
             };

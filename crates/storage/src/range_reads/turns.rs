@@ -19,7 +19,7 @@ use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
 use super::{Caching, RangeConsumer, RangeOptions};
-use crate::own_thread::OwnThreads;
+use crate::own_thread::{Length, OwnThreads, SHORT_WORK_MAX};
 use crate::range_budget::RangeBudget;
 use crate::reads::yield_now;
 use crate::{Result, statistics};
@@ -170,6 +170,7 @@ pub(super) struct Turns<'a> {
     /// When the read has last got its thread, and the keys that it may scan until it yields.
     resumed_at: Instant,
     keys_left: usize,
+    own_thread_time: Duration,
 }
 
 impl<'a> Turns<'a> {
@@ -186,6 +187,7 @@ impl<'a> Turns<'a> {
             tracker,
             resumed_at: clock.now(),
             keys_left: POLL_KEYS,
+            own_thread_time: Duration::ZERO,
         }
     }
 
@@ -203,8 +205,17 @@ impl<'a> Turns<'a> {
         }
     }
 
+    /// A turn that its flag has ended is repeated, and is then long.
+    fn length_of_turn(&self) -> Length {
+        match self.own_thread_time < SHORT_WORK_MAX / 2 {
+            true => Length::Short,
+            false => Length::Long,
+        }
+    }
+
     async fn on_own_thread<T: Send + 'static>(
         &mut self,
+        length: Length,
         work: impl FnOnce(Arc<AtomicBool>) -> T + Send + 'static,
     ) -> Result<T> {
         let clock = self.clock.clone();
@@ -214,7 +225,8 @@ impl<'a> Turns<'a> {
             (result, clock.now().saturating_duration_since(began))
         };
 
-        let (result, time) = self.own_threads.run(timed_work).await?;
+        let (result, time) = self.own_threads.run(length, timed_work).await?;
+        self.own_thread_time += time;
         statistics::record_own_thread(self.tracker, time);
         self.resume();
         Ok(result)
@@ -231,7 +243,7 @@ impl<'a> Turns<'a> {
 
         self.budget.add_scanned(cost.encoded_bytes);
         self.budget.hold(cost.decoded_bytes)?;
-        self.on_own_thread(move |_| {
+        self.on_own_thread(Length::Short, move |_| {
             let options = consumer.begin();
             (consumer, options)
         })
@@ -291,7 +303,7 @@ impl<'a> Turns<'a> {
                     let next = consumer.run_turn(Thread::Own(is_cancelled));
                     (consumer, next)
                 };
-                (consumer, next) = self.on_own_thread(turn).await?;
+                (consumer, next) = self.on_own_thread(self.length_of_turn(), turn).await?;
             }
             if next == Next::Finish {
                 return Ok(consumer);
@@ -309,7 +321,10 @@ impl<'a> Turns<'a> {
         caching: Caching,
     ) -> Result<C::Output> {
         match consumer.memory() > QUICK_RESULT_BYTES_MAX {
-            true => self.on_own_thread(move |_| consumer.finish(caching)).await,
+            true => {
+                self.on_own_thread(Length::Short, move |_| consumer.finish(caching))
+                    .await
+            }
             false => Ok(consumer.finish(caching)),
         }
     }

@@ -68,7 +68,7 @@ pub(crate) fn read_expr(tokens: &mut Tokens<'_>, schema: &Schema) -> Expr {
     tokens.expect(":");
 
     let mut call = node(ExprType::ScalarFunc, read_type(tokens), Vec::new());
-    call.children = children.into();
+    call.children = children;
     match (variant_named(name), variant_named(name)) {
         (Some(signature), _) => call.set_sig(signature),
         (None, Some(aggregate)) => call.set_tp(aggregate),

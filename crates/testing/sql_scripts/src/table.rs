@@ -63,7 +63,7 @@ impl Table {
                 "default" => {
                     let mut default = Vec::new();
                     encode_datum(&tokens.literal(), &column, &mut default);
-                    column.set_default_val(default.into());
+                    column.set_default_val(default);
                 }
                 other => panic!("a column cannot be {other}"),
             }

@@ -199,7 +199,12 @@ fn raft_entry_size_sets_the_write_size_without_making_a_file_invalid() {
     assert_eq!(write_size(&entry_size("3GiB")), ReadableSize::mb(128));
     assert_eq!(write_size(&entry_size("1KiB")), ReadableSize::mb(1));
 
-    let bounded = entry_size("64MiB") + "storage.max-read-size = '8MiB'";
-    assert_eq!(write_size(&bounded), ReadableSize::mb(8));
-    assert!(accepted(&bounded).1[0].contains("use storage.max-write-size"));
+    // `SET CONFIG` writes such keys into the file.
+    let with = |other_key: &str| write_size(&(entry_size("64MiB") + other_key));
+    assert_eq!(with("storage.max-read-size = '1GiB'"), ReadableSize::mb(64));
+    assert_eq!(
+        with("storage.max-read-size = '16MiB'"),
+        ReadableSize::mb(16)
+    );
+    assert_eq!(with("storage.max-write-size = '4MiB'"), ReadableSize::mb(4));
 }

@@ -17,26 +17,41 @@ use regex_syntax::hir::Hir;
 use sql_types::internal::Meter;
 use sql_types::{Error, Result, code};
 
+use super::costs::{folded_chars, positions};
 use super::go_syntax::translate;
 
 /// The limit of a compiled pattern. TiKV's is 10 MiB.
 const COMPILED_BYTES_MAX: usize = 32 << 20;
 /// A pattern that takes this much memory, parsed or compiled, is ready within a time slice.
 const QUICK_BYTES_MAX: usize = 128 << 10;
-/// The limit for the length of a match times the states of its pattern, where a replacement refers
-/// to a group. That search cannot be interrupted.
+/// The limit for the length of a match times the positions of its pattern, where a replacement
+/// refers to a group. That search cannot be interrupted.
 const GROUP_STEPS_MAX: usize = 1 << 32;
-const QUICK_GROUP_STEPS_MAX: usize = 1 << 18;
+const QUICK_GROUP_STEPS_MAX: usize = 1 << 16;
+const GROUP_STEP_WORK: usize = 16;
+
+/// The limit for the characters whose case is folded. That cannot be interrupted either.
+const FOLDED_CHARS_MAX: usize = 1 << 32;
+const QUICK_FOLDED_CHARS_MAX: usize = 1 << 16;
+const FOLDED_CHAR_WORK: usize = 8;
+/// The work of compiling, for each byte of the automaton.
+const COMPILED_BYTE_WORK: usize = 8;
 
 /// About the memory of a parsed pattern for each of its bytes, and for each `\p`.
 const PARSED_BYTES_PER_BYTE: usize = 128;
 const PARSED_BYTES_PER_CLASS: usize = 16 << 10;
 
-/// The states of a DFA that are kept, beside those that a large pattern needs in any case.
+/// A DFA keeps this many bytes of states, and more for a large pattern. Each of its states is a set
+/// of states of the NFA, and a search that keeps computing the same ones is a thousand times
+/// slower.
 const DFA_BYTES: usize = 1 << 20;
-/// The work of following a known transition, and of computing a new one.
+const DFA_BYTES_PER_NFA_BYTE: usize = 16;
+const DFA_BYTES_MAX: usize = 2 * COMPILED_BYTES_MAX;
+
+/// The work of following a known transition. Computing a new one may visit every state of the NFA.
 const STEP_WORK: usize = 2;
 const NEW_STEP_WORK: usize = 2048;
+const NFA_STATE_WORK: usize = 4;
 
 pub(super) fn failed(reason: impl Display) -> Error {
     Error::sql(code::REGEXP, format!("Got error '{reason}' from regexp"))
@@ -58,20 +73,32 @@ fn parse(pattern: &str, flags: Flags, meter: &mut Meter) -> Result<Hir> {
         meter.begin_long_call()?;
     }
 
-    let mut parser = regex_syntax::ParserBuilder::new()
+    // The full message of an error would quote the translated pattern.
+    let translated = translate(pattern).map_err(failed)?;
+    let ast = regex_syntax::ast::parse::Parser::new().parse(&translated);
+    let ast = ast.map_err(|error| failed(error.kind()))?;
+    meter.work(bytes)?;
+
+    let folded_chars = folded_chars(&ast, flags.ignores_case);
+    if folded_chars > FOLDED_CHARS_MAX {
+        return Err(failed(format_args!(
+            "the classes of a pattern that ignores case exceed the size limit of {FOLDED_CHARS_MAX} \
+             characters"
+        )));
+    }
+    if folded_chars > QUICK_FOLDED_CHARS_MAX {
+        meter.begin_long_call()?;
+    }
+
+    let mut translator = regex_syntax::hir::translate::TranslatorBuilder::new()
         .case_insensitive(flags.ignores_case)
         .multi_line(flags.is_multi_line)
         .dot_matches_new_line(flags.dot_matches_newline)
         .build();
-    let hir = parser.parse(&translate(pattern).map_err(failed)?);
-    meter.work(bytes)?;
+    let hir = translator.translate(&translated, &ast);
+    meter.work(folded_chars * FOLDED_CHAR_WORK)?;
 
-    // The full message would quote the translated pattern.
-    hir.map_err(|error| match error {
-        regex_syntax::Error::Parse(error) => failed(error.kind()),
-        regex_syntax::Error::Translate(error) => failed(error.kind()),
-        other => failed(other),
-    })
+    hir.map_err(|error| failed(error.kind()))
 }
 
 /// Compiles with a limit that grows, so that a small pattern needs no thread of its own and
@@ -86,7 +113,7 @@ fn compile(hir: &Hir, config: thompson::Config, meter: &mut Meter) -> Result<NFA
         let config = config.clone().nfa_size_limit(Some(limit));
         match NFA::compiler().configure(config).build_from_hir(hir) {
             Ok(nfa) => {
-                meter.work(8 * nfa.memory_usage())?;
+                meter.work(COMPILED_BYTE_WORK * nfa.memory_usage())?;
                 return Ok(nfa);
             }
             Err(error) if error.size_limit().is_none() => return Err(failed(error)),
@@ -112,9 +139,10 @@ struct Automaton {
 
 impl Automaton {
     fn new(nfa: NFA, match_kind: MatchKind) -> Result<Automaton> {
+        let capacity = DFA_BYTES + DFA_BYTES_PER_NFA_BYTE * nfa.memory_usage();
         let config = DFA::config()
             .match_kind(match_kind)
-            .cache_capacity(DFA_BYTES + nfa.memory_usage())
+            .cache_capacity(capacity.min(DFA_BYTES_MAX))
             .skip_cache_capacity_check(true);
         let dfa = DFA::builder()
             .configure(config)
@@ -155,7 +183,7 @@ impl Automaton {
         let cached_bytes = self.cache.memory_usage();
         let next = self.dfa.next_state(&mut self.cache, state, byte);
         if !state.is_tagged() || self.cache.memory_usage() != cached_bytes {
-            meter.work(NEW_STEP_WORK)?;
+            meter.work(NEW_STEP_WORK + NFA_STATE_WORK * self.dfa.get_nfa().states().len())?;
         }
         next.map_err(failed)
     }
@@ -171,6 +199,7 @@ enum Until {
 /// A compiled pattern. It prepares what only some functions need at their first call.
 pub(super) struct Regex {
     hir: Hir,
+    positions: usize,
     forward: Automaton,
     backward: Option<Automaton>,
     groups: Option<(PikeVM, pikevm::Cache)>,
@@ -183,6 +212,7 @@ impl Regex {
         let nfa = compile(&hir, NFA::config(), meter)?;
 
         Ok(Regex {
+            positions: positions(&hir),
             hir,
             forward: Automaton::new(nfa, MatchKind::LeftmostFirst)?,
             backward: None,
@@ -303,16 +333,17 @@ impl Regex {
         meter: &mut Meter,
     ) -> Result<Captures> {
         let nfa = self.forward.dfa.get_nfa();
-        let steps = nfa.states().len().saturating_mul(found.len() + 1);
+        let steps = self.positions.saturating_mul(found.len() + 1);
         if steps > GROUP_STEPS_MAX {
-            return Err(failed(
-                "a match times its pattern exceeds the size limit for replacing with groups",
-            ));
+            return Err(failed(format_args!(
+                "a match times its pattern exceeds the size limit of {GROUP_STEPS_MAX} for replacing \
+                 with groups"
+            )));
         }
         if steps > QUICK_GROUP_STEPS_MAX {
             meter.begin_long_call()?;
         }
-        meter.work(steps)?;
+        meter.work(steps * GROUP_STEP_WORK)?;
 
         let (vm, cache) = match &mut self.groups {
             Some(groups) => groups,

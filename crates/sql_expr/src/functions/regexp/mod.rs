@@ -2,6 +2,7 @@
 //!
 //! A search sees only the text from its position on, so `^` matches there.
 
+mod costs;
 mod engine;
 mod go_syntax;
 

@@ -53,26 +53,22 @@ fn extra_memory(tikv: &Tikv, table: &SqlTable) -> anyhow::Result<Line> {
         .target(Target::AtMost(80.0)))
 }
 
-/// It includes the idle time of the store.
+/// The request's deadline cancels it. The result includes the idle time of the store.
 fn cpu_after_cancellation(tikv: &Tikv, request: &Request) -> anyhow::Result<Line> {
     let client = TikvClient::new(tikv.connections.channel(0));
-    let mut request = request.clone();
-    request.mut_context().set_max_execution_duration_ms(0);
 
-    let mut call = client.coprocessor_async(&request)?;
-    let cpu_at_start = procfs::cpu_time(tikv.pid())?;
+    let call = client.coprocessor_async(request)?;
     std::thread::sleep(DEADLINE);
-    let cpu_at_cancellation = procfs::cpu_time(tikv.pid())?;
-    ensure!(
-        cpu_at_cancellation - cpu_at_start >= DEADLINE / 10,
-        "the filter is not running"
-    );
+    let cpu_at_deadline = procfs::cpu_time(tikv.pid())?;
 
-    call.cancel();
+    let response = futures::executor::block_on(call)?;
+    let is_late = response.get_region_error().has_server_is_busy();
+    ensure!(is_late, "the filter was not cancelled: {response:?}");
+
     std::thread::sleep(AFTERMATH);
-    let cpu = procfs::cpu_time(tikv.pid())? - cpu_at_cancellation;
+    let cpu = procfs::cpu_time(tikv.pid())? - cpu_at_deadline;
 
-    let what = "store CPU in the second after a slow filter is cancelled";
+    let what = "store CPU in the second after the deadline of a slow filter";
     let millis = cpu.as_secs_f64() * 1e3;
     Ok(Line::new(SCENARIO, what)
         .value(millis, "ms")

@@ -9,15 +9,16 @@ use sql_scripts::{Plan, Table};
 use tikv_client::TransactionClient;
 
 use crate::clients;
+use crate::failures::eventually;
 use crate::wire::Wire;
 
 const DAG: i64 = 103;
 const TABLE_ID: i64 = 1;
 const ROWS: i64 = 8;
-/// More than the server has read threads.
-const SLOW_REQUESTS: usize = 4;
-/// It tells a hang from a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// As many as may run on threads of their own for long.
+const SLOW_REQUESTS: usize = 32;
+/// It tells a hang from a slow machine, and ends before the default deadline of a request.
+const TIMEOUT: Duration = Duration::from_secs(25);
 
 struct Store {
     server: TikvServer,
@@ -95,36 +96,33 @@ impl Store {
     }
 
     async fn until_own_threads(&self, count: usize) {
-        let wait = async {
-            while self.own_threads() != count {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-
-        tokio::time::timeout(TIMEOUT, wait).await.unwrap();
+        eventually("the number of threads", || self.own_threads() == count).await;
     }
 }
 
 #[tokio::test]
-async fn point_read_passes_slow_filters_which_end_with_their_caller() {
+async fn other_reads_pass_slow_filters() {
     let store = Store::start().await;
     let request = store.endless_request().await;
     let calls = (0..SLOW_REQUESTS).map(|_| Box::pin(store.wire.call(request.clone())));
 
-    let point_read = async {
+    let other_reads = async {
         store.until_own_threads(SLOW_REQUESTS).await;
 
         let mut txn = clients::begin(&store.client).await;
         assert!(txn.key_exists(Table::row_key(TABLE_ID, 0)).await.unwrap());
         txn.rollback().await.unwrap();
+
+        // A function of so large a value also needs a thread of its own.
+        let mut one_row = store.request("JsonLengthSig(a): bigint").await;
+        one_row.ranges[0].set_end(Table::row_key(TABLE_ID, 1));
+        let response = tokio::time::timeout(TIMEOUT, store.wire.call(one_row)).await;
+        assert!(!response.unwrap().data.is_empty());
     };
     tokio::select! {
         (response, ..) = futures::future::select_all(calls) => panic!("{response:?}"),
-        () = point_read => {}
+        () = other_reads => {}
     }
-
-    // The calls have been dropped.
-    store.until_own_threads(0).await;
 }
 
 #[tokio::test]

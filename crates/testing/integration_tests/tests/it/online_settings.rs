@@ -7,6 +7,7 @@ use integration_tests::{TikvServer, get, request};
 use serde_json::json;
 
 use crate::clients;
+use crate::failures::eventually;
 
 async fn set(server: &TikvServer, key: &str, value: &str) {
     // TiDB sends every value as a string.
@@ -21,18 +22,6 @@ async fn set(server: &TikvServer, key: &str, value: &str) {
 
     let response = response.await.unwrap();
     assert_eq!(response.status, 200, "{key}: {}", response.body);
-}
-
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-
-    tokio::time::timeout(Duration::from_secs(60), wait)
-        .await
-        .expect(what);
 }
 
 fn has_thread(server: &TikvServer, name: &str) -> bool {
@@ -61,7 +50,7 @@ async fn pools_are_resized() {
     assert!(!has_thread(&server, "unified-read-4"));
 
     set(&server, "readpool.unified.max-thread-count", "5").await;
-    until("a fifth read thread", async || {
+    eventually("a fifth read thread", || {
         has_thread(&server, "unified-read-4")
     })
     .await;
@@ -84,12 +73,20 @@ async fn shorter_interval_advances_the_resolved_timestamp_at_once() {
     set(&server, "resolved-ts.advance-ts-interval", "50ms").await;
 
     let pd = server.pd_endpoints()[0].parse().unwrap();
-    until("the resolved timestamp passes the present", async || {
-        let body = get(pd, "/pd/api/v1/min-resolved-ts").await.unwrap().body;
-        let report: serde_json::Value = serde_json::from_str(&body).unwrap();
-        report["min_resolved_ts"].as_u64() > Some(now)
-    })
-    .await;
+    let passes_now = async {
+        let mut ticks = tokio::time::interval(Duration::from_millis(20));
+        loop {
+            ticks.tick().await;
+            let body = get(pd, "/pd/api/v1/min-resolved-ts").await.unwrap().body;
+            let report: serde_json::Value = serde_json::from_str(&body).unwrap();
+            if report["min_resolved_ts"].as_u64() > Some(now) {
+                break;
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), passes_now)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

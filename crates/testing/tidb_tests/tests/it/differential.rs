@@ -57,7 +57,8 @@ fn outcome(connection: &mut Connection, sql: &str) -> Outcome {
                 panic!("{warning:?}");
             };
 
-            if is_about_stray_character(message) {
+            // In a cast, TiDB has another code for the same warning.
+            if is_about_stray_character(message) || message.contains("Incorrect datetime value") {
                 codes.insert(INVALID_VALUE);
             } else if code != "1815" && !message.contains("push") {
                 // The others are the planner's, about what it cannot push down.
