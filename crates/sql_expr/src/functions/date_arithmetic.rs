@@ -163,6 +163,13 @@ fn add_months(time: Time, amount: i64) -> Option<i64> {
     Some(day_number(year, month, day) * DAY + time.time_of_day().micros())
 }
 
+/// Before a number of seconds TiDB skips only spaces and tabs: `'\n5' SECOND` is 0, with a warning.
+fn starts_with_rare_space(text: &[u8]) -> bool {
+    let first = text.iter().find(|byte| !matches!(byte, b' ' | b'\t'));
+
+    first != trim_space(text).first()
+}
+
 /// Returns the amount of a unit with one field of this size, from the text of an interval.
 ///
 /// Only SECOND keeps a fraction. For the other units a number is rounded, but a string is
@@ -179,6 +186,8 @@ fn simple_amount(
         truncated = text;
         split_sign(&mut truncated);
         split_digits(&mut truncated);
+    } else if starts_with_rare_space(text) {
+        truncated = text;
     }
 
     let (number, parsed) = Decimal::parse(&text[..text.len() - truncated.len()]);

@@ -23,6 +23,10 @@ const BATCH_ROWS: u64 = 12;
 const STRICT: &str = "replace into sink ";
 
 const INVALID_VALUE: u16 = 1292;
+/// TiDB's code for a stray character in the date of a cast.
+const STRAY_IN_CAST: u16 = 8034;
+/// Where TiDB fails like this, it has no result with which to compare.
+const TIDB_PANIC: &str = "runtime error:";
 
 /// The rows and the codes of the warnings, or the error.
 type Outcome = Result<(Rows, BTreeSet<u16>), SqlError>;
@@ -167,7 +171,11 @@ impl Sessions {
             return true;
         }
 
-        if matches!(&reference, Err((_, message)) if is_about_stray_character(message)) {
+        if let Err((code, message)) = &reference
+            && (is_about_stray_character(message)
+                || *code == STRAY_IN_CAST
+                || message.contains(TIDB_PANIC))
+        {
             self.documented_differences += 1;
             return true;
         }
