@@ -115,6 +115,8 @@ mod tests {
         "DuplicateDetect",
         "SwitchMode",
         "SuspendImportRPC",
+        "AddForcePartitionRange",
+        "RemoveForcePartitionRange",
         "SetDownloadSpeedLimit",
     ];
 
