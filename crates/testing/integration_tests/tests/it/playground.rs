@@ -6,7 +6,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use integration_tests::{Process, binaries, free_address, ports_in_a_row};
+use integration_tests::{Process, binaries, ports_in_a_row};
 use serde_json::Value;
 use tempfile::TempDir;
 use tikv_client::TransactionClient;
@@ -205,7 +205,8 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
 
 #[tokio::test]
 async fn playground_reports_a_port_in_use() {
-    let taken = std::net::TcpListener::bind(free_address()).unwrap();
+    // The other ports of the playground must be free, or it may name one of those.
+    let taken = std::net::TcpListener::bind(("127.0.0.1", ports_in_a_row(24))).unwrap();
     let address = taken.local_addr().unwrap();
     let port = address.port().to_string();
     let program = binaries::tikv_ctl().unwrap();
