@@ -39,6 +39,7 @@ impl Call {
             return Ok(());
         }
 
+        // Removing and inserting the argument would take quadratic time for a long IN list.
         let placeholder = Expr::new(found.clone(), Node::Input(0), Vec::new());
         let arg = std::mem::replace(&mut self.args[index], placeholder);
         self.args[index] = arg.require(eval_type)?;

@@ -22,6 +22,7 @@ impl EvalContext {
         statement: &mut Context,
         evaluate: impl FnOnce(&mut EvalContext) -> T,
     ) -> T {
+        // The evaluation owns its statement, but the public API only borrows one.
         let placeholder = Context::new(statement.clock.clone(), statement.rng.clone());
         let mut cx = EvalContext {
             meter: Meter::new(statement.bytes_left),

@@ -1,6 +1,6 @@
 //! Times from text and from numbers, in all the forms that TiDB accepts.
 //!
-//! A text is cut from its end: first a zone, then a fraction, and then the fields of what is left.
+//! The parser splits a zone and then a fraction off the end of a text. The rest has the fields.
 
 use super::calendar::widen_year;
 use super::zone::UNIX_EPOCH;

@@ -53,7 +53,8 @@ fn extra_memory(tikv: &Tikv, table: &SqlTable) -> anyhow::Result<Line> {
         .target(Target::AtMost(80.0)))
 }
 
-/// The request's deadline cancels it. The result includes the idle time of the store.
+/// The request's deadline cancels it. The two sleeps place the window in which the CPU time is
+/// measured, so the result includes the idle time of the store.
 fn cpu_after_cancellation(tikv: &Tikv, request: &Request) -> anyhow::Result<Line> {
     let client = TikvClient::new(tikv.connections.channel(0));
 
