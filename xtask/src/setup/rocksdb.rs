@@ -37,9 +37,10 @@ const KNOWN_FEATURES: [&str; 8] = [
     "zstd-sys",
 ];
 
-/// The flags and defines that the build script of `librocksdb-sys` uses on Linux, except that the
-/// optimisation level is that of RocksDB's own Makefile.
-const FLAGS: &str = "-O2 -std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include cstdint \
+/// The flags and defines that the build script of `librocksdb-sys` uses on Linux, with two changes.
+/// The optimisation level is that of RocksDB's own Makefile. And the code is for programs, not for
+/// shared libraries: with `-fPIC`, GCC inlines no function that another library could replace.
+const FLAGS: &str = "-O2 -std=c++20 -fPIE -ffunction-sections -fdata-sections -w -include cstdint \
     -DNDEBUG=1 -DSNAPPY=1 -DLZ4=1 -DZSTD=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX \
     -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT \
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT";
@@ -70,6 +71,34 @@ const OMITTED: [&str; 21] = [
     "utilities/transactions/write_",
 ];
 
+/// The sources that each step of an iterator runs through. They form one batch, so that the
+/// compiler can inline across them.
+const ITERATOR_SOURCES: [&str; 13] = [
+    "monitoring/perf_context.cc",
+    "monitoring/perf_level.cc",
+    "util/coding.cc",
+    "util/comparator.cc",
+    "db/dbformat.cc",
+    "db/wide/read_path_blob_resolver.cc",
+    "db/db_iter.cc",
+    "db/arena_wrapped_db_iter.cc",
+    "db/version_set.cc",
+    "table/iterator.cc",
+    "table/merging_iterator.cc",
+    "table/block_based/block.cc",
+    "table/block_based/block_based_table_iterator.cc",
+];
+
+/// Flags for the batch of [`ITERATOR_SOURCES`]. By default, GCC stops inlining early in so large a
+/// file. With these limits a step takes a sixth less time; elsewhere they would only slow the build.
+const ITERATOR_FLAGS: &[&str] = &[
+    "-O3",
+    "--param=inline-unit-growth=300",
+    "--param=large-function-growth=400",
+    "--param=max-inline-insns-auto=100",
+    "--param=max-inline-insns-single=400",
+];
+
 /// Everything that determines the compiled libraries.
 pub(super) struct Recipe {
     version: String,
@@ -86,6 +115,8 @@ struct Batch {
     library: &'static str,
     /// Paths from the root of `librocksdb-sys`.
     sources: Vec<String>,
+    /// They follow the flags of the recipe.
+    flags: &'static [&'static str],
 }
 
 impl Recipe {
@@ -215,7 +246,7 @@ impl Recipe {
         let text: String = lines.map(|path| format!("#include \"{path}\"\n")).collect();
         fs::write(&source, text)?;
         let mut compiler = Command::new("c++");
-        compiler.args(&self.flags);
+        compiler.args(&self.flags).args(self.batches[number].flags);
         for include in &self.includes {
             compiler.arg("-I").arg(include);
         }
@@ -238,24 +269,34 @@ fn object(objects: &Path, number: usize) -> PathBuf {
 
 /// Splits the source list of `librocksdb-sys` into batches, and adds those of Snappy.
 fn batches(list: &str) -> Vec<Batch> {
-    let sources: Vec<String> = list
+    let from_root = |path: &&str| match *path {
+        // RocksDB generates this file; the binding ships it.
+        "util/build_version.cc" => "build_version.cc".to_owned(),
+        _ => format!("rocksdb/{path}"),
+    };
+    let rocksdb_batch = |paths: &[&str], flags| Batch {
+        library: "rocksdb",
+        sources: paths.iter().map(from_root).collect(),
+        flags,
+    };
+
+    let (iterator_paths, other_paths): (Vec<&str>, Vec<&str>) = list
         .split_whitespace()
         .filter(|path| !OMITTED.iter().any(|omitted| path.starts_with(omitted)))
-        .map(|path| match path {
-            // RocksDB generates this file; the binding ships it.
-            "util/build_version.cc" => "build_version.cc".to_owned(),
-            _ => format!("rocksdb/{path}"),
-        })
-        .collect();
-    let rocksdb = sources.chunks(BATCH_FILES).map(|sources| Batch {
-        library: "rocksdb",
-        sources: sources.to_vec(),
-    });
-    let snappy = ["snappy", "snappy-sinksource", "snappy-c"].map(|name| Batch {
-        library: "snappy",
-        sources: vec![format!("snappy/{name}.cc")],
-    });
-    rocksdb.chain(snappy).collect()
+        .partition(|path| ITERATOR_SOURCES.contains(path));
+
+    let mut batches = vec![rocksdb_batch(&iterator_paths, ITERATOR_FLAGS)];
+    for paths in other_paths.chunks(BATCH_FILES) {
+        batches.push(rocksdb_batch(paths, &[]));
+    }
+    for name in ["snappy", "snappy-sinksource", "snappy-c"] {
+        batches.push(Batch {
+            library: "snappy",
+            sources: vec![format!("snappy/{name}.cc")],
+            flags: &[],
+        });
+    }
+    batches
 }
 
 /// Returns the flags that enable hardware CRC32C, if this CPU has it.
@@ -306,14 +347,15 @@ mod tests {
     fn every_needed_source_is_in_exactly_one_batch() {
         let names = (0..100).map(|number| format!("db/{number}.cc\n"));
         let list: String = names
-            .chain(["tools/a.cc util/build_version.cc".into()])
+            .chain(["tools/a.cc db/db_iter.cc util/build_version.cc".into()])
             .collect();
         let batches = batches(&list);
         let rocksdb = batches.iter().filter(|batch| batch.library == "rocksdb");
         let sources: Vec<&String> = rocksdb.flat_map(|batch| &batch.sources).collect();
-        assert_eq!(sources.len(), 101);
-        assert_eq!(sources[99], "rocksdb/db/99.cc");
-        assert_eq!(sources[100], "build_version.cc");
+        assert_eq!(sources.len(), 102);
+        assert_eq!(batches[0].sources, ["rocksdb/db/db_iter.cc"]);
+        assert_eq!(sources[100], "rocksdb/db/99.cc");
+        assert_eq!(sources[101], "build_version.cc");
         assert!(batches.iter().all(|it| it.sources.len() <= BATCH_FILES));
     }
 
