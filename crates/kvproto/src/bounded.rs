@@ -171,8 +171,8 @@ enum Field {
 struct Type {
     /// Maximum memory of one message, excluding its parts.
     cost: u64,
-    /// The fields, by their numbers.
-    fields: HashMap<u32, Field>,
+    /// The fields, indexed by their numbers, which are small.
+    fields: Vec<Option<Field>>,
 }
 
 struct Schema {
@@ -206,20 +206,23 @@ impl Schema {
         let types = found
             .iter()
             .map(|(_, message)| {
-                let fields = message.get_field().iter();
-                let fields = fields.filter_map(|field| {
-                    let held = match field.get_field_type() {
-                        FieldDescriptorProto_Type::TYPE_MESSAGE => Field::Message(inner(field)?),
+                let mut fields = Vec::new();
+                for field in message.get_field() {
+                    let number = field.get_number() as usize;
+                    fields.resize(fields.len().max(number + 1), None);
+
+                    fields[number] = match field.get_field_type() {
+                        FieldDescriptorProto_Type::TYPE_MESSAGE => inner(field).map(Field::Message),
                         FieldDescriptorProto_Type::TYPE_STRING
-                        | FieldDescriptorProto_Type::TYPE_BYTES => Field::Text,
-                        _ => Field::Number,
+                        | FieldDescriptorProto_Type::TYPE_BYTES => Some(Field::Text),
+                        _ => Some(Field::Number),
                     };
-                    Some((u32::try_from(field.get_number()).ok()?, held))
-                });
+                }
+
                 Type {
                     // Vectors grow by doubling, so half of their capacity may be unused.
                     cost: PART.max(2 * size(message, &inner, &found, 0)),
-                    fields: fields.collect(),
+                    fields,
                 }
             })
             .collect();
@@ -332,10 +335,11 @@ impl CostScanner<'_> {
         if level > LEVELS_MAX {
             return Err(Stop::TooMuch);
         }
+
+        let fields = of_type.map_or(&[][..], |of_type| &self.schema.types[of_type].fields);
         while !bytes.is_empty() {
             let (number, wire_type) = tag(&mut bytes)?;
-            let fields = of_type.map(|of_type| &self.schema.types[of_type].fields);
-            let field = fields.and_then(|fields| fields.get(&number)).copied();
+            let field = fields.get(number as usize).copied().flatten();
             match (wire_type, field) {
                 (2, Some(Field::Message(inner))) => {
                     let part = long_part(&mut bytes)?;
