@@ -26,6 +26,8 @@ use crate::message::{self, Failure, respond};
 const KEYSPACE_PREFIX_BYTES: usize = 4;
 /// The deadline of a request that has none.
 const DEADLINE_MS: u64 = 60_000;
+/// For each range of its request, a page may have this many rows, whatever size was asked for.
+const PAGE_ROWS_PER_RANGE: u64 = 8;
 
 impl message::Response for Response {
     fn fail(&mut self, failure: Failure, _: u64) {
@@ -64,6 +66,19 @@ struct Delivery {
     stream: Option<Sender<Response>>,
 }
 
+impl Delivery {
+    /// Returns the rows after which a page ends, or 0 if there are no pages.
+    ///
+    /// TiDB asks for 128 rows at first, and sends all remaining ranges again for each page. An
+    /// index join has up to 25,000 ranges, which would cost more to decode than to read.
+    fn page_rows(&self, range_count: usize) -> u64 {
+        match self.paging_size {
+            0 => 0,
+            asked => asked.max(range_count as u64 * PAGE_ROWS_PER_RANGE),
+        }
+    }
+}
+
 impl<E: Engine, L: LockManager, F: KvFormat> Reads<'_, E, L, F> {
     /// Starts the plan on the ranges of one region.
     fn start(
@@ -81,7 +96,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Reads<'_, E, L, F> {
             request_type: self.request_type,
             data: self.plan.clone(),
             options: JobOptions {
-                paging_size: delivery.paging_size,
+                paging_size: delivery.page_rows(ranges.len()),
                 is_streamed: delivery.stream.is_some(),
                 key_prefix_bytes,
                 memory_max: self.storage.max_read_size(),

@@ -99,6 +99,19 @@ fn pages_cover_the_snapshot_once_in_both_directions() {
 }
 
 #[test]
+fn many_short_ranges_fit_one_page() {
+    let fixture = table();
+    let ranges = Vec::from_iter((0..100).map(|handle| (handle, handle + 1)));
+    let mut request = request(fixture.context(), &ranges, false, 1000);
+    request.paging_size = 1;
+
+    let response = fixture.client.coprocessor(&request).unwrap();
+
+    assert_eq!(handles(&response.data), Vec::from_iter(0..100));
+    assert!(!response.has_range());
+}
+
+#[test]
 fn stream_has_adjacent_ranges_and_ends_at_the_limit_or_a_lock() {
     let fixture = table();
     fixture.prewrite(&key(98), &[0], 15);

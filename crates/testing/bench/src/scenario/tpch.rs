@@ -38,7 +38,8 @@ fn this_build() -> ServerBuilder {
         .config(STORE_CONFIG)
 }
 
-/// Restarts the server as `build`, fills its cache, and returns its CPU time for the queries.
+/// Restarts the server as `build`, and returns its CPU time for the queries. The files are in the
+/// page cache by then, and the queries fill the block cache.
 fn store_cpu(
     lab: &Lab,
     server: &mut TikvServer,
