@@ -133,13 +133,13 @@ impl<I: EngineIterator> Cursor<I> {
     }
 
     /// The record of the current entry.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn write(&self) -> Result<WriteRef<'_>> {
         self.parse_write(self.value())
     }
 
     /// Parses the value of the current entry, for a caller that also needs its bytes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn parse_write<'a>(&self, value: &'a [u8]) -> Result<WriteRef<'a>> {
         WriteRef::parse(value).map_err(|error| Error::corruption(Cf::Write, self.key(), error))
     }

@@ -298,6 +298,14 @@ impl Error {
         }
     }
 
+    /// Returns whether the engine has stopped an iterator that passed too many tombstones.
+    pub(crate) fn has_skipped_too_many(&self) -> bool {
+        matches!(
+            self,
+            Self::Kv(kv::Error::Engine(engine_traits::Error::TooManySkipped))
+        )
+    }
+
     /// Returns whether this is `KeyIsLocked`, which a scan reports for one key before it continues.
     #[must_use]
     pub fn is_key_locked(&self) -> bool {

@@ -13,7 +13,7 @@ use crate::cursor::Cursor;
 use crate::{Error, IsolationLevel, ReadView, Result, Statistics, ValueEntry};
 
 /// The steps towards the next of several ranges that take about as long as a seek.
-const STEPS_TO_NEAR_RANGE: u64 = 24;
+const STEPS_TO_NEAR_RANGE: u64 = 16;
 
 /// How far the next of several ranges is from the cursors.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,9 @@
 //! Reads the values that a scan finds in the default column family.
 //!
 //! The first few are point reads. After them an iterator pays off, because the values are in the
-//! order of the scan.
+//! order of the scan. Between two values there may be any number of tombstones, such as those
+//! outside the ranges of an index lookup. The engine stops a step that passes too many, and point
+//! reads take over again.
 
 use engine_traits::{Cf, IterOptions};
 use kv::Snapshot;
@@ -13,9 +15,11 @@ use crate::view::load_long_value;
 use crate::{CfStatistics, Error, ReadView, Result};
 
 const POINT_READS: usize = 4;
+/// The tombstones that one step may pass. They take a few times as long as a point read.
+const SKIPPED_MAX: u64 = 256;
 
 pub(super) struct LongValues<S: Snapshot> {
-    /// The bounds of the scan, until the cursor exists.
+    /// The bounds of the scan.
     lower: Option<Vec<u8>>,
     upper: Option<Vec<u8>>,
     point_reads: usize,
@@ -46,26 +50,47 @@ impl<S: Snapshot> LongValues<S> {
         direction: Direction,
         (user_key, start_ts): (&[u8], TimeStamp),
     ) -> Result<&[u8]> {
-        if self.point_reads < POINT_READS {
-            self.point_reads += 1;
-            self.buffer = load_long_value(
-                snapshot,
-                user_key,
-                start_ts,
-                &view.read_options(),
-                &mut self.statistics,
-            )?;
-            return Ok(&self.buffer);
+        if self.point_reads == POINT_READS {
+            match self.move_cursor(snapshot, view, direction, (user_key, start_ts)) {
+                Ok(()) => {
+                    let cursor = self.cursor.as_ref().expect("it has just moved");
+                    return Ok(cursor.value());
+                }
+                Err(error) if error.has_skipped_too_many() => self.close_cursor(),
+                Err(error) => return Err(error),
+            }
         }
+
+        self.point_reads += 1;
+        self.buffer = load_long_value(
+            snapshot,
+            user_key,
+            start_ts,
+            &view.read_options(),
+            &mut self.statistics,
+        )?;
+        Ok(&self.buffer)
+    }
+
+    /// Moves the cursor to a value, and opens it first if necessary.
+    fn move_cursor(
+        &mut self,
+        snapshot: &S,
+        view: &ReadView,
+        direction: Direction,
+        (user_key, start_ts): (&[u8], TimeStamp),
+    ) -> Result<()> {
         user_key.clone_into(&mut self.buffer);
         codec::number::encode_u64_desc(&mut self.buffer, start_ts.into_inner());
+
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
             none => {
                 let options = IterOptions {
-                    lower: self.lower.take(),
-                    upper: self.upper.take(),
+                    lower: self.lower.clone(),
+                    upper: self.upper.clone(),
                     fill_cache: view.fill_cache,
+                    max_skipped_internal: SKIPPED_MAX,
                     ..IterOptions::default()
                 };
                 let cursor = none.insert(Cursor::new(snapshot.iter(Cf::Default, options)?));
@@ -83,8 +108,16 @@ impl<S: Snapshot> LongValues<S> {
                 key: self.buffer.clone(),
             });
         }
+
         cursor.count_processed();
-        Ok(cursor.value())
+        Ok(())
+    }
+
+    fn close_cursor(&mut self) {
+        if let Some(mut cursor) = self.cursor.take() {
+            self.statistics.add(&cursor.take_statistics());
+        }
+        self.point_reads = 0;
     }
 
     pub(super) fn take_statistics(&mut self) -> CfStatistics {

@@ -24,9 +24,10 @@ const SHARED_RANGES_MIN: usize = 8;
 const SKIPPED_PER_RANGE: usize = 8;
 const SKIPPED_MAX: usize = 4096;
 
-/// After this many ranges in a row that were far away, the next ones are taken to be far away too.
-const FAR_RANGES_MAX: usize = 4;
-const RANGES_TAKEN_FOR_FAR: usize = 64;
+/// Once the far ranges outnumber the near ones by this many, the next ones are taken to be far too.
+/// The steps towards a far range are wasted.
+const FAR_LEAD_MAX: usize = 4;
+const RANGES_TAKEN_FOR_FAR: usize = 256;
 
 /// Going to a range takes about as long as reading this many keys.
 const KEYS_PER_RANGE: usize = 8;
@@ -62,7 +63,8 @@ pub struct RangesScanner<S: Snapshot> {
     getter: Option<PointGetter<S>>,
     /// Whether the shared scanner has lent a row of the current range.
     has_lent: bool,
-    far_ranges: usize,
+    /// By how many the recent far ranges outnumber the near ones.
+    far_lead: usize,
     ranges_taken_for_far: usize,
 
     detects_newer_versions: bool,
@@ -76,13 +78,6 @@ fn are_ascending(ranges: &[ScanRange]) -> bool {
         let upper = range.upper.as_ref();
         upper.is_some_and(|upper| *upper <= next.lower)
     })
-}
-
-fn has_skipped_too_many(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Kv(kv::Error::Engine(engine_traits::Error::TooManySkipped))
-    )
 }
 
 impl<S: Snapshot> RangesScanner<S> {
@@ -116,7 +111,7 @@ impl<S: Snapshot> RangesScanner<S> {
             shared,
             getter: None,
             has_lent: false,
-            far_ranges: 0,
+            far_lead: 0,
             ranges_taken_for_far: 0,
             detects_newer_versions: false,
             met_newer_version: false,
@@ -219,16 +214,16 @@ impl<S: Snapshot> RangesScanner<S> {
         }
 
         match shared.cursors.enter(range, expected) {
-            Ok(Distance::Far) if expected == Distance::Near => self.far_ranges += 1,
-            Ok(_) => self.far_ranges = 0,
-            Err(error) if has_skipped_too_many(&error) => {
+            Ok(Distance::Far) if expected == Distance::Near => self.far_lead += 1,
+            Ok(_) => self.far_lead = self.far_lead.saturating_sub(1),
+            Err(error) if error.has_skipped_too_many() => {
                 self.stop_sharing();
                 return self.begin_own_range(visit);
             }
             Err(error) => return Err(error),
         }
-        if self.far_ranges == FAR_RANGES_MAX {
-            self.far_ranges = 0;
+        if self.far_lead == FAR_LEAD_MAX {
+            self.far_lead = 0;
             self.ranges_taken_for_far = RANGES_TAKEN_FOR_FAR;
         }
 
@@ -294,7 +289,7 @@ impl<S: Snapshot> RangesScanner<S> {
             last_answer = visit(row);
             last_answer
         });
-        if !stop.as_ref().is_err_and(has_skipped_too_many) {
+        if !stop.as_ref().is_err_and(Error::has_skipped_too_many) {
             return stop;
         }
 

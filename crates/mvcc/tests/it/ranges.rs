@@ -4,12 +4,13 @@
 use std::ops::ControlFlow;
 
 use engine_rocks::RocksEngine;
-use engine_traits::Cf;
+use engine_traits::{Cf, KvEngine, Snapshot as _};
 use kv::Modify;
 use mvcc::internal::{RangesScanner, ScanRange};
 use mvcc::{Direction, Error, ReadView, Row, Scanner, Stop};
 use proptest::collection::vec;
 use proptest::prelude::*;
+use test_case::test_case;
 use txn_types::{Key, Lock, LockType, Write, WriteType};
 
 use crate::store::Store;
@@ -97,7 +98,9 @@ fn write_key(store: &Store<RocksEngine>, number: u16, content: Content) {
             commit(WriteType::Delete, 20, None);
         }
         Content::Collected => {
-            store.apply(vec![Modify::Delete(Cf::Write, key.append_ts(10.into()))])
+            let record = Modify::Delete(Cf::Write, key.clone().append_ts(10.into()));
+            let value = Modify::Delete(Cf::Default, key.append_ts(9.into()));
+            store.apply(vec![record, value]);
         }
         Content::Unlocked => {
             put(10);
@@ -182,4 +185,36 @@ fn many_ranges_have_the_rows_of_their_own_scans() {
             check(&store, &ranges, Direction::Backward, step);
         }
     });
+}
+
+#[test_case(Direction::Forward)]
+#[test_case(Direction::Backward)]
+fn scan_of_long_values_does_not_pass_all_tombstones_between_them(direction: Direction) {
+    const VALUES: u16 = 10;
+    const TOMBSTONES: u64 = 10_000;
+
+    let directory = tempfile::tempdir().unwrap();
+    let config = engine_rocks::Config::default();
+    let store = Store::new(RocksEngine::open(directory.path(), &config).unwrap());
+
+    // GC has deleted many old values of one key in the middle.
+    for number in 0..VALUES {
+        write_key(&store, number, Content::LongValue);
+    }
+    let old_value = |ts: u64| key(VALUES / 2).append_ts((READ_TS + ts).into());
+    let tombstones = (0..TOMBSTONES).map(|ts| Modify::Delete(Cf::Default, old_value(ts)));
+    store.apply(tombstones.collect());
+
+    let tombstones_skipped =
+        || <RocksEngine as KvEngine>::Snapshot::thread_read_counts().tombstones_skipped;
+    let skipped_before = tombstones_skipped();
+    let view = ReadView::new(READ_TS.into());
+    let mut scanner = Scanner::new(store.snapshot(), view, direction, (None, None)).unwrap();
+    let pairs = scanner.scan(usize::MAX, 1).unwrap();
+
+    assert_eq!(pairs.len(), usize::from(VALUES));
+    for (key, entry) in pairs.into_iter().map(Result::unwrap) {
+        assert_eq!(entry.value, key.repeat(200));
+    }
+    assert!(tombstones_skipped() - skipped_before < TOMBSTONES / 10);
 }
