@@ -194,6 +194,14 @@ fn simple_amount(
     if parsed != Parsed::Exact || !truncated.is_empty() {
         cx.tolerate(Error::truncated("DECIMAL", text), ())?;
     }
+
+    // A string beyond 64 bits is reported before the overflow that it causes.
+    let whole = number.to_units(0, Rounding::Truncate);
+    if matches!(interval, Value::String(_)) && i64::try_from(whole).is_err() {
+        let error = Error::wrong_time(text.escape_ascii());
+        return Ok(Amount::new(whole, Some(error)));
+    }
+
     if size == SECOND {
         let micros = number.to_units(FSP_MAX, Rounding::Truncate);
         return Ok(Amount::new(micros, None));

@@ -103,8 +103,9 @@ fn float_prefix<'a>(cx: &mut EvalContext, text: &'a [u8]) -> Result<&'a str> {
         digit_count += split_digits(&mut rest).len();
     }
 
+    let mut after_exponent = rest;
     if let [b'e' | b'E', exponent @ ..] = rest {
-        let mut after_exponent = exponent;
+        after_exponent = exponent;
         split_sign(&mut after_exponent);
         if !split_digits(&mut after_exponent).is_empty() {
             rest = after_exponent;
@@ -114,8 +115,9 @@ fn float_prefix<'a>(cx: &mut EvalContext, text: &'a [u8]) -> Result<&'a str> {
         rest = text;
     }
 
-    // A zero byte ends a number silently, as in a padded BINARY column.
-    let is_padded = digit_count > 0 && rest.starts_with(&[0]);
+    // A zero byte ends a number silently, as in a padded BINARY column. It may follow an exponent
+    // without digits.
+    let is_padded = digit_count > 0 && after_exponent.starts_with(&[0]);
     if !rest.is_empty() && !is_padded {
         cx.tolerate(Error::truncated("DOUBLE", text), ())?;
     }
@@ -135,9 +137,12 @@ fn string_to_int(cx: &mut EvalContext, text: &[u8], target: Signedness) -> Resul
     let mut rest = text;
     let is_negative = split_sign(&mut rest) && !rest.is_empty();
     let digits = split_digits(&mut rest);
-    if digits.is_empty() || !rest.is_empty() {
-        cx.tolerate(truncated(), ())?;
-    }
+
+    // In a strict statement, an overflow is reported rather than this.
+    let truncation = match digits.is_empty() || !rest.is_empty() {
+        true => cx.tolerate(truncated(), ()),
+        false => Ok(()),
+    };
 
     // Any larger number overflows in the same way.
     let magnitude = digits.iter().fold(0, |number, digit| {
@@ -160,9 +165,11 @@ fn string_to_int(cx: &mut EvalContext, text: &[u8], target: Signedness) -> Resul
     } else {
         "BIGINT UNSIGNED"
     };
-    Signedness::widest_for(value)
+    let bits = Signedness::widest_for(value)
         .clamp(cx, value, truncated)
-        .map_err(|_| Error::out_of_range(type_name, text.escape_ascii()))
+        .map_err(|_| Error::out_of_range(type_name, text.escape_ascii()))?;
+
+    truncation.map(|()| bits)
 }
 
 /// A tie rounds to the even integer.

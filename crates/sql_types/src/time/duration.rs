@@ -1,6 +1,6 @@
 //! The SQL type TIME: a signed duration of up to 838:59:59. Its fsp is part of its field type.
 
-use super::parse::{fraction_micros, number};
+use super::parse::fraction_micros;
 use super::{Kind, SECOND, Time, fraction_text, unit_of, with_fraction};
 use crate::decimal::split_digits;
 use crate::text::{is_space_byte, take_prefix, take_while, trim_space};
@@ -21,10 +21,11 @@ fn without_leading_space(mut text: &[u8]) -> &[u8] {
     text
 }
 
+/// A number beyond 63 bits is none.
 fn take_number(text: &mut &[u8]) -> Option<i64> {
     let digits = split_digits(text);
 
-    (!digits.is_empty()).then(|| number(digits))
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// Takes `h[:m[:s]]`, with any space around the colons. Also returns how many fields it has.
@@ -59,8 +60,7 @@ fn take_fields(text: &mut &[u8]) -> Option<ClockFields> {
         return Some(fields);
     }
 
-    let has_overflowed = first == i64::MAX;
-    (!has_overflowed).then_some([first / 10_000, first / 100 % 100, first % 100])
+    Some([first / 10_000, first / 100 % 100, first % 100])
 }
 
 /// Returns whether a text starts like `20240209010203` or like `2024-02-09 `.
@@ -73,7 +73,7 @@ fn looks_like_a_datetime(mut text: &[u8]) -> bool {
 
     let mut take_date_field = || {
         let has_separator = text.split_off_first().is_some_and(u8::is_ascii_punctuation);
-        has_separator && take_number(&mut text).is_some()
+        has_separator && !split_digits(&mut text).is_empty()
     };
     take_date_field() && take_date_field() && matches!(text, [b' ' | b'T', ..])
 }

@@ -97,7 +97,14 @@ fn split_zone(text: &[u8]) -> (&[u8], &[u8]) {
         _ => return (text, &[]),
     };
 
-    let (before, zone) = text.split_at(text.len() - length);
+    let (mut before, zone) = text.split_at(text.len() - length);
+
+    // TiDB drops all between a `Z` and an offset: `01:02:03Zulu+08` is `01:02:03+08`.
+    if zone != b"Z"
+        && let Some(letter @ 1..) = before.iter().rposition(|byte| *byte == b'Z')
+    {
+        before = &before[..letter];
+    }
     (without_final_punctuation(before), zone)
 }
 
@@ -118,6 +125,12 @@ fn zone_offset(zone: &[u8]) -> Option<i64> {
 
     let micros = total_minutes * 60 * SECOND;
     Some(if is_west { -micros } else { micros })
+}
+
+/// Returns whether another character stands for the last field of a run of digits, which TiDB reads
+/// as 0: `2402x` is 2024-02-00, and `24022913x` is at 13:00.
+fn lacks_last_field(undivided: &[u8]) -> bool {
+    matches!(undivided.len(), 5 | 9) && !is_number(undivided)
 }
 
 /// The pieces of a time in a text.
@@ -179,15 +192,21 @@ impl<'a> Pieces<'a> {
         }
 
         self.has_surplus |= self.fields.len() > FIELD_COUNT;
+        if let [undivided] = self.fields[..] {
+            self.has_surplus |= lacks_last_field(undivided) && self.fraction.is_empty();
+        }
         self.fields.truncate(FIELD_COUNT);
     }
 
     /// Divides a single run of digits by its length. Returns whether it has the seconds.
     fn divide(&mut self) -> Option<bool> {
-        let mut rest = self.fields.pop()?;
-        let length = rest.len();
-        let digits = split_digits(&mut rest);
-        if !(5..=14).contains(&length) || length == 13 || (!rest.is_empty() && length % 2 == 1) {
+        let undivided = self.fields.pop()?;
+        let length = undivided.len();
+        let digits = split_digits(&mut &undivided[..]);
+        if !(5..=14).contains(&length) || length == 13 {
+            return None;
+        }
+        if matches!(length, 7 | 11) && digits != undivided {
             return None;
         }
 
@@ -195,6 +214,9 @@ impl<'a> Pieces<'a> {
         let (year, others) = digits.split_at_checked(year_digits)?;
         self.fields.push(year);
         self.fields.extend(others.chunks(2));
+        if lacks_last_field(undivided) {
+            self.fields.push(b"0");
+        }
 
         // The fraction of a text without seconds continues it: `20240229.1314` is at 13:14.
         if matches!(length, 5 | 6 | 8 | 9 | 10) {
