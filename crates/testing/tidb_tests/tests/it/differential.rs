@@ -101,11 +101,24 @@ fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |number| number.parse().unwrap())
 }
 
+/// Returns the rounds that `SQL_ROUNDS` selects, or `None` for all.
+fn selected_rounds() -> Option<BTreeSet<u64>> {
+    let list = std::env::var("SQL_ROUNDS").ok()?;
+
+    Some(
+        list.split(',')
+            .map(|round| round.parse().unwrap())
+            .collect(),
+    )
+}
+
 /// Two sessions, in each of which `t` names another table.
 struct Sessions {
     grammar: Grammar,
     stored: Connection,
     reference: Connection,
+    /// A round that is not selected still draws its random numbers, but runs no statement.
+    is_round_selected: bool,
     differences: usize,
     documented_differences: usize,
     /// The queries that agree only with TiDB's evaluation row by row.
@@ -115,6 +128,9 @@ struct Sessions {
 impl Sessions {
     /// Runs a statement in both sessions.
     fn run(&mut self, sql: &str) {
+        if !self.is_round_selected {
+            return;
+        }
         self.stored.run(sql);
 
         // A temporary table has neither partitions nor global indexes.
@@ -122,6 +138,12 @@ impl Sessions {
         let sql = sql.replace(" global", "");
         self.reference
             .run(sql.split(" partition by").next().unwrap());
+    }
+
+    fn run_on_stored(&mut self, sql: &str) {
+        if self.is_round_selected {
+            self.stored.run(sql);
+        }
     }
 
     fn create_tables(&mut self) {
@@ -132,14 +154,13 @@ impl Sessions {
         let (definitions, rules): (Vec<_>, Vec<_>) = columns.unzip();
 
         self.reference.run("drop temporary table if exists t");
-        self.stored.run("drop table if exists t");
+        self.run_on_stored("drop table if exists t");
         self.run(&format!(
             "create table t (id int primary key, {})",
             definitions.join(", ")
         ));
         let split_points = Vec::from_iter(SPLIT_IDS.map(|id| format!("({id})")));
-        self.stored
-            .run(&format!("split table t by {}", split_points.join(", ")));
+        self.run_on_stored(&format!("split table t by {}", split_points.join(", ")));
 
         self.run("set time_zone = '+05:30', sql_mode = ''");
         for row in 0..ROWS {
@@ -158,13 +179,15 @@ impl Sessions {
 
         let deleted = (0..INSERTED_IDS_END).filter(|id| id % 2 == 1 || *id >= 2 * ROWS);
         let deleted = Vec::from_iter(deleted.map(|id| format!("({id})"))).join(", ");
-        self.stored
-            .run(&format!("insert into t (id) values {deleted}"));
-        self.stored
-            .run(&format!("delete from t where id in ({deleted})"));
+        self.run_on_stored(&format!("insert into t (id) values {deleted}"));
+        self.run_on_stored(&format!("delete from t where id in ({deleted})"));
     }
 
     fn compare(&mut self, sql: &str) -> bool {
+        if !self.is_round_selected {
+            return true;
+        }
+
         let stored = outcome(&mut self.stored, sql);
         let reference = outcome(&mut self.reference, sql);
         if agree(sql, &stored, &reference) {
@@ -304,6 +327,7 @@ fn pushed_down_queries_have_tidbs_own_results() {
         grammar: Grammar::new(setting("SQL_SEED", 1)),
         stored: cluster.connect(),
         reference: cluster.connect(),
+        is_round_selected: true,
         differences: 0,
         documented_differences: 0,
         agreed_by_row: 0,
@@ -311,9 +335,10 @@ fn pushed_down_queries_have_tidbs_own_results() {
 
     // These only cost time for so few rows.
     sessions.run("set tidb_executor_concurrency = 1, tidb_max_chunk_size = 32");
-    sessions
-        .stored
-        .run("set global tidb_enable_stmt_summary = off");
+    sessions.run_on_stored("set global tidb_enable_stmt_summary = off");
+
+    // On a busy machine, the planner would warn that it has waited for statistics in vain.
+    sessions.run("set tidb_stats_load_sync_wait = 0");
     sessions.run("create temporary table sink (is_null int primary key, n int)");
     sessions.create_tables();
 
@@ -323,10 +348,22 @@ fn pushed_down_queries_have_tidbs_own_results() {
     let mut recording = Recording::new(&cluster, table_id as i64);
     sessions.run_fixed_queries(&cluster, &mut recording);
 
+    let selected_rounds = selected_rounds();
     for number in 0..query_count {
-        if number > 0 && number % ROUND_QUERIES == 0 {
-            println!("{number} queries, {} differences", sessions.differences);
-            sessions.create_tables();
+        if number % ROUND_QUERIES == 0 {
+            let round = number / ROUND_QUERIES;
+            println!("round {round}, after {} differences", sessions.differences);
+
+            sessions.is_round_selected = selected_rounds
+                .as_ref()
+                .is_none_or(|rounds| rounds.contains(&round));
+            if round > 0 {
+                sessions.run("commit");
+                sessions.create_tables();
+            }
+
+            // In one transaction, the queries need no timestamps from PD.
+            sessions.run("begin optimistic");
         }
         if number % ROUND_QUERIES == query_count.min(ROUND_QUERIES) * 3 / 4 {
             sessions.run("set time_zone = 'America/New_York'");

@@ -12,6 +12,7 @@ mod features;
 mod function_scripts;
 mod gc;
 mod grammar;
+mod large_statements;
 mod mutation;
 mod new_pd;
 mod recording;
