@@ -195,9 +195,9 @@ fn simple_amount(
         cx.tolerate(Error::truncated("DECIMAL", text), ())?;
     }
 
-    // A string beyond 64 bits is reported before the overflow that it causes.
+    // An amount beyond 64 bits is reported before the overflow that it causes.
     let whole = number.to_units(0, Rounding::Truncate);
-    if matches!(interval, Value::String(_)) && i64::try_from(whole).is_err() {
+    if i64::try_from(whole).is_err() {
         let error = Error::wrong_time(text.escape_ascii());
         return Ok(Amount::new(whole, Some(error)));
     }

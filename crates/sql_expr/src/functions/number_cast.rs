@@ -138,7 +138,7 @@ fn string_to_int(cx: &mut EvalContext, text: &[u8], target: Signedness) -> Resul
     let is_negative = split_sign(&mut rest) && !rest.is_empty();
     let digits = split_digits(&mut rest);
 
-    // In a strict statement, an overflow is reported rather than this.
+    // A strict statement reports an overflow rather than a truncation, so this error comes last.
     let truncation = match digits.is_empty() || !rest.is_empty() {
         true => cx.tolerate(truncated(), ()),
         false => Ok(()),

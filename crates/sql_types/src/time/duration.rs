@@ -21,7 +21,7 @@ fn without_leading_space(mut text: &[u8]) -> &[u8] {
     text
 }
 
-/// A number beyond 63 bits is none.
+/// Returns `None` without digits, or if the number overflows.
 fn take_number(text: &mut &[u8]) -> Option<i64> {
     let digits = split_digits(text);
 

@@ -61,7 +61,11 @@ fn split_fields(text: &[u8]) -> Option<Vec<&[u8]>> {
     loop {
         let from_field = rest;
         let digits = split_digits(&mut rest);
-        if digits.is_empty() {
+
+        // In place of the seconds, a letter ends an empty field: `01:02:x3` is invalid, whatever
+        // follows it.
+        let is_at_seconds = fields.len() == FIELD_COUNT - 1;
+        if digits.is_empty() && !is_at_seconds {
             return None;
         }
         if rest.len() <= 1 || fields.len() == FIELD_COUNT {
@@ -202,11 +206,14 @@ impl<'a> Pieces<'a> {
     fn divide(&mut self) -> Option<bool> {
         let undivided = self.fields.pop()?;
         let length = undivided.len();
-        let digits = split_digits(&mut &undivided[..]);
         if !(5..=14).contains(&length) || length == 13 {
             return None;
         }
-        if matches!(length, 7 | 11) && digits != undivided {
+
+        // At these lengths TiDB does not tolerate a missing last field, unlike at 5 and 9.
+        let mut after_digits = undivided;
+        let digits = split_digits(&mut after_digits);
+        if matches!(length, 7 | 11) && !after_digits.is_empty() {
             return None;
         }
 
