@@ -15,7 +15,8 @@ use crate::view::load_long_value;
 use crate::{CfStatistics, Error, ReadView, Result};
 
 const POINT_READS: usize = 4;
-/// The tombstones that one step may pass. They take a few times as long as a point read.
+/// The tombstones and other hidden entries that one step may pass. They take a few times as long as
+/// a point read.
 const SKIPPED_MAX: u64 = 256;
 
 pub(super) struct LongValues<S: Snapshot> {
@@ -23,6 +24,8 @@ pub(super) struct LongValues<S: Snapshot> {
     lower: Option<Vec<u8>>,
     upper: Option<Vec<u8>>,
     point_reads: usize,
+    /// The cursor takes over after this many point reads. It doubles whenever the cursor gives up.
+    point_reads_max: usize,
     cursor: Option<Cursor<S::Iter>>,
     /// The value of the last point read, or the cursor's last target.
     buffer: Vec<u8>,
@@ -35,6 +38,7 @@ impl<S: Snapshot> LongValues<S> {
             lower,
             upper,
             point_reads: 0,
+            point_reads_max: POINT_READS,
             cursor: None,
             buffer: Vec::new(),
             statistics: CfStatistics::default(),
@@ -50,7 +54,7 @@ impl<S: Snapshot> LongValues<S> {
         direction: Direction,
         (user_key, start_ts): (&[u8], TimeStamp),
     ) -> Result<&[u8]> {
-        if self.point_reads == POINT_READS {
+        if self.point_reads == self.point_reads_max {
             match self.move_cursor(snapshot, view, direction, (user_key, start_ts)) {
                 Ok(()) => {
                     let cursor = self.cursor.as_ref().expect("it has just moved");
@@ -117,7 +121,7 @@ impl<S: Snapshot> LongValues<S> {
         if let Some(mut cursor) = self.cursor.take() {
             self.statistics.add(&cursor.take_statistics());
         }
-        self.point_reads = 0;
+        self.point_reads_max *= 2;
     }
 
     pub(super) fn take_statistics(&mut self) -> CfStatistics {

@@ -215,7 +215,8 @@ impl<S: Snapshot> RangesScanner<S> {
 
         match shared.cursors.enter(range, expected) {
             Ok(Distance::Far) if expected == Distance::Near => self.far_lead += 1,
-            Ok(_) => self.far_lead = self.far_lead.saturating_sub(1),
+            Ok(Distance::Far) => {}
+            Ok(Distance::Near) => self.far_lead = self.far_lead.saturating_sub(1),
             Err(error) if error.has_skipped_too_many() => {
                 self.stop_sharing();
                 return self.begin_own_range(visit);
