@@ -90,7 +90,8 @@ const ITERATOR_SOURCES: [&str; 13] = [
 ];
 
 /// Flags for the batch of [`ITERATOR_SOURCES`]. By default, GCC stops inlining early in so large a
-/// file. With these limits a step takes a sixth less time; elsewhere they would only slow the build.
+/// file. With these limits a step takes a sixth less time. Other batches would only compile
+/// more slowly.
 const ITERATOR_FLAGS: &[&str] = &[
     "-O3",
     "--param=inline-unit-growth=300",
@@ -157,6 +158,14 @@ impl Recipe {
         let list = sources.join("rocksdb_lib_sources.txt");
         let list = fs::read_to_string(&list)
             .with_context(|| format!("failed to read {}", list.display()))?;
+        for source in ITERATOR_SOURCES {
+            ensure!(
+                list.split_whitespace().any(|path| path == source),
+                "RocksDB no longer has {source}: update the list in {}",
+                file!()
+            );
+        }
+
         let compiler = ask(Command::new("c++").arg("--version")).context("failed to run c++")?;
         let flags = FLAGS
             .split_whitespace()
