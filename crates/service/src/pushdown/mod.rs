@@ -28,6 +28,8 @@ const KEYSPACE_PREFIX_BYTES: usize = 4;
 const DEADLINE_MS: u64 = 60_000;
 /// For each range of its request, a page may have this many rows, whatever size was asked for.
 const PAGE_ROWS_PER_RANGE: u64 = 8;
+/// The ranges enlarge a page only up to the largest size for which TiDB asks by default.
+const ENLARGED_PAGE_ROWS_MAX: u64 = 50_000;
 
 impl message::Response for Response {
     fn fail(&mut self, failure: Failure, _: u64) {
@@ -72,9 +74,11 @@ impl Delivery {
     /// TiDB asks for 128 rows at first, and sends all remaining ranges again for each page. An
     /// index join has up to 25,000 ranges, which would cost more to decode than to read.
     fn page_rows(&self, range_count: usize) -> u64 {
+        let rows_for_ranges = range_count as u64 * PAGE_ROWS_PER_RANGE;
+
         match self.paging_size {
             0 => 0,
-            asked => asked.max(range_count as u64 * PAGE_ROWS_PER_RANGE),
+            asked => asked.max(rows_for_ranges.min(ENLARGED_PAGE_ROWS_MAX)),
         }
     }
 }
