@@ -337,6 +337,9 @@ fn pushed_down_queries_have_tidbs_own_results() {
     sessions.run("set tidb_executor_concurrency = 1, tidb_max_chunk_size = 32");
     sessions.run_on_stored("set global tidb_enable_stmt_summary = off");
 
+    // MIN and MAX return the first of equal strings, so the regions must respond in order.
+    sessions.run("set tidb_distsql_scan_concurrency = 1");
+
     // On a busy machine, the planner would warn that it has waited for statistics in vain.
     sessions.run("set tidb_stats_load_sync_wait = 0");
     sessions.run("create temporary table sink (is_null int primary key, n int)");
