@@ -135,13 +135,8 @@ impl<I: EngineIterator> Cursor<I> {
     /// The record of the current entry.
     #[inline(always)]
     pub(crate) fn write(&self) -> Result<WriteRef<'_>> {
-        self.parse_write(self.value())
-    }
-
-    /// Parses the value of the current entry, for a caller that also needs its bytes.
-    #[inline(always)]
-    pub(crate) fn parse_write<'a>(&self, value: &'a [u8]) -> Result<WriteRef<'a>> {
-        WriteRef::parse(value).map_err(|error| Error::corruption(Cf::Write, self.key(), error))
+        WriteRef::parse(self.value())
+            .map_err(|error| Error::corruption(Cf::Write, self.key(), error))
     }
 
     /// Commit timestamp of the current entry when it is a version of `user_key`.
@@ -150,6 +145,7 @@ impl<I: EngineIterator> Cursor<I> {
         if !self.valid() || !Key::is_user_key_eq(self.key(), user_key) {
             return Ok(None);
         }
+
         Ok(Some(self.version()?.1))
     }
 }

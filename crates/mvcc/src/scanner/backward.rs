@@ -8,7 +8,7 @@
 use std::ops::ControlFlow;
 
 use kv::Snapshot;
-use txn_types::{Key, TimeStamp, Write, WriteRef, WriteType};
+use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use super::cursors::decode;
 use super::{Cursors, Direction, Present, Row};
@@ -18,9 +18,17 @@ use crate::{IsolationLevel, REVERSE_SEEK_BOUND, Result};
 
 /// The result of stepping through the versions of a key.
 struct Stepped {
-    /// The commit timestamp of the visible put, whose record is in [`Cursors::record`].
-    visible: Option<TimeStamp>,
+    visible: Option<VisiblePut>,
     end: End,
+}
+
+/// What a read needs of the visible put, after the cursor has moved past it.
+#[derive(Clone, Copy)]
+struct VisiblePut {
+    commit_ts: TimeStamp,
+    start_ts: TimeStamp,
+    /// Whether the record held the value, which is then in [`Cursors::short_value`].
+    has_short_value: bool,
 }
 
 /// Where the steps through the versions of a key have ended.
@@ -45,7 +53,7 @@ pub(super) fn lend_unlocked<S: Snapshot, B>(
     }
 
     while cursors.write.valid() && *keys > 0 {
-        let (key, _) = cursors.write.version()?;
+        let (key, oldest_commit_ts) = cursors.write.version()?;
         let next_lock = cursors.lock.as_ref().filter(|lock| lock.valid());
         if next_lock.map(Cursor::key).is_some_and(|lock| lock >= key) {
             break;
@@ -53,7 +61,7 @@ pub(super) fn lend_unlocked<S: Snapshot, B>(
         key.clone_into(&mut cursors.user_key);
         *keys -= 1;
 
-        let Stepped { visible, end } = step_versions(cursors)?;
+        let Stepped { visible, end } = step_versions(cursors, oldest_commit_ts)?;
         let flow = match (end, visible) {
             (End::TooFar, _) => {
                 let version = seek_version(cursors)?;
@@ -62,7 +70,7 @@ pub(super) fn lend_unlocked<S: Snapshot, B>(
                     None => ControlFlow::Continue(()),
                 }
             }
-            (_, Some(commit_ts)) => lend_record(cursors, commit_ts, visit)?,
+            (_, Some(put)) => lend_put(cursors, put, visit)?,
             (_, None) => ControlFlow::Continue(()),
         };
 
@@ -76,38 +84,33 @@ pub(super) fn lend_unlocked<S: Snapshot, B>(
     Ok(ControlFlow::Continue(()))
 }
 
-fn parse_record(record: &[u8]) -> WriteRef<'_> {
-    WriteRef::parse(record).expect("it was parsed before it was copied")
-}
-
-/// Lends the current key with the put in [`Cursors::record`].
+/// Lends the current key with the value of `put`.
 #[inline]
-fn lend_record<S: Snapshot, B>(
+fn lend_put<S: Snapshot, B>(
     cursors: &mut Cursors<S>,
-    commit_ts: TimeStamp,
+    put: VisiblePut,
     visit: &mut impl FnMut(Row<'_>) -> ControlFlow<B>,
 ) -> Result<ControlFlow<B>> {
-    let write = parse_record(&cursors.record);
-    let value = match write.short_value {
-        _ if cursors.view.key_only => &[],
-        Some(value) => value,
-        None => {
-            let version = (&cursors.user_key[..], write.start_ts);
-            let long_values = &mut cursors.long_values;
-            long_values.get(
-                &cursors.snapshot,
-                &cursors.view,
-                Direction::Backward,
-                version,
-            )?
-        }
+    let value = if cursors.view.key_only {
+        &[]
+    } else if put.has_short_value {
+        &cursors.short_value[..]
+    } else {
+        let version = (&cursors.user_key[..], put.start_ts);
+        let long_values = &mut cursors.long_values;
+        long_values.get(
+            &cursors.snapshot,
+            &cursors.view,
+            Direction::Backward,
+            version,
+        )?
     };
 
     cursors.statistics.processed_size += (cursors.user_key.len() + value.len()) as u64;
     Ok(visit(Row {
         key: decode(&cursors.user_key, &mut cursors.raw_key)?,
         value,
-        commit_ts: Some(commit_ts),
+        commit_ts: Some(put.commit_ts),
     }))
 }
 
@@ -115,31 +118,37 @@ fn lend_record<S: Snapshot, B>(
 pub(super) fn find_version<S: Snapshot>(
     cursors: &mut Cursors<S>,
 ) -> Result<Option<(TimeStamp, Write)>> {
-    let Stepped { visible, end } = step_versions(cursors)?;
+    let (_, oldest_commit_ts) = cursors.write.version()?;
+
+    let Stepped { visible, end } = step_versions(cursors, oldest_commit_ts)?;
     if end == End::TooFar {
         return seek_version(cursors);
     }
 
-    Ok(visible.map(|commit_ts| (commit_ts, parse_record(&cursors.record).to_owned())))
+    Ok(visible.map(|put| {
+        let short_value = put.has_short_value.then(|| cursors.short_value.clone());
+        let write = Write::new(WriteType::Put, put.start_ts, short_value);
+        (put.commit_ts, write)
+    }))
 }
 
-/// Steps through the versions, starting with the oldest.
-#[inline]
-fn step_versions<S: Snapshot>(cursors: &mut Cursors<S>) -> Result<Stepped> {
+/// Steps through the versions of the current key. The write cursor is on the oldest.
+#[inline(always)]
+fn step_versions<S: Snapshot>(
+    cursors: &mut Cursors<S>,
+    oldest_commit_ts: TimeStamp,
+) -> Result<Stepped> {
     let Cursors {
         view,
         write: cursor,
         user_key,
-        record,
+        short_value,
         ..
     } = cursors;
+    let mut commit_ts = oldest_commit_ts;
     let mut visible = None;
 
     for _ in 0..REVERSE_SEEK_BOUND {
-        let Some(commit_ts) = cursor.commit_ts_of(user_key)? else {
-            let end = End::PreviousKey;
-            return Ok(Stepped { visible, end });
-        };
         if commit_ts > view.ts {
             cursors.met_newer_version = true;
 
@@ -151,17 +160,29 @@ fn step_versions<S: Snapshot>(cursors: &mut Cursors<S>) -> Result<Stepped> {
             return Ok(Stepped { visible, end });
         }
 
-        let bytes = cursor.value();
-        let write = cursor.parse_write(bytes)?;
+        let write = cursor.write()?;
         if !write.is_valid_at(view.ts) {
             visible = None;
         } else if write.write_type.is_data() {
             // Deletions hide what is below just the same.
-            visible = (write.write_type == WriteType::Put).then_some(commit_ts);
-            bytes.clone_into(record);
+            visible = (write.write_type == WriteType::Put).then_some(VisiblePut {
+                commit_ts,
+                start_ts: write.start_ts,
+                has_short_value: write.short_value.is_some(),
+            });
+            write
+                .short_value
+                .unwrap_or_default()
+                .clone_into(short_value);
             cursor.count_processed();
         }
+
         cursor.prev()?;
+        let Some(newer_commit_ts) = cursor.commit_ts_of(user_key)? else {
+            let end = End::PreviousKey;
+            return Ok(Stepped { visible, end });
+        };
+        commit_ts = newer_commit_ts;
     }
 
     let end = End::TooFar;

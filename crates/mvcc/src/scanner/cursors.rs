@@ -41,8 +41,8 @@ pub(super) struct Cursors<S: Snapshot> {
     pub(super) seek_key: Vec<u8>,
     /// The raw key of the row that is lent; reused to save allocations.
     pub(super) raw_key: Vec<u8>,
-    /// The visible write record in a backward scan, whose cursor has moved on.
-    pub(super) record: Vec<u8>,
+    /// The value of the visible write record in a backward scan, whose cursor has moved on.
+    pub(super) short_value: Vec<u8>,
     pub(super) long_values: LongValues<S>,
     /// Whether a key that was read may have a version above the read's timestamp.
     pub(super) met_newer_version: bool,
@@ -95,7 +95,7 @@ impl<S: Snapshot> Cursors<S> {
             statistics: Statistics::default(),
             started: false,
             range_end: None,
-            record: Vec::new(),
+            short_value: Vec::new(),
             user_key: Vec::new(),
             seek_key: Vec::new(),
             raw_key: Vec::new(),
