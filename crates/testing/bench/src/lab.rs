@@ -89,7 +89,7 @@ impl Settings {
     }
 
     /// Returns the timing of a run in `round`. Only the first round has the full warm-up.
-    fn round_timing(&self, round: usize) -> Timing {
+    pub(crate) fn round_timing(&self, round: usize) -> Timing {
         let Timing { warmup, window } = self.load_timing();
         Timing {
             warmup: match round {

@@ -1,18 +1,20 @@
 //! The store's CPU time for `select count(*) … where`, against that for the simplest filter on the
 //! same cached rows.
+//!
+//! The speed of a shared machine drifts from second to second. So the two requests of a ratio take
+//! turns, and each is charged the CPU time that the store has used meanwhile.
 
-use std::rc::Rc;
+use std::time::{Duration, Instant};
 
-use futures::FutureExt as _;
+use kvproto::coprocessor::Request;
 use kvproto::tikvpb::TikvClient;
 
 use super::line::{Line, Target};
-use super::loads;
-use crate::lab::{Lab, Load};
-use crate::load;
+use crate::lab::Lab;
+use crate::procfs;
 use crate::random::Random;
-use crate::sample::Sample;
 use crate::target::{SqlTable, Tikv};
+use crate::window::Timing;
 
 const SCENARIO: &str = "filters";
 
@@ -52,8 +54,15 @@ fn document(handle: u64) -> String {
     )
 }
 
+/// A request that scans a whole table.
+struct Scan {
+    name: String,
+    request: Request,
+    rows: u64,
+}
+
 struct Tables {
-    tikv: Rc<Tikv>,
+    tikv: Tikv,
     texts: SqlTable,
     documents: SqlTable,
 }
@@ -69,8 +78,8 @@ impl Tables {
         let documents = SqlTable::load(&tikv, 2, "j json", text_rows / 10, document)?;
 
         // The restart moves the rows into SSTs.
-        let tikv = Rc::new(tikv.restarted(&lab.tokio, &lab.env)?);
-        crate::procfs::until_compactions_end(&[tikv.pid()])?;
+        let tikv = tikv.restarted(&lab.tokio, &lab.env)?;
+        procfs::until_compactions_end(&[tikv.pid()])?;
         Ok(Tables {
             tikv,
             texts,
@@ -78,35 +87,15 @@ impl Tables {
         })
     }
 
-    /// Scans the whole table, one request at a time.
-    fn scans(
-        &self,
-        table: &SqlTable,
-        name: &str,
-        executors: &[&str],
-    ) -> anyhow::Result<Load<'static>> {
-        let tikv = self.tikv.clone();
-        let request = table.count(&tikv.keyspace, executors)?;
-        let rows = table.rows;
-
-        Ok(Load::new(name.to_owned(), move |timing| {
-            let stubs = tikv.connections.stubs(TikvClient::new);
-            let request = request.clone();
-            let scan = move |number, _: &mut Random| {
-                let call = loads::of(&stubs, number).coprocessor_async(&request);
-                loads::response(call).map(move |response| SqlTable::check(rows, &response?))
-            };
-
-            load::closed_loop(&tikv.connections, 1, timing, Some(tikv.pid()), scan)
-        }))
+    fn scans(&self, table: &SqlTable, name: &str, executors: &[&str]) -> anyhow::Result<Scan> {
+        Ok(Scan {
+            name: name.to_owned(),
+            request: table.count(&self.tikv.keyspace, executors)?,
+            rows: table.rows,
+        })
     }
 
-    fn filtered(
-        &self,
-        table: &SqlTable,
-        name: &str,
-        condition: &str,
-    ) -> anyhow::Result<Load<'static>> {
+    fn filtered(&self, table: &SqlTable, name: &str, condition: &str) -> anyhow::Result<Scan> {
         self.scans(
             table,
             name,
@@ -114,25 +103,62 @@ impl Tables {
         )
     }
 
-    fn equality(&self, collation: &str) -> anyhow::Result<Load<'static>> {
+    fn equality(&self, collation: &str) -> anyhow::Result<Scan> {
         let condition = format!("EQString(c, '{}'): bool collate {collation}", text(0));
 
         self.filtered(&self.texts, &format!("= with {collation}"), &condition)
     }
 
-    fn like(&self, collation: &str) -> anyhow::Result<Load<'static>> {
+    fn like(&self, collation: &str) -> anyhow::Result<Scan> {
         let condition = format!("LikeSig(c, '%word%', 92): bool collate {collation}");
 
         self.filtered(&self.texts, &format!("LIKE with {collation}"), &condition)
     }
-}
 
-fn compare(lab: &mut Lab, load: &Load<'_>, baseline: &Load<'_>, goal: f64) -> anyhow::Result<Line> {
-    let what = format!("store CPU of a scan: {} ÷ {}", load.name, baseline.name);
-    let line = Line::new(SCENARIO, what).target(Target::AtMost(goal));
+    fn cpu_time_of(&self, client: &TikvClient, scan: &Scan) -> anyhow::Result<Duration> {
+        let before = procfs::scheduled_time(self.tikv.pid())?;
+        SqlTable::check(scan.rows, &client.coprocessor(&scan.request)?)?;
 
-    let cpu = |sample: &Sample| sample.server_cpu_us_per_op().unwrap_or(f64::NAN);
-    lab.compare(line, load, baseline, cpu)
+        Ok(procfs::scheduled_time(self.tikv.pid())?.saturating_sub(before))
+    }
+
+    /// Alternates between two scans for `window`, and returns the ratio of their CPU times.
+    fn cpu_ratio(&self, scan: &Scan, baseline: &Scan, window: Duration) -> anyhow::Result<f64> {
+        let client = TikvClient::new(self.tikv.connections.channel(0));
+        let began = Instant::now();
+
+        let mut scan_time = Duration::ZERO;
+        let mut baseline_time = Duration::ZERO;
+        while baseline_time.is_zero() || began.elapsed() < window {
+            scan_time += self.cpu_time_of(&client, scan)?;
+            baseline_time += self.cpu_time_of(&client, baseline)?;
+        }
+        Ok(scan_time.div_duration_f64(baseline_time))
+    }
+
+    fn compare(
+        &self,
+        lab: &mut Lab,
+        scan: &Scan,
+        baseline: &Scan,
+        goal: f64,
+    ) -> anyhow::Result<Line> {
+        let what = format!("store CPU of a scan: {} ÷ {}", scan.name, baseline.name);
+        let line = Line::new(SCENARIO, &what).target(Target::AtMost(goal));
+
+        let ratio = lab.repeat(line.target, |lab, round| {
+            let Timing { warmup, window } = lab.settings.round_timing(round);
+            let measure = || {
+                self.cpu_ratio(scan, baseline, warmup)?;
+                self.cpu_ratio(scan, baseline, 2 * window)
+            };
+
+            let step = format!("{SCENARIO}: {what}, round {round}");
+            lab.progress
+                .during(&step, measure, |ratio| format!("{ratio:.2}"))
+        })?;
+        Ok(line.estimate(ratio, ""))
+    }
 }
 
 pub(super) fn filters(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
@@ -144,17 +170,17 @@ pub(super) fn filters(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let member_is_5 = "EQJson(JsonExtractSig(j, '$.n'): json, CastIntAsJson(5): json): bool";
     let path = tables.filtered(documents, "j->'$.n' = 5", member_is_5)?;
     let validity = tables.filtered(documents, "json_valid(j)", "JsonValidJsonSig(j): bool")?;
-    let mut lines = vec![compare(lab, &path, &validity, 1.3)?];
+    let mut lines = vec![tables.compare(lab, &path, &validity, 1.3)?];
 
     for filter in [Tables::equality, Tables::like] {
         let binary = filter(&tables, BINARY_COLLATION)?;
         for collation in CASE_INSENSITIVE_COLLATIONS {
-            lines.push(compare(lab, &filter(&tables, collation)?, &binary, 1.5)?);
+            lines.push(tables.compare(lab, &filter(&tables, collation)?, &binary, 1.5)?);
         }
     }
 
     let backward = tables.scans(texts, "backward", &["table_scan desc"])?;
     let forward = tables.scans(texts, "forward", &["table_scan"])?;
-    lines.push(compare(lab, &backward, &forward, 1.6)?);
+    lines.push(tables.compare(lab, &backward, &forward, 1.6)?);
     Ok(lines)
 }

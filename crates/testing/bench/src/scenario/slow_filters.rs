@@ -12,7 +12,7 @@ use super::line::{Line, Target};
 use super::loads;
 use crate::lab::{Lab, Load};
 use crate::procfs;
-use crate::target::{SqlTable, Tikv};
+use crate::target::{NO_LOAD_SPLITS, SqlTable, Tikv};
 
 const SCENARIO: &str = "slow-filters";
 
@@ -60,14 +60,14 @@ fn cpu_after_cancellation(tikv: &Tikv, request: &Request) -> anyhow::Result<Line
 
     let call = client.coprocessor_async(request)?;
     std::thread::sleep(DEADLINE);
-    let cpu_at_deadline = procfs::cpu_time(tikv.pid())?;
+    let cpu_at_deadline = procfs::scheduled_time(tikv.pid())?;
 
     let response = futures::executor::block_on(call)?;
     let is_late = response.get_region_error().has_server_is_busy();
     ensure!(is_late, "the filter was not cancelled: {response:?}");
 
     std::thread::sleep(AFTERMATH);
-    let cpu = procfs::cpu_time(tikv.pid())? - cpu_at_deadline;
+    let cpu = procfs::scheduled_time(tikv.pid())?.saturating_sub(cpu_at_deadline);
 
     let what = "store CPU in the second after the deadline of a slow filter";
     let millis = cpu.as_secs_f64() * 1e3;
@@ -120,8 +120,9 @@ fn gets_beside(
 }
 
 pub(super) fn slow_filters(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let builder =
-        integration_tests::TikvServer::builder().config("readpool.unified.max-thread-count = 2");
+    // The requests name the first region, so the gets must not split it.
+    let config = format!("readpool.unified.max-thread-count = 2\n{NO_LOAD_SPLITS}");
+    let builder = integration_tests::TikvServer::builder().config(&config);
     let tikv = Rc::new(Tikv::start_with_few_keys(&lab.tokio, &lab.env, builder)?);
 
     let ones = array(20_000, |_| r#"{"k":1}"#.to_owned());

@@ -32,6 +32,7 @@ pub(crate) use modes::{etcd_get, etcd_set_unchanged};
 pub(crate) use ready::until;
 pub(crate) use redis::{Fsync, Redis};
 pub(crate) use regions::LargeRegion;
+pub(crate) use replicated::NO_LOAD_SPLITS;
 pub(crate) use slow_compaction::SlowCompactionStore;
 pub(crate) use sql_table::SqlTable;
 pub(crate) use store::{Pending, Store, bytes_of_thread};

@@ -23,7 +23,7 @@ const STORES: usize = 3;
 /// The clients know only the regions that they have made.
 pub(super) const NO_SPLITS: &str =
     "[coprocessor]\nregion-split-size = '32GiB'\nregion-max-size = '48GiB'";
-pub(super) const NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 0\nbyte-threshold = '0B'";
+pub(crate) const NO_LOAD_SPLITS: &str = "[split]\nqps-threshold = 0\nbyte-threshold = '0B'";
 
 impl Tikv {
     /// Starts three servers and writes all keys. The connections lead to the region leader.
