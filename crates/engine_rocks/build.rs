@@ -1,11 +1,13 @@
-//! Compiles `src/blobs/hooks.cc` against the headers of the RocksDB that `librocksdb-sys` links.
+//! Compiles the C++ sources against the headers of the RocksDB that `librocksdb-sys` links.
 
 use std::path::PathBuf;
 
-const SOURCE: &str = "src/blobs/hooks.cc";
+const SOURCES: [&str; 2] = ["src/blobs/hooks.cc", "src/newer_entries/filter.cc"];
 
 fn main() {
-    println!("cargo::rerun-if-changed={SOURCE}");
+    for source in SOURCES {
+        println!("cargo::rerun-if-changed={source}");
+    }
 
     let sys_crate = std::env::var_os("DEP_ROCKSDB_CARGO_MANIFEST_DIR");
     let sys_crate = PathBuf::from(sys_crate.expect("librocksdb-sys names its directory"));
@@ -17,6 +19,6 @@ fn main() {
         .define("NDEBUG", None)
         .flag("-isystem")
         .flag(sys_crate.join("rocksdb/include"))
-        .file(SOURCE)
-        .compile("blob_hooks");
+        .files(SOURCES)
+        .compile("rocksdb_hooks");
 }

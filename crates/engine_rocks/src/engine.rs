@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine_traits::internal::{
-    BlobGc, CompactionEstimate, CorruptFile, RangeLatches, WalBypassState,
+    BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
+    WalBypassState,
 };
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, Compression, EngineIterator, EngineStats, EntryVisitor,
@@ -23,6 +24,7 @@ use crate::error::from_rocks;
 use crate::estimate;
 use crate::external;
 use crate::iterator::RocksIterator;
+use crate::newer_entries::FilteredScan;
 use crate::owned::OwnedSnapshot;
 use crate::pressure;
 
@@ -180,6 +182,15 @@ impl Iterable for RocksSnapshot {
 impl Snapshot for RocksSnapshot {
     fn thread_read_counts() -> engine_traits::internal::ReadCounts {
         crate::thread_counters::read_counts()
+    }
+
+    fn newer_entries(&self, cf: Cf, range: EngineRange, ts: u64) -> Result<Box<dyn NewerEntries>> {
+        if range.is_empty() {
+            return Err(Error::InvalidArgument("the range is empty".to_owned()));
+        }
+
+        let scan = FilteredScan::new(self.snapshot.clone(), cf, &range, ts);
+        Ok(Box::new(scan))
     }
 }
 

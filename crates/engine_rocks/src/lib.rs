@@ -18,6 +18,7 @@ mod filter;
 mod iterator;
 mod live_log;
 mod lock_tombstones;
+mod newer_entries;
 mod options;
 mod owned;
 mod prefix;

@@ -132,6 +132,9 @@ pub(crate) fn cf_options(cf: Cf, config: &CfConfig, cache: &Cache) -> Result<Opt
     if cf == Cf::Default {
         options.add_compact_on_deletion_collector_factory(0, 0, DEAD_VALUES_SHARE);
     }
+    if matches!(cf, Cf::Write | Cf::Default) {
+        crate::newer_entries::collect_max_ts(&mut options);
+    }
     options.set_level_zero_file_num_compaction_trigger(config.level0_file_num_compaction_trigger);
     options.set_block_based_table_factory(&table_options(cf, config, cache));
     options.set_write_buffer_size(size(config.memtable_bytes()));

@@ -119,6 +119,10 @@ impl OwnedSnapshot {
         &self.database
     }
 
+    pub(crate) fn sequence_number(&self) -> u64 {
+        self.snapshot.sequence_number()
+    }
+
     /// Makes reads with these options use this snapshot. The options must not be used after it is
     /// dropped (step 4 of the safety argument).
     pub(crate) fn apply_to(&self, options: &mut ReadOptions) {

@@ -6,7 +6,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use crate::internal::{BlobGc, CompactionEstimate, CorruptFile, RangeLatches, WalBypassState};
+use crate::internal::{
+    AllEntries, BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
+    WalBypassState,
+};
 use crate::{
     Cf, CompactionFilterFactory, Compression, EngineStats, EntryVisitor, Error, FileWriter,
     IterOptions, ReadOptions, Result, WriteBatch, WriteOptions, WritePressure, plain_file,
@@ -140,6 +143,18 @@ pub trait Snapshot: Peekable + Iterable + Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn thread_read_counts() -> crate::internal::ReadCounts {
         crate::internal::ReadCounts::default()
+    }
+
+    /// Scans `range`, which must not be empty, for the keys that end in a timestamp above `ts`. An
+    /// engine with files skips those that have no such key. The scan does not fill the block cache.
+    #[doc(hidden)]
+    fn newer_entries(&self, cf: Cf, range: EngineRange, _ts: u64) -> Result<Box<dyn NewerEntries>> {
+        let options = IterOptions {
+            fill_cache: false,
+            ..IterOptions::between(range.start, range.end)
+        };
+
+        Ok(Box::new(AllEntries::new(self.iter(cf, options)?)))
     }
 }
 

@@ -1,11 +1,14 @@
 //! Items that only the workspace needs. They are not part of the public API.
 
+mod newer_entries;
 mod range_latch;
 mod read_counts;
 
 use std::ops::Range;
 
 use crate::Cf;
+pub(crate) use newer_entries::AllEntries;
+pub use newer_entries::NewerEntries;
 pub use range_latch::{RangeLatch, RangeLatches, ReplacedRanges, ReplacementWatch};
 pub use read_counts::ReadCounts;
 
