@@ -18,7 +18,8 @@ use txn_types::Key;
 
 use crate::commands::CommandQueue;
 use crate::maintenance::shrink_logs;
-use crate::regions::Regions;
+use crate::observation::Unobservable;
+use crate::regions::{RegionView, Regions};
 
 /// A range is small if it has at most this many keys and bytes in each column family.
 const SMALL_KEYS_MAX: usize = 1024;
@@ -64,11 +65,7 @@ fn delete(engine: &impl KvEngine, regions: &Regions, start: &Key, end: &Key) -> 
         deletes_stored_locks |= cf == Cf::Lock && batch.len() > len_before;
     }
 
-    let views = regions.matching(|view| {
-        let region = view.region();
-        keys::data_key(region.get_start_key()) < range.end
-            && range.start < keys::data_end_key(region.get_end_key())
-    });
+    let views = views_in(regions, &range);
     let lock_deletion = [Modify::DeleteRange(Cf::Lock, start.clone(), end.clone())];
     let memory_locks: Vec<_> = views
         .iter()
@@ -80,11 +77,29 @@ fn delete(engine: &impl KvEngine, regions: &Regions, start: &Key, end: &Key) -> 
     memory_locks.into_iter().for_each(LocksInWrite::applied);
     if deletes_stored_locks {
         regions.lock_trackers.clear();
+        end_observations(regions, &range);
     }
     for view in views {
         view.size_estimate.invalidate();
     }
     Ok(size)
+}
+
+fn views_in(regions: &Regions, range: &EngineRange) -> Vec<Arc<RegionView>> {
+    regions.matching(|view| {
+        let region = view.region();
+        keys::data_key(region.get_start_key()) < range.end
+            && range.start < keys::data_end_key(region.get_end_key())
+    })
+}
+
+/// Makes the change feeds of a range scan its locks anew. The views are listed after the deletion,
+/// because a split may have added regions since it began.
+fn end_observations(regions: &Regions, range: &EngineRange) {
+    for view in views_in(regions, range) {
+        let reason = Unobservable::LocksDestroyed;
+        regions.listeners.end(view.region_id, &reason);
+    }
 }
 
 /// Returns the keys of a range, or `None` if it is large or cannot be read.

@@ -2,8 +2,8 @@
 //! where possible; writes go through the regions' Raft logs.
 
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use engine_traits::KvEngine;
@@ -26,12 +26,13 @@ use raftstore::{
     AdminCommand, Done, ReadCommand, ReadView, Rejection, Reply, RequestContext, StoreMeta,
     WriteCommand,
 };
-use runtime::{Clock, Instant, ShutdownTrigger, Timer};
+use runtime::{Clock, Instant, ShutdownTrigger, Spawner, Timer};
 use txn_types::{Key, TimeStamp};
 
 use crate::commands::{Command, CommandQueue, queue_full};
 use crate::environment::{SplitIds, Transport};
 use crate::flashback::{Change, FlashbackCommand};
+use crate::gaps::GapAnnouncer;
 use crate::inbox::Inbox;
 use crate::regions::{RegionView, Regions, stamp};
 use crate::resolved_ts::Resolver;
@@ -147,6 +148,8 @@ pub(crate) struct Inner<E> {
     pub(crate) split_ids: Arc<dyn SplitIds>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) resolver: Option<Resolver>,
+    pub(crate) gap_announcer: OnceLock<Arc<dyn GapAnnouncer>>,
+    pub(crate) spawner: Spawner,
     pub(crate) clock: Clock,
     pub(crate) timer: Timer,
     /// A lease that expires within this time is renewed.
@@ -363,6 +366,68 @@ impl<E: KvEngine> RaftEngine<E> {
         (command, response)
     }
 
+    /// Checks a write, and queues it for its region.
+    pub(crate) fn submit_write(
+        &self,
+        ctx: kvrpcpb::Context,
+        data: WriteData,
+        subscribed: Subscribed,
+    ) -> mpsc::UnboundedReceiver<WriteEvent> {
+        let Inner {
+            commands,
+            regions,
+            clock,
+            ..
+        } = &*self.inner;
+        let deadline = data.deadline;
+        if deadline.is_some_and(|deadline| deadline <= clock.now()) {
+            return rejected(Error::DeadlineExceeded);
+        }
+        let bytes = data.size();
+        let region_id = ctx.get_region_id();
+        let view = regions.get(region_id);
+        // If the context does not match the view, the peer reports the error.
+        let matching = view.as_ref().filter(|view| view.matches_context(&ctx));
+        if let Some(view) = matching {
+            if let Err(error) = self
+                .inner
+                .check_write_size(view.region(), &ctx, &data, bytes)
+            {
+                return rejected(error);
+            }
+            if view
+                .locks
+                .unlock_unwritten(&self.inner.engine, &data.modifies)
+            {
+                return nothing_to_write(subscribed);
+            }
+        }
+        let Some(permit) = self.inner.quota.take(bytes) else {
+            return rejected(queue_full().into());
+        };
+        if let Some(view) = &view {
+            view.record_write(&data.modifies, bytes);
+        }
+        let freed = self.inner.freed(&data.modifies);
+        let locks = view.and_then(|view| view.locks.write_begins(&data.modifies));
+        let (reply, events) = WriteReply::new(subscribed, locks);
+        let mut reply = reply.holding(permit, freed, clock);
+        reply.needs_outcome = data.term.is_some();
+        let command = WriteCommand {
+            envelope: RequestContext {
+                ctx,
+                decided_in: data.term,
+                flashback: data.flashback,
+                deadline,
+            },
+            requests: requests(data.modifies),
+            one_pc: data.one_pc,
+            reply: Box::new(reply),
+        };
+        commands.submit(Command::Write(region_id, command), bytes);
+        events
+    }
+
     fn flashback(
         &self,
         ctx: kvrpcpb::Context,
@@ -533,59 +598,10 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
     ) -> impl Stream<Item = WriteEvent> + Send + Unpin + 'static + use<E> {
         self.inner.record_request();
 
-        let Inner {
-            commands,
-            regions,
-            clock,
-            ..
-        } = &*self.inner;
-        let deadline = data.deadline;
-        if deadline.is_some_and(|deadline| deadline <= clock.now()) {
-            return rejected(Error::DeadlineExceeded);
+        match self.gap_of_write(&data.modifies) {
+            Some(range) => self.write_after_announcing(range, ctx, data, subscribed),
+            None => self.submit_write(ctx, data, subscribed),
         }
-        let bytes = data.size();
-        let region_id = ctx.get_region_id();
-        let view = regions.get(region_id);
-        // If the context does not match the view, the peer reports the error.
-        let matching = view.as_ref().filter(|view| view.matches_context(&ctx));
-        if let Some(view) = matching {
-            if let Err(error) = self
-                .inner
-                .check_write_size(view.region(), &ctx, &data, bytes)
-            {
-                return rejected(error);
-            }
-            if view
-                .locks
-                .unlock_unwritten(&self.inner.engine, &data.modifies)
-            {
-                return nothing_to_write(subscribed);
-            }
-        }
-        let Some(permit) = self.inner.quota.take(bytes) else {
-            return rejected(queue_full().into());
-        };
-        if let Some(view) = &view {
-            view.record_write(&data.modifies, bytes);
-        }
-        let freed = self.inner.freed(&data.modifies);
-        let locks = view.and_then(|view| view.locks.write_begins(&data.modifies));
-        let (reply, events) = WriteReply::new(subscribed, locks);
-        let mut reply = reply.holding(permit, freed, clock);
-        reply.needs_outcome = data.term.is_some();
-        let command = WriteCommand {
-            envelope: RequestContext {
-                ctx,
-                decided_in: data.term,
-                flashback: data.flashback,
-                deadline,
-            },
-            requests: requests(data.modifies),
-            one_pc: data.one_pc,
-            reply: Box::new(reply),
-        };
-        commands.submit(Command::Write(region_id, command), bytes);
-        events
     }
 
     fn prepare_flashback(
@@ -647,8 +663,7 @@ impl<E: KvEngine> Engine for RaftEngine<E> {
         start: Key,
         end: Key,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
-        let queued = self.inner.destroy.push(start, end);
-        async move { queued?.await.unwrap_or(Err(Error::Closed)) }
+        self.destroy_after_announcing(start, end)
     }
 }
 

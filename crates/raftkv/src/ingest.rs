@@ -1,10 +1,12 @@
 //! What bulk imports and backups need of a store: SST ingest, and its replicas in key order.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
+use futures::future::Either;
 use kv::{Result, region_error};
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::kvrpcpb::Context;
@@ -45,6 +47,10 @@ impl Reply for IngestReply {
     }
 }
 
+fn undetermined() -> kv::Error {
+    region_error::undetermined_result("the ingest has no result").into()
+}
+
 impl<E: KvEngine> RaftEngine<E> {
     /// Ingests SSTs that are staged on every replica of a region that this store leads. The store
     /// needs [`Options::staged_ssts`](crate::Options::staged_ssts).
@@ -59,10 +65,36 @@ impl<E: KvEngine> RaftEngine<E> {
         ctx: Context,
         ssts: Vec<SSTMeta>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
-        let ((responder, response), region_id) = (oneshot::channel(), ctx.get_region_id());
+        let Some(range) = self.gap_of_ingest(&ssts) else {
+            return Either::Left(self.submit_ingest(ctx, ssts, None));
+        };
+
+        // The task outlives a caller that gives up, because the ingest does too.
+        let engine = self.clone();
+        let task = self.inner.spawner.spawn(async move {
+            let (term, _announcement) = engine.announce_in_region(&ctx, range).await?;
+
+            let ingested = engine.submit_ingest(ctx, ssts, Some(term));
+            drop(engine);
+            ingested.await
+        });
+        Either::Right(task.map(|ended| ended.unwrap_or_else(|_| Err(undetermined()))))
+    }
+
+    /// With a `term`, the ingest is rejected in any other.
+    fn submit_ingest(
+        &self,
+        ctx: Context,
+        ssts: Vec<SSTMeta>,
+        term: Option<NonZeroU64>,
+    ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
+        let region_id = ctx.get_region_id();
+        let (responder, response) = oneshot::channel();
+
         let command = IngestCommand {
             envelope: RequestContext {
                 ctx,
+                decided_in: term,
                 ..RequestContext::default()
             },
             ssts,
@@ -74,8 +106,8 @@ impl<E: KvEngine> RaftEngine<E> {
         };
         let commands = &self.inner.commands;
         commands.submit(Command::Ingest(region_id, Box::new(command)), 0);
-        let undetermined = |_| region_error::undetermined_result("the ingest has no result").into();
-        response.map(move |result| result.map_err(undetermined).flatten())
+
+        response.map(|result| result.unwrap_or_else(|_| Err(undetermined())))
     }
 
     pub(crate) fn sweep_staged_ssts(&self) {

@@ -12,6 +12,7 @@ mod engine;
 mod environment;
 mod event_loop;
 mod flashback;
+mod gaps;
 mod inbox;
 mod ingest;
 mod leadership;
@@ -21,6 +22,7 @@ mod maintenance;
 mod merge;
 pub mod metrics;
 mod network;
+mod observation;
 mod operator_step;
 mod options;
 mod recovery;
@@ -50,3 +52,13 @@ pub use raftstore::{ConsistencyReport, MemberStatus, PeerStatus};
 pub use split_check::SplitConfig;
 pub use start::Start;
 pub use traffic::LoadThresholds;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::gaps::{Announcement, GapAnnouncer, set_gap_announcer};
+    pub use crate::observation::{
+        Observation, Observed, RegionListener, Unobservable, confirm_leader,
+        led_regions_if_changed, observe, read_observed,
+    };
+}

@@ -23,6 +23,7 @@ use raftstore::{Peer, SharedAppliedIndex, SharedLease};
 use txn_types::{Key, TimeStamp};
 
 use crate::metrics::{LEADERS, REPLICAS};
+use crate::observation::{Listeners, Unobservable};
 use crate::resolved_ts::{LockTrackers, SafeTsTable};
 use crate::size_estimate::SizeEstimate;
 use crate::split_check::SizeDiff;
@@ -179,6 +180,7 @@ pub(crate) struct Regions {
     is_draining: AtomicBool,
     pub(crate) safe_ts: SafeTsTable,
     pub(crate) lock_trackers: LockTrackers,
+    pub(crate) listeners: Listeners,
     pub(crate) traffic: Traffic,
 }
 
@@ -195,6 +197,7 @@ impl Regions {
             is_draining: AtomicBool::new(false),
             safe_ts: SafeTsTable::default(),
             lock_trackers: LockTrackers::default(),
+            listeners: Listeners::default(),
             traffic: Traffic::default(),
         }
     }
@@ -290,6 +293,7 @@ impl Regions {
         let replaced = self.views.write().insert(region_id, view.clone());
         self.changes.fetch_add(1, Ordering::SeqCst);
         count(replaced.as_deref(), Some(&view));
+        self.listeners.view_replaced(&view, peer.leader());
     }
 
     /// Distributes the in-memory locks of a split region over `parts`, which cover its range in key
@@ -333,6 +337,7 @@ impl Regions {
             view.outdated.store(true, Ordering::SeqCst);
             view.locks.step_down(view.stamp());
         }
+        self.listeners.end(region_id, &Unobservable::RegionNotFound);
     }
 
     /// Records that `max_ts` has been synced with PD since `term` began.
@@ -377,6 +382,11 @@ impl Regions {
         regions
             .into_iter()
             .for_each(|region_id| self.remove(region_id));
+    }
+
+    /// Returns a number that grows whenever a view is replaced or removed.
+    pub(crate) fn change_count(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
     }
 
     pub(crate) fn len(&self) -> usize {

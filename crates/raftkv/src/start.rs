@@ -1,7 +1,7 @@
 //! Starts a store: opens its shards, and connects their event loops to the workers.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
@@ -18,10 +18,11 @@ use crate::engine::{Inner, RaftEngine};
 use crate::environment::{SplitIds, Transport};
 use crate::event_loop::{EventLoop, Shared};
 use crate::inbox::Inbox;
+use crate::observation::Dispatcher;
 use crate::options::Options;
 use crate::regions::Regions;
 use crate::replica_read::MemoryLocks;
-use crate::resolved_ts::{LockObserver, Resolver};
+use crate::resolved_ts::Resolver;
 use crate::results::Results;
 use crate::split_check::{SplitCheck, SplitConfig};
 use crate::store_liveness::{self, Watchdogs};
@@ -147,6 +148,8 @@ impl<E: KvEngine> RaftEngine<E> {
             resolver: options
                 .concurrency
                 .map(|it| Resolver::new(it, runtime.rng.fork())),
+            gap_announcer: OnceLock::new(),
+            spawner: runtime.spawner.clone(),
             clock: runtime.clock.clone(),
             timer: runtime.timer.clone(),
             renew_ahead: shared.config.tick_interval * 2,
@@ -197,7 +200,7 @@ fn open_shards<E: KvEngine, L: RaftLog>(
     if let Some(concurrency) = &options.concurrency {
         meta.set_lock_checker(Arc::new(MemoryLocks(concurrency.clone())));
         let (regions, next) = (regions.clone(), observer);
-        observer = Some(Arc::new(LockObserver { regions, next }));
+        observer = Some(Arc::new(Dispatcher { regions, next }));
     }
     if let Some(hook) = &options.merge_hook {
         meta.set_merge_hook(hook.clone());

@@ -1,5 +1,7 @@
 //! The hook through which other components follow the commands that regions apply.
 
+use std::sync::Arc;
+
 use kvproto_messages::metapb::Region;
 use kvproto_messages::raft_cmdpb::RaftCmdRequest;
 
@@ -15,6 +17,9 @@ pub struct AppliedCommand<'a> {
     pub term: u64,
     /// The data writes or the admin command.
     pub command: &'a RaftCmdRequest,
+    /// The same command, for an observer that keeps it.
+    #[doc(hidden)]
+    pub shared_command: &'a Arc<RaftCmdRequest>,
 }
 
 /// Receives the commands that the peers of a store apply, leaders and followers alike.

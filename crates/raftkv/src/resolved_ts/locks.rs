@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hasher as _};
-use std::sync::Arc;
 
 use codec::bytes::decode_compact_bytes;
 use codec::number::decode_var_u64;
@@ -18,10 +17,9 @@ use kv::in_memory_locks::RegionStamp;
 use kvproto::metapb::Region;
 use kvproto::raft_cmdpb::{CmdType, Request};
 use parking_lot::Mutex;
-use raftstore::{AppliedCommand, ApplyObserver};
 use txn_types::{Lock, TimeStamp};
 
-use crate::regions::{RegionView, Regions};
+use crate::regions::RegionView;
 
 /// The Raft threads rarely wait for each other with this many maps.
 const PARTS: usize = 16;
@@ -195,7 +193,7 @@ impl LockTrackers {
         self.0.iter().for_each(|part| part.lock().clear());
     }
 
-    fn apply(&self, region_id: u64, requests: &[Request]) {
+    pub(crate) fn apply(&self, region_id: u64, requests: &[Request]) {
         let is_lock = |request: &&Request| {
             let cf = match request.get_cmd_type() {
                 CmdType::Put => request.get_put().get_cf(),
@@ -234,22 +232,6 @@ impl LockTrackers {
                 Some(start_ts) => tracker.locks.insert(key, start_ts),
                 None => drop(tracker.locks.by_key.remove(&key)),
             }
-        }
-    }
-}
-
-/// Feeds the trackers, and passes each command on to the caller's observer.
-pub(crate) struct LockObserver {
-    pub(crate) regions: Arc<Regions>,
-    pub(crate) next: Option<Arc<dyn ApplyObserver>>,
-}
-
-impl ApplyObserver for LockObserver {
-    fn applied(&self, applied: &AppliedCommand<'_>) {
-        let trackers = &self.regions.lock_trackers;
-        trackers.apply(applied.region.get_id(), applied.command.get_requests());
-        if let Some(next) = &self.next {
-            next.applied(applied);
         }
     }
 }

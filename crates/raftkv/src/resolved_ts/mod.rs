@@ -32,7 +32,7 @@ use txn_types::TimeStamp;
 use crate::commands::{Command, CommandQueue};
 use crate::engine::{Inner, RaftEngine};
 use crate::regions::{RegionView, Regions};
-pub(crate) use locks::{LockObserver, LockTrackers};
+pub(crate) use locks::LockTrackers;
 pub(crate) use safe_ts::SafeTsTable;
 use update::{Entry, Payload, Update};
 

@@ -123,7 +123,7 @@ pub(crate) struct AppliedEntry {
     pub(crate) at: Position,
     pub(crate) outcome: Outcome,
     /// The command, if it took effect and the store has an observer.
-    pub(crate) command: Option<Box<RaftCmdRequest>>,
+    pub(crate) command: Option<Arc<RaftCmdRequest>>,
 }
 
 impl AppliedEntry {
@@ -231,6 +231,7 @@ impl Apply {
                 index: entry.at.index,
                 term: entry.at.term,
                 command,
+                shared_command: command,
             });
         }
     }
@@ -315,7 +316,7 @@ impl Apply {
                     .as_ref()
                     .is_some_and(|it| it.observer.get().is_some());
                 if has_observer && !matches!(outcome, Outcome::Rejected(_)) {
-                    observed = Some(Box::new(command));
+                    observed = Some(Arc::new(command));
                 }
                 outcome
             }

@@ -1,0 +1,183 @@
+//! Announces the writes that leave no versions behind: range deletions and ingests.
+//!
+//! A change feed cannot find them by a scan, so they are recorded before they take effect. This
+//! module only orders the steps:
+//!
+//! 1. It notes the term in which this store leads the region.
+//! 2. It waits for the announcer, which holds back the store's resolved timestamps from then on.
+//! 3. It proposes the write only in that term. So no other store has published a resolved timestamp
+//!    between the announcement and the write.
+//! 4. It drops the announcement when the write has finished.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use engine_traits::{Cf, KvEngine};
+use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use kv::{Error, Modify, Result, Subscribed, WriteData, WriteEvent};
+use kvproto::import_sstpb::SSTMeta;
+use kvproto::kvrpcpb::Context;
+use txn_types::{Key, KeyRange};
+
+use crate::engine::RaftEngine;
+
+/// No leader has this term. A write that names it is rejected, with the peer's own region error if
+/// there is one.
+const IMPOSSIBLE_TERM: NonZeroU64 = NonZeroU64::MAX;
+
+/// Lives for as long as the announced write may still take effect.
+pub type Announcement = Box<dyn Send>;
+
+/// Records range deletions and ingests for the consumers of a store's changes.
+pub trait GapAnnouncer: Send + Sync {
+    /// Returns whether a write to `cf` can change what a consumer follows.
+    fn is_followed(&self, cf: Cf) -> bool;
+
+    /// Records that a range of encoded keys is about to change. After an error it must not.
+    fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, Result<Announcement>>;
+}
+
+/// Sets the announcer of a store. Only the first call has an effect.
+pub fn set_gap_announcer<E: KvEngine>(engine: &RaftEngine<E>, announcer: Arc<dyn GapAnnouncer>) {
+    let _ = engine.inner.gap_announcer.set(announcer);
+}
+
+/// Returns the smallest range that contains both.
+fn hull(left: KeyRange, right: KeyRange) -> KeyRange {
+    let is_unbounded = left.end.is_empty() || right.end.is_empty();
+
+    KeyRange {
+        start: left.start.min(right.start),
+        end: match is_unbounded {
+            true => Vec::new(),
+            false => left.end.max(right.end),
+        },
+    }
+}
+
+/// Returns the keys that an SST declares. The end counts as inclusive whatever the SST says: a
+/// client may put in the last key that a download has returned.
+fn declared_range(sst: &SSTMeta) -> KeyRange {
+    let mut range = KeyRange::new(sst.get_range().get_start(), sst.get_range().get_end());
+
+    if !range.end.is_empty() {
+        range.end.push(0);
+    }
+    range
+}
+
+impl<E: KvEngine> RaftEngine<E> {
+    /// Returns the range that a write deletes, if that must be announced.
+    pub(crate) fn gap_of_write(&self, modifies: &[Modify]) -> Option<KeyRange> {
+        let announcer = self.inner.gap_announcer.get()?;
+
+        let ranges = modifies.iter().filter_map(|modify| match modify {
+            Modify::DeleteRange(cf, start, end) if announcer.is_followed(*cf) => {
+                Some(KeyRange::new(start.as_encoded(), end.as_encoded()))
+            }
+            _ => None,
+        });
+        ranges.reduce(hull)
+    }
+
+    /// Returns the range that an ingest replaces, if that must be announced.
+    pub(crate) fn gap_of_ingest(&self, ssts: &[SSTMeta]) -> Option<KeyRange> {
+        let announcer = self.inner.gap_announcer.get()?;
+
+        let is_followed = |sst: &&SSTMeta| {
+            let cf = Cf::DATA
+                .into_iter()
+                .find(|cf| cf.name() == sst.get_cf_name());
+            announcer.is_followed(cf.unwrap_or(Cf::Default))
+        };
+        ssts.iter()
+            .filter(is_followed)
+            .map(declared_range)
+            .reduce(hull)
+    }
+
+    /// Steps 1 and 2. Returns the term in which the write may be proposed.
+    pub(crate) async fn announce_in_region(
+        &self,
+        ctx: &Context,
+        range: KeyRange,
+    ) -> Result<(NonZeroU64, Option<Announcement>)> {
+        let view = self.inner.regions.get(ctx.get_region_id());
+        let Some(view) = view.filter(|view| view.matches_context(ctx)) else {
+            return Ok((IMPOSSIBLE_TERM, None));
+        };
+        let term = view.term().unwrap_or(IMPOSSIBLE_TERM);
+
+        let region = view.region();
+        let bounds = KeyRange::new(region.get_start_key(), region.get_end_key());
+        let announcement = match range.intersection(&bounds) {
+            Some(range) => self.announce(range).await?,
+            None => None,
+        };
+        Ok((term, announcement))
+    }
+
+    async fn announce(&self, range: KeyRange) -> Result<Option<Announcement>> {
+        match self.inner.gap_announcer.get() {
+            Some(announcer) => announcer.clone().announce(range).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Submits a write after announcing `range`.
+    pub(crate) fn write_after_announcing(
+        &self,
+        range: KeyRange,
+        ctx: Context,
+        mut data: WriteData,
+        subscribed: Subscribed,
+    ) -> UnboundedReceiver<WriteEvent> {
+        let (sender, events) = unbounded();
+        let engine = self.clone();
+
+        // The task outlives a caller that gives up, because the write does too.
+        drop(self.inner.spawner.spawn(async move {
+            let (term, _announcement) = match engine.announce_in_region(&ctx, range).await {
+                Ok(announced) => announced,
+                Err(error) => return drop(sender.unbounded_send(WriteEvent::Finished(Err(error)))),
+            };
+            data.term = data.term.or(Some(term));
+
+            let mut write_events = engine.submit_write(ctx, data, subscribed);
+            drop(engine);
+            while let Some(event) = write_events.next().await {
+                // The caller may have dropped the stream.
+                let _ = sender.unbounded_send(event);
+            }
+        }));
+        events
+    }
+
+    /// Destroys a range on this store, after announcing it. No term is needed: every store that
+    /// has a replica gets a request of its own.
+    pub(crate) fn destroy_after_announcing(
+        &self,
+        start: Key,
+        end: Key,
+    ) -> BoxFuture<'static, Result<()>> {
+        let destroy = self.inner.destroy.clone();
+        let range = KeyRange::new(start.as_encoded(), end.as_encoded());
+
+        let Some(announcer) = self.inner.gap_announcer.get().cloned() else {
+            let queued = destroy.push(start, end);
+            return async move { queued?.await.unwrap_or(Err(Error::Closed)) }.boxed();
+        };
+
+        let task = self.inner.spawner.spawn(async move {
+            let _announcement = announcer.announce(range).await?;
+            destroy
+                .push(start, end)?
+                .await
+                .unwrap_or(Err(Error::Closed))
+        });
+        task.map(|ended| ended.unwrap_or(Err(Error::Closed)))
+            .boxed()
+    }
+}
