@@ -17,9 +17,10 @@
 //! When leadership moves between stores, the new leader must [`flush`](CausalTs::flush) before its
 //! `max_ts` counts as synced: the previous leader may have used timestamps above those of a batch
 //! that was fetched earlier. Writes wait for that, and a write that got its timestamp in an earlier
-//! term is rejected (`txn/max_ts_sync.rs`). A timestamp that is allocated but not yet written would
-//! also have to be reported to a resolved timestamp tracker; without change data capture there is
-//! none.
+//! term is rejected (`txn/max_ts_sync.rs`).
+//!
+//! A change feed must know the timestamps that may still be written: those of writes in flight, and
+//! the rest of the batch. [`CausalTs::resolved`] stays below all of them.
 //!
 //! A batch is usable for [`USABLE_MAX`], to tolerate a brief PD outage. While in use, it is
 //! replaced in the background when it is older than [`RENEW_AFTER`] or half used. So timestamps
@@ -28,6 +29,7 @@
 //!
 //! Must never: return a timestamp that is not above every earlier one, or wait with a lock held.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,6 +60,9 @@ const RENEW_AFTER: Duration = Duration::from_millis(100);
 /// Age at which a batch is no longer used.
 const USABLE_MAX: Duration = Duration::from_secs(3);
 
+/// A batch of this age has not been renewed, so the store has had no raw write for a while.
+const IDLE_AFTER: Duration = RENEW_AFTER.saturating_mul(2);
+
 /// How long writes wait for a batch before they fail.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -87,6 +92,26 @@ struct State {
     refill: Refill,
     /// Callers that wait for the in-flight batch.
     waiting: Vec<oneshot::Sender<Result<()>>>,
+    /// The timestamps of the writes that have not finished.
+    pending: BTreeSet<TimeStamp>,
+}
+
+/// The timestamp of a write. It holds back [`CausalTs::resolved`] until it is dropped.
+pub(crate) struct PendingTs {
+    shared: Arc<Shared>,
+    ts: TimeStamp,
+}
+
+impl PendingTs {
+    pub(crate) fn get(&self) -> TimeStamp {
+        self.ts
+    }
+}
+
+impl Drop for PendingTs {
+    fn drop(&mut self) {
+        self.shared.state.lock().pending.remove(&self.ts);
+    }
 }
 
 /// Whether a fetch is in flight, and whether the last one succeeded.
@@ -185,6 +210,7 @@ impl CausalTs {
             flushes: 0,
             refill: Refill::Idle,
             waiting: Vec::new(),
+            pending: BTreeSet::new(),
         };
         CausalTs {
             shared: Arc::new(Shared {
@@ -202,9 +228,17 @@ impl CausalTs {
     /// `MaxTimestampNotSynced` if the source fails, times out or goes backwards, and `Closed` if
     /// the runtime shuts down.
     pub async fn next(&self) -> Result<TimeStamp> {
+        Ok(self.next_pending().await?.get())
+    }
+
+    /// Like [`next`](Self::next), for a write that keeps the result until it has been applied.
+    pub(crate) async fn next_pending(&self) -> Result<PendingTs> {
         loop {
             match self.take() {
-                Ok(ts) => return Ok(ts),
+                Ok(ts) => {
+                    let shared = self.shared.clone();
+                    return Ok(PendingTs { shared, ts });
+                }
                 // The sender is dropped when the runtime shuts down.
                 Err(refilled) => refilled.await.unwrap_or(Err(Error::Closed))?,
             }
@@ -219,11 +253,39 @@ impl CausalTs {
         state.flushes += 1;
     }
 
+    /// Returns the highest timestamp up to `now` at or below which no raw write of this store can
+    /// still be applied. PD must have allocated `now` before the call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn resolved(&self, now: TimeStamp) -> TimeStamp {
+        let mut state = self.shared.state.lock();
+
+        // The rest of an idle batch would hold the result back for seconds.
+        let age = state.age(self.shared.runtime.clock.now());
+        if age.is_some_and(|age| age >= IDLE_AFTER) && state.refill == Refill::Idle {
+            state.since = None;
+        }
+
+        // A batch that is not requested yet will be above `now`. One in flight may be below.
+        let has_batch = state.since.is_some() || state.refill.is_in_flight();
+        let unused = has_batch.then(|| TimeStamp::new(state.next));
+
+        let oldest = state
+            .pending
+            .first()
+            .copied()
+            .into_iter()
+            .chain(unused)
+            .min();
+        oldest.map_or(now, |oldest| oldest.prev().min(now))
+    }
+
     /// Returns a timestamp, or a receiver to await before trying again.
     fn take(&self) -> std::result::Result<TimeStamp, oneshot::Receiver<Result<()>>> {
         let now = self.shared.runtime.clock.now();
         let mut state = self.shared.state.lock();
         let taken = state.take(now);
+        state.pending.extend(taken);
         let wants = state.wants(now);
         let result = taken.ok_or_else(|| {
             let (sender, refilled) = oneshot::channel();

@@ -19,6 +19,7 @@ mod writes;
 
 use api_version::KvFormat;
 pub use cas::{CasRequest, CasResult};
+pub(crate) use causal_ts::PendingTs;
 pub use causal_ts::{CausalTs, TsoSource};
 pub use checksum::Checksum;
 use engine_traits::Cf;

@@ -29,7 +29,7 @@ use super::command::{Stamp, WriteCommand, WriteContext, WriteResult};
 use super::early_response::{Early, write_and_notify};
 use super::inline_task::Place;
 use super::latch::LatchSet;
-use super::latch_guard::LatchGuard;
+use super::latch_guard::{InFlight, LatchGuard};
 use super::range_deletions::{DELETE_RANGE, Generation};
 use super::scheduler::Scheduler;
 use crate::deadline::Deadline;
@@ -77,12 +77,12 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             at_commit,
             memory_locks,
         } = processed;
-        guard.memory_locks = memory_locks;
+        guard.in_flight = InFlight::MemoryLocks(memory_locks);
         let mut output = Some(output);
         let awaited = self.awaited_locks(&modifies);
 
         if !modifies.is_empty() {
-            self.stamp(stamp, &mut modifies).await?;
+            self.stamp(stamp, &mut modifies, &mut guard).await?;
             // The block submits the write, so the admission ends before the wait for its result.
             {
                 let deletions = &self.shared.range_deletions;
@@ -107,7 +107,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         for (start_ts, commit_ts) in committed {
             self.shared.txn_status.insert(start_ts, commit_ts);
         }
-        guard.memory_locks.clear();
+        guard.in_flight = InFlight::Nothing;
         self.update_holders(awaited);
         let woke = self.wake_waiters(&mut guard, &released);
         drop(guard);
@@ -254,7 +254,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             Stamp::None => None,
             Stamp::Causal => self.synced_term(&env.ctx, &env.deadline).await?,
         };
-        self.stamp(stamp, &mut modifies).await?;
+        self.stamp(stamp, &mut modifies, &mut guard).await?;
         let _registration = match modifies.first() {
             Some(Modify::DeleteRange(_, start, end)) if env.kind == DELETE_RANGE => {
                 let range = start.clone()..end.clone();
@@ -299,7 +299,12 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     }
 
     /// Adds the version to the keys of the puts. The latches are held: see `raw::causal_ts`.
-    async fn stamp(&self, stamp: Stamp, modifies: &mut [Modify]) -> Result<()> {
+    async fn stamp(
+        &self,
+        stamp: Stamp,
+        modifies: &mut [Modify],
+        guard: &mut LatchGuard,
+    ) -> Result<()> {
         if stamp == Stamp::None {
             return Ok(());
         }
@@ -307,13 +312,15 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             reason: "this store has no causal timestamp source".to_owned(),
         };
         let causal_ts = self.shared.causal_ts.get().ok_or_else(no_source)?;
-        let ts = causal_ts.next().await?;
+        let ts = causal_ts.next_pending().await?;
         for modify in modifies {
             if let Modify::Put(_, key, _) = modify {
                 let unstamped = std::mem::replace(key, Key::from_encoded(Vec::new()));
-                *key = unstamped.append_ts(ts);
+                *key = unstamped.append_ts(ts.get());
             }
         }
+
+        guard.in_flight = InFlight::RawVersion(ts);
         Ok(())
     }
 

@@ -20,19 +20,39 @@ use futures::channel::oneshot;
 use kv::{WriteOutcome, region_error};
 
 use super::latch::{LatchSet, Latches};
+use crate::raw::PendingTs;
 use crate::{Error, Result};
 
 /// Wakes a command that waits for latches.
 pub(super) type Waker = oneshot::Sender<()>;
+
+/// What shows a write to readers and to change feeds until it has finished.
+pub(super) enum InFlight {
+    Nothing,
+    /// Those of an async commit or a 1PC.
+    MemoryLocks(Vec<LockGuard>),
+    /// The version of a raw write under API V2.
+    RawVersion(PendingTs),
+}
+
+impl InFlight {
+    /// Keeps showing the write until the process exits.
+    fn keep(self) {
+        match self {
+            InFlight::Nothing => {}
+            InFlight::MemoryLocks(locks) => locks.into_iter().for_each(LockGuard::keep),
+            InFlight::RawVersion(ts) => std::mem::forget(ts),
+        }
+    }
+}
 
 /// Latches of one command.
 pub(super) struct LatchGuard {
     latches: Arc<Latches<Waker>>,
     set: LatchSet,
     id: u64,
-    /// Memory locks that readers see until the write has finished. They are released before the
-    /// latches.
-    pub(super) memory_locks: Vec<LockGuard>,
+    /// It is released before the latches.
+    pub(super) in_flight: InFlight,
     /// Whether the command has submitted a write whose outcome is not known.
     in_doubt: bool,
 }
@@ -47,7 +67,7 @@ impl LatchGuard {
             latches: Arc::clone(latches),
             set,
             id,
-            memory_locks: Vec::new(),
+            in_flight: InFlight::Nothing,
             in_doubt: false,
         };
         loop {
@@ -72,7 +92,7 @@ impl LatchGuard {
             latches: Arc::clone(&self.latches),
             set,
             id,
-            memory_locks: Vec::new(),
+            in_flight: InFlight::Nothing,
             in_doubt: false,
         })
     }
@@ -114,13 +134,15 @@ pub(super) fn poisoned_error() -> Error {
 
 impl Drop for LatchGuard {
     fn drop(&mut self) {
+        let in_flight = std::mem::replace(&mut self.in_flight, InFlight::Nothing);
+
         if self.in_doubt {
-            self.memory_locks.drain(..).for_each(LockGuard::keep);
+            in_flight.keep();
             // Drop the wakers unsent: the waiters retry and find the latches poisoned.
             drop(self.latches.poison(&mut self.set, self.id));
             return;
         }
-        self.memory_locks.clear();
+        drop(in_flight);
         for waker in self.latches.release(&mut self.set, self.id) {
             // A receiver that is gone belongs to a guard that was dropped, and its drop passes the
             // latch on.
