@@ -139,6 +139,6 @@ pub async fn global_config_names(client: &RpcClient, prefix: &str) -> Result<Vec
     Ok(names.map(str::to_owned).collect())
 }
 
-fn no_header() -> &'static pdpb::ResponseHeader {
+pub(crate) fn no_header() -> &'static pdpb::ResponseHeader {
     pdpb::ResponseHeader::default_instance()
 }

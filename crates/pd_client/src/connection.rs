@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use grpcio::{CallOption, Channel, ChannelBuilder, Environment, RpcStatus, RpcStatusCode};
-use kvproto::{keyspacepb, pdpb, resource_manager};
+use kvproto::{keyspacepb, meta_storagepb, pdpb, resource_manager};
 use parking_lot::Mutex;
 use runtime::{Shutdown, ShutdownTrigger, Timer, shutdown_pair};
 use security::Security;
@@ -36,6 +36,8 @@ pub(crate) struct Connection {
     pub(crate) resources: resource_manager::ResourceManagerClient,
     /// The stub of the keyspace service.
     pub(crate) keyspace: keyspacepb::KeyspaceClient,
+    /// The stub of the service for PD's etcd store.
+    pub(crate) meta_storage: meta_storagepb::MetaStorageClient,
     /// The leader's last `GetMembers` response.
     members: Mutex<pdpb::GetMembersResponse>,
     /// Triggered when another member is found to be the leader. Connections to the same leader
@@ -49,6 +51,7 @@ impl Connection {
             generation,
             pd: pdpb::PdClient::new(channel.clone()),
             resources: resource_manager::ResourceManagerClient::new(channel.clone()),
+            meta_storage: meta_storagepb::MetaStorageClient::new(channel.clone()),
             keyspace: keyspacepb::KeyspaceClient::new(channel),
             members: Mutex::new(members),
             deposed: Arc::new(shutdown_pair()),

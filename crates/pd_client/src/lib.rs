@@ -10,6 +10,7 @@ mod connection;
 mod error;
 mod gc_barrier;
 mod leader_watch;
+mod meta_storage;
 mod outbox;
 mod reports;
 mod rpc_client;
@@ -27,4 +28,5 @@ pub use rpc_client::RpcClient;
 pub mod internal {
     pub use crate::bulk::{all_keyspaces, global_config_names};
     pub use crate::gc_barrier::{GcScope, delete_gc_barrier, set_gc_barrier};
+    pub use crate::meta_storage::{meta_delete, meta_get, meta_put, meta_scan};
 }
