@@ -229,6 +229,13 @@ impl Client {
         &self.0.raw_router
     }
 
+    pub(crate) fn router_of(&self, mode: KeyMode) -> &Router {
+        match mode {
+            KeyMode::Txn => self.router(),
+            KeyMode::Raw => self.raw_router(),
+        }
+    }
+
     /// Returns the keyspace of the transactional keys.
     pub(crate) fn keyspace(&self) -> &Keyspace {
         self.0.router.keyspace()

@@ -70,6 +70,38 @@ pub enum Error {
     /// with `get_for_update`, after which that request can no longer succeed.
     #[error("the write may or may not have taken effect: {0}")]
     Undetermined(String),
+
+    /// GC may have removed changes that a watch has not delivered. Start again with a snapshot.
+    #[error("the position is below the GC safe point: history begins at {safe_point}")]
+    #[non_exhaustive]
+    Compacted {
+        /// The oldest position from which a watch can start.
+        safe_point: TimeStamp,
+    },
+
+    /// A range deletion or an ingest has changed keys of a watch without leaving versions, or was
+    /// about to. Start again with a snapshot.
+    #[error("keys from \"{}\" on were deleted or ingested as a range at {ts}", start.escape_ascii())]
+    #[non_exhaustive]
+    Reset {
+        /// The first key of the range. Only its part in one region is known.
+        start: Vec<u8>,
+        /// The first key after that part, if there is one.
+        end: Option<Vec<u8>>,
+        /// When it began. A watch after this timestamp is not told of it, once it has finished.
+        ts: TimeStamp,
+    },
+
+    /// A watch has more changes that it cannot deliver yet than its buffer holds.
+    #[error(
+        "the watch has buffered more than {limit_bytes} bytes: raise the limit, deliver early, or \
+         start with a snapshot"
+    )]
+    #[non_exhaustive]
+    Backlog {
+        /// The limit of the buffer.
+        limit_bytes: usize,
+    },
 }
 
 impl Error {

@@ -20,6 +20,11 @@ pub struct KeySpan {
 }
 
 impl KeySpan {
+    /// Returns the range that has only `key`.
+    pub fn key(key: impl AsRef<[u8]>) -> KeySpan {
+        KeySpan::from(key.as_ref()..=key.as_ref())
+    }
+
     /// Returns the range of the keys that start with `prefix`.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> KeySpan {
         let range = KeyRange::with_prefix(prefix.as_ref());

@@ -98,6 +98,15 @@ impl Keyspace {
         request_key
     }
 
+    /// Returns the user keys between two region keys. The end is `None` at the end of the keyspace.
+    pub(crate) fn user_bounds(&self, range: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
+        let start = self.first_key_from(&range.start);
+        let end = self.first_key_from(&range.end);
+
+        let is_bounded = !end.is_empty() && self.whole_range().contains(&end);
+        (self.user_key(start), is_bounded.then(|| self.user_key(end)))
+    }
+
     fn encodes_region_keys(&self) -> bool {
         self.mode == KeyMode::Txn || self.id.is_some()
     }

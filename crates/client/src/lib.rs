@@ -21,6 +21,7 @@ mod snapshot;
 mod tool;
 mod transaction;
 mod transport;
+mod watch;
 
 pub use client::Client;
 pub use config::Config;
@@ -31,6 +32,7 @@ pub use scan::{Pair, Pairs, Scan};
 pub use snapshot::{ReadFrom, Snapshot};
 pub use transaction::{Transaction, TransactionOptions};
 pub use txn_types::TimeStamp;
+pub use watch::{Change, Stall, Watch, WatchEvent, WatchOptions};
 
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
@@ -41,5 +43,8 @@ pub mod internal {
     pub use crate::lock_resolver::Remaining;
     pub use crate::message::{Request, Response};
     pub use crate::tool::{KeyForm, Located, Resolution, ToolClient, resolve_lock};
-    pub use crate::transport::{CallError, PlacementDriver, Transport};
+    pub use crate::transport::{CallError, GcBarrier, PlacementDriver, Transport};
+    pub use crate::watch::wire::{
+        FEATURES_HEADER, FeedFailure, MULTIPLEXING_FEATURE, WatchHeaders,
+    };
 }

@@ -126,6 +126,10 @@ impl RawClient {
         self
     }
 
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub(crate) fn router(&self) -> &Router {
         self.client.raw_router()
     }

@@ -18,7 +18,7 @@ use crate::attempts::{Attempts, Backoff, Resend};
 use crate::keyspace::Keyspace;
 use crate::message::{Request, Response, Rpc};
 use crate::region_cache::{RegionCache, Route};
-use crate::transport::{CallError, PlacementDriver, Transport};
+use crate::transport::{CallError, GcBarrier, PlacementDriver, Transport};
 use crate::{Error, ReadFrom, Result};
 
 /// A store that hangs ends no call. While a response is overdue, the router asks PD at this
@@ -94,6 +94,12 @@ impl Router {
 
     pub(crate) async fn gc_safe_point(&self) -> Result<TimeStamp> {
         let request = || self.cluster.pd.gc_safe_point(self.keyspace.id());
+        self.ask_pd(&mut self.attempts(), request).await
+    }
+
+    /// See [`PlacementDriver::set_gc_barrier`].
+    pub(crate) async fn set_gc_barrier(&self, barrier: &GcBarrier) -> Result<Option<TimeStamp>> {
+        let request = || self.cluster.pd.set_gc_barrier(barrier);
         self.ask_pd(&mut self.attempts(), request).await
     }
 

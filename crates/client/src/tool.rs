@@ -189,7 +189,7 @@ impl ToolClient {
 
 /// Returns the first locks in `range` that block a read at `read_ts`, from the region of its start.
 /// It makes one attempt, and returns no locks if that fails: the read will meet them again.
-async fn blocking_locks(
+pub(crate) async fn blocking_locks(
     router: &Router,
     range: &KeyRange,
     read_ts: TimeStamp,

@@ -1,11 +1,18 @@
 //! All that the client needs from the network, as two traits. `grpc` implements them for real
 //! clusters, and the simulator for its own.
 
-use futures::future::BoxFuture;
+use std::time::Duration;
+
+use futures::channel::mpsc::UnboundedReceiver;
+use futures::future::{BoxFuture, ready};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _};
+use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use pd_client::RegionWithLeader;
 use txn_types::TimeStamp;
 
 use crate::message::{Request, Response};
+use crate::watch::wire::WatchHeaders;
 
 /// The reason that a call has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +28,19 @@ pub enum CallError {
     Rejected(String),
 }
 
+/// Keeps GC from removing the versions above a timestamp.
+#[derive(Clone, Debug)]
+pub struct GcBarrier {
+    /// `None` in a cluster without keyspaces.
+    pub keyspace_id: Option<u32>,
+    /// A barrier replaces an earlier one with its id.
+    pub id: String,
+    /// The safe point stays at or below this.
+    pub ts: TimeStamp,
+    /// Zero deletes the barrier.
+    pub ttl: Duration,
+}
+
 /// The calls to the placement driver (PD). Keys are encoded like region boundaries.
 pub trait PlacementDriver: Send + Sync + 'static {
     /// Returns a timestamp above all earlier ones.
@@ -34,6 +54,12 @@ pub trait PlacementDriver: Send + Sync + 'static {
 
     /// Returns the GC safe point that applies to a keyspace, or to a cluster without keyspaces.
     fn gc_safe_point(&self, keyspace: Option<u32>) -> BoxFuture<'_, Result<TimeStamp, CallError>>;
+
+    /// Sets a barrier. If GC may have passed it, returns the oldest timestamp that is still safe.
+    /// Only a watch needs this.
+    fn set_gc_barrier(&self, _: &GcBarrier) -> BoxFuture<'_, Result<Option<TimeStamp>, CallError>> {
+        ready(Err(no_watches())).boxed()
+    }
 }
 
 /// Carries requests to stores.
@@ -43,4 +69,19 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Drops the connection to a store, because another store has responded on it.
     fn disconnect(&self, store_id: u64);
+
+    /// Opens a `ChangeData` stream that sends `requests`, with the id of the cluster filled in.
+    /// Dropping the result ends it. Only a watch needs this.
+    fn open_feed(
+        &self,
+        _store_id: u64,
+        _headers: &WatchHeaders,
+        _requests: UnboundedReceiver<ChangeDataRequest>,
+    ) -> BoxStream<'static, Result<ChangeDataEvent, CallError>> {
+        stream::iter([Err(no_watches())]).boxed()
+    }
+}
+
+fn no_watches() -> CallError {
+    CallError::Rejected("this transport supports no watch".to_owned())
 }

@@ -1,6 +1,7 @@
 //! The client's transport over gRPC: one connection to the PD leader, and one to each store.
 
 mod batch_stream;
+mod feed;
 mod pd;
 mod stores;
 

@@ -3,11 +3,12 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::keyspacepb::KeyspaceState;
+use pd_client::internal::{GcScope, delete_gc_barrier, set_gc_barrier};
 use pd_client::{PdClient as _, RegionWithLeader, RpcClient};
 use runtime::Runtime;
 use txn_types::TimeStamp;
 
-use crate::transport::{CallError, PlacementDriver};
+use crate::transport::{CallError, GcBarrier, PlacementDriver};
 use crate::{Error, Result};
 
 /// The id of the GC state that applies to all keys without one of their own.
@@ -100,6 +101,50 @@ impl PlacementDriver for GrpcPd {
         let safe_point = self.safe_point_of(keyspace);
         safe_point.map(|result| result.map_err(call_error)).boxed()
     }
+
+    fn set_gc_barrier(
+        &self,
+        barrier: &GcBarrier,
+    ) -> BoxFuture<'_, Result<Option<TimeStamp>, CallError>> {
+        let passed = self.detached(update_barrier(self.client.clone(), barrier.clone()).boxed());
+        passed.map(|result| result.map_err(call_error)).boxed()
+    }
+}
+
+async fn update_barrier(
+    client: RpcClient,
+    barrier: GcBarrier,
+) -> pd_client::Result<Option<TimeStamp>> {
+    let scope = barrier
+        .keyspace_id
+        .map_or(GcScope::Common, GcScope::Keyspace);
+
+    if barrier.ttl.is_zero() {
+        return delete_gc_barrier(&client, scope, &barrier.id)
+            .await
+            .map(|()| None);
+    }
+    if set_gc_barrier(&client, scope, &barrier.id, barrier.ts, barrier.ttl).await? {
+        return Ok(None);
+    }
+
+    // PD compares a barrier with the transaction safe point, which is ahead of the GC safe point.
+    let oldest = match client.get_gc_states().await {
+        Err(pd_client::Error::Unimplemented { .. }) => client.get_gc_safe_point().await?,
+        states => {
+            let states = states?;
+            let safe_point_in = |scope: u32| {
+                let mut states = states.iter();
+                let state =
+                    states.find(|state| state.get_keyspace_scope().get_keyspace_id() == scope);
+                state.map(|state| TimeStamp::new(state.get_txn_safe_point()))
+            };
+
+            let own = barrier.keyspace_id.and_then(safe_point_in);
+            own.or(safe_point_in(COMMON_GC_SCOPE)).unwrap_or_default()
+        }
+    };
+    Ok(Some(oldest.max(barrier.ts.next())))
 }
 
 fn found_region(

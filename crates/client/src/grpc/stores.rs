@@ -8,8 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::{BoxFuture, Shared};
+use futures::stream::BoxStream;
 use grpcio::{Channel, ChannelBuilder, ConnectivityState, Environment, RpcStatusCode};
+use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use kvproto::tikvpb::{
     BatchCommandsRequest_Request_oneof_cmd as BatchedRequest,
     BatchCommandsResponse_Response_oneof_cmd as BatchedResponse, TikvClient,
@@ -23,6 +26,7 @@ use super::batch_stream::BatchStream;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use crate::message::{Request, Response, rpcs};
 use crate::transport::{CallError, Transport};
+use crate::watch::wire::WatchHeaders;
 
 /// A larger request is a unary call. It would delay the others on the stream, and end the stream if
 /// it exceeded the store's limit.
@@ -119,9 +123,18 @@ impl Transport for GrpcStores {
     fn disconnect(&self, store_id: u64) {
         self.dials.lock().remove(&store_id);
     }
+
+    fn open_feed(
+        &self,
+        store_id: u64,
+        headers: &WatchHeaders,
+        requests: UnboundedReceiver<ChangeDataRequest>,
+    ) -> BoxStream<'static, Result<ChangeDataEvent, CallError>> {
+        super::feed::open(&self.dialer, store_id, headers.clone(), requests)
+    }
 }
 
-struct Dialer {
+pub(super) struct Dialer {
     pd: RpcClient,
     /// Read at each dial, so that a new connection presents the current certificate.
     security: Security,
@@ -141,7 +154,32 @@ impl Dialer {
         result.boxed().shared()
     }
 
+    /// Like [`start`](Self::start), for a connection that carries no requests.
+    pub(super) fn start_channel(
+        self: &Arc<Self>,
+        store_id: u64,
+    ) -> impl Future<Output = Result<Channel, String>> + use<> {
+        let dialer = self.clone();
+        let task = self
+            .runtime
+            .spawner
+            .spawn(async move { dialer.channel(store_id).await });
+
+        task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string())))
+    }
+
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.pd.cluster_id()
+    }
+
     async fn connect(self: Arc<Self>, store_id: u64) -> Result<Arc<Connection>, String> {
+        let unary = TikvClient::new(self.channel(store_id).await?);
+
+        let batched = BatchStream::open(&unary).map_err(|error| error.to_string())?;
+        Ok(Arc::new(Connection { unary, batched }))
+    }
+
+    async fn channel(&self, store_id: u64) -> Result<Channel, String> {
         let address = self.address_of(store_id).await?;
 
         // A subchannel of its own does not inherit the reconnect backoff of an earlier connection.
@@ -156,10 +194,7 @@ impl Dialer {
         if !becomes_ready(&channel).await {
             return Err(format!("failed to connect to {address}"));
         }
-
-        let unary = TikvClient::new(channel);
-        let batched = BatchStream::open(&unary).map_err(|error| error.to_string())?;
-        Ok(Arc::new(Connection { unary, batched }))
+        Ok(channel)
     }
 
     /// Asks PD at each dial, because a restarted store may have a new address.

@@ -1,0 +1,446 @@
+//! Starts a watch, and turns the changes that its feed collects into events.
+//!
+//! Changes wait in a buffer that is ordered by commit timestamp and key, which also drops those
+//! that a new subscription repeats. When the frontier moves, all up to it are handed out.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+use runtime::{Instant, Runtime, Sleep};
+use txn_types::{KeyRange, TimeStamp};
+
+use super::barrier::WatchBarrier;
+use super::feed::Feed;
+use super::matcher::bytes_of_change;
+use super::options::{Delivery, Start};
+use super::stall::{Finding, Suspect, check_leader, check_locks};
+use super::wire::WatchHeaders;
+use super::{Change, Stall, Watch, WatchEvent, WatchOptions};
+use crate::key_span::successor;
+use crate::keyspace::KeyMode;
+use crate::{Client, Error, KeySpan, Pairs, Result, Scan, Snapshot};
+
+/// The slowest subscriptions are examined once the frontier has stood for this long, and then again
+/// at this interval. A store with many subscriptions resolves them once a second.
+const EXAMINE_INTERVAL: Duration = Duration::from_millis(1500);
+/// The subscriptions that are examined at once.
+const SUSPECTS_MAX: usize = 16;
+/// An examination is given up after this time.
+const EXAMINE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval of [`WatchEvent::Stalled`].
+const STALL_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A page of the snapshot ends after this many pairs or bytes.
+const PAGE_PAIRS: usize = 1024;
+const PAGE_BYTES: usize = 4 << 20;
+
+/// What a watch follows.
+#[derive(Clone)]
+struct Subject {
+    client: Client,
+    mode: KeyMode,
+    /// Request keys.
+    range: KeyRange,
+    headers: WatchHeaders,
+}
+
+impl Subject {
+    fn runtime(&self) -> &Runtime {
+        self.client.router().runtime()
+    }
+
+    fn feed_from(&self, checkpoint: TimeStamp) -> Feed {
+        let Subject {
+            client,
+            mode,
+            range,
+            headers,
+        } = self.clone();
+
+        Feed::new(client, mode, headers, range, checkpoint)
+    }
+
+    /// Returns a new timestamp after which the feed has all changes that a read from now on misses.
+    ///
+    /// A mere timestamp of PD lacks that in two cases. A range deletion with an older timestamp may
+    /// still be running. And a raw write may still take an older timestamp from its store's cache.
+    async fn settled_timestamp(&self) -> Result<TimeStamp> {
+        let mut attempts = self.client.router().attempts();
+
+        loop {
+            let ts = self.client.timestamp().await?;
+            let mut feed = self.feed_from(ts);
+
+            let settled = poll_fn(|cx| {
+                loop {
+                    let is_settled = match self.mode {
+                        KeyMode::Txn => feed.is_initialized(),
+                        KeyMode::Raw => feed.frontier() > ts,
+                    };
+                    if is_settled {
+                        return Poll::Ready(Ok(()));
+                    }
+
+                    std::task::ready!(feed.poll_progress(cx))?;
+                    feed.take_committed();
+                }
+            });
+
+            // A store that hangs must not use up the whole timeout.
+            let time_left = attempts.time_left();
+            let timeout = time_left.min(EXAMINE_INTERVAL * (attempts.failures() + 1));
+            let failure = match self.runtime().timer.timeout(timeout, settled).await {
+                Ok(Ok(())) => return Ok(ts),
+                Ok(Err(Error::Reset { .. })) => "the range is being deleted or ingested",
+                Ok(Err(error)) => return Err(error),
+                Err(_) => "a region of the range does not respond",
+            };
+
+            feed.distrust_routes();
+            attempts
+                .back_off(Error::Unavailable(failure.to_owned()))
+                .await?;
+        }
+    }
+}
+
+pub(super) async fn start(
+    client: Client,
+    mode: KeyMode,
+    span: KeySpan,
+    options: WatchOptions,
+) -> Result<Watch> {
+    options.validate()?;
+
+    let router = client.router_of(mode);
+    if mode == KeyMode::Raw && router.keyspace().id().is_none() {
+        let reason = "a watch of raw keys needs API V2: connect with a keyspace";
+        return Err(Error::Invalid(reason.to_owned()));
+    }
+    let range = router.keyspace().request_range(&span);
+    let range = range.ok_or_else(|| Error::Invalid("the span of a watch is empty".to_owned()))?;
+
+    let (name, hold) = match options.hold.clone() {
+        Some((name, duration)) => (name, Some(duration)),
+        None => (format!("{:016x}", router.runtime().rng.u64()), None),
+    };
+    let subject = Subject {
+        client: client.clone(),
+        mode,
+        range,
+        headers: WatchHeaders {
+            name: format!("watch-{name}"),
+            wants_old_values: options.wants_previous,
+        },
+    };
+
+    let start_ts = match (options.start, mode) {
+        (Start::After(ts), _) => client.snapshot_at(ts).await?.timestamp(),
+        (Start::Now, KeyMode::Txn) => client.timestamp().await?,
+        (Start::Now, KeyMode::Raw) | (Start::Snapshot, _) => subject.settled_timestamp().await?,
+    };
+    let barrier = WatchBarrier::set(&client, subject.headers.name.clone(), hold, start_ts).await?;
+
+    let has_snapshot = options.start == Start::Snapshot;
+    let delivery = options.delivery;
+    let driver = Driver::new(subject, options, barrier, start_ts, span);
+
+    let events = stream::try_unfold(driver, async |mut driver| {
+        let event = driver.next_event().await?;
+        Ok(Some((event, driver)))
+    });
+    Ok(Watch {
+        events: events.boxed(),
+        delivery,
+        position: (!has_snapshot).then_some(start_ts),
+    })
+}
+
+enum Phase {
+    /// These keys of the snapshot are unread.
+    Scanning(KeySpan),
+    /// All pages are out. They count only once the feed has found no range deletion since.
+    Confirming,
+    Following,
+}
+
+/// The examination of the slowest subscriptions.
+enum Examination {
+    /// The next one begins when this ends.
+    Idle(Sleep),
+    Running(BoxFuture<'static, Vec<(Suspect, Finding)>>),
+}
+
+struct Driver {
+    subject: Subject,
+    options: WatchOptions,
+    phase: Phase,
+    /// It subscribes only when it is polled, so after the snapshot.
+    feed: Feed,
+    barrier: WatchBarrier,
+    /// All changes up to here are in `ready`, or have been handed out.
+    position: TimeStamp,
+    /// When the position has last advanced.
+    advanced_at: Instant,
+    /// When a stall may next be reported.
+    report_at: Instant,
+    examination: Examination,
+    buffer: BTreeMap<(TimeStamp, Vec<u8>), Change>,
+    buffer_bytes: usize,
+    ready: VecDeque<WatchEvent>,
+}
+
+impl Driver {
+    fn new(
+        subject: Subject,
+        options: WatchOptions,
+        barrier: WatchBarrier,
+        position: TimeStamp,
+        span: KeySpan,
+    ) -> Driver {
+        let runtime = subject.runtime();
+        let now = runtime.clock.now();
+
+        Driver {
+            phase: match options.start {
+                Start::Snapshot => Phase::Scanning(span),
+                Start::Now | Start::After(_) => Phase::Following,
+            },
+            feed: subject.feed_from(position),
+            barrier,
+            position,
+            advanced_at: now,
+            report_at: now + STALL_REPORT_INTERVAL,
+            examination: Examination::Idle(runtime.timer.sleep(EXAMINE_INTERVAL)),
+            buffer: BTreeMap::new(),
+            buffer_bytes: 0,
+            ready: VecDeque::new(),
+            subject,
+            options,
+        }
+    }
+
+    async fn next_event(&mut self) -> Result<WatchEvent> {
+        loop {
+            if let Some(event) = self.ready.pop_front() {
+                return Ok(event);
+            }
+
+            // The caller asks for more, so it is done with all changes up to the position.
+            self.barrier.advance(self.position);
+
+            match &self.phase {
+                Phase::Scanning(unread) => self.read_page(unread.clone()).await?,
+                Phase::Confirming | Phase::Following => {
+                    poll_fn(|cx| self.poll_progress(cx)).await?;
+                    self.collect()?;
+                }
+            }
+        }
+    }
+
+    async fn read_page(&mut self, mut unread: KeySpan) -> Result<()> {
+        let client = &self.subject.client;
+        let snapshot = Snapshot::new(client.clone(), self.position);
+        let raw = client.raw();
+
+        let scan = Scan::from(unread.clone()).limit(PAGE_PAIRS).bypass_cache();
+        let mut found: Pairs<'_> = match self.subject.mode {
+            KeyMode::Txn => snapshot.scan(scan),
+            KeyMode::Raw => raw.scan(scan),
+        };
+
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
+        while bytes < PAGE_BYTES
+            && let Some((key, value)) = found.try_next().await?
+        {
+            bytes += key.len() + value.len();
+            pairs.push((key, value));
+        }
+
+        let is_full = pairs.len() == PAGE_PAIRS || bytes >= PAGE_BYTES;
+        self.phase = match pairs.last() {
+            Some((last_key, _)) if is_full => {
+                unread.start = successor(last_key);
+                Phase::Scanning(unread)
+            }
+            _ => Phase::Confirming,
+        };
+
+        if !pairs.is_empty() {
+            let ts = self.position;
+            self.ready.push_back(WatchEvent::Snapshot { ts, pairs });
+        }
+        self.note_progress();
+        Ok(())
+    }
+
+    fn note_progress(&mut self) {
+        self.advanced_at = self.subject.runtime().clock.now();
+        self.report_at = self.advanced_at + STALL_REPORT_INTERVAL;
+    }
+
+    fn poll_progress(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        let has_examined = self.poll_examination(cx).is_ready();
+
+        match self.feed.poll_progress(cx) {
+            Poll::Pending if has_examined => Poll::Ready(Ok(())),
+            progress => progress,
+        }
+    }
+
+    /// Moves the feed's new changes to the buffer, and the complete ones on to `ready`.
+    fn collect(&mut self) -> Result<()> {
+        let keyspace = self.subject.client.router_of(self.subject.mode).keyspace();
+
+        for (commit_ts, mut change) in self.feed.take_committed() {
+            change.key = keyspace.user_key(change.key);
+            self.buffer_bytes += bytes_of_change(&change);
+
+            if let Some(repeated) = self.buffer.insert((commit_ts, change.key.clone()), change) {
+                self.buffer_bytes -= bytes_of_change(&repeated);
+            }
+        }
+
+        let frontier = self.feed.frontier();
+        let has_advanced = frontier > self.position;
+        if has_advanced && matches!(self.phase, Phase::Confirming) {
+            self.phase = Phase::Following;
+            self.ready
+                .push_back(WatchEvent::Resolved { ts: self.position });
+        }
+
+        match (&self.phase, self.options.delivery) {
+            (Phase::Following, Delivery::Early) => self.release_up_to(TimeStamp::max()),
+            _ => self.release_up_to(frontier),
+        }
+        if has_advanced {
+            self.position = frontier;
+            self.ready.push_back(WatchEvent::Resolved { ts: frontier });
+            self.note_progress();
+        }
+
+        let limit_bytes = self.options.buffer_bytes;
+        match self.buffer_bytes + self.feed.unmatched_bytes() > limit_bytes {
+            // What is complete is delivered first.
+            true if self.ready.is_empty() => Err(Error::Backlog { limit_bytes }),
+            _ => Ok(()),
+        }
+    }
+
+    fn release_up_to(&mut self, ts: TimeStamp) {
+        while let Some(first) = self.buffer.first_entry()
+            && first.key().0 <= ts
+        {
+            let ((ts, _), change) = first.remove_entry();
+            self.buffer_bytes -= bytes_of_change(&change);
+
+            match self.ready.back_mut() {
+                Some(WatchEvent::Changes { commit_ts, changes }) if *commit_ts == ts => {
+                    changes.push(change);
+                }
+                _ => self.ready.push_back(WatchEvent::Changes {
+                    commit_ts: ts,
+                    changes: vec![change],
+                }),
+            }
+        }
+    }
+
+    fn poll_examination(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let runtime = self.subject.runtime().clone();
+
+        match &mut self.examination {
+            Examination::Idle(pause) => {
+                std::task::ready!(pause.poll_unpin(cx));
+
+                let due_at = self.advanced_at + EXAMINE_INTERVAL;
+                self.examination = match runtime.clock.now() < due_at {
+                    true => Examination::Idle(runtime.timer.sleep_until(due_at)),
+                    false => self.examine(),
+                };
+            }
+            Examination::Running(findings) => {
+                let findings = std::task::ready!(findings.poll_unpin(cx));
+                self.act_on(findings);
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn examine(&self) -> Examination {
+        // Regions that are far ahead of the frontier are not to blame.
+        let physical = self.position.physical() + EXAMINE_INTERVAL.as_millis() as u64;
+        let suspects = self
+            .feed
+            .suspects(TimeStamp::compose(physical, 0), SUSPECTS_MAX);
+
+        let examine_one = |suspect| {
+            let subject = self.subject.clone();
+
+            async move {
+                let client = &subject.client;
+                let finding = async {
+                    match (check_leader(client, &suspect).await, subject.mode) {
+                        (Finding::Nothing, KeyMode::Txn) => check_locks(client, &suspect).await,
+                        (finding, _) => Ok(finding),
+                    }
+                };
+
+                // After a failure the next examination tries again.
+                let finding = subject
+                    .runtime()
+                    .timer
+                    .timeout(EXAMINE_TIMEOUT, finding)
+                    .await;
+                (
+                    suspect,
+                    finding
+                        .ok()
+                        .and_then(Result::ok)
+                        .unwrap_or(Finding::Nothing),
+                )
+            }
+        };
+        Examination::Running(join_all(suspects.into_iter().map(examine_one)).boxed())
+    }
+
+    fn act_on(&mut self, findings: Vec<(Suspect, Finding)>) {
+        let runtime = self.subject.runtime().clone();
+        let keyspace = self.subject.client.keyspace();
+
+        let mut pause = EXAMINE_INTERVAL;
+        let mut stall = Stall {
+            position: self.position,
+            region_id: None,
+            lock: None,
+        };
+
+        for (suspect, finding) in findings {
+            let is_slowest = suspect.resolved_ts <= self.position && stall.lock.is_none();
+            if is_slowest {
+                stall.region_id = Some(suspect.route.region.get_id());
+            }
+
+            match finding {
+                Finding::LeaderLeft { store_id } => self.feed.close_stream(store_id),
+                Finding::LocksResolved => pause = Duration::ZERO,
+                Finding::Locked(lock) if is_slowest => {
+                    stall.lock = Some((keyspace.user_key(lock.key), lock.lock_version.into()));
+                }
+                Finding::Locked(_) | Finding::Nothing => {}
+            }
+        }
+
+        if runtime.clock.now() >= self.report_at {
+            self.report_at = runtime.clock.now() + STALL_REPORT_INTERVAL;
+            self.ready.push_back(WatchEvent::Stalled(stall));
+        }
+        self.examination = Examination::Idle(runtime.timer.sleep(pause));
+    }
+}
