@@ -4,6 +4,8 @@
 mod digest;
 mod discard;
 pub mod extension;
+#[doc(hidden)]
+pub mod feeds;
 mod keyspaces;
 pub mod last_backup;
 mod probe;

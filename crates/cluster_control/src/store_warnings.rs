@@ -6,6 +6,8 @@ use kvproto::pdpb::StoreStats;
 use protobuf::Message as _;
 use serde::{Deserialize, Serialize};
 
+use crate::feeds::FeedStatus;
+
 /// A field that kvproto does not define. The one of [`crate::extension`] is taken in this message.
 const FIELD: u32 = 20_170;
 
@@ -21,6 +23,9 @@ pub struct StoreWarnings {
     pub stuck_replicas: BTreeSet<u64>,
     /// The sources of the merges that stay prepared, each with its target.
     pub prepared_merges: BTreeMap<u64, u64>,
+    /// The slowest consumers of this store's changes, the slowest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub feeds: Vec<FeedStatus>,
 }
 
 impl StoreWarnings {

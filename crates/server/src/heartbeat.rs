@@ -9,11 +9,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
+use cluster_control::feeds::FeedStatus;
 use cluster_control::store_warnings::StoreWarnings;
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;
@@ -81,6 +82,12 @@ impl Intervals {
     }
 }
 
+/// Lists the consumers of a store's changes, once the store serves any.
+pub(crate) type FeedReports = Arc<OnceLock<Box<dyn Fn() -> Vec<FeedStatus> + Send + Sync>>>;
+
+/// A heartbeat names this many consumers, the slowest ones.
+const REPORTED_FEEDS_MAX: usize = 32;
+
 /// The state shared by the three loops.
 pub(crate) struct Heartbeats<N> {
     /// The id of this store.
@@ -110,6 +117,8 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) leaving: Shutdown,
     /// What the store has registered. It registers again with a PD that has lost its data.
     pub(crate) registered: Option<metapb::Store>,
+    /// The consumers of the store's changes.
+    pub(crate) feed_reports: FeedReports,
     /// Makes all leaders send a region heartbeat at once.
     pub(crate) resend_regions: Notify,
 }
@@ -258,7 +267,15 @@ impl<N: NodeEngine> Heartbeats<N> {
         let meta = self.regions.store_meta();
         let stalls = meta.map(|meta| meta.stall_report()).unwrap_or_default();
 
+        let mut feeds = self
+            .feed_reports
+            .get()
+            .map(|report| report())
+            .unwrap_or_default();
+        feeds.truncate(REPORTED_FEEDS_MAX);
+
         StoreWarnings {
+            feeds,
             certificate_expires_at: self.security.certificate_expires_at(),
             // If the engine cannot be read, the heartbeat still reports these regions as damaged.
             regions_with_lost_writes: lost_writes.unwrap_or_default(),

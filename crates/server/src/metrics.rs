@@ -148,6 +148,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
         raft_log_engine::metrics::all(),
         raft_transport::metrics::all(),
         raftkv::metrics::all(),
+        change_feed::internal::metrics(),
         storage::metrics::all(),
         gc::metrics::all(),
         service::metrics::all(),

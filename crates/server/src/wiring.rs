@@ -54,6 +54,7 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             shutdown: shutdown.clone(),
             leaving: shutdown.clone(),
             registered: None,
+            feed_reports: Arc::default(),
             security: security::Security::disabled(),
             resend_regions: Notify::new(),
         };

@@ -22,6 +22,7 @@ const RESERVED: &[Reserved] = &[
             "backup",
             "bench",
             "bulk",
+            "cdc",
             "chaos",
             "client",
             "cluster_control",

@@ -10,7 +10,7 @@ use online_config::{OnlineConfig, ReadableSize};
 use serde::{Deserialize, Serialize};
 
 use super::sections::within;
-use super::{Problem, StorageConfig};
+use super::{CdcConfig, Problem, StorageConfig};
 
 /// Leaves room for the `POST /config` that raises the limit again.
 const STATUS_BODY_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
@@ -47,18 +47,25 @@ pub struct ExtraConfig {
     pub split: ExtraSplitConfig,
     /// More keys of `[rocksdb]`.
     pub rocksdb: ExtraRocksdbConfig,
+    /// The change feed, which TiCDC and watches read.
+    pub cdc: CdcConfig,
 }
 
 /// The keys that `POST /config` can change. Each is applied by the component that subscribed to it.
 impl OnlineConfig for ExtraConfig {
-    const ONLINE_KEYS: &'static [&'static str] =
-        &["server.status-max-body-size", "split.cpu-threshold"];
+    const ONLINE_KEYS: &'static [&'static str] = &[
+        "cdc.min-ts-interval",
+        "cdc.sink-memory-quota",
+        "server.status-max-body-size",
+        "split.cpu-threshold",
+    ];
 }
 
 impl ExtraConfig {
     pub(super) fn validate(&self, storage: &StorageConfig, problems: &mut Vec<Problem>) {
         self.server.validate(problems);
         self.split.validate(problems);
+        self.cdc.validate(problems);
         self.rocksdb.validate(storage, problems);
     }
 }

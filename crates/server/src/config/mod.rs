@@ -8,6 +8,7 @@
 //! [`NodeConfig`] reads both from one file.
 
 mod backup;
+mod change_feed;
 mod extra;
 mod file;
 mod info;
@@ -29,6 +30,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::backup::{BackupConfig, ImportConfig};
+pub use self::change_feed::CdcConfig;
 pub use self::extra::{ExtraConfig, ExtraRocksdbConfig, ExtraServerConfig, ExtraSplitConfig};
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;

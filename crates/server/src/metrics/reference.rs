@@ -69,6 +69,14 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         "request units",
         Upstream::Pd,
     ),
+    ("tikv_cdc_captured_region_total", "regions", Upstream::Tikv),
+    (
+        "tikv_cdc_min_resolved_ts_lag",
+        "milliseconds",
+        Upstream::Tikv,
+    ),
+    ("tikv_cdc_min_resolved_ts_region", "id", Upstream::Tikv),
+    ("tikv_cdc_sink_memory_bytes", "bytes", Upstream::Tikv),
     (
         "tikv_coprocessor_request_duration_seconds",
         "seconds",

@@ -9,6 +9,7 @@
 //! `server.graceful-shutdown-timeout` bounds the wait for the leader transfers and then the wait
 //! for requests.
 
+mod change_feeds;
 mod services;
 
 use std::sync::Arc;
@@ -49,7 +50,7 @@ use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
 use crate::gc::{GarbageCollection, load_safe_point};
 use crate::grpc_threads::GrpcThreads;
-use crate::heartbeat::{Heartbeats, Intervals, first_max_ts_limit, store_description};
+use crate::heartbeat::{FeedReports, Heartbeats, Intervals, first_max_ts_limit, store_description};
 use crate::load_split;
 use crate::net::{self, Reservation};
 use crate::node_engine::{EngineContext, NodeEngine};
@@ -83,6 +84,7 @@ pub(super) struct Components {
     cluster_file: Option<JoinHandle<()>>,
     pd_client: Option<RpcClient>,
     heartbeats: Option<(ShutdownTrigger, Shutdown)>,
+    feed_reports: FeedReports,
     gc: Option<GarbageCollection>,
     server: Option<Server>,
     peer_port: Option<PeerPort>,
@@ -117,6 +119,7 @@ impl Components {
             cluster_file: None,
             pd_client: None,
             heartbeats: None,
+            feed_reports: FeedReports::default(),
             gc: None,
             server: None,
             peer_port: None,
@@ -564,6 +567,7 @@ impl Components {
         let heartbeats = Heartbeats {
             store_id: store.get_id(),
             registered: Some(store),
+            feed_reports: self.feed_reports.clone(),
             security: self.security.clone(),
             resend_regions: tokio::sync::Notify::new(),
             regions: regions.clone(),

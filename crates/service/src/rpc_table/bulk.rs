@@ -1,4 +1,5 @@
-//! The coverage tables of the services for imports and backups, which other crates implement.
+//! The coverage tables of the services for imports, backups and change feeds, which
+//! other crates implement.
 //!
 //! Names and shapes come from the schema. An integration test calls every row on a real server.
 
@@ -32,6 +33,14 @@ const BACKUP: &[Served] = &[(
     "to a directory, S3, GCS or Azure; see [backup.md](../operate/backup.md)",
 )];
 
+const CHANGE_DATA: &[Served] = &[
+    ("EventFeed", "for TiCDC and [watches](../programs/watch.md)"),
+    (
+        "EventFeedV2",
+        "the same, with the feature `stream-multiplexing`",
+    ),
+];
+
 /// Returns a section of the coverage page for each service.
 pub(super) fn coverage() -> String {
     let schema = FileDescriptorSet::parse_from_bytes(kvproto::FILE_DESCRIPTOR_SET)
@@ -44,6 +53,7 @@ pub(super) fn coverage() -> String {
             match name.as_str() {
                 "import_sstpb.ImportSST" => text += &section(&name, service, IMPORT_SST),
                 "backup.Backup" => text += &section(&name, service, BACKUP),
+                "cdcpb.ChangeData" => text += &section(&name, service, CHANGE_DATA),
                 _ => {}
             }
         }

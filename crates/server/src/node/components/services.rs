@@ -60,6 +60,7 @@ impl Components {
             &shutdown,
         );
         services.extend(bulk_services.into_iter().flatten());
+        services.extend(self.change_feed_services(config, &storage_builder, &causal_ts)?);
         self.collect_garbage::<N, F>(config, &storage_builder)?;
         let regions = storage_builder.regions.clone();
         let pd = storage_builder.pd.clone();

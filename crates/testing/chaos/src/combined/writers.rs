@@ -118,6 +118,8 @@ mod tests {
         "AddForcePartitionRange",
         "RemoveForcePartitionRange",
         "SetDownloadSpeedLimit",
+        "EventFeed",
+        "EventFeedV2",
     ];
 
     #[test]

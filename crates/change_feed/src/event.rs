@@ -1,0 +1,198 @@
+//! What a consumer asks for, and what it gets. All keys are encoded, without the data prefix.
+
+use std::sync::Arc;
+
+use concurrency_manager::BelowSafePoint;
+use engine_traits::Cf;
+use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest};
+use raftkv::internal::Unobservable;
+use txn_types::{KeyRange, Lock, TimeStamp, Write};
+
+use crate::gap_log::Gap;
+
+/// The flag in a command's header that marks a commit without earlier locks.
+const ONE_PC_FLAG: u64 = 1;
+
+/// Names a subscription within its subscriber. It is never used again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SubscriptionId(pub(crate) u64);
+
+/// The kinds of keys that a subscription follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyKinds {
+    /// The keys of transactions.
+    Transactional,
+    /// The raw keys of API V2.
+    Raw,
+    /// Both, as far as the store has them.
+    All,
+}
+
+impl KeyKinds {
+    pub(crate) fn has_transactional(self) -> bool {
+        self != KeyKinds::Raw
+    }
+
+    pub(crate) fn has_raw(self) -> bool {
+        self != KeyKinds::Transactional
+    }
+}
+
+/// Whether a consumer wants to know of range deletions and ingests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gaps {
+    /// It gets [`Event::Gap`].
+    Reported,
+    /// It learns of them in another way, as TiCDC does from DDL jobs.
+    Ignored,
+}
+
+/// A request for the changes of one region.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The region.
+    pub region_id: u64,
+    /// The version of its epoch.
+    pub version: u64,
+    /// The keys to follow. Those outside the region are ignored.
+    pub range: KeyRange,
+    /// The scan finds the commits above this timestamp.
+    pub checkpoint: TimeStamp,
+    /// The kinds of keys to follow.
+    pub kinds: KeyKinds,
+}
+
+/// What has happened to a subscription.
+#[derive(Debug)]
+pub enum Event {
+    /// A part of the incremental scan. All locks come before the first [`Event::Applied`], but the
+    /// versions may come after it.
+    Scanned(Vec<Scanned>),
+    /// A command that was applied after the scan's snapshot. It may have keys outside the range.
+    Applied(Arc<RaftCmdRequest>),
+    /// The scan is complete. Resolved timestamps come only after this.
+    Initialized,
+    /// A range deletion or an ingest has changed the range, or is about to.
+    Gap {
+        /// The part of it that lies in the subscription.
+        gap: Gap,
+        /// The changes up to this timestamp are complete nevertheless.
+        complete_until: TimeStamp,
+    },
+    /// No commit at or below this timestamp follows. It never decreases.
+    Resolved(TimeStamp),
+    /// The last event.
+    Ended(End),
+}
+
+/// An entry that the incremental scan has found.
+#[derive(Debug)]
+pub enum Scanned {
+    /// A `Put` or `Delete` lock of any age.
+    Lock {
+        /// The key.
+        key: Vec<u8>,
+        /// The lock.
+        lock: Box<Lock>,
+        /// Its value in the default column family, if it has one there.
+        long_value: Option<Vec<u8>>,
+    },
+    /// A `Put` or `Delete` record above the checkpoint.
+    Commit {
+        /// The key, without a timestamp.
+        key: Vec<u8>,
+        /// The timestamp of the record.
+        commit_ts: TimeStamp,
+        /// The record.
+        write: Write,
+        /// Its value in the default column family, if it has one there.
+        long_value: Option<Vec<u8>>,
+    },
+    /// A version of a raw key above the checkpoint. The newest version of a key comes first.
+    Raw {
+        /// The key, without a timestamp.
+        key: Vec<u8>,
+        /// The timestamp of the version.
+        ts: TimeStamp,
+        /// The value as it is stored, with its flags.
+        stored: Vec<u8>,
+    },
+}
+
+/// Why a subscription has ended.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum End {
+    /// The region has changed or moved.
+    #[error("the region has changed or moved")]
+    Region(Unobservable),
+    /// The consumer has used up its share of the memory quota.
+    #[error("the consumer has exceeded its share of cdc.sink-memory-quota")]
+    Congested,
+    /// Too many subscriptions wait for their scan.
+    #[error("too many subscriptions wait for their incremental scan")]
+    Busy,
+    /// GC may have removed versions that the consumer needs.
+    #[error(transparent)]
+    Compacted(#[from] BelowSafePoint),
+    /// The checkpoint is a timestamp that PD cannot have allocated yet, as far as the store knows.
+    #[error("the checkpoint is in the future")]
+    CheckpointInFuture,
+    /// The data cannot be read.
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+impl End {
+    pub(crate) fn unreadable(error: impl ToString) -> End {
+        End::Unreadable(error.to_string())
+    }
+}
+
+/// A put or a delete of one key in an applied command.
+#[derive(Clone, Copy, Debug)]
+pub struct Mutation<'a> {
+    /// The column family.
+    pub cf: Cf,
+    /// The key. It ends in a timestamp, except for a lock or a raw key of API V1.
+    pub key: &'a [u8],
+    /// `None` for a delete.
+    pub value: Option<&'a [u8]>,
+}
+
+/// Returns the puts and deletes of a command, in order.
+pub fn puts_and_deletes(command: &RaftCmdRequest) -> impl Iterator<Item = Mutation<'_>> {
+    command.get_requests().iter().filter_map(|request| {
+        let put = request.get_put();
+        let delete = request.get_delete();
+
+        let (cf_name, key, value) = match request.get_cmd_type() {
+            CmdType::Put => (put.get_cf(), put.get_key(), Some(put.get_value())),
+            CmdType::Delete => (delete.get_cf(), delete.get_key(), None),
+            _ => return None,
+        };
+
+        // The default column family may have the empty name.
+        let cf = Cf::DATA.into_iter().find(|cf| cf.name() == cf_name);
+        let cf = cf.unwrap_or(Cf::Default);
+        Some(Mutation { cf, key, value })
+    })
+}
+
+/// Returns whether a command commits without earlier locks, as 1PC and a flashback do.
+#[must_use]
+pub fn is_one_pc(command: &RaftCmdRequest) -> bool {
+    command.get_header().get_flags() & ONE_PC_FLAG != 0
+}
+
+/// Returns whether a command deletes a range of locks that overlaps `range`.
+pub(crate) fn deletes_locks_in(command: &RaftCmdRequest, range: &KeyRange) -> bool {
+    command.get_requests().iter().any(|request| {
+        let deletion = request.get_delete_range();
+        if deletion.get_cf() != Cf::Lock.name() {
+            return false;
+        }
+
+        let deleted = KeyRange::new(deletion.get_start_key(), deletion.get_end_key());
+        deleted.intersection(range).is_some()
+    })
+}

@@ -1,0 +1,206 @@
+//! What the consumers of a store share: the engine, the memory quota, the gaps and the reports.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use api_version::ApiVersion;
+use cluster_control::feeds::{FeedKind, FeedStatus};
+use concurrency_manager::ConcurrencyManager;
+use engine_traits::KvEngine;
+use parking_lot::Mutex;
+use pd_client::PdClient;
+use raftkv::RaftEngine;
+use raftkv::internal::set_gap_announcer;
+use runtime::{Instant, JoinHandle, Runtime};
+use storage::CausalTs;
+use txn_types::TimeStamp;
+
+use crate::event::Gaps;
+use crate::gap_log::{Gap, GapLog};
+use crate::gaps::StoreGaps;
+use crate::inbox::Inbox;
+use crate::memory::{Account, Quota};
+use crate::metrics;
+use crate::round::{self, Closed};
+use crate::subscriber::Subscriber;
+
+/// The arguments of [`Hub::new`].
+pub struct HubParts<E: KvEngine> {
+    /// The store's regions. The engine must have been started with `concurrency`.
+    pub engine: RaftEngine<E>,
+    /// The `max_ts`, the memory locks and the GC safe point of the store.
+    pub concurrency: ConcurrencyManager,
+    /// The API version of the store.
+    pub api_version: ApiVersion,
+    /// The source of versions for raw writes, under API V2.
+    pub causal_ts: Option<CausalTs>,
+    /// Allocates timestamps.
+    pub pd: Arc<dyn PdClient>,
+    /// Records range deletions and ingests.
+    pub gap_log: Arc<dyn GapLog>,
+    /// Timers and background tasks.
+    pub runtime: Runtime,
+}
+
+/// The settings that may change online.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The memory for the queued commands and tracked locks of all consumers.
+    pub memory_bytes: usize,
+    /// The shortest time between two resolved timestamps.
+    pub round_interval: Duration,
+}
+
+/// A consumer, for as long as it exists.
+struct Consumer {
+    status: Weak<Mutex<FeedStatus>>,
+    account: Weak<Account>,
+}
+
+struct Shared<E: KvEngine> {
+    parts: HubParts<E>,
+    limits: Mutex<Limits>,
+    quota: Arc<Quota>,
+    gaps: Arc<StoreGaps>,
+    consumers: Mutex<Vec<Consumer>>,
+}
+
+/// The source of subscriptions of a store. Clones share their state.
+#[derive(Clone)]
+pub struct Hub<E: KvEngine>(Arc<Shared<E>>);
+
+impl<E: KvEngine> Hub<E> {
+    /// Creates the hub of a store. From now on, the store records its range deletions and ingests.
+    pub fn new(parts: HubParts<E>, limits: Limits) -> Self {
+        let gaps = Arc::new(StoreGaps::new(
+            parts.gap_log.clone(),
+            parts.pd.clone(),
+            parts.concurrency.safe_point().clone(),
+            parts.api_version,
+            parts.runtime.clone(),
+        ));
+        set_gap_announcer(&parts.engine, gaps.clone());
+
+        let hub = Hub(Arc::new(Shared {
+            parts,
+            limits: Mutex::new(limits),
+            quota: Arc::default(),
+            gaps,
+            consumers: Mutex::default(),
+        }));
+        hub.set_limits(limits);
+        hub
+    }
+
+    /// Changes the settings.
+    pub fn set_limits(&self, limits: Limits) {
+        *self.0.limits.lock() = limits;
+        self.0.quota.set_limit(limits.memory_bytes);
+    }
+
+    /// Returns the arguments of [`Hub::new`].
+    #[must_use]
+    pub fn parts(&self) -> &HubParts<E> {
+        &self.0.parts
+    }
+
+    /// Returns whether raw keys have versions, so that they can be followed.
+    #[must_use]
+    pub fn has_versioned_raw_keys(&self) -> bool {
+        self.parts().api_version == ApiVersion::V2
+    }
+
+    /// Adds a consumer, which reports show under `name`. A command may wait for `linger`, so that
+    /// it is handled together with later ones.
+    pub fn subscriber(
+        &self,
+        kind: FeedKind,
+        name: String,
+        gaps: Gaps,
+        linger: Duration,
+    ) -> Subscriber<E> {
+        let account = Account::open(&self.0.quota);
+        let status = Arc::new(Mutex::new(FeedStatus {
+            kind,
+            name,
+            ..FeedStatus::default()
+        }));
+
+        let mut consumers = self.0.consumers.lock();
+        consumers.retain(|consumer| consumer.status.strong_count() > 0);
+        consumers.push(Consumer {
+            status: Arc::downgrade(&status),
+            account: Arc::downgrade(&account),
+        });
+        drop(consumers);
+
+        let inbox = Arc::new(Inbox::new(account));
+        if gaps == Gaps::Reported {
+            self.0.gaps.report_to(&inbox);
+        }
+        Subscriber::new(self.clone(), inbox, status, gaps, linger)
+    }
+
+    /// Returns the consumers that have subscriptions, the slowest first, and updates the metrics.
+    pub fn report(&self) -> Vec<FeedStatus> {
+        let consumers = self.0.consumers.lock();
+        let status_of = |consumer: &Consumer| {
+            let mut status = consumer.status.upgrade()?.lock().clone();
+            status.memory_bytes = consumer.account.upgrade()?.used_bytes();
+            (status.regions > 0).then_some(status)
+        };
+        let mut feeds = Vec::from_iter(consumers.iter().filter_map(status_of));
+        drop(consumers);
+
+        let now_ms = self.parts().runtime.clock.unix_millis();
+        feeds.sort_by_key(|feed| feed.resolved_ts);
+        metrics::update(&feeds, self.memory_bytes(), now_ms);
+        feeds
+    }
+
+    /// Returns the memory that all consumers use.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.0.quota.used_bytes()
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.parts().runtime.clock.now()
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        *self.0.limits.lock()
+    }
+
+    pub(crate) fn gaps(&self) -> &StoreGaps {
+        &self.0.gaps
+    }
+
+    // The calls to PD below are tasks of their own. A consumer may stop polling at any time, and a
+    // call that is left halfway could hold up the store's other calls.
+
+    pub(crate) fn close(&self) -> JoinHandle<Option<Closed>> {
+        let parts = self.parts();
+        let pd = parts.pd.clone();
+        let concurrency = parts.concurrency.clone();
+        let causal_ts = parts.causal_ts.clone();
+
+        let close = async move { round::close(&*pd, &concurrency, causal_ts.as_ref()).await };
+        parts.runtime.spawner.spawn(close)
+    }
+
+    pub(crate) fn read_gap_log(&self, after: TimeStamp) -> JoinHandle<Vec<Gap>> {
+        let gaps = self.0.gaps.clone();
+
+        let read = async move { gaps.recorded_after(after).await };
+        self.parts().runtime.spawner.spawn(read)
+    }
+
+    /// Asks PD whether the limit of `max_ts` is merely stale, for the consumer's next attempt.
+    pub(crate) fn renew_max_ts_limit(&self, ts: TimeStamp) {
+        let concurrency = self.parts().concurrency.clone();
+
+        let renew = async move { concurrency.renew_limit_for(ts).await };
+        drop(self.parts().runtime.spawner.spawn(renew));
+    }
+}

@@ -1,0 +1,153 @@
+//! The `Put` and `Delete` locks in the range of one subscription, by their full keys.
+//!
+//! It follows the lock column family alone: a put of such a lock tracks its key, and any other put
+//! or a delete untracks it. So it needs no knowledge of how a transaction ends.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use txn_types::{Lock, LockType, LockValue, TimeStamp};
+
+use crate::event::End;
+use crate::memory::{Account, Charge};
+
+/// The memory of a tracked lock besides its key, with the spare capacity of the map.
+const LOCK_OVERHEAD_BYTES: usize = 96;
+/// A larger map is freed when it becomes empty.
+const IDLE_CAPACITY_MAX: usize = 1024;
+
+/// Returns the lock in a value of the lock column family, if it announces a new version.
+pub(crate) fn writing_lock(value: &[u8]) -> Result<Option<Lock>, End> {
+    if LockValue::is_shared(value) {
+        return Ok(None);
+    }
+
+    let lock = Lock::parse(value).map_err(End::unreadable)?;
+    Ok(matches!(lock.lock_type, LockType::Put | LockType::Delete).then_some(lock))
+}
+
+/// The locks of one transaction.
+struct TxnLocks {
+    count: usize,
+    /// The first key that it has locked here, for reports.
+    first_key: Arc<[u8]>,
+}
+
+pub(crate) struct LockTracker {
+    start_ts_by_key: HashMap<Arc<[u8]>, TimeStamp>,
+    transactions: BTreeMap<TimeStamp, TxnLocks>,
+    charge: Charge,
+}
+
+impl LockTracker {
+    pub(crate) fn new(account: &Arc<Account>) -> LockTracker {
+        LockTracker {
+            start_ts_by_key: HashMap::new(),
+            transactions: BTreeMap::new(),
+            charge: Charge::empty(account),
+        }
+    }
+
+    /// Records that `key` is locked by a transaction, in place of any earlier lock.
+    pub(crate) fn track(&mut self, key: &[u8], start_ts: TimeStamp) -> Result<(), End> {
+        self.untrack(key);
+
+        let charged = self.charge.grow(key.len() + LOCK_OVERHEAD_BYTES);
+        charged.map_err(|_| End::Congested)?;
+
+        let key: Arc<[u8]> = key.into();
+        let transaction = self
+            .transactions
+            .entry(start_ts)
+            .or_insert_with(|| TxnLocks {
+                count: 0,
+                first_key: key.clone(),
+            });
+        transaction.count += 1;
+        self.start_ts_by_key.insert(key, start_ts);
+        Ok(())
+    }
+
+    pub(crate) fn untrack(&mut self, key: &[u8]) {
+        let Some(start_ts) = self.start_ts_by_key.remove(key) else {
+            return;
+        };
+        self.charge.shrink(key.len() + LOCK_OVERHEAD_BYTES);
+
+        let transaction = self.transactions.get_mut(&start_ts);
+        let transaction = transaction.expect("each tracked lock is counted");
+        transaction.count -= 1;
+        if transaction.count == 0 {
+            self.transactions.remove(&start_ts);
+        }
+
+        if self.transactions.is_empty() && self.start_ts_by_key.capacity() > IDLE_CAPACITY_MAX {
+            self.start_ts_by_key = HashMap::new();
+        }
+    }
+
+    /// Returns the start timestamp of the oldest transaction, and a key that it has locked.
+    pub(crate) fn oldest(&self) -> Option<(TimeStamp, &[u8])> {
+        let (start_ts, transaction) = self.transactions.first_key_value()?;
+        Some((*start_ts, &transaction.first_key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::Quota;
+
+    fn tracker_within(bytes: usize) -> (LockTracker, Arc<Quota>) {
+        let quota = Arc::new(Quota::default());
+        quota.set_limit(bytes);
+        (LockTracker::new(&Account::open(&quota)), quota)
+    }
+
+    fn oldest(tracker: &LockTracker) -> Option<u64> {
+        tracker.oldest().map(|(start_ts, _)| start_ts.into_inner())
+    }
+
+    #[test]
+    fn transaction_counts_until_its_last_lock_is_gone() {
+        let (mut tracker, quota) = tracker_within(1 << 20);
+        tracker.track(b"a", 5.into()).unwrap();
+        tracker.track(b"a", 5.into()).unwrap();
+        tracker.track(b"b", 5.into()).unwrap();
+        tracker.track(b"c", 7.into()).unwrap();
+
+        tracker.untrack(b"a");
+        tracker.untrack(b"never locked");
+        assert_eq!(oldest(&tracker), Some(5));
+
+        // Another transaction's lock replaces the last one.
+        tracker.track(b"b", 9.into()).unwrap();
+        assert_eq!(oldest(&tracker), Some(7));
+
+        tracker.untrack(b"b");
+        tracker.untrack(b"c");
+        assert_eq!(oldest(&tracker), None);
+        assert_eq!(quota.used_bytes(), 0);
+    }
+
+    #[test]
+    fn lock_beyond_the_quota_is_congestion() {
+        let (mut tracker, _quota) = tracker_within(4 * (LOCK_OVERHEAD_BYTES + 1));
+
+        assert_eq!(tracker.track(b"a", 5.into()), Ok(()));
+        assert_eq!(tracker.track(b"b", 5.into()), Err(End::Congested));
+    }
+
+    #[test]
+    fn only_locks_that_write_count() {
+        let counts = |lock_type| {
+            let lock = Lock::new(lock_type, b"primary".to_vec(), 7.into(), 1);
+            writing_lock(&lock.to_bytes()).unwrap().is_some()
+        };
+
+        assert!(counts(LockType::Put));
+        assert!(counts(LockType::Delete));
+        assert!(!counts(LockType::Lock));
+        assert!(!counts(LockType::Pessimistic));
+    }
+}

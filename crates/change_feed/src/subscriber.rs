@@ -1,0 +1,536 @@
+//! All subscriptions of one consumer, as a state machine that the consumer's own task drives.
+//!
+//! Nothing happens between two steps except that the inbox fills. So a consumer that is blocked
+//! holds up nobody else, and its scans wait for it. Each step does a bounded amount of work.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use cluster_control::feeds::{FeedStatus, HoldingLock};
+use engine_traits::KvEngine;
+use fail::fail_point;
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+use raftkv::internal::{Unobservable, confirm_leader, observe, read_observed};
+use runtime::{Instant, JoinHandle, Sleep};
+use txn_types::{Key, TimeStamp};
+
+use crate::event::{End, Event, Gaps, KeyKinds, Request, SubscriptionId};
+use crate::gap_log::Gap;
+use crate::hub::Hub;
+use crate::inbox::{Inbox, Item, Listener, Sequence};
+use crate::old_values::OldValues;
+use crate::round::Closed;
+use crate::subscription::{Phase, Subscription};
+
+/// A step takes about this many bytes from the inbox.
+const STEP_BYTES: usize = 1 << 20;
+/// The scans that take turns. Each pins a snapshot.
+const SCANS_MAX: usize = 4;
+/// Further subscriptions are rejected while this many wait for their scan.
+const WAITING_MAX: usize = 10_000;
+/// The pause before a subscription asks again for a leader that had no lease.
+const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// A round costs time for each subscription, so each one makes the rounds this much rarer, up to
+/// an interval of [`ROUND_INTERVAL_MAX`].
+const ROUND_INTERVAL_PER_SUBSCRIPTION: Duration = Duration::from_micros(100);
+const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// The events of a step, in order.
+type Events = Vec<(SubscriptionId, Event)>;
+
+/// The progress of a round; see [`crate::round`] for its steps.
+enum Round {
+    /// The next one begins at this time.
+    Idle(Instant),
+    /// Steps 1 to 3 are running.
+    Closing(JoinHandle<Option<Closed>>),
+    /// Step 4 is next.
+    Closed(Closed),
+    /// Step 5 ends before this item.
+    Draining(Closed, Sequence),
+}
+
+/// The progress of a read of the gap log, for subscriptions whose scans had ended before it began.
+enum GapCheck {
+    Idle,
+    Reading(Vec<SubscriptionId>, JoinHandle<Vec<Gap>>),
+    Read(Vec<SubscriptionId>, Vec<Gap>),
+}
+
+/// The subscriptions of one consumer. Dropping it ends them all.
+pub struct Subscriber<E: KvEngine> {
+    hub: Hub<E>,
+    inbox: Arc<Inbox>,
+    gaps: Gaps,
+    status: Arc<Mutex<FeedStatus>>,
+    next_id: u64,
+    /// The requests that have not started. The oldest is next.
+    waiting: BTreeMap<SubscriptionId, Request>,
+    /// Those whose leader had no lease, and when they ask again.
+    deferred: VecDeque<(Instant, SubscriptionId, Request)>,
+    started: BTreeMap<SubscriptionId, Subscription<E::Snapshot>>,
+    /// The subscriptions that are scanning, in the order of their turns.
+    scanning: VecDeque<SubscriptionId>,
+    /// Those that need the next read of the gap log.
+    unchecked: Vec<SubscriptionId>,
+    gap_check: GapCheck,
+    round: Round,
+    /// The sequence of the next item of the inbox.
+    taken: Sequence,
+    /// How long commands gather in the inbox after a step, so that one step handles many.
+    linger: Duration,
+    /// Commands are not taken before this time.
+    lingers_until: Instant,
+    wake: Option<Sleep>,
+    /// The events that have arisen since the last step.
+    events: Events,
+}
+
+impl<E: KvEngine> Drop for Subscriber<E> {
+    fn drop(&mut self) {
+        // It would retry for as long as PD is unavailable.
+        if let GapCheck::Reading(_, task) = &self.gap_check {
+            task.abort();
+        }
+    }
+}
+
+impl<E: KvEngine> Subscriber<E> {
+    pub(crate) fn new(
+        hub: Hub<E>,
+        inbox: Arc<Inbox>,
+        status: Arc<Mutex<FeedStatus>>,
+        gaps: Gaps,
+        linger: Duration,
+    ) -> Self {
+        let now = hub.now();
+
+        Subscriber {
+            hub,
+            inbox,
+            gaps,
+            status,
+            next_id: 0,
+            waiting: BTreeMap::new(),
+            deferred: VecDeque::new(),
+            started: BTreeMap::new(),
+            scanning: VecDeque::new(),
+            unchecked: Vec::new(),
+            gap_check: GapCheck::Idle,
+            round: Round::Idle(now),
+            taken: 0,
+            linger,
+            lingers_until: now,
+            wake: None,
+            events: Vec::new(),
+        }
+    }
+
+    /// Adds a subscription. A failure to start it comes as [`Event::Ended`].
+    pub fn subscribe(&mut self, mut request: Request) -> SubscriptionId {
+        let id = SubscriptionId(self.next_id);
+        self.next_id += 1;
+
+        if request.kinds == KeyKinds::All && !self.hub.has_versioned_raw_keys() {
+            request.kinds = KeyKinds::Transactional;
+        }
+
+        if self.waiting.len() + self.deferred.len() < WAITING_MAX {
+            self.waiting.insert(id, request);
+        } else {
+            self.events.push((id, Event::Ended(End::Busy)));
+        }
+        id
+    }
+
+    /// Ends a subscription, if it still exists, without an event.
+    pub fn unsubscribe(&mut self, id: SubscriptionId) {
+        self.waiting.remove(&id);
+        self.deferred.retain(|(_, other, _)| *other != id);
+        self.started.remove(&id);
+        self.scanning.retain(|other| *other != id);
+
+        if self.started.is_empty() {
+            self.update_status();
+        }
+    }
+
+    /// Returns a reader for the old values of a subscription.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the subscription has ended, or is about to.
+    pub fn old_values(&self, id: SubscriptionId) -> Result<OldValues<E::Snapshot>, End> {
+        let ended = End::Region(Unobservable::RegionNotFound);
+        let subscription = self.started.get(&id).ok_or(ended)?;
+
+        let parts = self.hub.parts();
+        let snapshot = read_observed(&parts.engine, &subscription.observation);
+        Ok(OldValues {
+            snapshot: snapshot.map_err(End::Region)?,
+            safe_point: parts.concurrency.safe_point().clone(),
+        })
+    }
+
+    /// Waits until a step has work to do. It may be cancelled at any time.
+    pub async fn ready(&mut self) {
+        // A long scan would otherwise keep the thread from the other consumers.
+        let mut has_yielded = false;
+
+        poll_fn(|cx| {
+            let is_ready = self.poll_work(cx);
+            if std::mem::replace(&mut has_yielded, true) || is_ready.is_pending() {
+                return is_ready;
+            }
+
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
+    }
+
+    fn poll_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_tasks(cx);
+
+        let has_work = !self.events.is_empty()
+            || !self.waiting.is_empty()
+            || !self.scanning.is_empty()
+            || matches!(self.round, Round::Closed(_) | Round::Draining(..))
+            || matches!(self.gap_check, GapCheck::Read(..));
+        if has_work {
+            return Poll::Ready(());
+        }
+
+        // While it lingers, the inbox has no waker, and a Raft thread wakes nobody.
+        let is_lingering = self.hub.now() < self.lingers_until;
+        if !is_lingering && self.inbox.poll_items(cx).is_ready() {
+            return Poll::Ready(());
+        }
+
+        let next_round = match self.round {
+            Round::Idle(at) if !self.started.is_empty() => Some(at),
+            _ => None,
+        };
+        let next_retry = self.deferred.front().map(|(at, _, _)| *at);
+        let end_of_lingering = is_lingering.then_some(self.lingers_until);
+
+        let deadlines = [next_round, next_retry, end_of_lingering];
+        match deadlines.into_iter().flatten().min() {
+            Some(deadline) => self.poll_deadline(deadline, cx),
+            None => Poll::Pending,
+        }
+    }
+
+    fn poll_deadline(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        self.wake.take_if(|wake| wake.deadline() != deadline);
+
+        let timer = &self.hub.parts().runtime.timer;
+        let wake = self.wake.get_or_insert_with(|| timer.sleep_until(deadline));
+        wake.poll_unpin(cx).map(|()| self.wake = None)
+    }
+
+    fn poll_tasks(&mut self, cx: &mut Context<'_>) {
+        if let Round::Closing(task) = &mut self.round
+            && let Poll::Ready(closed) = task.poll_unpin(cx)
+        {
+            self.round = match closed.ok().flatten() {
+                Some(closed) => Round::Closed(closed),
+                None => self.next_round(),
+            };
+        }
+
+        if let GapCheck::Reading(ids, task) = &mut self.gap_check
+            && let Poll::Ready(gaps) = task.poll_unpin(cx)
+        {
+            // The task is cancelled only when the store stops.
+            self.gap_check = match gaps {
+                Ok(gaps) => GapCheck::Read(std::mem::take(ids), gaps),
+                Err(_) => GapCheck::Idle,
+            };
+        }
+    }
+
+    /// Does some work, and returns what has happened. It may read from disk.
+    pub fn step(&mut self) -> Events {
+        self.confirm_leaders();
+        self.take_items();
+        self.start_subscription();
+        self.continue_scan();
+        self.check_gaps();
+        self.finish_round();
+        self.begin_round_if_due();
+
+        std::mem::take(&mut self.events)
+    }
+
+    fn end(&mut self, id: SubscriptionId, end: End) {
+        self.unsubscribe(id);
+        self.events.push((id, Event::Ended(end)));
+    }
+
+    fn take_items(&mut self) {
+        let Ok((first, items)) = self.inbox.take(STEP_BYTES) else {
+            for id in Vec::from_iter(self.started.keys().copied()) {
+                self.end(id, End::Congested);
+            }
+            return;
+        };
+
+        self.taken = first + items.len() as Sequence;
+        if !items.is_empty() && !self.inbox.has_items() {
+            self.lingers_until = self.hub.now() + self.linger;
+        }
+
+        for (sequence, item) in (first..).zip(items) {
+            self.handle_item(sequence, item);
+        }
+    }
+
+    fn handle_item(&mut self, sequence: Sequence, item: Item) {
+        match item {
+            Item::Applied(id, applied) => {
+                let Some(subscription) = self.started.get_mut(&id) else {
+                    return;
+                };
+
+                let mut emit = |event| self.events.push((id, event));
+                if let Err(end) = subscription.handle_applied(applied, &mut emit) {
+                    self.end(id, end);
+                }
+            }
+            Item::Ended(id, reason) => {
+                // The item may stem from an earlier attempt to start.
+                let subscription = self.started.get(&id);
+                if subscription.is_some_and(|subscription| subscription.first_item <= sequence) {
+                    self.end(id, End::Region(reason));
+                }
+            }
+            Item::Gap(gap) => {
+                for (id, subscription) in &self.started {
+                    let event = subscription.gap_event(&gap);
+                    let event = event.filter(|_| subscription.first_item <= sequence);
+                    self.events.extend(event.map(|event| (*id, event)));
+                }
+            }
+        }
+    }
+
+    fn start_subscription(&mut self) {
+        let now = self.hub.now();
+        while let Some((_, id, request)) = self.deferred.pop_front_if(|(at, _, _)| *at <= now) {
+            self.waiting.insert(id, request);
+        }
+
+        if self.scanning.len() < SCANS_MAX
+            && let Some((id, request)) = self.waiting.pop_first()
+        {
+            match self.try_start(id, &request) {
+                Ok(()) => self.scanning.push_front(id),
+                Err(End::Region(Unobservable::NoLease)) => {
+                    self.deferred
+                        .push_back((now + LEASE_RETRY_PAUSE, id, request));
+                }
+                Err(end) => self.end(id, end),
+            }
+        }
+    }
+
+    fn try_start(&mut self, id: SubscriptionId, request: &Request) -> Result<(), End> {
+        let parts = self.hub.parts();
+
+        // As for a read at the checkpoint, no async commit may choose a timestamp up to there.
+        let raised = parts
+            .concurrency
+            .update_max_ts(request.checkpoint, "change_feed");
+        if raised.is_err() || request.checkpoint.is_max() {
+            self.hub.renew_max_ts_limit(request.checkpoint);
+            return Err(End::CheckpointInFuture);
+        }
+
+        // Both precede the snapshot. A gap that neither covers has finished before it.
+        let first_item = self.inbox.end();
+        let unfinished_gaps = match self.gaps {
+            Gaps::Reported => self.hub.gaps().unfinished(),
+            Gaps::Ignored => Vec::new(),
+        };
+
+        let listener = Box::new(Listener {
+            id,
+            range: request.range.clone(),
+            inbox: self.inbox.clone(),
+        });
+        let observed = observe(&parts.engine, request.region_id, request.version, listener);
+        let observed = observed.map_err(End::Region)?;
+        let subscription = Subscription::new(request, observed, first_item, self.inbox.account());
+
+        for gap in &unfinished_gaps {
+            let event = subscription.gap_event(gap);
+            self.events.extend(event.map(|event| (id, event)));
+        }
+        self.started.insert(id, subscription);
+        Ok(())
+    }
+
+    fn continue_scan(&mut self) {
+        let Some(id) = self.scanning.pop_front() else {
+            return;
+        };
+        let subscription = self.started.get_mut(&id);
+        let subscription = subscription.expect("an ended subscription has no scan");
+
+        let safe_point = self.hub.parts().concurrency.safe_point();
+        let mut emit = |event| self.events.push((id, event));
+        let is_complete = subscription.continue_scan(safe_point, &mut emit);
+
+        match (is_complete, self.gaps) {
+            (Err(end), _) => self.end(id, end),
+            (Ok(false), _) => self.scanning.push_back(id),
+            (Ok(true), Gaps::Reported) => {
+                subscription.phase = Phase::CheckingGaps;
+                self.unchecked.push(id);
+            }
+            (Ok(true), Gaps::Ignored) => {
+                subscription.phase = Phase::Live;
+                self.events.push((id, Event::Initialized));
+            }
+        }
+    }
+
+    fn check_gaps(&mut self) {
+        match std::mem::replace(&mut self.gap_check, GapCheck::Idle) {
+            GapCheck::Idle => {}
+            GapCheck::Read(ids, gaps) => self.initialize(&ids, &gaps),
+            reading => return self.gap_check = reading,
+        }
+
+        let ids = std::mem::take(&mut self.unchecked);
+        let subscriptions = ids.iter().filter_map(|id| self.started.get(id));
+        if let Some(oldest) = subscriptions
+            .map(|subscription| subscription.checkpoint)
+            .min()
+        {
+            self.gap_check = GapCheck::Reading(ids, self.hub.read_gap_log(oldest));
+        }
+    }
+
+    fn initialize(&mut self, ids: &[SubscriptionId], recorded: &[Gap]) {
+        for id in ids {
+            let Some(subscription) = self.started.get_mut(id) else {
+                continue;
+            };
+
+            let missed = recorded
+                .iter()
+                .filter(|gap| gap.ts > subscription.checkpoint);
+            for event in missed.filter_map(|gap| subscription.gap_event(gap)) {
+                self.events.push((*id, event));
+            }
+
+            subscription.phase = Phase::Live;
+            self.events.push((*id, Event::Initialized));
+        }
+    }
+
+    fn next_round(&self) -> Round {
+        let interval_min = self.hub.limits().round_interval;
+        let count = u32::try_from(self.started.len()).unwrap_or(u32::MAX);
+
+        let interval = interval_min + ROUND_INTERVAL_PER_SUBSCRIPTION * count;
+        Round::Idle(self.hub.now() + interval.min(ROUND_INTERVAL_MAX).max(interval_min))
+    }
+
+    fn begin_round_if_due(&mut self) {
+        let is_due = matches!(self.round, Round::Idle(at) if at <= self.hub.now());
+
+        if is_due && !self.started.is_empty() {
+            self.update_status();
+            self.round = Round::Closing(self.hub.close());
+        }
+    }
+
+    /// Step 4 of a round.
+    fn confirm_leaders(&mut self) {
+        let Round::Closed(closed) = self.round else {
+            return;
+        };
+
+        let engine = &self.hub.parts().engine;
+        let held_ranges = match self.gaps {
+            Gaps::Reported => self.hub.gaps().held_ranges(),
+            Gaps::Ignored => Vec::new(),
+        };
+
+        for subscription in self.started.values_mut() {
+            let is_held = held_ranges.iter().any(|range| subscription.overlaps(range));
+
+            subscription.is_confirmed = subscription.is_live()
+                && !is_held
+                && (confirm_leader(engine, &mut subscription.observation) || assumes_lease());
+        }
+
+        self.round = Round::Draining(closed, self.inbox.end());
+        if overtakes_queued_commands() {
+            self.resolve_all(closed);
+        }
+    }
+
+    /// Ends step 5, if the inbox has been taken far enough.
+    fn finish_round(&mut self) {
+        if let Round::Draining(closed, end) = self.round
+            && (self.taken >= end || self.started.is_empty())
+        {
+            self.resolve_all(closed);
+        }
+    }
+
+    fn resolve_all(&mut self, closed: Closed) {
+        for (id, subscription) in &mut self.started {
+            if std::mem::take(&mut subscription.is_confirmed) {
+                let event = Event::Resolved(subscription.resolve(closed));
+                self.events.push((*id, event));
+            }
+        }
+
+        self.round = self.next_round();
+    }
+
+    fn update_status(&self) {
+        let subscriptions = self.started.values();
+        let slowest = subscriptions.min_by_key(|subscription| subscription.complete_until());
+
+        let lock = slowest.and_then(|slowest| {
+            let (start_ts, key) = slowest.oldest_lock()?;
+            let key = Key::raw_from_encoded(key).unwrap_or_else(|_| key.to_vec());
+
+            (start_ts <= slowest.complete_until()).then(|| HoldingLock {
+                start_ts: start_ts.into_inner(),
+                key: hex::encode_upper(key),
+            })
+        });
+        let resolved_ts = slowest.map_or(TimeStamp::zero(), Subscription::complete_until);
+
+        let mut status = self.status.lock();
+        status.regions = self.started.len();
+        status.starting_regions = self.waiting.len() + self.deferred.len() + self.scanning.len();
+        status.resolved_ts = resolved_ts.into_inner();
+        status.slowest_region = slowest.map_or(0, |slowest| slowest.region_id);
+        status.lock = lock;
+    }
+}
+
+/// Returns false, except in a mutant with which the simulator proves its check.
+fn assumes_lease() -> bool {
+    fail_point!("change_feed_lease_not_confirmed", |_| true);
+    false
+}
+
+/// Likewise.
+fn overtakes_queued_commands() -> bool {
+    fail_point!("change_feed_resolved_ts_overtakes", |_| true);
+    false
+}

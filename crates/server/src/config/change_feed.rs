@@ -1,0 +1,58 @@
+//! The settings of change feeds and of log backup.
+
+use std::time::Duration;
+
+use change_feed::internal::Limits;
+use online_config::{ReadableDuration, ReadableSize};
+use serde::{Deserialize, Serialize};
+
+use super::Problem;
+use super::sections::{duration_within, within};
+
+/// `[cdc]`: the change feed, which TiCDC and watches read.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct CdcConfig {
+    /// Shortest interval between two resolved timestamps of a feed, which is the delay of an
+    /// ordered watch. Each region of the feed on this store adds 0.1 ms, up to 1 s in all.
+    pub min_ts_interval: ReadableDuration,
+    /// Memory for the unsent changes and the tracked locks of all feeds and of log backup. One
+    /// consumer may use a quarter. Beyond that it loses its subscriptions, and has to scan again.
+    pub sink_memory_quota: ReadableSize,
+}
+
+impl Default for CdcConfig {
+    fn default() -> Self {
+        CdcConfig {
+            min_ts_interval: ReadableDuration(Duration::from_millis(100)),
+            sink_memory_quota: ReadableSize::mb(512),
+        }
+    }
+}
+
+impl CdcConfig {
+    pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
+        duration_within(
+            problems,
+            "cdc.min-ts-interval",
+            &self.min_ts_interval,
+            Duration::from_millis(10),
+            Duration::from_secs(60),
+        );
+        within(
+            problems,
+            "cdc.sink-memory-quota",
+            &self.sink_memory_quota,
+            &ReadableSize::mb(1),
+            &ReadableSize::mb(1 << 20),
+        );
+    }
+
+    pub(crate) fn limits(&self) -> Limits {
+        Limits {
+            memory_bytes: usize::try_from(self.sink_memory_quota.0).unwrap_or(usize::MAX),
+            round_interval: self.min_ts_interval.0,
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Starts what consumes the changes of a node's regions.
+
+use std::sync::Arc;
+
+use api_version::ApiVersion;
+use cdc::internal::ChangeDataService;
+use change_feed::internal::{Hub, HubParts, PdGapLog};
+use pd_client::PdClient as _;
+use storage::CausalTs;
+
+use super::Components;
+use crate::builder::ServiceFactory;
+use crate::config::Config;
+use crate::node_engine::NodeEngine;
+use crate::storage_builder::StorageBuilder;
+use crate::{Result, sys};
+
+/// The bounds of the threads for all feeds. With two, a feed that waits for the disk does not hold
+/// up all others.
+const THREADS_MIN: usize = 2;
+const THREADS_MAX: usize = 8;
+
+impl Components {
+    /// Returns the services of change feeds, which are none unless the regions are replicated. It
+    /// must run before the node accepts a range deletion or an ingest.
+    pub(super) fn change_feed_services<N: NodeEngine>(
+        &mut self,
+        config: &Config,
+        storage_builder: &StorageBuilder<N>,
+        causal_ts: &CausalTs,
+    ) -> Result<Vec<ServiceFactory>> {
+        let engine = storage_builder.regions.raft_engine();
+        let Some((engine, pd)) = engine.zip(self.pd_client.clone()) else {
+            return Ok(Vec::new());
+        };
+
+        let api_version = config.storage.format();
+        let parts = HubParts {
+            engine: engine.clone(),
+            concurrency: storage_builder.concurrency.clone(),
+            api_version,
+            causal_ts: (api_version == ApiVersion::V2).then(|| causal_ts.clone()),
+            pd: storage_builder.pd.clone(),
+            gap_log: Arc::new(PdGapLog(pd.clone())),
+            runtime: self.runtime.clone(),
+        };
+        let controller = self.state.config();
+        let hub = Hub::new(parts, controller.config().extra.cdc.limits());
+
+        let changed = hub.clone();
+        let keys = &["cdc.min-ts-interval", "cdc.sink-memory-quota"];
+        controller.subscribe(keys, move |config| {
+            changed.set_limits(config.extra.cdc.limits())
+        });
+
+        // From now on only the heartbeats keep the hub for its reports, and they end in time.
+        let reported = hub.clone();
+        let feed_reports = std::mem::take(&mut self.feed_reports);
+        feed_reports.get_or_init(|| Box::new(move || reported.report()));
+
+        let threads = (sys::cpu_count() / 4).clamp(THREADS_MIN, THREADS_MAX);
+        let change_data = ChangeDataService {
+            hub,
+            cluster_id: pd.cluster_id(),
+            pool: self.pool("cdc", threads)?,
+            shutdown: self.heartbeat_shutdown(),
+        };
+        Ok(vec![Box::new(move || change_data.service())])
+    }
+}
