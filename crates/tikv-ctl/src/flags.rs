@@ -4,6 +4,8 @@
 
 #[path = "flags/bulk.rs"]
 pub(crate) mod bulk;
+#[path = "flags/watch.rs"]
+pub(crate) mod watch;
 
 use std::borrow::Cow;
 use std::path::PathBuf;
@@ -150,6 +152,12 @@ pub(crate) enum Command {
     /// Reads lines from standard input. Without a terminal it stops at the first line that fails.
     /// Quote arguments that contain a backslash or a space: get 'a\x00b'.
     Shell,
+    /// Print the committed changes of a key or a range as they happen
+    ///
+    /// Transactions come whole, in commit order and exactly once. About once a second, a line says
+    /// up to which timestamp all changes are printed.
+    #[command(after_help = watch::WATCH_EXAMPLES)]
+    Watch(watch::WatchArgs),
     #[command(flatten)]
     Bulk(bulk::BulkCommand),
     /// Show the MVCC data of a key: lock, write records and values

@@ -42,6 +42,7 @@ mod tidb_key;
 mod timestamp;
 mod verdict;
 mod versions;
+mod watch;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -145,6 +146,9 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
         if let Command::Recover(args) = command {
             return recover::run(&args, style, &target).await;
+        }
+        if let Command::Watch(args) = command {
+            return watch::run(&args, style, &target).await;
         }
         if let Command::Drain(args) = command {
             return drain::run(&args, style, &target).await;
@@ -272,6 +276,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         | Command::Decommission(_)
         | Command::Recover(_)
         | Command::Drain(_)
+        | Command::Watch(_)
         | Command::Status
         | Command::Completions { .. }
         | Command::WriteManual { .. } => Err(anyhow!("this command prints its own output")),

@@ -1,7 +1,8 @@
-//! Formats TSO timestamps.
+//! Formats and parses TSO timestamps.
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::Context as _;
 use serde_json::json;
 use txn_types::TimeStamp;
 
@@ -20,6 +21,22 @@ pub(crate) fn show(ts: u64) -> String {
         }
         _ => ts.to_string(),
     }
+}
+
+/// Parses a timestamp, or a time with its offset from UTC. A time stands for the last timestamp of
+/// its millisecond.
+pub(crate) fn parse(text: &str) -> anyhow::Result<TimeStamp> {
+    if let Ok(number) = text.parse() {
+        return Ok(TimeStamp::new(number));
+    }
+
+    let time = text.parse::<jiff::Timestamp>().ok();
+    let unix_millis = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    let unix_millis = unix_millis.filter(|millis| *millis < TimeStamp::max().physical());
+    let unix_millis = unix_millis.with_context(|| {
+        format!("{text} is neither a timestamp nor a time with a zone, like 2026-03-01T14:30:00Z")
+    })?;
+    Ok(TimeStamp::compose(unix_millis + 1, 0).prev())
 }
 
 /// Builds the output of `tikv-ctl timestamp`: a fresh timestamp and the offset of the local clock.
@@ -44,6 +61,23 @@ mod tests {
         assert_eq!(show(ts), format!("{ts} (2025-11-22T17:00:00.123Z)"));
         assert_eq!(show(10), "10");
         assert_eq!(show(u64::MAX), "max");
+    }
+
+    #[test]
+    fn time_needs_its_zone() {
+        let physical = |text| parse(text).ok().map(TimeStamp::physical);
+
+        assert_eq!(parse("10").unwrap(), 10.into());
+        assert_eq!(
+            physical("2025-11-22T17:00:00.123Z"),
+            Some(1_763_830_800_123)
+        );
+        assert_eq!(
+            physical("2025-11-22 18:00:00+01:00"),
+            Some(1_763_830_800_000)
+        );
+        assert_eq!(physical("2025-11-22 18:00:00"), None);
+        assert_eq!(physical("1969-01-01T00:00:00Z"), None);
     }
 
     #[test]

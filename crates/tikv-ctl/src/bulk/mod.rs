@@ -61,7 +61,7 @@ fn kind_of(is_raw: bool) -> KeyKind {
     }
 }
 
-fn range_of(args: &RangeArgs, style: Style) -> anyhow::Result<KeyRange> {
+pub(crate) fn range_of(args: &RangeArgs, style: Style) -> anyhow::Result<KeyRange> {
     let parse = |text: &Option<String>| match text {
         Some(text) => {
             let key = crate::key::parse(text, style.form());
