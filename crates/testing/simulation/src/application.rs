@@ -3,25 +3,30 @@
 //! Its transactions share their keys with the hand-written ones of [`crate::transactions`]. The
 //! checks read only through the hand-written side. The locks of both are resolved by `client`.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ::client::internal::{
-    CallError, PlacementDriver, Request, Resolution, Response, Transport, over_transport,
-    resolve_lock,
+    CallError, GcBarrier, PlacementDriver, Request, Resolution, Response, Transport, WatchHeaders,
+    over_transport, resolve_lock,
 };
 use ::client::{Config, Error, Transaction, TransactionOptions};
-use futures::FutureExt as _;
+use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::{BoxFuture, ready};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt as _, StreamExt as _};
+use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use kvproto::kvrpcpb::LockInfo;
+use parking_lot::Mutex;
 use pd_client::RegionWithLeader;
 use txn_types::TimeStamp;
 
 use crate::cluster::Cluster;
-use crate::flashback;
 use crate::pd_cluster::{Route, TsGuard};
 use crate::transactions::{TTL_MS, TxnOutcome};
+use crate::{feeds, flashback};
 
 /// Shorter than many faults, so that commits end in doubt.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,9 +47,20 @@ pub(crate) struct Application {
 
 impl Application {
     pub(crate) fn start(cluster: &Arc<Cluster>) -> Application {
+        Application::start_as(cluster, Crashes::Sometimes)
+    }
+
+    /// Returns the client of a process that never crashes, although its network has faults.
+    pub(crate) fn start_reliable(cluster: &Arc<Cluster>) -> ::client::Client {
+        Application::start_as(cluster, Crashes::Never).client
+    }
+
+    fn start_as(cluster: &Arc<Cluster>, crashes: Crashes) -> Application {
         let process = Arc::new(Process {
             cluster: Arc::downgrade(cluster),
+            crashes,
             has_crashed: AtomicBool::new(false),
+            barriers: Mutex::default(),
         });
 
         let config = Config::new("")
@@ -130,10 +146,19 @@ impl Application {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Crashes {
+    Sometimes,
+    Never,
+}
+
 /// The network of one process. After a crash it carries nothing more.
 struct Process {
     cluster: Weak<Cluster>,
+    crashes: Crashes,
     has_crashed: AtomicBool,
+    /// Its GC barriers, by id. They do not expire.
+    barriers: Mutex<BTreeMap<String, TsGuard>>,
 }
 
 impl Process {
@@ -162,7 +187,7 @@ impl Process {
             cluster.injecting_faults.load(Ordering::Relaxed) && cluster.rng.chance(1, one_in)
         };
 
-        if has_fault(REQUESTS_PER_CRASH) {
+        if self.crashes == Crashes::Sometimes && has_fault(REQUESTS_PER_CRASH) {
             cluster.count("application crashed");
             self.has_crashed.store(true, Ordering::Relaxed);
             return Err(CallError::NotSent("the process has crashed".to_owned()));
@@ -208,6 +233,18 @@ impl Transport for Process {
     }
 
     fn disconnect(&self, _: u64) {}
+
+    fn open_feed(
+        &self,
+        store_id: u64,
+        headers: &WatchHeaders,
+        requests: UnboundedReceiver<ChangeDataRequest>,
+    ) -> BoxStream<'static, Result<ChangeDataEvent, CallError>> {
+        match self.cluster() {
+            Ok(cluster) => feeds::open(&cluster, store_id, headers, requests),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
+    }
 }
 
 impl PlacementDriver for Process {
@@ -234,5 +271,28 @@ impl PlacementDriver for Process {
             safe_point.ok_or_else(|| CallError::NoResponse("no PD leader".to_owned()))
         });
         ready(safe_point).boxed()
+    }
+
+    fn set_gc_barrier(
+        &self,
+        barrier: &GcBarrier,
+    ) -> BoxFuture<'_, Result<Option<TimeStamp>, CallError>> {
+        let GcBarrier { id, ts, ttl, .. } = barrier.clone();
+
+        async move {
+            if ttl.is_zero() {
+                self.barriers.lock().remove(&id);
+                return Ok(None);
+            }
+
+            let safe_point = self.gc_safe_point(None).await?;
+            if ts < safe_point {
+                return Ok(Some(safe_point));
+            }
+
+            self.barriers.lock().insert(id, self.cluster()?.pd.keep(ts));
+            Ok(None)
+        }
+        .boxed()
     }
 }

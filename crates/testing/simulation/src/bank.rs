@@ -38,6 +38,15 @@ fn number(value: Option<Vec<u8>>) -> u64 {
     std::str::from_utf8(&value).unwrap().parse().unwrap()
 }
 
+/// Checks the total of the accounts among `pairs`, which are all pairs at `ts`.
+pub(crate) fn check_total(pairs: &BTreeMap<Vec<u8>, Vec<u8>>, ts: TimeStamp) {
+    let balance = |owner| number(pairs.get(&account(owner)).cloned());
+    let balances = Vec::from_iter((0..ACCOUNTS).map(balance));
+
+    let total: u64 = balances.iter().sum();
+    assert_eq!(total, ACCOUNTS * OPENING_BALANCE, "at {ts}: {balances:?}");
+}
+
 impl Bank {
     /// Writes the opening balance of every account.
     pub(crate) async fn open(&self, client: &Client) {

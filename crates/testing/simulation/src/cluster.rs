@@ -28,11 +28,12 @@ use tempfile::TempDir;
 use txn_types::TimeStamp;
 
 use crate::costs::{Costs, TimedLog};
+use crate::feeds::{RecordedGaps, StoreFeeds};
 use crate::network::{Network, Port, StoreTransport};
 use crate::pd_client::SimulatedPdClient;
 use crate::pd_cluster::PdCluster;
 use crate::sizes::Sizes;
-use crate::{detectors, garbage, ground_truth, growth, healing, sockets};
+use crate::{Scenario, detectors, garbage, ground_truth, growth, healing, sockets};
 
 /// The number of stores at the start. Their ids count from 1.
 pub(crate) const STORES: u64 = 5;
@@ -65,6 +66,7 @@ pub(crate) struct Running {
     pub(crate) staged: Arc<StagedSsts>,
     pub(crate) pd: Arc<SimulatedPdClient>,
     pub(crate) control: ControlHandler,
+    pub(crate) feeds: Option<StoreFeeds>,
     pub(crate) incarnation: Incarnation,
     /// Stop the GC worker, and the transport and the heartbeats.
     shutdown: [ShutdownTrigger; 2],
@@ -135,6 +137,9 @@ pub(crate) struct Cluster {
     nodes: Mutex<BTreeMap<u64, Node>>,
     /// Stores up to this id run without store liveness, like TiKV's.
     without_liveness: u64,
+    /// Whether the stores serve change feeds.
+    has_feeds: bool,
+    pub(crate) gaps: RecordedGaps,
     /// The store on which a replica was damaged on purpose, or 0.
     pub(crate) damaged_store: AtomicU64,
     /// Whether faults are being injected.
@@ -151,7 +156,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts all stores. The first one or three have a replica of the only region.
-    pub(crate) fn new(stepper: &Stepper) -> Arc<Self> {
+    pub(crate) fn new(stepper: &Stepper, scenario: Scenario) -> Arc<Self> {
         let runtime = stepper.runtime();
         let start = match runtime.rng.below(8) {
             0 => growth::Start::GrowingIdle,
@@ -188,6 +193,8 @@ impl Cluster {
             start,
             sizes: Sizes::choose(&runtime.rng),
             without_liveness,
+            has_feeds: scenario == Scenario::Watch,
+            gaps: Mutex::default(),
             pd: PdCluster::new(stepper),
             network: Network::default(),
             rng: runtime.rng.fork(),
@@ -397,7 +404,9 @@ impl Cluster {
             events: event_rx,
         };
         let control = wiring.control(&runtime, stopped.clone());
-        wiring.start(&server_config(), &runtime, stopped);
+        wiring.start(&server_config(), &runtime, stopped.clone());
+        let start_feeds = || StoreFeeds::start(self, &storage, pd.clone(), &runtime, stopped);
+        let feeds = self.has_feeds.then(start_feeds);
         node.running = Some(Arc::new(Running {
             storage,
             detector,
@@ -405,6 +414,7 @@ impl Cluster {
             staged,
             pd,
             control,
+            feeds,
             incarnation,
             shutdown: [gc_shutdown, stop],
             runtime,

@@ -18,6 +18,7 @@ mod detectors;
 mod elections;
 mod failover;
 mod faults;
+mod feeds;
 mod flashback;
 mod garbage;
 mod ground_truth;
@@ -50,6 +51,7 @@ mod stalled_split;
 mod targeted_faults;
 mod transactions;
 mod unsafe_recovery;
+mod watch;
 mod workloads;
 
 pub use play::{Report, Scenario, play, play_scenario};

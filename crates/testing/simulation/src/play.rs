@@ -24,7 +24,7 @@ use crate::replicas;
 use crate::slow_disks;
 use crate::stalled_split;
 use crate::workloads::Workloads;
-use crate::{admin, ingest, operations, races, rules, unsafe_recovery};
+use crate::{admin, ingest, operations, races, rules, unsafe_recovery, watch};
 
 /// Duration of the fault phase.
 const FAULTS: Duration = Duration::from_secs(10);
@@ -52,6 +52,8 @@ pub enum Scenario {
     Regions,
     /// Clients ingest SSTs under faults.
     Ingest,
+    /// Watches follow the clients' changes and range deletions under faults.
+    Watch,
 }
 
 impl Scenario {
@@ -64,6 +66,7 @@ impl Scenario {
             Scenario::UnsafeRecovery => "SCENARIO=unsafe-recovery ",
             Scenario::Regions => "SCENARIO=regions ",
             Scenario::Ingest => "SCENARIO=ingest ",
+            Scenario::Watch => "SCENARIO=watch ",
         };
         format!("{variable}cargo xtask sim --seed {seed}")
     }
@@ -117,7 +120,7 @@ pub fn play(seed: u64) -> Report {
 #[must_use]
 pub fn play_scenario(scenario: Scenario, seed: u64) -> Report {
     let stepper = Stepper::new(seed);
-    let cluster = Cluster::new(&stepper);
+    let cluster = Cluster::new(&stepper, scenario);
     let log_on_panic = LogOnPanic(cluster.clone());
     let start = stepper.clock().now();
     stepper.block_on(run(scenario, cluster.clone()));
@@ -154,6 +157,7 @@ async fn run(scenario: Scenario, cluster: Arc<Cluster>) {
             races::run(&client).await;
         }
         Scenario::Ingest => ingest::run(&client).await,
+        Scenario::Watch => watch::run(&client).await,
     }
 }
 

@@ -204,6 +204,42 @@ const INGEST_MUTANTS: [(&str, &str); 2] = [
     ),
 ];
 
+/// One for each step of a round of resolved timestamps, and for the steps around it.
+const WATCH_MUTANTS: [(&str, &str); 8] = [
+    (
+        "change_feed_ts_ahead_of_pd",
+        "a round starts from a clock instead of a timestamp of PD",
+    ),
+    (
+        "change_feed_max_ts_not_raised",
+        "an async commit chooses a timestamp that a round has resolved",
+    ),
+    (
+        "change_feed_memory_locks_ignored",
+        "a round passes a commit that has its timestamp, but is not applied",
+    ),
+    (
+        "change_feed_lease_not_confirmed",
+        "a deposed leader resolves timestamps at which its successor commits",
+    ),
+    (
+        "change_feed_resolved_ts_overtakes",
+        "a resolved timestamp overtakes the commands that were queued before it",
+    ),
+    (
+        "change_feed_tracked_locks_ignored",
+        "a resolved timestamp passes a lock",
+    ),
+    (
+        "change_feed_scanned_locks_not_tracked",
+        "a resolved timestamp passes a lock that is older than its subscription",
+    ),
+    (
+        "change_feed_gap_log_ignored",
+        "a watch misses a range deletion while it is away",
+    ),
+];
+
 const OPERATIONS_MUTANTS: [(&str, &str); 4] = [
     (
         "pd_destroyed_store_returns",
@@ -249,6 +285,7 @@ pub(crate) fn mutants() -> impl Iterator<Item = (Scenario, &'static str, &'stati
         (Scenario::Faults, &REGION_MUTANTS),
         (Scenario::Regions, &RACE_MUTANTS),
         (Scenario::Ingest, &INGEST_MUTANTS),
+        (Scenario::Watch, &WATCH_MUTANTS),
         (Scenario::Operations, &OPERATIONS_MUTANTS),
         (Scenario::UnsafeRecovery, &RECOVERY_MUTANTS),
     ];

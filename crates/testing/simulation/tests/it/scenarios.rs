@@ -76,3 +76,18 @@ fn ingests_are_ordered_with_writes_under_faults() {
     ];
     check(Scenario::Ingest, 1..=4, &events);
 }
+
+#[test]
+fn watches_rebuild_their_ranges_under_faults() {
+    let events = [
+        "change delivered",
+        "feed broken",
+        "replica of a watch compared",
+        "subscription congested",
+        "subscription ended by a leader change",
+        "subscription ended by a split or a merge",
+        "watch reset",
+        "watch resumed",
+    ];
+    check(Scenario::Watch, 1..=8, &events);
+}
