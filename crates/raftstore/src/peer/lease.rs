@@ -154,6 +154,11 @@ impl Lease {
         self.basis == Basis::Support
     }
 
+    /// Returns whether this term's lease needs the support of stores that cannot give any.
+    pub(super) fn lacks_supporting_stores(&self, facts: &Facts<'_>) -> bool {
+        self.uses_support() && !can_use_support(facts)
+    }
+
     /// Returns whether a time-based lease is allowed and will have expired by `time`.
     pub(super) fn ends_before(&self, time: Instant) -> bool {
         !self.has_ended() && self.basis == Basis::Time && time.as_nanos() >= self.expiry()

@@ -47,9 +47,10 @@ pub(super) fn check(
 
 /// Returns whether a leader should campaign for a new term, and can expect to win it.
 ///
-/// It should if a transfer has ended this term's lease and then failed. Otherwise every read would
-/// need read index for as long as the term lasts. Likewise after an undetermined write is applied,
-/// because writes that are based on this term are rejected.
+/// It should if it can have no lease in this term: a transfer has failed, or too many voters have
+/// turned out to lack store liveness. Every read would need read index, and change feeds would
+/// stand still. Likewise after an undetermined write is applied, because writes that are based on
+/// this term are rejected.
 pub(super) fn needs_new_term(
     facts: &Facts<'_>,
     lease: &Lease,
@@ -61,7 +62,7 @@ pub(super) fn needs_new_term(
         .undetermined_in(facts.term)
         .is_some_and(|index| index <= facts.applied.index);
 
-    (has_transfer_failed || is_undetermined_applied)
+    (has_transfer_failed || lease.lacks_supporting_stores(facts) || is_undetermined_applied)
         && facts.has_own_entry_applied()
         && !facts.has_pending_conf_change
         && membership.has_responsive_quorum(facts, facts.region)
@@ -98,7 +99,7 @@ fn response(facts: &Facts<'_>, context: &'static [u8]) -> Message {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::facts::fixture::{Fixture, LAST_INDEX};
+    use crate::peer::facts::fixture::{Fixture, LAST_INDEX, liveness};
 
     #[test]
     fn transferee_must_be_a_responsive_voter_without_a_backlog() {
@@ -115,6 +116,31 @@ mod tests {
 
         membership.record_apply_lag(&facts, 3, LAST_INDEX - 1);
         assert_eq!(accepted(&membership), [false; 3]);
+    }
+
+    #[test]
+    fn leader_renews_its_term_when_a_quorum_turns_out_to_lack_liveness() {
+        let fixture = Fixture::new();
+        let own_store = liveness(1);
+        let facts = Facts {
+            liveness: Some(&own_store),
+            ..fixture.leader()
+        };
+        let needs_term = |lease: &Lease| {
+            needs_new_term(&facts, lease, &Proposals::default(), &Membership::default())
+        };
+
+        let mut lease = Lease::new(facts.config.lease());
+        lease.begin_term(&facts);
+        own_store.request_support_from(&[2, 3]);
+
+        own_store.mark_lacks_liveness(2);
+        assert!(!needs_term(&lease));
+        own_store.mark_lacks_liveness(3);
+        assert!(needs_term(&lease));
+
+        lease.begin_term(&facts);
+        assert!(!needs_term(&lease));
     }
 
     #[test]
