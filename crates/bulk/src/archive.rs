@@ -43,6 +43,19 @@ impl Location {
         self
     }
 
+    /// Returns a directory within this location, with the same options and key.
+    pub(crate) fn child(&self, path: &str) -> Location {
+        let (base, options) = match self.url.split_once('?') {
+            Some((base, options)) if self.url.contains("://") => (base, format!("?{options}")),
+            _ => (self.url.as_str(), String::new()),
+        };
+
+        Location {
+            url: format!("{}/{path}{options}", base.trim_end_matches('/')),
+            key: self.key.clone(),
+        }
+    }
+
     fn backend(&self) -> Result<StorageBackend> {
         external_storage::parse_url(&self.url).map_err(|error| Error::Invalid(error.to_string()))
     }
@@ -105,11 +118,19 @@ impl Archive {
         let backend = storages.required.resolve(&location.backend()?)?;
 
         Ok(Archive {
-            name: external_storage::describe(&backend),
-            storage: storages.required.open(&backend)?,
-            optional_storage: storages.optional.open(&backend)?,
             cipher,
-            backend,
+            ..Archive::of_backend(storages, &backend)?
+        })
+    }
+
+    /// Opens a storage as the stores know it, without a key.
+    pub(crate) fn of_backend(storages: &Storages, backend: &StorageBackend) -> Result<Archive> {
+        Ok(Archive {
+            name: external_storage::describe(backend),
+            storage: storages.required.open(backend)?,
+            optional_storage: storages.optional.open(backend)?,
+            cipher: CipherInfo::default(),
+            backend: backend.clone(),
         })
     }
 
@@ -235,6 +256,14 @@ impl Archive {
         Ok(())
     }
 
+    /// Deletes a backup that has these files.
+    pub(crate) fn delete_backup<'a>(&self, files: impl Iterator<Item = &'a File>) -> Result<()> {
+        for name in files.map(File::get_name).chain([META, META_HASH]) {
+            self.storage.delete(name)?;
+        }
+        Ok(())
+    }
+
     /// Deletes files that no metadata will list. One that stays only takes space.
     pub(crate) fn delete_unlisted<'a>(&self, files: impl IntoIterator<Item = &'a File>) {
         for file in files {
@@ -252,6 +281,18 @@ fn read_error(error: external_storage::Error) -> Error {
     match error {
         NotFound(_) | Invalid(_) => Error::Damaged(error.to_string()),
         _ => error.into(),
+    }
+}
+
+impl From<log_format::internal::Error> for Error {
+    fn from(error: log_format::internal::Error) -> Error {
+        use log_format::internal::Error::{Damaged, Storage, Unsupported};
+
+        match error {
+            Storage(error) => read_error(error),
+            Damaged(problem) => Error::Damaged(problem),
+            Unsupported(reason) => Error::Unsupported(reason),
+        }
     }
 }
 

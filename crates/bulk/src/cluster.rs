@@ -76,6 +76,12 @@ impl Cluster {
         })
     }
 
+    /// Returns the API version of the cluster's stores.
+    #[must_use]
+    pub fn api_version(&self) -> ApiVersion {
+        self.api_version
+    }
+
     /// Returns the keys of a kind, unless the API version has none.
     pub(crate) fn keys(&self, kind: KeyKind) -> Result<Keys> {
         if kind == KeyKind::Txn && self.api_version == ApiVersion::V1ttl {

@@ -11,6 +11,7 @@ mod export;
 mod import;
 mod ingest;
 mod keys;
+mod log;
 mod manifest;
 mod monitor;
 mod outage;
@@ -30,8 +31,12 @@ pub use cluster::Cluster;
 pub use error::{Error, Result};
 pub use import::{Import, ImportOptions, ImportSummary};
 pub use keys::KeyKind;
+pub use log::{
+    LogGap, LogOptions, LogSummary, LogTaskStatus, Truncation, Window, describe_log, truncate_log,
+    verify_log,
+};
 pub use monitor::{Event, Monitor, Progress};
-pub use restore::{Restore, RestoreOptions, RestoreSummary};
+pub use restore::{PointRestore, PointRestoreSummary, Restore, RestoreOptions, RestoreSummary};
 pub use stored::{BackupSummary, verify};
 pub use totals::Totals;
 pub use txn_types::{KeyRange, TimeStamp};

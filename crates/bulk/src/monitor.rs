@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::{Error, Result};
+
 /// How far a phase of a job has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -74,12 +76,19 @@ impl Monitor {
         self
     }
 
-    /// Ends jobs with [`Error::Interrupted`](crate::Error::Interrupted) once `stop` is set. A
+    /// Ends jobs with [`Error::Interrupted`] once `stop` is set. A
     /// signal handler can set such a flag.
     #[must_use]
     pub fn stop_when(mut self, stop: Arc<AtomicBool>) -> Monitor {
         self.stop = stop;
         self
+    }
+
+    pub(crate) fn check_stop(&self) -> Result<()> {
+        match self.stop.load(Ordering::Relaxed) {
+            true => Err(Error::Interrupted),
+            false => Ok(()),
+        }
     }
 
     pub(crate) fn report(&self, event: Event<'_>) {

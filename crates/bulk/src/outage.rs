@@ -91,6 +91,23 @@ impl Storages {
             warnings,
         }
     }
+
+    /// Runs a job that needs only storages, and no cluster.
+    pub(crate) fn without_cluster<T>(
+        monitor: &Monitor,
+        job: impl FnOnce(&Storages, &Stop) -> Result<T>,
+    ) -> Result<T> {
+        let runtime = Runtime::system("bulk", 1);
+        let runtime = runtime
+            .map_err(|error| Error::Storage(format!("failed to start a thread: {error}")))?;
+
+        let stop = Stop::of(monitor);
+        let storages = Storages::new(Environment::of_process(), &runtime, monitor, &stop);
+        let result = job(&storages, &stop);
+
+        runtime.shutdown();
+        result
+    }
 }
 
 /// Returns a signal that follows `stop` until the job ends. A signal handler sets a flag, and

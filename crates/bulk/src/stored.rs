@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use external_storage::internal::Environment;
 use kvproto::brpb::{BackupMeta, File};
-use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::archive::Archive;
@@ -49,16 +47,9 @@ pub struct BackupSummary {
 /// [`Error::Damaged`] lists the files that are missing or altered. [`Error::Storage`] says nothing
 /// about the backup itself.
 pub fn verify(location: &Location, monitor: &Monitor) -> Result<BackupSummary> {
-    let runtime = Runtime::system("bulk", 1);
-    let runtime =
-        runtime.map_err(|error| Error::Storage(format!("failed to start a thread: {error}")))?;
-
-    let stop = Stop::of(monitor);
-    let storages = Storages::new(Environment::of_process(), &runtime, monitor, &stop);
-    let result = StoredBackup::open(&storages, location).and_then(|backup| backup.verify(&stop));
-
-    runtime.shutdown();
-    result
+    Storages::without_cluster(monitor, |storages, stop| {
+        StoredBackup::open(storages, location)?.verify(stop)
+    })
 }
 
 /// The files of one key range: one for each column family.
@@ -237,7 +228,9 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use external_storage::internal::Environment;
     use external_storage::sha256;
+    use runtime::Runtime;
     use test_tools::object_server::{ObjectServer, Response};
 
     use super::*;

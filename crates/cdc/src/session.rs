@@ -245,6 +245,7 @@ impl<E: KvEngine> Session<E> {
             };
 
             let rows = match event {
+                Event::Started { .. } => continue,
                 Event::Scanned(chunk) => registered.filter.rows_of_scan(chunk),
                 Event::Applied(command) => registered.filter.rows_of_command(&command),
                 Event::Initialized => Ok(vec![Row::initialized()]),

@@ -65,6 +65,11 @@ pub struct Request {
 /// What has happened to a subscription.
 #[derive(Debug)]
 pub enum Event {
+    /// The first event, unless the subscription cannot start.
+    Started {
+        /// The Raft term of the leader.
+        term: u64,
+    },
     /// A part of the incremental scan. All locks come before the first [`Event::Applied`], but the
     /// versions may come after it.
     Scanned(Vec<Scanned>),

@@ -143,18 +143,20 @@ impl<E: KvEngine> Hub<E> {
 
     /// Returns the consumers that have subscriptions, the slowest first, and updates the metrics.
     pub fn report(&self) -> Vec<FeedStatus> {
+        let now_ms = self.parts().runtime.clock.unix_millis();
+
         let consumers = self.0.consumers.lock();
         let status_of = |consumer: &Consumer| {
             let mut status = consumer.status.upgrade()?.lock().clone();
             status.memory_bytes = consumer.account.upgrade()?.used_bytes();
-            (status.regions > 0).then_some(status)
+            status.lag_ms = now_ms.saturating_sub(TimeStamp::new(status.resolved_ts).physical());
+            (status.slowest_region != 0).then_some(status)
         };
         let mut feeds = Vec::from_iter(consumers.iter().filter_map(status_of));
         drop(consumers);
 
-        let now_ms = self.parts().runtime.clock.unix_millis();
         feeds.sort_by_key(|feed| feed.resolved_ts);
-        metrics::update(&feeds, self.memory_bytes(), now_ms);
+        metrics::update(&feeds, self.memory_bytes());
         feeds
     }
 

@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 use cluster_control::feeds::{FeedKind, FeedStatus};
 use prometheus::core::Collector;
 use prometheus::{IntGauge, register_int_gauge};
-use txn_types::TimeStamp;
 
 fn gauge(name: &str, help: &str) -> IntGauge {
     register_int_gauge!(name, help).expect("a series is registered once")
@@ -40,17 +39,16 @@ static MEMORY: LazyLock<IntGauge> = LazyLock::new(|| {
 });
 
 /// `feeds` has the slowest first.
-pub(crate) fn update(feeds: &[FeedStatus], memory_bytes: usize, now_ms: u64) {
+pub(crate) fn update(feeds: &[FeedStatus], memory_bytes: usize) {
     let feeds = feeds
         .iter()
         .filter(|feed| feed.kind == FeedKind::ChangeFeed);
     let slowest = feeds.clone().next();
 
     let subscriptions: usize = feeds.map(|feed| feed.regions).sum();
-    let resolved_ms = slowest.map_or(now_ms, |feed| TimeStamp::new(feed.resolved_ts).physical());
 
     SUBSCRIPTIONS.set(subscriptions as i64);
-    LAG.set(now_ms.saturating_sub(resolved_ms) as i64);
+    LAG.set(slowest.map_or(0, |feed| feed.lag_ms) as i64);
     SLOWEST_REGION.set(slowest.map_or(0, |feed| feed.slowest_region) as i64);
     MEMORY.set(memory_bytes as i64);
 }

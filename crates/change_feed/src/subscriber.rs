@@ -16,7 +16,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use raftkv::internal::{Unobservable, confirm_leader, observe, read_observed};
 use runtime::{Instant, JoinHandle, Sleep};
-use txn_types::{Key, TimeStamp};
+use txn_types::Key;
 
 use crate::event::{End, Event, Gaps, KeyKinds, Request, SubscriptionId};
 use crate::gap_log::Gap;
@@ -334,6 +334,11 @@ impl<E: KvEngine> Subscriber<E> {
                 Err(End::Region(Unobservable::NoLease)) => {
                     self.deferred
                         .push_back((now + LEASE_RETRY_PAUSE, id, request));
+
+                    // Otherwise the rounds keep it up to date.
+                    if self.started.is_empty() {
+                        self.update_status();
+                    }
                 }
                 Err(end) => self.end(id, end),
             }
@@ -367,6 +372,9 @@ impl<E: KvEngine> Subscriber<E> {
         let observed = observe(&parts.engine, request.region_id, request.version, listener);
         let observed = observed.map_err(End::Region)?;
         let subscription = Subscription::new(request, observed, first_item, self.inbox.account());
+
+        let term = subscription.observation.term();
+        self.events.push((id, Event::Started { term }));
 
         for gap in &unfinished_gaps {
             let event = subscription.gap_event(gap);
@@ -512,13 +520,19 @@ impl<E: KvEngine> Subscriber<E> {
                 key: hex::encode_upper(key),
             })
         });
-        let resolved_ts = slowest.map_or(TimeStamp::zero(), Subscription::complete_until);
+
+        let of_started = slowest.map(|slowest| (slowest.complete_until(), slowest.region_id));
+        let of_deferred = self
+            .deferred
+            .iter()
+            .map(|(_, _, request)| (request.checkpoint, request.region_id));
+        let (resolved_ts, slowest_region) = of_deferred.chain(of_started).min().unwrap_or_default();
 
         let mut status = self.status.lock();
         status.regions = self.started.len();
         status.starting_regions = self.waiting.len() + self.deferred.len() + self.scanning.len();
         status.resolved_ts = resolved_ts.into_inner();
-        status.slowest_region = slowest.map_or(0, |slowest| slowest.region_id);
+        status.slowest_region = slowest_region;
         status.lock = lock;
     }
 }

@@ -27,6 +27,8 @@ pub struct FeedStatus {
     pub starting_regions: usize,
     /// It has all commits up to this timestamp.
     pub resolved_ts: u64,
+    /// The age of that timestamp when the report was made.
+    pub lag_ms: u64,
     /// A region with that timestamp.
     pub slowest_region: u64,
     /// The lock that holds that region back, if one does.

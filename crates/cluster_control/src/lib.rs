@@ -8,7 +8,11 @@ pub mod extension;
 pub mod feeds;
 mod keyspaces;
 pub mod last_backup;
+#[doc(hidden)]
+pub mod log_task;
 mod probe;
+#[doc(hidden)]
+pub mod range_checkpoints;
 mod recovery;
 pub mod rpc;
 pub mod settings;

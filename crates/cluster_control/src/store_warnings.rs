@@ -26,6 +26,9 @@ pub struct StoreWarnings {
     /// The slowest consumers of this store's changes, the slowest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub feeds: Vec<FeedStatus>,
+    /// Whether a negative `gc.ratio-threshold` has stopped the store's GC.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_gc_paused: bool,
 }
 
 impl StoreWarnings {

@@ -138,6 +138,34 @@ impl ExternalStorage for Cloud {
             deleted => deleted,
         }
     }
+
+    fn list(&self, directory: &str) -> Result<Vec<String>> {
+        let directory = self.object(directory)?;
+        let listing = directory.call("list", |client, path| {
+            client.list_with_delimiter(Some(path))
+        })?;
+
+        let names = listing
+            .objects
+            .iter()
+            .filter_map(|object| object.location.filename());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
+        let object = self.object(name)?;
+
+        // A server rejects a range that starts beyond the object, and its error looks transient.
+        let size = object.call("read", |client, path| client.head(path))?.size;
+        let end = range.end.min(size);
+
+        let mut bytes = Vec::new();
+        for start in (range.start..end).step_by(PART_BYTES) {
+            let part = start..end.min(start + PART_BYTES as u64);
+            bytes.extend(object.call("read", |client, path| client.get_range(path, part.clone()))?);
+        }
+        Ok(bytes)
+    }
 }
 
 /// The target of requests.

@@ -1,6 +1,7 @@
 //! The interface of a storage: named objects that are written and read in chunks.
 
 use std::io::{self, Read};
+use std::ops::Range;
 
 use crate::{Error, Result};
 
@@ -17,6 +18,35 @@ pub trait ExternalStorage: Send + Sync {
 
     /// Deletes an object if it exists.
     fn delete(&self, name: &str) -> Result<()>;
+
+    /// Returns the names of the objects directly in a directory, without its path and in any order.
+    #[doc(hidden)]
+    fn list(&self, _directory: &str) -> Result<Vec<String>> {
+        Err(Error::Invalid(
+            "this storage cannot list its objects".to_owned(),
+        ))
+    }
+
+    /// Reads a part of an object. The result is shorter if the object ends earlier.
+    #[doc(hidden)]
+    fn read_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
+        let mut reader = self.open(name)?;
+        let mut bytes = Vec::new();
+
+        let mut offset = 0;
+        while offset < range.end
+            && let Some(chunk) = reader.next_chunk()?
+        {
+            let within = |bound: u64| bound.saturating_sub(offset).min(chunk.len() as u64) as usize;
+            bytes.extend(
+                chunk
+                    .get(within(range.start)..within(range.end))
+                    .unwrap_or_default(),
+            );
+            offset += chunk.len() as u64;
+        }
+        Ok(bytes)
+    }
 
     /// Writes a small object.
     fn write_all(&self, name: &str, bytes: &[u8]) -> Result<()> {

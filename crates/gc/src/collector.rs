@@ -53,6 +53,7 @@ struct Shared {
     max_write_bytes_per_sec: AtomicU64,
     poll_millis: AtomicU64,
     filters_compactions: AtomicBool,
+    is_paused: AtomicBool,
 }
 
 impl Settings {
@@ -63,6 +64,7 @@ impl Settings {
             max_write_bytes_per_sec: AtomicU64::new(0),
             poll_millis: AtomicU64::new(0),
             filters_compactions: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
         }));
         this.set(config);
         this
@@ -86,7 +88,21 @@ impl Settings {
 
     /// Returns whether a compaction that starts now should drop obsolete versions.
     pub fn filters_compactions(&self) -> bool {
-        self.0.filters_compactions.load(Ordering::Relaxed)
+        self.0.filters_compactions.load(Ordering::Relaxed) && !self.is_paused()
+    }
+
+    /// Stops or resumes all removal of versions: by passes, and in the compactions that start from
+    /// now on. A restore that replays versions below the safe point needs that.
+    #[doc(hidden)]
+    pub fn set_paused(&self, is_paused: bool) {
+        self.0.is_paused.store(is_paused, Ordering::SeqCst);
+    }
+
+    /// Returns whether the removal of versions is stopped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.0.is_paused.load(Ordering::SeqCst)
     }
 
     pub(crate) fn batch_keys(&self) -> usize {
@@ -227,6 +243,7 @@ impl<E: KvEngine> Collector<E> {
                 }
             }
             let collected = match self.due() {
+                _ if self.settings.is_paused() => Ok(()),
                 Due::Nothing => Ok(()),
                 Due::Grown => self.collect_grown(&stop).await,
                 Due::Everything => self.collect(&stop).await,
@@ -401,7 +418,7 @@ impl<E: KvEngine> Collector<E> {
         Ok(Some(pass.totals()))
     }
 
-    /// Runs one pass to its end. Returns false on shutdown.
+    /// Runs one pass to its end. Returns false on shutdown, and if GC is paused.
     async fn run_pass(
         &mut self,
         pass: &mut Pass<E>,
@@ -411,6 +428,11 @@ impl<E: KvEngine> Collector<E> {
         let clock = self.runtime.clock.clone();
         let mut before = Totals::default();
         loop {
+            // The pass ends instead of waiting: what it has read is out of date after a restore.
+            if self.settings.is_paused() {
+                return Ok(false);
+            }
+
             let begun = clock.now();
             let step = pass.step(self.settings.batch_keys())?;
             let took = clock.now().saturating_duration_since(begun);

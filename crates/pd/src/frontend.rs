@@ -9,7 +9,7 @@ use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
 use kvproto::{etcdserverpb, healthpb, keyspacepb, meta_storagepb, pdpb, resource_manager};
 use pd_core::resource_groups;
 use pd_core::state::PdState;
-use pd_gc::{GcWorker, LockResolver};
+use pd_gc::{GcWorker, LockResolver, LogAdvancer};
 
 use crate::instance::PdInstance;
 use crate::members::Group;
@@ -66,6 +66,21 @@ impl Frontend {
         };
         let collecting = gc_worker.run(shared.stop.clone());
         drop(shared.runtime.spawner.spawn(collecting));
+
+        let advancer = LogAdvancer::over_grpc(
+            shared.cluster.clone(),
+            Arc::clone(&shared.oracle),
+            config.security.clone(),
+            Arc::clone(&env),
+            &shared.runtime,
+        );
+        drop(
+            shared
+                .runtime
+                .spawner
+                .spawn(advancer.run(shared.stop.clone())),
+        );
+
         // The member must be set before the first call is accepted.
         service.set_member(member, group);
         let control = GrpcControl::new(shared.cluster_id, config.security.clone(), &env);

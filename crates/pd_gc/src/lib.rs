@@ -6,9 +6,12 @@ mod gc_claim;
 mod gc_report;
 mod gc_worker;
 mod lock_resolver;
+mod log_advancer;
 #[doc(hidden)]
 pub mod metrics;
 
 pub use gc_report::GcReports;
 pub use gc_worker::{GcWorker, Schedule, SharedSchedule, reclaim};
 pub use lock_resolver::LockResolver;
+#[doc(hidden)]
+pub use log_advancer::{LogAdvancer, LogTask};

@@ -44,6 +44,16 @@ pub fn set_gap_announcer<E: KvEngine>(engine: &RaftEngine<E>, announcer: Arc<dyn
     let _ = engine.inner.gap_announcer.set(announcer);
 }
 
+/// Announces writes of old versions, which no resolved timestamp has waited for. The caller
+/// proposes them only in the returned term, and drops the announcement afterwards.
+pub async fn announce_gap<E: KvEngine>(
+    engine: &RaftEngine<E>,
+    ctx: &Context,
+    range: KeyRange,
+) -> Result<(NonZeroU64, Option<Announcement>)> {
+    engine.announce_in_region(ctx, range).await
+}
+
 /// Returns the smallest range that contains both.
 fn hull(left: KeyRange, right: KeyRange) -> KeyRange {
     let is_unbounded = left.end.is_empty() || right.end.is_empty();

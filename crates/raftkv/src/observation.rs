@@ -200,6 +200,12 @@ impl Observation {
         self.view.region()
     }
 
+    /// Returns the observed term.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.view.stamp().term
+    }
+
     /// Follows changes of the view that end no observation, such as a conf change.
     fn refresh_view(&mut self) {
         if !self.view.is_current()

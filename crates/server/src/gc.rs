@@ -36,7 +36,6 @@ const NO_KEYSPACE: u32 = u32::MAX;
 
 /// A running collector.
 pub(crate) struct GarbageCollection {
-    settings: Settings,
     trigger: ShutdownTrigger,
     running: JoinHandle<()>,
     blob_gc: JoinHandle<()>,
@@ -92,6 +91,7 @@ impl GarbageCollection {
     /// Starts GC on the data of `storage_builder`, which has API version `F`.
     pub(crate) fn start<N: NodeEngine, F: KvFormat>(
         config: &Config,
+        settings: Settings,
         storage_builder: &StorageBuilder<N>,
         runtime: &Runtime,
     ) -> Result<Self> {
@@ -104,7 +104,6 @@ impl GarbageCollection {
         } = storage_builder;
         let pd = pd.clone();
         let safe_point = concurrency.safe_point().clone();
-        let settings = Settings::new(&config.gc);
         filter_compactions::<N, F>(&settings, regions, &safe_point, &runtime.clock)?;
         let engine = regions.kv_engine().clone();
         let (trigger, stop) = shutdown_pair();
@@ -130,16 +129,10 @@ impl GarbageCollection {
                 .spawn_dedicated("ttl-checker", expirer.run(stop))
         };
         Ok(GarbageCollection {
-            settings,
             trigger,
             running,
             blob_gc,
         })
-    }
-
-    /// Returns the handle for online configuration changes.
-    pub(crate) fn settings(&self) -> &Settings {
-        &self.settings
     }
 
     /// Stops GC and waits until it has released the engine.
@@ -148,7 +141,6 @@ impl GarbageCollection {
             trigger,
             running,
             blob_gc,
-            ..
         } = self;
         trigger.trigger();
 

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -119,6 +119,8 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) registered: Option<metapb::Store>,
     /// The consumers of the store's changes.
     pub(crate) feed_reports: FeedReports,
+    /// Whether the configuration has stopped GC.
+    pub(crate) is_gc_paused: Arc<AtomicBool>,
     /// Makes all leaders send a region heartbeat at once.
     pub(crate) resend_regions: Notify,
 }
@@ -276,6 +278,7 @@ impl<N: NodeEngine> Heartbeats<N> {
 
         StoreWarnings {
             feeds,
+            is_gc_paused: self.is_gc_paused.load(Ordering::Relaxed),
             certificate_expires_at: self.security.certificate_expires_at(),
             // If the engine cannot be read, the heartbeat still reports these regions as damaged.
             regions_with_lost_writes: lost_writes.unwrap_or_default(),

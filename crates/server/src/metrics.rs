@@ -149,6 +149,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
         raft_transport::metrics::all(),
         raftkv::metrics::all(),
         change_feed::internal::metrics(),
+        log_backup::internal::metrics(),
         storage::metrics::all(),
         gc::metrics::all(),
         service::metrics::all(),

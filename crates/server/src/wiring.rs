@@ -55,6 +55,7 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             leaving: shutdown.clone(),
             registered: None,
             feed_reports: Arc::default(),
+            is_gc_paused: Arc::default(),
             security: security::Security::disabled(),
             resend_regions: Notify::new(),
         };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use cluster_control::internal::DISCARD;
 use cluster_control::transfer::{Frame, PUSH};
 use engine_traits::{Cf, KvEngine};
+use futures::FutureExt as _;
 use futures::SinkExt as _;
 use grpcio::{
     ClientStreamingSink, RequestStream, RpcContext, ServerStreamingSink, Service, ServiceBuilder,
@@ -294,6 +295,33 @@ impl<E: KvEngine> ImportSst for Importer<E> {
             });
             (response, stream)
         });
+    }
+
+    fn apply(
+        &mut self,
+        ctx: RpcContext<'_>,
+        request: pb::ApplyRequest,
+        sink: UnarySink<pb::ApplyResponse>,
+    ) {
+        let importer = self.clone();
+
+        respond(&ctx, sink, async move {
+            let _permit = importer.0.downloads.acquire().await;
+            let throttle = importer.throttle(request.get_context());
+            let work = throttle.run(importer.clone().apply_log(request).map(Ok));
+
+            crate::apply::response(importer.on_thread(work).await?)
+        });
+    }
+
+    /// `Apply` keeps no files, so none are left to clear.
+    fn clear_files(
+        &mut self,
+        ctx: RpcContext<'_>,
+        _: pb::ClearRequest,
+        sink: UnarySink<pb::ClearResponse>,
+    ) {
+        respond(&ctx, sink, async { Ok(pb::ClearResponse::default()) });
     }
 
     fn download(

@@ -27,6 +27,7 @@ const RESERVED: &[Reserved] = &[
             "client",
             "cluster_control",
             "diagnostics",
+            "log_backup",
             "kvproto",
             "security",
             "pd_client",

@@ -7,8 +7,9 @@ mod sort;
 
 pub use self::ascending::{AscendingImport, Order, ReadAgain};
 use self::load::Destination;
+pub(crate) use self::run::Run;
 pub use self::run::Visit;
-use self::sort::{Sorter, temporary_file_error};
+pub(crate) use self::sort::{Sorted, Sorter, temporary_file_error};
 use crate::ingest::REGION_BYTES;
 use crate::{Check, Cluster, KeyKind, Result, Totals};
 

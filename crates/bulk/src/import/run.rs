@@ -12,7 +12,7 @@ use crate::{Result, Totals};
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
 /// A run, wherever its pairs are.
-pub(super) trait Run: Sync {
+pub(crate) trait Run: Sync {
     fn summary(&self) -> &RunSummary;
 
     /// Passes the pairs to `visit` until it breaks. Their keys have the prefix of the keyspace.
@@ -24,7 +24,7 @@ pub(super) trait Run: Sync {
 
 /// What an import keeps in memory of a run.
 #[derive(Default)]
-pub(super) struct RunSummary {
+pub(crate) struct RunSummary {
     pub(super) first_key: Vec<u8>,
     pub(super) last_key: Vec<u8>,
     pub(super) totals: Totals,

@@ -24,7 +24,7 @@ const SPILLS_MAX: usize = 2;
 const LENGTH_BYTES: usize = size_of::<usize>();
 
 /// A run in a temporary file, which is deleted on drop.
-pub(super) struct RunFile {
+pub(crate) struct RunFile {
     path: TempPath,
     summary: RunSummary,
 }
@@ -62,7 +62,7 @@ impl Run for RunFile {
     }
 }
 
-pub(super) fn temporary_file_error(error: io::Error) -> Error {
+pub(crate) fn temporary_file_error(error: io::Error) -> Error {
     Error::Storage(format!(
         "failed to use a temporary file ({error}); set TMPDIR to a directory with more space"
     ))
@@ -231,7 +231,7 @@ impl Drop for Spills {
 }
 
 /// Collects pairs, and puts a prefix before each key. Of those with one key, the last wins.
-pub(super) struct Sorter {
+pub(crate) struct Sorter {
     /// It is dropped before `dir`.
     spills: Spills,
     dir: TempDir,
@@ -243,14 +243,14 @@ pub(super) struct Sorter {
 }
 
 /// All pairs, in runs that follow each other.
-pub(super) struct Sorted {
-    pub(super) runs: Vec<RunFile>,
+pub(crate) struct Sorted {
+    pub(crate) runs: Vec<RunFile>,
     _dir: TempDir,
 }
 
 impl Sorter {
     /// `run_bytes` limits each buffer, and each run of the result.
-    pub(super) fn new(
+    pub(crate) fn new(
         parent: &Path,
         spawner: Spawner,
         prefix: Vec<u8>,
@@ -267,7 +267,7 @@ impl Sorter {
         })
     }
 
-    pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.buffer.push(&self.prefix, key, value);
 
         match self.buffer.memory_bytes() >= self.run_bytes {
@@ -312,7 +312,7 @@ impl Sorter {
         Ok(Some(buffer))
     }
 
-    pub(super) fn finish(mut self) -> io::Result<Sorted> {
+    pub(crate) fn finish(mut self) -> io::Result<Sorted> {
         self.spill()?;
         self.buffer = Buffer::default();
         while self.finish_oldest_spill()?.is_some() {}

@@ -11,6 +11,7 @@
 
 mod download;
 mod keyspaces;
+mod point;
 mod record;
 mod target;
 mod turns;
@@ -27,6 +28,7 @@ use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
 use self::keyspaces::KeyspaceIds;
+pub use self::point::{PointRestore, PointRestoreSummary};
 use self::record::Record;
 use self::target::{Target, Unit};
 use self::zones::{Rewrite, Zone};

@@ -92,5 +92,9 @@ conditions! {
     LABELS_UNUSED, "labels_unused", Degraded, "Stores have location labels that PD ignores.";
     CERTIFICATE_EXPIRING, "certificate_expiring", Degraded, "A certificate expires within 3 days.";
     GC_BLOCKED, "gc_blocked", Degraded, "A barrier keeps GC from advancing.";
+    GC_PAUSED, "gc_paused", Degraded, "A store has GC switched off, as a restore leaves it.";
+    FEED_LAGGING, "feed_lagging", Degraded, "A change feed is more than a minute behind.";
+    LOG_BACKUP_PAUSED, "log_backup_paused", Degraded, "The log backup is paused.";
+    LOG_BACKUP_LAGGING, "log_backup_lagging", Degraded, "The log backup is 10 minutes behind.";
     DOCUMENT_CORRUPT, "document_corrupt", Degraded, "A document that PD stores does not parse.";
 }

@@ -6,6 +6,7 @@ use cluster_control::internal::RESTORE_PREFIX;
 use pd_core::gc::FOREVER;
 use pd_scheduler::internal::evictions;
 
+use super::feeds::LogBackup;
 use crate::service::{Shared, global_config};
 
 /// The bits of a timestamp below its milliseconds.
@@ -29,6 +30,7 @@ pub(crate) struct Leftovers {
     pub(crate) unfinished_restores: u64,
     /// The stores that are drained without a time limit.
     pub(crate) drained_stores: Vec<u64>,
+    pub(crate) log_backup: Option<LogBackup>,
 }
 
 pub(super) fn collect(shared: &Shared) -> Leftovers {
@@ -63,6 +65,7 @@ pub(super) fn collect(shared: &Shared) -> Leftovers {
             barriers: barriers.collect(),
             unfinished_restores: global_config::count_names(state.etcd(), RESTORE_PREFIX),
             drained_stores: drained_stores.unwrap_or_default(),
+            log_backup: LogBackup::of(state),
         }
     })
 }

@@ -5,6 +5,7 @@
 //! is never older than the request that gets it.
 
 mod condition;
+mod feeds;
 mod gauges;
 mod history;
 mod leftovers;

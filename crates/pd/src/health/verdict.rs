@@ -69,6 +69,10 @@ impl Findings {
         count > 0
     }
 
+    pub(super) fn note(&mut self, text: String) {
+        self.notes.push(text);
+    }
+
     pub(super) fn advise(&mut self, step: impl Into<String>) {
         let step = step.into();
         if !self.next.contains(&step) {
@@ -88,6 +92,7 @@ pub(super) fn evaluate(survey: &Survey) -> Report {
         .for_each(|it| check_store(survey, it, &mut found));
     check_replicas(survey, &mut found);
     super::stalls::check(survey, &mut found);
+    super::feeds::check(survey, &mut found);
     check_rules(survey, &mut found);
     check_clocks(survey, &mut found);
     check_settings(survey, &mut found);

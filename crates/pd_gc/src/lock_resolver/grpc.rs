@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::internal::{CallError, PlacementDriver, Request, Response, Transport, call_unary};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-use grpcio::{ChannelBuilder, Environment};
+use grpcio::{Channel, ChannelBuilder, Environment};
 use kvproto::kvrpcpb::CommandPri;
 use kvproto::tikvpb::TikvClient;
 use parking_lot::Mutex;
@@ -34,7 +34,7 @@ pub(crate) struct GrpcStores {
     security: Security,
     env: Arc<Environment>,
     /// By store, with its address. Empty between runs.
-    clients: Mutex<HashMap<u64, (String, TikvClient)>>,
+    channels: Mutex<HashMap<u64, (String, Channel)>>,
 }
 
 impl GrpcStores {
@@ -50,18 +50,18 @@ impl GrpcStores {
             oracle,
             security,
             env,
-            clients: Mutex::default(),
+            channels: Mutex::default(),
         }
     }
 
     /// Returns a store's address and client.
-    fn client(&self, store_id: u64) -> Result<(String, TikvClient), CallError> {
+    fn connect(&self, store_id: u64) -> Result<(String, Channel), CallError> {
         let address = self.cluster.read(|state| address(state, store_id))?;
-        let mut clients = self.clients.lock();
-        if let Some((known, client)) = clients.get(&store_id)
+        let mut channels = self.channels.lock();
+        if let Some((known, channel)) = channels.get(&store_id)
             && *known == address
         {
-            return Ok((address, client.clone()));
+            return Ok((address, channel.clone()));
         }
         let builder = ChannelBuilder::new(Arc::clone(&self.env))
             .max_receive_message_len(-1)
@@ -69,13 +69,29 @@ impl GrpcStores {
             .initial_reconnect_backoff(DIAL_PAUSE_MIN)
             .max_reconnect_backoff(DIAL_PAUSE_MAX)
             .use_local_subchannel_pool(true);
-        let client = TikvClient::new(self.security.channel(builder, &address));
-        clients.insert(store_id, (address.clone(), client.clone()));
-        Ok((address, client))
+        let channel = self.security.channel(builder, &address);
+        channels.insert(store_id, (address.clone(), channel.clone()));
+        Ok((address, channel))
+    }
+
+    pub(crate) fn channel(&self, store_id: u64) -> Result<Channel, CallError> {
+        self.connect(store_id).map(|(_, channel)| channel)
+    }
+
+    /// Returns the stores that are not removed.
+    pub(crate) fn store_ids(&self) -> Vec<u64> {
+        self.cluster.read(|state| {
+            let stores = state.stores().iter().map(|info| &info.store);
+            stores
+                .filter(|store| !is_removed(store))
+                .map(|store| store.get_id())
+                .collect()
+        })
     }
 
     async fn send(&self, store_id: u64, mut request: Request) -> Result<Response, CallError> {
-        let (address, client) = self.client(store_id)?;
+        let (address, channel) = self.connect(store_id)?;
+        let client = TikvClient::new(channel);
 
         // Foreground requests take priority.
         let context = request.context_mut();
@@ -145,12 +161,12 @@ impl Transport for GrpcStores {
     }
 
     fn disconnect(&self, store_id: u64) {
-        self.clients.lock().remove(&store_id);
+        self.channels.lock().remove(&store_id);
     }
 }
 
 impl Stores for GrpcStores {
     fn run_ended(&self) {
-        self.clients.lock().clear();
+        self.channels.lock().clear();
     }
 }

@@ -17,7 +17,7 @@
 //! A call is retried for up to 30 s. Then the whole run fails, and the GC safe point does not
 //! advance.
 
-mod grpc;
+pub(crate) mod grpc;
 mod run;
 
 use std::sync::Arc;

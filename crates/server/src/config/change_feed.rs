@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use change_feed::internal::Limits;
+use log_backup::internal::Settings;
 use online_config::{ReadableDuration, ReadableSize};
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +54,56 @@ impl CdcConfig {
         Limits {
             memory_bytes: usize::try_from(self.sink_memory_quota.0).unwrap_or(usize::MAX),
             round_interval: self.min_ts_interval.0,
+        }
+    }
+}
+
+/// `[log-backup]`: the continuous backup for restores to a point in time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct LogBackupConfig {
+    /// Whether this store takes part in a log backup. If one store does not, none can be started.
+    pub enable: bool,
+    /// Longest interval between two flushes to the storage, which is about the age of the latest
+    /// restorable point. Each flush with data writes three objects.
+    pub max_flush_interval: ReadableDuration,
+    /// A flush begins earlier when the changes have this size. The store buffers up to twice this.
+    pub file_size_limit: ReadableSize,
+}
+
+impl Default for LogBackupConfig {
+    fn default() -> Self {
+        LogBackupConfig {
+            enable: true,
+            max_flush_interval: ReadableDuration(Duration::from_secs(10)),
+            file_size_limit: ReadableSize::mb(64),
+        }
+    }
+}
+
+impl LogBackupConfig {
+    pub(super) fn validate(&self, problems: &mut Vec<Problem>) {
+        duration_within(
+            problems,
+            "log-backup.max-flush-interval",
+            &self.max_flush_interval,
+            Duration::from_millis(500),
+            Duration::from_secs(3600),
+        );
+        within(
+            problems,
+            "log-backup.file-size-limit",
+            &self.file_size_limit,
+            &ReadableSize::kb(64),
+            &ReadableSize::mb(512),
+        );
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        Settings {
+            flush_interval: self.max_flush_interval.0,
+            buffer_bytes: usize::try_from(self.file_size_limit.0).unwrap_or(usize::MAX),
         }
     }
 }

@@ -10,7 +10,7 @@ use online_config::{OnlineConfig, ReadableSize};
 use serde::{Deserialize, Serialize};
 
 use super::sections::within;
-use super::{CdcConfig, Problem, StorageConfig};
+use super::{CdcConfig, LogBackupConfig, Problem, StorageConfig};
 
 /// Leaves room for the `POST /config` that raises the limit again.
 const STATUS_BODY_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
@@ -49,6 +49,10 @@ pub struct ExtraConfig {
     pub rocksdb: ExtraRocksdbConfig,
     /// The change feed, which TiCDC and watches read.
     pub cdc: CdcConfig,
+    /// The continuous backup for restores to a point in time.
+    pub log_backup: LogBackupConfig,
+    /// More keys of `[gc]`.
+    pub gc: ExtraGcConfig,
 }
 
 /// The keys that `POST /config` can change. Each is applied by the component that subscribed to it.
@@ -56,6 +60,9 @@ impl OnlineConfig for ExtraConfig {
     const ONLINE_KEYS: &'static [&'static str] = &[
         "cdc.min-ts-interval",
         "cdc.sink-memory-quota",
+        "gc.ratio-threshold",
+        "log-backup.file-size-limit",
+        "log-backup.max-flush-interval",
         "server.status-max-body-size",
         "split.cpu-threshold",
     ];
@@ -66,6 +73,7 @@ impl ExtraConfig {
         self.server.validate(problems);
         self.split.validate(problems);
         self.cdc.validate(problems);
+        self.log_backup.validate(problems);
         self.rocksdb.validate(storage, problems);
     }
 }
@@ -128,6 +136,30 @@ impl ExtraSplitConfig {
                 "must be from 0 to 1",
             ));
         }
+    }
+}
+
+/// The keys of `[gc]` beyond those of [`gc::Config`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExtraGcConfig {
+    /// A negative value stops this store from removing old versions, which `br restore point`
+    /// needs while it replays a log. Only the sign matters: all other values mean the same.
+    pub ratio_threshold: f64,
+}
+
+impl Default for ExtraGcConfig {
+    fn default() -> Self {
+        ExtraGcConfig {
+            ratio_threshold: 1.1,
+        }
+    }
+}
+
+impl ExtraGcConfig {
+    pub(crate) fn is_paused(&self) -> bool {
+        self.ratio_threshold < 0.0
     }
 }
 

@@ -30,8 +30,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize, Serializer};
 
 pub use self::backup::{BackupConfig, ImportConfig};
-pub use self::change_feed::CdcConfig;
-pub use self::extra::{ExtraConfig, ExtraRocksdbConfig, ExtraServerConfig, ExtraSplitConfig};
+pub use self::change_feed::{CdcConfig, LogBackupConfig};
+pub use self::extra::{
+    ExtraConfig, ExtraGcConfig, ExtraRocksdbConfig, ExtraServerConfig, ExtraSplitConfig,
+};
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;
 pub(crate) use self::load::nearest_key;

@@ -206,6 +206,22 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
             "`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.",
             "operate/gc.md#why-the-safe-point-does-not-advance",
         ),
+        Condition::GC_PAUSED => (
+            "Once no `br restore point` runs, set gc.ratio-threshold back to 1.1.",
+            "operate/point-in-time.md#with-tidb",
+        ),
+        Condition::FEED_LAGGING => (
+            "`tikv-ctl status` names the feed, and the lock or region that holds it back.",
+            "programs/watch.md#when-a-watch-falls-behind",
+        ),
+        Condition::LOG_BACKUP_PAUSED => (
+            "`tikv-ctl log status` says why. Remove the cause, and run `tikv-ctl log resume`.",
+            "operate/point-in-time.md#when-the-log-falls-behind",
+        ),
+        Condition::LOG_BACKUP_LAGGING => (
+            "Check that every store can write to the storage of the log backup.",
+            "operate/point-in-time.md#when-the-log-falls-behind",
+        ),
         Condition::DOCUMENT_CORRUPT => (
             "`tikv-ctl status` names the key. Store valid JSON under it, or delete it.",
             "operate/failures.md#a-stored-document-does-not-parse",

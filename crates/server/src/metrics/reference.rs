@@ -142,6 +142,17 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         "requests, keys",
         Upstream::Tikv,
     ),
+    (
+        "tikv_log_backup_flush_failures_total",
+        "attempts",
+        Upstream::None,
+    ),
+    (
+        "tikv_log_backup_flushed_bytes_total",
+        "bytes",
+        Upstream::None,
+    ),
+    ("tikv_log_backup_handle_kv_batch", "entries", Upstream::Tikv),
     ("tikv_pd_heartbeat_tick_total", "regions", Upstream::Tikv),
     ("tikv_raft_entries_caches", "bytes", Upstream::Tikv),
     (

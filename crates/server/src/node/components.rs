@@ -13,7 +13,7 @@ mod change_feeds;
 mod services;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion, KvFormat};
@@ -563,11 +563,18 @@ impl Components {
         let controller = self.state.config();
         controller.register(keys, move |config| changed.set(&config.raftstore));
 
+        let is_gc_paused = Arc::new(AtomicBool::new(controller.config().extra.gc.is_paused()));
+        let reported = is_gc_paused.clone();
+        controller.subscribe(&["gc.ratio-threshold"], move |config| {
+            reported.store(config.extra.gc.is_paused(), Ordering::Relaxed);
+        });
+
         crate::stale_peers::start(regions, pd.clone(), &self.runtime, shutdown.clone());
         let heartbeats = Heartbeats {
             store_id: store.get_id(),
             registered: Some(store),
             feed_reports: self.feed_reports.clone(),
+            is_gc_paused,
             security: self.security.clone(),
             resend_regions: tokio::sync::Notify::new(),
             regions: regions.clone(),
@@ -635,10 +642,19 @@ impl Components {
         config: &Config,
         storage_builder: &StorageBuilder<N>,
     ) -> Result<()> {
-        let gc = GarbageCollection::start::<N, F>(config, storage_builder, &self.runtime)?;
-        let settings = gc.settings().clone();
         let online = self.state.config();
-        online.register_prefix("gc.", move |config| settings.set(&config.gc));
+        let settings = gc::Settings::new(&config.gc);
+        settings.set_paused(online.config().extra.gc.is_paused());
+
+        let changed = settings.clone();
+        online.register_prefix("gc.", move |config| changed.set(&config.gc));
+        let paused = settings.clone();
+        online.subscribe(&["gc.ratio-threshold"], move |config| {
+            paused.set_paused(config.extra.gc.is_paused());
+        });
+
+        let gc =
+            GarbageCollection::start::<N, F>(config, settings, storage_builder, &self.runtime)?;
         self.gc = Some(gc);
         Ok(())
     }

@@ -20,6 +20,11 @@ const IMPORT_SST: &[Served] = &[
     ("RawWrite", ""),
     ("MultiIngest", ""),
     ("DuplicateDetect", ""),
+    ("Apply", "of logs that are plain or encrypted with one key"),
+    (
+        "ClearFiles",
+        "`Apply` leaves no files, so there is nothing to do",
+    ),
     ("SuspendImportRPC", "for at most 6 hours"),
     (
         "AddForcePartitionRange",
@@ -41,6 +46,15 @@ const CHANGE_DATA: &[Served] = &[
     ),
 ];
 
+const LOG_BACKUP: &[Served] = &[
+    ("GetLastFlushTSOfRegion", ""),
+    (
+        "SubscribeFlushEvent",
+        "see [point-in-time.md](../operate/point-in-time.md)",
+    ),
+    ("FlushNow", ""),
+];
+
 /// Returns a section of the coverage page for each service.
 pub(super) fn coverage() -> String {
     let schema = FileDescriptorSet::parse_from_bytes(kvproto::FILE_DESCRIPTOR_SET)
@@ -54,6 +68,7 @@ pub(super) fn coverage() -> String {
                 "import_sstpb.ImportSST" => text += &section(&name, service, IMPORT_SST),
                 "backup.Backup" => text += &section(&name, service, BACKUP),
                 "cdcpb.ChangeData" => text += &section(&name, service, CHANGE_DATA),
+                "logbackup.LogBackup" => text += &section(&name, service, LOG_BACKUP),
                 _ => {}
             }
         }

@@ -1,4 +1,4 @@
-//! The commands that move data in bulk: `backup`, `restore`, `import` and `export`.
+//! The commands that move data in bulk: `backup`, `log`, `restore`, `import` and `export`.
 //!
 //! The crate `bulk` does their work. It blocks, so they run outside tokio.
 
@@ -9,6 +9,7 @@ mod csv;
 mod export;
 mod import;
 mod jsonl;
+mod log;
 mod pairs;
 mod restore;
 
@@ -32,6 +33,7 @@ pub(crate) fn run(command: BulkCommand, style: Style, target: &Target) -> anyhow
             ..
         }) => backup::verify(&console, &source, &key).map(Some),
         BulkCommand::Backup(args) => backup::run(&console, &args).map(Some),
+        BulkCommand::Log(op) => log::run(&console, &op).map(Some),
         BulkCommand::Restore(args) => restore::run(&console, &args).map(Some),
         BulkCommand::Import(args) => import::run(&console, &args).map(Some),
         BulkCommand::Export(args) => export::run(&console, &args),

@@ -1,7 +1,7 @@
 //! `tikv-ctl restore`: its options and its output.
 
-use anyhow::{Context as _, ensure};
-use bulk::{Location, Restore, RestoreOptions, RestoreSummary};
+use anyhow::{Context as _, bail, ensure};
+use bulk::{Location, PointRestore, Restore, RestoreOptions, RestoreSummary, TimeStamp};
 use serde_json::json;
 
 use super::advice::{self, Job};
@@ -9,6 +9,7 @@ use super::backup::{location_of, show_totals};
 use super::connection::Console;
 use crate::flags::bulk::RestoreArgs;
 use crate::output::Output;
+use crate::timestamp;
 
 pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Output> {
     if args.abandon {
@@ -25,14 +26,43 @@ pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Outpu
     options.keeps_keyspace_ids = args.keep_keyspace_ids;
     options.rewrites_all_files = args.new_timestamps;
 
+    if let Some(time) = &args.to_time {
+        return restore_point(console, &locations, timestamp::parse(time)?, &options);
+    }
+
     let cluster = console.connect()?;
     let restore =
         Restore::prepare(&cluster, &locations, &options).context("nothing was changed")?;
 
     match restore.run() {
-        Ok(summary) => Ok(describe(&summary)),
+        Ok(summary) => Ok(describe(&summary, None)),
         Err(error) => Err(advice::after_failure_of(Job::Restore, error)),
     }
+}
+
+fn restore_point(
+    console: &Console,
+    locations: &[Location],
+    ts: TimeStamp,
+    options: &RestoreOptions,
+) -> anyhow::Result<Output> {
+    let [log] = locations else {
+        bail!("--to-time takes one log, which has its base backups in it");
+    };
+
+    let cluster = console.connect()?;
+    let restore =
+        PointRestore::prepare(&cluster, log, ts, options).context("nothing was changed")?;
+    let restored = restore.run().context(
+        "the restore is incomplete; run it again, with --overwrite if it says that the range has data",
+    )?;
+
+    let replay = format!(
+        "replayed the log up to {}: {} keys, all read back",
+        timestamp::show(restored.ts.into_inner()),
+        restored.changed_keys
+    );
+    Ok(describe(&restored.base, Some(replay)))
 }
 
 fn abandon(console: &Console) -> anyhow::Result<Output> {
@@ -47,7 +77,7 @@ fn abandon(console: &Console) -> anyhow::Result<Output> {
     ))
 }
 
-fn describe(restore: &RestoreSummary) -> Output {
+fn describe(restore: &RestoreSummary, replay: Option<String>) -> Output {
     let mut lines = Vec::new();
 
     if !restore.created_keyspaces.is_empty() {
@@ -64,6 +94,7 @@ fn describe(restore: &RestoreSummary) -> Output {
         ));
     }
     lines.push(restore.check.to_string());
+    lines.extend(replay);
 
     let text = lines.join("\n");
     let caveats: Vec<String> = restore

@@ -1,4 +1,4 @@
-//! The command line of `backup`, `restore`, `import` and `export`.
+//! The command line of `backup`, `log`, `restore`, `import` and `export`.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -16,6 +16,9 @@ pub(crate) enum BulkCommand {
     /// moment. After an interruption, the same command resumes.
     #[command(after_help = BACKUP_EXAMPLES, subcommand_negates_reqs = true)]
     Backup(BackupArgs),
+    /// Back up all changes continuously, for a restore to any point in time
+    #[command(subcommand, after_help = LOG_EXAMPLES)]
+    Log(LogOp),
     /// Restore a backup, and the incremental backups on top of it
     ///
     /// It creates the keyspaces that the cluster lacks, and matches the others by name. No client
@@ -38,9 +41,58 @@ const BACKUP_EXAMPLES: &str = "Examples:
   tikv-ctl backup 's3://bucket/monday?region=eu-west-1'
   tikv-ctl backup verify monday                 check the files, without a cluster";
 
+const LOG_EXAMPLES: &str = "Examples:
+  tikv-ctl log start s3://bucket/log            take a base backup, and start the log
+  tikv-ctl log status                           the times that can be restored
+  tikv-ctl restore s3://bucket/log --to-time 2026-03-01T14:30:00Z";
+
+/// The subcommands of `log`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LogOp {
+    /// Start the log and take a base backup; if that log is running, take another base
+    ///
+    /// The stores write to the destination themselves, so a directory must be shared by all
+    /// machines. Under API V1 the log has only transactional keys. A range deletion or an ingest
+    /// ends the restorable time until the next base.
+    Start {
+        /// Shared directory, or a URL with s3://, gcs:// or azure://
+        destination: String,
+        #[command(flatten)]
+        range: RangeArgs,
+        #[command(flatten)]
+        key: KeyArgs,
+    },
+    /// Show the state and the lag of the log, and the times that it can restore
+    Status,
+    /// Pause the log; it can be resumed for a day, and holds GC back meanwhile
+    Pause,
+    /// Resume the log, and wait until it has caught up
+    Resume,
+    /// End the log for good; what it has stored stays restorable
+    Stop,
+    /// Delete the bases and the changes that only earlier times need; needs no cluster
+    Truncate {
+        /// Directory, or a URL with s3://, gcs:// or azure://
+        source: String,
+        /// The earliest timestamp or RFC 3339 time that must stay restorable
+        #[arg(long, value_name = "TIME")]
+        until: String,
+        #[command(flatten)]
+        key: KeyArgs,
+    },
+    /// Check that a log is complete and unaltered, and describe it; needs no cluster
+    Verify {
+        /// Directory, or a URL with s3://, gcs:// or azure://
+        source: String,
+        #[command(flatten)]
+        key: KeyArgs,
+    },
+}
+
 const RESTORE_EXAMPLES: &str = "Examples:
   tikv-ctl restore monday tuesday               a full backup and an incremental one
   tikv-ctl --keyspace shop restore monday       one keyspace of a backup
+  tikv-ctl restore log --to-time 2026-03-01T14:30:00Z
   tikv-ctl restore --abandon                    give up an interrupted restore";
 
 /// The range that a command reads.
@@ -129,6 +181,9 @@ pub(crate) struct RestoreArgs {
     /// A full backup, followed by its incremental backups in order
     #[arg(required_unless_present = "abandon", value_name = "BACKUP")]
     pub(crate) sources: Vec<String>,
+    /// Restore a log of `log start` as of this timestamp or RFC 3339 time
+    #[arg(long, value_name = "TIME", conflicts_with = "abandon")]
+    pub(crate) to_time: Option<String>,
     /// Restore although the range has data; keys that none of the backups has stay
     #[arg(long)]
     pub(crate) overwrite: bool,

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use api_version::ApiVersion;
 use cdc::internal::ChangeDataService;
 use change_feed::internal::{Hub, HubParts, PdGapLog};
-use pd_client::PdClient as _;
+use engine_traits::KvEngine;
+use log_backup::internal::{LogBackup, LogBackupParts};
+use pd_client::{PdClient as _, RpcClient};
 use storage::CausalTs;
 
 use super::Components;
@@ -21,7 +23,7 @@ const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 8;
 
 impl Components {
-    /// Returns the services of change feeds, which are none unless the regions are replicated. It
+    /// Returns the services of change feeds and log backup, if the regions are replicated. It
     /// must run before the node accepts a range deletion or an ingest.
     pub(super) fn change_feed_services<N: NodeEngine>(
         &mut self,
@@ -58,6 +60,7 @@ impl Components {
         let feed_reports = std::mem::take(&mut self.feed_reports);
         feed_reports.get_or_init(|| Box::new(move || reported.report()));
 
+        let mut services = Vec::from_iter(self.log_backup_service(config, &hub, &pd));
         let threads = (sys::cpu_count() / 4).clamp(THREADS_MIN, THREADS_MAX);
         let change_data = ChangeDataService {
             hub,
@@ -65,6 +68,38 @@ impl Components {
             pool: self.pool("cdc", threads)?,
             shutdown: self.heartbeat_shutdown(),
         };
-        Ok(vec![Box::new(move || change_data.service())])
+        services.push(Box::new(move || change_data.service()));
+        Ok(services)
+    }
+
+    /// Starts to follow the task of a log backup, unless that is disabled.
+    fn log_backup_service<E: KvEngine>(
+        &mut self,
+        config: &Config,
+        hub: &Hub<E>,
+        pd: &RpcClient,
+    ) -> Option<ServiceFactory> {
+        let settings = self.state.config().config().extra.log_backup;
+        if !settings.enable {
+            return None;
+        }
+
+        let parts = LogBackupParts {
+            hub: hub.clone(),
+            pd: pd.clone(),
+            policy: self.storage_policy(config),
+            shutdown: self.heartbeat_shutdown(),
+        };
+        let log_backup = LogBackup::start(parts, settings.settings());
+
+        let changed = log_backup.clone();
+        let keys = &[
+            "log-backup.file-size-limit",
+            "log-backup.max-flush-interval",
+        ];
+        self.state.config().subscribe(keys, move |config| {
+            changed.set_settings(config.extra.log_backup.settings());
+        });
+        Some(Box::new(move || log_backup.service()))
     }
 }

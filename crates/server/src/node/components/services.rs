@@ -170,6 +170,14 @@ impl Components {
         self.state.background_limits.get_or_init(|| limits).clone()
     }
 
+    /// Returns the external storages that clients may name.
+    pub(super) fn storage_policy(&self, config: &Config) -> Policy {
+        Policy {
+            allowed: config.backup.allowed_storage.clone(),
+            data_dir: Some(self.data_dir.path().to_owned()),
+        }
+    }
+
     /// Returns the services for imports and backups, if the regions are replicated.
     fn bulk_services<N: NodeEngine>(
         &self,
@@ -181,10 +189,7 @@ impl Components {
     ) -> Option<[ServiceFactory; 5]> {
         let engine = storage_builder.regions.raft_engine()?;
         let (staged, data_dir) = (engine.meta().staged_ssts()?, self.data_dir.path());
-        let policy = Policy {
-            allowed: config.backup.allowed_storage.clone(),
-            data_dir: Some(data_dir.to_owned()),
-        };
+        let policy = self.storage_policy(config);
         let parts = ImporterParts {
             engine: engine.clone(),
             staged: staged.clone(),

@@ -1,0 +1,160 @@
+//! Writes a sealed buffer: its data objects, then its metadata, then the head of its chain.
+//!
+//! All of it blocks, so it runs on a thread of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine_traits::KvEngine;
+use external_storage::{ExternalStorage, IV_BYTES};
+use futures::future::{Either, select};
+use kvproto::brpb::{DataFileGroup, MetaVersion, Metadata};
+use kvproto::metapb::RegionEpoch;
+use log_format::internal::{Error, Result, encode_metadata, set_gaps, set_term};
+use log_format::objects::FlushId;
+use runtime::{Rng, Shutdown};
+use txn_types::TimeStamp;
+
+use crate::buffer::Buffer;
+use crate::metrics;
+use crate::shared::Shared;
+use crate::task::Task;
+
+/// The task is paused after this many failures in a row.
+const ATTEMPTS_MAX: usize = 30;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+pub(crate) fn open_storage<E: KvEngine>(
+    shared: &Shared<E>,
+    task: &Task,
+) -> Result<Arc<dyn ExternalStorage>> {
+    let policy = &shared.parts.policy;
+    Ok(shared
+        .storages
+        .open_for_client(policy, task.info.get_storage())?)
+}
+
+/// Writes `buffer`, and retries for a while. Every commit up to `resolved_ts` in this store's
+/// regions is in it or in an earlier flush.
+pub(crate) async fn write<E: KvEngine>(
+    shared: Arc<Shared<E>>,
+    task: Arc<Task>,
+    id: FlushId,
+    buffer: Buffer,
+    resolved_ts: TimeStamp,
+    stop: Shutdown,
+) -> Result<()> {
+    let runtime = shared.runtime();
+    let objects = encode(
+        &task,
+        shared.store_id,
+        id,
+        buffer,
+        resolved_ts,
+        &runtime.rng,
+    )?;
+
+    let attempt = || {
+        let storage = open_storage(&shared, &task)?;
+        for (name, bytes) in &objects {
+            storage.write_all(name, bytes)?;
+        }
+        id.write_head(&*storage)
+    };
+
+    for attempts in 1.. {
+        let Err(error) = attempt() else {
+            break;
+        };
+        metrics::FAILURES.inc();
+
+        let is_final = matches!(error, Error::Storage(external_storage::Error::Invalid(_)));
+        if is_final || attempts == ATTEMPTS_MAX || stop.is_triggered() {
+            return Err(error);
+        }
+
+        tracing::warn!(%error, attempts, "failed to flush the log backup, retrying");
+        if let Either::Left(_) = select(stop.wait(), runtime.timer.sleep(RETRY_PAUSE)).await {
+            return Err(error);
+        }
+    }
+
+    let data_objects = objects.iter().rev().skip(1);
+    metrics::FLUSHED_BYTES.inc_by(data_objects.map(|(_, bytes)| bytes.len() as u64).sum());
+    Ok(())
+}
+
+/// Returns the names and bytes of the objects. The metadata is the last.
+fn encode(
+    task: &Task,
+    store_id: u64,
+    id: FlushId,
+    buffer: Buffer,
+    resolved_ts: TimeStamp,
+    rng: &Rng,
+) -> Result<Vec<(String, Vec<u8>)>> {
+    let resolved_ts = resolved_ts.into_inner();
+    let mut of_schema = (DataFileGroup::default(), Vec::new());
+    let mut of_data = (DataFileGroup::default(), Vec::new());
+
+    for ((source, kind), builder) in buffer.pieces {
+        let mut iv = [0; IV_BYTES];
+        rng.fill(&mut iv);
+        let (bytes, mut info) = builder.seal(task.info.compression_type, task.cipher(), iv)?;
+
+        let (group, object) = match kind.is_schema {
+            true => &mut of_schema,
+            false => &mut of_data,
+        };
+        let mut epoch = RegionEpoch::default();
+        epoch.set_version(source.version);
+
+        info.set_range_offset(object.len() as u64);
+        info.set_range_length(bytes.len() as u64);
+        info.set_region_id(source.region_id.cast_signed());
+        info.set_resolved_ts(resolved_ts);
+        info.region_epoch.push(epoch);
+        set_term(&mut info, source.term);
+
+        object.extend(bytes);
+        group.data_files_info.push(info);
+    }
+
+    let mut metadata = Metadata::default();
+    let mut objects = Vec::new();
+    for (is_schema, (mut group, object)) in [(true, of_schema), (false, of_data)] {
+        let pieces = || group.data_files_info.iter();
+        let Some(min_ts) = pieces().map(|piece| piece.min_ts).min() else {
+            continue;
+        };
+        let max_ts = pieces().map(|piece| piece.max_ts).fold(min_ts, u64::max);
+
+        group.set_path(id.data_name(store_id, is_schema, min_ts, max_ts));
+        group.set_min_ts(min_ts);
+        group.set_max_ts(max_ts);
+        group.set_min_resolved_ts(resolved_ts);
+        group.set_length(object.len() as u64);
+
+        objects.push((group.path.clone(), object));
+        metadata.file_groups.push(group);
+    }
+
+    // A gap counts like an entry, so that no truncation drops it too early.
+    let groups = metadata
+        .file_groups
+        .iter()
+        .flat_map(|group| [group.min_ts, group.max_ts]);
+    let timestamps = groups.chain(buffer.gaps.iter().map(|gap| gap.ts.into_inner()));
+    let min_ts = timestamps.clone().min().unwrap_or_default();
+    let max_ts = timestamps.max().unwrap_or_default();
+
+    metadata.set_meta_version(MetaVersion::V2);
+    metadata.set_store_id(store_id.cast_signed());
+    metadata.set_resolved_ts(resolved_ts);
+    metadata.set_min_ts(min_ts);
+    metadata.set_max_ts(max_ts);
+    set_gaps(&mut metadata, &buffer.gaps);
+
+    objects.push((id.metadata_name(resolved_ts), encode_metadata(&metadata)));
+    Ok(objects)
+}

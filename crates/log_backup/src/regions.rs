@@ -1,0 +1,250 @@
+//! The subscriptions of a task: one for each region that the store leads and the task overlaps.
+//!
+//! A subscription starts from what is known to be safe for its keys. That is the global checkpoint,
+//! or more where an earlier subscription of this store has got further: its entries are flushed or
+//! in the buffer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use change_feed::internal::{End, Event, Gaps, Hub, KeyKinds, Request, Subscriber, SubscriptionId};
+use cluster_control::feeds::FeedKind;
+use cluster_control::range_checkpoints::RangeCheckpoints;
+use engine_traits::KvEngine;
+use kvproto::logbackuppb::FlushEvent;
+use kvproto::metapb::Region;
+use log_format::internal::GapReport;
+use raftkv::internal::led_regions_if_changed;
+use txn_types::{KeyRange, TimeStamp};
+
+use crate::buffer::{Buffer, Source};
+use crate::metrics;
+use crate::shared::FlushedRegion;
+use crate::task::Task;
+
+/// Nobody waits for single entries, so the commands of this time are handled together.
+const LINGER: Duration = Duration::from_millis(50);
+/// The subscriptions that are added at once. The subscriber rejects more than 10,000.
+const STARTS_MAX: usize = 2_000;
+
+struct Followed {
+    source: Source,
+    /// The bounds of the region.
+    bounds: KeyRange,
+    /// Every commit up to here is flushed or in the buffer.
+    checkpoint: TimeStamp,
+}
+
+/// The checkpoints that hold once a buffer is in the storage.
+pub(crate) struct Checkpoints {
+    pub(crate) regions: BTreeMap<u64, FlushedRegion>,
+    pub(crate) events: Vec<FlushEvent>,
+}
+
+/// GC has passed the checkpoint of a subscription.
+pub(crate) struct Compacted {
+    pub(crate) safe_point: TimeStamp,
+}
+
+pub(crate) struct Regions<E: KvEngine> {
+    hub: Hub<E>,
+    task: Arc<Task>,
+    subscriber: Subscriber<E>,
+    followed: BTreeMap<SubscriptionId, Followed>,
+    /// The checkpoints of the subscriptions that have ended, and the global one.
+    known: RangeCheckpoints,
+    /// The regions that the store leads, as of `changes`.
+    led: Vec<Region>,
+    changes: Option<u64>,
+    /// Whether a region of `led` may lack its subscription.
+    is_incomplete: bool,
+}
+
+impl<E: KvEngine> Regions<E> {
+    pub(crate) fn new(hub: Hub<E>, task: Arc<Task>) -> Self {
+        let name = task.name.0.clone();
+
+        Regions {
+            subscriber: hub.subscriber(FeedKind::LogBackup, name, Gaps::Reported, LINGER),
+            hub,
+            task,
+            followed: BTreeMap::new(),
+            known: RangeCheckpoints::default(),
+            led: Vec::new(),
+            changes: None,
+            is_incomplete: true,
+        }
+    }
+
+    /// Subscribes to the regions that have no subscription.
+    pub(crate) fn reconcile(&mut self, global_checkpoint: TimeStamp) {
+        if let Some(led) = led_regions_if_changed(&self.hub.parts().engine, &mut self.changes) {
+            self.led = led;
+            self.is_incomplete = true;
+        }
+        if !std::mem::take(&mut self.is_incomplete) {
+            return;
+        }
+
+        self.known.raise_all(global_checkpoint);
+        let followed = self.followed.values();
+        let followed = BTreeSet::from_iter(followed.map(|followed| followed.source.region_id));
+        let mut starts = 0;
+
+        for region in self
+            .led
+            .iter()
+            .filter(|region| !followed.contains(&region.id))
+        {
+            let bounds = KeyRange::new(region.get_start_key(), region.get_end_key());
+            let Some(range) = self.task.hull_within(&bounds) else {
+                continue;
+            };
+            if starts == STARTS_MAX {
+                self.is_incomplete = true;
+                return;
+            }
+            starts += 1;
+
+            let request = Request {
+                region_id: region.id,
+                version: region.get_region_epoch().get_version(),
+                checkpoint: self.known.min_within(&range),
+                range,
+                kinds: KeyKinds::All,
+            };
+            let followed = Followed {
+                checkpoint: request.checkpoint,
+                source: Source {
+                    region_id: request.region_id,
+                    version: request.version,
+                    term: 0,
+                    id: self.subscriber.subscribe(request),
+                },
+                bounds,
+            };
+            self.followed.insert(followed.source.id, followed);
+        }
+    }
+
+    /// Ends all subscriptions, which frees their queued commands and their snapshots.
+    pub(crate) fn unsubscribe_all(&mut self) {
+        for id in Vec::from_iter(self.followed.keys().copied()) {
+            self.forget(id);
+        }
+
+        let name = self.task.name.0.clone();
+        self.subscriber = self
+            .hub
+            .subscriber(FeedKind::LogBackup, name, Gaps::Reported, LINGER);
+    }
+
+    fn forget(&mut self, id: SubscriptionId) {
+        if let Some(followed) = self.followed.remove(&id) {
+            self.known.raise(&followed.bounds, followed.checkpoint);
+            self.is_incomplete = true;
+        }
+    }
+
+    pub(crate) async fn ready(&mut self) {
+        self.subscriber.ready().await;
+    }
+
+    /// Moves the events of one step into `buffer`.
+    pub(crate) fn step(&mut self, buffer: &mut Buffer) -> Result<(), Compacted> {
+        let entries_before = buffer.entries;
+        let mut result = Ok(());
+
+        for (id, event) in self.subscriber.step() {
+            let Some(followed) = self.followed.get_mut(&id) else {
+                continue;
+            };
+
+            match event {
+                Event::Started { term } => followed.source.term = term,
+                Event::Scanned(chunk) => {
+                    for scanned in chunk {
+                        buffer.add_scanned(&self.task, followed.source, scanned);
+                    }
+                }
+                Event::Applied(command) => {
+                    buffer.add_applied(&self.task, followed.source, &command)
+                }
+                Event::Initialized => {}
+                Event::Gap {
+                    gap,
+                    complete_until,
+                } => buffer.gaps.push(GapReport {
+                    range: gap.range,
+                    ts: gap.ts,
+                    complete_until,
+                }),
+                Event::Resolved(ts) => followed.checkpoint = followed.checkpoint.max(ts),
+                Event::Ended(end) => {
+                    result = result.and(check_end(followed, end));
+                    self.forget(id);
+                }
+            }
+        }
+
+        if buffer.entries > entries_before {
+            metrics::ENTRIES.observe((buffer.entries - entries_before) as f64);
+        }
+        result
+    }
+
+    /// Returns the checkpoints for a buffer that is sealed now.
+    pub(crate) fn checkpoints(&mut self, global_checkpoint: TimeStamp) -> Checkpoints {
+        let event_of = |range: &KeyRange, checkpoint: TimeStamp| {
+            let mut event = FlushEvent::default();
+            event.set_start_key(range.start.clone());
+            event.set_end_key(range.end.clone());
+            event.set_checkpoint(checkpoint.into_inner());
+            event
+        };
+
+        // An ended subscription still helps: its region may move on before any flush finds it.
+        self.known.raise_all(global_checkpoint);
+        let ended = self.known.within(&KeyRange::default());
+        let ended = ended.iter().filter(|(_, ts)| *ts > global_checkpoint);
+        let mut events = Vec::from_iter(ended.map(|(range, ts)| event_of(range, *ts)));
+
+        let mut regions = BTreeMap::new();
+        for Followed {
+            source,
+            bounds,
+            checkpoint,
+        } in self.followed.values()
+        {
+            let flushed = FlushedRegion {
+                version: source.version,
+                checkpoint: *checkpoint,
+            };
+            regions.insert(source.region_id, flushed);
+            events.push(event_of(bounds, *checkpoint));
+        }
+        Checkpoints { regions, events }
+    }
+}
+
+fn check_end(followed: &Followed, end: End) -> Result<(), Compacted> {
+    let region_id = followed.source.region_id;
+
+    match end {
+        End::Compacted(below) => {
+            return Err(Compacted {
+                safe_point: below.safe_point,
+            });
+        }
+        End::Unreadable(reason) => {
+            tracing::warn!(
+                region_id,
+                reason,
+                "failed to read a region for the log backup"
+            );
+        }
+        End::Region(_) | End::Congested | End::Busy | End::CheckpointInFuture => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,18 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod error;
+mod extension;
+#[doc(hidden)]
+pub mod objects;
+mod piece;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::error::{Error, Result};
+    pub use crate::extension::{
+        GapReport, decode_metadata, encode_metadata, gaps_of, set_gaps, set_term, term_of,
+    };
+    pub use crate::piece::{Entries, Piece, PieceBuilder, PieceKind, PieceLocation, read_piece};
+}

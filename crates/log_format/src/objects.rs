@@ -1,0 +1,212 @@
+//! The names of the objects of a log, and its small objects.
+//!
+//! Nothing in BR's format reveals that a metadata object is lost. So the flushes of one run of a
+//! store form a chain: they are numbered within the UUID of their names, and a head object says how
+//! many there are.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use external_storage::ExternalStorage;
+use txn_types::TimeStamp;
+
+use crate::error::{Error, Result};
+
+/// Has one metadata object for each flush.
+pub const METADATA_DIRECTORY: &str = "v1/backupmeta";
+const METADATA_SUFFIX: &str = ".meta";
+const CHECKPOINT_DIRECTORY: &str = "v1/global_checkpoint";
+const CHECKPOINT_SUFFIX: &str = ".ts";
+const HEAD_DIRECTORY: &str = "v1/chains";
+const HEAD_SUFFIX: &str = ".head";
+
+/// The digits of a chain's name for its timestamp and for its store.
+const TS_DIGITS: usize = 16;
+const STORE_DIGITS: usize = 8;
+
+/// The flushes of one store, from a start or a resume of the task to its end. Chains are ordered by
+/// their beginning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChainId {
+    /// A timestamp from its beginning, which makes the id unique.
+    pub began_at: TimeStamp,
+    /// The low bits of the store's id, for people.
+    pub store: u32,
+}
+
+impl ChainId {
+    /// Returns its name, in hexadecimal digits.
+    #[must_use]
+    pub fn name(self) -> String {
+        format!("{:016x}{:08x}", self.began_at.into_inner(), self.store)
+    }
+
+    fn parse(name: &str) -> Option<ChainId> {
+        let (ts, store) = name.split_at_checked(TS_DIGITS)?;
+
+        (store.len() == STORE_DIGITS).then_some(ChainId {
+            began_at: u64::from_str_radix(ts, 16).ok()?.into(),
+            store: u32::from_str_radix(store, 16).ok()?,
+        })
+    }
+
+    /// Returns the name of its head object.
+    #[must_use]
+    pub fn head_name(self) -> String {
+        format!("{HEAD_DIRECTORY}/{}{HEAD_SUFFIX}", self.name())
+    }
+}
+
+/// One flush of a chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FlushId {
+    /// Its chain.
+    pub chain: ChainId,
+    /// It counts from 1.
+    pub number: u32,
+}
+
+impl FlushId {
+    fn uuid(self) -> String {
+        format!("{}{:08x}", self.chain.name(), self.number)
+    }
+
+    /// Returns the flush of a name in [`METADATA_DIRECTORY`], unless TiKV has written it.
+    #[must_use]
+    pub fn of_metadata(name: &str) -> Option<FlushId> {
+        let (_, uuid) = name.strip_suffix(METADATA_SUFFIX)?.split_once('-')?;
+        let (chain, number) = uuid.split_at_checked(TS_DIGITS + STORE_DIGITS)?;
+
+        Some(FlushId {
+            chain: ChainId::parse(chain)?,
+            number: u32::from_str_radix(number, 16).ok()?,
+        })
+    }
+
+    /// Returns the name of its metadata object.
+    #[must_use]
+    pub fn metadata_name(self, resolved_ts: u64) -> String {
+        format!(
+            "{METADATA_DIRECTORY}/{resolved_ts}-{}{METADATA_SUFFIX}",
+            self.uuid()
+        )
+    }
+
+    /// Returns the name of one of its two data objects: that for TiDB's schema, or the other.
+    #[must_use]
+    pub fn data_name(self, store_id: u64, is_schema: bool, min_ts: u64, max_ts: u64) -> String {
+        let since_epoch = Duration::from_millis(TimeStamp::new(max_ts).physical());
+        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string();
+
+        // The time has the form 2026-03-01T14:30:00Z.
+        let (date, clock) = time.split_once('T').unwrap_or_default();
+        let day = date.replace('-', "");
+        let hour = clock.split(':').next().unwrap_or_default();
+
+        let directory = match is_schema {
+            true => "schema-meta/",
+            false => "",
+        };
+        format!(
+            "v1/{day}/{hour}/{store_id}/{directory}{min_ts}-{}.log",
+            self.uuid()
+        )
+    }
+
+    /// Records that the metadata object of this flush exists.
+    pub fn write_head(self, storage: &dyn ExternalStorage) -> Result<()> {
+        let text = format!("{}\n", self.number);
+        Ok(storage.write_all(&self.chain.head_name(), text.as_bytes())?)
+    }
+}
+
+/// Returns the names of all metadata objects, without their directory.
+pub fn list_metadata(storage: &dyn ExternalStorage) -> Result<Vec<String>> {
+    let mut names = storage.list(METADATA_DIRECTORY)?;
+
+    names.retain(|name| name.ends_with(METADATA_SUFFIX));
+    Ok(names)
+}
+
+/// Returns the number of the last flush of each chain.
+pub fn read_heads(storage: &dyn ExternalStorage) -> Result<BTreeMap<ChainId, u32>> {
+    let mut heads = BTreeMap::new();
+
+    for name in storage.list(HEAD_DIRECTORY)? {
+        let Some(chain) = name.strip_suffix(HEAD_SUFFIX).and_then(ChainId::parse) else {
+            continue;
+        };
+
+        let bytes = storage.read_all(&chain.head_name())?.unwrap_or_default();
+        let number = String::from_utf8_lossy(&bytes).trim().parse();
+        let malformed = |_| Error::Damaged(format!("{} is malformed", chain.head_name()));
+        heads.insert(chain, number.map_err(malformed)?);
+    }
+    Ok(heads)
+}
+
+/// Records a global checkpoint that a store has seen.
+pub fn write_checkpoint(storage: &dyn ExternalStorage, store_id: u64, ts: TimeStamp) -> Result<()> {
+    let name = format!("{CHECKPOINT_DIRECTORY}/{store_id}{CHECKPOINT_SUFFIX}");
+    Ok(storage.write_all(&name, &ts.into_inner().to_le_bytes())?)
+}
+
+/// Returns the global checkpoint that each store has recorded. The log is complete up to the
+/// greatest.
+pub fn read_checkpoints(storage: &dyn ExternalStorage) -> Result<BTreeMap<u64, TimeStamp>> {
+    let mut checkpoints = BTreeMap::new();
+
+    for name in storage.list(CHECKPOINT_DIRECTORY)? {
+        let store_id = name.strip_suffix(CHECKPOINT_SUFFIX).map(str::parse);
+        let Some(Ok(store_id)) = store_id else {
+            continue;
+        };
+
+        let path = format!("{CHECKPOINT_DIRECTORY}/{name}");
+        let bytes = storage.read_all(&path)?.unwrap_or_default().try_into();
+        let bytes = bytes.map_err(|_| Error::Damaged(format!("{path} is malformed")))?;
+        checkpoints.insert(store_id, TimeStamp::new(u64::from_le_bytes(bytes)));
+    }
+    Ok(checkpoints)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FLUSH: FlushId = FlushId {
+        chain: ChainId {
+            began_at: TimeStamp::new(0xabc),
+            store: 4,
+        },
+        number: 17,
+    };
+
+    /// Logs have these names, so every later version must read them.
+    #[test]
+    fn names_have_this_form() {
+        let max_ts = TimeStamp::compose(1_763_830_800_123, 0).into_inner();
+
+        assert_eq!(
+            FLUSH.data_name(4, true, 9, max_ts),
+            "v1/20251122/17/4/schema-meta/9-0000000000000abc0000000400000011.log"
+        );
+        assert_eq!(
+            FLUSH.metadata_name(8),
+            "v1/backupmeta/8-0000000000000abc0000000400000011.meta"
+        );
+        assert_eq!(
+            FLUSH.chain.head_name(),
+            "v1/chains/0000000000000abc00000004.head"
+        );
+    }
+
+    #[test]
+    fn only_own_metadata_belongs_to_a_chain() {
+        let own = "8-0000000000000abc0000000400000011.meta";
+        let of_tikv = "8-9b1deb4d-3b7d-4bad-9bdd-2b0d7b3dcb6d.meta";
+
+        assert_eq!(FlushId::of_metadata(own), Some(FLUSH));
+        assert_eq!(FlushId::of_metadata(of_tikv), None);
+    }
+}

@@ -1,0 +1,383 @@
+//! Advances the global checkpoint of a log backup, unless a TiDB server does that.
+//!
+//! The stores report a checkpoint for each key range after each flush. The advancer keeps the
+//! greatest for every key, and publishes the least of those in the task's ranges. So a range that
+//! nobody has reported holds the checkpoint back. Nothing is persisted but the result: a new PD
+//! leader knows all ranges again after one flush of each store.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::internal::LockCollector;
+use cluster_control::log_task::{self, ADVANCER_BARRIER, LONG_BARRIER_TTL, TaskName};
+use cluster_control::range_checkpoints::RangeCheckpoints;
+use futures::future::select;
+use futures::{FutureExt as _, StreamExt as _};
+use grpcio::Environment;
+use kvproto::brpb::{StreamBackupError, StreamBackupTaskInfo};
+use kvproto::etcdserverpb::{PutRequest, RangeRequest};
+use kvproto::kvrpcpb::Op;
+use kvproto::logbackuppb::{LogBackupClient, SubscribeFlushEventRequest};
+use kvproto::mvccpb::KeyValue;
+use parking_lot::Mutex;
+use pd_core::change::Change;
+use pd_core::gc::Place;
+use pd_core::state::PdState;
+use pd_core::{Cluster, Oracle};
+use protobuf::Message as _;
+use runtime::{Instant, JoinHandle, Runtime, Shutdown};
+use security::Security;
+use txn_types::internal::first_key_from;
+use txn_types::{KeyRange, TimeStamp};
+
+use crate::lock_resolver::grpc::GrpcStores;
+
+const TICK: Duration = Duration::from_millis(250);
+/// The same while there is nothing to advance.
+const IDLE_TICK: Duration = Duration::from_secs(1);
+
+/// The barrier is renewed this often while the checkpoint stands still.
+const BARRIER_RENEW_INTERVAL: Duration = Duration::from_secs(10 * 60);
+
+/// The locks of crashed clients are resolved once the checkpoint has stood for this long, and then
+/// again at this interval. With the default settings a flush takes place every 8 s.
+const RESOLVE_AFTER: Duration = Duration::from_secs(10);
+/// Ranges that are less than this ahead of the checkpoint are searched for locks.
+const SLOW_RANGE_LEAD: Duration = Duration::from_secs(5);
+const PAGE_LOCKS: u32 = 256;
+
+/// The task of a log backup, as PD has it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LogTask {
+    /// Its name.
+    pub name: TaskName,
+    /// Its description, as it is stored.
+    info: Vec<u8>,
+    /// The global checkpoint.
+    pub checkpoint: TimeStamp,
+    /// Whether it is paused.
+    pub is_paused: bool,
+}
+
+fn scan(state: &PdState, keys: KeyRange) -> Vec<KeyValue> {
+    let mut request = RangeRequest::default();
+    request.set_key(keys.start);
+    request.set_range_end(keys.end);
+
+    let response = state.etcd().range(&request);
+    response
+        .map(|response| response.kvs.into_vec())
+        .unwrap_or_default()
+}
+
+impl LogTask {
+    /// Returns the task of the cluster, if it has one.
+    #[must_use]
+    pub fn of(state: &PdState) -> Option<LogTask> {
+        let info = scan(state, log_task::all_tasks()).pop()?.value;
+        let parsed = StreamBackupTaskInfo::parse_from_bytes(&info).ok()?;
+        let name = TaskName(parsed.name);
+
+        let stored = state.etcd().get(&name.global_checkpoint());
+        let stored = stored.as_ref().map(KeyValue::get_value);
+        Some(LogTask {
+            checkpoint: log_task::decode_checkpoint(stored, parsed.start_ts),
+            is_paused: state.etcd().get(&name.pause()).is_some(),
+            name,
+            info,
+        })
+    }
+
+    /// Returns the messages of the stores that have paused the task.
+    #[must_use]
+    pub fn errors(&self, state: &PdState) -> Vec<String> {
+        let errors = scan(state, self.name.last_errors()).into_iter();
+        let errors =
+            errors.filter_map(|pair| StreamBackupError::parse_from_bytes(&pair.value).ok());
+
+        errors
+            .map(|error| format!("store {}: {}", error.store_id, error.error_message))
+            .collect()
+    }
+
+    /// Returns its encoded ranges.
+    fn ranges(&self, state: &PdState) -> Vec<KeyRange> {
+        let pairs = scan(state, self.name.ranges());
+        pairs
+            .iter()
+            .map(|pair| self.name.range_of(&pair.key, &pair.value).encoded())
+            .collect()
+    }
+}
+
+/// A task in the background, which is cancelled when this is dropped.
+struct Background(JoinHandle<()>);
+
+impl Background {
+    fn has_ended(&mut self) -> bool {
+        (&mut self.0).now_or_never().is_some()
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The work on one task, from when PD takes it on until it is paused, stopped or taken over.
+struct Advancing {
+    info: Vec<u8>,
+    ranges: Vec<KeyRange>,
+    reported: Arc<Mutex<RangeCheckpoints>>,
+    /// The subscriptions to flushes, by store id.
+    listeners: BTreeMap<u64, Background>,
+    /// When the checkpoint and its barrier were last written.
+    published_at: Option<Instant>,
+    /// When locks are next searched for, unless the checkpoint moves before.
+    resolve_at: Instant,
+    resolving: Option<Background>,
+}
+
+/// The advancer of a PD leader.
+pub struct LogAdvancer {
+    cluster: Cluster,
+    oracle: Arc<Oracle>,
+    stores: Arc<GrpcStores>,
+    runtime: Runtime,
+}
+
+impl LogAdvancer {
+    /// Creates an advancer that reaches the stores over gRPC.
+    #[must_use]
+    pub fn over_grpc(
+        cluster: Cluster,
+        oracle: Arc<Oracle>,
+        security: Security,
+        env: Arc<Environment>,
+        runtime: &Runtime,
+    ) -> LogAdvancer {
+        LogAdvancer {
+            stores: Arc::new(GrpcStores::new(
+                cluster.clone(),
+                oracle.clone(),
+                security,
+                env,
+            )),
+            cluster,
+            oracle,
+            runtime: runtime.clone(),
+        }
+    }
+
+    /// Runs until `stop`.
+    pub async fn run(self, stop: Shutdown) {
+        let mut advancing = None;
+
+        let work = async {
+            loop {
+                // After a failure of the metadata store, this member is about to stop leading.
+                if let Err(error) = self.tick(&mut advancing).await {
+                    tracing::debug!(%error, "failed to advance the log backup");
+                }
+
+                let pause = if advancing.is_some() { TICK } else { IDLE_TICK };
+                self.runtime.timer.sleep(pause).await;
+            }
+        };
+        select(stop.wait(), Box::pin(work)).await;
+    }
+
+    async fn tick(&self, advancing: &mut Option<Advancing>) -> pd_meta::Result<()> {
+        let Some(task) = self.cluster.read(LogTask::of) else {
+            *advancing = None;
+            return self.release_gc().await;
+        };
+
+        let has_tidb = self
+            .cluster
+            .read(|state| !scan(state, log_task::advancer_election()).is_empty());
+        if task.is_paused || has_tidb {
+            *advancing = None;
+            return Ok(());
+        }
+
+        let now = self.runtime.clock.now();
+        advancing.take_if(|advancing| advancing.info != task.info);
+        let advancing = advancing.get_or_insert_with(|| Advancing {
+            info: task.info.clone(),
+            ranges: self.cluster.read(|state| task.ranges(state)),
+            reported: Arc::default(),
+            listeners: BTreeMap::new(),
+            published_at: None,
+            resolve_at: now + RESOLVE_AFTER,
+            resolving: None,
+        });
+        self.listen_to_stores(advancing);
+
+        let checkpoint = {
+            let mut reported = advancing.reported.lock();
+            reported.raise_all(task.checkpoint);
+
+            let minimums = advancing
+                .ranges
+                .iter()
+                .map(|range| reported.min_within(range));
+            minimums.min().unwrap_or(task.checkpoint)
+        };
+
+        let has_advanced = checkpoint > task.checkpoint;
+        if has_advanced {
+            advancing.resolve_at = now + RESOLVE_AFTER;
+        } else if now >= advancing.resolve_at {
+            advancing.resolve_at = now + RESOLVE_AFTER;
+            self.resolve_locks(advancing, checkpoint);
+        }
+
+        let is_barrier_old = |published_at| now >= published_at + BARRIER_RENEW_INTERVAL;
+        if has_advanced || advancing.published_at.is_none_or(is_barrier_old) {
+            self.publish(task, checkpoint).await?;
+            advancing.published_at = Some(now);
+        }
+        Ok(())
+    }
+
+    async fn publish(&self, task: LogTask, checkpoint: TimeStamp) -> pd_meta::Result<()> {
+        let now = self.oracle.moment();
+
+        let plan = move |state: &PdState| {
+            // A tool may have stopped the task meanwhile, and no key of it must come back.
+            if LogTask::of(state).as_ref() != Some(&task) {
+                return Ok((Vec::new(), ()));
+            }
+
+            let mut put = PutRequest::default();
+            put.set_key(task.name.global_checkpoint());
+            put.set_value(log_task::encode_checkpoint(checkpoint));
+            let (puts, _) = state.etcd().plan_put(&put)?;
+
+            // If GC has passed the checkpoint, the stores find that out and pause the task.
+            let ts = checkpoint.prev().into_inner();
+            let ttl = LONG_BARRIER_TTL.as_secs().cast_signed();
+            let barrier =
+                state
+                    .gc()
+                    .plan_set_barrier(Place::Global, ADVANCER_BARRIER, ts, ttl, now);
+            let mut changes = barrier.map(|(changes, _)| changes).unwrap_or_default();
+
+            changes.extend(puts.into_iter().map(Change::Etcd));
+            Ok((changes, ()))
+        };
+        self.cluster.mutate(plan).await
+    }
+
+    /// Deletes the barrier of a task that is gone. An earlier leader may have set it.
+    async fn release_gc(&self) -> pd_meta::Result<()> {
+        let plan = |state: &PdState| {
+            state
+                .gc()
+                .plan_delete_barrier(Place::Global, ADVANCER_BARRIER)
+        };
+
+        if self.cluster.read(plan)?.1.is_some() {
+            self.cluster.mutate(plan).await?;
+        }
+        Ok(())
+    }
+
+    /// Subscribes to the flushes of each store, again after a stream has ended.
+    fn listen_to_stores(&self, advancing: &mut Advancing) {
+        advancing
+            .listeners
+            .retain(|_, listener| !listener.has_ended());
+
+        for store_id in self.stores.store_ids() {
+            let Entry::Vacant(entry) = advancing.listeners.entry(store_id) else {
+                continue;
+            };
+            let Ok(channel) = self.stores.channel(store_id) else {
+                continue;
+            };
+
+            let listen = listen(LogBackupClient::new(channel), advancing.reported.clone());
+            entry.insert(Background(self.runtime.spawner.spawn(listen)));
+        }
+    }
+
+    /// Starts to resolve the expired locks in the slowest ranges. GC does not get to them, because
+    /// the task's barrier stands below them.
+    fn resolve_locks(&self, advancing: &mut Advancing, checkpoint: TimeStamp) {
+        advancing.resolving.take_if(Background::has_ended);
+        if advancing.resolving.is_some() {
+            return;
+        }
+
+        let lead_ms = SLOW_RANGE_LEAD.as_millis() as u64;
+        let slow_below = TimeStamp::compose(checkpoint.physical() + lead_ms, 0);
+
+        let reported = advancing.reported.lock();
+        let parts = advancing
+            .ranges
+            .iter()
+            .flat_map(|range| reported.within(range));
+        let slow = Vec::from_iter(parts.filter(|(_, ts)| *ts < slow_below));
+
+        let pd = self.stores.clone();
+        let transport = self.stores.clone();
+        let mut collector = LockCollector::new(&self.runtime, pd, transport, PAGE_LOCKS);
+
+        let resolve = async move {
+            for (range, ts) in slow {
+                if let Err(error) = resolve_range(&mut collector, &range, ts).await {
+                    return tracing::debug!(%error, "failed to resolve locks for the log backup");
+                }
+            }
+        };
+        advancing.resolving = Some(Background(self.runtime.spawner.spawn(resolve)));
+    }
+}
+
+async fn listen(client: LogBackupClient, reported: Arc<Mutex<RangeCheckpoints>>) {
+    let mut request = SubscribeFlushEventRequest::default();
+    request.set_client_id("pd".to_owned());
+    let Ok(mut flushes) = client.subscribe_flush_event(&request) else {
+        return;
+    };
+
+    while let Some(Ok(flush)) = flushes.next().await {
+        let mut reported = reported.lock();
+
+        for event in flush.get_events() {
+            let range = KeyRange::new(&event.start_key, &event.end_key);
+            reported.raise(&range, event.checkpoint.into());
+        }
+    }
+}
+
+/// Resolves the locks up to `ts` in an encoded range, unless their transactions are alive.
+async fn resolve_range(
+    collector: &mut LockCollector,
+    range: &KeyRange,
+    ts: TimeStamp,
+) -> client::Result<()> {
+    let mut unscanned = KeyRange {
+        start: first_key_from(&range.start),
+        end: first_key_from(&range.end),
+    };
+
+    loop {
+        let mut page = collector.scan(&unscanned.start, ts).await?;
+
+        // Other locks announce no new value, and hold no checkpoint back.
+        page.locks
+            .retain(|lock| matches!(lock.get_lock_type(), Op::Put | Op::Del));
+        collector.resolve(page.locks).await?;
+
+        unscanned.start = page.next_page.unwrap_or(page.next_region);
+        if unscanned.start.is_empty() || !unscanned.ends_after(&unscanned.start) {
+            return Ok(());
+        }
+    }
+}
