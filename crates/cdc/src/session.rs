@@ -12,7 +12,7 @@ use change_feed::internal::{
     End, Event, Gaps, Hub, KeyKinds, OldValues, Request, Subscriber, SubscriptionId,
 };
 use client::internal::WatchHeaders;
-use cluster_control::feeds::FeedKind;
+use cluster_control::internal::feeds::FeedKind;
 use engine_traits::KvEngine;
 use kvproto::cdcpb::{self, ChangeDataEvent, ChangeDataRequest, ChangeDataRequest_KvAPI as KvApi};
 use semver::Version;

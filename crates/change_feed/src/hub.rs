@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use cluster_control::feeds::{FeedKind, FeedStatus};
+use cluster_control::internal::feeds::{FeedKind, FeedStatus};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use parking_lot::Mutex;

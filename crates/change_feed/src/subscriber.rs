@@ -1,7 +1,7 @@
 //! All subscriptions of one consumer, as a state machine that the consumer's own task drives.
 //!
 //! Nothing happens between two steps except that the inbox fills. So a consumer that is blocked
-//! holds up nobody else, and its scans wait for it. Each step does a bounded amount of work.
+//! delays no other, and its scans wait for it. Each step does a bounded amount of work.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cluster_control::feeds::{FeedStatus, HoldingLock};
+use cluster_control::internal::feeds::{FeedStatus, HoldingLock};
 use engine_traits::KvEngine;
 use fail::fail_point;
 use futures::FutureExt as _;
@@ -183,11 +183,13 @@ impl<E: KvEngine> Subscriber<E> {
         let mut has_yielded = false;
 
         poll_fn(|cx| {
-            let is_ready = self.poll_work(cx);
-            if std::mem::replace(&mut has_yielded, true) || is_ready.is_pending() {
-                return is_ready;
-            }
+            let work = self.poll_work(cx);
+            let may_return = has_yielded;
+            has_yielded = true;
 
+            if may_return || work.is_pending() {
+                return work;
+            }
             cx.waker().wake_by_ref();
             Poll::Pending
         })
@@ -206,7 +208,7 @@ impl<E: KvEngine> Subscriber<E> {
             return Poll::Ready(());
         }
 
-        // While it lingers, the inbox has no waker, and a Raft thread wakes nobody.
+        // While it lingers, the inbox has no waker, so a Raft thread wakes no task.
         let is_lingering = self.hub.now() < self.lingers_until;
         if !is_lingering && self.inbox.poll_items(cx).is_ready() {
             return Poll::Ready(());
@@ -413,7 +415,10 @@ impl<E: KvEngine> Subscriber<E> {
         match std::mem::replace(&mut self.gap_check, GapCheck::Idle) {
             GapCheck::Idle => {}
             GapCheck::Read(ids, gaps) => self.initialize(&ids, &gaps),
-            reading => return self.gap_check = reading,
+            reading => {
+                self.gap_check = reading;
+                return;
+            }
         }
 
         let ids = std::mem::take(&mut self.unchecked);
@@ -543,7 +548,7 @@ fn assumes_lease() -> bool {
     false
 }
 
-/// Likewise.
+/// Returns false, except in the mutant that skips step 5 of a round.
 fn overtakes_queued_commands() -> bool {
     fail_point!("change_feed_resolved_ts_overtakes", |_| true);
     false

@@ -224,7 +224,7 @@ fn tracks_scanned_locks() -> bool {
     true
 }
 
-/// Likewise.
+/// Returns true, except in the mutant that skips step 6 of a round.
 fn respects_tracked_locks() -> bool {
     fail_point!("change_feed_tracked_locks_ignored", |_| false);
     true

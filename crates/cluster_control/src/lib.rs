@@ -4,15 +4,9 @@
 mod digest;
 mod discard;
 pub mod extension;
-#[doc(hidden)]
-pub mod feeds;
 mod keyspaces;
 pub mod last_backup;
-#[doc(hidden)]
-pub mod log_task;
 mod probe;
-#[doc(hidden)]
-pub mod range_checkpoints;
 mod recovery;
 pub mod rpc;
 pub mod settings;
@@ -30,6 +24,11 @@ pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};
 /// Items that only the workspace needs. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
+    pub mod feeds;
+    pub mod gap_records;
+    pub mod log_task;
+    pub mod range_checkpoints;
+
     pub use crate::digest::{Contents, Digest, DigestRequest, PartDigests};
     pub use crate::discard::DISCARD;
     pub use crate::keyspaces::{

@@ -6,7 +6,7 @@ use kvproto::pdpb::StoreStats;
 use protobuf::Message as _;
 use serde::{Deserialize, Serialize};
 
-use crate::feeds::FeedStatus;
+use crate::internal::feeds::FeedStatus;
 
 /// A field that kvproto does not define. The one of [`crate::extension`] is taken in this message.
 const FIELD: u32 = 20_170;

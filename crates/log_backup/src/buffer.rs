@@ -1,6 +1,7 @@
 //! The entries and the gaps that a store has collected since its last flush.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use change_feed::internal::{Mutation, Scanned, SubscriptionId, puts_and_deletes};
 use engine_traits::Cf;
@@ -92,8 +93,22 @@ impl Buffer {
     }
 
     pub(crate) fn add_applied(&mut self, task: &Task, source: Source, command: &RaftCmdRequest) {
+        let locks = puts_and_deletes(command)
+            .filter(|mutation| mutation.cf == Cf::Lock && mutation.value.is_some());
+        let locked_keys = LazyCell::new(|| BTreeSet::from_iter(locks.map(|lock| lock.key)));
+
+        // A pipelined transaction may delete its own long value, and later write another. BR
+        // applies all deletes after all puts, and so would delete that one too.
+        let deletes_a_locked_value = |mutation: &Mutation<'_>| {
+            mutation.cf == Cf::Default
+                && mutation.value.is_none()
+                && Key::truncate_ts_for(mutation.key).is_ok_and(|key| locked_keys.contains(key))
+        };
+
         for mutation in puts_and_deletes(command) {
-            if mutation.cf != Cf::Lock && task.contains(mutation.key) && is_version(mutation.key) {
+            let is_followed = mutation.cf != Cf::Lock && task.contains(mutation.key);
+
+            if is_followed && is_version(mutation.key) && !deletes_a_locked_value(&mutation) {
                 self.add(source, mutation);
             }
         }

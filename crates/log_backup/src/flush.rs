@@ -10,8 +10,10 @@ use external_storage::{ExternalStorage, IV_BYTES};
 use futures::future::{Either, select};
 use kvproto::brpb::{DataFileGroup, MetaVersion, Metadata};
 use kvproto::metapb::RegionEpoch;
-use log_format::internal::{Error, Result, encode_metadata, set_gaps, set_term};
-use log_format::objects::FlushId;
+use log_format::internal::objects::FlushId;
+use log_format::internal::{
+    Error, Result, encode_metadata, set_gaps, set_prior_checkpoint, set_term,
+};
 use runtime::{Rng, Shutdown};
 use txn_types::TimeStamp;
 
@@ -34,25 +36,25 @@ pub(crate) fn open_storage<E: KvEngine>(
         .open_for_client(policy, task.info.get_storage())?)
 }
 
-/// Writes `buffer`, and retries for a while. Every commit up to `resolved_ts` in this store's
-/// regions is in it or in an earlier flush.
+/// How far the log had got when a buffer was sealed.
+#[derive(Clone, Copy)]
+pub(crate) struct Progress {
+    /// Every commit up to here in this store's regions is in the buffer or in an earlier flush.
+    pub(crate) resolved_ts: TimeStamp,
+    pub(crate) global_checkpoint: TimeStamp,
+}
+
+/// Writes `buffer`, and retries for a while.
 pub(crate) async fn write<E: KvEngine>(
     shared: Arc<Shared<E>>,
     task: Arc<Task>,
     id: FlushId,
     buffer: Buffer,
-    resolved_ts: TimeStamp,
+    progress: Progress,
     stop: Shutdown,
 ) -> Result<()> {
     let runtime = shared.runtime();
-    let objects = encode(
-        &task,
-        shared.store_id,
-        id,
-        buffer,
-        resolved_ts,
-        &runtime.rng,
-    )?;
+    let objects = encode(&task, shared.store_id, id, buffer, progress, &runtime.rng)?;
 
     let attempt = || {
         let storage = open_storage(&shared, &task)?;
@@ -79,8 +81,13 @@ pub(crate) async fn write<E: KvEngine>(
         }
     }
 
-    let data_objects = objects.iter().rev().skip(1);
-    metrics::FLUSHED_BYTES.inc_by(data_objects.map(|(_, bytes)| bytes.len() as u64).sum());
+    let (_metadata, data_objects) = objects.split_last().expect("a flush has its metadata");
+    metrics::FLUSHED_BYTES.inc_by(
+        data_objects
+            .iter()
+            .map(|(_, bytes)| bytes.len() as u64)
+            .sum(),
+    );
     Ok(())
 }
 
@@ -90,10 +97,10 @@ fn encode(
     store_id: u64,
     id: FlushId,
     buffer: Buffer,
-    resolved_ts: TimeStamp,
+    progress: Progress,
     rng: &Rng,
 ) -> Result<Vec<(String, Vec<u8>)>> {
-    let resolved_ts = resolved_ts.into_inner();
+    let resolved_ts = progress.resolved_ts.into_inner();
     let mut of_schema = (DataFileGroup::default(), Vec::new());
     let mut of_data = (DataFileGroup::default(), Vec::new());
 
@@ -154,6 +161,7 @@ fn encode(
     metadata.set_min_ts(min_ts);
     metadata.set_max_ts(max_ts);
     set_gaps(&mut metadata, &buffer.gaps);
+    set_prior_checkpoint(&mut metadata, progress.global_checkpoint);
 
     objects.push((id.metadata_name(resolved_ts), encode_metadata(&metadata)));
     Ok(objects)

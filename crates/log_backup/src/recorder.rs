@@ -16,7 +16,7 @@ use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::{Fuse, FusedFuture as _, pending};
 use futures::{FutureExt as _, StreamExt as _, select_biased};
 use kvproto::logbackuppb::FlushResult;
-use log_format::objects::{ChainId, FlushId};
+use log_format::internal::objects::{ChainId, FlushId};
 use runtime::{Instant, JoinHandle, Shutdown};
 use txn_types::TimeStamp;
 
@@ -183,7 +183,9 @@ impl<E: KvEngine> Recorder<E> {
         }
 
         let now = self.now();
-        if now - *self.blocked_since.get_or_insert(now) >= BLOCKED_TIME_MAX {
+        let blocked_since = *self.blocked_since.get_or_insert(now);
+
+        if now - blocked_since >= BLOCKED_TIME_MAX {
             self.blocked_since = None;
             self.regions.unsubscribe_all();
         }
@@ -214,6 +216,10 @@ impl<E: KvEngine> Recorder<E> {
 
         let regions = sealed.checkpoints.regions.values();
         let resolved_ts = regions.map(|region| region.checkpoint).min();
+        let progress = flush::Progress {
+            resolved_ts: resolved_ts.unwrap_or(global_checkpoint),
+            global_checkpoint,
+        };
         self.last_flush.number += 1;
 
         let write = flush::write(
@@ -221,7 +227,7 @@ impl<E: KvEngine> Recorder<E> {
             self.task.clone(),
             self.last_flush,
             buffer,
-            resolved_ts.unwrap_or(global_checkpoint),
+            progress,
             self.stop.clone(),
         );
         let spawner = &self.shared.runtime().spawner;

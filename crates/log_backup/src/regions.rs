@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use change_feed::internal::{End, Event, Gaps, Hub, KeyKinds, Request, Subscriber, SubscriptionId};
-use cluster_control::feeds::FeedKind;
-use cluster_control::range_checkpoints::RangeCheckpoints;
+use cluster_control::internal::feeds::FeedKind;
+use cluster_control::internal::range_checkpoints::RangeCheckpoints;
 use engine_traits::KvEngine;
 use kvproto::logbackuppb::FlushEvent;
 use kvproto::metapb::Region;
@@ -23,7 +23,7 @@ use crate::metrics;
 use crate::shared::FlushedRegion;
 use crate::task::Task;
 
-/// Nobody waits for single entries, so the commands of this time are handled together.
+/// No client waits for single entries, so the commands of this time are handled together.
 const LINGER: Duration = Duration::from_millis(50);
 /// The subscriptions that are added at once. The subscriber rejects more than 10,000.
 const STARTS_MAX: usize = 2_000;

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use cluster_control::log_task::{self, LONG_BARRIER_TTL};
+use cluster_control::internal::log_task::{self, LONG_BARRIER_TTL};
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
 use futures::future::select;
 use kvproto::brpb::StreamBackupError;
-use log_format::objects::{self, ChainId};
+use log_format::internal::objects::{self, ChainId};
 use pd_client::internal::{GcScope, delete_gc_barrier, meta_put, set_gc_barrier};
 use pd_client::{PdClient as _, Result};
 use protobuf::Message as _;

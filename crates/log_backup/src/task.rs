@@ -1,6 +1,6 @@
 //! A task as a store needs it, and its state in PD.
 
-use cluster_control::log_task::{self, TaskName};
+use cluster_control::internal::log_task::{self, TaskName};
 use kvproto::brpb::{CipherInfo, CompressionType, StreamBackupTaskInfo};
 use pd_client::RpcClient;
 use pd_client::internal::{meta_get, meta_scan};

@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 /// Far above the field numbers of kvproto.
 const FIELD: u32 = 20_160;
 const CHECKSUM_FIELD: u32 = 20_161;
+const PRIOR_CHECKPOINT_FIELD: u32 = 20_162;
 
 /// A range deletion or an ingest, as one subscription has seen it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +69,23 @@ pub fn gaps_of(metadata: &Metadata) -> Result<Vec<GapReport>> {
     let documents = field.iter().flat_map(|field| &field.length_delimited);
     let gaps: Option<Vec<GapReport>> = documents.map(decode).collect();
     gaps.ok_or_else(|| Error::Damaged("the record of a range deletion is malformed".to_owned()))
+}
+
+/// Records the global checkpoint that the store knew when it sealed a flush. The log is complete up
+/// to there without this flush, and without the store's later ones.
+pub fn set_prior_checkpoint(metadata: &mut Metadata, checkpoint: TimeStamp) {
+    metadata
+        .mut_unknown_fields()
+        .add_varint(PRIOR_CHECKPOINT_FIELD, checkpoint.into_inner());
+}
+
+/// Returns that checkpoint, or 0 if none is recorded.
+#[must_use]
+pub fn prior_checkpoint_of(metadata: &Metadata) -> TimeStamp {
+    let field = metadata.get_unknown_fields().get(PRIOR_CHECKPOINT_FIELD);
+    let checkpoint = field.and_then(|field| field.varint.last().copied());
+
+    checkpoint.unwrap_or_default().into()
 }
 
 /// Records the Raft term in which a piece was written. With the region's epoch version, it orders

@@ -3,16 +3,17 @@
 
 mod error;
 mod extension;
-#[doc(hidden)]
-pub mod objects;
 mod piece;
 
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub mod objects;
+
     pub use crate::error::{Error, Result};
     pub use crate::extension::{
-        GapReport, decode_metadata, encode_metadata, gaps_of, set_gaps, set_term, term_of,
+        GapReport, decode_metadata, encode_metadata, gaps_of, prior_checkpoint_of, set_gaps,
+        set_prior_checkpoint, set_term, term_of,
     };
     pub use crate::piece::{Entries, Piece, PieceBuilder, PieceKind, PieceLocation, read_piece};
 }

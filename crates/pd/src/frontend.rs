@@ -9,7 +9,8 @@ use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
 use kvproto::{etcdserverpb, healthpb, keyspacepb, meta_storagepb, pdpb, resource_manager};
 use pd_core::resource_groups;
 use pd_core::state::PdState;
-use pd_gc::{GcWorker, LockResolver, LogAdvancer};
+use pd_gc::internal::LogAdvancer;
+use pd_gc::{GcWorker, LockResolver};
 
 use crate::instance::PdInstance;
 use crate::members::Group;

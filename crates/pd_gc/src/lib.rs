@@ -13,5 +13,9 @@ pub mod metrics;
 pub use gc_report::GcReports;
 pub use gc_worker::{GcWorker, Schedule, SharedSchedule, reclaim};
 pub use lock_resolver::LockResolver;
+
+/// Items that only the workspace needs. They are not part of the public API.
 #[doc(hidden)]
-pub use log_advancer::{LogAdvancer, LogTask};
+pub mod internal {
+    pub use crate::log_advancer::{LogAdvancer, LogTask};
+}

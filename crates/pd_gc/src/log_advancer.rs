@@ -2,7 +2,7 @@
 //!
 //! The stores report a checkpoint for each key range after each flush. The advancer keeps the
 //! greatest for every key, and publishes the least of those in the task's ranges. So a range that
-//! nobody has reported holds the checkpoint back. Nothing is persisted but the result: a new PD
+//! no store has reported holds the checkpoint back. Nothing is persisted but the result: a new PD
 //! leader knows all ranges again after one flush of each store.
 
 use std::collections::BTreeMap;
@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::internal::LockCollector;
-use cluster_control::log_task::{self, ADVANCER_BARRIER, LONG_BARRIER_TTL, TaskName};
-use cluster_control::range_checkpoints::RangeCheckpoints;
+use cluster_control::internal::gap_records;
+use cluster_control::internal::log_task::{self, ADVANCER_BARRIER, LONG_BARRIER_TTL, TaskName};
+use cluster_control::internal::range_checkpoints::RangeCheckpoints;
 use futures::future::select;
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::Environment;
@@ -100,6 +101,27 @@ impl LogTask {
         errors
             .map(|error| format!("store {}: {}", error.store_id, error.error_message))
             .collect()
+    }
+
+    /// Returns whether a range deletion or an ingest has changed its keys since the latest base
+    /// backup of `tikv-ctl`.
+    #[must_use]
+    pub fn needs_base(&self, state: &PdState) -> bool {
+        let Some(base) = state.etcd().get(&self.name.latest_base()) else {
+            return false;
+        };
+        let base_ts = log_task::decode_checkpoint(Some(base.get_value()), 0);
+
+        let ranges = self.ranges(state);
+        let records = scan(state, gap_records::after(base_ts));
+        let mut gaps = records
+            .iter()
+            .filter_map(|record| gap_records::decode(&record.key, &record.value));
+        gaps.any(|(_, gap)| {
+            ranges
+                .iter()
+                .any(|range| range.intersection(&gap).is_some())
+        })
     }
 
     /// Returns its encoded ranges.
@@ -199,9 +221,14 @@ impl LogAdvancer {
         let has_tidb = self
             .cluster
             .read(|state| !scan(state, log_task::advancer_election()).is_empty());
-        if task.is_paused || has_tidb {
+        if task.is_paused {
             *advancing = None;
             return Ok(());
+        }
+        if has_tidb {
+            // TiDB keeps a barrier of its own, and those of the stores cover the handover.
+            *advancing = None;
+            return self.release_gc().await;
         }
 
         let now = self.runtime.clock.now();
@@ -273,7 +300,7 @@ impl LogAdvancer {
         self.cluster.mutate(plan).await
     }
 
-    /// Deletes the barrier of a task that is gone. An earlier leader may have set it.
+    /// Deletes the barrier of this advancer. An earlier leader may have set it.
     async fn release_gc(&self) -> pd_meta::Result<()> {
         let plan = |state: &PdState| {
             state

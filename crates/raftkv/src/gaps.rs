@@ -151,7 +151,10 @@ impl<E: KvEngine> RaftEngine<E> {
         drop(self.inner.spawner.spawn(async move {
             let (term, _announcement) = match engine.announce_in_region(&ctx, range).await {
                 Ok(announced) => announced,
-                Err(error) => return drop(sender.unbounded_send(WriteEvent::Finished(Err(error)))),
+                Err(error) => {
+                    let _ = sender.unbounded_send(WriteEvent::Finished(Err(error)));
+                    return;
+                }
             };
             data.term = data.term.or(Some(term));
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
-use cluster_control::feeds::FeedStatus;
+use cluster_control::internal::feeds::FeedStatus;
 use cluster_control::store_warnings::StoreWarnings;
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;

@@ -44,7 +44,7 @@ impl From<LogError> for Failure {
     }
 }
 
-/// Builds the response. An error that no retry can cure becomes a status, because BR retries every
+/// Builds the response. An error that no retry can fix becomes a status, because BR retries every
 /// error in a response for minutes.
 pub(crate) fn response(applied: std::result::Result<Range, Failure>) -> Result<ApplyResponse> {
     let mut response = ApplyResponse::default();

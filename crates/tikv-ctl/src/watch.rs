@@ -98,6 +98,9 @@ fn options_of(args: &WatchArgs) -> anyhow::Result<WatchOptions> {
     if let Some((name, duration)) = args.name.as_ref().zip(args.hold) {
         options = options.hold(name, duration.0);
     }
+    if let Some(size) = args.buffer {
+        options = options.buffer_bytes(usize::try_from(size.0)?);
+    }
     Ok(options)
 }
 
@@ -231,11 +234,15 @@ impl Printer<'_> {
             }
             WatchEvent::Resolved { ts, .. } if is_wanted(ts) => {
                 let now = self.clock.now();
-                if self
+                let is_due = self
                     .marked_at
-                    .is_none_or(|last| now >= last + MARK_INTERVAL)
-                {
+                    .is_none_or(|last| now >= last + MARK_INTERVAL);
+
+                if is_due {
                     self.mark(ts)?;
+                } else if self.args.hold.is_some() {
+                    // The hold follows every position, and must not pass the saved one.
+                    self.save(ts)?;
                 }
             }
             WatchEvent::Stalled(stall) => print_notice(&describe_stall(&stall)),
@@ -277,8 +284,13 @@ impl Printer<'_> {
     fn mark(&mut self, ts: TimeStamp) -> anyhow::Result<()> {
         let json = json!({"type": "resolved", "ts": ts.to_string()});
         self.print(&format!("{ts}\tresolved"), &json)?;
-        self.stdout.flush()?;
         self.marked_at = Some(self.clock.now());
+
+        self.save(ts)
+    }
+
+    fn save(&mut self, ts: TimeStamp) -> anyhow::Result<()> {
+        self.stdout.flush()?;
 
         if let Some(path) = &self.args.state {
             write_state(path, ts).with_context(|| format!("failed to write {}", path.display()))?;

@@ -219,6 +219,51 @@ groups:
           summary: 'A barrier keeps GC from advancing. Count: {{ $value }}.'
           description: '`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.'
           runbook: docs/operate/gc.md#why-the-safe-point-does-not-advance
+      - alert: TikvGcPaused
+        expr: 'max by (cluster) (pd_cluster_problems{type="gc_paused"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A store has GC switched off, as a restore leaves it. Count: {{ $value }}.'
+          description: 'Once no `br restore point` runs, set gc.ratio-threshold back to 1.1.'
+          runbook: docs/operate/point-in-time.md#with-tidb
+      - alert: TikvFeedLagging
+        expr: 'max by (cluster) (pd_cluster_problems{type="feed_lagging"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A change feed is more than a minute behind. Count: {{ $value }}.'
+          description: '`tikv-ctl status` names the feed, and the lock or region that holds it back.'
+          runbook: docs/programs/watch.md#when-a-watch-falls-behind
+      - alert: TikvLogBackupPaused
+        expr: 'max by (cluster) (pd_cluster_problems{type="log_backup_paused"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The log backup is paused. Count: {{ $value }}.'
+          description: '`tikv-ctl log status` says why. Remove the cause, and run `tikv-ctl log resume`.'
+          runbook: docs/operate/point-in-time.md#when-the-log-falls-behind
+      - alert: TikvLogBackupLagging
+        expr: 'max by (cluster) (pd_cluster_problems{type="log_backup_lagging"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The log backup is 10 minutes behind. Count: {{ $value }}.'
+          description: 'Check that every store can write to the storage of the log backup.'
+          runbook: docs/operate/point-in-time.md#when-the-log-falls-behind
+      - alert: TikvLogBackupNeedsBase
+        expr: 'max by (cluster) (pd_cluster_problems{type="log_backup_needs_base"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The log backup has a gap. Count: {{ $value }}.'
+          description: 'Run `tikv-ctl log start` again, which takes a new base backup.'
+          runbook: docs/operate/point-in-time.md#what-can-be-restored
       - alert: TikvDocumentCorrupt
         expr: 'max by (cluster) (pd_cluster_problems{type="document_corrupt"}) > 0'
         for: 5m

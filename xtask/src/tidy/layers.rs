@@ -39,6 +39,8 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("pd_gc", "pd"),
     ("pd_scheduler", "pd"),
     ("raftkv", "pd_group"),
+    ("raftkv", "change_feed"),
+    ("external_storage", "log_format"),
     // The load generator starts servers as the tests do.
     ("integration_tests", "bench"),
     ("chaos", "bench"),

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use log_format::internal::objects::ChainId;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
@@ -52,6 +53,11 @@ impl Catalog {
             bases: Vec::new(),
             truncated: BTreeMap::new(),
         }
+    }
+
+    /// Returns the number of flushes that were removed from the beginning of a chain.
+    pub(crate) fn truncated_in(&self, chain: ChainId) -> u32 {
+        self.truncated.get(&chain.name()).copied().unwrap_or(0)
     }
 
     /// Returns `None` if the storage has no catalog.

@@ -11,7 +11,8 @@ use kvproto::brpb::{DataFileInfo, FileType};
 use log_format::internal::term_of;
 use txn_types::{Key, TS_LEN, TimeStamp, Write, WriteType};
 
-use super::stored::{Flush, StoredLog};
+use super::flushes::Flush;
+use super::stored::StoredLog;
 use crate::import::{Run as _, Sorted, Sorter, temporary_file_error};
 use crate::ingest::REGION_BYTES;
 use crate::session::Session;
@@ -93,8 +94,8 @@ fn pieces_of(log: &StoredLog, after: u64, until: u64) -> Vec<(&str, &DataFileInf
     pieces.retain(|(_, piece)| piece.get_field_type() == FileType::Put && piece.min_ts <= until);
 
     let has_commits = |piece: &DataFileInfo| piece.get_cf() == "write" && piece.max_ts > after;
-    let start_timestamps = pieces.iter().filter(|(_, piece)| has_commits(piece));
-    let oldest_start_ts = start_timestamps.map(|(_, piece)| piece.min_begin_ts_in_default_cf);
+    let with_commits = pieces.iter().filter(|(_, piece)| has_commits(piece));
+    let oldest_start_ts = with_commits.map(|(_, piece)| piece.min_begin_ts_in_default_cf);
     let oldest_start_ts = oldest_start_ts.fold(after, u64::min);
 
     pieces.retain(|(_, piece)| match piece.get_cf() {
@@ -102,7 +103,8 @@ fn pieces_of(log: &StoredLog, after: u64, until: u64) -> Vec<(&str, &DataFileInf
         _ => piece.max_ts >= oldest_start_ts,
     });
 
-    // The sort is stable, and the flushes of one leader are in order already.
+    // The epoch version of a key's region only grows, and within one version so does the term. The
+    // sort is stable, and the flushes of one leader are in order already.
     pieces.sort_by_key(|(_, piece)| {
         let version = piece.region_epoch.first().map(|epoch| epoch.version);
         (version, term_of(piece))

@@ -3,7 +3,8 @@
 //! Its storage has the log in BR's format, base backups below `base`, and a catalog of those. A
 //! restore takes the latest base that fits, and folds the log since then on top of it.
 
-mod catalog;
+pub(crate) mod catalog;
+mod flushes;
 pub(crate) mod fold;
 pub(crate) mod stored;
 mod task;

@@ -1,17 +1,18 @@
 //! A log in its storage: whether it is whole, and which times it can restore.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster_control::range_checkpoints::RangeCheckpoints;
-use kvproto::brpb::{DataFileInfo, Metadata};
-use log_format::internal::{GapReport, Piece, PieceLocation, decode_metadata, gaps_of, read_piece};
-use log_format::objects::{self, FlushId, METADATA_DIRECTORY};
+use cluster_control::internal::range_checkpoints::RangeCheckpoints;
+use kvproto::brpb::DataFileInfo;
+use log_format::internal::objects;
+use log_format::internal::{GapReport, Piece, PieceLocation, gaps_of, read_piece};
 use txn_types::internal::first_key_from;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::catalog::{Base, CATALOG, Catalog};
+use super::flushes::{self, Flush, Loss};
 use crate::archive::Archive;
 use crate::outage::Storages;
 use crate::{Error, Location, Monitor, Result};
@@ -36,6 +37,16 @@ impl fmt::Display for Window {
 pub(crate) fn show(ts: TimeStamp) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(ts.physical());
     format!("{ts} ({})", humantime::format_rfc3339_millis(time))
+}
+
+/// Returns the part of an error message that says what is available.
+pub(crate) fn describe_windows(windows: &[Window]) -> String {
+    let spans = Vec::from_iter(windows.iter().map(ToString::to_string));
+
+    match spans.is_empty() {
+        true => "the log can restore no time".to_owned(),
+        false => format!("the log can restore {}", spans.join(", and ")),
+    }
 }
 
 /// A range deletion or an ingest, which a log cannot replay.
@@ -68,21 +79,13 @@ pub struct LogSummary {
     pub bytes: u64,
 }
 
-/// One metadata object.
-pub(crate) struct Flush {
-    pub(crate) id: FlushId,
-    pub(crate) name: String,
-    pub(crate) metadata: Metadata,
-}
-
-impl Flush {
-    /// Returns its pieces in the order in which they were written, each with its object.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = (&str, &DataFileInfo)> {
-        self.metadata.get_file_groups().iter().flat_map(|group| {
-            let pieces = group.get_data_files_info().iter();
-            pieces.map(|piece| (group.get_path(), piece))
-        })
-    }
+/// All reports of one gap.
+#[derive(Default)]
+struct ReportedGap {
+    /// For each key, the time up to which the log is complete nevertheless.
+    complete_until: RangeCheckpoints,
+    /// Its parts within the ranges that matter to the caller.
+    parts: Vec<KeyRange>,
 }
 
 pub(crate) struct StoredLog {
@@ -94,140 +97,129 @@ pub(crate) struct StoredLog {
     pub(crate) flushes: Vec<Flush>,
     /// The metadata objects that a truncation was about to delete when it was interrupted.
     pub(crate) leftovers: Vec<String>,
+    loss: Option<Loss>,
     reports: Vec<GapReport>,
 }
 
 impl StoredLog {
     /// Reads all metadata, and checks that none is lost. The stores may be writing meanwhile.
     pub(crate) fn open(archive: Archive, monitor: &Monitor) -> Result<StoredLog> {
-        let name = &archive.name;
-        let storage = &*archive.storage;
+        let log = StoredLog::open_until_loss(archive, monitor)?;
+
+        match log.loss_error() {
+            Some(error) => Err(error),
+            None => Ok(log),
+        }
+    }
+
+    /// Like [`open`](Self::open), but lost metadata only lowers the checkpoint.
+    pub(crate) fn open_until_loss(archive: Archive, monitor: &Monitor) -> Result<StoredLog> {
         let catalog = Catalog::read(&archive)?.ok_or_else(|| {
             Error::Invalid(format!(
-                "{name} holds no log of `log start`: {CATALOG} is missing"
+                "{} holds no log of `log start`: {CATALOG} is missing",
+                archive.name
             ))
         })?;
 
-        // A store writes in the opposite order: metadata, then its head, then the checkpoint.
-        let checkpoints = objects::read_checkpoints(storage)?;
-        let checkpoint = checkpoints.into_values().max().unwrap_or_default();
-        let heads = objects::read_heads(storage)?;
-        let names = objects::list_metadata(storage)?;
+        // A store writes a checkpoint after the flushes on which it rests, so it is read first.
+        let checkpoints = objects::read_checkpoints(&*archive.storage)?;
+        let mut checkpoint = checkpoints.into_values().max().unwrap_or_default();
 
-        let removed = |id: &FlushId| {
-            catalog
-                .truncated
-                .get(&id.chain.name())
-                .copied()
-                .unwrap_or(0)
-        };
-        let mut flushes = Vec::new();
-        let mut leftovers = Vec::new();
-        let mut reports = Vec::new();
-
-        for short_name in names {
-            monitor.check_stop()?;
-            let path = format!("{METADATA_DIRECTORY}/{short_name}");
-            let damaged = |problem: &str| Error::Damaged(format!("{name}: {path} {problem}"));
-
-            let id = FlushId::of_metadata(&short_name);
-            let id = id.ok_or_else(|| damaged("was written by another kind of server"))?;
-            if id.number <= removed(&id) {
-                leftovers.push(path);
-                continue;
-            }
-
-            let bytes = storage
-                .read_all(&path)?
-                .ok_or_else(|| damaged("has disappeared"))?;
-            let metadata = decode_metadata(&bytes).ok_or_else(|| damaged("is cut or altered"))?;
-
-            reports.extend(gaps_of(&metadata)?);
-            flushes.push(Flush {
-                id,
-                name: path,
-                metadata,
-            });
+        let flushes = flushes::read(&archive, &catalog, monitor)?;
+        if let Some(loss) = &flushes.loss {
+            checkpoint = checkpoint.min(loss.complete_until);
         }
-        flushes.sort_by_key(|flush| flush.id);
 
-        // Only the head of a chain's last flush may be missing, because the store died before it.
-        let present = BTreeSet::from_iter(flushes.iter().map(|flush| flush.id));
-        let of_heads = heads.iter().map(|(chain, number)| FlushId {
-            chain: *chain,
-            number: *number,
-        });
-        for id in of_heads.chain(present.iter().copied()) {
-            let has_head = id.number == 1 || heads.contains_key(&id.chain);
-            let previous = FlushId {
-                number: id.number.saturating_sub(1),
-                ..id
-            };
-
-            let is_lost = |id: &FlushId| id.number > removed(id) && !present.contains(id);
-            if let Some(lost) = [id, previous].into_iter().find(is_lost) {
-                return Err(lost_flush(name, lost, &flushes));
-            }
-
-            // The chain may have begun after the heads were read.
-            if !has_head && storage.read_all(&id.chain.head_name())?.is_none() {
-                return Err(Error::Damaged(format!(
-                    "{name}: {} is missing",
-                    id.chain.head_name()
-                )));
-            }
+        let mut reports = Vec::new();
+        for flush in &flushes.intact {
+            reports.extend(gaps_of(&flush.metadata)?);
         }
 
         Ok(StoredLog {
             archive,
             catalog,
             checkpoint,
-            flushes,
-            leftovers,
+            flushes: flushes.intact,
+            leftovers: flushes.leftovers,
+            loss: flushes.loss,
             reports,
         })
     }
 
-    pub(crate) fn read(&self, object: &str, piece: &DataFileInfo) -> Result<Piece> {
-        let location = PieceLocation::of_info(object, piece);
+    /// Returns an error that names the lost metadata and what is left, if any is lost.
+    pub(crate) fn loss_error(&self) -> Option<Error> {
+        let loss = self.loss.as_ref()?;
+        let problem = format!("{}: {}", self.archive.name, loss.problem);
 
+        Some(self.damaged_after(loss.complete_until, &problem))
+    }
+
+    fn damaged_after(&self, complete_until: TimeStamp, problem: &str) -> Error {
+        let mut windows = self.windows(&self.gaps_in(&[KeyRange::default()]));
+
+        windows.retain(|window| window.from <= complete_until);
+        for window in &mut windows {
+            window.to = window.to.min(complete_until);
+        }
+
+        Error::Damaged(format!(
+            "{problem}; {}, and each base is a backup of its own",
+            describe_windows(&windows)
+        ))
+    }
+
+    pub(crate) fn read(&self, object: &str, piece: &DataFileInfo) -> Result<Piece> {
         if piece.has_file_encryption_info() && self.archive.cipher.cipher_key.is_empty() {
             return Err(Error::NeedsKey(self.archive.name.clone()));
         }
-        Ok(read_piece(
-            &*self.archive.storage,
-            &location,
-            &self.archive.cipher,
-        )?)
+
+        let location = PieceLocation::of_info(object, piece);
+        let read = read_piece(&*self.archive.storage, &location, &self.archive.cipher);
+
+        read.map_err(|error| match Error::from(error) {
+            Error::Damaged(problem) => self.damaged_after(self.last_time_without(object), &problem),
+            other => other,
+        })
+    }
+
+    /// Returns the time just before the oldest entry of a data object.
+    fn last_time_without(&self, object: &str) -> TimeStamp {
+        let pieces = self.flushes.iter().flat_map(Flush::pieces);
+        let of_object = pieces.filter(|(path, _)| *path == object);
+        let min_ts = of_object.map(|(_, piece)| piece.min_ts).min();
+
+        min_ts.unwrap_or_default().saturating_sub(1).into()
     }
 
     /// Returns the gaps that overlap any of the encoded `ranges`, in ascending order.
     pub(crate) fn gaps_in(&self, ranges: &[KeyRange]) -> Vec<LogGap> {
-        let mut by_ts = BTreeMap::<TimeStamp, (RangeCheckpoints, Vec<KeyRange>)>::new();
+        let mut by_ts = BTreeMap::<TimeStamp, ReportedGap>::new();
 
         // A later leader may report a gap again, and know less than the one that saw it happen.
         for report in &self.reports {
-            let (complete, parts) = by_ts.entry(report.ts).or_default();
-            complete.raise(&report.range, report.complete_until);
-            parts.extend(
+            let gap = by_ts.entry(report.ts).or_default();
+            gap.complete_until
+                .raise(&report.range, report.complete_until);
+            gap.parts.extend(
                 ranges
                     .iter()
                     .filter_map(|range| range.intersection(&report.range)),
             );
         }
 
-        let gap_of = |(ts, (complete, parts)): (TimeStamp, (RangeCheckpoints, Vec<KeyRange>))| {
+        let describe = |(ts, gap): (TimeStamp, ReportedGap)| {
+            let complete_until = gap
+                .parts
+                .iter()
+                .map(|part| gap.complete_until.min_within(part));
+
             Some(LogGap {
                 ts,
-                complete_until: parts
-                    .iter()
-                    .map(|part| complete.min_within(part))
-                    .min()?
-                    .min(ts),
-                first_key: first_key_from(parts.iter().map(|part| &part.start).min()?),
+                complete_until: complete_until.min()?.min(ts),
+                first_key: first_key_from(gap.parts.iter().map(|part| &part.start).min()?),
             })
         };
-        by_ts.into_iter().filter_map(gap_of).collect()
+        by_ts.into_iter().filter_map(describe).collect()
     }
 
     /// Returns the times that can be restored from a base, if there are any.
@@ -285,23 +277,6 @@ impl StoredLog {
             bytes: groups.map(|group| group.length).sum(),
         }
     }
-}
-
-fn lost_flush(name: &str, lost: FlushId, flushes: &[Flush]) -> Error {
-    let earlier = flushes
-        .iter()
-        .rfind(|flush| flush.id.chain == lost.chain && flush.id < lost);
-    let since = earlier.map_or(lost.chain.began_at, |flush| {
-        flush.metadata.resolved_ts.into()
-    });
-
-    Error::Damaged(format!(
-        "{name}: the metadata of flush {} of store {} is lost, with changes after {}; its base \
-         backups can still be restored on their own",
-        lost.number,
-        lost.chain.store,
-        show(since)
-    ))
 }
 
 /// Reads the metadata of a log, and checks that none is lost. It needs no cluster.

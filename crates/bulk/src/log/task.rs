@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use cluster_control::log_task::{self, LONG_BARRIER_TTL, TaskName};
+use cluster_control::internal::log_task::{self, LONG_BARRIER_TTL, TaskName};
 use grpcio::{CallOption, RpcStatusCode};
 use kvproto::brpb::{CompressionType, StreamBackupError, StreamBackupTaskInfo};
 use kvproto::logbackuppb::{FlushNowRequest, LogBackupClient};
-use log_format::objects;
+use log_format::internal::objects;
 use pd_client::PdClient as _;
 use pd_client::internal::{meta_delete, meta_get, meta_put, meta_scan};
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::catalog::{Base, Catalog};
-use super::stored::{LogSummary, StoredLog};
+use super::stored::{LogSummary, StoredLog, show};
 use crate::archive::{Archive, META};
 use crate::barrier::Barrier;
 use crate::error::Failure;
@@ -31,6 +31,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// A store writes a checkpoint to the storage within this time, once PD has it.
 const STORED_CHECKPOINT_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// A stop waits this long for the last changes to reach the storage.
+const LAST_FLUSH_TIME_MAX: Duration = Duration::from_secs(20);
+/// The stores are asked to flush at most this often. Each flush makes new objects.
+const FLUSH_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a log backup records.
 #[derive(Clone, Debug, Default)]
@@ -114,7 +119,9 @@ impl Session<'_> {
             });
 
             match flushed {
-                Ok(_) => drop(responsive.insert(store.id)),
+                Ok(_) => {
+                    responsive.insert(store.id);
+                }
                 Err(Failure::Fatal(error @ Error::Unsupported(_))) => return Err(error),
                 // Its regions get other leaders, or else the checkpoint waits for it.
                 Err(_) => {}
@@ -220,8 +227,14 @@ impl<'s, 'a> Task<'s, 'a> {
         let session = self.session;
         let mut report_at = session.now() + WAIT_REPORT_INTERVAL;
 
+        let mut flush_at = session.now();
+        let mut stores = BTreeSet::new();
+
         loop {
-            let stores = session.flush_logs()?;
+            if session.now() >= flush_at {
+                stores = session.flush_logs()?;
+                flush_at = session.now() + FLUSH_REQUEST_INTERVAL;
+            }
             session.sleep(CHECKPOINT_POLL_INTERVAL);
             session.check_stop()?;
 
@@ -294,12 +307,36 @@ impl<'s, 'a> Task<'s, 'a> {
         }
     }
 
+    /// Returns the greatest checkpoint that a store has written to the storage.
+    fn stored_checkpoint(&self) -> Result<TimeStamp> {
+        let claims = self.session.meta_scan(&self.name.storage_checkpoints())?;
+        let checkpoints = claims
+            .iter()
+            .map(|(_, value)| log_task::decode_checkpoint(Some(value), 0));
+
+        Ok(checkpoints.fold(self.info.start_ts.into(), Ord::max))
+    }
+
+    /// Gives the stores a limited time to store all changes up to `ts`.
+    fn flush_until(&self, ts: TimeStamp) -> Result<()> {
+        let session = self.session;
+        let deadline = session.now() + LAST_FLUSH_TIME_MAX;
+
+        while self.stored_checkpoint()? < ts && session.now() < deadline {
+            session.flush_logs()?;
+            session.sleep(FLUSH_REQUEST_INTERVAL);
+            session.check_stop()?;
+        }
+        Ok(())
+    }
+
     fn delete_state(&self) -> Result<()> {
         let session = self.session;
         let name = &self.name;
 
         session.meta_delete(&name.pause())?;
         session.meta_delete(&name.global_checkpoint())?;
+        session.meta_delete(&name.latest_base())?;
         for keys in [
             name.ranges(),
             name.last_errors(),
@@ -440,6 +477,10 @@ impl Cluster {
             ended_at: ended_at.into_inner(),
         });
         catalog.write(&archive)?;
+        session.meta_put(
+            &task.name.latest_base(),
+            &log_task::encode_checkpoint(settled_at),
+        )?;
 
         let log = StoredLog::open(archive, &self.monitor)?.summary();
         match log.windows.last() {
@@ -509,12 +550,24 @@ impl Cluster {
         task.status()
     }
 
-    /// Ends the log backup, and returns its last status. What is in its storage stays restorable.
+    /// Ends the log backup, after a last flush unless it is paused. What is in its storage stays
+    /// restorable, up to the checkpoint of the returned status.
     pub fn stop_log(&self) -> Result<LogTaskStatus> {
         let session = Session::new(self);
         let task = Task::require(&session)?;
 
-        let status = task.status()?;
+        let mut status = task.status()?;
+        if !status.is_paused {
+            task.flush_until(status.now)?;
+        }
+
+        status.checkpoint = task.stored_checkpoint()?;
+        if status.checkpoint < status.now {
+            let end = show(status.checkpoint);
+            self.monitor
+                .warn(&format!("the log lacks the changes after {end}"));
+        }
+
         task.stop()?;
         Ok(status)
     }

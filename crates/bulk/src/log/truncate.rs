@@ -1,14 +1,15 @@
 //! Removes the part of a log that only earlier times need.
 //!
 //! The catalog says first what is removed, so an interrupted truncation leaves a whole log. The
-//! next one deletes what is left over.
+//! next one deletes the flushes that are left over, but not the files of a base.
 
 use kvproto::brpb::Metadata;
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
-use super::catalog::Base;
-use super::stored::{Flush, LogSummary, StoredLog, show};
+use super::catalog::{Base, Catalog};
+use super::flushes::Flush;
+use super::stored::{LogSummary, StoredLog, show};
 use crate::archive::Archive;
 use crate::outage::Storages;
 use crate::stored::StoredBackup;
@@ -88,6 +89,14 @@ fn truncate(
         }
     }
     catalog.truncated.retain(|_, removed| *removed > 0);
+
+    // Reading the log may have taken long.
+    if Catalog::read(&log.archive)?.as_ref() != Some(&log.catalog) {
+        let name = &log.archive.name;
+        return Err(Error::Unavailable(format!(
+            "another command has changed {name}: try again"
+        )));
+    }
     catalog.write(&log.archive)?;
 
     for base in &old_bases {

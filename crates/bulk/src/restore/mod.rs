@@ -88,6 +88,16 @@ pub struct Restore<'a> {
     id: String,
     record: Mutex<Record>,
     is_resumed: bool,
+    empty_kinds: EmptyKinds,
+}
+
+/// What a restore does with a kind of keys of which its backups have no pair.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EmptyKinds {
+    /// The target may have keys of that kind.
+    LeftOut,
+    /// The target must be empty there, or is cleared. A log may have such keys later on.
+    Restored,
 }
 
 impl<'a> Restore<'a> {
@@ -102,6 +112,15 @@ impl<'a> Restore<'a> {
         cluster: &'a Cluster,
         from: &[Location],
         options: &RestoreOptions,
+    ) -> Result<Restore<'a>> {
+        Restore::prepare_with(cluster, from, options, EmptyKinds::LeftOut)
+    }
+
+    fn prepare_with(
+        cluster: &'a Cluster,
+        from: &[Location],
+        options: &RestoreOptions,
+        empty_kinds: EmptyKinds,
     ) -> Result<Restore<'a>> {
         let session = Session::new(cluster);
         let chain = open_chain(&session, from, options)?;
@@ -138,6 +157,7 @@ impl<'a> Restore<'a> {
             keyspace_ids,
             id,
             is_resumed: interrupted.is_some(),
+            empty_kinds,
             record: Mutex::new(interrupted.unwrap_or_else(|| Record::new(options))),
         };
         if !restore.is_resumed && !options.overwrites {
@@ -146,8 +166,7 @@ impl<'a> Restore<'a> {
         Ok(restore)
     }
 
-    /// Returns the sections to restore. A kind of keys that the source never had is left out, so
-    /// that the target may have keys of that kind.
+    /// Returns the sections to restore.
     fn sections(&self) -> Vec<&Section> {
         let last = self.chain.last().expect("a chain has a backup");
         let all = &last.manifest.sections;
@@ -158,7 +177,7 @@ impl<'a> Restore<'a> {
         };
 
         let with_pairs: Vec<&Section> = all.iter().filter(has_pairs).collect();
-        match with_pairs.is_empty() {
+        match with_pairs.is_empty() || self.empty_kinds == EmptyKinds::Restored {
             true => all.iter().collect(),
             false => with_pairs,
         }

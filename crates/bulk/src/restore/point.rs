@@ -18,12 +18,13 @@ use txn_types::{KeyRange, TimeStamp};
 
 use super::keyspaces::{self, KeyspaceIds};
 use super::zones::Zone;
-use super::{Restore, RestoreOptions, RestoreSummary};
+use super::{EmptyKinds, Restore, RestoreOptions, RestoreSummary};
 use crate::archive::Archive;
 use crate::error::{Attempt, Failure};
 use crate::keys::keyspace_id_in;
+use crate::log::catalog::Base;
 use crate::log::fold::{Change, Folded, fold};
-use crate::log::stored::{LogGap, StoredLog, show};
+use crate::log::stored::{LogGap, StoredLog, describe_windows, show};
 use crate::session::Session;
 use crate::{Cluster, Error, KeyKind, Location, Result};
 
@@ -80,39 +81,19 @@ impl<'a> PointRestore<'a> {
         options: &RestoreOptions,
     ) -> Result<PointRestore<'a>> {
         let session = Session::new(cluster);
-        let log = StoredLog::open(Archive::open(&session.storages, from)?, &cluster.monitor)?;
+        let archive = Archive::open(&session.storages, from)?;
+        let log = StoredLog::open_until_loss(archive, &cluster.monitor)?;
 
-        // A gap in one keyspace does not stand in the way of another.
-        let mut gaps = log.gaps_in(&[KeyRange::default()]);
-        let mut chosen = None;
-        for base in log
-            .catalog
-            .bases
-            .iter()
-            .rev()
-            .filter(|base| base.ended_at <= ts.into_inner())
-        {
-            let chain = super::open_chain(&session, &[from.child(&base.path)], options)?;
-            let target_keyspace = session.client().keyspace_name();
-            let zones =
-                super::zones::zones_of(&chain, cluster.api_version, target_keyspace, options)?;
-
-            if is_confined(&session, options) {
-                gaps = log.gaps_in(&Vec::from_iter(
-                    zones.iter().map(|zone| zone.source.encoded()),
-                ));
-            }
-            if log
-                .window_of(base, &gaps)
-                .is_some_and(|window| ts <= window.to)
-            {
-                chosen = Some(base);
-                break;
-            }
+        match log.loss_error() {
+            Some(error) if ts > log.checkpoint => return Err(error),
+            Some(error) => session.monitor().warn(&error.to_string()),
+            None => {}
         }
-        let chosen = chosen.ok_or_else(|| outside_windows(&log, &gaps, ts))?;
 
-        let base = Restore::prepare(cluster, &[from.child(&chosen.path)], options)?;
+        let chosen = choose_base(&session, &log, from, ts, options)?;
+
+        let base = [from.child(&chosen.path)];
+        let base = Restore::prepare_with(cluster, &base, options, EmptyKinds::Restored)?;
         session
             .monitor()
             .notice("reading the log since the base backup");
@@ -153,17 +134,50 @@ impl<'a> PointRestore<'a> {
     }
 }
 
+/// Returns the latest base from which the log reaches `ts`.
+fn choose_base<'l>(
+    session: &Session<'_>,
+    log: &'l StoredLog,
+    from: &Location,
+    ts: TimeStamp,
+    options: &RestoreOptions,
+) -> Result<&'l Base> {
+    let mut bases = log.catalog.bases.iter();
+    let Some(base) = bases.rfind(|base| base.ended_at <= ts.into_inner()) else {
+        return Err(outside_windows(
+            log,
+            &log.gaps_in(&[KeyRange::default()]),
+            ts,
+        ));
+    };
+
+    // A gap in one keyspace does not stand in the way of another.
+    let restored_ranges = if is_confined(session, options) {
+        let chain = super::open_chain(session, &[from.child(&base.path)], options)?;
+        let api_version = session.cluster.api_version;
+        let target_keyspace = session.client().keyspace_name();
+
+        let zones = super::zones::zones_of(&chain, api_version, target_keyspace, options)?;
+        zones.iter().map(|zone| zone.source.encoded()).collect()
+    } else {
+        vec![KeyRange::default()]
+    };
+    let gaps = log.gaps_in(&restored_ranges);
+
+    // A gap that ends the window of this base also ends those of the earlier ones.
+    match log.window_of(base, &gaps) {
+        Some(window) if ts <= window.to => Ok(base),
+        _ => Err(outside_windows(log, &gaps, ts)),
+    }
+}
+
 /// Returns whether the restore takes one keyspace, and leaves the other keys of the log out.
 fn is_confined(session: &Session<'_>, options: &RestoreOptions) -> bool {
     session.client().keyspace_name().is_some() || options.source_keyspace.is_some()
 }
 
 fn outside_windows(log: &StoredLog, gaps: &[LogGap], ts: TimeStamp) -> Error {
-    let windows = Vec::from_iter(log.windows(gaps).iter().map(ToString::to_string));
-    let available = match windows.is_empty() {
-        true => "it can restore no time yet".to_owned(),
-        false => format!("it can restore {}", windows.join(", and ")),
-    };
+    let available = describe_windows(&log.windows(gaps));
 
     let is_covered = log
         .catalog
@@ -272,7 +286,9 @@ impl Replay<'_> {
                 let is_full = batch.changes.len() >= BATCH_KEYS || batch.bytes >= BATCH_BYTES;
                 is_full || (batch.kind, batch.keyspace_id) != (change.kind, keyspace_id)
             };
-            open.take_if(is_closed).map_or(Ok(()), &mut finish)?;
+            if let Some(closed) = open.take_if(is_closed) {
+                finish(closed)?;
+            }
 
             let batch = open.get_or_insert_with(|| Batch {
                 kind: change.kind,
@@ -285,7 +301,9 @@ impl Replay<'_> {
             Ok(())
         })?;
 
-        open.map_or(Ok(()), &mut finish)?;
+        if let Some(last) = open {
+            finish(last)?;
+        }
         Ok(count)
     }
 

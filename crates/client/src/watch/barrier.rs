@@ -1,6 +1,6 @@
 //! The GC barrier of a watch, which keeps the versions above its position.
 //!
-//! The watch renews it while it is polled. So one that nobody reads holds GC back only until the
+//! The watch renews it while it is polled. So one that is not read holds GC back only until the
 //! barrier expires.
 
 use std::time::Duration;

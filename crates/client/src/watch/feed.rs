@@ -291,6 +291,7 @@ impl Feed {
     fn subscribe(&mut self, mut span: Span, route: Arc<Route>) {
         let part = self.router().part_in(&span.range, &route);
         if part.end != span.range.end {
+            // The rest keeps the span's resolved timestamp and its backoff.
             self.locate(Span {
                 range: KeyRange::new(&part.end, &span.range.end),
                 ..span
@@ -333,7 +334,7 @@ impl Feed {
         request.set_start_key(range.start);
         request.set_end_key(range.end);
 
-        // TiKV refuses `TxnKV`, and takes `TiDB` for all transactional keys.
+        // TiKV rejects `TxnKV`, and takes `TiDB` for all transactional keys.
         request.set_kv_api(match self.mode {
             KeyMode::Txn => KvApi::TiDB,
             KeyMode::Raw => KvApi::RawKV,

@@ -9,6 +9,7 @@ mod estimates;
 mod fixture;
 mod lock_tombstones;
 mod lost_log;
+mod newer_entries;
 mod only_cached;
 mod open;
 mod power_loss;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_control::feeds::{FeedKind, FeedStatus};
+use cluster_control::internal::feeds::{FeedKind, FeedStatus};
 use cluster_control::store_warnings::StoreWarnings;
 use pd_core::state::PdState;
-use pd_gc::LogTask;
+use pd_gc::internal::LogTask;
 
 use super::verdict::Findings;
 use super::{Condition, Survey};
@@ -26,6 +26,7 @@ pub(crate) struct LogBackup {
     name: String,
     checkpoint: u64,
     is_paused: bool,
+    needs_base: bool,
     /// What the stores have said when they paused it.
     errors: Vec<String>,
 }
@@ -36,6 +37,7 @@ impl LogBackup {
 
         Some(LogBackup {
             errors: task.errors(state),
+            needs_base: task.needs_base(state),
             name: task.name.0,
             checkpoint: task.checkpoint.into_inner(),
             is_paused: task.is_paused,
@@ -132,6 +134,17 @@ fn check_log(survey: &Survey, log: &LogBackup, slowest: Option<&Slowest>, found:
     let checkpoint_ms = log.checkpoint >> LOGICAL_BITS;
     let lag = Duration::from_millis(survey.unix_ms.saturating_sub(checkpoint_ms));
     let name = &log.name;
+
+    let text = format!(
+        "the log backup {name} cannot restore the present, after a range deletion or an ingest"
+    );
+    if found.problem(
+        Condition::LOG_BACKUP_NEEDS_BASE,
+        u64::from(log.needs_base),
+        text,
+    ) {
+        found.advise("run `tikv-ctl log start` again, which takes a new base backup");
+    }
 
     if log.is_paused {
         let reasons = log.errors.iter().map(|error| format!("; {error}"));

@@ -222,6 +222,10 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
             "Check that every store can write to the storage of the log backup.",
             "operate/point-in-time.md#when-the-log-falls-behind",
         ),
+        Condition::LOG_BACKUP_NEEDS_BASE => (
+            "Run `tikv-ctl log start` again, which takes a new base backup.",
+            "operate/point-in-time.md#what-can-be-restored",
+        ),
         Condition::DOCUMENT_CORRUPT => (
             "`tikv-ctl status` names the key. Store valid JSON under it, or delete it.",
             "operate/failures.md#a-stored-document-does-not-parse",

@@ -10,7 +10,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ::client::{Change, Error, KeySpan, TransactionOptions, Watch, WatchEvent, WatchOptions};
+use ::client::{
+    Change, Error, KeySpan, Stall, TransactionOptions, Watch, WatchEvent, WatchOptions,
+};
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use runtime::Instant;
@@ -73,7 +75,7 @@ pub(crate) async fn run(client: &Client) {
     }
     merges::set_checker(cluster, false).await;
 
-    // Nobody else resolves the locks of dead clients any more.
+    // No client is left that would resolve the locks of dead ones.
     let now = cluster.pd.timestamp().await;
     let catch_up = watchers.map(async |watcher| {
         let mut watcher = watcher.await.expect("a watcher failed");
@@ -211,7 +213,12 @@ impl Watcher {
         let cluster = self.client.cluster.clone();
 
         while !self.has_reached(goal) {
-            match self.watch_for_a_while(goal).await {
+            let result = self.watch_for_a_while(goal).await;
+            if let Err(error) = &result {
+                cluster.log_event(format!("the watch of {:?} has ended: {error}", self.range));
+            }
+
+            match result {
                 Ok(()) | Err(Error::Unavailable(_) | Error::Locked { .. }) => {}
                 Err(Error::Reset { .. }) if self.range == DELETED_RANGE => {
                     cluster.count("watch reset");
@@ -270,11 +277,25 @@ impl Watcher {
                         break;
                     }
                 }
-                WatchEvent::Stalled(stall) => cluster.log_event(format!("{stall:?}")),
+                WatchEvent::Stalled(stall) => self.log_stall(&stall),
                 event => panic!("unknown event {event:?}"),
             }
         }
         Ok(())
+    }
+
+    fn log_stall(&self, stall: &Stall) {
+        let cluster = &self.client.cluster;
+        cluster.log_event(format!("the watch of {:?} waits: {stall:?}", self.range));
+
+        for store_id in cluster.stores() {
+            let store = cluster.running(store_id);
+            let feeds = store.as_ref().and_then(|store| store.feeds.as_ref());
+
+            for feed in feeds.iter().flat_map(|feeds| feeds.hub.report()) {
+                cluster.log_event(format!("store {store_id} has {feed:?}"));
+            }
+        }
     }
 
     fn add_changes(&mut self, commit_ts: TimeStamp, changes: Vec<Change>) {
@@ -327,8 +348,14 @@ impl Watcher {
             let snapshot = self.application.snapshot_at(ts).await?;
             snapshot.scan(self.span()).try_collect::<Pairs>().await
         };
-        let Ok(pairs) = read.await else {
-            return;
+        let pairs = match read.await {
+            Ok(pairs) => pairs,
+            Err(error) => {
+                return self
+                    .client
+                    .cluster
+                    .log_event(format!("no read at {ts}: {error}"));
+            }
         };
 
         if pairs == self.replica {

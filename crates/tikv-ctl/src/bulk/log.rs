@@ -54,7 +54,11 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
         LogOp::Resume => Description::of("resumed").with_task(&console.connect()?.resume_log()?),
         LogOp::Stop => {
             let task = console.connect()?.stop_log()?;
-            Description::of(format!("stopped the log to {}", task.storage))
+            let end = show(task.checkpoint);
+            Description::of(format!(
+                "stopped the log to {}; it ends at {end}",
+                task.storage
+            ))
         }
         LogOp::Truncate { source, until, key } => {
             let until = timestamp::parse(until)?;

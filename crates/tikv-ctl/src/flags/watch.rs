@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use online_config::ReadableDuration;
+use online_config::{ReadableDuration, ReadableSize};
 
 use super::bulk::RangeArgs;
 
@@ -52,4 +52,7 @@ pub(crate) struct WatchArgs {
     /// Name of the hold; a later watch with this name takes it over
     #[arg(long, requires = "hold")]
     pub(crate) name: Option<String>,
+    /// Memory for the changes that wait to be put in order [default: 256MiB]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) buffer: Option<ReadableSize>,
 }

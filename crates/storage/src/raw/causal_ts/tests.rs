@@ -195,3 +195,27 @@ fn nothing_from_before_a_flush_is_used_after_it() {
     assert!(ts.unwrap().into_inner() > 1_000_000);
     assert_eq!(oracle.request_count(), 4);
 }
+
+#[test]
+fn resolved_timestamp_stays_below_every_write_that_may_still_come() {
+    let stepper = Stepper::new(1);
+    let oracle = Oracle::default();
+    let provider = provider(&stepper, &oracle);
+    let now = || TimeStamp::from(oracle.last.fetch_add(1, Ordering::SeqCst) + 1);
+
+    let first = stepper.block_on(provider.next_pending()).unwrap();
+    let second = stepper.block_on(provider.next_pending()).unwrap();
+    let last_written = second.get();
+    drop(second);
+    assert_eq!(provider.resolved(now()), first.get().prev());
+
+    // The rest of the batch is below the present.
+    drop(first);
+    assert_eq!(provider.resolved(now()), last_written);
+
+    // An idle batch is given up instead.
+    stepper.advance(IDLE_AFTER);
+    let idle_at = now();
+    assert_eq!(provider.resolved(idle_at), idle_at);
+    assert!(take(&stepper, &provider).unwrap() > idle_at.into_inner());
+}

@@ -6,7 +6,7 @@ use txn_types::{KeyRange, TimeStamp};
 
 const PREFIX: &str = "/tidb/br-stream";
 
-/// The GC barrier of whoever advances the global checkpoint.
+/// The GC barrier of the advancer of the global checkpoint: TiDB or PD.
 pub const ADVANCER_BARRIER: &str = "log-backup-coordinator";
 /// How long that barrier and those of a pause last.
 pub const LONG_BARRIER_TTL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -92,6 +92,12 @@ impl TaskName {
     #[must_use]
     pub fn global_checkpoint(&self) -> Vec<u8> {
         self.key("checkpoint", "/central_global")
+    }
+
+    /// Returns the key with the timestamp of the latest base backup. BR does not know it.
+    #[must_use]
+    pub fn latest_base(&self) -> Vec<u8> {
+        format!("/tikv-server/log-base/{}", self.0).into_bytes()
     }
 
     /// Returns the keys of the global checkpoints that the stores have written to the storage.
