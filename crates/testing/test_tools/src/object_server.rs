@@ -1,8 +1,8 @@
 //! An object store in memory, on a loopback port, for tests that need faults.
 //!
 //! It serves the requests that S3, Google Cloud Storage and Azure Blob Storage have for one object:
-//! whole and multipart uploads, ranged reads, and deletion. It checks no signature, and
-//! closes the connection after each response.
+//! whole and multipart uploads, ranged reads, deletion, and the listing of S3. It checks no
+//! signature, and closes the connection after each response.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -289,6 +289,7 @@ impl State {
                 self.objects.remove(&path);
                 Response::new(204, "")
             }
+            "GET" if has("list-type") => self.list(request),
             "GET" | "HEAD" => self.read(request),
             _ => Response::error(501, "NotImplemented"),
         }
@@ -301,6 +302,27 @@ impl State {
 
         self.objects.insert(path, bytes);
         Response::new(200, "<Result><ETag>1</ETag></Result>")
+    }
+
+    /// Lists the objects with a prefix on one page, as S3 does.
+    fn list(&self, request: &Request) -> Response {
+        let bucket = format!("{}/", request.path.trim_end_matches('/'));
+        let prefix = request.query.get("prefix").map_or("", String::as_str);
+
+        let mut body = String::from("<ListBucketResult>");
+        for (path, bytes) in &self.objects {
+            if let Some(key) = path
+                .strip_prefix(&bucket)
+                .filter(|key| key.starts_with(prefix))
+            {
+                body += &format!(
+                    "<Contents><Key>{key}</Key><Size>{}</Size>\
+                     <LastModified>2026-01-01T00:00:00Z</LastModified></Contents>",
+                    bytes.len()
+                );
+            }
+        }
+        Response::new(200, body + "</ListBucketResult>")
     }
 
     fn read(&self, request: &Request) -> Response {

@@ -22,10 +22,11 @@ const KEYS: usize = 200;
 const ROUNDS: usize = 10;
 
 /// Returns the sum of the series of a store's metric that contain all of `words`.
-async fn metric(server: &TikvServer, words: [&str; 2]) -> u64 {
+pub(crate) async fn metric(server: &TikvServer, words: [&str; 2]) -> u64 {
     let metrics = get(server.status_address(), "/metrics").await.unwrap().body;
     let series = metrics
         .lines()
+        .filter(|line| !line.starts_with('#'))
         .filter(|line| words.iter().all(|it| line.contains(it)));
     series
         .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())

@@ -6,4 +6,4 @@ mod ingest;
 mod local_writers;
 mod staged_files;
 mod staging;
-mod store;
+pub(crate) mod store;

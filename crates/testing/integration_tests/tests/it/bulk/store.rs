@@ -33,7 +33,7 @@ pub(super) struct Store {
 }
 
 /// Waits until a condition holds.
-pub(super) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let mut ticks = interval(Duration::from_millis(50));
     let poll = async {
         while !holds().await {
@@ -75,7 +75,7 @@ pub(super) fn write_messages(meta: SSTMeta, commit_ts: u64, pairs: Vec<Pair>) ->
 }
 
 /// Returns the files in a directory and its subdirectories.
-pub(super) fn files_below(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let below = |path: PathBuf| match path.is_dir() {
         true => files_below(&path),

@@ -1,0 +1,293 @@
+//! Rows, old values, resolved timestamps and errors on the wire.
+
+use client::{Client, TransactionOptions};
+use integration_tests::TikvServer;
+use kvproto::cdcpb::ChangeDataRequest_KvAPI as KvApi;
+use kvproto::kvrpcpb::{
+    BatchRollbackRequest, CleanupRequest, CommitRequest, DeleteRangeRequest, SplitRegionRequest,
+};
+
+use super::stream::Stream;
+use super::{commit, commit_with, connect};
+use crate::failures::{ctl, eventually, text};
+use crate::wire::Wire;
+
+pub(super) const ALL_KEYS: [&str; 2] = ["", ""];
+pub(super) const LONG_TTL_MS: u64 = 600_000;
+
+/// A server with one region.
+pub(super) struct Store {
+    pub(super) server: TikvServer,
+    pub(super) client: Client,
+    pub(super) wire: Wire,
+}
+
+impl Store {
+    pub(super) async fn start(config: &str) -> Store {
+        let server = TikvServer::builder()
+            .one_region()
+            .config(config)
+            .start()
+            .await
+            .unwrap();
+
+        Store {
+            client: connect(&server).await,
+            wire: Wire::connect(&server).await,
+            server,
+        }
+    }
+
+    pub(super) fn stream(&self) -> Stream {
+        Stream::open(&self.server, self.wire.ctx())
+    }
+
+    pub(super) async fn now(&self) -> u64 {
+        self.client.timestamp().await.unwrap().into_inner()
+    }
+
+    /// Leaves a lock, and returns its start timestamp.
+    async fn lock(&self, key: &str) -> u64 {
+        let start_ts = self.now().await;
+        self.wire
+            .prewrite(key.as_bytes(), &[key.as_bytes()], start_ts, LONG_TTL_MS)
+            .await;
+        start_ts
+    }
+
+    async fn roll_back(&self, key: &str, start_ts: u64) {
+        let mut request = BatchRollbackRequest::default();
+        request.mut_keys().push(key.into());
+        request.set_start_version(start_ts);
+        assert!(!self.wire.call(request).await.has_error());
+    }
+}
+
+pub(crate) async fn commit_lock(wire: &Wire, key: &str, start_ts: u64, commit_ts: u64) {
+    let mut request = CommitRequest::default();
+    request.mut_keys().push(key.into());
+    request.set_start_version(start_ts);
+    request.set_commit_version(commit_ts);
+
+    let response = wire.call(request).await;
+    assert!(
+        !response.has_error() && !response.has_region_error(),
+        "{response:?}"
+    );
+}
+
+pub(crate) async fn delete_range(wire: &Wire, [start, end]: [&str; 2]) {
+    let mut request = DeleteRangeRequest::default();
+    request.set_start_key(start.into());
+    request.set_end_key(end.into());
+
+    let response = wire.call(request).await;
+    assert!(
+        response.error.is_empty() && !response.has_region_error(),
+        "{response:?}"
+    );
+}
+
+#[tokio::test]
+async fn scanned_and_applied_rows_have_their_old_values() {
+    let store = Store::start("").await;
+    let client = &store.client;
+    let two_phases = TransactionOptions::optimistic()
+        .without_one_phase_commit()
+        .without_async_commit();
+    let long = "l".repeat(300);
+
+    let checkpoint = commit(client, &[("a", "1")]).await.into_inner();
+    commit(client, &[("a", &long)]).await;
+
+    let mut stream = store.stream();
+    stream.subscribe(1, ALL_KEYS, checkpoint).await;
+    stream.until(1, |received| received.is_initialized).await;
+
+    commit_with(client, two_phases, &[("a", "3")]).await;
+    commit(client, &[("a", "")]).await;
+    let last = commit_with(client, TransactionOptions::pessimistic(), &[("a", "5")]).await;
+
+    assert_eq!(
+        stream.until_resolved(1, last.into_inner()).await.lines(),
+        [
+            format!("COMMITTED a={long} was 1"),
+            format!("PREWRITE a=3 was {long}"),
+            "COMMIT a=3 was ".to_owned(),
+            "COMMITTED a= was 3".to_owned(),
+            "COMMITTED a=5 was ".to_owned(),
+        ]
+    );
+}
+
+#[tokio::test]
+async fn each_range_of_a_region_gets_exactly_its_keys() {
+    let store = Store::start("").await;
+    let pairs = ["a", "b", "bb", "c", "d"].map(|key| (key, "v"));
+    let ranges = [
+        (["", "b"], "a"),
+        (["b", "c"], "b bb"),
+        (["bb", ""], "bb c d"),
+        (["x", "y"], ""),
+    ];
+
+    let checkpoint = store.now().await;
+    commit(&store.client, &pairs).await;
+
+    let mut stream = store.stream();
+    for (request_id, (range, _)) in (1..).zip(ranges) {
+        stream.subscribe(request_id, range, checkpoint).await;
+        stream
+            .until(request_id, |received| received.is_initialized)
+            .await;
+    }
+    let last = commit(&store.client, &pairs).await.into_inner();
+
+    for (request_id, (_, keys)) in (1..).zip(ranges) {
+        let received = stream.until_resolved(request_id, last).await;
+        let found = Vec::from_iter(received.rows.iter().map(|row| super::text_of(&row.key)));
+
+        // Once from the scan, and once from the log.
+        assert_eq!(found, Vec::from_iter(keys.split_whitespace()).repeat(2));
+    }
+}
+
+#[tokio::test]
+async fn resolved_timestamp_waits_for_each_lock_and_then_catches_up() {
+    let store = Store::start("").await;
+    let mut stream = store.stream();
+
+    let scanned = store.lock("scanned").await;
+    stream.subscribe(1, ALL_KEYS, scanned - 1).await;
+    // This one shows that rounds go on.
+    stream.subscribe(2, ["y", "z"], scanned - 1).await;
+    stream.until_resolved(1, scanned).await;
+
+    let rolled_back = store.lock("rolled back").await;
+    let deleted = store.lock("deleted").await;
+    store
+        .wire
+        .prewrite(b"deleted", &[b"deleted"], deleted, LONG_TTL_MS)
+        .await;
+
+    let mut assert_held_at = async |ts: u64| {
+        stream.until_resolved(1, ts).await;
+        stream.until_resolved(2, store.now().await).await;
+        stream.until_resolved(2, store.now().await).await;
+        assert_eq!(stream.received[&1].resolved_ts, ts);
+    };
+
+    assert_held_at(scanned).await;
+    let holder = format!(
+        "held back by the transaction {scanned} with a lock on the key {}",
+        hex::encode_upper("scanned")
+    );
+    eventually(&holder, || {
+        text(&ctl(&store.server.pd_endpoints(), "status")).contains(&holder)
+    })
+    .await;
+
+    commit_lock(&store.wire, "scanned", scanned, store.now().await).await;
+    assert_held_at(rolled_back).await;
+
+    store.roll_back("rolled back", rolled_back).await;
+    assert_held_at(deleted).await;
+
+    // The lock goes without a record, so the client must subscribe again.
+    delete_range(&store.wire, ["d", "e"]).await;
+    stream.until_error(1).await;
+
+    stream.subscribe(1, ALL_KEYS, deleted).await;
+    stream.until_resolved(1, store.now().await).await;
+}
+
+#[tokio::test]
+async fn rollback_at_the_timestamp_of_a_commit_is_no_second_commit() {
+    let store = Store::start("").await;
+    let mut stream = store.stream();
+    stream.subscribe(1, ALL_KEYS, store.now().await).await;
+    stream.until(1, |received| received.is_initialized).await;
+
+    let commit_ts = commit(&store.client, &[("k", "v")]).await.into_inner();
+
+    // Only a protected rollback leaves a trace.
+    let mut cleanup = CleanupRequest::default();
+    cleanup.set_key(b"k".to_vec());
+    cleanup.set_start_version(commit_ts);
+    assert!(!store.wire.call(cleanup).await.has_error());
+
+    let received = stream.until_resolved(1, store.now().await).await;
+    assert_eq!(received.lines(), ["COMMITTED k=v was ", "ROLLBACK k= was "]);
+}
+
+#[tokio::test]
+async fn name_is_free_again_after_each_way_to_end() {
+    let store = Store::start("").await;
+    let mut stream = store.stream();
+    let checkpoint = store.now().await;
+
+    for _ in 0..20 {
+        stream.subscribe(1, ALL_KEYS, checkpoint).await;
+        stream.deregister(1).await;
+        assert!(stream.until_error(1).await.has_region_not_found());
+    }
+
+    // Another stream with the same name, which breaks.
+    let mut broken = store.stream();
+    broken.subscribe(1, ALL_KEYS, checkpoint).await;
+    stream.subscribe(1, ALL_KEYS, checkpoint).await;
+    broken.until_resolved(1, checkpoint).await;
+    drop(broken);
+    stream.until_resolved(1, store.now().await).await;
+
+    let mut split = SplitRegionRequest::default();
+    split.mut_split_keys().push(b"m".to_vec());
+    let regions = store.wire.call(split).await.take_regions();
+    assert!(stream.until_error(1).await.has_epoch_not_match());
+
+    stream.subscribe(1, ALL_KEYS, checkpoint).await;
+    assert!(stream.until_error(1).await.has_epoch_not_match());
+
+    let region = regions
+        .iter()
+        .find(|region| region.id == stream.region.region_id);
+    stream
+        .region
+        .set_region_epoch(region.unwrap().get_region_epoch().clone());
+    stream.subscribe(1, ALL_KEYS, checkpoint).await;
+    stream.until_resolved(1, store.now().await).await;
+}
+
+#[tokio::test]
+async fn bad_requests_get_their_errors() {
+    let store = Store::start("").await;
+    let mut stream = store.stream();
+    let checkpoint = store.now().await;
+
+    let [mut of_another_cluster, mut of_no_region, mut of_raw_keys] =
+        [1, 2, 3].map(|request_id| stream.request(request_id, checkpoint));
+    of_another_cluster.mut_header().cluster_id += 1;
+    of_no_region.region_id += 1000;
+    of_raw_keys.set_kv_api(KvApi::RawKV);
+    for request in [of_another_cluster, of_no_region, of_raw_keys] {
+        stream.send(request).await;
+    }
+
+    assert!(stream.until_error(1).await.has_cluster_id_mismatch());
+    assert!(stream.until_error(2).await.has_region_not_found());
+    let reason = stream
+        .until_error(3)
+        .await
+        .take_compatibility()
+        .required_version;
+    assert!(reason.contains("api-version = 2"), "{reason}");
+
+    // It must not keep later transactions from committing.
+    stream.subscribe(4, ALL_KEYS, u64::MAX).await;
+    stream.until_error(4).await;
+    commit(&store.client, &[("k", "v")]).await;
+
+    stream.subscribe(5, ALL_KEYS, checkpoint).await;
+    stream.subscribe(5, ALL_KEYS, checkpoint).await;
+    assert!(stream.until_error(5).await.has_duplicate_request());
+}

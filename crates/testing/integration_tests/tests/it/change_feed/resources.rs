@@ -1,0 +1,259 @@
+//! What feeds cost a store: memory, Raft messages, and the progress of GC.
+
+use std::time::Duration;
+
+use client::{Error, KeySpan, WatchEvent, WatchOptions};
+use futures::StreamExt as _;
+use integration_tests::{PdServer, PollPauses, TikvServer, get, request};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::protocol::{ALL_KEYS, LONG_TTL_MS, Store};
+use super::{commit, connect};
+use crate::catch_up::metric;
+use crate::replicas::{FIRST_REGIONS, until, voters};
+
+const TIMEOUT: Duration = Duration::from_secs(100);
+const QUOTA_BYTES: u64 = 4 << 20;
+
+async fn start_with_small_quota() -> Store {
+    let config = format!(
+        "[cdc]\nsink-memory-quota = '{QUOTA_BYTES}B'\n\
+         [raftstore]\npd-store-heartbeat-tick-interval = '200ms'"
+    );
+    Store::start(&config).await
+}
+
+async fn feed_memory(server: &TikvServer) -> u64 {
+    metric(server, ["tikv_cdc_sink_memory_bytes ", "tikv_cdc"]).await
+}
+
+async fn until_memory_returns(server: &TikvServer) {
+    let mut pauses = PollPauses::start();
+    let poll = async {
+        while feed_memory(server).await > 0 {
+            pauses.pause().await;
+        }
+    };
+    timeout(TIMEOUT, poll).await.expect("the quota comes back");
+}
+
+#[tokio::test]
+async fn consumer_that_never_reads_delays_no_other() {
+    const WRITES: usize = 600;
+
+    let store = start_with_small_quota().await;
+    let checkpoint = store.now().await;
+    let [mut deaf, mut other] = [store.stream(), store.stream()];
+    deaf.subscribe(1, ALL_KEYS, checkpoint).await;
+    deaf.until_resolved(1, checkpoint).await;
+    other.subscribe(1, ["small", "smalm"], checkpoint).await;
+
+    // With their old values, they are far more than the quota and the transport's buffers.
+    let value = "v".repeat(100 << 10);
+    for _ in 0..WRITES {
+        commit(&store.client, &[("large", &value)]).await;
+        assert!(feed_memory(&store.server).await <= QUOTA_BYTES);
+    }
+
+    let last = commit(&store.client, &[("small", "v")]).await.into_inner();
+    assert_eq!(
+        other.until_resolved(1, last).await.lines(),
+        ["COMMITTED small=v was "]
+    );
+
+    assert!(deaf.until_error(1).await.has_congested());
+    assert!(deaf.received[&1].rows.len() < WRITES);
+
+    drop((deaf, other));
+    until_memory_returns(&store.server).await;
+}
+
+#[tokio::test]
+async fn locks_beyond_the_quota_end_a_subscription() {
+    let store = start_with_small_quota().await;
+    let start_ts = store.now().await;
+
+    let keys = Vec::from_iter((0..5000).map(|number| format!("{number:01000}")));
+    let keys = Vec::from_iter(keys.iter().map(String::as_bytes));
+    for chunk in keys.chunks(500) {
+        store
+            .wire
+            .prewrite(keys[0], chunk, start_ts, LONG_TTL_MS)
+            .await;
+    }
+
+    let mut stream = store.stream();
+    stream.subscribe(1, ALL_KEYS, start_ts - 1).await;
+
+    assert!(stream.until_error(1).await.has_congested());
+    assert_eq!(stream.received[&1].resolved_ts, 0);
+    until_memory_returns(&store.server).await;
+}
+
+#[tokio::test]
+async fn thousands_of_subscriptions_start_at_once() {
+    const SUBSCRIPTIONS: u64 = 3000;
+
+    let store = Store::start("").await;
+    let checkpoint = store.now().await;
+    let commit_ts = commit(&store.client, &[("k", "v")]).await.into_inner();
+
+    let mut stream = store.stream();
+    for request_id in 1..=SUBSCRIPTIONS {
+        stream.subscribe(request_id, ALL_KEYS, checkpoint).await;
+    }
+    for request_id in 1..=SUBSCRIPTIONS {
+        assert_eq!(
+            stream
+                .until_resolved(request_id, commit_ts)
+                .await
+                .rows
+                .len(),
+            1
+        );
+    }
+}
+
+#[tokio::test]
+async fn hibernated_regions_advance_without_a_raft_message() {
+    /// They take many times the heartbeat interval of a leader that is awake.
+    const QUIET_MARKS: usize = 20;
+
+    // An embedded PD has a Raft group of its own, which never sleeps.
+    let pd = PdServer::start().await.unwrap();
+    let endpoint = pd.address().to_string();
+
+    let mut servers = Vec::new();
+    for _ in 0..3 {
+        let builder =
+            TikvServer::builder().config("[raftstore]\nraft-base-tick-interval = '100ms'");
+        servers.push(builder.pd_endpoints(&endpoint).start().await.unwrap());
+    }
+    let replicated = ("three replicas", FIRST_REGIONS);
+    until(&endpoint, replicated, |region, _| voters(region) == 3).await;
+
+    let client = connect(&servers[0]).await;
+    let mut watch = client
+        .watch(KeySpan::from(..), WatchOptions::now())
+        .await
+        .unwrap();
+
+    let sent_messages = async || {
+        let mut total = 0;
+        for server in &servers {
+            total += metric(
+                server,
+                ["tikv_raftstore_raft_sent_message_total{", "heartbeat"],
+            )
+            .await;
+        }
+        total
+    };
+
+    let until_quiet = async {
+        loop {
+            let before = sent_messages().await;
+            for _ in 0..QUIET_MARKS {
+                while !matches!(
+                    watch.next().await.unwrap().unwrap(),
+                    WatchEvent::Resolved { .. }
+                ) {}
+            }
+
+            if sent_messages().await == before {
+                return before;
+            }
+        }
+    };
+    assert!(timeout(TIMEOUT, until_quiet).await.unwrap() > 0);
+}
+
+#[tokio::test]
+async fn gc_passes_abandoned_transactions_beside_a_feed() {
+    let store = Store::start("[pd.embedded]\ngc-life-time = '10s'\ngc-run-interval = '10s'").await;
+    let checkpoint = store.now().await;
+    let mut stream = store.stream();
+    stream.subscribe(1, ALL_KEYS, checkpoint).await;
+
+    let mut last_start_ts = 0;
+    for number in 0..1000 {
+        let key = format!("abandoned {number}");
+        last_start_ts = store.now().await;
+        store
+            .wire
+            .prewrite(key.as_bytes(), &[key.as_bytes()], last_start_ts, 1)
+            .await;
+    }
+
+    // Only GC resolves them, and it must not wait for the feed that waits for them.
+    stream.until_resolved(1, last_start_ts + 1).await;
+
+    let mut pauses = PollPauses::start();
+    let resume = async {
+        loop {
+            let options = WatchOptions::after(checkpoint.into());
+            match store.client.watch(KeySpan::key("k"), options).await {
+                Ok(watch) => drop(watch),
+                Err(error) => return error,
+            }
+            pauses.pause().await;
+        }
+    };
+    let error = timeout(TIMEOUT, resume).await.unwrap();
+    assert!(
+        matches!(error, Error::Compacted { safe_point, .. } if safe_point.into_inner() > checkpoint),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn gc_follows_a_watch_beside_a_dead_store_and_an_empty_store() {
+    let flags = ["--gc-life-time=10s", "--gc-run-interval=10s"];
+    let pd = PdServer::start_with(flags.map(String::from).into())
+        .await
+        .unwrap();
+    let endpoint = pd.address().to_string();
+    let start_store = || TikvServer::builder().pd_endpoints(&endpoint).start();
+
+    let mut servers = Vec::new();
+    for _ in 0..3 {
+        servers.push(start_store().await.unwrap());
+    }
+    let replicated = ("three replicas", FIRST_REGIONS);
+    until(&endpoint, replicated, |region, _| voters(region) == 3).await;
+
+    // No replica may move to the fourth store.
+    let limits = br#"{"region-schedule-limit": 0, "replica-schedule-limit": 0}"#;
+    let response = request(pd.address(), "POST", "/pd/api/v1/config", &[], limits).await;
+    assert_eq!(response.unwrap().status, 200);
+    let _empty_store = start_store().await.unwrap();
+
+    let client = connect(&servers[0]).await;
+    let mut watch = client
+        .watch(KeySpan::from(..), WatchOptions::now())
+        .await
+        .unwrap();
+    servers[0].kill().unwrap();
+    let commit_ts = commit(&client, &[("k", "v")]).await;
+
+    // The watch moves its barrier only while it is read.
+    let until_collected = async {
+        let mut changes = 0;
+
+        loop {
+            if let WatchEvent::Changes { changes: batch, .. } = watch.next().await.unwrap().unwrap()
+            {
+                changes += batch.len();
+            }
+
+            let listing = get(pd.address(), "/pd/api/v1/gc/safepoint").await.unwrap();
+            let listing: Value = serde_json::from_str(&listing.body).unwrap();
+            if listing["gc_safe_point"].as_u64().unwrap() > commit_ts.into_inner() {
+                return changes;
+            }
+        }
+    };
+
+    assert_eq!(timeout(TIMEOUT, until_collected).await.unwrap(), 1);
+}

@@ -1,0 +1,175 @@
+//! A log beside a storage that fails or hangs, a store that dies, and GC.
+
+use std::sync::mpsc;
+
+use client::TimeStamp;
+use integration_tests::TikvServer;
+use test_tools::object_server::{ObjectServer, Response};
+
+use super::{Source, run};
+use crate::bulk::store::until;
+use crate::catch_up::metric;
+use crate::change_feed::commit;
+use crate::failures::{ctl, eventually, text};
+
+async fn start_on(storage: &ObjectServer, config: &str) -> Source {
+    let mut source = Source::start(config).await;
+    let endpoint = storage.endpoint();
+    source.destination =
+        format!("s3://bucket/log?endpoint={endpoint}&access-key=user&secret-access-key=secret");
+
+    source.run("log start DEST");
+    source
+}
+
+#[tokio::test]
+async fn failed_upload_is_repeated_and_the_checkpoint_waits_for_it() {
+    let storage = ObjectServer::start();
+    let mut source = start_on(&storage, "").await;
+
+    // The data gets through, but not the metadata that names it.
+    storage.set_fault(|request| {
+        let is_metadata = request.method == "PUT" && request.path.ends_with(".meta");
+        is_metadata.then(|| Response::error(403, "AccessDenied"))
+    });
+    let first = commit(&source.client, &[("first", "v")]).await;
+
+    let failures = ["tikv_log_backup_flush_failures_total ", "tikv_log_backup"];
+    until("a failed flush", async || {
+        metric(&source.server, failures).await > 0
+    })
+    .await;
+    let second = commit(&source.client, &[("second", "v")]).await;
+    assert!(source.checkpoint() < first);
+
+    storage.set_fault(|_| None);
+    eventually("the retry", || source.checkpoint() >= first).await;
+    let third = commit(&source.client, &[("third", "v")]).await;
+
+    source.server.kill().unwrap();
+    source.server.restart().await.unwrap();
+    source.until_restorable(third).await;
+
+    assert_eq!(source.assert_restores(second).await.len(), 2);
+    assert_eq!(source.assert_restores(third).await.len(), 3);
+}
+
+#[tokio::test]
+async fn storage_that_hangs_costs_bounded_memory_and_loses_nothing() {
+    const QUOTA_BYTES: u64 = 4 << 20;
+
+    let storage = ObjectServer::start();
+    let config = format!(
+        "file-size-limit = '1MiB'\n[cdc]\nsink-memory-quota = '{QUOTA_BYTES}B'\n\
+         [raftstore]\npd-store-heartbeat-tick-interval = '200ms'"
+    );
+    let source = start_on(&storage, &config).await;
+
+    let (release, released) = mpsc::channel::<()>();
+    storage.set_fault(move |_| released.recv().ok().and(None));
+
+    // Five times what the buffers and the quota hold. So the subscription is lost, and the scan of
+    // the next one has to wait for flushes.
+    let value = "v".repeat(100 << 10);
+    for number in 0..300 {
+        commit(&source.client, &[(&format!("key {number}"), &value)]).await;
+
+        let memory = ["tikv_cdc_sink_memory_bytes ", "tikv_cdc"];
+        assert!(metric(&source.server, memory).await <= QUOTA_BYTES);
+    }
+
+    let last = source.now().await;
+    drop(release);
+    source.until_restorable(last).await;
+    assert_eq!(source.assert_restores(last).await.len(), 300);
+}
+
+#[tokio::test]
+async fn gc_waits_for_a_paused_log_and_not_for_a_stopped_one() {
+    let source =
+        Source::start("[pd.embedded]\ngc-life-time = '10s'\ngc-run-interval = '10s'").await;
+    let client = &source.client;
+    source.run("log start DEST");
+    source.run("log pause");
+
+    // A store keeps the barrier of a backup for some minutes, and that would hold GC back too.
+    source
+        .delete_barriers(|id| id.starts_with("backup-") && !id.contains("stream"))
+        .await;
+
+    let first = commit(client, &[("k", "1")]).await;
+    let second = commit(client, &[("k", "2")]).await;
+    let paused_at = source.checkpoint();
+
+    let status = || text(&ctl(&source.server.pd_endpoints(), "status"));
+    assert!(
+        status().contains("the log backup tikv_ctl is paused"),
+        "{}",
+        status()
+    );
+
+    // GC goes as far as it may.
+    let is_collected = async |ts| {
+        client
+            .snapshot_at(ts)
+            .await
+            .unwrap()
+            .get("k")
+            .await
+            .is_err()
+    };
+    until("GC", async || {
+        is_collected(TimeStamp::compose(paused_at.physical() - 5_000, 0)).await
+    })
+    .await;
+    until("the life time has passed", async || {
+        source.now().await.physical() > second.physical() + 22_000
+    })
+    .await;
+    assert!(!is_collected(paused_at).await);
+
+    source.run("log resume");
+    source.until_restorable(second).await;
+
+    let target = TikvServer::start().await.unwrap();
+    run(
+        &target,
+        &format!("restore {} --to-time {first}", source.destination),
+    )
+    .unwrap();
+    assert_eq!(run(&target, "txn get k").unwrap(), "1\n");
+
+    assert_ne!(source.barriers().await, [""; 0]);
+    source.run("log stop");
+    until("no barrier is left", async || {
+        source.barriers().await.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn log_that_gc_has_passed_cannot_be_resumed() {
+    let source =
+        Source::start("[pd.embedded]\ngc-life-time = '10s'\ngc-run-interval = '10s'").await;
+    source.run("log start DEST");
+    source.run("log pause");
+    let missed = commit(&source.client, &[("k", "1")]).await;
+
+    // As if they had expired. A store may set its own once more before it notices the pause.
+    let is_collected = async || {
+        source.delete_barriers(|_| true).await;
+        source
+            .client
+            .snapshot_at(missed)
+            .await
+            .unwrap()
+            .get("k")
+            .await
+            .is_err()
+    };
+    until("GC", is_collected).await;
+
+    let error = source.fail("log resume");
+    assert!(error.contains("GC"), "{error}");
+    assert!(source.window_ends()[0] < missed);
+}

@@ -1,0 +1,330 @@
+//! Which times a log can restore, and what a restore then holds.
+
+use std::fs;
+use std::time::Duration;
+
+use client::{TimeStamp, Ttl};
+use integration_tests::TikvServer;
+use kvproto::kvrpcpb::PrewriteRequest;
+use test_case::test_case;
+
+use super::{FREQUENT_FLUSHES, Source, run};
+use crate::bulk::store::files_below;
+use crate::change_feed::protocol::{commit_lock, delete_range};
+use crate::change_feed::{API_V2, commit, connect_to_keyspace, split_at};
+use crate::failures::{ctl, eventually, text};
+use crate::wire::{Wire, put};
+
+/// Leaves the lock of a long value, and returns its start timestamp.
+async fn prewrite_long_value(source: &Source, wire: &Wire, key: &str) -> u64 {
+    let start_ts = source.now().await.into_inner();
+
+    let mut request = PrewriteRequest::default();
+    request
+        .mut_mutations()
+        .push(put(key.as_bytes(), &[b'l'; 1000]));
+    request.set_primary_lock(key.into());
+    request.set_start_version(start_ts);
+    request.set_lock_ttl(600_000);
+
+    assert_eq!(wire.call(request).await.get_errors(), []);
+    start_ts
+}
+
+#[tokio::test]
+async fn every_time_in_the_window_restores_what_a_read_returns() {
+    let source = Source::start("").await;
+    let client = &source.client;
+    let long = "l".repeat(1000);
+
+    let too_early = commit(client, &[("a", "base"), ("b", &long), ("z", "base")]).await;
+    source.run("log start DEST");
+
+    split_at(&source.server, "m");
+    let first = commit(client, &[("a", &long), ("b", ""), ("z", "1")]).await;
+    source.run("log pause");
+    commit(client, &[("b", "paused"), ("z", "")]).await;
+    source.run("log resume");
+    let last = commit(client, &[("c", "last")]).await;
+
+    assert!(source.run("log status").contains("restorable: "));
+    source.run("log stop");
+
+    assert_eq!(source.assert_restores(first.prev()).await["z"], "base");
+    assert_eq!(source.assert_restores(first).await["z"], "1");
+    assert_eq!(source.assert_restores(last).await["b"], "paused");
+
+    let target = TikvServer::start().await.unwrap();
+    for ts in [too_early, source.now().await] {
+        let error = run(
+            &target,
+            &format!("restore {} --to-time {ts}", source.destination),
+        )
+        .unwrap_err();
+        assert!(
+            error.contains("cannot restore") && error.contains("the log can restore"),
+            "{error}"
+        );
+    }
+    assert!(
+        source
+            .fail("log start DEST")
+            .contains("choose an empty destination")
+    );
+}
+
+#[tokio::test]
+async fn truncation_keeps_the_long_value_of_a_later_commit() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let old = commit(&source.client, &[("old", "v")]).await;
+    source.until_restorable(old).await;
+    source.run("log start DEST");
+
+    // The value is flushed long before its commit, and holds the checkpoint until then.
+    let start_ts = prewrite_long_value(&source, &wire, "slow").await;
+    source.until_restorable(start_ts.into()).await;
+    let commit_ts = source.now().await;
+    assert_eq!(source.checkpoint().into_inner(), start_ts);
+
+    commit_lock(&wire, "slow", start_ts, commit_ts.into_inner()).await;
+    source.until_restorable(commit_ts).await;
+
+    let truncated = source.run(&format!("log truncate DEST --until {commit_ts}"));
+    assert!(
+        truncated.contains("deleted 1 bases and 1 flushes"),
+        "{truncated}"
+    );
+    assert!(source.assert_restores(commit_ts).await.contains_key("slow"));
+    assert!(
+        !source
+            .assert_restores(commit_ts.prev())
+            .await
+            .contains_key("slow")
+    );
+}
+
+#[tokio::test]
+async fn long_value_from_before_the_task_is_in_the_log() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    let start_ts = prewrite_long_value(&source, &wire, "slow").await;
+
+    // The command waits for the lock, so the transaction commits beside it.
+    let endpoints = source.server.pd_endpoints();
+    let words = format!("log start {}", source.destination);
+    let start = tokio::task::spawn_blocking(move || ctl(&endpoints, &words));
+
+    let has_value = || files_below(&source.directory().join("v1/backupmeta")).len() == 1;
+    eventually("the first flush", has_value).await;
+    commit_lock(&wire, "slow", start_ts, source.now().await.into_inner()).await;
+    assert!(start.await.unwrap().status.success());
+
+    let now = source.now().await;
+    source.until_restorable(now).await;
+    assert!(source.assert_restores(now).await.contains_key("slow"));
+}
+
+#[tokio::test]
+async fn range_deletion_ends_the_window_until_the_next_base() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let before = commit(&source.client, &[("a", "1"), ("m", "1")]).await;
+    source.until_restorable(before).await;
+
+    // No store records meanwhile, so the log learns of the deletion from PD.
+    source.run("log pause");
+    delete_range(&wire, ["a", "c"]).await;
+    let after = commit(&source.client, &[("m", "2")]).await;
+    source.run("log resume");
+
+    let needs_base = || {
+        text(&ctl(&source.server.pd_endpoints(), "status")).contains("cannot restore the present")
+    };
+    assert!(needs_base());
+
+    source.run("log start DEST");
+    assert_eq!(source.window_ends().len(), 2);
+    assert!(!needs_base());
+
+    let target = TikvServer::start().await.unwrap();
+    let restore = |ts| {
+        run(
+            &target,
+            &format!("restore {} --to-time {ts}", source.destination),
+        )
+    };
+    let error = restore(after).unwrap_err();
+    assert!(error.contains("keys from \"a\" on were deleted"), "{error}");
+
+    restore(before).unwrap();
+    assert_eq!(run(&target, "txn get a").unwrap(), "1\n");
+
+    let now = source.now().await;
+    source.until_restorable(now).await;
+    assert!(!source.assert_restores(now).await.contains_key("a"));
+}
+
+#[tokio::test]
+async fn every_lost_or_altered_object_is_noticed() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+
+    let mut last = source.now().await;
+    for value in ["1", "2"] {
+        last = commit(&source.client, &[(value, value)]).await;
+        source.until_restorable(last).await;
+    }
+    source.run("log stop");
+
+    let target = TikvServer::start().await.unwrap();
+    let restore = format!("restore {} --to-time {last}", source.destination);
+
+    let mut objects = files_below(&source.directory().join("v1"));
+    objects.retain(|path| {
+        path.extension()
+            .is_some_and(|ending| ending == "log" || ending == "meta")
+    });
+    assert_eq!(objects.len(), 4);
+
+    for path in objects {
+        let bytes = fs::read(&path).unwrap();
+        let mut altered = bytes.clone();
+        altered[bytes.len() / 2] ^= 1;
+
+        fs::write(&path, altered).unwrap();
+        source.fail("log verify DEST");
+
+        fs::remove_file(&path).unwrap();
+        source.fail("log verify DEST");
+        run(&target, &restore).unwrap_err();
+
+        fs::write(&path, bytes).unwrap();
+    }
+
+    // The failures have left the target empty.
+    run(&target, &restore).unwrap();
+}
+
+#[test_case("log"; "data")]
+#[test_case("meta"; "metadata")]
+#[tokio::test]
+async fn time_before_a_lost_object_is_offered_and_restored(extension: &str) {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+
+    // The second flush records that the log was complete beyond the first commit.
+    let first = commit(&source.client, &[("k", "1")]).await;
+    source.until_restorable(first).await;
+    let second = commit(&source.client, &[("k", "2")]).await;
+    source.until_restorable(second).await;
+
+    let objects = || files_below(&source.directory().join("v1"));
+    let earlier_objects = objects();
+    let third = commit(&source.client, &[("k", "3")]).await;
+    source.until_restorable(third).await;
+    source.run("log stop");
+
+    let mut lost = objects();
+    lost.retain(|path| !earlier_objects.contains(path) && path.extension().unwrap() == extension);
+    assert_eq!(lost.len(), 1);
+    fs::remove_file(&lost[0]).unwrap();
+
+    let target = TikvServer::start().await.unwrap();
+    let restore = format!("restore {} --to-time {third}", source.destination);
+
+    for error in [
+        run(&target, &restore).unwrap_err(),
+        source.fail("log verify DEST"),
+    ] {
+        let (_, window) = error.split_once("the log can restore ").expect(&error);
+        let (_, end) = window.split_once(" to ").expect(&error);
+        let end = TimeStamp::new(end.split(' ').next().unwrap().parse().unwrap());
+
+        assert!((first..third).contains(&end), "{error}");
+        source.assert_restores(end).await;
+    }
+}
+
+#[tokio::test]
+async fn encrypted_log_of_a_keyspace_has_raw_keys_with_their_ttl() {
+    const SECRET: &str = "a value that must stay secret";
+
+    let config = [API_V2, FREQUENT_FLUSHES].concat();
+    let server = TikvServer::builder().config(&config).start().await.unwrap();
+    let home = tempfile::TempDir::new().unwrap();
+    let key_file = home.path().join("key");
+    fs::write(&key_file, "ab".repeat(32)).unwrap();
+
+    let destination = home.path().join("log");
+    let log = format!(
+        "{} --key-file {}",
+        destination.display(),
+        key_file.display()
+    );
+    let client = connect_to_keyspace(&server).await;
+    client.raw().put("deleted", "v").await.unwrap();
+    run(&server, &format!("--keyspace DEFAULT log start {log}")).unwrap();
+
+    client.raw().delete("deleted").await.unwrap();
+    client
+        .raw()
+        .with_ttl(Duration::from_secs(1000))
+        .put("k", SECRET)
+        .await
+        .unwrap();
+    commit(&client, &[("k", "transactional")]).await;
+    let now = client.timestamp().await.unwrap();
+
+    let target = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let restore = format!("restore {log} --to-time {now}");
+    eventually("the restore", || run(&target, &restore).is_ok()).await;
+
+    let restored = connect_to_keyspace(&target).await;
+    assert_eq!(restored.get("k").await.unwrap().unwrap(), b"transactional");
+    assert_eq!(restored.raw().get("deleted").await.unwrap(), None);
+    assert_eq!(
+        restored.raw().get("k").await.unwrap().unwrap(),
+        SECRET.as_bytes()
+    );
+    assert_ne!(
+        restored.raw().ttl("k").await.unwrap().unwrap(),
+        Ttl::Forever
+    );
+
+    for path in files_below(&destination) {
+        let bytes = fs::read(&path).unwrap_or_default();
+        assert!(
+            !String::from_utf8_lossy(&bytes).contains(SECRET),
+            "{path:?}"
+        );
+    }
+    run(&target, &format!("log verify {}", destination.display())).unwrap_err();
+}
+
+#[tokio::test]
+async fn kind_of_keys_that_the_base_lacks_is_checked_and_cleared() {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let home = tempfile::TempDir::new().unwrap();
+    let log = home.path().join("log").display().to_string();
+    let client = connect_to_keyspace(&server).await;
+
+    commit(&client, &[("k", "transactional")]).await;
+    run(&server, &format!("log start {log}")).unwrap();
+    let before = client.timestamp().await.unwrap();
+    run(&server, "log stop").unwrap();
+
+    let target = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let raw = connect_to_keyspace(&target).await.raw();
+    raw.put("later", "v").await.unwrap();
+
+    let restore = format!("restore {log} --to-time {before}");
+    assert!(run(&target, &restore).unwrap_err().contains("--overwrite"));
+
+    run(&target, &format!("{restore} --overwrite")).unwrap();
+    assert_eq!(raw.get("later").await.unwrap(), None);
+}
