@@ -128,6 +128,13 @@ pub(super) struct History {
 }
 
 impl History {
+    pub(super) fn reads_from(&self, source: &str) -> usize {
+        self.reads
+            .iter()
+            .filter(|read| read.source == source)
+            .count()
+    }
+
     /// Returns the size of the values that the last read of each key has returned.
     pub(super) fn live_bytes(&self) -> u64 {
         let mut values = BTreeMap::new();

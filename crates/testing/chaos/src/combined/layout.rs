@@ -80,6 +80,12 @@ impl Table {
         Key { table: self, row }
     }
 
+    /// Returns another table of the same key mode.
+    pub(super) fn next(self) -> Table {
+        let number = (self.number + 1) % TABLES_PER_MODE;
+        Table { number, ..self }
+    }
+
     pub(super) fn all_rows(self) -> Span {
         Span {
             table: self,

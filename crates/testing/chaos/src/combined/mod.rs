@@ -191,9 +191,12 @@ async fn run_seed(
 
     let world = &run.world;
     let precision = model::check(&world.history.lock())?;
+    let marks = world.history.lock().reads_from(operations::WATCH_SOURCE);
+    let restored_tables = world.history.lock().reads_from(operations::LOG_SOURCE);
     run.log(&format!(
-        "passed: {} values agree with the model",
-        precision.checked
+        "passed: {} values agree with the model, with {marks} marks of watches and {restored_tables} \
+         tables from logs",
+        precision.checked,
     ));
     Ok(SeedReport {
         activities: std::mem::take(&mut *world.activities.lock()),

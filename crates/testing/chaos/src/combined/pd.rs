@@ -162,8 +162,8 @@ impl Pd {
         .await
     }
 
-    /// Deletes the barriers at or below `ts` that stores have set for backups, or that a backup has
-    /// failed to release. They would outlast the run.
+    /// Deletes the barriers at or below `ts` that stores have set for backups, or that a backup or
+    /// a watch has failed to release. They would outlast the run.
     pub(super) async fn delete_backup_barriers(&self, ts: u64) -> anyhow::Result<()> {
         let listing = self.http("GET", SAFE_POINTS_PATH, "").await?;
         let listing: serde_json::Value = serde_json::from_str(&listing)?;
@@ -173,7 +173,11 @@ impl Pd {
         let mut ids = BTreeSet::new();
         for barrier in barriers.context("PD lists no barriers")? {
             let id = barrier["service_id"].as_str().unwrap_or_default();
-            if id.contains("backup-") && barrier["safe_point"].as_u64() <= Some(ts) {
+            let is_left_over = ["backup-", "watch-", "pause"]
+                .iter()
+                .any(|part| id.contains(part));
+
+            if is_left_over && barrier["safe_point"].as_u64() <= Some(ts) {
                 ids.insert(id);
             }
         }

@@ -108,7 +108,11 @@ impl Profile {
 
         let share = one_of(&[0.5, 0.7, 0.9], rng);
         let is_picked = |operation: &Operation| match operation {
-            Operation::LogPurge | Operation::Application | Operation::BackupChain => true,
+            Operation::LogPurge
+            | Operation::Application
+            | Operation::BackupChain
+            | Operation::LogBackup
+            | Operation::Watch => true,
             _ if STEADY_WRITERS.contains(operation) => true,
             // Each takes much of a run, in which no fault is injected.
             Operation::Recovery | Operation::Upgrade => rng.random_ratio(1, 4),
@@ -214,6 +218,7 @@ impl Profile {
                 self.purge_threshold_bytes / 4
             ),
             format!("gc.poll-interval = '{}ms'", GC_POLL_INTERVAL.as_millis()),
+            "log-backup.max-flush-interval = '1s'".to_owned(),
             "pd.embedded.gc-run-interval = '10s'".to_owned(),
             format!(
                 "pd.embedded.separate-keyspaces = {}",

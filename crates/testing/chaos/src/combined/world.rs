@@ -67,6 +67,9 @@ pub(super) struct World {
     violation: Mutex<Option<String>>,
     /// The span that an operation on a range has picked last.
     last_span: Mutex<Option<Span>>,
+    /// The number of the tables that operations on ranges avoid. A log backup can restore nothing
+    /// unless they leave its base alone.
+    pub(super) spared_tables: Mutex<Option<usize>>,
     holds: Mutex<Holds>,
     is_stopping: AtomicBool,
     began: Instant,
@@ -93,6 +96,7 @@ impl World {
             victim_address,
             violation: Mutex::default(),
             last_span: Mutex::default(),
+            spared_tables: Mutex::default(),
             holds: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             began: Instant::now(),
@@ -123,6 +127,15 @@ impl World {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
+    /// Returns whether an unsafe recovery may have lost writes since `began`.
+    pub(super) fn has_recovered_since(&self, began: Time) -> bool {
+        let history = self.history.lock();
+        history
+            .recoveries
+            .iter()
+            .any(|recovery| recovery.ended >= began)
+    }
+
     pub(super) fn report_violation(&self, violation: String) {
         self.violation.lock().get_or_insert(violation);
     }
@@ -139,7 +152,10 @@ impl World {
             .take()
             .filter(|span| span.table.mode == table.mode && rng.random());
 
-        let span = repeated.unwrap_or_else(|| table.random_span(rng));
+        let mut span = repeated.unwrap_or_else(|| table.random_span(rng));
+        if *self.spared_tables.lock() == Some(span.table.number) {
+            span.table = span.table.next();
+        }
         last_span.insert(span).clone()
     }
 

@@ -32,6 +32,7 @@ const WRITING_RPCS: &[(&str, Operation)] = &[
     ("RawWrite", Operation::Ingest),
     ("Ingest", Operation::Ingest),
     ("MultiIngest", Operation::Ingest),
+    ("Apply", Operation::Ingest),
     ("backup", Operation::Restore),
     ("Download", Operation::Restore),
     ("Push", Operation::Restore),
@@ -57,6 +58,7 @@ const BACKGROUND_JOBS: &[(&str, Operation)] = &[
     ),
     ("the compaction of deleted ranges", Operation::DeleteRange),
     ("the deletion of staged SSTs", Operation::Ingest),
+    ("the recording of a log backup", Operation::LogBackup),
     ("Raft log GC, purge and rewrite", Operation::LogPurge),
     ("the steps of an unsafe recovery", Operation::Recovery),
     ("the migration of a data directory", Operation::Upgrade),
@@ -120,6 +122,10 @@ mod tests {
         "SetDownloadSpeedLimit",
         "EventFeed",
         "EventFeedV2",
+        "ClearFiles",
+        "GetLastFlushTSOfRegion",
+        "SubscribeFlushEvent",
+        "FlushNow",
     ];
 
     #[test]

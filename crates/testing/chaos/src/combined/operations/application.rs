@@ -21,12 +21,16 @@ const KEYS_MAX: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(world: &World, rng: &mut StdRng) {
-    let client = world.application.get_or_init(|| connect(world)).await;
+    let client = client_of(world).await;
 
     match rng.random_ratio(1, 4) {
         true => scan(world, client, rng).await,
         false => transact(world, client, rng).await,
     }
+}
+
+pub(super) async fn client_of(world: &World) -> &Client {
+    world.application.get_or_init(|| connect(world)).await
 }
 
 async fn connect(world: &World) -> Client {

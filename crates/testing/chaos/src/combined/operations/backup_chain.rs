@@ -4,36 +4,23 @@
 //! last backup and during its run.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use integration_tests::{Process, TikvServer, binaries};
-use kvproto::kvrpcpb::KvPair;
+use anyhow::Context as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
-use serde_json::Value;
-use tokio::task::spawn_blocking;
 
-use super::reads::{send_scan, values_of};
+use super::reads::values_of;
+use super::tool::{RestoredCluster, TIMEOUT, ctl, run_ctl, verify};
 use super::{Operation, random_pause};
-use crate::POLL_INTERVAL;
-use crate::combined::client::{Client, pause};
 use crate::combined::history::{Interval, Read, Time};
-use crate::combined::layout::{Api, KeyMode, Layout, Span};
-use crate::combined::pd::Route;
-use crate::combined::rpc::Failure;
+use crate::combined::layout::{Api, KeyMode};
 use crate::combined::world::World;
 
 const INCREMENTS_MAX: usize = 3;
 
 /// Long enough for ingests and range deletions to happen between two backups.
 const PAUSE_MAX: Duration = Duration::from_secs(6);
-
-/// A backup gives up after six of these, which is shorter than some faults. It is resumed then.
-const TIMEOUT: &str = "--timeout=1s";
-
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One complete backup.
 struct Taken {
@@ -101,40 +88,16 @@ async fn back_up(world: &World, directory: &Path, since: Option<&Path>) -> anyho
             command.arg("--since").arg(earlier);
         }
 
-        let mut process =
-            Process::spawn_command("tikv-ctl", command, &directory.with_extension("log"))?;
-        let status = loop {
-            match process.exit_status()? {
-                Some(status) => break status,
-                None => pause(POLL_INTERVAL).await,
-            }
-        };
-        if status.success() {
+        if run_ctl(world, command, &directory.with_extension("log")).await? {
             return Ok(());
         }
-
-        world
-            .client
-            .note_failure("tikv-ctl backup", process.log_tail());
         world.client.back_off().await;
     }
 }
 
-fn ctl(pd_endpoints: &str) -> anyhow::Result<Command> {
-    let mut command = Command::new(binaries::tikv_ctl()?);
-    command.args(["--pd", pd_endpoints]);
-    Ok(command)
-}
-
 /// Returns the timestamp of a backup's snapshot.
-async fn verify(directory: &Path) -> anyhow::Result<u64> {
-    let mut command = Command::new(binaries::tikv_ctl()?);
-    command.args(["--json", "backup", "verify"]).arg(directory);
-
-    let output = spawn_blocking(move || command.output()).await??;
-    ensure!(output.status.success(), "{output:?}");
-
-    let description: Value = serde_json::from_slice(&output.stdout)?;
+async fn timestamp_of(directory: &Path) -> anyhow::Result<u64> {
+    let description = verify("backup", directory).await?;
     description["end-ts"]
         .as_u64()
         .context("a backup has no timestamp")
@@ -142,28 +105,14 @@ async fn verify(directory: &Path) -> anyhow::Result<u64> {
 
 async fn restore_and_read(world: &World, home: &Path, chain: &[Taken]) -> anyhow::Result<()> {
     let last = chain.last().context("a chain has no backup")?;
-    let backup_ts = verify(&last.directory).await?;
+    let backup_ts = timestamp_of(&last.directory).await?;
 
-    let config = world.profile.api.settings().join("\n");
-    let target = TikvServer::builder().config(&config).start().await?;
-    let pd_endpoints = target.pd_endpoints();
+    let directories = chain.iter().map(|backup| backup.directory.as_os_str());
+    let target = RestoredCluster::start(world, home, directories).await?;
 
-    let mut command = ctl(&pd_endpoints.join(","))?;
-    command
-        .arg("restore")
-        .args(chain.iter().map(|backup| &backup.directory));
-    let mut restore = Process::spawn_command("tikv-ctl", command, &home.join("restore.log"))?;
-    if !restore.wait(RESTORE_TIMEOUT).await?.success() {
-        bail!("the restore has failed: {}", restore.log_tail());
-    }
-
-    // Only its keys are used, which do not depend on the seed.
-    let layout = Layout::new(world.profile.api, &mut StdRng::seed_from_u64(0));
-    let reader = Client::new(layout, &[pd_endpoints[0].parse()?]);
-
-    for table in reader.layout.tables() {
+    for table in world.client.layout.tables() {
         let span = table.all_rows();
-        let pairs = scan(&reader, &span).await;
+        let pairs = target.scan(&span).await;
 
         let (ts, ended) = match table.mode {
             KeyMode::Txn => (backup_ts, last.interval.ended),
@@ -190,17 +139,4 @@ fn end_of_raw_read(world: &World, last: &Taken) -> Time {
         true => world.now(),
         false => last.interval.ended,
     }
-}
-
-async fn scan(reader: &Client, span: &Span) -> Vec<KvPair> {
-    let ts = reader.timestamp().await;
-
-    let mut pairs = Vec::new();
-    let scan_region = async |route: &Route, rows: &Span| {
-        let context = reader.context(route, &route.leader);
-        pairs.extend(send_scan(reader, context, rows, ts).await?);
-        Ok::<(), Failure>(())
-    };
-    reader.for_each_region(span, scan_region).await;
-    pairs
 }

@@ -14,7 +14,7 @@ use kvproto::metapb::PeerRole;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::{Operation, random_pause, ranges};
+use super::{Operation, log_replay, random_pause, ranges};
 use crate::combined::client::Client;
 use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Write, WritePath};
 use crate::combined::layout::{Api, Key, KeyMode, Span, Value};
@@ -23,7 +23,7 @@ use crate::combined::rpc::{Failure, write_option};
 use crate::combined::world::World;
 
 /// An ingest needs every replica, and holds GC back. So it gives up while a store is down.
-const ATTEMPTS_MAX: usize = 10;
+pub(super) const ATTEMPTS_MAX: usize = 10;
 /// The time in which other clients write the versions that an old timestamp goes below.
 const OVERWRITE_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -42,6 +42,10 @@ pub(super) async fn with_new_timestamp(world: &World, rng: &mut StdRng) {
     let has_raw_versions = world.profile.api == Api::V2 && span.table.mode == KeyMode::Raw;
     if has_raw_versions && world.release.is_running() {
         return;
+    }
+
+    if span.table.mode == KeyMode::Txn && !world.release.is_running() && rng.random_ratio(1, 4) {
+        return log_replay::run(world, span, rng).await;
     }
     write_and_ingest(world, Operation::Ingest, span, None, rng).await;
 }
@@ -156,7 +160,13 @@ fn stores_to_stage_on(world: &World, route: &Route, rng: &mut StdRng) -> Vec<u64
     stores
 }
 
-fn record(world: &World, import: &Import, rows: &Span, began: Duration, outcome: Outcome) {
+pub(super) fn record(
+    world: &World,
+    import: &Import,
+    rows: &Span,
+    began: Duration,
+    outcome: Outcome,
+) {
     let interval = match outcome {
         Outcome::Rejected => return,
         Outcome::Undetermined => Interval {

@@ -8,11 +8,15 @@ mod backup_chain;
 pub(super) mod compaction;
 mod ingest;
 mod locks;
+mod log_backup;
+mod log_replay;
 mod ranges;
 mod raw;
 pub(super) mod reads;
 pub(super) mod regions;
+mod tool;
 mod transactions;
+mod watch;
 
 use std::time::Duration;
 
@@ -23,6 +27,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::client::pause;
 use super::layout::Api;
 use super::world::World;
+
+/// The sources of the reads that watches and log backups add to the history.
+pub(super) const WATCH_SOURCE: &str = "the replica of a watch";
+pub(super) const LOG_SOURCE: &str = "the restore of a log to a point in time";
 
 /// The number of clients that only read.
 const READERS: usize = 2;
@@ -42,7 +50,7 @@ pub(super) enum Operation {
     RawWriteWithTtl,
     DeleteRange,
     DestroyRange,
-    /// An ingest with a new timestamp, of transactional or raw keys.
+    /// An ingest or a replayed log with a new timestamp, of transactional or raw keys.
     Ingest,
     /// A range deletion, followed by an ingest below the timestamps that it has deleted.
     IngestOld,
@@ -50,6 +58,10 @@ pub(super) enum Operation {
     Restore,
     /// A full backup and incremental ones by `tikv-ctl`, which a second cluster restores.
     BackupChain,
+    /// A log backup by `tikv-ctl`, which a second cluster restores to a random time.
+    LogBackup,
+    /// A watch that keeps a replica of a table.
+    Watch,
     Flashback,
     Gc,
     Compaction,
@@ -67,7 +79,7 @@ pub(super) enum Operation {
 
 impl Operation {
     /// All operations, in their order.
-    pub(super) const ALL: [Operation; 24] = [
+    pub(super) const ALL: [Operation; 26] = [
         Operation::TwoPhaseCommit,
         Operation::OnePhaseCommit,
         Operation::AsyncCommit,
@@ -82,6 +94,8 @@ impl Operation {
         Operation::IngestOld,
         Operation::Restore,
         Operation::BackupChain,
+        Operation::LogBackup,
+        Operation::Watch,
         Operation::Flashback,
         Operation::Gc,
         Operation::Compaction,
@@ -104,6 +118,8 @@ impl Operation {
             | Operation::Application
             | Operation::IngestOld
             | Operation::Restore
+            | Operation::LogBackup
+            | Operation::Watch
             | Operation::Flashback
             | Operation::Gc => api != Api::V1Ttl,
             Operation::RawWriteWithTtl => api != Api::V1,
@@ -120,12 +136,12 @@ impl Operation {
             | Operation::AsyncCommit
             | Operation::Pessimistic
             | Operation::Application => 200,
-            Operation::Pipelined => 600,
+            Operation::Pipelined | Operation::Watch => 600,
             Operation::Split | Operation::Merge | Operation::Gc => 1_000,
             Operation::Ingest | Operation::Flashback | Operation::TransferLeader => 2_000,
             Operation::DestroyRange | Operation::Compaction | Operation::MoveReplica => 3_000,
             Operation::DeleteRange | Operation::IngestOld | Operation::Restore => 4_000,
-            Operation::BackupChain => 8_000,
+            Operation::BackupChain | Operation::LogBackup => 8_000,
             Operation::LogPurge | Operation::Recovery | Operation::Upgrade => return None,
         };
         Some(Duration::from_millis(millis))
@@ -147,6 +163,8 @@ impl Operation {
             Operation::IngestOld => ingest::with_old_timestamp(world, rng).await,
             Operation::Restore => backup::back_up_and_restore(world, rng).await,
             Operation::BackupChain => backup_chain::run(world, rng).await,
+            Operation::LogBackup => log_backup::run(world, rng).await,
+            Operation::Watch => watch::run(world, rng).await,
             Operation::Gc => compaction::collect_garbage(world).await,
             Operation::Compaction => compaction::compact_a_store(world, rng).await,
             Operation::Split => regions::split(world, rng).await,
