@@ -20,6 +20,12 @@ pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     Ok(duration_of(ticks))
 }
 
+/// Returns the CPU time of a process since [`cpu_time`] has returned `earlier`, rounded up by a
+/// tick. So it is never zero, which a geometric mean could not take.
+pub(crate) fn cpu_time_since(pid: u32, earlier: Duration) -> anyhow::Result<Duration> {
+    Ok(cpu_time(pid)? - earlier + duration_of(1))
+}
+
 /// Returns the time for which the live threads of a process have run, as the scheduler counts it.
 /// Unlike [`cpu_time`], it shows amounts below a tick.
 pub(crate) fn scheduled_time(pid: u32) -> anyhow::Result<Duration> {

@@ -5,6 +5,7 @@
 
 mod backup;
 mod bulk_load;
+mod change_feed;
 mod cluster;
 mod counts;
 mod experiment;
@@ -349,6 +350,31 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "rolled-back",
         about: "a point get among transactions that were rolled back",
         run: modes::rolled_back,
+    },
+    Scenario {
+        name: "feed-latency",
+        about: "time from a commit to its delivery by a watch, at half of the capacity",
+        run: |lab| repeated(lab, change_feed::latency),
+    },
+    Scenario {
+        name: "feed-cost",
+        about: "CPU per write with no subscriber, a watch and a log backup, against the last release",
+        run: change_feed::cost,
+    },
+    Scenario {
+        name: "feed-idle",
+        about: "CPU of a watch over many idle regions",
+        run: change_feed::idle,
+    },
+    Scenario {
+        name: "feed-resume",
+        about: "a watch that resumes on much older data, against a scan of that data",
+        run: change_feed::resume,
+    },
+    Scenario {
+        name: "log-age",
+        about: "age of the latest time that a log backup can restore",
+        run: change_feed::log_age,
     },
     Scenario {
         name: "garbage",

@@ -19,14 +19,14 @@ use crate::target::{Layout, Stores, Tikv, Trio};
 use crate::window::Timing;
 
 const SCENARIO: &str = "release";
-const NOT_SET: &str = "TIKV_RELEASED_SERVER is not set";
+pub(super) const NOT_SET: &str = "TIKV_RELEASED_SERVER is not set";
 /// A run of large puts takes this many windows, so that it has several flushes and compactions.
 const PUT_WINDOWS: u32 = 6;
 
 /// The goal for what must merely not get worse.
 const SLOWDOWN_MAX: f64 = 1.05;
 
-fn released_server() -> Option<PathBuf> {
+pub(super) fn released_server() -> Option<PathBuf> {
     std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from)
 }
 

@@ -60,14 +60,14 @@ fn cpu_after_cancellation(tikv: &Tikv, request: &Request) -> anyhow::Result<Line
 
     let call = client.coprocessor_async(request)?;
     std::thread::sleep(DEADLINE);
-    let cpu_at_deadline = procfs::scheduled_time(tikv.pid())?;
+    let cpu_at_deadline = procfs::cpu_time(tikv.pid())?;
 
     let response = futures::executor::block_on(call)?;
     let is_late = response.get_region_error().has_server_is_busy();
     ensure!(is_late, "the filter was not cancelled: {response:?}");
 
     std::thread::sleep(AFTERMATH);
-    let cpu = procfs::scheduled_time(tikv.pid())?.saturating_sub(cpu_at_deadline);
+    let cpu = procfs::cpu_time_since(tikv.pid(), cpu_at_deadline)?;
 
     let what = "store CPU in the second after the deadline of a slow filter";
     let millis = cpu.as_secs_f64() * 1e3;

@@ -192,6 +192,13 @@ impl Trio {
         self.regions.len()
     }
 
+    pub(crate) fn pd_endpoints(&self) -> Vec<String> {
+        let members = self.members.values();
+        members
+            .flat_map(|member| member.server.pd_endpoints())
+            .collect()
+    }
+
     /// Returns the CPU time of each server.
     pub(crate) fn cpu_times(&self) -> anyhow::Result<Vec<Duration>> {
         let members = self.members.values();
