@@ -13,10 +13,11 @@ use crate::process::{self, ask};
 use crate::setup::{self, Machine};
 
 /// The variables of programs that no registry offers.
-const NEVER_INSTALLED: [&str; 6] = [
+const NEVER_INSTALLED: [&str; 7] = [
     "BR",
     "GO_TPC",
     "GO_YCSB",
+    "TICDC",
     "TIDB_SERVER",
     "TIKV_RELEASED_SERVER",
     "TIKV_TEST_PD_CTL",

@@ -84,6 +84,35 @@ impl ReplicatedCluster {
         self.runtime.block_on(server.restart()).unwrap();
     }
 
+    pub(crate) fn pd_endpoints(&self) -> Vec<String> {
+        self.servers
+            .iter()
+            .flat_map(TikvServer::pd_endpoints)
+            .collect()
+    }
+
+    /// Changes the settings of PD that a JSON object names.
+    pub(crate) fn configure_pd(&self, settings: &str) {
+        let address = self.pd_endpoints()[0].parse().unwrap();
+        let request = integration_tests::request(
+            address,
+            "POST",
+            "/pd/api/v1/config",
+            &[],
+            settings.as_bytes(),
+        );
+
+        assert_eq!(self.runtime.block_on(request).unwrap().status, 200);
+    }
+
+    /// Starts another cluster, of one server and a TiDB.
+    pub(crate) fn start_second(&self) -> Option<(Tidb, TikvServer)> {
+        let program = test_tools::skip::program("TIDB_SERVER")?;
+        let server = self.runtime.block_on(TikvServer::start()).unwrap();
+
+        Some((Tidb::start(&program, &server.pd_endpoints(), ""), server))
+    }
+
     /// Returns the body of a response from PD's HTTP API.
     pub(crate) fn get_from_pd(&self, path: &str) -> String {
         let address = self.servers[0].pd_endpoints()[0].parse().unwrap();

@@ -7,6 +7,7 @@
 //! 3. It checks TPC-C's conditions, every index, and the rows of every loaded table.
 //! 4. It restores the last backup of TPC-C, which must be a consistent snapshot.
 
+mod followers;
 mod jobs;
 mod tpcc;
 
