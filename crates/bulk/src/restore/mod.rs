@@ -96,7 +96,7 @@ pub struct Restore<'a> {
 enum EmptyKinds {
     /// The target may have keys of that kind.
     LeftOut,
-    /// The target must be empty there, or is cleared. A log may have such keys later on.
+    /// They count when the target must be empty. A log may have such keys later on.
     Restored,
 }
 

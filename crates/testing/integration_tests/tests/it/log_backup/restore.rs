@@ -307,7 +307,7 @@ async fn encrypted_log_of_a_keyspace_has_raw_keys_with_their_ttl() {
 }
 
 #[tokio::test]
-async fn kind_of_keys_that_the_base_lacks_is_checked_and_cleared() {
+async fn target_must_be_empty_of_a_kind_of_keys_that_the_base_lacks() {
     let server = TikvServer::builder().config(API_V2).start().await.unwrap();
     let home = tempfile::TempDir::new().unwrap();
     let log = home.path().join("log").display().to_string();
@@ -319,12 +319,14 @@ async fn kind_of_keys_that_the_base_lacks_is_checked_and_cleared() {
     run(&server, "log stop").unwrap();
 
     let target = TikvServer::builder().config(API_V2).start().await.unwrap();
-    let raw = connect_to_keyspace(&target).await.raw();
-    raw.put("later", "v").await.unwrap();
+    let restored = connect_to_keyspace(&target).await;
+    restored.raw().put("later", "v").await.unwrap();
 
     let restore = format!("restore {log} --to-time {before}");
     assert!(run(&target, &restore).unwrap_err().contains("--overwrite"));
 
+    // As in any restore, the keys that the source never had stay.
     run(&target, &format!("{restore} --overwrite")).unwrap();
-    assert_eq!(raw.get("later").await.unwrap(), None);
+    assert_eq!(restored.get("k").await.unwrap().unwrap(), b"transactional");
+    assert_eq!(restored.raw().get("later").await.unwrap().unwrap(), b"v");
 }
