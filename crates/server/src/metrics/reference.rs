@@ -384,6 +384,8 @@ mod tests {
         include_str!("../../../raft_log_engine/src/metrics.rs"),
         include_str!("../../../raft_transport/src/metrics.rs"),
         include_str!("../../../raftkv/src/metrics.rs"),
+        include_str!("../../../change_feed/src/metrics.rs"),
+        include_str!("../../../log_backup/src/metrics.rs"),
     ];
 
     fn listed() -> BTreeSet<String> {
