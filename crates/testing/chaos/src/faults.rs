@@ -213,28 +213,45 @@ impl FaultInjector {
             if fault.is_some_and(Fault::ends_process) || self.reserved == Some(number) {
                 continue;
             }
-            let process = cluster.servers[number].process();
-            let Some(status) = process.exit_status()? else {
-                continue;
-            };
-            let log = process.log_tail();
-            // The second text is that of a server that starts on a full disk.
-            let blames_disk = log.contains("disk") || log.contains("No space left on device");
-            let last_error = process.complaints().pop().unwrap_or_default();
-            ensure!(
-                blames_disk
-                    && !last_error.to_lowercase().contains("corrupt")
-                    && self.counts.contains_key(&Fault::DiskFull),
-                "server {number} exited with {status}:\n{log}"
-            );
-            if fault != Some(Fault::DiskFull) {
-                events.push(format!(
-                    "server {number} exited after a full disk and is restarted"
-                ));
-                cluster.restart(number)?;
-            }
+            events.extend(self.check_exit(cluster, number)?);
         }
         Ok(events)
+    }
+
+    /// Restarts a server that has exited because of a full disk, and fails after any other exit.
+    /// Returns the event to log.
+    ///
+    /// The exit may come long after the fault: a server first waits for RocksDB to resume.
+    pub(crate) fn check_exit(
+        &self,
+        cluster: &mut Cluster,
+        number: usize,
+    ) -> anyhow::Result<Option<String>> {
+        let process = cluster.servers[number].process();
+        let Some(status) = process.exit_status()? else {
+            return Ok(None);
+        };
+
+        // The second text is that of a server that starts on a full disk.
+        let log = process.log_tail();
+        let blames_disk = log.contains("disk") || log.contains("No space left on device");
+        let last_error = process.complaints().pop().unwrap_or_default();
+        ensure!(
+            blames_disk
+                && !last_error.to_lowercase().contains("corrupt")
+                && self.counts.contains_key(&Fault::DiskFull),
+            "server {number} exited with {status}:\n{log}"
+        );
+
+        let fault = self.running.get(&number).map(|(fault, _)| *fault);
+        if fault == Some(Fault::DiskFull) {
+            return Ok(None);
+        }
+
+        cluster.restart(number)?;
+        Ok(Some(format!(
+            "server {number} exited after a full disk and is restarted"
+        )))
     }
 
     async fn inject(&mut self, cluster: &mut Cluster) -> anyhow::Result<Option<String>> {

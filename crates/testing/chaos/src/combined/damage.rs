@@ -133,17 +133,18 @@ impl DamageInjector {
                 }
             }
             State::Active { until, .. } if now >= until => return self.heal(cluster, faults),
-            State::Active { damage, .. } => self.check(cluster, damage)?,
+            State::Active { damage, .. } => return self.check(cluster, faults, damage),
         }
         Ok(None)
     }
 
-    fn check(&self, cluster: &mut Cluster, damage: Damage) -> anyhow::Result<()> {
-        if damage == Damage::LongAbsence {
-            return Ok(());
-        }
-        cluster.check_running_one(self.victim)?;
-
+    /// Checks the victim during a fault. Returns the event to log.
+    fn check(
+        &self,
+        cluster: &mut Cluster,
+        faults: &FaultInjector,
+        damage: Damage,
+    ) -> anyhow::Result<Option<String>> {
         if let (Damage::LowSpace, Some(disk)) = (damage, &cluster.servers[self.victim].disk) {
             let free_bytes = disk.free_bytes()?;
             ensure!(
@@ -152,7 +153,15 @@ impl DamageInjector {
                 self.victim
             );
         }
-        Ok(())
+
+        match damage {
+            Damage::LongAbsence => Ok(None),
+            // This process has started after the last full disk.
+            Damage::OldCopy => cluster.check_running_one(self.victim).map(|()| None),
+            Damage::UnevenLatency | Damage::FlippedBit | Damage::LowSpace => {
+                faults.check_exit(cluster, self.victim)
+            }
+        }
     }
 
     fn inject(
