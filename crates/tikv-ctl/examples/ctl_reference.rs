@@ -131,7 +131,7 @@ fn default_value(arg: &Arg) -> String {
 }
 
 fn write_shell_commands(out: &mut impl Write) -> io::Result<()> {
-    let mut shell = flags::ShellLine::command();
+    let mut shell = flags::data::ShellLine::command();
     shell.build();
     writeln!(out, "\n## Commands of the shell\n")?;
     writeln!(out, "`tikv-ctl shell` reads one of these per line.\n")?;

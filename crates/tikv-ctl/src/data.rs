@@ -13,7 +13,8 @@ use client::{
 };
 use futures::TryStreamExt as _;
 
-use crate::flags::{KeyForm, RawOp, ScanArgs, Target, TxnOp};
+use crate::flags::data::{RawOp, ScanArgs, TxnOp};
+use crate::flags::{KeyForm, Target};
 use crate::output::Output;
 use crate::pd_http::why_no_leader;
 use crate::{key, timestamp};

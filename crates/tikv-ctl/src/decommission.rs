@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use crate::flags::{DecommissionArgs, Style, Target};
+use crate::flags::cluster::DecommissionArgs;
+use crate::flags::{Style, Target};
 use crate::output::Output;
 use crate::pd_api::{PdApi, StoreInfo, Stores};
 use crate::progress::{INTERRUPTED, Progress, time_left, time_left_words};

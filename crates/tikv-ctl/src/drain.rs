@@ -8,7 +8,8 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 use crate::decommission::{TOMBSTONE, find};
-use crate::flags::{DrainArgs, Style, Target};
+use crate::flags::cluster::DrainArgs;
+use crate::flags::{Style, Target};
 use crate::output::Output;
 use crate::pd_api::{PdApi, StoreInfo};
 use crate::print;

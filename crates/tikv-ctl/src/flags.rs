@@ -4,6 +4,10 @@
 
 #[path = "flags/bulk.rs"]
 pub(crate) mod bulk;
+#[path = "flags/cluster.rs"]
+pub(crate) mod cluster;
+#[path = "flags/data.rs"]
+pub(crate) mod data;
 #[path = "flags/watch.rs"]
 pub(crate) mod watch;
 
@@ -13,6 +17,12 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use online_config::ReadableDuration;
+
+use self::cluster::{
+    CompactArgs, ConfigOp, DecommissionArgs, DrainArgs, LocksArgs, MembersOp, Place, RecoverArgs,
+    RegionsArgs, WaitArgs,
+};
+use self::data::{RawOp, TxnOp};
 
 /// Inspect and operate a cluster, and read and write its data.
 ///
@@ -421,363 +431,16 @@ pub(crate) struct PlaygroundArgs {
     pub(crate) tidb: Option<PathBuf>,
 }
 
-/// The arguments of `decommission`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub(crate) struct DecommissionArgs {
-    /// Id or address of the store
-    pub(crate) store: String,
-    /// Cancel the decommission and keep the store
-    #[arg(long, conflicts_with = "no_wait")]
-    pub(crate) cancel: bool,
-    /// Start the decommission and exit without waiting
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-    /// The store's data is lost for good: free its address at once, remove its PD member, and
-    /// replace its replicas as soon as a server has room; this cannot be cancelled
-    #[arg(long, visible_alias = "force", conflicts_with = "cancel")]
-    pub(crate) destroyed: bool,
-}
-
-/// The arguments of `recover`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub(crate) struct RecoverArgs {
-    /// Status addresses of all surviving stores; needed only if PD has lost all its data
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
-    pub(crate) stores: Vec<String>,
-    /// Ids of the stores that are lost [default: all that do not respond]
-    #[arg(long, value_name = "ID", value_delimiter = ',')]
-    pub(crate) failed: Vec<u64>,
-    /// Continue even if a key range has no replica left, and so loses all its data
-    #[arg(long)]
-    pub(crate) allow_empty_ranges: bool,
-    /// Continue even if that destroys the replicas which a store keeps after reporting data loss
-    #[arg(long)]
-    pub(crate) discard_lost_writes: bool,
-    /// Show the next step and what it may lose, and change nothing
-    #[arg(long, conflicts_with = "yes")]
-    pub(crate) dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    pub(crate) yes: bool,
-}
-
-/// The arguments of `drain`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub(crate) struct DrainArgs {
-    /// Id or address of the store
-    pub(crate) store: String,
-    /// How long the store stays drained; 0s means until --end
-    #[arg(long = "for", value_name = "TIME", default_value = "10m")]
-    pub(crate) limit: ReadableDuration,
-    /// End the drain and allow leaders on the store again
-    #[arg(long, conflicts_with_all = ["limit", "no_wait"])]
-    pub(crate) end: bool,
-    /// Start the drain and exit without waiting
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-}
-
-/// The subcommands of `members`.
-#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub(crate) enum MembersOp {
-    /// Remove a PD member permanently, whether it is running or not
-    Remove {
-        /// Name of the member, as listed by `members`
-        name: String,
-    },
-    /// Transfer the PD leadership to a member
-    Lead {
-        /// Name of the member, as listed by `members`
-        name: String,
-    },
-}
-
-/// The arguments of `compact`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub(crate) struct CompactArgs {
-    /// Start key (inclusive)
-    #[arg(default_value = "")]
-    pub(crate) start: String,
-    /// End key (exclusive) [default: unbounded]
-    pub(crate) end: Option<String>,
-    /// Treat the bounds as raw keys
-    #[arg(long)]
-    pub(crate) raw: bool,
-    /// Compact only this column family: default, lock or write
-    #[arg(long, value_name = "NAME", default_value = "")]
-    pub(crate) cf: String,
-}
-
-/// The arguments of `locks`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub(crate) struct LocksArgs {
-    /// Start key (inclusive)
-    #[arg(default_value = "")]
-    pub(crate) start: String,
-    /// End key (exclusive) [default: unbounded]
-    pub(crate) end: Option<String>,
-    /// Show only locks of transactions at least this old, for example 30s
-    #[arg(long, value_name = "TIME")]
-    pub(crate) older_than: Option<ReadableDuration>,
-    /// Show only locks of the transaction with this start timestamp
-    #[arg(long, value_name = "START_TS")]
-    pub(crate) txn: Option<u64>,
-    /// Maximum number of locks to show
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) limit: u32,
-}
-
-/// The arguments of `regions`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub(crate) struct RegionsArgs {
-    /// Start key (inclusive)
-    #[arg(default_value = "")]
-    pub(crate) start: String,
-    /// End key (exclusive) [default: unbounded]
-    pub(crate) end: Option<String>,
-    /// Show only regions with a replica on this store
-    #[arg(long, value_name = "ID")]
-    pub(crate) store: Option<u64>,
-    /// Show only regions whose health is not ok
-    #[arg(long)]
-    pub(crate) unhealthy: bool,
-    /// Show only the region that contains this key
-    #[arg(long, conflicts_with_all = ["start", "end"])]
-    pub(crate) key: Option<String>,
-    /// Maximum number of regions to show
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) limit: u32,
-    /// Treat keys as raw keys of an API V1 cluster
-    #[arg(long)]
-    pub(crate) raw: bool,
-}
-
-/// A region and a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
-pub(crate) struct Place {
-    /// Region id
-    pub(crate) region: u64,
-    /// Store id
-    pub(crate) store: u64,
-}
-
-/// The timeout of a region change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
-pub(crate) struct WaitArgs {
-    /// How long to wait for the change; 0s only creates the PD operator
-    #[arg(long, value_name = "TIME", default_value = "10m")]
-    pub(crate) wait: ReadableDuration,
-}
-
-/// The subcommands of `raw`.
-#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub(crate) enum RawOp {
-    /// Read a raw key
-    Get {
-        /// User key
-        key: String,
-    },
-    /// Write a raw key
-    Put {
-        /// User key
-        key: String,
-        /// Value to write
-        value: String,
-        /// Time to live in seconds; requires a cluster with TTL enabled
-        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
-        ttl: u64,
-    },
-    /// Delete a raw key
-    Delete {
-        /// User key
-        key: String,
-        /// Column family to delete from: default, lock or write
-        #[arg(long, value_name = "NAME", default_value = "default")]
-        cf: String,
-    },
-    /// Delete all raw keys in a range
-    DeleteRange {
-        /// Start key (inclusive)
-        start: String,
-        /// End key (exclusive)
-        end: String,
-    },
-    /// Scan a range of raw keys
-    Scan(ScanArgs),
-    /// Write a raw key if it has the expected value
-    CompareAndSwap {
-        /// User key
-        key: String,
-        /// Value to write
-        value: String,
-        /// Expected value; if omitted, the key must not exist
-        #[arg(long)]
-        previous: Option<String>,
-    },
-    /// Show the remaining time to live of a raw key in seconds
-    Ttl {
-        /// User key
-        key: String,
-    },
-}
-
-/// The subcommands of `txn`.
-#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
-pub(crate) enum TxnOp {
-    /// Read a key
-    Get {
-        /// User key
-        key: String,
-    },
-    /// Write a key
-    Put {
-        /// User key
-        key: String,
-        /// Value to write
-        value: String,
-    },
-    /// Write a key that must not exist yet
-    Insert {
-        /// User key
-        key: String,
-        /// Value to write
-        value: String,
-    },
-    /// Delete a key
-    Delete {
-        /// User key
-        key: String,
-    },
-    /// Scan a range of keys
-    Scan(ScanArgs),
-}
-
-/// The arguments of `scan`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
-pub(crate) struct ScanArgs {
-    /// Start key (inclusive)
-    #[arg(default_value = "")]
-    pub(crate) start: String,
-    /// End key (exclusive) [default: unbounded]
-    pub(crate) end: Option<String>,
-    /// Maximum number of keys to read
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10240))]
-    pub(crate) limit: u32,
-    /// Scan in descending key order
-    #[arg(long)]
-    pub(crate) reverse: bool,
-    /// Print keys without their values
-    #[arg(long)]
-    pub(crate) keys_only: bool,
-}
-
-/// The subcommands of `config`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum ConfigOp {
-    /// Show the configuration of a running server
-    Show {
-        /// Show only config keys that contain this text
-        #[arg(default_value = "")]
-        pattern: String,
-    },
-    /// Change config keys that support online changes
-    Set {
-        /// Assignments, for example log.level=debug
-        #[arg(required = true, value_name = "KEY=VALUE", value_parser = assignment)]
-        changes: Vec<(String, String)>,
-        /// Leave the configuration file as it is, so that the change ends with a restart
-        #[arg(long)]
-        no_persist: bool,
-    },
-}
-
-fn assignment(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("expected key=value".to_owned()),
-    }
-}
-
-/// One input line of the shell.
-#[derive(Debug, Parser)]
-#[command(multicall = true, disable_help_flag = true)]
-pub(crate) struct ShellLine {
-    #[command(subcommand)]
-    pub(crate) command: ShellCommand,
-}
-
-/// The commands of the shell.
-#[derive(Debug, PartialEq, Eq, Subcommand)]
-pub(crate) enum ShellCommand {
-    /// Begin a transaction that includes all commands except `raw` until commit or rollback
-    Begin {
-        /// Lock keys when they are written instead of checking for conflicts at commit
-        #[arg(long)]
-        pessimistic: bool,
-    },
-    /// Commit the transaction
-    Commit,
-    /// Roll back the transaction
-    Rollback,
-    /// Lock keys in the transaction without writing them
-    Lock {
-        /// User keys
-        #[arg(required = true)]
-        keys: Vec<String>,
-    },
-    /// Read and write raw (non-transactional) keys
-    #[command(subcommand)]
-    Raw(RawOp),
-    #[command(flatten)]
-    Txn(TxnOp),
-    /// Exit the shell and roll back an open transaction
-    #[command(visible_alias = "quit")]
-    Exit,
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
-    use test_case::test_case;
 
     use super::*;
 
     #[test]
     fn the_command_line_is_consistent() {
         Flags::command().debug_assert();
-        ShellLine::command().debug_assert();
-    }
-
-    fn shell(line: &[&str]) -> Option<ShellCommand> {
-        ShellLine::try_parse_from(line)
-            .ok()
-            .map(|line| line.command)
-    }
-
-    #[test]
-    fn shell_parses_its_commands() {
-        let get = TxnOp::Get {
-            key: "a".to_owned(),
-        };
-        assert_eq!(shell(&["get", "a"]), Some(ShellCommand::Txn(get)));
-        let get = RawOp::Get {
-            key: "a".to_owned(),
-        };
-        assert_eq!(shell(&["raw", "get", "a"]), Some(ShellCommand::Raw(get)));
-        assert_eq!(
-            shell(&["begin", "--pessimistic"]),
-            Some(ShellCommand::Begin { pessimistic: true })
-        );
-        assert_eq!(shell(&["quit"]), Some(ShellCommand::Exit));
-    }
-
-    #[test_case(&["get"]; "no key")]
-    #[test_case(&["put", "a"]; "no value")]
-    #[test_case(&["scan", "a", "b", "--limit", "0"]; "nothing to read")]
-    #[test_case(&["scan", "a", "b", "--limit", "10241"]; "more than the client reads")]
-    #[test_case(&["dance"]; "unknown command")]
-    fn shell_rejects_invalid_lines(line: &[&str]) {
-        assert_eq!(shell(line), None);
+        data::ShellLine::command().debug_assert();
     }
 
     #[test]

@@ -4,7 +4,8 @@ use anyhow::anyhow;
 use kvproto::kvrpcpb::LockInfo;
 use txn_types::TimeStamp;
 
-use crate::flags::{KeyForm, LocksArgs};
+use crate::flags::KeyForm;
+use crate::flags::cluster::LocksArgs;
 use crate::inspect::Inspector;
 use crate::key;
 

@@ -7,7 +7,8 @@ use anyhow::{Context as _, anyhow, bail};
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
-use crate::flags::{MembersOp, Target};
+use crate::flags::Target;
+use crate::flags::cluster::MembersOp;
 use crate::output::Output;
 use crate::pd_http::{PdEndpoints, addr_of};
 use crate::status::Request;

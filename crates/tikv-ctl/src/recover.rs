@@ -10,7 +10,8 @@ use runtime::Runtime;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::flags::{RecoverArgs, Style, Target};
+use crate::flags::cluster::RecoverArgs;
+use crate::flags::{Style, Target};
 use crate::maintenance::is_confirmed;
 use crate::output::Output;
 use crate::pd_api::PdApi;

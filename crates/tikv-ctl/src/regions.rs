@@ -3,7 +3,8 @@
 use anyhow::{Context as _, anyhow};
 
 use crate::boundaries::Boundaries;
-use crate::flags::{RegionsArgs, Style, Target};
+use crate::flags::cluster::RegionsArgs;
+use crate::flags::{Style, Target};
 use crate::key;
 use crate::pd_api::{PdApi, RegionInfo, Stores};
 use crate::print;

@@ -11,7 +11,8 @@ use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 
 use crate::data::{Data, TxnMode};
-use crate::flags::{ShellCommand, ShellLine, Style};
+use crate::flags::Style;
+use crate::flags::data::{ShellCommand, ShellLine};
 use crate::output::Output;
 use crate::print;
 

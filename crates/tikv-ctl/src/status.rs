@@ -9,7 +9,8 @@ use serde_json::{Map, Value};
 use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig, TlsProvider};
 
-use crate::flags::{ConfigOp, Target};
+use crate::flags::Target;
+use crate::flags::cluster::ConfigOp;
 use crate::output::Output;
 
 /// Maximum size of a response body.
