@@ -30,6 +30,7 @@ use crate::window::{Timing, measure};
 const WRITERS: usize = 64;
 /// The writers choose among this many keys.
 const KEYS: u64 = 1_000_000;
+const WRITES_PER_WINDOW_MIN: f64 = 2.0;
 
 const IDLE_REGIONS: u64 = 10_000;
 const OLD_BYTES: u64 = 2 << 30;
@@ -153,13 +154,17 @@ pub(super) fn latency(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         .ops_per_second();
     stop_following(reader)?;
 
+    // On a busy machine, half the capacity may be less than one write in a smoke test's window.
+    let timing = lab.settings.round_timing(0);
+    let rate_min = WRITES_PER_WINDOW_MIN / timing.window.as_secs_f64();
+    let rate = (capacity / 2.0).max(rate_min);
+
     let mut lines = Vec::new();
     for (name, options, goal_ms) in [
         ("an early", WatchOptions::now().early(), 20.0),
         ("an ordered", WatchOptions::now(), 300.0),
     ] {
-        let rate = capacity / 2.0;
-        let delays = delays_of(&side, options, rate, lab.settings.round_timing(0))?;
+        let delays = delays_of(&side, options, rate, timing)?;
         let p99 = quantile(delays, 0.99).context("the watch has delivered nothing")?;
 
         let what =
@@ -184,8 +189,12 @@ fn delays_of(
     let began = Instant::now();
     let delays = Arc::new(Mutex::new(Vec::new()));
 
+    let (resolved_sender, mut resolved) = tokio::sync::watch::channel(TimeStamp::zero());
     let recorded = delays.clone();
     let reader = follow(&side.runtime, watch, move |event| {
+        if let WatchEvent::Resolved { ts, .. } = event {
+            resolved_sender.send_replace(ts);
+        }
         let WatchEvent::Changes { changes, .. } = event else {
             return;
         };
@@ -223,7 +232,11 @@ fn delays_of(
         .clean()?;
 
     // The slowest deliveries must count too.
-    std::thread::sleep(timing.warmup);
+    let last_commit_ts = side.runtime.block_on(side.client.timestamp())?;
+    side.runtime
+        .block_on(resolved.wait_for(|ts| *ts >= last_commit_ts))
+        .context("the watch has ended")?;
+
     stop_following(reader)?;
     Ok(std::mem::take(&mut *delays.lock()))
 }

@@ -30,6 +30,8 @@ fn every_load_produces_a_result() {
         "floors",
         "idle-member",
         "playground",
+        "feed-latency",
+        "log-age",
     ];
     for name in names {
         let lines =
