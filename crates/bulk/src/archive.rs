@@ -8,6 +8,7 @@ use std::sync::Arc;
 use external_storage::{Cipher, ExternalStorage, IV_BYTES, Sha256, sha256};
 use kvproto::brpb::{BackupMeta, CipherInfo, File, StorageBackend};
 use kvproto::encryptionpb::EncryptionMethod;
+use log_format::internal::own_task;
 use protobuf::Message as _;
 use runtime::Rng;
 
@@ -54,6 +55,21 @@ impl Location {
             url: format!("{}/{path}{options}", base.trim_end_matches('/')),
             key: self.key.clone(),
         }
+    }
+
+    /// Returns the same place, as a process with another working directory must name it.
+    pub(crate) fn absolute(&self) -> Result<Location> {
+        let backend = self.backend()?;
+        let path = std::path::Path::new(backend.get_local().get_path());
+        if !backend.has_local() || path.is_absolute() {
+            return Ok(self.clone());
+        }
+
+        let failed = |error| Error::Storage(format!("failed to find {}: {error}", path.display()));
+        Ok(Location {
+            url: path.canonicalize().map_err(failed)?.display().to_string(),
+            key: self.key.clone(),
+        })
     }
 
     fn backend(&self) -> Result<StorageBackend> {
@@ -197,6 +213,12 @@ impl Archive {
 
         let hash = self.storage.read_all(META_HASH)?;
         let Some(bytes) = self.storage.read_all(META)? else {
+            if self.storage.read_all(own_task::CATALOG)?.is_some() {
+                return Err(Error::Invalid(format!(
+                    "{name} holds a log backup: restore it to a time, or check it as a log"
+                )));
+            }
+
             return damaged(format!(
                 "{name} holds no complete backup: {META} is missing"
             ));

@@ -25,7 +25,7 @@ pub enum Error {
     #[error("no store tells its API version")]
     UnknownApiVersion,
 
-    /// Under API V2, an import or an export needs a keyspace.
+    /// Under API V2, an import, an export or the log of a range needs a keyspace.
     #[error("the cluster has API V2, so a keyspace is needed")]
     NeedsKeyspace,
 

@@ -12,7 +12,7 @@ use kvproto::brpb::{DataFileGroup, MetaVersion, Metadata};
 use kvproto::metapb::RegionEpoch;
 use log_format::internal::objects::FlushId;
 use log_format::internal::{
-    Error, Result, encode_metadata, set_gaps, set_prior_checkpoint, set_term,
+    Error, Result, encode_metadata, own_task, set_gaps, set_prior_checkpoint, set_term,
 };
 use runtime::{Rng, Shutdown};
 use txn_types::TimeStamp;
@@ -58,6 +58,8 @@ pub(crate) async fn write<E: KvEngine>(
 
     let attempt = || {
         let storage = open_storage(&shared, &task)?;
+        check_destination(&task, &*storage)?;
+
         for (name, bytes) in &objects {
             storage.write_all(name, bytes)?;
         }
@@ -88,7 +90,28 @@ pub(crate) async fn write<E: KvEngine>(
             .map(|(_, bytes)| bytes.len() as u64)
             .sum(),
     );
+
+    // An outage of PD is no reason to pause the task. The heartbeats log it.
+    while let Err(error) = task.record_flush(&shared.parts.pd, id).await {
+        if let Either::Left(_) = select(stop.wait(), runtime.timer.sleep(RETRY_PAUSE)).await {
+            let reason = format!("the log has stopped before PD recorded a flush: {error}");
+            return Err(external_storage::Error::Invalid(reason).into());
+        }
+    }
     Ok(())
+}
+
+/// Keeps a flush out of a directory that only has the log's name, such as a bare mount point.
+fn check_destination(task: &Task, storage: &dyn ExternalStorage) -> Result<()> {
+    if !task.is_own() || storage.read_all(own_task::CATALOG)?.is_some() {
+        return Ok(());
+    }
+
+    Err(Error::Damaged(format!(
+        "{} is missing in {}: a log needs an object store, or a directory that all machines share",
+        own_task::CATALOG,
+        external_storage::describe(task.info.get_storage())
+    )))
 }
 
 /// Returns the names and bytes of the objects. The metadata is the last.

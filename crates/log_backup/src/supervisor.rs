@@ -14,7 +14,7 @@ use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
 use futures::future::select;
 use kvproto::brpb::StreamBackupError;
-use log_format::internal::objects::{self, ChainId};
+use log_format::internal::objects::{ChainId, Checkpoint};
 use pd_client::internal::{GcScope, delete_gc_barrier, meta_put, set_gc_barrier};
 use pd_client::{PdClient as _, Result};
 use protobuf::Message as _;
@@ -58,7 +58,16 @@ struct Duty {
     barrier: Option<(TimeStamp, Instant)>,
     /// The checkpoint in the storage, and the write of a newer one.
     stored_checkpoint: TimeStamp,
-    storing: Option<JoinHandle<Option<TimeStamp>>>,
+    storing: Option<JoinHandle<Stored>>,
+    /// Whether the storage has rejected the last of those writes.
+    is_storage_failing: bool,
+}
+
+/// The outcome of a write of the global checkpoint to the storage.
+enum Stored {
+    Done(TimeStamp),
+    StorageFailed(log_format::internal::Error),
+    PdUnavailable,
 }
 
 struct Supervisor<E: KvEngine> {
@@ -109,6 +118,7 @@ impl<E: KvEngine> Supervisor<E> {
                 barrier: None,
                 stored_checkpoint: TimeStamp::zero(),
                 storing: None,
+                is_storage_failing: false,
             }),
         };
         duty.poll(shared).await
@@ -241,8 +251,20 @@ impl Duty {
             let Some(stored) = storing.now_or_never() else {
                 return;
             };
-            self.stored_checkpoint = stored.ok().flatten().unwrap_or(self.stored_checkpoint);
             self.storing = None;
+
+            match stored {
+                Ok(Stored::Done(ts)) => {
+                    self.stored_checkpoint = ts;
+                    self.is_storage_failing = false;
+                }
+                // Each poll tries again, so only the first failure is logged.
+                Ok(Stored::StorageFailed(error)) if !self.is_storage_failing => {
+                    tracing::warn!(%error, "failed to write the checkpoint of the log backup");
+                    self.is_storage_failing = true;
+                }
+                _ => {}
+            }
         }
         if checkpoint <= self.stored_checkpoint {
             return;
@@ -319,23 +341,27 @@ fn after_failure(failure: Option<Failure>, global_checkpoint: TimeStamp) -> Acti
     }
 }
 
-/// Returns the checkpoint if it was stored.
+/// Step 2 of [`log_format::internal::own_task`].
 async fn store_checkpoint<E: KvEngine>(
     shared: Arc<Shared<E>>,
     task: Arc<Task>,
-    checkpoint: TimeStamp,
-) -> Option<TimeStamp> {
-    let storage = open_storage(&shared, &task);
-    let write = |storage: Arc<_>| objects::write_checkpoint(&*storage, shared.store_id, checkpoint);
+    ts: TimeStamp,
+) -> Stored {
+    let pd = &shared.parts.pd;
+    let Ok(last_flushes) = task.last_flushes(pd).await else {
+        return Stored::PdUnavailable;
+    };
+    let checkpoint = Checkpoint { ts, last_flushes };
 
-    // The flushes report a storage that fails.
+    let storage = open_storage(&shared, &task);
+    let write = |storage: Arc<_>| checkpoint.write(&*storage, shared.store_id);
     if let Err(error) = storage.and_then(write) {
-        tracing::debug!(%error, "failed to write the checkpoint of the log backup");
-        return None;
+        return Stored::StorageFailed(error);
     }
 
     let key = task.name.storage_checkpoint(shared.store_id);
-    let value = log_task::encode_checkpoint(checkpoint);
-    meta_put(&shared.parts.pd, &key, value).await.ok()?;
-    Some(checkpoint)
+    match meta_put(pd, &key, log_task::encode_checkpoint(ts)).await {
+        Ok(()) => Stored::Done(ts),
+        Err(_) => Stored::PdUnavailable,
+    }
 }

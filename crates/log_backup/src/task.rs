@@ -2,8 +2,10 @@
 
 use cluster_control::internal::log_task::{self, TaskName};
 use kvproto::brpb::{CipherInfo, CompressionType, StreamBackupTaskInfo};
+use log_format::internal::objects::FlushId;
+use log_format::internal::own_task;
 use pd_client::RpcClient;
-use pd_client::internal::{meta_get, meta_scan};
+use pd_client::internal::{meta_get, meta_put, meta_scan};
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
@@ -55,6 +57,32 @@ impl Task {
             value.as_deref(),
             self.info.start_ts,
         ))
+    }
+
+    /// Returns whether `tikv-ctl` has started the task, and not BR.
+    pub(crate) fn is_own(&self) -> bool {
+        self.name.0 == own_task::NAME
+    }
+
+    /// Step 1 of [`own_task`].
+    pub(crate) async fn record_flush(&self, pd: &RpcClient, id: FlushId) -> pd_client::Result<()> {
+        if !self.is_own() {
+            return Ok(());
+        }
+
+        let key = own_task::chain_key(self.info.start_ts, id.chain);
+        meta_put(pd, &key, id.uuid().into_bytes()).await
+    }
+
+    /// Returns the last flush that each chain has recorded.
+    pub(crate) async fn last_flushes(&self, pd: &RpcClient) -> pd_client::Result<Vec<FlushId>> {
+        if !self.is_own() {
+            return Ok(Vec::new());
+        }
+
+        let pairs = meta_scan(pd, own_task::chain_keys(self.info.start_ts)).await?;
+        let flushes = pairs.iter().map(|(_, value)| own_task::last_flush(value));
+        Ok(flushes.flatten().collect())
     }
 
     /// Returns why this version cannot record the task, if it cannot.

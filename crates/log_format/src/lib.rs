@@ -9,6 +9,7 @@ mod piece;
 #[doc(hidden)]
 pub mod internal {
     pub mod objects;
+    pub mod own_task;
 
     pub use crate::error::{Error, Result};
     pub use crate::extension::{

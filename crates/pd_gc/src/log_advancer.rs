@@ -103,14 +103,17 @@ impl LogTask {
             .collect()
     }
 
-    /// Returns whether a range deletion or an ingest has changed its keys since the latest base
-    /// backup of `tikv-ctl`.
+    /// Returns whether the task of `tikv-ctl` has no base backup yet, or a range deletion or an
+    /// ingest has changed its keys since the latest one.
     #[must_use]
     pub fn needs_base(&self, state: &PdState) -> bool {
         let Some(base) = state.etcd().get(&self.name.latest_base()) else {
             return false;
         };
         let base_ts = log_task::decode_checkpoint(Some(base.get_value()), 0);
+        if base_ts.is_zero() {
+            return true;
+        }
 
         let ranges = self.ranges(state);
         let records = scan(state, gap_records::after(base_ts));

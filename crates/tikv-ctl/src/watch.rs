@@ -9,12 +9,14 @@ use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::{Context as _, anyhow, ensure};
 use client::{Change, Client, Error, KeySpan, Stall, TimeStamp, Watch, WatchEvent, WatchOptions};
+use cluster_control::settings::settings_of;
 use futures::{FutureExt as _, StreamExt as _};
 use runtime::{Clock, Instant};
 use serde_json::{Value, json};
 
+use crate::cluster::Cluster;
 use crate::data::{client_config, why_unreachable};
 use crate::escape::escape;
 use crate::flags::watch::WatchArgs;
@@ -36,13 +38,27 @@ pub(crate) async fn run(
     target: &Target,
 ) -> anyhow::Result<ExitCode> {
     let span = span_of(args, style)?;
-    let options = options_of(args)?;
+    let position = position_of(args)?;
+    let options = options_of(args, position)?;
     let until = args.until.as_deref().map(timestamp::parse).transpose()?;
 
     let client = match Client::connect_with(client_config(target)).await {
         Err(Error::Unavailable(cause)) => Err(anyhow!(cause).context(why_unreachable(target))),
         connected => Ok(connected?),
     }?;
+
+    let starts_now = position.is_none() && !args.snapshot;
+    if starts_now && let Some(until) = until {
+        let now = client.timestamp().await?;
+        ensure!(
+            until > now,
+            "--until is in the past, and the watch starts now: pass --after too"
+        );
+    }
+    if target.keyspace.is_none() {
+        warn_of_keyspaces(target).await?;
+    }
+
     let watch = match args.raw {
         true => client.raw().watch(span, options).await,
         false => client.watch(span, options).await,
@@ -79,11 +95,33 @@ fn span_of(args: &WatchArgs, style: Style) -> anyhow::Result<KeySpan> {
     })
 }
 
-fn options_of(args: &WatchArgs) -> anyhow::Result<WatchOptions> {
+/// A watch that lacks its keyspace stays silent. That is no error: TiDB's keys may have none.
+async fn warn_of_keyspaces(target: &Target) -> anyhow::Result<()> {
+    let stores = Cluster::connect(target).await?.stores().await?;
+
+    let has_api_v2 = |store| {
+        let settings = settings_of(store);
+        let version = settings.get("storage.api-version");
+        version.is_some_and(|version| version == "2")
+    };
+    if stores.iter().any(has_api_v2) {
+        print_notice(
+            "warning: the cluster has API V2; to watch the keys of a keyspace, pass --keyspace",
+        );
+    }
+    Ok(())
+}
+
+/// Returns the position at which the watch resumes, if it has one.
+fn position_of(args: &WatchArgs) -> anyhow::Result<Option<TimeStamp>> {
     let saved = args.state.as_deref().map(read_state).transpose()?.flatten();
     let named = args.after.as_deref().map(timestamp::parse).transpose()?;
 
-    let mut options = match saved.or(named) {
+    Ok(saved.or(named))
+}
+
+fn options_of(args: &WatchArgs, position: Option<TimeStamp>) -> anyhow::Result<WatchOptions> {
+    let mut options = match position {
         Some(position) => WatchOptions::after(position),
         None if args.snapshot => WatchOptions::snapshot(),
         None => WatchOptions::now(),

@@ -261,7 +261,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'The log backup has a gap. Count: {{ $value }}.'
+          summary: 'The log backup needs a base. Count: {{ $value }}.'
           description: 'Run `tikv-ctl log start` again, which takes a new base backup.'
           runbook: docs/operate/point-in-time.md#what-can-be-restored
       - alert: TikvDocumentCorrupt

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use log_format::internal::objects::ChainId;
+use log_format::internal::own_task::CATALOG;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Archive;
 use crate::{Error, Result};
 
-pub(crate) const CATALOG: &str = "log.json";
 const FORMAT: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

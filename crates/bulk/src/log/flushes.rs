@@ -52,8 +52,13 @@ pub(super) struct Flushes {
 /// A metadata object, by its id and its path.
 type Listed = (FlushId, String);
 
-/// Reads all metadata. The stores may be writing meanwhile.
-pub(super) fn read(archive: &Archive, catalog: &Catalog, monitor: &Monitor) -> Result<Flushes> {
+/// Reads all metadata, which must reach the `required` flushes. Stores may be writing meanwhile.
+pub(super) fn read(
+    archive: &Archive,
+    catalog: &Catalog,
+    required: &[FlushId],
+    monitor: &Monitor,
+) -> Result<Flushes> {
     // A store writes the metadata before the head, so the listing has all that the heads count.
     let heads = objects::read_heads(&*archive.storage)?;
 
@@ -61,7 +66,7 @@ pub(super) fn read(archive: &Archive, catalog: &Catalog, monitor: &Monitor) -> R
     let (leftovers, listed): (Vec<_>, Vec<_>) = list(archive)?.into_iter().partition(is_truncated);
 
     let mut lengths = heads.clone();
-    for (id, _) in &listed {
+    for id in listed.iter().map(|(id, _)| id).chain(required) {
         let length = lengths.entry(id.chain).or_default();
         *length = id.number.max(*length);
     }

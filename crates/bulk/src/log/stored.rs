@@ -7,11 +7,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use cluster_control::internal::range_checkpoints::RangeCheckpoints;
 use kvproto::brpb::DataFileInfo;
 use log_format::internal::objects;
+use log_format::internal::own_task::CATALOG;
 use log_format::internal::{GapReport, Piece, PieceLocation, gaps_of, read_piece};
 use txn_types::internal::first_key_from;
 use txn_types::{KeyRange, TimeStamp};
 
-use super::catalog::{Base, CATALOG, Catalog};
+use super::catalog::{Base, Catalog};
 use super::flushes::{self, Flush, Loss};
 use crate::archive::Archive;
 use crate::outage::Storages;
@@ -123,9 +124,11 @@ impl StoredLog {
 
         // A store writes a checkpoint after the flushes on which it rests, so it is read first.
         let checkpoints = objects::read_checkpoints(&*archive.storage)?;
-        let mut checkpoint = checkpoints.into_values().max().unwrap_or_default();
+        let latest = checkpoints.into_values().max_by_key(|stored| stored.ts);
+        let latest = latest.unwrap_or_default();
 
-        let flushes = flushes::read(&archive, &catalog, monitor)?;
+        let flushes = flushes::read(&archive, &catalog, &latest.last_flushes, monitor)?;
+        let mut checkpoint = latest.ts;
         if let Some(loss) = &flushes.loss {
             checkpoint = checkpoint.min(loss.complete_until);
         }

@@ -8,7 +8,7 @@ use cluster_control::internal::log_task::{self, LONG_BARRIER_TTL, TaskName};
 use grpcio::{CallOption, RpcStatusCode};
 use kvproto::brpb::{CompressionType, StreamBackupError, StreamBackupTaskInfo};
 use kvproto::logbackuppb::{FlushNowRequest, LogBackupClient};
-use log_format::internal::objects;
+use log_format::internal::{objects, own_task};
 use pd_client::PdClient as _;
 use pd_client::internal::{meta_delete, meta_get, meta_put, meta_scan};
 use protobuf::Message as _;
@@ -21,8 +21,6 @@ use crate::barrier::Barrier;
 use crate::error::Failure;
 use crate::session::Session;
 use crate::{Backup, BackupOptions, BackupSummary, Cluster, Error, KeyKind, Location, Result};
-
-const TASK_NAME: &str = "tikv_ctl";
 
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A store answers a request to flush within this time, unless its storage is slow.
@@ -157,7 +155,7 @@ impl<'s, 'a> Task<'s, 'a> {
         session.flush_logs()?;
 
         let mut info = StreamBackupTaskInfo::default();
-        info.set_name(TASK_NAME.to_owned());
+        info.set_name(own_task::NAME.to_owned());
         info.set_storage(archive.backend.clone());
         info.set_start_ts(session.timestamp()?.into_inner());
         info.set_end_ts(u64::MAX);
@@ -169,12 +167,16 @@ impl<'s, 'a> Task<'s, 'a> {
 
         let task = Task {
             session,
-            name: TaskName(TASK_NAME.to_owned()),
+            name: TaskName(own_task::NAME.to_owned()),
             info,
         };
         task.delete_state()?;
         task.barrier().hold(session, task.info.start_ts.into())?;
         Catalog::new(session.pd().cluster_id(), task.info.start_ts).write(archive)?;
+
+        // PD reports a log without a base, which this command leaves if it is interrupted.
+        let no_base = log_task::encode_checkpoint(TimeStamp::zero());
+        session.meta_put(&task.name.latest_base(), &no_base)?;
 
         for range in ranges {
             let key = [&task.name.ranges().start[..], &range.start].concat();
@@ -279,7 +281,7 @@ impl<'s, 'a> Task<'s, 'a> {
             let found = objects::read_checkpoints(&*archive.storage)?;
 
             let is_elsewhere = |(store_id, claim): &&(u64, TimeStamp)| {
-                *claim >= ts && found.get(store_id).is_none_or(|stored| *stored < ts)
+                *claim >= ts && found.get(store_id).is_none_or(|stored| stored.ts < ts)
             };
             if let Some((store_id, _)) = claims.iter().find(is_elsewhere) {
                 return Err(Error::Storage(format!(
@@ -290,7 +292,7 @@ impl<'s, 'a> Task<'s, 'a> {
             }
 
             // A store that has died meanwhile must not fail the command.
-            let is_stored = found.values().any(|stored| *stored >= ts);
+            let is_stored = found.values().any(|stored| stored.ts >= ts);
             let is_late = session.now() >= deadline;
             if is_stored && (is_late || claims.iter().all(|(_, claim)| *claim >= ts)) {
                 return Ok(());
@@ -341,6 +343,7 @@ impl<'s, 'a> Task<'s, 'a> {
             name.ranges(),
             name.last_errors(),
             name.storage_checkpoints(),
+            own_task::all_chain_keys(),
         ] {
             session.meta_delete_all(&keys)?;
         }
@@ -360,6 +363,12 @@ impl<'s, 'a> Task<'s, 'a> {
 fn ranges_of(session: &Session<'_>, options: &LogOptions) -> Result<Vec<KeyRange>> {
     let cluster = session.cluster;
     let keyspace_id = session.keyspace()?.map(|keyspace| keyspace.id);
+
+    // Such a range would miss the keys of every keyspace, which begin with its prefix.
+    let is_confined = options.range != KeyRange::default();
+    if is_confined && keyspace_id.is_none() && cluster.api_version == ApiVersion::V2 {
+        return Err(Error::NeedsKeyspace);
+    }
 
     let kinds = match keyspace_id {
         Some(_) => &[KeyKind::Raw, KeyKind::Txn][..],
@@ -444,8 +453,14 @@ impl Cluster {
         let ranges = ranges_of(&session, options)?;
 
         to.create_directory()?;
+        let to = &to.absolute()?;
         let archive = Archive::open(&session.storages, to)?;
         let (task, is_new) = find_or_create(&session, &archive, &ranges)?;
+
+        // After a lost flush no base can begin a window, so none is taken.
+        if !is_new {
+            StoredLog::open(Archive::open(&session.storages, to)?, &self.monitor)?;
+        }
 
         let settled_at = session.timestamp()?;
         match task.wait_for_storage(&archive, settled_at) {
@@ -503,6 +518,15 @@ impl Cluster {
         let task = Task::require(&session)?;
 
         let archive = Archive::of_backend(&session.storages, task.info.get_storage())?;
+
+        if task.name.0 == own_task::NAME && Catalog::read(&archive)?.is_none() {
+            return Err(Error::Damaged(format!(
+                "{} is missing in {}: the log is lost, or this machine does not share that \
+                 directory",
+                own_task::CATALOG,
+                archive.name
+            )));
+        }
         Ok(StoredLog::open(archive, &self.monitor)?.summary())
     }
 

@@ -7,7 +7,7 @@ use kvproto::brpb::Metadata;
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
-use super::catalog::{Base, Catalog};
+use super::catalog::Catalog;
 use super::flushes::Flush;
 use super::stored::{LogSummary, StoredLog, show};
 use crate::archive::Archive;
@@ -33,7 +33,8 @@ pub struct Truncation {
 ///
 /// # Errors
 ///
-/// [`Error::Invalid`] if no base is that old.
+/// [`Error::Invalid`] if no base is that old, and [`Error::Damaged`] if the base that would become
+/// the first is not intact.
 pub fn truncate_log(
     location: &Location,
     until: TimeStamp,
@@ -63,13 +64,25 @@ fn truncate(
         Error::Invalid(format!("{name} has no base backup before {}", show(until)))
     })?;
 
-    // They are opened first, because that needs the key of an encrypted log.
-    let open_base = |base: Base| StoredBackup::open(storages, &location.child(&base.path));
-    let old_bases = catalog
-        .bases
-        .drain(..first_kept)
-        .map(open_base)
-        .collect::<Result<Vec<_>>>()?;
+    // Until now, an earlier base could stand in for this one. The check also proves the key of an
+    // encrypted log.
+    if first_kept > 0 {
+        let path = &catalog.bases[first_kept].path;
+        monitor.notice(&format!("checking {path}, which becomes the first base"));
+        crate::verify(&location.child(path), monitor)?;
+    }
+
+    let mut old_bases = Vec::new();
+    for base in catalog.bases.drain(..first_kept) {
+        match StoredBackup::open(storages, &location.child(&base.path)) {
+            Ok(backup) => old_bases.push(backup),
+            Err(error @ (Error::Damaged(_) | Error::Storage(_))) => {
+                let path = base.path;
+                monitor.warn(&format!("delete what is left of {path} by hand: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+    }
 
     let settled_at = catalog.bases[0].settled_at;
     let needed_from = oldest_needed(&log.flushes, settled_at);
@@ -108,7 +121,7 @@ fn truncate(
     }
 
     Ok(Truncation {
-        bases: old_bases.len(),
+        bases: first_kept,
         flushes: old_flushes.len(),
         log: StoredLog::open(Archive::open(storages, location)?, monitor)?.summary(),
     })

@@ -1,6 +1,7 @@
 //! A restore to a point in time: a base backup, and the log since then.
 //!
-//! 1. It chooses the latest base from which the time can be reached, and checks that base.
+//! 1. It chooses the latest base from which the time can be reached, and checks that base. If
+//!    that is damaged, an earlier one may do.
 //! 2. It folds the log, and checks that every change has its value and a place in the target.
 //!    Nothing has changed so far.
 //! 3. It restores the base.
@@ -90,10 +91,7 @@ impl<'a> PointRestore<'a> {
             None => {}
         }
 
-        let chosen = choose_base(&session, &log, from, ts, options)?;
-
-        let base = [from.child(&chosen.path)];
-        let base = Restore::prepare_with(cluster, &base, options, EmptyKinds::Restored)?;
+        let (chosen, base) = choose_base(&session, &log, from, ts, options)?;
         session
             .monitor()
             .notice("reading the log since the base backup");
@@ -134,26 +132,52 @@ impl<'a> PointRestore<'a> {
     }
 }
 
-/// Returns the latest base from which the log reaches `ts`.
-fn choose_base<'l>(
-    session: &Session<'_>,
+/// Returns the latest intact base from which the log reaches `ts`, ready to be restored.
+fn choose_base<'a, 'l>(
+    session: &Session<'a>,
     log: &'l StoredLog,
     from: &Location,
     ts: TimeStamp,
     options: &RestoreOptions,
-) -> Result<&'l Base> {
-    let mut bases = log.catalog.bases.iter();
-    let Some(base) = bases.rfind(|base| base.ended_at <= ts.into_inner()) else {
-        return Err(outside_windows(
-            log,
-            &log.gaps_in(&[KeyRange::default()]),
-            ts,
-        ));
-    };
+) -> Result<(&'l Base, Restore<'a>)> {
+    let latest_first = log.catalog.bases.iter().rev();
+    let mut first_damage = None;
 
+    for base in latest_first.filter(|base| base.ended_at <= ts.into_inner()) {
+        let location = [from.child(&base.path)];
+        let prepared = check_reach(session, log, base, &location, ts, options).and_then(|()| {
+            Restore::prepare_with(session.cluster, &location, options, EmptyKinds::Restored)
+        });
+
+        match prepared {
+            Ok(restore) => return Ok((base, restore)),
+            Err(damage @ (Error::Damaged(_) | Error::Storage(_))) => {
+                let warning = format!("skipping {}: {damage}", base.path);
+                session.monitor().warn(&warning);
+                first_damage.get_or_insert(damage);
+            }
+            // A gap that ends the window of this base also ends those of the earlier ones.
+            Err(Error::Invalid(_)) if first_damage.is_some() => break,
+            Err(error) => return Err(error),
+        }
+    }
+
+    Err(first_damage
+        .unwrap_or_else(|| outside_windows(log, &log.gaps_in(&[KeyRange::default()]), ts)))
+}
+
+/// Fails unless the log reaches `ts` from `base`, which is at `location`.
+fn check_reach(
+    session: &Session<'_>,
+    log: &StoredLog,
+    base: &Base,
+    location: &[Location],
+    ts: TimeStamp,
+    options: &RestoreOptions,
+) -> Result<()> {
     // A gap in one keyspace does not stand in the way of another.
     let restored_ranges = if is_confined(session, options) {
-        let chain = super::open_chain(session, &[from.child(&base.path)], options)?;
+        let chain = super::open_chain(session, location, options)?;
         let api_version = session.cluster.api_version;
         let target_keyspace = session.client().keyspace_name();
 
@@ -164,9 +188,8 @@ fn choose_base<'l>(
     };
     let gaps = log.gaps_in(&restored_ranges);
 
-    // A gap that ends the window of this base also ends those of the earlier ones.
     match log.window_of(base, &gaps) {
-        Some(window) if ts <= window.to => Ok(base),
+        Some(window) if ts <= window.to => Ok(()),
         _ => Err(outside_windows(log, &gaps, ts)),
     }
 }

@@ -67,20 +67,26 @@ pub struct FlushId {
 }
 
 impl FlushId {
-    fn uuid(self) -> String {
+    /// Returns the part of its objects' names that identifies it.
+    #[must_use]
+    pub fn uuid(self) -> String {
         format!("{}{:08x}", self.chain.name(), self.number)
     }
 
-    /// Returns the flush of a name in [`METADATA_DIRECTORY`], unless TiKV has written it.
-    #[must_use]
-    pub fn of_metadata(name: &str) -> Option<FlushId> {
-        let (_, uuid) = name.strip_suffix(METADATA_SUFFIX)?.split_once('-')?;
+    pub(crate) fn of_uuid(uuid: &str) -> Option<FlushId> {
         let (chain, number) = uuid.split_at_checked(TS_DIGITS + STORE_DIGITS)?;
 
         Some(FlushId {
             chain: ChainId::parse(chain)?,
             number: u32::from_str_radix(number, 16).ok()?,
         })
+    }
+
+    /// Returns the flush of a name in [`METADATA_DIRECTORY`], unless TiKV has written it.
+    #[must_use]
+    pub fn of_metadata(name: &str) -> Option<FlushId> {
+        let (_, uuid) = name.strip_suffix(METADATA_SUFFIX)?.split_once('-')?;
+        FlushId::of_uuid(uuid)
     }
 
     /// Returns the name of its metadata object.
@@ -145,15 +151,49 @@ pub fn read_heads(storage: &dyn ExternalStorage) -> Result<BTreeMap<ChainId, u32
     Ok(heads)
 }
 
-/// Records a global checkpoint that a store has seen.
-pub fn write_checkpoint(storage: &dyn ExternalStorage, store_id: u64, ts: TimeStamp) -> Result<()> {
-    let name = format!("{CHECKPOINT_DIRECTORY}/{store_id}{CHECKPOINT_SUFFIX}");
-    Ok(storage.write_all(&name, &ts.into_inner().to_le_bytes())?)
+/// A global checkpoint in the storage.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The log is complete up to here.
+    pub ts: TimeStamp,
+    /// The last flush of each chain on which it may rest. It is empty in a log of BR.
+    pub last_flushes: Vec<FlushId>,
+}
+
+impl Checkpoint {
+    /// Returns BR's 8 bytes, followed by a line for each flush.
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = self.ts.into_inner().to_le_bytes().to_vec();
+
+        for flush in &self.last_flushes {
+            bytes.extend(flush.uuid().as_bytes());
+            bytes.push(b'\n');
+        }
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Checkpoint> {
+        let (ts, lines) = bytes.split_first_chunk()?;
+
+        let lines = std::str::from_utf8(lines).ok()?.split_inclusive('\n');
+        let flushes = lines.map(|line| FlushId::of_uuid(line.strip_suffix('\n')?));
+
+        Some(Checkpoint {
+            ts: u64::from_le_bytes(*ts).into(),
+            last_flushes: flushes.collect::<Option<_>>()?,
+        })
+    }
+
+    /// Records it as the latest that a store has seen.
+    pub fn write(&self, storage: &dyn ExternalStorage, store_id: u64) -> Result<()> {
+        let name = format!("{CHECKPOINT_DIRECTORY}/{store_id}{CHECKPOINT_SUFFIX}");
+        Ok(storage.write_all(&name, &self.encode())?)
+    }
 }
 
 /// Returns the global checkpoint that each store has recorded. The log is complete up to the
 /// greatest.
-pub fn read_checkpoints(storage: &dyn ExternalStorage) -> Result<BTreeMap<u64, TimeStamp>> {
+pub fn read_checkpoints(storage: &dyn ExternalStorage) -> Result<BTreeMap<u64, Checkpoint>> {
     let mut checkpoints = BTreeMap::new();
 
     for name in storage.list(CHECKPOINT_DIRECTORY)? {
@@ -163,9 +203,10 @@ pub fn read_checkpoints(storage: &dyn ExternalStorage) -> Result<BTreeMap<u64, T
         };
 
         let path = format!("{CHECKPOINT_DIRECTORY}/{name}");
-        let bytes = storage.read_all(&path)?.unwrap_or_default().try_into();
-        let bytes = bytes.map_err(|_| Error::Damaged(format!("{path} is malformed")))?;
-        checkpoints.insert(store_id, TimeStamp::new(u64::from_le_bytes(bytes)));
+        let bytes = storage.read_all(&path)?.unwrap_or_default();
+
+        let malformed = || Error::Damaged(format!("{path} is malformed"));
+        checkpoints.insert(store_id, Checkpoint::decode(&bytes).ok_or_else(malformed)?);
     }
     Ok(checkpoints)
 }
@@ -199,6 +240,24 @@ mod tests {
             FLUSH.chain.head_name(),
             "v1/chains/0000000000000abc00000004.head"
         );
+    }
+
+    /// Logs have these bytes, so every later version must read them.
+    #[test]
+    fn checkpoint_is_a_timestamp_and_any_number_of_flushes() {
+        let bytes = b"\x09\0\0\0\0\0\0\x000000000000000abc0000000400000011\n";
+        let mut checkpoint = Checkpoint {
+            ts: TimeStamp::new(9),
+            last_flushes: vec![FLUSH],
+        };
+
+        assert_eq!(checkpoint.encode(), bytes);
+        assert_eq!(Checkpoint::decode(bytes).as_ref(), Some(&checkpoint));
+        assert_eq!(Checkpoint::decode(&bytes[..bytes.len() - 1]), None);
+
+        checkpoint.last_flushes.clear();
+        assert_eq!(checkpoint.encode(), bytes[..8]);
+        assert_eq!(Checkpoint::decode(&bytes[..8]), Some(checkpoint));
     }
 
     #[test]

@@ -96,6 +96,6 @@ conditions! {
     FEED_LAGGING, "feed_lagging", Degraded, "A change feed is more than a minute behind.";
     LOG_BACKUP_PAUSED, "log_backup_paused", Degraded, "The log backup is paused.";
     LOG_BACKUP_LAGGING, "log_backup_lagging", Degraded, "The log backup is 10 minutes behind.";
-    LOG_BACKUP_NEEDS_BASE, "log_backup_needs_base", Degraded, "The log backup has a gap.";
+    LOG_BACKUP_NEEDS_BASE, "log_backup_needs_base", Degraded, "The log backup needs a base.";
     DOCUMENT_CORRUPT, "document_corrupt", Degraded, "A document that PD stores does not parse.";
 }

@@ -136,14 +136,15 @@ fn check_log(survey: &Survey, log: &LogBackup, slowest: Option<&Slowest>, found:
     let name = &log.name;
 
     let text = format!(
-        "the log backup {name} cannot restore the present, after a range deletion or an ingest"
+        "the log backup {name} cannot restore the present: it has no base backup since its start, \
+         or since a range deletion or an ingest"
     );
     if found.problem(
         Condition::LOG_BACKUP_NEEDS_BASE,
         u64::from(log.needs_base),
         text,
     ) {
-        found.advise("run `tikv-ctl log start` again, which takes a new base backup");
+        found.advise("unless it is still running, repeat `tikv-ctl log start DEST` for a new base");
     }
 
     if log.is_paused {

@@ -22,7 +22,8 @@ pub(crate) enum BulkCommand {
     /// Restore a backup, and the incremental backups on top of it
     ///
     /// It creates the keyspaces that the cluster lacks, and matches the others by name. No client
-    /// may use the restored range meanwhile. After an interruption, the same command resumes.
+    /// may use the restored range meanwhile. After an interruption, the same command resumes; one
+    /// with --to-time may need --overwrite.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
     /// Load key-value pairs from a JSON Lines, CSV or TSV file by SST ingest

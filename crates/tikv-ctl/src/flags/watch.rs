@@ -43,7 +43,8 @@ pub(crate) struct WatchArgs {
     /// Print each change as soon as it arrives: at least once, and in any order
     #[arg(long)]
     pub(crate) early: bool,
-    /// Save the position in this file; if it exists, resume there instead of at the usual start
+    /// Save the position in this file, which belongs to one range; if it exists, resume there
+    /// instead of at the usual start
     #[arg(long, value_name = "FILE")]
     pub(crate) state: Option<PathBuf>,
     /// Keep GC from passing the position for this long after the command has ended

@@ -51,3 +51,11 @@ async fn each_run_continues_at_the_position_in_its_state_file() {
     delete_range(&store.wire, ["user/", "user0"]).await;
     assert_eq!(watch(&store, &words), (4, Vec::new()));
 }
+
+#[tokio::test]
+async fn end_before_the_start_is_rejected() {
+    let store = Store::start("").await;
+    let past = commit(&store.client, &[("k", "v")]).await;
+
+    assert_eq!(watch(&store, &format!("k --until {past}")), (1, Vec::new()));
+}

@@ -1,6 +1,7 @@
 //! Log backup and the restore to a point in time, through `tikv-ctl`.
 
 mod apply;
+mod damage;
 mod faults;
 mod restore;
 

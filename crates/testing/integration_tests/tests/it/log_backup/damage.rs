@@ -1,0 +1,172 @@
+//! A log whose destination loses objects or is misnamed: no command reports success for it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use integration_tests::{TikvServer, binaries};
+use tempfile::TempDir;
+
+use super::{Source, run};
+use crate::bulk::store::{files_below, until};
+use crate::catch_up::metric;
+use crate::change_feed::{API_V2, commit};
+use crate::failures::{ctl, text};
+
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|own| own == extension)
+}
+
+/// Returns the directories of the bases, the oldest first.
+fn bases(source: &Source) -> Vec<PathBuf> {
+    let entries = fs::read_dir(source.directory().join("base")).unwrap();
+    let mut bases = Vec::from_iter(entries.map(|entry| entry.unwrap().path()));
+
+    bases.sort();
+    bases
+}
+
+#[tokio::test]
+async fn last_flush_that_vanishes_with_its_head_is_noticed() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+    let first = commit(&source.client, &[("first", "v")]).await;
+    source.until_restorable(first).await;
+
+    let objects = || files_below(&source.directory().join("v1"));
+    let earlier = objects();
+    let head = earlier.iter().find(|path| has_extension(path, "head"));
+    let head = head.unwrap();
+    let earlier_head = fs::read(head).unwrap();
+
+    let second = commit(&source.client, &[("second", "v")]).await;
+    source.until_restorable(second).await;
+    source.run("log stop");
+
+    let mut lost = objects();
+    lost.retain(|path| !earlier.contains(path) && has_extension(path, "meta"));
+    assert_eq!(lost.len(), 1);
+    fs::remove_file(&lost[0]).unwrap();
+    fs::write(head, earlier_head).unwrap();
+
+    let target = TikvServer::start().await.unwrap();
+    let restore = format!("restore {} --to-time {second}", source.destination);
+    let error = run(&target, &restore).unwrap_err();
+    assert!(error.contains("flush 2 of store"), "{error}");
+
+    // Now nothing is left of the chain.
+    for directory in ["v1/chains", "v1/backupmeta"] {
+        fs::remove_dir_all(source.directory().join(directory)).unwrap();
+    }
+    let error = source.fail("log verify DEST");
+    assert!(error.contains("flush 1 of store"), "{error}");
+}
+
+#[tokio::test]
+async fn flush_waits_while_the_destination_is_a_bare_mount_point() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+
+    let mounted = source.home.path().join("mounted");
+    fs::rename(source.directory(), &mounted).unwrap();
+    fs::create_dir_all(source.directory()).unwrap();
+    assert!(source.fail("log status").contains("log.json is missing"));
+
+    let written = commit(&source.client, &[("k", "v")]).await;
+    let failures = ["tikv_log_backup_flush_failures_total ", "tikv_log_backup"];
+    until("a failed flush", async || {
+        metric(&source.server, failures).await > 0
+    })
+    .await;
+
+    fs::rename(source.directory(), source.home.path().join("bare")).unwrap();
+    fs::rename(&mounted, source.directory()).unwrap();
+
+    source.until_restorable(written).await;
+    assert_eq!(source.assert_restores(written).await.len(), 1);
+}
+
+#[tokio::test]
+async fn earlier_base_stands_in_for_a_damaged_one_and_is_not_truncated() {
+    let source = Source::start("").await;
+    for key in ["1", "2"] {
+        source.run("log start DEST");
+        commit(&source.client, &[(key, "v")]).await;
+    }
+    let end = source.now().await;
+    source.run("log stop");
+
+    let mut files = files_below(&bases(&source)[1]);
+    files.retain(|path| has_extension(path, "sst"));
+    fs::remove_file(&files[0]).unwrap();
+
+    source.fail(&format!("log truncate DEST --until {end}"));
+    assert_eq!(source.assert_restores(end).await.len(), 2);
+}
+
+#[tokio::test]
+async fn truncation_drops_a_base_that_is_missing() {
+    let source = Source::start("").await;
+    for key in ["1", "2"] {
+        source.run("log start DEST");
+        commit(&source.client, &[(key, "v")]).await;
+    }
+    let end = source.now().await;
+    source.run("log stop");
+
+    fs::remove_dir_all(&bases(&source)[0]).unwrap();
+    source.fail("log verify DEST");
+
+    source.run(&format!("log truncate DEST --until {end}"));
+    source.run("log verify DEST");
+    assert_eq!(source.assert_restores(end).await.len(), 2);
+}
+
+#[tokio::test]
+async fn log_without_a_base_is_a_problem_of_the_cluster() {
+    let source = Source::start("").await;
+    let status = || text(&ctl(&source.server.pd_endpoints(), "status"));
+
+    // The base fails, because a file has the name of its directory.
+    fs::create_dir(source.directory()).unwrap();
+    fs::write(source.directory().join("base"), "").unwrap();
+    source.fail("log start DEST");
+    assert!(status().contains("cannot restore the present"));
+
+    fs::remove_file(source.directory().join("base")).unwrap();
+    source.run("log start DEST");
+    assert!(!status().contains("cannot restore the present"));
+}
+
+#[tokio::test]
+async fn relative_destination_is_that_of_the_command() {
+    let source = Source::start("").await;
+
+    let output = Command::new(binaries::tikv_ctl().unwrap())
+        .args(["--pd", &source.server.pd_endpoints().join(",")])
+        .args(["log", "start", "log"])
+        .current_dir(source.home.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+
+    let written = commit(&source.client, &[("k", "v")]).await;
+    source.until_restorable(written).await;
+
+    let error = source.fail("restore DEST");
+    assert!(error.contains("holds a log backup"), "{error}");
+}
+
+#[tokio::test]
+async fn range_needs_a_keyspace_under_api_v2() {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let home = TempDir::new().unwrap();
+    let log = home.path().join("log").display().to_string();
+
+    let error = run(&server, &format!("log start {log} --prefix t")).unwrap_err();
+    assert!(error.contains("pass --keyspace"), "{error}");
+
+    let output = run(&server, "watch --prefix t --snapshot --until 1");
+    let output = output.unwrap_or_else(|error| error);
+    assert!(output.contains("pass --keyspace"), "{output}");
+}
