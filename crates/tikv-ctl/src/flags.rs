@@ -4,6 +4,8 @@
 
 #[path = "flags/bulk.rs"]
 pub(crate) mod bulk;
+#[path = "flags/cert.rs"]
+pub(crate) mod cert;
 #[path = "flags/cluster.rs"]
 pub(crate) mod cluster;
 #[path = "flags/data.rs"]
@@ -347,6 +349,11 @@ pub(crate) enum Command {
         /// User key or encoded key
         key: String,
     },
+    /// Create and check the TLS certificates of servers and clients
+    ///
+    /// This command works on local files and needs no cluster.
+    #[command(after_help = cert::CERT_EXAMPLES)]
+    Cert(cert::CertArgs),
     /// Print a shell completion script
     Completions {
         /// Shell to generate the script for

@@ -6,6 +6,7 @@
 
 mod boundaries;
 mod bulk;
+mod cert;
 mod cluster;
 mod collector;
 mod consistency;
@@ -122,6 +123,10 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     if let Command::WriteManual { directory } = &command {
         manual::write(Flags::command(), directory)
             .with_context(|| format!("failed to write to {}", directory.display()))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if let Command::Cert(args) = command {
+        cert::run(args, style)?;
         return Ok(ExitCode::SUCCESS);
     }
     if let Command::Bulk(command) = command {
@@ -272,6 +277,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         Command::Key { key } => Ok(Output::of(&KeyReport::of(&bytes(&key)?))?),
         Command::Shell
         | Command::Bulk(_)
+        | Command::Cert(_)
         | Command::Regions(_)
         | Command::Playground(_)
         | Command::Decommission(_)

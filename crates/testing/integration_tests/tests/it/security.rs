@@ -51,7 +51,7 @@ struct Site {
 }
 
 impl Site {
-    /// Skips the test on a machine without the programs that the page's commands use.
+    /// Skips the test on a machine without the programs that these tests run.
     fn new() -> Option<Site> {
         if !test_tools::skip::has_programs(&["openssl", "curl"]) {
             return None;
@@ -60,7 +60,7 @@ impl Site {
         let site = Site {
             dir: TempDir::with_prefix("tikv-tls-").unwrap(),
         };
-        site.run(&block("openssl req -x509"));
+        site.run(&block("cert create-ca"));
         Some(site)
     }
 
@@ -143,13 +143,13 @@ async fn the_documented_commands_work() {
     let Some(site) = Site::new() else {
         return;
     };
-    let mode = fs::metadata(site.cert("server-key.pem")).unwrap();
+    let mode = fs::metadata(site.cert("node-key.pem")).unwrap();
     assert_eq!(mode.permissions().mode() & 0o077, 0);
     let mut server = site.start().await;
     for (words, expected) in [
         ("20180/config", "\"redact-info-log\""),
         ("/pd/api/v1/version", "version"),
-        ("tikv-ctl", "127.0.0.1"),
+        ("tikv-ctl --ca-path", "127.0.0.1"),
     ] {
         let script = with_addresses(&block(words), &server);
         let said = tokio::task::block_in_place(|| site.run(&script));
@@ -171,7 +171,7 @@ async fn the_documented_commands_work() {
     let anonymous = site.anonymous();
     let status = server.status_address();
     let before = anonymous.shown_by(status).await.unwrap();
-    site.run(&block("certs/server.new certs/server.pem"));
+    site.run(&block("--renew"));
     assert_ne!(anonymous.shown_by(status).await.unwrap(), before);
     raw.put("raw".to_owned(), "3".to_owned()).await.unwrap();
     server.stop().await.unwrap();
@@ -249,7 +249,8 @@ async fn unauthenticated_clients_are_rejected_at_every_port() {
         return;
     };
     site.run(
-        "openssl req -newkey rsa:2048 -nodes -subj /CN=other -keyout certs/other-key.pem \
+        "printf 'subjectAltName=DNS:localhost,IP:127.0.0.1\n' > certs/names.cnf && \
+         openssl req -newkey rsa:2048 -nodes -subj /CN=other -keyout certs/other-key.pem \
          -out certs/other.csr && \
          openssl x509 -req -in certs/other.csr -CA certs/ca.pem -CAkey certs/ca-key.pem \
          -CAcreateserial -days 365 -extfile certs/names.cnf -out certs/other.pem",
@@ -364,7 +365,7 @@ async fn version_1_client_certificate_is_accepted_at_every_port() {
             assert!(output.contains(expected), "{script}\n{output}");
         }
     }
-    let script = with_addresses(&block("tikv-ctl"), &server);
+    let script = with_addresses(&block("tikv-ctl --ca-path"), &server);
     assert!(tokio::task::block_in_place(|| site.run(&script)).contains("127.0.0.1"));
     // `tikv-client` connects to PD and then to the store.
     let raw = RawClient::new_with_config(server.pd_endpoints(), site.client()).await;
@@ -416,7 +417,7 @@ async fn rotation_under_load_fails_no_request() {
     };
 
     let anonymous = site.anonymous();
-    let rotate = block("certs/server.new certs/server.pem");
+    let rotate = block("--renew");
     for _ in 0..ROUNDS {
         let before = anonymous.shown_by(server.status_address()).await.unwrap();
         tokio::task::block_in_place(|| site.run(&rotate));
@@ -425,10 +426,10 @@ async fn rotation_under_load_fails_no_request() {
         serve().await;
     }
     // An invalid certificate is logged as an error and does not affect clients.
-    let good = site.read("server.pem");
-    fs::write(site.cert("server.pem"), "nonsense").unwrap();
+    let good = site.read("node.pem");
+    fs::write(site.cert("node.pem"), "nonsense").unwrap();
     serve().await;
-    fs::write(site.cert("server.pem"), good).unwrap();
+    fs::write(site.cert("node.pem"), good).unwrap();
 
     done.store(true, Ordering::Relaxed);
     while let Some(ended) = load.join_next().await {
@@ -453,7 +454,7 @@ async fn invalid_certificates_fail_the_start_with_a_clear_error() {
     let Some(site) = Site::new() else {
         return;
     };
-    let text = site.config().replace("server-key.pem", "client-key.pem");
+    let text = site.config().replace("node-key.pem", "client-key.pem");
     let config = site.dir.path().join("server.toml");
     fs::write(&config, text).unwrap();
     let data = site.dir.path().join("data");
@@ -503,8 +504,8 @@ async fn health_check_reports_a_certificate_until_it_is_renewed() {
     let Some(site) = Site::new() else {
         return;
     };
-    let renewal = block("mv certs/server.new");
-    site.run(&renewal.replace("-days 365", "-days 1"));
+    let renewal = block("--renew");
+    site.run(&renewal.replace("--renew", "--renew --lifetime 1d"));
     let builder = TikvServer::builder()
         .config(&site.config())
         .config("[raftstore]\npd-store-heartbeat-tick-interval = '200ms'");
