@@ -69,7 +69,7 @@ fn p99(title: &'static str, unit: &'static str, buckets: &str, by: &'static str)
 
 /// Returns the title and the panels of each row.
 #[rustfmt::skip]
-fn rows() -> [(&'static str, Vec<Panel>); 6] {
+fn rows() -> [(&'static str, Vec<Panel>); 7] {
     let stores = r#"pd_cluster_status{type=~"store_up_count|store_disconnected_count|store_unhealth_count|store_down_count|store_offline_count"}"#;
     let writes = r#"tikv_storage_engine_async_request_duration_seconds_bucket{type="write"}"#;
     [
@@ -104,6 +104,12 @@ fn rows() -> [(&'static str, Vec<Panel>); 6] {
             gauge("Used space", "bytes", r#"tikv_store_size_bytes{type="used"}"#, "instance"),
             gauge("Available space", "bytes", r#"tikv_store_size_bytes{type="available"}"#, "instance"),
             rate("Write stall per second", "µs", "tikv_engine_write_stall", "instance"),
+        ]),
+        ("Change feeds", vec![
+            gauge("Subscriptions to regions", "none", "tikv_cdc_captured_region_total", "instance"),
+            gauge("Lag of the slowest feed", "ms", "tikv_cdc_min_resolved_ts_lag", "instance"),
+            gauge("Region of the slowest feed", "none", "tikv_cdc_min_resolved_ts_region", "instance"),
+            gauge("Queued changes and tracked locks", "bytes", "tikv_cdc_sink_memory_bytes", "instance"),
         ]),
         ("PD", vec![
             gauge("PD leader", "none", "etcd_server_is_leader", "instance"),
