@@ -60,6 +60,11 @@ pub(crate) async fn split_and_merge(server: &TikvServer) {
         .until("split", "v1/regions", |it| it["count"] == 2)
         .await;
     let [source, target] = [0, 1].map(|it| all["regions"][it]["id"].as_u64().unwrap());
+
+    // PD may know both halves before the operator of the split has ended.
+    let is_idle = |operators: &Value| operators.as_array().is_some_and(Vec::is_empty);
+    admin.until("no operator", "v1/operators", is_idle).await;
+
     admin.send(&merge(source, target)).await;
     until_regions(&admin, 1).await;
 }
