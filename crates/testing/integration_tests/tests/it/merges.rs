@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use integration_tests::{Cluster, TikvServer};
 use serde_json::{Value, json};
+use tikv_client::Backoff;
 use tokio::time::{Instant, interval};
 
 use crate::clients;
@@ -13,6 +14,8 @@ use crate::replicas::FIRST_REGIONS;
 
 const SPLITS: usize = 24;
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Retries for most of a minute.
+const UNTIL_ELECTED: Backoff = Backoff::no_jitter_backoff(100, 1000, 50);
 
 fn key(number: usize) -> String {
     format!("key{number:04}")
@@ -109,7 +112,11 @@ async fn small_regions_merge_under_load_and_stay_merged_after_a_crash() {
     }
     let restarts = cluster.servers.iter_mut().map(|it| it.restart());
     futures::future::try_join_all(restarts).await.unwrap();
+
+    // By default the client gives up after 1.5 s. After a restart of all servers the regions first
+    // elect their leaders, which PD then balances.
     let raw = clients::raw(&cluster.servers[1]).await;
+    let raw = raw.with_backoff(UNTIL_ELECTED);
     let found = raw.batch_get(written.clone()).await.unwrap();
     assert_eq!(found.len(), written.len());
     let client = clients::transactional(&cluster.servers[1]).await;
