@@ -40,7 +40,9 @@ async fn until_memory_returns(server: &TikvServer) {
 
 #[tokio::test]
 async fn consumer_that_never_reads_delays_no_other() {
-    const WRITES: usize = 600;
+    // The store closes a stream that has stalled for two minutes, so the rows come in few commits.
+    const COMMITS: usize = 100;
+    const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
     let store = start_with_small_quota().await;
     let checkpoint = store.now().await;
@@ -51,8 +53,9 @@ async fn consumer_that_never_reads_delays_no_other() {
 
     // With their old values, they are far more than the quota and the transport's buffers.
     let value = "v".repeat(100 << 10);
-    for _ in 0..WRITES {
-        commit(&store.client, &[("large", &value)]).await;
+    let pairs = KEYS.map(|key| (key, value.as_str()));
+    for _ in 0..COMMITS {
+        commit(&store.client, &pairs).await;
         assert!(feed_memory(&store.server).await <= QUOTA_BYTES);
     }
 
@@ -63,7 +66,7 @@ async fn consumer_that_never_reads_delays_no_other() {
     );
 
     assert!(deaf.until_error(1).await.has_congested());
-    assert!(deaf.received[&1].rows.len() < WRITES);
+    assert!(deaf.received[&1].rows.len() < COMMITS * KEYS.len());
 
     drop((deaf, other));
     until_memory_returns(&store.server).await;
