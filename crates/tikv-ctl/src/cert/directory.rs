@@ -3,7 +3,7 @@
 //! Each file appears whole or not at all, because a running server rereads it at every handshake.
 //! A private key is never replaced.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -142,29 +142,45 @@ impl Directory {
         let path = self.key_path(name);
         let pem = key.private_key_to_pem_pkcs8()?;
 
-        let write = || anyhow::Ok(stage(&path, &pem, KEY_MODE)?.persist_noclobber(&path)?);
-        write().with_context(|| format!("failed to write {}", path.display()))?;
-        Ok(())
+        let write = || {
+            stage(&path, &pem, KEY_MODE)?.persist_noclobber(&path)?;
+            sync_parent(&path)
+        };
+        write().with_context(|| format!("failed to write {}", path.display()))
     }
 
     pub(super) fn write_certificate(&self, name: &str, certificate: &X509) -> anyhow::Result<()> {
         let path = self.certificate_path(name);
         let pem = certificate.to_pem()?;
 
-        let write = || anyhow::Ok(stage(&path, &pem, CERTIFICATE_MODE)?.persist(&path)?);
-        write().with_context(|| format!("failed to write {}", path.display()))?;
-        Ok(())
+        let write = || {
+            stage(&path, &pem, CERTIFICATE_MODE)?.persist(&path)?;
+            sync_parent(&path)
+        };
+        write().with_context(|| format!("failed to write {}", path.display()))
     }
+}
+
+fn parent_of(path: &Path) -> anyhow::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let parent = path.parent().context("it is not a file name")?;
+
+    Ok(parent.to_owned())
+}
+
+/// Makes the name of the file `path` survive a power loss.
+fn sync_parent(path: &Path) -> anyhow::Result<()> {
+    File::open(parent_of(path)?)?.sync_all()?;
+    Ok(())
 }
 
 /// Writes `content` to a temporary file beside `path`.
 fn stage(path: &Path, content: &[u8], mode: u32) -> anyhow::Result<NamedTempFile> {
-    let path = std::path::absolute(path)?;
-    let parent = path.parent().context("it is not a file name")?;
+    let parent = parent_of(path)?;
     DirBuilder::new()
         .recursive(true)
         .mode(DIRECTORY_MODE)
-        .create(parent)?;
+        .create(&parent)?;
 
     let mut staged = NamedTempFile::new_in(parent)?;
     staged.write_all(content)?;
