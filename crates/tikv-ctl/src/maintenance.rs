@@ -6,10 +6,12 @@
 
 use std::io::{BufRead, Write};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
+use futures::future::join_all;
 use grpcio::CallOption;
 use kvproto::debugpb::{CompactRequest, DB, DebugClient};
 use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
+use kvproto::metapb::Store;
 use kvproto::tikvpb::TikvClient;
 use txn_types::Key;
 
@@ -107,17 +109,42 @@ pub(crate) async fn destroy(
     let mut request = UnsafeDestroyRangeRequest::default();
     request.set_start_key(range.start);
     request.set_end_key(range.end.unwrap_or_default());
-    for store in cluster.stores().await? {
-        let client = TikvClient::new(cluster.channel(&store));
-        let destroyed = client.unsafe_destroy_range_async_opt(&request, CallOption::default())?;
-        let of_store = || format!("store {}", store.get_id());
-        let response = destroyed.await.with_context(of_store)?;
-        if response.has_region_error() || !response.get_error().is_empty() {
-            let region = response.get_region_error().get_message();
-            bail!("{}: {region}{}", of_store(), response.get_error());
+
+    // The requests go out together. If the leader got its own late, it could meanwhile move to a
+    // store that has finished, and neither would tell a watch or a log backup of the gap.
+    let stores = cluster.stores().await?;
+    let destructions = stores
+        .iter()
+        .map(|store| destroy_on(cluster, store, &request));
+    let results = join_all(destructions).await;
+
+    let mut failures = Vec::new();
+    for (store, result) in stores.iter().zip(results) {
+        if let Err(error) = result {
+            failures.push(format!("store {}: {error}", store.get_id()));
         }
     }
+
+    if !failures.is_empty() {
+        bail!("{}", failures.join("\n"));
+    }
     Ok(Output::done("destroyed"))
+}
+
+async fn destroy_on(
+    cluster: &Cluster,
+    store: &Store,
+    request: &UnsafeDestroyRangeRequest,
+) -> anyhow::Result<()> {
+    let client = TikvClient::new(cluster.channel(store));
+    let destruction = client.unsafe_destroy_range_async_opt(request, CallOption::default())?;
+    let response = destruction.await?;
+
+    if response.has_region_error() || !response.get_error().is_empty() {
+        let region_error = response.get_region_error().get_message();
+        bail!("{region_error}{}", response.get_error());
+    }
+    Ok(())
 }
 
 /// Prompts for confirmation, and fails unless the user types `yes`.

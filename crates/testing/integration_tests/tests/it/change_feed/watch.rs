@@ -9,6 +9,9 @@ use tokio::time::timeout;
 
 use super::protocol::{Store, delete_range};
 use super::{API_V2, commit, connect, connect_to_keyspace, split_at, text_of};
+use crate::catch_up::three_stores;
+use crate::failures::{ctl, text};
+use crate::replicas::{FIRST_REGIONS, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -151,4 +154,32 @@ async fn raw_keys_are_watched_only_under_api_v2() {
         .watch(KeySpan::key("k"), WatchOptions::now())
         .await;
     assert!(matches!(rejected, Err(Error::Invalid(_))));
+}
+
+/// If the leader got its request late, it could meanwhile move to a store that has destroyed the
+/// range. The watch would then meet the gap of neither.
+#[tokio::test]
+async fn store_that_hangs_does_not_delay_the_reset_after_a_destroyed_range() {
+    let (pd, mut servers) = three_stores("").await;
+    let endpoint = pd.address().to_string();
+
+    servers[0].pause().unwrap();
+    let paused = servers[0].client_address().to_string();
+    let others_lead = ("another leader", FIRST_REGIONS);
+    until(&endpoint, others_lead, |_, leader| leader != paused).await;
+
+    let client = connect(&servers[1]).await;
+    let mut watch = client.watch("a".."b", WatchOptions::now()).await.unwrap();
+    let commit_ts = commit(&client, &[("a", "1")]).await;
+    assert_eq!(lines_until(&mut watch, commit_ts).await.unwrap(), ["a=1"]);
+
+    let destroy = move || ctl(&[endpoint], "unsafe-destroy-range a b --yes");
+    let destruction = tokio::task::spawn_blocking(destroy);
+
+    let ended = timeout(TIMEOUT, lines_until(&mut watch, TimeStamp::max())).await;
+    servers[0].resume().unwrap();
+    assert!(matches!(ended, Ok(Err(Error::Reset { .. }))), "{ended:?}");
+
+    let output = destruction.await.unwrap();
+    assert!(output.status.success(), "{}", text(&output));
 }
