@@ -4,23 +4,19 @@
 //! themselves, and would commit below a resolved timestamp.
 
 use std::process::Command;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use client::{Client, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
 use futures::{FutureExt as _, TryStreamExt as _};
 use integration_tests::{ServerBuilder, TikvServer, binaries};
-use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use super::failover::quantile;
 use super::line::{Line, Target};
 use super::release::{NOT_SET, released_server};
 use crate::lab::{Lab, Load};
-use crate::load::{OpenLoop, open_loop};
 use crate::procfs;
 use crate::random::Random;
 use crate::sample::Sample;
@@ -29,8 +25,7 @@ use crate::window::{Timing, measure};
 
 const WRITERS: usize = 64;
 /// The writers choose among this many keys.
-const KEYS: u64 = 1_000_000;
-const WRITES_PER_WINDOW_MIN: f64 = 2.0;
+pub(super) const KEYS: u64 = 1_000_000;
 
 const IDLE_REGIONS: u64 = 10_000;
 const OLD_BYTES: u64 = 2 << 30;
@@ -43,14 +38,14 @@ const AGE_WINDOWS: u32 = 4;
 const AGE_SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A server, and a client with threads of its own.
-struct Side {
-    tikv: Tikv,
-    client: Client,
-    runtime: Runtime,
+pub(super) struct Side {
+    pub(super) tikv: Tikv,
+    pub(super) client: Client,
+    pub(super) runtime: Runtime,
 }
 
 impl Side {
-    fn start(lab: &Lab, builder: ServerBuilder) -> anyhow::Result<Side> {
+    pub(super) fn start(lab: &Lab, builder: ServerBuilder) -> anyhow::Result<Side> {
         Side::of(Tikv::start_with_few_keys(&lab.tokio, &lab.env, builder)?)
     }
 
@@ -64,14 +59,14 @@ impl Side {
         })
     }
 
-    fn watch(&self, options: WatchOptions) -> anyhow::Result<Watch> {
+    pub(super) fn watch(&self, options: WatchOptions) -> anyhow::Result<Watch> {
         Ok(self
             .runtime
             .block_on(self.client.watch(KeySpan::prefix("s"), options))?)
     }
 
     /// Returns a closed loop of transactions with one put.
-    fn writes(&self, name: &str) -> Load<'_> {
+    pub(super) fn writes(&self, name: &str) -> Load<'_> {
         Load::new(format!("transactions of one put, {name}"), |timing| {
             measure(timing, Some(self.tikv.pid()), |workers| {
                 for _ in 0..WRITERS {
@@ -101,7 +96,7 @@ impl Side {
     }
 }
 
-async fn put(client: &Client, number: u64, value: Vec<u8>) -> anyhow::Result<u64> {
+pub(super) async fn put(client: &Client, number: u64, value: Vec<u8>) -> anyhow::Result<u64> {
     let write = async |transaction: &mut client::Transaction| {
         transaction.put(key(b'w', number), value.clone()).await
     };
@@ -111,7 +106,7 @@ async fn put(client: &Client, number: u64, value: Vec<u8>) -> anyhow::Result<u64
 }
 
 /// Passes all events of a watch to `handle`, in a task that ends only with an error.
-fn follow(
+pub(super) fn follow(
     runtime: &Runtime,
     mut watch: Watch,
     mut handle: impl FnMut(WatchEvent) + Send + 'static,
@@ -125,7 +120,7 @@ fn follow(
 }
 
 /// Ends the task of [`follow`], which must still be running.
-fn stop_following(mut task: JoinHandle<client::Result<()>>) -> anyhow::Result<()> {
+pub(super) fn stop_following(mut task: JoinHandle<client::Result<()>>) -> anyhow::Result<()> {
     let ended = (&mut task).now_or_never();
     task.abort();
 
@@ -142,103 +137,6 @@ async fn until_position(watch: &mut Watch, ts: TimeStamp) -> anyhow::Result<u64>
         }
     }
     Ok(count)
-}
-
-pub(super) fn latency(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    const SCENARIO: &str = "feed-latency";
-
-    let side = Side::start(lab, TikvServer::builder())?;
-    let reader = follow(&side.runtime, side.watch(WatchOptions::now())?, drop);
-    let capacity = lab
-        .once(SCENARIO, &side.writes("with a watch"), "capacity")?
-        .ops_per_second();
-    stop_following(reader)?;
-
-    // On a busy machine, half the capacity may be less than one write in a smoke test's window.
-    let timing = lab.settings.round_timing(0);
-    let rate_min = WRITES_PER_WINDOW_MIN / timing.window.as_secs_f64();
-    let rate = (capacity / 2.0).max(rate_min);
-
-    let mut lines = Vec::new();
-    for (name, options, goal_ms) in [
-        ("an early", WatchOptions::now().early(), 20.0),
-        ("an ordered", WatchOptions::now(), 300.0),
-    ] {
-        let delays = delays_of(&side, options, rate, timing)?;
-        let p99 = quantile(delays, 0.99).context("the watch has delivered nothing")?;
-
-        let what =
-            format!("p99 from the start of a write to its delivery by {name} watch, at half load");
-        let line = Line::new(SCENARIO, what).value(p99.as_secs_f64() * 1e3, "ms");
-        lines.push(
-            line.target(Target::AtMost(goal_ms))
-                .remark(format!("{rate:.0} writes/s")),
-        );
-    }
-    Ok(lines)
-}
-
-/// Writes at a fixed rate. Each value begins with the time of its write.
-fn delays_of(
-    side: &Side,
-    options: WatchOptions,
-    rate: f64,
-    timing: Timing,
-) -> anyhow::Result<Vec<Duration>> {
-    let watch = side.watch(options)?;
-    let began = Instant::now();
-    let delays = Arc::new(Mutex::new(Vec::new()));
-
-    let (resolved_sender, mut resolved) = tokio::sync::watch::channel(TimeStamp::zero());
-    let recorded = delays.clone();
-    let reader = follow(&side.runtime, watch, move |event| {
-        if let WatchEvent::Resolved { ts, .. } = event {
-            resolved_sender.send_replace(ts);
-        }
-        let WatchEvent::Changes { changes, .. } = event else {
-            return;
-        };
-
-        let stamps = changes
-            .iter()
-            .filter_map(|change| change.value.as_ref()?.first_chunk());
-        let written_at = stamps.map(|stamp| Duration::from_nanos(u64::from_be_bytes(*stamp)));
-        let measured = written_at.filter(|at| *at >= timing.warmup);
-        recorded
-            .lock()
-            .extend(measured.map(|at| began.elapsed() - at));
-    });
-
-    let plan = OpenLoop {
-        rate,
-        timeout: Duration::from_secs(10),
-        granularity: Duration::from_millis(1),
-        timing,
-        server: Some(side.tikv.pid()),
-    };
-    let write = |_, random: &mut Random| {
-        let client = side.client.clone();
-        let number = random.below(KEYS);
-        let mut value = (began.elapsed().as_nanos() as u64).to_be_bytes().to_vec();
-        value.resize(VALUE_BYTES, 0);
-
-        let task = side
-            .runtime
-            .spawn(async move { put(&client, number, value).await });
-        async move { task.await? }
-    };
-    open_loop(&side.tikv.connections, plan, write)?
-        .sample
-        .clean()?;
-
-    // The slowest deliveries must count too.
-    let last_commit_ts = side.runtime.block_on(side.client.timestamp())?;
-    side.runtime
-        .block_on(resolved.wait_for(|ts| *ts >= last_commit_ts))
-        .context("the watch has ended")?;
-
-    stop_following(reader)?;
-    Ok(std::mem::take(&mut *delays.lock()))
 }
 
 pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {

@@ -10,6 +10,7 @@ mod cluster;
 mod counts;
 mod experiment;
 mod failover;
+mod feed_latency;
 mod filters;
 mod flow_control;
 mod garbage;
@@ -354,7 +355,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "feed-latency",
         about: "time from a commit to its delivery by a watch, at half of the capacity",
-        run: |lab| repeated(lab, change_feed::latency),
+        run: |lab| repeated(lab, feed_latency::latency),
     },
     Scenario {
         name: "feed-cost",

@@ -30,7 +30,6 @@ fn every_load_produces_a_result() {
         "floors",
         "idle-member",
         "playground",
-        "feed-latency",
         "log-age",
     ];
     for name in names {
@@ -42,6 +41,21 @@ fn every_load_produces_a_result() {
         }
     }
     assert!(lab.runs().iter().all(|run| run.sample.ops > 0));
+}
+
+/// All deliveries of a smoke run may overtake their acknowledgements, which counts as no delay.
+#[test]
+fn delay_of_a_watch_is_shorter_from_the_commit_than_from_the_start() {
+    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+
+    let lines = run_scenario(&mut lab, "feed-latency").unwrap();
+
+    let delays = Vec::from_iter(lines.iter().map(|line| line.value.unwrap()));
+    let [early, early_from_start, ordered, ordered_from_start] = delays[..] else {
+        panic!("{lines:?}");
+    };
+    assert!(early < early_from_start, "{lines:?}");
+    assert!(ordered < ordered_from_start, "{lines:?}");
 }
 
 /// A smoke run is too short for a write stall, so the values may be zero.
