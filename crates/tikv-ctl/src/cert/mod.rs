@@ -81,6 +81,12 @@ fn create_ca(
 
     let authority = Authority::new(Validity::new(now, lifetime.0)?)?;
     directory.write_key(CA_NAME, &authority.key)?;
+
+    // Two spellings of one path are known to be equal only now.
+    ensure!(
+        !directory.certificate_path(CA_NAME).exists(),
+        "--ca-key names the file of the CA's certificate: delete that file, and name another"
+    );
     directory.write_certificate(CA_NAME, &authority.certificate)?;
     Ok(authority.certificate)
 }
@@ -127,11 +133,36 @@ fn create(
         bail!("peers would reject a certificate of this CA: {reason}");
     }
 
-    if !issue.renew {
+    if issue.renew {
+        check_renewal(directory, name, &certificate)?;
+    } else {
         directory.write_key(name, &key)?;
     }
     directory.write_certificate(name, &certificate)?;
     Ok(certificate)
+}
+
+/// A running server presents the renewed certificate at its next handshake, so it must not lose its
+/// hosts by mistake.
+fn check_renewal(directory: &Directory, name: &str, renewed: &X509) -> anyhow::Result<()> {
+    // A renewal also replaces a certificate that is lost or damaged.
+    let Ok(old_chain) = directory.certificates(name) else {
+        return Ok(());
+    };
+
+    let path = directory.certificate_path(name);
+    let old_hosts = Entry::new(path.clone(), &old_chain[0])?.hosts;
+    let new_hosts = Entry::new(path.clone(), renewed)?.hosts;
+    ensure!(
+        old_hosts.is_empty() || !new_hosts.is_empty(),
+        "{} is the certificate of a node: renew it with create-node",
+        path.display()
+    );
+
+    for host in old_hosts.iter().filter(|host| !new_hosts.contains(host)) {
+        print_notice(&format!("warning: the certificate no longer names {host}"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -108,6 +108,29 @@ fn renewal_extends_a_certificate_and_keeps_its_key() {
 }
 
 #[test]
+fn renewal_does_not_turn_a_node_into_a_client() {
+    let site = Site::new();
+    let purpose = Purpose::Node(vec![Host::parse("db1").unwrap()]);
+    create(&site.directory, "node", &purpose, NEW, day(0)).unwrap();
+    let before = site.files_of("node");
+
+    let error = site.create_client("node", RENEW, day(1)).unwrap_err();
+
+    assert!(error.to_string().contains("create-node"), "{error}");
+    assert_eq!(site.files_of("node"), before);
+}
+
+#[test]
+fn certificate_of_a_new_ca_does_not_replace_its_key() {
+    let home = TempDir::new().unwrap();
+    let directory = Directory::new(home.path().into(), Some(home.path().join("ca.pem")));
+
+    let error = create_ca(&directory, NEW.lifetime, day(0)).unwrap_err();
+
+    assert!(error.to_string().contains("--ca-key"), "{error}");
+}
+
+#[test]
 fn certificate_does_not_outlive_the_ca() {
     let site = Site::new();
 

@@ -133,13 +133,16 @@ impl Authority {
         let mut builder = builder(name, key, validity)?;
         builder.set_issuer_name(self.certificate.subject_name())?;
 
+        // A CA from another tool may have no key id. Its name and serial number then identify it.
+        let is_required = false;
+
         let context = builder.x509v3_context(Some(&self.certificate), None);
         let mut extensions = vec![
             BasicConstraints::new().critical().build()?,
             KeyUsage::new().critical().digital_signature().build()?,
             AuthorityKeyIdentifier::new()
-                .keyid(false)
-                .issuer(false)
+                .keyid(is_required)
+                .issuer(is_required)
                 .build(&context)?,
         ];
 
@@ -182,7 +185,8 @@ fn builder(name: &str, key: &PKey<Private>, validity: Validity) -> anyhow::Resul
     builder.set_pubkey(key)?;
 
     let mut serial = BigNum::new()?;
-    serial.rand(SERIAL_BITS, MsbOption::ONE, false)?;
+    let must_be_odd = false;
+    serial.rand(SERIAL_BITS, MsbOption::ONE, must_be_odd)?;
     builder.set_serial_number(serial.to_asn1_integer()?.as_ref())?;
 
     let not_before = Asn1Time::from_unix((validity.created - CLOCK_SKEW_MAX).as_second())?;
