@@ -1,0 +1,152 @@
+//! The keys of `[security.encryption]`. They are TiKV's, except for the master key of a program.
+//! This module reads no file.
+
+use std::path::PathBuf;
+
+use online_config::{ConfigProblem, ReadableDuration};
+use serde::{Deserialize, Serialize};
+
+const ROTATION_PERIOD_DEFAULT: ReadableDuration = ReadableDuration::hours(7 * 24);
+/// Each rotation adds a key for good, and rewrites the whole key file.
+const ROTATION_PERIOD_MIN: ReadableDuration = ReadableDuration::secs(1);
+
+/// How new files are written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Method {
+    /// Without encryption.
+    #[default]
+    Plaintext,
+    /// AES in counter mode, with keys of 128 bits.
+    Aes128Ctr,
+    /// AES in counter mode, with keys of 192 bits.
+    Aes192Ctr,
+    /// AES in counter mode, with keys of 256 bits.
+    Aes256Ctr,
+}
+
+/// Where a master key comes from. A file or a program yields it as 64 hexadecimal digits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum MasterKeyConfig {
+    /// There is none. Only with the braces does serde reject a `path` beside this type.
+    Plaintext {},
+    /// A file, which belongs on another disk than the data.
+    File {
+        /// The path of the file.
+        path: PathBuf,
+    },
+    /// The first line that a program prints, such as the client of a KMS.
+    Program {
+        /// The program and its arguments. No shell interprets them. They are visible in the list of
+        /// processes and in the configuration, so they must hold no secret.
+        command: Vec<String>,
+    },
+    /// TiKV's built-in KMS clients. A configuration may name one for as long as no key is needed.
+    Kms,
+}
+
+impl Default for MasterKeyConfig {
+    fn default() -> MasterKeyConfig {
+        MasterKeyConfig::Plaintext {}
+    }
+}
+
+/// The settings of encryption at rest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Config {
+    /// The cipher of new files: `plaintext`, `aes128-ctr`, `aes192-ctr` or `aes256-ctr`. A change
+    /// leaves existing files as they are.
+    pub data_encryption_method: Method,
+    /// The age at which a data key is replaced for new files.
+    pub data_key_rotation_period: ReadableDuration,
+    /// The key that wraps the data keys.
+    pub master_key: MasterKeyConfig,
+    /// The key that wrapped them before. It is needed until the server has rewrapped them once.
+    pub previous_master_key: MasterKeyConfig,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            data_encryption_method: Method::Plaintext,
+            data_key_rotation_period: ROTATION_PERIOD_DEFAULT,
+            master_key: MasterKeyConfig::default(),
+            previous_master_key: MasterKeyConfig::default(),
+        }
+    }
+}
+
+impl Config {
+    /// Returns whether new files are encrypted.
+    pub fn is_enabled(&self) -> bool {
+        self.data_encryption_method != Method::Plaintext
+    }
+
+    /// Returns every invalid setting.
+    pub fn validate(&self) -> Vec<ConfigProblem> {
+        let mut problems = Vec::new();
+        if !self.is_enabled() {
+            return problems;
+        }
+
+        let unusable_type = match self.master_key {
+            MasterKeyConfig::Plaintext {} => Some("plaintext"),
+            MasterKeyConfig::Kms => Some("kms"),
+            MasterKeyConfig::File { .. } | MasterKeyConfig::Program { .. } => None,
+        };
+        if let Some(name) = unusable_type {
+            problems.push(ConfigProblem {
+                key: "master-key.type",
+                value: format!("{name:?}"),
+                allowed: "a cipher needs \"file\", or \"program\" with the client of a KMS".into(),
+            });
+        }
+
+        if self.data_key_rotation_period < ROTATION_PERIOD_MIN {
+            problems.push(ConfigProblem {
+                key: "data-key-rotation-period",
+                value: self.data_key_rotation_period.to_string(),
+                allowed: format!("at least {ROTATION_PERIOD_MIN}"),
+            });
+        }
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+
+    const CIPHER: &str = "data-encryption-method = 'aes256-ctr'\n";
+
+    #[test_case("", &["master-key.type"])]
+    #[test_case("master-key = { type = 'kms', key-id = 'a', region = 'b' }", &["master-key.type"])]
+    #[test_case("master-key = { type = 'file', path = 'key' }", &[])]
+    #[test_case("master-key = { type = 'program', command = ['cat', 'key'] }", &[])]
+    #[test_case("data-key-rotation-period = '0s'", &["master-key.type", "data-key-rotation-period"])]
+    fn settings_are_checked_only_with_a_cipher(settings: &str, expected: &[&str]) {
+        let plain: Config = toml::from_str(settings).unwrap();
+        assert_eq!(plain.validate(), []);
+
+        let encrypted: Config = toml::from_str(&format!("{CIPHER}{settings}")).unwrap();
+        let keys = Vec::from_iter(encrypted.validate().into_iter().map(|problem| problem.key));
+        assert_eq!(keys, expected);
+    }
+
+    #[test_case("master-key = { type = 'file', paht = 'key' }", "`path`")]
+    #[test_case(
+        "master-key = { type = 'plaintext', path = 'key' }",
+        "unknown field `path`"
+    )]
+    #[test_case("master-key = { path = 'key' }", "missing field `type`")]
+    #[test_case("data-encryption-method = 'sm4-ctr'", "`aes128-ctr`")]
+    fn mistake_is_rejected_with_what_is_expected(settings: &str, expected: &str) {
+        let error = toml::from_str::<Config>(settings).unwrap_err();
+
+        assert!(error.message().contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,97 @@
+//! Lists the files of a data directory, and replaces one atomically.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use crate::error::{Error, Result};
+
+/// Ends the name of a file until it replaces another. No engine knows such a name.
+const STAGED_SUFFIX: &str = ".rewriting";
+/// The root of a file system has this directory, which only the superuser may read.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// Turns the absence of a file into `None`. A running engine deletes files at any time.
+fn if_present<T>(result: io::Result<T>, path: &Path) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(Error::at(path)),
+    }
+}
+
+/// Returns all regular files below `directories`, which need not exist. It follows symbolic links,
+/// with which operators move the Raft log to another disk.
+pub(crate) fn files_below(directories: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    let mut visited = BTreeSet::new();
+    let mut pending = directories.to_vec();
+
+    while let Some(path) = pending.pop() {
+        let resolved = match fs::canonicalize(&path) {
+            // A dangling link is an error. It may lead to a disk that is not mounted.
+            Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => continue,
+            resolved => resolved.map_err(Error::at(&path))?,
+        };
+        if path.ends_with(LOST_AND_FOUND) || !visited.insert(resolved) {
+            continue;
+        }
+
+        if path.is_file() {
+            files.push(path);
+        } else if path.is_dir() {
+            let entries = if_present(fs::read_dir(&path), &path)?;
+            for entry in entries.into_iter().flatten() {
+                pending.push(entry.map_err(Error::at(&path))?.path());
+            }
+        }
+    }
+
+    files.sort();
+    Ok(files)
+}
+
+/// Opens a file for reading, unless it is gone or empty.
+///
+/// RocksDB holds a POSIX lock on its empty `LOCK` file. A process loses such a lock when it closes
+/// any descriptor of the file.
+pub(crate) fn open_unless_empty(path: &Path) -> Result<Option<fs::File>> {
+    match if_present(fs::metadata(path), path)? {
+        Some(metadata) if metadata.len() > 0 => if_present(fs::File::open(path), path),
+        _ => Ok(None),
+    }
+}
+
+/// Replaces `path` with the file that `write` creates and syncs at the path that it gets.
+pub(crate) fn replace<T>(path: &Path, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+    let mut staged = path.to_owned();
+    staged.as_mut_os_string().push(STAGED_SUFFIX);
+
+    let written = write(&staged).inspect_err(|_| {
+        // On a full disk this frees the space. If it fails, `remove_staged` does so later.
+        let _ = fs::remove_file(&staged);
+    })?;
+
+    fs::rename(&staged, path).map_err(Error::at(path))?;
+    sync_parent(path)?;
+    Ok(written)
+}
+
+/// Removes what [`replace`] has left below `directories` in a crash.
+pub(crate) fn remove_staged(directories: &[PathBuf]) -> Result<()> {
+    for path in files_below(directories)? {
+        if path.to_string_lossy().ends_with(STAGED_SUFFIX) {
+            fs::remove_file(&path).map_err(Error::at(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the name of the file `path` survive a power loss.
+pub(crate) fn sync_parent(path: &Path) -> Result<()> {
+    let mut parent = std::path::absolute(path).map_err(Error::at(path))?;
+    parent.pop();
+
+    let synced = fs::File::open(&parent).and_then(|directory| directory.sync_all());
+    synced.map_err(Error::at(&parent))
+}

@@ -1,0 +1,25 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod config;
+mod directory;
+mod error;
+mod file;
+mod handle;
+mod header;
+mod key_file;
+mod key_ring;
+mod keystream;
+mod master_key;
+mod startup;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::config::{Config, MasterKeyConfig, Method};
+    pub use crate::error::{Error, Result};
+    pub use crate::file::File;
+    pub use crate::handle::{Encryption, Usage};
+    pub use crate::header::HEADER_BYTES;
+    pub use crate::startup::Layout;
+}
