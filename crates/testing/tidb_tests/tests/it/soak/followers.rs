@@ -195,6 +195,9 @@ fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
     assert!(br.run(&pd, "log status").contains("PAUSE"));
     br.run(&pd, "log resume --task-name=all");
 
+    // TiDB ingests the index, so the log lacks its keys and BR builds it again.
+    sql.run("alter table item add index by_name (i_name)");
+
     let progress = Progress::new();
     let middle = disturb(&mut source, &progress);
     workload.stop();
@@ -224,6 +227,9 @@ fn ticdc_and_log_backup_follow_tpcc_through_splits_merges_and_kills() {
     let at_the_middle = digests(&mut sql);
     assert_eq!(digests(&mut restored_sql), at_the_middle);
     progress.report(&format!("BR has restored {at_the_middle:?}"));
+
+    let indexed = format!("select count(*) from {DATABASE}.item use index (by_name)");
+    assert_eq!(restored_sql.run(&indexed), sql.run(&indexed));
 
     Tpcc::new(go_tpc, &restored).check();
     admin_check_tables(&mut restored_sql, DATABASE);
