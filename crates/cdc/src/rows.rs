@@ -12,7 +12,9 @@
 use std::collections::HashMap;
 
 use api_version::{ApiV2, KvFormat as _};
-use change_feed::internal::{End, KeyKinds, Mutation, Scanned, is_one_pc, puts_and_deletes};
+use change_feed::internal::{
+    End, KeyKinds, Mutation, OldVersion, Scanned, is_one_pc, puts_and_deletes,
+};
 use engine_traits::Cf;
 use kvproto::cdcpb::{Event_LogType as LogType, Event_Row, Event_Row_OpType as OpType};
 use kvproto::raft_cmdpb::RaftCmdRequest;
@@ -29,8 +31,8 @@ const RAW_PREFIX: u8 = b'r';
 /// A row whose old value is still to be read.
 pub(crate) struct Row {
     pub(crate) message: Event_Row,
-    /// The timestamp at which its key has the old value, if the row has one.
-    pub(crate) old_value_ts: Option<TimeStamp>,
+    /// The version with the old value, if the row has one.
+    pub(crate) old_version: Option<OldVersion>,
 }
 
 impl Row {
@@ -42,7 +44,7 @@ impl Row {
 
         Ok(Row {
             message,
-            old_value_ts: None,
+            old_version: None,
         })
     }
 
@@ -52,7 +54,7 @@ impl Row {
 
         Row {
             message,
-            old_value_ts: None,
+            old_version: None,
         }
     }
 }
@@ -225,7 +227,12 @@ impl RowFilter {
         }
 
         let mut row = Row::new(LogType::PREWRITE, key, lock.ts)?;
-        row.old_value_ts = Some(lock.ts.max(lock.for_update_ts));
+
+        // Only a flashback names its primary by the encoded key.
+        row.old_version = Some(match lock.primary == key {
+            true => OldVersion::BeforeFlashback(lock.ts),
+            false => OldVersion::At(lock.ts.max(lock.for_update_ts)),
+        });
 
         let message = &mut row.message;
         message.set_op_type(match lock.lock_type {
@@ -253,7 +260,7 @@ impl RowFilter {
         }
 
         let mut row = Row::new(log_type, key, write.start_ts)?;
-        row.old_value_ts = is_complete.then(|| commit_ts.prev());
+        row.old_version = is_complete.then(|| OldVersion::At(commit_ts.prev()));
 
         let message = &mut row.message;
         message.set_commit_ts(commit_ts.into_inner());

@@ -371,7 +371,7 @@ impl<E: KvEngine> Session<E> {
     ) -> Result<(), End> {
         let watch = self.options.watch.as_ref();
         let is_wanted = watch.is_none_or(|watch| watch.wants_old_values);
-        let Some(ts) = row.old_value_ts.filter(|_| is_wanted) else {
+        let Some(version) = row.old_version.filter(|_| is_wanted) else {
             return Ok(());
         };
 
@@ -379,7 +379,8 @@ impl<E: KvEngine> Session<E> {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.subscriber.old_values(id)?),
         };
-        let old_value = reader.read(&Key::from_raw(&row.message.key), ts, complete_until)?;
+        let key = Key::from_raw(&row.message.key);
+        let old_value = reader.read(&key, version, complete_until)?;
 
         row.message.set_old_value(old_value.unwrap_or_default());
         Ok(())

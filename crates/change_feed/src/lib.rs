@@ -25,6 +25,6 @@ pub mod internal {
     pub use crate::gap_log::{Gap, GapLog, PdGapLog};
     pub use crate::hub::{Hub, HubParts, Limits};
     pub use crate::metrics::all as metrics;
-    pub use crate::old_values::OldValues;
+    pub use crate::old_values::{OldValues, OldVersion};
     pub use crate::subscriber::Subscriber;
 }

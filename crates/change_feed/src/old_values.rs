@@ -5,10 +5,20 @@
 
 use concurrency_manager::{KeySpan, SafePoint};
 use kv::RegionSnapshot;
-use mvcc::{IsolationLevel, PointGetter, ReadView};
+use mvcc::{IsolationLevel, PointGetter, ReadView, SnapshotReader};
 use txn_types::{Key, TimeStamp};
 
 use crate::event::End;
+
+/// Which version of a key has the value before a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OldVersion {
+    /// The one that a read at this timestamp finds.
+    At(TimeStamp),
+    /// The last one before the commit of the flashback with this start timestamp. A flashback has
+    /// no write conflicts, so that version may be newer than its start.
+    BeforeFlashback(TimeStamp),
+}
 
 /// A reader for the region of one subscription. It holds a snapshot, so it should be short-lived.
 pub struct OldValues<S> {
@@ -17,19 +27,25 @@ pub struct OldValues<S> {
 }
 
 impl<S: engine_traits::Snapshot> OldValues<S> {
-    /// Returns the value of an encoded key at `ts`, whatever locks it has.
+    /// Returns the value of an encoded key in `version`, whatever locks it has.
     ///
     /// `complete_until` is the last resolved timestamp or the checkpoint that the consumer had
     /// before the change. The change commits above it, so a safe point up to there is harmless.
     pub fn read(
         &self,
         key: &Key,
-        ts: TimeStamp,
+        version: OldVersion,
         complete_until: TimeStamp,
     ) -> Result<Option<Vec<u8>>, End> {
+        let (OldVersion::At(ts) | OldVersion::BeforeFlashback(ts)) = version;
+        let read_ts = match version {
+            OldVersion::At(_) => ts,
+            OldVersion::BeforeFlashback(_) => self.before_commit(key, ts)?,
+        };
+
         let view = ReadView {
             isolation: IsolationLevel::Rc,
-            ..ReadView::new(ts)
+            ..ReadView::new(read_ts)
         };
         let entry = PointGetter::new(self.snapshot.clone(), view).get(key);
 
@@ -37,5 +53,19 @@ impl<S: engine_traits::Snapshot> OldValues<S> {
         self.safe_point.check_within(span, ts.max(complete_until))?;
 
         Ok(entry.map_err(End::unreadable)?.map(|entry| entry.value))
+    }
+
+    /// Returns the last timestamp before a transaction's commit of `key`. While the transaction has
+    /// its lock, no version follows the newest one.
+    ///
+    /// This visits each version since `start_ts`, which would be too slow for every row of a hot
+    /// key.
+    fn before_commit(&self, key: &Key, start_ts: TimeStamp) -> Result<TimeStamp, End> {
+        let fill_cache = true;
+        let mut reader = SnapshotReader::new(start_ts, self.snapshot.clone(), fill_cache);
+        let record = reader.get_txn_commit_record(key).map_err(End::unreadable)?;
+
+        let commit_ts = record.committed_at();
+        Ok(commit_ts.map_or(TimeStamp::max(), TimeStamp::prev))
     }
 }

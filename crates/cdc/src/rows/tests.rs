@@ -62,7 +62,10 @@ fn long_value(key: &str, start_ts: u64, value: &str) -> Put {
 fn describe(rows: &[Row]) -> Vec<String> {
     let describe_row = |row: &Row| {
         let message = &row.message;
-        let old_value = row.old_value_ts.map(|ts| format!(" old@{ts}"));
+        let old_value = row.old_version.map(|version| match version {
+            OldVersion::At(ts) => format!(" old@{ts}"),
+            OldVersion::BeforeFlashback(_) => " old before the flashback".to_owned(),
+        });
 
         format!(
             "{:?} {:?} {}={} {}..{}{}",

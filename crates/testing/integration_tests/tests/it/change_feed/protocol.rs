@@ -4,7 +4,8 @@ use client::{Client, TransactionOptions};
 use integration_tests::TikvServer;
 use kvproto::cdcpb::ChangeDataRequest_KvAPI as KvApi;
 use kvproto::kvrpcpb::{
-    BatchRollbackRequest, CleanupRequest, CommitRequest, DeleteRangeRequest, SplitRegionRequest,
+    BatchRollbackRequest, CleanupRequest, CommitRequest, DeleteRangeRequest,
+    FlashbackToVersionRequest, PrepareFlashbackToVersionRequest, SplitRegionRequest,
 };
 
 use super::stream::Stream;
@@ -117,6 +118,40 @@ async fn scanned_and_applied_rows_have_their_old_values() {
             "COMMITTED a= was 3".to_owned(),
             "COMMITTED a=5 was ".to_owned(),
         ]
+    );
+}
+
+#[tokio::test]
+async fn old_value_of_a_flashback_may_be_newer_than_its_start() {
+    let store = Store::start("").await;
+    let version = commit(&store.client, &[("a", "1")]).await.into_inner();
+    let start_ts = store.now().await;
+    commit(&store.client, &[("a", "2")]).await;
+    let checkpoint = store.now().await;
+
+    let mut prepare = PrepareFlashbackToVersionRequest::default();
+    prepare.set_start_key("a".into());
+    prepare.set_end_key("b".into());
+    prepare.set_version(version);
+    prepare.set_start_ts(start_ts);
+    assert_eq!(store.wire.call(prepare).await.error, "");
+
+    let mut stream = store.stream();
+    stream.subscribe(1, ALL_KEYS, checkpoint).await;
+    stream.until(1, |received| received.is_initialized).await;
+
+    let commit_ts = store.now().await;
+    let mut flashback = FlashbackToVersionRequest::default();
+    flashback.set_start_key("a".into());
+    flashback.set_end_key("b".into());
+    flashback.set_version(version);
+    flashback.set_start_ts(start_ts);
+    flashback.set_commit_ts(commit_ts);
+    assert_eq!(store.wire.call(flashback).await.error, "");
+
+    assert_eq!(
+        stream.until_resolved(1, commit_ts).await.lines(),
+        ["PREWRITE a=1 was 2", "COMMIT a=1 was "]
     );
 }
 
