@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::reads::parse_value;
 use super::{Operation, WATCH_SOURCE, application, random_pause};
 use crate::POLL_INTERVAL;
+use crate::combined::damage::Damage;
 use crate::combined::history::{Read, Time};
 use crate::combined::layout::{Api, Key, KeyMode, Span, Value};
 use crate::combined::world::{Snapshot, World};
@@ -67,6 +68,13 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
         Ok(()) => {}
         Err(error @ (Error::Reset { .. } | Error::Unavailable(_) | Error::Locked { .. })) => {
             world.client.note_failure("a watch", error.to_string());
+        }
+        // The snapshot of a watch is a read, and fails like any other on a corrupt SST.
+        Err(Error::Rejected(reason))
+            if reason.contains("checksum mismatch")
+                && world.profile.damages.contains(&Damage::FlippedBit) =>
+        {
+            world.client.note_failure("a watch", reason);
         }
         // The surviving replica may have a lock again whose commit the watch has seen.
         Err(_) if world.has_recovered_since(watcher.began) => {}
