@@ -1,4 +1,4 @@
-//! A file whose offsets, lengths and bytes are those of its content, whether it is encrypted or not.
+//! A file whose offsets, lengths and bytes are those of its content, with or without encryption.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;

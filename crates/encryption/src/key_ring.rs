@@ -78,7 +78,7 @@ impl KeyRing {
         }
     }
 
-    /// Switches to `config`, whose master key is `configured`. After an error the ring is as before.
+    /// Switches to `config`, whose master key is `configured`. After an error the keys stay.
     pub(crate) fn adopt(&mut self, config: &Config, configured: Option<MasterKey>) -> Result<()> {
         let master_key = match configured {
             Some(master_key) => master_key,

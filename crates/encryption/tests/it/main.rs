@@ -1,5 +1,10 @@
 //! Tests of the crate on real directories.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "tests may unwrap, also in what they share"
+)]
+
 mod files;
 mod keys;
 mod setup;
