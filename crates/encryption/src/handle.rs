@@ -63,7 +63,7 @@ impl Encryption {
     pub fn reconfigure(&self, config: &Config) -> Result<()> {
         match &self.keys {
             Some(keys) => {
-                // Files are opened meanwhile, because a program may be slow.
+                // A key program may take a minute, and the lock would block every open of a file.
                 let master_key = master_key::load(&config.master_key)?;
                 keys.lock().adopt(config, master_key)
             }
@@ -128,8 +128,8 @@ impl Encryption {
     /// Cuts a file after `size` bytes, and opens it for writing at its end.
     ///
     /// A crash may have torn a write at that offset. So the file is rewritten under a new IV, as by
-    /// [`Encryption::rewrite_file`]. On a full disk it is kept, because only a server that has
-    /// started can free space.
+    /// [`Encryption::rewrite_file`]. On a full disk the file keeps its IV, or stays plain, because
+    /// only a server that has started can free space.
     pub fn continue_file(&self, path: &Path, size: u64) -> Result<File> {
         if self.keys.is_none() {
             return self.continue_in_place(path, size);
