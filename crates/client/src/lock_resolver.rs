@@ -309,6 +309,9 @@ impl LockResolver {
     }
 
     /// Commits or rolls back the prewrite locks on `keys`, which are sorted.
+    ///
+    /// If one lock is gone, the store leaves the others of its request alone. So callers read or
+    /// scan again, and meet those.
     async fn release(&self, start_ts: TimeStamp, outcome: Outcome, keys: &[Vec<u8>]) -> Result<()> {
         let request = |keys: &[Vec<u8>]| {
             let mut request = ResolveLockRequest::default();
@@ -322,8 +325,7 @@ impl LockResolver {
         };
 
         let check = |response: ResolveLockResponse| match response.error.as_ref() {
-            // A flashback or a range deletion has removed the lock meanwhile.
-            Some(error) if error.has_txn_lock_not_found() => Ok(()),
+            Some(error) if is_lock_gone(error) => Ok(()),
             Some(error) => Err(rejected(error)),
             None => Ok(()),
         };
@@ -408,6 +410,16 @@ fn interpret(
         _ => Status::Ended(outcome_of(response.commit_version)),
     };
     Ok(Primary::Decides(status))
+}
+
+/// Returns whether a lock has been released since the caller met it, with the opposite outcome.
+///
+/// - A commit finds no lock if a flashback or a range deletion has removed it.
+/// - A rollback finds a commit record if the transaction has committed all its keys, and a range
+///   deletion or GC has removed the primary's record before the status check. This error has no
+///   field of its own.
+fn is_lock_gone(error: &KeyError) -> bool {
+    error.has_txn_lock_not_found() || error.get_abort().contains("Committed {")
 }
 
 /// Stores report a rollback as the commit timestamp 0.

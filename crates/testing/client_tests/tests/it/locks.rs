@@ -212,6 +212,44 @@ fn reader_pushes_a_slow_commit_instead_of_waiting_for_it() {
 }
 
 #[test]
+fn reader_gets_a_committed_secondary_whose_primary_was_deleted_during_its_status_check() {
+    let world = World::new(1, &["m"]);
+    let start = world.stepper.clock().now();
+    let commit_time = start + 3 * LOCK_TTL;
+    let status_check_time = start + 5 * LOCK_TTL;
+
+    let clock = world.stepper.clock();
+    let writer = world.client_with(move |request| match request {
+        Request::Commit(_) if clock.now() < commit_time => Delivery::NotSent,
+        _ => Delivery::Served,
+    });
+    let clock = world.stepper.clock();
+    let reader = world.client_with(move |request| match request {
+        Request::CheckTxnStatus(_) if clock.now() < status_check_time => Delivery::NotSent,
+        _ => Delivery::Served,
+    });
+
+    // An async commit succeeds with its prewrites, so the locks stay until `commit_time`.
+    let mut transaction = world.run(writer.begin()).unwrap();
+    world.run(transaction.put("a", "new")).unwrap();
+    world.run(transaction.put("z", "new")).unwrap();
+    world.run(transaction.commit()).unwrap();
+
+    // The reader meets the secondary lock when it has expired.
+    world.run(world.sleep(2 * LOCK_TTL));
+    assert_eq!(world.locks(), 2);
+    let spawner = world.stepper.runtime().spawner;
+    let read = spawner.spawn(async move { reader.get("z").await });
+
+    world.run(writer.close());
+    assert_eq!(world.locks(), 0);
+    world.delete_range("a", "b");
+    assert!(world.stepper.clock().now() < status_check_time);
+
+    assert_eq!(world.run(read).unwrap(), Ok(Some(b"new".to_vec())));
+}
+
+#[test]
 fn dropping_a_transaction_or_its_lock_request_releases_its_locks() {
     let world = World::new(1, &["m"]);
     let client = world.client();

@@ -45,6 +45,7 @@ pub(crate) enum Delivery {
 
 type Script = Box<dyn FnMut(&Request) -> Delivery + Send>;
 type Serve = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+type DeleteRange = Box<dyn Fn(&World, Key, Key)>;
 
 pub(crate) struct World {
     pub(crate) stepper: Stepper,
@@ -52,6 +53,7 @@ pub(crate) struct World {
     pub(crate) pd: Arc<Pd>,
     serve: Serve,
     count_locks: Box<dyn Fn(&World) -> usize>,
+    delete_range: DeleteRange,
 }
 
 impl World {
@@ -92,6 +94,14 @@ impl World {
             safe_point: AtomicU64::new(0),
         });
 
+        let deleting = storage.clone();
+        let delete_range = move |world: &World, start: Key, end: Key| {
+            let context = world.engine.context_at(&start).unwrap();
+            let tracker = TrackerHandle::default();
+            let deletion = deleting.delete_range(context, start, end, false, tracker);
+            world.run(deletion).unwrap();
+        };
+
         let served = storage.clone();
         let count_locks = move |world: &World| {
             let count_in = |region: &Region| {
@@ -109,6 +119,7 @@ impl World {
             pd,
             serve: Arc::new(move |request| client_tests::serve(&served, request)),
             count_locks: Box::new(count_locks),
+            delete_range: Box::new(delete_range),
         }
     }
 
@@ -137,6 +148,12 @@ impl World {
     /// Returns the number of locks in the store.
     pub(crate) fn locks(&self) -> usize {
         (self.count_locks)(self)
+    }
+
+    /// Deletes all versions and locks in a range, which lies in one region.
+    pub(crate) fn delete_range(&self, start: &str, end: &str) {
+        let [start, end] = [start, end].map(|key| Key::from_raw(key.as_bytes()));
+        (self.delete_range)(self, start, end);
     }
 
     /// Returns a client whose requests are all served.
