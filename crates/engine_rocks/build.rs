@@ -2,7 +2,11 @@
 
 use std::path::PathBuf;
 
-const SOURCES: [&str; 2] = ["src/blobs/hooks.cc", "src/newer_entries/filter.cc"];
+const SOURCES: [&str; 3] = [
+    "src/encrypted/file_system.cc",
+    "src/blobs/hooks.cc",
+    "src/newer_entries/filter.cc",
+];
 
 fn main() {
     for source in SOURCES {

@@ -44,6 +44,9 @@ pub(crate) struct Campaign {
     /// With --combined, give every seed frequent power losses instead of its own faults.
     #[arg(long, requires = "combined")]
     only_power_losses: bool,
+    /// With --combined, give every seed encryption at rest, and not only the odd ones.
+    #[arg(long, requires = "combined")]
+    encrypted: bool,
     /// Use a release build.
     #[arg(long)]
     release: bool,
@@ -69,6 +72,7 @@ pub(crate) fn chaos(machine: &Machine, campaign: &Campaign) -> anyhow::Result<()
         command.args(["--seeds", &campaign.seeds.to_string()]);
         command.args(["--jobs", &campaign.jobs.to_string()]);
         command.args(campaign.only_power_losses.then_some("--only-power-losses"));
+        command.args(campaign.encrypted.then_some("--encrypted"));
     }
     run(&mut command)
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cluster_control::transfer::Frame;
+use data_files::internal::DataFiles;
 use external_storage::{Cipher, ExternalStorage, RateLimiter, Sha256, read_chunk};
 use futures::SinkExt as _;
 use grpcio::{ServerStreamingSink, WriteFlags};
@@ -54,7 +55,8 @@ impl Output<'_> {
         file: &mut File,
     ) -> Result<()> {
         let mut cipher = Cipher::new(request.get_cipher_info(), file.get_cipher_iv())?;
-        let (mut source, mut hash) = (std::fs::File::open(path)?, Sha256::new());
+        let mut source = DataFiles::at(path).open(path)?;
+        let mut hash = Sha256::new();
         let mut object = self
             .storage
             .as_ref()

@@ -29,6 +29,34 @@ pub struct StoreWarnings {
     /// Whether a negative `gc.ratio-threshold` has stopped the store's GC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_gc_paused: bool,
+    /// `None` if the store has never encrypted its data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionStatus>,
+}
+
+/// How much of a store's data is encrypted, in bytes on disk. It is also the body of
+/// `GET /encryption`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct EncryptionStatus {
+    /// Whether new files are encrypted.
+    pub is_enabled: bool,
+    /// Not encrypted.
+    pub plain_bytes: u64,
+    /// Encrypted with the data key of new files.
+    pub current_key_bytes: u64,
+    /// Encrypted with an earlier data key.
+    pub old_key_bytes: u64,
+}
+
+impl EncryptionStatus {
+    /// Returns the bytes that are plain although encryption is on, or the reverse.
+    pub fn unconverted_bytes(&self) -> u64 {
+        match self.is_enabled {
+            true => self.plain_bytes,
+            false => self.old_key_bytes,
+        }
+    }
 }
 
 impl StoreWarnings {

@@ -13,9 +13,11 @@ const ROTATION_PERIOD_MIN: ReadableDuration = ReadableDuration::secs(1);
 /// How new files are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
 pub enum Method {
     /// Without encryption.
     #[default]
+    #[serde(alias = "")]
     Plaintext,
     /// AES in counter mode, with keys of 128 bits.
     Aes128Ctr,
@@ -26,11 +28,13 @@ pub enum Method {
 }
 
 /// Where a master key comes from. A file or a program yields it as 64 hexadecimal digits.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "type", rename_all = "kebab-case", deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "kebab-case", from = "MasterKeyTable")]
+#[non_exhaustive]
 pub enum MasterKeyConfig {
-    /// There is none. Only with the braces does serde reject a `path` beside this type.
-    Plaintext {},
+    /// There is none.
+    #[default]
+    Plaintext,
     /// A file, which belongs on another disk than the data.
     File {
         /// The path of the file.
@@ -46,15 +50,49 @@ pub enum MasterKeyConfig {
     Kms,
 }
 
-impl Default for MasterKeyConfig {
-    fn default() -> MasterKeyConfig {
-        MasterKeyConfig::Plaintext {}
+/// A master key as files have it. Those of TiKV and PD may leave the table empty, or list the keys
+/// of all types with empty values. [`Config::validate`] finds a key that a cipher lacks.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct MasterKeyTable {
+    #[serde(rename = "type")]
+    kind: MasterKeyKind,
+    path: PathBuf,
+    command: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum MasterKeyKind {
+    #[default]
+    #[serde(alias = "")]
+    Plaintext,
+    File,
+    Program,
+    Kms,
+}
+
+impl From<MasterKeyTable> for MasterKeyConfig {
+    fn from(table: MasterKeyTable) -> MasterKeyConfig {
+        let MasterKeyTable {
+            kind,
+            path,
+            command,
+        } = table;
+
+        match kind {
+            MasterKeyKind::Plaintext => MasterKeyConfig::Plaintext,
+            MasterKeyKind::File => MasterKeyConfig::File { path },
+            MasterKeyKind::Program => MasterKeyConfig::Program { command },
+            MasterKeyKind::Kms => MasterKeyConfig::Kms,
+        }
     }
 }
 
 /// The settings of encryption at rest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
 pub struct Config {
     /// The cipher of new files: `plaintext`, `aes128-ctr`, `aes192-ctr` or `aes256-ctr`. A change
     /// leaves existing files as they are.
@@ -78,6 +116,18 @@ impl Default for Config {
     }
 }
 
+impl Method {
+    /// Returns the name in a configuration file.
+    pub fn name(self) -> &'static str {
+        match self {
+            Method::Plaintext => "plaintext",
+            Method::Aes128Ctr => "aes128-ctr",
+            Method::Aes192Ctr => "aes192-ctr",
+            Method::Aes256Ctr => "aes256-ctr",
+        }
+    }
+}
+
 impl Config {
     /// Returns whether new files are encrypted.
     pub fn is_enabled(&self) -> bool {
@@ -91,16 +141,23 @@ impl Config {
             return problems;
         }
 
-        let unusable_type = match self.master_key {
-            MasterKeyConfig::Plaintext {} => Some("plaintext"),
-            MasterKeyConfig::Kms => Some("kms"),
+        let usable_types = "a cipher needs \"file\", or \"program\" with the client of a KMS";
+        let unusable = match &self.master_key {
+            MasterKeyConfig::Plaintext => Some(("master-key.type", "\"plaintext\"", usable_types)),
+            MasterKeyConfig::Kms => Some(("master-key.type", "\"kms\"", usable_types)),
+            MasterKeyConfig::File { path } if path.as_os_str().is_empty() => {
+                Some(("master-key.path", "\"\"", "the path of the key's file"))
+            }
+            MasterKeyConfig::Program { command } if command.is_empty() => {
+                Some(("master-key.command", "[]", "a program and its arguments"))
+            }
             MasterKeyConfig::File { .. } | MasterKeyConfig::Program { .. } => None,
         };
-        if let Some(name) = unusable_type {
+        if let Some((key, value, allowed)) = unusable {
             problems.push(ConfigProblem {
-                key: "master-key.type",
-                value: format!("{name:?}"),
-                allowed: "a cipher needs \"file\", or \"program\" with the client of a KMS".into(),
+                key,
+                value: value.to_owned(),
+                allowed: allowed.to_owned(),
             });
         }
 
@@ -124,6 +181,11 @@ mod tests {
     const CIPHER: &str = "data-encryption-method = 'aes256-ctr'\n";
 
     #[test_case("", &["master-key.type"])]
+    #[test_case("master-key = {}", &["master-key.type"])]
+    #[test_case("master-key = { type = '', path = '', key-id = '' }", &["master-key.type"])]
+    #[test_case("master-key = { path = 'key' }", &["master-key.type"])]
+    #[test_case("master-key = { type = 'file', paht = 'key' }", &["master-key.path"])]
+    #[test_case("master-key = { type = 'program' }", &["master-key.command"])]
     #[test_case("master-key = { type = 'kms', key-id = 'a', region = 'b' }", &["master-key.type"])]
     #[test_case("master-key = { type = 'file', path = 'key' }", &[])]
     #[test_case("master-key = { type = 'program', command = ['cat', 'key'] }", &[])]
@@ -137,12 +199,7 @@ mod tests {
         assert_eq!(keys, expected);
     }
 
-    #[test_case("master-key = { type = 'file', paht = 'key' }", "`path`")]
-    #[test_case(
-        "master-key = { type = 'plaintext', path = 'key' }",
-        "unknown field `path`"
-    )]
-    #[test_case("master-key = { path = 'key' }", "missing field `type`")]
+    #[test_case("master-key = { type = 'fil', path = 'key' }", "`file`")]
     #[test_case("data-encryption-method = 'sm4-ctr'", "`aes128-ctr`")]
     fn mistake_is_rejected_with_what_is_expected(settings: &str, expected: &str) {
         let error = toml::from_str::<Config>(settings).unwrap_err();

@@ -12,6 +12,36 @@ const STAGED_SUFFIX: &str = ".rewriting";
 /// The root of a file system has this directory, which only the superuser may read.
 const LOST_AND_FOUND: &str = "lost+found";
 
+/// The files in which the engines keep only their versions, positions and options.
+const NAMES_WITHOUT_DATA: [&str; 7] = [
+    "CURRENT", "FORMAT", "IDENTITY", "LIVE-LOG", "LOG", "SYNCED", "vote",
+];
+/// The beginnings of such names.
+const PREFIXES_WITHOUT_DATA: [&str; 2] = ["LOG.old.", "OPTIONS-"];
+
+/// Returns whether a file may have keys or values, and so counts as protected or as plain.
+pub(crate) fn may_hold_data(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+
+    let has_prefix = |prefix: &&str| name.starts_with(prefix);
+    !NAMES_WITHOUT_DATA.contains(&name.as_ref()) && !PREFIXES_WITHOUT_DATA.iter().any(has_prefix)
+}
+
+/// Returns whether a file outlives the start of its engine, and can be copied before it.
+///
+/// RocksDB replaces its WAL, its manifest and `CURRENT` when it opens. A copy of those would hide
+/// the zeros by which it recognizes a power loss.
+pub(crate) fn is_rewritten_at_start(path: &Path, large_database: Option<&Path>) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+
+    match name.rsplit_once('.') {
+        Some((_, "sst")) => path.parent() != large_database,
+        Some((_, "raftlog" | "rewrite")) => true,
+        Some(_) => false,
+        None => name == "IDENTITY" || name.starts_with("OPTIONS-"),
+    }
+}
+
 /// Turns the absence of a file into `None`. A running engine deletes files at any time.
 fn if_present<T>(result: io::Result<T>, path: &Path) -> Result<Option<T>> {
     match result {

@@ -1,17 +1,17 @@
 //! `Encryption`: creates, opens and rewrites the files of a data directory with its keys.
 
-use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, fs};
 
+use data_files::internal::{Content, Encryptor, File, NewHeader, Registration};
 use parking_lot::Mutex;
 use runtime::Clock;
 
 use crate::config::Config;
 use crate::error::{Error, Result};
-use crate::file::{Content, File};
-use crate::header::{self, FileKind, Header};
+use crate::header::{self, FileKind};
 use crate::key_ring::KeyRing;
 use crate::startup::{self, Layout};
 use crate::{directory, master_key};
@@ -27,6 +27,15 @@ pub struct Usage {
     pub current_key_bytes: u64,
     /// Encrypted with an earlier key.
     pub old_key_bytes: u64,
+}
+
+/// What a new configuration has done to the master key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MasterKeyChange {
+    /// It names the key that was in use, or none.
+    Kept,
+    /// The old key is no longer needed.
+    Replaced,
 }
 
 /// The encryption of one data directory. Its clones share the keys.
@@ -60,15 +69,24 @@ impl Encryption {
     ///
     /// The caller stores `config` first, with the old master key as the previous one. After a crash
     /// or an IO error, either may wrap the key file.
-    pub fn reconfigure(&self, config: &Config) -> Result<()> {
+    pub fn reconfigure(&self, config: &Config) -> Result<MasterKeyChange> {
         match &self.keys {
             Some(keys) => {
                 // A key program may take a minute, and the lock would block every open of a file.
                 let master_key = master_key::load(&config.master_key)?;
-                keys.lock().adopt(config, master_key)
+                let mut keys = keys.lock();
+
+                let change = match &master_key {
+                    Some(master_key) if !keys.is_wrapped_by(master_key) => {
+                        MasterKeyChange::Replaced
+                    }
+                    _ => MasterKeyChange::Kept,
+                };
+                keys.adopt(config, master_key)?;
+                Ok(change)
             }
             None if config.is_enabled() => Err(Error::NeedsRestart),
-            None => Ok(()),
+            None => Ok(MasterKeyChange::Kept),
         }
     }
 
@@ -82,39 +100,98 @@ impl Encryption {
         }
     }
 
+    /// Makes every user of `data_files` encrypt and decrypt below `directory`. Returns `None` if
+    /// there is nothing to do for them.
+    pub fn register(&self, directory: &Path) -> Option<Registration> {
+        let register = |_| data_files::internal::register(directory, Arc::new(self.clone()));
+
+        self.keys.as_ref().map(register)
+    }
+
     /// Creates or empties a file, and opens it for reading and writing.
     pub fn create_file(&self, path: &Path) -> Result<File> {
-        let header = match &self.keys {
-            Some(keys) => keys.lock().new_header()?,
-            None => None,
+        File::create(path, self.header_of_new_file()?).map_err(Error::at(path))
+    }
+
+    fn header_of_new_file(&self) -> Result<Option<NewHeader>> {
+        let Some(keys) = &self.keys else {
+            return Ok(None);
         };
+        let mut keys = keys.lock();
 
-        let mut options = fs::File::options();
-        options.read(true).write(true).create(true).truncate(true);
-        let mut file = options.open(path).map_err(Error::at(path))?;
-
-        let Some(header) = header else {
-            return Ok(File::new(file, Content::Plain));
+        let Some(header) = keys.new_header()? else {
+            return Ok(None);
         };
+        let keystream = keys
+            .keystream(header)
+            .expect("the ring has its current key");
 
-        // Without the sync, a power loss could keep later pages and lose the header. The file would
-        // then pass for a plain one.
-        file.write_all(&header.encode()).map_err(Error::at(path))?;
-        file.sync_data().map_err(Error::at(path))?;
-
-        Ok(File::new(file, self.content_of(header, path)?))
+        Ok(Some(NewHeader {
+            bytes: header.encode(),
+            keystream: Arc::new(keystream),
+        }))
     }
 
     /// Opens a plain or an encrypted file for reading.
     pub fn open_file(&self, path: &Path) -> Result<File> {
         let file = fs::File::open(path).map_err(Error::at(path))?;
+        let content = self.read_header(&file, path)?;
 
-        let content = match header::kind_of(&file, path)? {
-            FileKind::Plain => Content::Plain,
-            FileKind::Unfinished => Content::Absent,
-            FileKind::Encrypted(header) => self.content_of(header, path)?,
-        };
         Ok(File::new(file, content))
+    }
+
+    /// Brings the files that the engines never append to under the key of new files, or decrypts
+    /// them. Returns how many it has rewritten. No engine may be open.
+    ///
+    /// The SSTs in `large_database` are left to compactions. On a full disk it stops early, because
+    /// only a server that has started can free space.
+    pub fn rewrite_outdated(&self, large_database: Option<&Path>) -> Result<usize> {
+        if self.keys.is_none() {
+            return Ok(0);
+        }
+
+        let mut count = 0;
+        for path in directory::files_below(&self.layout.directories)? {
+            if !directory::is_rewritten_at_start(&path, large_database)
+                || !self.is_outdated(&path)?
+            {
+                continue;
+            }
+
+            if count == 0 {
+                tracing::info!(
+                    "rewriting files under the current data key, which may take a while"
+                );
+            }
+            match self.rewrite_file(&path) {
+                Err(error) if error.is_disk_full() => {
+                    tracing::warn!(%error, "old files are not rewritten");
+                    break;
+                }
+                rewritten => rewritten?,
+            }
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    fn is_outdated(&self, path: &Path) -> Result<bool> {
+        let file = match self.open_file(path) {
+            // Its engine reports it.
+            Err(Error::Corrupt { .. }) => return Ok(false),
+            file => file?,
+        };
+
+        // Recovery recognizes a file that was never written by its zeros. A copy would have none.
+        if file.is_all_blank().map_err(Error::at(path))? {
+            return Ok(false);
+        }
+
+        let key_id = match header::kind_of(file.on_disk(), path)? {
+            FileKind::Encrypted(header) => Some(header.key_id),
+            FileKind::Plain | FileKind::Unfinished => None,
+        };
+        Ok(key_id != self.current_key_id())
     }
 
     /// Replaces a file atomically with a copy that is written as new files are.
@@ -164,10 +241,9 @@ impl Encryption {
         let opened = fs::File::options().read(true).write(true).open(path);
         let on_disk = opened.map_err(Error::at(path))?;
 
-        let content = match header::kind_of(&on_disk, path)? {
-            FileKind::Plain => Content::Plain,
-            FileKind::Unfinished => return self.create_file(path),
-            FileKind::Encrypted(header) => self.content_of(header, path)?,
+        let content = match self.read_header(&on_disk, path)? {
+            Content::Absent => return self.create_file(path),
+            content => content,
         };
         let mut file = File::new(on_disk, content);
 
@@ -177,37 +253,68 @@ impl Encryption {
         Ok(file)
     }
 
+    /// Returns whether new files are encrypted.
+    pub fn is_enabled(&self) -> bool {
+        self.current_key_id().is_some()
+    }
+
+    fn current_key_id(&self) -> Option<u64> {
+        self.keys.as_ref()?.lock().current_key_id()
+    }
+
     /// Measures the files of the layout's directories. One that moves meanwhile may be missed.
     pub fn usage(&self) -> Result<Usage> {
-        let keys = self.keys.as_ref();
-        let current_key_id = keys.and_then(|keys| keys.lock().current_key_id());
+        let current_key_id = self.current_key_id();
 
         let mut usage = Usage::default();
         for path in directory::files_below(&self.layout.directories)? {
+            if !directory::may_hold_data(&path) {
+                continue;
+            }
             let Some(file) = directory::open_unless_empty(&path)? else {
                 continue;
             };
 
-            let total = match header::kind_of(&file, &path)? {
-                FileKind::Unfinished => continue,
-                FileKind::Plain => &mut usage.plain_bytes,
-                FileKind::Encrypted(header) if Some(header.key_id) == current_key_id => {
+            let total = match header::kind_of(&file, &path) {
+                Ok(FileKind::Unfinished) => continue,
+                Ok(FileKind::Plain) => &mut usage.plain_bytes,
+                Ok(FileKind::Encrypted(header)) if Some(header.key_id) == current_key_id => {
                     &mut usage.current_key_bytes
                 }
-                FileKind::Encrypted(_) => &mut usage.old_key_bytes,
+                Ok(FileKind::Encrypted(_)) | Err(Error::Corrupt { .. }) => &mut usage.old_key_bytes,
+                Err(error) => return Err(error),
             };
             *total += file.metadata().map_err(Error::at(&path))?.len();
         }
         Ok(usage)
     }
 
-    fn content_of(&self, header: Header, path: &Path) -> Result<Content> {
-        let keys = self.keys.as_ref();
+    fn read_header(&self, file: &fs::File, path: &Path) -> Result<Content> {
+        let header = match header::kind_of(file, path)? {
+            FileKind::Plain => return Ok(Content::Plain),
+            FileKind::Unfinished => return Ok(Content::Absent),
+            FileKind::Encrypted(header) => header,
+        };
 
+        let keys = self.keys.as_ref();
         match keys.and_then(|keys| keys.lock().keystream(header)) {
-            Some(keystream) => Ok(Content::Encrypted(keystream)),
+            Some(keystream) => Ok(Content::Encrypted(Arc::new(keystream))),
             None => Err(startup::lost_data_key(&self.layout, path)),
         }
+    }
+}
+
+impl Encryptor for Encryption {
+    fn new_header(&self) -> io::Result<Option<NewHeader>> {
+        Ok(self.header_of_new_file()?)
+    }
+
+    fn content_of(&self, file: &fs::File, path: &Path) -> io::Result<Content> {
+        Ok(self.read_header(file, path)?)
+    }
+
+    fn continue_file(&self, path: &Path, size: u64) -> io::Result<File> {
+        Ok(Encryption::continue_file(self, path, size)?)
     }
 }
 

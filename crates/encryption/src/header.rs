@@ -14,10 +14,9 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::error::{Error, Result};
+use data_files::internal::HEADER_BYTES;
 
-/// The bytes that precede the content of an encrypted file.
-pub const HEADER_BYTES: u64 = 4096;
+use crate::error::{Error, Result};
 
 const MAGIC: &[u8; 16] = b"\x89tikv-encrypted\n";
 const VERSION: u32 = 1;

@@ -105,6 +105,10 @@ impl KeyRing {
         Ok(())
     }
 
+    pub(crate) fn is_wrapped_by(&self, master_key: &MasterKey) -> bool {
+        self.master_key == *master_key
+    }
+
     /// Gives new files a new key.
     pub(crate) fn rotate(&mut self) -> Result<()> {
         self.add_key(self.method, self.master_key.clone())

@@ -3,6 +3,8 @@
 //! The counter of a byte is the IV plus the number of its block. So the result does not depend on
 //! how the bytes are divided among reads and writes, and a short write leaves no state behind.
 
+use std::io;
+
 use openssl::cipher::{Cipher, CipherRef};
 use openssl::cipher_ctx::CipherCtx;
 use openssl::error::ErrorStack;
@@ -49,6 +51,12 @@ impl Keystream {
             context.cipher_update_inplace(chunk, chunk.len())?;
         }
         Ok(())
+    }
+}
+
+impl data_files::internal::Keystream for Keystream {
+    fn apply(&self, offset: u64, data: &mut [u8]) -> io::Result<()> {
+        Ok(Keystream::apply(self, offset, data)?)
     }
 }
 

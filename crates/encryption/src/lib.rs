@@ -4,7 +4,6 @@
 mod config;
 mod directory;
 mod error;
-mod file;
 mod handle;
 mod header;
 mod key_file;
@@ -13,13 +12,12 @@ mod keystream;
 mod master_key;
 mod startup;
 
+pub use crate::config::{Config, MasterKeyConfig, Method};
+
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::config::{Config, MasterKeyConfig, Method};
     pub use crate::error::{Error, Result};
-    pub use crate::file::File;
-    pub use crate::handle::{Encryption, Usage};
-    pub use crate::header::HEADER_BYTES;
+    pub use crate::handle::{Encryption, MasterKeyChange, Usage};
     pub use crate::startup::Layout;
 }

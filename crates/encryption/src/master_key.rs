@@ -23,7 +23,7 @@ pub(crate) struct MasterKey(pub(crate) [u8; KEY_BYTES]);
 /// Returns the key that `config` names, or `None` if it names none.
 pub(crate) fn load(config: &MasterKeyConfig) -> Result<Option<MasterKey>> {
     let (origin, key) = match config {
-        MasterKeyConfig::Plaintext {} => return Ok(None),
+        MasterKeyConfig::Plaintext => return Ok(None),
         MasterKeyConfig::File { path } => {
             let key = File::open(path).and_then(parse);
             (format!("the file {}", path.display()), key)

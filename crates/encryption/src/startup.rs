@@ -15,6 +15,8 @@ use crate::key_file::WrappedKeys;
 use crate::key_ring::KeyRing;
 use crate::{directory, master_key};
 
+const KEY_FILE: &str = "DATA-KEYS";
+
 /// Where the keys and the files of a store are.
 #[derive(Clone, Debug)]
 pub struct Layout {
@@ -22,6 +24,16 @@ pub struct Layout {
     pub key_file: PathBuf,
     /// The directories with files that may be encrypted.
     pub directories: Vec<PathBuf>,
+}
+
+impl Layout {
+    /// Returns the layout of a data directory whose engines use `subdirectories`.
+    pub fn below(root: &Path, subdirectories: &[&str]) -> Layout {
+        Layout {
+            key_file: root.join(KEY_FILE),
+            directories: subdirectories.iter().map(|name| root.join(name)).collect(),
+        }
+    }
 }
 
 /// Returns `None` if no file is encrypted, and `config` encrypts none.

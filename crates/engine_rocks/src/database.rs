@@ -22,6 +22,7 @@ use crate::corruption::CorruptFiles;
 use crate::directory::{self, FENCE};
 use crate::disk_full;
 use crate::disk_usage::DiskUsage;
+use crate::encrypted::DatabaseFiles;
 use crate::error::{from_open, from_rocks, is_failed_wal_append};
 use crate::external;
 use crate::ffi::{self, Flush};
@@ -62,6 +63,7 @@ pub(crate) struct Database {
     db: Arc<OpenDb>,
     cf_ids: CfIds,
     path: PathBuf,
+    pub(crate) files: DatabaseFiles,
     cache: BlockCache,
     /// Holds the statistics that the database counts in.
     options: Options,
@@ -129,8 +131,19 @@ impl Database {
         if !problems.is_empty() {
             return Err(Error::InvalidArgument(problems.join("; ")));
         }
-        let is_fenced = directory::check(path)?;
-        wal_recovery::prepare(path, live_log::check(path)?)?;
+
+        let files = DatabaseFiles::at(path);
+        wal_recovery::prepare_manifest(path, &files)?;
+        let is_fenced = directory::check(path, &files)?;
+
+        let synced = live_log::read(path);
+        wal_recovery::prepare(path, &files, synced)?;
+        if let Some(synced) = synced {
+            live_log::check(path, &files, synced)?;
+        }
+        wal_recovery::create_first_wal(path)?;
+        files.remove_plain_info_logs(path);
+
         let cache_capacity = config.block_cache_size.0;
         let cache = Cache::new_lru_cache(usize::try_from(cache_capacity).unwrap_or(usize::MAX));
         let mut options = db_options(config)?;
@@ -146,6 +159,8 @@ impl Database {
             options = for_wal_bypass(options, config)?;
             ffi::listen_to_flushes(&mut options, wal_bypass.last_flushed_sequence.clone());
         }
+
+        files.apply_to(&mut options);
 
         let filters = Cf::ALL.map(|_| Slot::default());
         let cfs = || {
@@ -164,7 +179,7 @@ impl Database {
             cfs.into_iter().chain(fence).collect::<Result<Vec<_>>>()
         };
         let db = match Db::open_cf_descriptors(&options, path, cfs()?) {
-            Err(error) if wal_recovery::is_interrupted_resume(path, &error) => {
+            Err(error) if wal_recovery::is_interrupted_resume(path, &files, &error) => {
                 options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
                 Db::open_cf_descriptors(&options, path, cfs()?)
             }
@@ -181,6 +196,7 @@ impl Database {
             db,
             cf_ids,
             path: path.to_owned(),
+            files,
             cache: BlockCache {
                 cache,
                 capacity: Arc::new(AtomicU64::new(cache_capacity)),
@@ -275,6 +291,7 @@ impl Database {
         table.set_format_version(external::FORMAT);
         options.set_block_based_table_factory(&table);
         options.set_bytes_per_sync(BYTES_PER_SYNC);
+        self.files.apply_to(&mut options);
         Ok(options)
     }
 

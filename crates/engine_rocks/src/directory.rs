@@ -10,11 +10,12 @@ use std::path::Path;
 use engine_traits::{Cf, Error, Result};
 use rocksdb::{DBWithThreadMode, IteratorMode, Options, SingleThreaded};
 
+use crate::encrypted::DatabaseFiles;
 use crate::error::from_open;
 use crate::live_log;
 
 /// RocksDB's name of the file that names the valid manifest; it is written last at creation.
-const CURRENT: &str = "CURRENT";
+pub(crate) const CURRENT: &str = "CURRENT";
 
 /// The name of an empty marker column family. Older versions reject a directory that has it, and
 /// print the name as the reason.
@@ -22,7 +23,7 @@ pub(crate) const FENCE: &str = "Raft logs belong to it, which only a later versi
 
 /// Fails unless the directory is absent, empty, partly created by this engine, or a database of
 /// this engine. Returns whether it has the fence.
-pub(crate) fn check(path: &Path) -> Result<bool> {
+pub(crate) fn check(path: &Path, files: &DatabaseFiles) -> Result<bool> {
     let foreign = |detail: String| Error::ForeignDirectory {
         path: path.to_owned(),
         detail,
@@ -54,7 +55,7 @@ pub(crate) fn check(path: &Path) -> Result<bool> {
             None => Ok(false),
         };
     }
-    check_column_families(path)
+    check_column_families(path, files)
 }
 
 /// Returns whether RocksDB has created a database in `path`.
@@ -62,12 +63,12 @@ pub(crate) fn has_database(path: &Path) -> bool {
     path.join(CURRENT).exists()
 }
 
-fn check_column_families(path: &Path) -> Result<bool> {
+fn check_column_families(path: &Path, files: &DatabaseFiles) -> Result<bool> {
     let foreign = |detail: String| Error::ForeignDirectory {
         path: path.to_owned(),
         detail,
     };
-    let options = Options::default();
+    let options = read_only_options(files);
     let found = DBWithThreadMode::<SingleThreaded>::list_cf(&options, path)
         .map_err(|error| from_open(path, &error))?;
     let unknown: Vec<&str> = found
@@ -91,7 +92,7 @@ fn check_column_families(path: &Path) -> Result<bool> {
         return Ok(is_fenced);
     }
     // Column families are created one after another, and data comes only after all of them.
-    if has_data(path, &found)? {
+    if has_data(path, files, &found)? {
         return Err(foreign(format!(
             "a database with data and without the column families {}",
             missing.join(", ")
@@ -100,8 +101,8 @@ fn check_column_families(path: &Path) -> Result<bool> {
     Ok(is_fenced)
 }
 
-fn has_data(path: &Path, cfs: &[String]) -> Result<bool> {
-    let options = read_only_options();
+fn has_data(path: &Path, files: &DatabaseFiles, cfs: &[String]) -> Result<bool> {
+    let options = read_only_options(files);
     let db = DBWithThreadMode::<SingleThreaded>::open_cf_for_read_only(&options, path, cfs, false)
         .map_err(|error| from_open(path, &error))?;
     for name in cfs {
@@ -115,11 +116,12 @@ fn has_data(path: &Path, cfs: &[String]) -> Result<bool> {
 }
 
 /// Returns options that open a directory without changing it.
-pub(crate) fn read_only_options() -> Options {
+pub(crate) fn read_only_options(files: &DatabaseFiles) -> Options {
     let mut options = Options::default();
     // Without this, RocksDB tries to drop the WAL records from the manifest, which crashes in
     // read-only mode.
     options.set_track_and_verify_wals_in_manifest(true);
+    files.apply_to(&mut options);
     options
 }
 

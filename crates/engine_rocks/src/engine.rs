@@ -353,7 +353,7 @@ impl KvEngine for RocksEngine {
     }
 
     fn read_file(&self, path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
-        external::read(path, start, visit)
+        external::read(&self.database, path, start, visit)
     }
 
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
@@ -361,7 +361,7 @@ impl KvEngine for RocksEngine {
     }
 
     fn files_lie_within(&self, files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool> {
-        external::lie_within(files, start, end)
+        external::lie_within(&self.database, files, start, end)
     }
 
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {

@@ -81,8 +81,13 @@ pub(crate) fn create(
     Ok(Box::new(writer))
 }
 
-pub(crate) fn read(path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()> {
-    in_scratch_database(&[path.to_owned()], Verify::OnRead, |db| {
+pub(crate) fn read(
+    database: &Database,
+    path: &Path,
+    start: &[u8],
+    visit: &mut EntryVisitor<'_>,
+) -> Result<()> {
+    in_scratch_database(database, &[path.to_owned()], Verify::OnRead, |db| {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let mut entries = db.raw_iterator_opt(options);
@@ -94,11 +99,16 @@ pub(crate) fn read(path: &Path, start: &[u8], visit: &mut EntryVisitor<'_>) -> R
     })
 }
 
-pub(crate) fn lie_within(files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool> {
+pub(crate) fn lie_within(
+    database: &Database,
+    files: &[PathBuf],
+    start: &[u8],
+    end: &[u8],
+) -> Result<bool> {
     if files.is_empty() {
         return Ok(true);
     }
-    let taken = in_scratch_database(files, Verify::BeforeIngest, Db::live_files)?;
+    let taken = in_scratch_database(database, files, Verify::BeforeIngest, Db::live_files)?;
     Ok(taken.iter().all(|file| {
         let (first, last) = (file.start_key.as_deref(), file.end_key.as_deref());
         first.is_some_and(|first| start <= first) && last.is_some_and(|last| last < end)
@@ -108,6 +118,7 @@ pub(crate) fn lie_within(files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<
 /// The C API of RocksDB cannot read a single SST, so an empty temporary database ingests hard links
 /// to the files.
 fn in_scratch_database<T>(
+    database: &Database,
     files: &[PathBuf],
     verify: Verify,
     read: impl FnOnce(&Db) -> std::result::Result<T, rocksdb::Error>,
@@ -118,6 +129,7 @@ fn in_scratch_database<T>(
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_disable_auto_compactions(true);
+    database.files.apply_to(&mut options);
     let result = Db::open_cf(&options, &dir, [DEFAULT_COLUMN_FAMILY_NAME])
         .map_err(|error| from_rocks(&error))
         .and_then(|db| {

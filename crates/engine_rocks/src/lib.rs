@@ -9,6 +9,7 @@ mod database;
 mod directory;
 mod disk_full;
 mod disk_usage;
+mod encrypted;
 mod engine;
 mod error;
 mod estimate;

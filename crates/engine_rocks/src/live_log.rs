@@ -30,6 +30,7 @@ use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 
 use crate::database::Db;
 use crate::directory;
+use crate::encrypted::DatabaseFiles;
 use crate::error::from_open;
 
 /// The name of the marker file, in the directory of the WAL files.
@@ -42,7 +43,8 @@ const MARKER_BYTES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Synced {
     pub(crate) number: u64,
-    /// `None` in a marker of an earlier version. The whole file then counts as synced.
+    /// With the header of an encrypted file. `None` in a marker of an earlier version: the whole
+    /// file then counts as synced.
     pub(crate) bytes: Option<u64>,
 }
 
@@ -143,16 +145,21 @@ impl LiveLog {
     }
 }
 
-/// Reads the marker. Fails if the WAL file that it names is missing and its data is not in SSTs.
-pub(crate) fn check(directory: &Path) -> Result<Option<Synced>> {
+/// Reads the marker.
+pub(crate) fn read(directory: &Path) -> Option<Synced> {
     let marker = fs::read_to_string(directory.join(MARKER)).unwrap_or_default();
-    let Some(synced) = Synced::parse(&marker) else {
-        return Ok(None);
-    };
+
+    Synced::parse(&marker)
+}
+
+/// Fails if the WAL file that the marker names is missing and its data is not in SSTs. RocksDB may
+/// read the other WAL files for that, so they must have been prepared.
+pub(crate) fn check(directory: &Path, files: &DatabaseFiles, synced: Synced) -> Result<()> {
     let name = name_of(synced.number);
-    if directory.join(&name).exists() || is_flushed(directory, synced.number)? {
-        return Ok(Some(synced));
+    if directory.join(&name).exists() || is_flushed(directory, files, synced.number)? {
+        return Ok(());
     }
+
     Err(Error::Corruption(format!(
         "{}: the WAL file {name} is missing, and with it the last acknowledged writes. Restore it \
          from the source of this directory, or remove the file {MARKER} to continue without them",
@@ -162,8 +169,8 @@ pub(crate) fn check(directory: &Path) -> Result<Option<Synced>> {
 
 /// Returns whether the manifest shows that WAL file `number` is obsolete. Called only if the file
 /// is missing, because this reads the other WAL files.
-fn is_flushed(path: &Path, number: u64) -> Result<bool> {
-    let options = directory::read_only_options();
+fn is_flushed(path: &Path, files: &DatabaseFiles, number: u64) -> Result<bool> {
+    let options = directory::read_only_options(files);
     let cfs = Cf::ALL.map(Cf::name);
     let db = Db::open_cf_for_read_only(&options, path, cfs, false)
         .map_err(|error| from_open(path, &error))?;
@@ -244,7 +251,7 @@ mod tests {
             fs::write(directory.path().join(name_of(4)), vec![1; bytes]).unwrap();
             Ok(())
         };
-        let recorded = || check(directory.path()).unwrap().unwrap().bytes;
+        let recorded = || read(directory.path()).unwrap().bytes;
         log.synced(|| grow(10), || 1).unwrap();
         assert_eq!(recorded(), Some(10));
         log.synced(|| log.unsynced(|| grow(20)), || 1).unwrap();

@@ -58,7 +58,8 @@ impl Sst {
             return Some(properties);
         }
 
-        let properties = SstProperties::read(&database.path().join(&self.name))?;
+        let path = database.path().join(&self.name);
+        let properties = SstProperties::read(&database.files.access.open(&path).ok()?)?;
         Some(self.properties.get_or_init(|| properties))
     }
 

@@ -5,10 +5,10 @@
 //! opened the file, and nothing that is read here reaches a client.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 use std::sync::Arc;
+
+use data_files::internal::File;
 
 use crate::blobs::{self, BlobReferences};
 
@@ -44,12 +44,11 @@ pub(crate) struct SstProperties {
 }
 
 impl SstProperties {
-    /// Returns `None` if the file is gone or malformed.
-    pub(crate) fn read(path: &Path) -> Option<Self> {
-        let file = File::open(path).ok()?;
-        let metaindex = metaindex_handle(&file)?.read_entries(&file)?;
+    /// Returns `None` if the file is malformed.
+    pub(crate) fn read(file: &File) -> Option<Self> {
+        let metaindex = metaindex_handle(file)?.read_entries(file)?;
         let handle = BlockHandle::decode(metaindex.get(b"rocksdb.properties".as_slice())?)?;
-        let properties = handle.read_entries(&file)?;
+        let properties = handle.read_entries(file)?;
 
         let number = |name: &str| take_varint(&mut properties.get(name.as_bytes())?.as_slice());
         let entries = number("rocksdb.num.entries")?;
@@ -73,7 +72,7 @@ impl SstProperties {
 }
 
 fn metaindex_handle(file: &File) -> Option<BlockHandle> {
-    let footer_at = file.metadata().ok()?.len().checked_sub(FOOTER_BYTES)?;
+    let footer_at = file.size().ok()?.checked_sub(FOOTER_BYTES)?;
     let mut footer = [0; FOOTER_BYTES as usize];
     file.read_exact_at(&mut footer, footer_at).ok()?;
     let word_at = |offset: usize| Some(u32::from_le_bytes(*footer[offset..].first_chunk()?));

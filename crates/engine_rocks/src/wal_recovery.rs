@@ -9,6 +9,9 @@
 //!    also stops after an older file that has lost whole records at its end.
 //! 3. RocksDB takes a record header of zeros for preallocated space, and skips to the next block.
 //!    The engine never preallocates, so this module turns such a header into a wrong checksum.
+//!    It does so for every type that the engine does not write: in an encrypted file a lost page
+//!    reads as noise, and RocksDB loops forever at the type of a recycled record. It also does so
+//!    in the blocks after a defect, which RocksDB reads before it stops.
 //! 4. `PointInTime` would also drop synced writes silently, and delete the evidence. So this module
 //!    reads the files first, and fails if a record is corrupt where [`live_log`] says that it was
 //!    synced. It changes nothing in that case.
@@ -19,23 +22,32 @@
 //!    memtable, no write follows it, and the manifest has the synced length of the file.
 //!    [`is_interrupted_resume`] detects this, and the engine then recovers without stopping there.
 //!
+//! The manifest has the same format, and RocksDB tolerates zeros at its end. In an encrypted
+//! manifest, [`prepare_manifest`] makes a lost record header read as zeros again.
+//!
 //! A WAL file is a sequence of 32 KiB blocks. A record never crosses a block; its header has a
 //! masked CRC32C of type and payload (4 bytes), the payload length (2) and the type (1).
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::fs;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use data_files::internal::{Content, File};
 use engine_traits::{Error, Result};
 
-use crate::directory;
+use crate::directory::{self, CURRENT};
+use crate::encrypted::DatabaseFiles;
 use crate::live_log::{self, MARKER, Synced};
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 /// The offset of the type in a header. The checksum covers the record from here on.
 const TYPE_OFFSET: usize = 6;
+/// A full record, its first, middle and last fragment, and the record about the previous WAL file.
+const WRITTEN_TYPES: [u8; 5] = [1, 2, 3, 4, 130];
+/// RocksDB knows no such type, and finds the length or the checksum of its record wrong.
+const POISON_TYPE: u8 = u8::MAX;
 /// The length of a WAL file without writes: a record with the number, the length and the last
 /// sequence number of its predecessor.
 const NO_WRITES_BYTES: u64 = HEADER_BYTES as u64 + 3 * 8;
@@ -51,30 +63,45 @@ enum Defect {
     Corrupt,
 }
 
+fn io_error(path: &Path, error: &io::Error) -> Error {
+    match error.kind() {
+        // The header of an encrypted file. The error names the file.
+        io::ErrorKind::InvalidData => Error::Corruption(error.to_string()),
+        _ => Error::Io(format!("{}: {error}", path.display())),
+    }
+}
+
 /// Checks the WAL files of `directory` before RocksDB opens it.
-pub(crate) fn prepare(directory: &Path, synced: Option<Synced>) -> Result<()> {
+pub(crate) fn prepare(
+    directory: &Path,
+    files: &DatabaseFiles,
+    synced: Option<Synced>,
+) -> Result<()> {
     if !directory::has_database(directory) {
         return Ok(());
     }
-    let failed = |error: io::Error| Error::Io(format!("{}: {error}", directory.display()));
-    let numbers = live_log::wal_numbers(directory).map_err(failed)?;
-    if numbers.is_empty() {
-        // With `track_and_verify_wals` RocksDB demands a WAL file, but its own creation of a
-        // database may have been interrupted before the first one.
-        File::create(directory.join(live_log::name_of(1))).map_err(failed)?;
-    }
-    for number in numbers {
+    let failed = |error: io::Error| io_error(directory, &error);
+
+    for number in live_log::wal_numbers(directory).map_err(failed)? {
         let path = directory.join(live_log::name_of(number));
-        let file = match File::open(&path) {
+        let mut file = match files.access.open(&path) {
             // Another process has the database open, which RocksDB will report.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             file => file.map_err(failed)?,
         };
-        let Some((offset, defect)) = first_defect(&file).map_err(failed)? else {
+        let Some((offset, mut defect)) = first_defect(&mut file, 0).map_err(failed)? else {
             continue;
         };
-        let length = file.metadata().map_err(failed)?.len();
-        if synced.is_some_and(|synced| was_synced(synced, (number, offset), defect, length)) {
+
+        // Noise may have a length that exceeds the file, and so pass for an interrupted write.
+        if has_foreign_type(&file, offset).map_err(failed)? {
+            defect = Defect::Corrupt;
+        }
+
+        // The marker counts the bytes on disk.
+        let position = (number, file.content().header_bytes() + offset);
+        let length = file.on_disk().metadata().map_err(failed)?.len();
+        if synced.is_some_and(|synced| was_synced(synced, position, defect, length)) {
             return Err(Error::Corruption(format!(
                 "{}: the WAL is corrupt at byte {offset}, where it had been synced. Restore the \
                  file or replace this server. To continue without the writes from there on, \
@@ -82,31 +109,117 @@ pub(crate) fn prepare(directory: &Path, synced: Option<Synced>) -> Result<()> {
                 path.display()
             )));
         }
-        if defect == Defect::Zeros {
-            let file = File::options().write(true).open(&path).map_err(failed)?;
-            let poisoned = file.write_all_at(&[u8::MAX], offset + TYPE_OFFSET as u64);
-            poisoned.map_err(failed)?;
-        }
+
+        poison_foreign_types(files, &path, offset).map_err(failed)?;
     }
     Ok(())
 }
 
-/// Returns whether opening `directory` has failed with `error` only because the last write of the
-/// WAL is incomplete, and some column families were flushed after it.
-pub(crate) fn is_interrupted_resume(directory: &Path, error: &rocksdb::Error) -> bool {
-    // Only the message shows this. After an I/O error, the caller reports RocksDB's error.
-    let message = "SST file contains data beyond the point of corruption";
-    error.as_ref().contains(message) && has_no_write_after_a_defect(directory).unwrap_or(false)
+/// With `track_and_verify_wals` RocksDB demands a WAL file, but its own creation of a database may
+/// have been interrupted before the first one.
+pub(crate) fn create_first_wal(directory: &Path) -> Result<()> {
+    let failed = |error: io::Error| io_error(directory, &error);
+
+    if directory::has_database(directory)
+        && live_log::wal_numbers(directory).map_err(failed)?.is_empty()
+    {
+        fs::File::create(directory.join(live_log::name_of(1))).map_err(failed)?;
+    }
+    Ok(())
 }
 
-fn has_no_write_after_a_defect(directory: &Path) -> io::Result<bool> {
+/// Repairs the traces of a power loss in an encrypted manifest, before RocksDB reads it.
+pub(crate) fn prepare_manifest(directory: &Path, files: &DatabaseFiles) -> Result<()> {
+    if files.access.encryptor().is_none() {
+        return Ok(());
+    }
+
+    // RocksDB reports what is wrong with this file, or with the name in it.
+    let Ok(name) = files.access.read(&directory.join(CURRENT)) else {
+        return Ok(());
+    };
+    let path = directory.join(String::from_utf8_lossy(&name).trim_end());
+    if !path.is_file() {
+        return Ok(());
+    }
+
+    restore_zero_headers(files, &path).map_err(|error| io_error(&path, &error))
+}
+
+fn restore_zero_headers(files: &DatabaseFiles, path: &Path) -> io::Result<()> {
+    let mut file = files.access.open_for_repair(path)?;
+    if !matches!(file.content(), Content::Encrypted(_)) {
+        return Ok(());
+    }
+
+    let mut block_start = 0;
+    while let Some((offset, defect)) = first_defect(&mut file, block_start)? {
+        let header = offset..offset + HEADER_BYTES as u64;
+        if header.end > file.size()? {
+            break;
+        }
+
+        if file.is_blank(header)? {
+            file.write_all_at(&[0; HEADER_BYTES], offset)?;
+        } else if defect != Defect::Zeros {
+            return poison_foreign_types(files, path, offset);
+        }
+        block_start = next_block(offset);
+    }
+    Ok(())
+}
+
+/// Returns whether the record at `offset` has a type that the engine does not write.
+fn has_foreign_type(file: &File, offset: u64) -> io::Result<bool> {
+    let mut kind = [0];
+    let count = file.read_at(&mut kind, offset + TYPE_OFFSET as u64)?;
+
+    Ok(count == 1 && !WRITTEN_TYPES.contains(&kind[0]))
+}
+
+/// Poisons the defect at `first_offset`, and the first one of each later block, unless the engine
+/// writes its type.
+fn poison_foreign_types(files: &DatabaseFiles, path: &Path, first_offset: u64) -> io::Result<()> {
+    let mut file = files.access.open_for_repair(path)?;
+    let mut defect_offset = Some(first_offset);
+
+    while let Some(offset) = defect_offset {
+        if has_foreign_type(&file, offset)? {
+            file.write_all_at(&[POISON_TYPE], offset + TYPE_OFFSET as u64)?;
+        }
+        defect_offset = first_defect(&mut file, next_block(offset))?.map(|(offset, _)| offset);
+    }
+    Ok(())
+}
+
+/// Returns where RocksDB goes on after a defect at `offset`.
+fn next_block(offset: u64) -> u64 {
+    (offset + 1).next_multiple_of(BLOCK_BYTES as u64)
+}
+
+/// Returns whether opening `directory` has failed with `error` only because the last write of the
+/// WAL is incomplete, and some column families were flushed after it.
+pub(crate) fn is_interrupted_resume(
+    directory: &Path,
+    files: &DatabaseFiles,
+    error: &rocksdb::Error,
+) -> bool {
+    // Only the message shows this. After an I/O error, the caller reports RocksDB's error.
+    let message = "SST file contains data beyond the point of corruption";
+    error.as_ref().contains(message)
+        && has_no_write_after_a_defect(directory, files).unwrap_or(false)
+}
+
+fn has_no_write_after_a_defect(directory: &Path, files: &DatabaseFiles) -> io::Result<bool> {
     let mut is_complete = true;
     for number in live_log::wal_numbers(directory)? {
-        let file = File::open(directory.join(live_log::name_of(number)))?;
-        if file.metadata()?.len() <= NO_WRITES_BYTES {
+        let mut file = files
+            .access
+            .open(&directory.join(live_log::name_of(number)))?;
+        if file.size()? <= NO_WRITES_BYTES {
             continue;
         }
-        match first_defect(&file)? {
+        match first_defect(&mut file, 0)? {
             None if is_complete => {}
             Some((_, Defect::Incomplete)) if is_complete => is_complete = false,
             _ => return Ok(false),
@@ -129,13 +242,17 @@ fn was_synced(synced: Synced, (number, offset): (u64, u64), defect: Defect, leng
     }
 }
 
-/// Returns the offset and the defect of the first record that cannot be read.
-fn first_defect(file: &File) -> io::Result<Option<(u64, Defect)>> {
+/// Returns the offset and the defect of the first record that cannot be read, from the block at
+/// `start` on.
+fn first_defect(file: &mut File, mut start: u64) -> io::Result<Option<(u64, Defect)>> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
-    let mut start = 0;
+    file.seek(SeekFrom::Start(start))?;
+
     loop {
         block.clear();
-        file.take(BLOCK_BYTES as u64).read_to_end(&mut block)?;
+        file.by_ref()
+            .take(BLOCK_BYTES as u64)
+            .read_to_end(&mut block)?;
         let mut offset = 0;
         // A rest that is too short for a header is padding.
         while offset < block.len() && offset + HEADER_BYTES <= BLOCK_BYTES {

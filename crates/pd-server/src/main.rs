@@ -2,10 +2,10 @@
 //! and `pd_group` crates.
 #![doc = include_str!("../README.md")]
 
+mod data_dir;
 mod membership;
 mod settings;
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -20,6 +20,7 @@ use security::Security;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::data_dir::DataDir;
 use crate::settings::{Flags, Settings};
 
 #[global_allocator]
@@ -108,21 +109,16 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         },
     );
 
-    let path = settings.data_dir.join("meta");
-    // The metadata contains user keys, so only this user may read it.
-    std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&settings.data_dir)
+    let _data_dir = DataDir::open(&settings.data_dir, &settings.encryption)
         .with_context(|| format!("data directory {}", settings.data_dir.display()))?;
-    let engine = RocksEngine::open(&path, &engine_config())?;
+    let engine = RocksEngine::open(settings.data_dir.join(data_dir::META), &engine_config())?;
     let runtime = Runtime::system("pd", 1).context("cannot start threads")?;
     let options = pd_group::Options {
         config: pd_config,
         listen_peer_urls: settings.members.listen,
         join: settings.members.join,
         engine: engine.clone(),
-        folder: settings.data_dir.join("member"),
+        folder: settings.data_dir.join(data_dir::MEMBER),
         members_max: settings.members.max,
         replaces_lost: false,
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::{ArgAction, Parser};
-use online_config::ReadableDuration;
+use online_config::{ConfigProblem, ReadableDuration};
 use security::Security;
 use serde::Deserialize;
 
@@ -34,6 +34,10 @@ const KEYS: &[&str] = &[
     "security.cert-allowed-cn",
     "security.cert-allowed-san",
     "security.redact-info-log",
+    "security.encryption.data-encryption-method",
+    "security.encryption.data-key-rotation-period",
+    "security.encryption.master-key",
+    "security.encryption.previous-master-key",
     "replication-mode.replication-mode",
 ];
 
@@ -154,6 +158,7 @@ struct SecuritySection {
     cert_allowed_cn: BTreeSet<String>,
     cert_allowed_san: BTreeSet<String>,
     redact_info_log: logger::RedactMode,
+    encryption: encryption::Config,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -184,6 +189,7 @@ pub(crate) struct Settings {
     pub(crate) members: Members,
     /// The first settings of a new cluster.
     pub(crate) first: pd::FileSettings,
+    pub(crate) encryption: encryption::Config,
     log_rotation: logger::Rotation,
     gc_life_time: ReadableDuration,
     gc_run_interval: ReadableDuration,
@@ -214,6 +220,16 @@ impl Settings {
         let name = flags.name.or(file.name).unwrap_or_else(|| "pd".to_owned());
         let default_dir = || PathBuf::from(format!("default.{name}"));
         let redact = file.security.redact_info_log;
+        let encryption = file.security.encryption.clone();
+        if let Some(problem) = encryption.validate().first() {
+            let ConfigProblem {
+                key,
+                value,
+                allowed,
+            } = problem;
+            bail!("configuration file: security.encryption.{key} = {value}: {allowed}");
+        }
+
         let security = certificates([flags.cacert, flags.cert, flags.key], file.security)?;
         let scheme = if security.is_enabled() {
             "https"
@@ -240,6 +256,7 @@ impl Settings {
         let log_file = &file.log.file;
         let settings = Settings {
             first,
+            encryption,
             log_rotation: logger::Rotation {
                 max_bytes: match log_file.max_size {
                     0 => logger::Rotation::default().max_bytes,
@@ -364,9 +381,42 @@ fn parse(text: &str) -> anyhow::Result<(File, Vec<String>)> {
     let members = membership::KEYS.into_iter();
     let members = members.filter_map(|key| Some((key.to_owned(), table.remove(key)?)));
     let members = toml::Table::from_iter(members).try_into()?;
-    let mut warnings = Vec::new();
-    let file = serde_ignored::deserialize(table, |key| warnings.push(unknown(&key.to_string())))?;
+
+    let mut ignored = Vec::new();
+    let file = serde_ignored::deserialize(table.clone(), |key| ignored.push(key.to_string()))?;
+
+    for key in &ignored {
+        reject_near_misses(key, value_at(&table, key))?;
+    }
+    let warnings = ignored.iter().map(|key| unknown(key)).collect();
     Ok((File { members, ..file }, warnings))
+}
+
+fn value_at<'a>(table: &'a toml::Table, key: &str) -> Option<&'a toml::Value> {
+    match key.split_once('.') {
+        None => table.get(key),
+        Some((section, rest)) => value_at(table.get(section)?.as_table()?, rest),
+    }
+}
+
+/// Fails if an ignored key, or a key in that section, stands for a security key.
+fn reject_near_misses(key: &str, value: Option<&toml::Value>) -> anyhow::Result<()> {
+    if let Some(section) = value.and_then(toml::Value::as_table) {
+        for (name, value) in section {
+            reject_near_misses(&format!("{key}.{name}"), Some(value))?;
+        }
+        return Ok(());
+    }
+
+    let is_guard = |known: &&str| known.starts_with("security.");
+    let guards = Vec::from_iter(KEYS.iter().copied().filter(is_guard));
+
+    // Ignoring TiKV's name for the CA would leave the ports plain.
+    let key_of_pd = key.replace("security.ca-path", "security.cacert-path");
+    match security::internal::near_miss(&key_of_pd, &guards) {
+        Some(meant) => bail!("no such key {key:?}, did you mean {meant:?}?"),
+        None => Ok(()),
+    }
 }
 
 fn unknown(key: &str) -> String {
@@ -444,6 +494,31 @@ mod tests {
         assert!(settings(&all).unwrap().0.security.is_enabled());
         let half = settings(&["--cacert", "a"]).unwrap_err().to_string();
         assert!(half.contains("security.cert-path"), "{half}");
+    }
+
+    #[test]
+    fn near_miss_of_a_security_key_is_an_error() {
+        for (text, meant) in [
+            ("[securty]\ncacert-path = 'a'", "security.cacert-path"),
+            ("[security]\nca-path = 'a'", "security.cacert-path"),
+            (
+                "[security]\ncert-allowed-cns = ['a']",
+                "security.cert-allowed-cn",
+            ),
+            (
+                "[encryption]\ndata-encryption-method = 'aes128-ctr'",
+                "security.encryption.data-encryption-method",
+            ),
+        ] {
+            let error = parse(text).unwrap_err().to_string();
+            assert!(
+                error.ends_with(&format!("did you mean {meant:?}?")),
+                "{error}"
+            );
+        }
+
+        let (_, warnings) = parse("[dashboard]\ntidb-cacert-path = 'a'").unwrap();
+        assert_eq!(warnings.len(), 1);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Connects the regions of a store to `raft_transport`, which carries their messages and snapshots.
 
-use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 
+use data_files::internal::{DataFiles, File};
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::{InboxFull, RaftClient, RaftInbox, RaftReports, SnapshotEnd, SnapshotInbox};
 use raftstore::SnapshotFiles;
@@ -77,7 +77,8 @@ impl Joined {
         while let Some(path) = self.files.paths().get(self.opened) {
             self.opened += 1;
             if let Some(path) = path {
-                return Ok(Some(self.open.insert(File::open(path)?)));
+                let file = DataFiles::at(path).open(path)?;
+                return Ok(Some(self.open.insert(file)));
             }
         }
         Ok(None)
@@ -109,7 +110,7 @@ impl Seek for Joined {
         self.opened = 0;
         let mut left = position;
         while let Some(file) = self.open_next()? {
-            let length = file.metadata()?.len();
+            let length = file.size()?;
             if left < length {
                 file.seek(SeekFrom::Start(left))?;
                 break;

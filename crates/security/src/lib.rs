@@ -12,6 +12,7 @@ mod http;
 mod http_client;
 mod material;
 mod names;
+mod near_miss;
 mod resolver;
 mod version_1;
 
@@ -23,3 +24,9 @@ pub use http::{Accepted, ClientCertificate, HttpAcceptor, HttpVersions, Peer};
 pub use names::{AllowList, PeerNames};
 pub use online_config::ConfigProblem;
 pub use resolver::use_system_resolver;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::near_miss::near_miss;
+}

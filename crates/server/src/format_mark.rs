@@ -26,9 +26,12 @@ const NAME: &str = "FORMAT";
 const FIRST: u64 = 1;
 /// The format of a directory with Raft logs.
 const WITH_RAFT: u64 = 2;
-/// The highest format that this server supports: a directory whose regions have begun to merge or
-/// to ingest SSTs.
-const KNOWN: u64 = 3;
+/// The format of a directory whose regions have begun to merge or to ingest SSTs.
+const WITH_MERGES: u64 = 3;
+/// The format of a directory that may have encrypted files, with or without Raft logs.
+const WITH_ENCRYPTION: u64 = 4;
+/// The highest format that this server supports.
+const KNOWN: u64 = WITH_ENCRYPTION;
 /// The subdirectory of the Raft logs.
 pub(crate) const RAFT: &str = "raft";
 /// The subdirectories in which this server and TiKV store Raft logs.
@@ -40,6 +43,9 @@ const RAFT_LOGS: [&str; 2] = [RAFT, "raft-engine"];
 struct Mark {
     format: u64,
     written_by: String,
+    /// Set only with [`WITH_ENCRYPTION`]. Every other format above [`FIRST`] has Raft logs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    unreplicated: bool,
 }
 
 impl Mark {
@@ -47,7 +53,12 @@ impl Mark {
         Mark {
             format,
             written_by: concat!("tikv-server ", env!("CARGO_PKG_VERSION")).to_owned(),
+            unreplicated: false,
         }
+    }
+
+    fn has_raft_logs(&self) -> bool {
+        self.format >= WITH_RAFT && !self.unreplicated
     }
 }
 
@@ -55,7 +66,8 @@ impl Mark {
 /// marker if there is none.
 pub(crate) fn claim(directory: &Path) -> Result<(), String> {
     let format = format(directory)?;
-    let is_ours = |subdir: &&str| *subdir == RAFT && format >= Some(WITH_RAFT);
+    let has_own_logs = has_raft_logs(directory)?;
+    let is_ours = |subdir: &&str| *subdir == RAFT && has_own_logs;
     for subdir in RAFT_LOGS.iter().filter(|subdir| !is_ours(subdir)) {
         if holds_files(&directory.join(subdir)).map_err(|error| format!("{subdir}: {error}"))? {
             if *subdir != RAFT {
@@ -82,7 +94,10 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
 
 /// Upgrades the directory to the format with Raft logs.
 pub(crate) fn raise(directory: &Path) -> Result<(), String> {
-    raise_to(directory, WITH_RAFT, "Raft logs")
+    match read(directory)? {
+        Some(mark) if mark.unreplicated => upgrade(directory, &Mark::of(mark.format), "Raft logs"),
+        _ => raise_to(directory, WITH_RAFT, "Raft logs"),
+    }
 }
 
 /// Returns the hook that upgrades the directory before its first region merge or staged SST.
@@ -91,56 +106,92 @@ pub(crate) fn merge_hook(directory: &Path) -> MergeHook {
     Arc::new(move || {
         let mut is_raised = is_raised.lock();
         if !*is_raised {
-            raise_to(&directory, KNOWN, "region merges and SST ingest")?;
+            raise_to(&directory, WITH_MERGES, "region merges and SST ingest")?;
             *is_raised = true;
         }
         Ok(())
     })
 }
 
+/// Upgrades the directory before its first encrypted file.
+pub(crate) fn raise_for_encryption(directory: &Path) -> Result<(), String> {
+    if allows_encryption(directory)? {
+        return Ok(());
+    }
+
+    let mark = Mark {
+        unreplicated: !has_raft_logs(directory)?,
+        ..Mark::of(WITH_ENCRYPTION)
+    };
+    upgrade(directory, &mark, "encrypted files")
+}
+
+/// Returns whether the directory may have encrypted files.
+pub(crate) fn allows_encryption(directory: &Path) -> Result<bool, String> {
+    Ok(format(directory)? >= Some(WITH_ENCRYPTION))
+}
+
 fn raise_to(directory: &Path, wanted: u64, feature: &str) -> Result<(), String> {
     if format(directory)? >= Some(wanted) {
         return Ok(());
     }
-    write(directory, &Mark::of(wanted)).map_err(|error| format!("cannot write {NAME}: {error}"))?;
+    upgrade(directory, &Mark::of(wanted), feature)
+}
+
+fn upgrade(directory: &Path, mark: &Mark, feature: &str) -> Result<(), String> {
+    write(directory, mark).map_err(|error| format!("cannot write {NAME}: {error}"))?;
+
     tracing::info!(
-        format = wanted,
+        format = mark.format,
         "data directory upgraded to the format with {feature}"
     );
     Ok(())
 }
 
+fn has_raft_logs(directory: &Path) -> Result<bool, String> {
+    Ok(read(directory)?.is_some_and(|mark| mark.has_raft_logs()))
+}
+
 /// Fails with a reason if the directory has Raft logs, which the caller would ignore.
 pub(crate) fn check_without_raft(directory: &Path) -> Result<(), String> {
-    match format(directory)? {
-        Some(format) if format > FIRST => Err(
+    match has_raft_logs(directory)? {
+        true => Err(
             "it has Raft logs: writes that are only there would be lost. Open it with replication"
                 .to_owned(),
         ),
-        _ => Ok(()),
+        false => Ok(()),
     }
 }
 
 /// Reads the format version from the marker; `None` if there is no marker.
 fn format(directory: &Path) -> Result<Option<u64>, String> {
+    Ok(read(directory)?.map(|mark| mark.format))
+}
+
+/// Reads the marker, and rejects a later format.
+fn read(directory: &Path) -> Result<Option<Mark>, String> {
     let text = match fs::read_to_string(directory.join(NAME)) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("cannot read {NAME}: {error}")),
     };
-    let Mark { format, written_by } = toml::from_str(&text).map_err(|error| {
+    let mark: Mark = toml::from_str(&text).map_err(|error| {
         format!(
             "{NAME} does not say which format the directory has: {}",
             error.message()
         )
     })?;
-    if format > KNOWN {
+
+    let Mark {
+        format, written_by, ..
+    } = &mark;
+    if *format > KNOWN {
         return Err(format!(
             "it is of format {format}, written by {written_by}; this server knows formats up to {KNOWN}. Start that \
              version or a newer one, or use another directory"
         ));
     }
-    Ok(Some(format))
+    Ok(Some(mark))
 }
 
 fn holds_files(subdir: &Path) -> io::Result<bool> {
@@ -201,8 +252,8 @@ mod tests {
     fn newer_or_invalid_format_is_rejected_and_not_modified() {
         for (text, words) in [
             (
-                "format = 4\nwritten-by = \"tikv-server 9.0.0\"\nraft = true",
-                &["format 4", "tikv-server 9.0.0", "another directory"][..],
+                "format = 5\nwritten-by = \"tikv-server 9.0.0\"\nraft = true",
+                &["format 5", "tikv-server 9.0.0", "another directory"][..],
             ),
             ("format = -1\nwritten-by = \"\"", &[NAME]),
             ("", &[NAME, "format"]),
@@ -234,6 +285,22 @@ mod tests {
         claim(dir.path()).unwrap();
         raise(dir.path()).unwrap();
         assert_eq!(format(dir.path()), Ok(Some(3)));
+    }
+
+    #[test]
+    fn encrypted_directory_needs_replication_only_with_raft_logs() {
+        let dir = TempDir::new().unwrap();
+        raise_for_encryption(dir.path()).unwrap();
+        check_without_raft(dir.path()).unwrap();
+
+        raise(dir.path()).unwrap();
+        merge_hook(dir.path())().unwrap();
+        assert_eq!(allows_encryption(dir.path()), Ok(true));
+        assert!(check_without_raft(dir.path()).is_err());
+
+        fs::create_dir(dir.path().join(RAFT)).unwrap();
+        fs::write(dir.path().join(RAFT).join("0000000000000001.raftlog"), "").unwrap();
+        claim(dir.path()).unwrap();
     }
 
     #[test]

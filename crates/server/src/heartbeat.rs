@@ -30,6 +30,7 @@ use txn_types::TimeStamp;
 
 use crate::clock_skew::ClockSkew;
 use crate::config::RaftstoreConfig;
+use crate::data_encryption::DataEncryption;
 use crate::node_engine::NodeEngine;
 use crate::{metrics, removal, sys};
 
@@ -121,6 +122,8 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) feed_reports: FeedReports,
     /// Whether the configuration has stopped GC.
     pub(crate) is_gc_paused: Arc<AtomicBool>,
+    /// The keys of the data directory, if it has any.
+    pub(crate) encryption: Option<Arc<DataEncryption>>,
     /// Makes all leaders send a region heartbeat at once.
     pub(crate) resend_regions: Notify,
 }
@@ -279,6 +282,7 @@ impl<N: NodeEngine> Heartbeats<N> {
         StoreWarnings {
             feeds,
             is_gc_paused: self.is_gc_paused.load(Ordering::Relaxed),
+            encryption: self.encryption.as_deref().map(DataEncryption::status),
             certificate_expires_at: self.security.certificate_expires_at(),
             // If the engine cannot be read, the heartbeat still reports these regions as damaged.
             regions_with_lost_writes: lost_writes.unwrap_or_default(),

@@ -12,6 +12,7 @@ pub mod config;
 mod consistency;
 mod control;
 mod data_dir;
+mod data_encryption;
 mod debug;
 mod deprecated;
 mod disk_watch;

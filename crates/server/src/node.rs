@@ -262,7 +262,8 @@ impl NodeBuilder {
     /// - [`Error::Config`] if the configuration is invalid, or [`Error::Security`] if the
     ///   certificates cannot be loaded. In both cases nothing has been written.
     /// - [`Error::DataDir`] if the data directory cannot be created, is locked by another server,
-    ///   has an unsupported format, or is a copy of a running store's directory.
+    ///   has an unsupported format, is a copy of a running store's directory, or is encrypted
+    ///   and its master key is wrong or missing.
     /// - [`Error::Bind`] or [`Error::Grpc`] if a listen address is unavailable.
     /// - [`Error::EmbeddedPd`] if the embedded PD fails to start, [`Error::Pd`] if PD rejects the
     ///   store, or [`Error::Rejected`] if it conflicts with another store. Startup waits for an

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::bootstrap::Identity;
 use crate::cluster_file::ClusterFile;
+use crate::data_encryption::DataEncryption;
 use crate::online::ConfigController;
 use crate::readiness::{Readiness, Standing};
 
@@ -34,6 +35,8 @@ pub(crate) struct NodeState {
     pub(crate) cluster_file: Arc<ClusterFile>,
     /// Set when the node starts to serve.
     pub(crate) background_limits: OnceLock<BackgroundLimits>,
+    /// Set before the status server starts, if the data directory has data keys.
+    pub(crate) encryption: OnceLock<Arc<DataEncryption>>,
     /// The engine is open.
     pub(crate) engine: AtomicBool,
     /// PD is connected.
@@ -52,6 +55,7 @@ impl NodeState {
             standing: Mutex::default(),
             cluster_file: Arc::new(cluster_file),
             background_limits: OnceLock::new(),
+            encryption: OnceLock::new(),
             engine: AtomicBool::default(),
             pd: AtomicBool::default(),
             serving: AtomicBool::default(),

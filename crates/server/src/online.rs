@@ -119,22 +119,36 @@ impl ConfigController {
         drop(parts);
     }
 
+    /// Returns what the configuration file says now, or `None` if there is none.
+    pub(crate) fn read_file(&self) -> Result<Option<NodeConfig>> {
+        let Some(file) = &self.file else {
+            return Ok(None);
+        };
+
+        let loaded = NodeConfig::from_file(file)?;
+        for warning in loaded.warnings {
+            tracing::warn!("{warning}");
+        }
+        Ok(Some(loaded.config))
+    }
+
+    /// Records settings that their owner has applied, because that can fail.
+    pub(crate) fn record_encryption(&self, settings: encryption::Config) {
+        self.state.lock().config.extra.security.encryption = settings;
+    }
+
     /// Rereads the configuration file and applies the changed keys that can change online. Applies
     /// nothing if the file or one of those values is invalid.
     pub(crate) fn reload(&self) -> Result<()> {
-        let Some(file) = &self.file else {
+        let Some(in_file) = self.read_file()? else {
             let allowed = "the server was started without a configuration file";
             return Err(Error::Config(vec![Problem::new(
                 "(file)", "(none)", allowed,
             )]));
         };
-        let loaded = NodeConfig::from_file(file)?;
-        for warning in loaded.warnings {
-            tracing::warn!("{warning}");
-        }
         let change: serde_json::Map<String, Json> = {
             let state = self.state.lock();
-            let differs = state.config.diff(&loaded.config).unwrap_or_default();
+            let differs = state.config.diff(&in_file).unwrap_or_default();
             let online = differs.into_iter().filter(|(key, _)| state.is_handled(key));
             online.map(|(key, value)| (key, json(&value))).collect()
         };

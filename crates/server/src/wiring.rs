@@ -56,6 +56,7 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             registered: None,
             feed_reports: Arc::default(),
             is_gc_paused: Arc::default(),
+            encryption: None,
             security: security::Security::disabled(),
             resend_regions: Notify::new(),
         };

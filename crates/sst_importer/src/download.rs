@@ -2,12 +2,12 @@
 //!
 //! Two calls may stage the same identity at once. Each builds its own file, and both are equal.
 
-use std::fs::File;
 use std::io::Write as _;
 
 use cluster_control::extension::Extension as _;
 use cluster_control::internal::{StageUnchanged, UnchangedOutcome};
 use cluster_control::transfer::Frame;
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use external_storage::Cipher;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -91,7 +91,7 @@ impl<E: KvEngine> Importer<E> {
         mut chunks: impl Stream<Item = Result<Vec<u8>>> + Unpin,
     ) -> Result<TempFile> {
         let source = target.staged.temp_file()?;
-        let mut file = File::create(source.path())?;
+        let mut file = DataFiles::at(source.path()).create(source.path())?;
         let mut length = 0;
 
         while let Some(chunk) = chunks.try_next().await? {

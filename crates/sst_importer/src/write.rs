@@ -1,9 +1,9 @@
 //! The staging RPCs whose data comes from the client: Write, RawWrite and Upload.
 
-use std::fs::File;
 use std::io::Write as _;
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _, RawValue};
+use data_files::internal::DataFiles;
 use engine_traits::{Cf, KvEngine};
 use futures::TryStreamExt as _;
 use grpcio::RequestStream;
@@ -171,7 +171,8 @@ impl<E: KvEngine> Importer<E> {
             return Err(Error::Invalid(format!("the SST {id} is staged already")));
         }
         let temp = staged.temp_file()?;
-        let (mut file, mut crc) = (File::create(temp.path())?, crc32fast::Hasher::new());
+        let mut file = DataFiles::at(temp.path()).create(temp.path())?;
+        let mut crc = crc32fast::Hasher::new();
         while let Some(request) = stream.try_next().await? {
             expect_chunk(request.has_data())?;
             self.check_disk()?;
@@ -181,7 +182,7 @@ impl<E: KvEngine> Importer<E> {
         if crc.finalize() != meta.get_crc32() {
             return Err(Error::invalid("the SST does not match its CRC32"));
         }
-        engine.sync_file(&file)?;
+        engine.sync_file(file.on_disk())?;
         // Reading also finds a malformed block that has a valid checksum.
         engine.read_file(temp.path(), b"", &mut |_, _| true)?;
         let (start, end) = (

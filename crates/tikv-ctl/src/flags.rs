@@ -10,6 +10,8 @@ pub(crate) mod cert;
 pub(crate) mod cluster;
 #[path = "flags/data.rs"]
 pub(crate) mod data;
+#[path = "flags/encryption.rs"]
+pub(crate) mod encryption;
 #[path = "flags/watch.rs"]
 pub(crate) mod watch;
 
@@ -354,6 +356,9 @@ pub(crate) enum Command {
     /// This command works on local files and needs no cluster.
     #[command(after_help = cert::CERT_EXAMPLES)]
     Cert(cert::CertArgs),
+    /// Show how much of each store is encrypted at rest, rotate the keys, or rewrite old files
+    #[command(subcommand, after_help = encryption::ENCRYPTION_EXAMPLES)]
+    Encryption(encryption::EncryptionOp),
     /// Print a shell completion script
     Completions {
         /// Shell to generate the script for

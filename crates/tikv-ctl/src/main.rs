@@ -14,6 +14,7 @@ mod data;
 mod decimal;
 mod decommission;
 mod drain;
+mod encryption;
 mod escape;
 mod explain;
 mod explain_region;
@@ -272,6 +273,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let cluster = Cluster::connect(&target).await?;
             maintenance::destroy(&cluster, target.keyspace.as_deref(), range, yes).await
         }
+        Command::Encryption(op) => encryption::run(op, &target).await,
         Command::Config(op) => status(&target).await?.run_config(op),
         Command::Metrics { pattern } => status(&target).await?.metrics(&pattern),
         Command::Key { key } => Ok(Output::of(&KeyReport::of(&bytes(&key)?))?),

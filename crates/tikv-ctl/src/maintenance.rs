@@ -5,6 +5,7 @@
 //! never: destroy data without the user's confirmation.
 
 use std::io::{BufRead, Write};
+use std::ops::Range;
 
 use anyhow::bail;
 use futures::future::join_all;
@@ -67,18 +68,10 @@ pub(crate) async fn compact(
     (range, cf): (KeyRange, String),
 ) -> anyhow::Result<Output> {
     let (start, end) = range.within(cluster, keyspace).await?.stored();
-    let mut request = CompactRequest::default();
-    request.set_db(DB::KV);
-    request.set_cf(cf);
-    request.set_from_key(start);
-    request.set_to_key(end);
 
     let mut failures = Vec::new();
     for store in cluster.stores().await? {
-        let client = DebugClient::new(cluster.channel(&store));
-        let compaction = client.compact_async_opt(&request, CallOption::default())?;
-
-        if let Err(error) = compaction.await {
+        if let Err(error) = compact_store(cluster, &store, &cf, &start..&end).await {
             failures.push(format!("store {}: {error}", store.get_id()));
         }
     }
@@ -87,6 +80,27 @@ pub(crate) async fn compact(
         bail!("{}", failures.join("\n"));
     }
     Ok(Output::done("compacted"))
+}
+
+/// Compacts a range of engine keys on one store. An empty key is unbounded, and an empty `cf` means
+/// all column families with user data.
+pub(crate) async fn compact_store(
+    cluster: &Cluster,
+    store: &Store,
+    cf: &str,
+    range: Range<&[u8]>,
+) -> grpcio::Result<()> {
+    let mut request = CompactRequest::default();
+    request.set_db(DB::KV);
+    request.set_cf(cf.to_owned());
+    request.set_from_key(range.start.to_vec());
+    request.set_to_key(range.end.to_vec());
+
+    let client = DebugClient::new(cluster.channel(store));
+    client
+        .compact_async_opt(&request, CallOption::default())?
+        .await?;
+    Ok(())
 }
 
 /// Destroys the range on every store, after confirmation.

@@ -4,7 +4,9 @@ use std::fs;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{FileExt as _, symlink};
 
-use encryption::internal::{Config, Error, HEADER_BYTES, Method, Usage};
+use data_files::internal::HEADER_BYTES;
+use encryption::internal::{Error, Usage};
+use encryption::{Config, Method};
 use proptest::prelude::*;
 use test_case::test_case;
 
@@ -19,10 +21,8 @@ const ENCRYPTED_BYTES: u64 = HEADER_BYTES + PLAIN_BYTES;
 #[test_case(Method::Aes256Ctr, false)]
 fn content_is_on_the_disk_only_without_a_cipher(method: Method, is_visible: bool) {
     let home = Home::new();
-    let config = Config {
-        data_encryption_method: method,
-        ..home.config("a")
-    };
+    let mut config = home.config("a");
+    config.data_encryption_method = method;
 
     home.write(&home.open(&config), "file");
 
@@ -277,10 +277,8 @@ fn usage_follows_enabling_rotation_and_rewrites() {
 #[test_case(Method::Aes256Ctr)]
 fn start_removes_the_copy_of_an_interrupted_rewrite(method: Method) {
     let home = Home::new();
-    let config = Config {
-        data_encryption_method: method,
-        ..home.config("a")
-    };
+    let mut config = home.config("a");
+    config.data_encryption_method = method;
     home.write(&home.open(&config), "file");
     let before = home.image();
 
@@ -288,4 +286,42 @@ fn start_removes_the_copy_of_an_interrupted_rewrite(method: Method) {
     home.open(&config);
 
     assert_eq!(home.image(), before);
+}
+
+#[test]
+fn start_rewrites_what_the_engines_keep_except_for_the_large_database() {
+    let home = Home::new();
+    let small_database = home.path("pd");
+    fs::create_dir(&small_database).unwrap();
+
+    let rewritten = [
+        "pd/7.sst",
+        "1.raftlog",
+        "1.rewrite",
+        "IDENTITY",
+        "OPTIONS-5",
+    ];
+    let kept = ["7.sst", "8.blob", "9.log", "MANIFEST-4", "LIVE-LOG"];
+    for name in rewritten.iter().chain(&kept) {
+        fs::write(home.path(name), SECRET).unwrap();
+    }
+    let never_written = home.path("2.raftlog");
+    fs::write(&never_written, [0; 100]).unwrap();
+
+    let encryption = home.open(&home.config("a"));
+    let rewrite = || encryption.rewrite_outdated(Some(&home.db())).unwrap();
+    assert_eq!(rewrite(), rewritten.len());
+    assert_eq!(rewrite(), 0);
+
+    for name in rewritten {
+        assert_ne!(fs::read(home.path(name)).unwrap(), SECRET, "{name}");
+        assert_eq!(home.read(&encryption, name), SECRET, "{name}");
+    }
+    for name in kept {
+        assert_eq!(fs::read(home.path(name)).unwrap(), SECRET, "{name}");
+    }
+    assert_eq!(fs::read(never_written).unwrap(), [0; 100]);
+
+    encryption.rotate_data_key().unwrap();
+    assert_eq!(rewrite(), rewritten.len());
 }

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
-use encryption::internal::{Config, Encryption, Error, Method};
+use encryption::internal::{Encryption, Error};
+use encryption::{Config, Method};
 
 use crate::setup::{Home, SECRET};
 
@@ -34,10 +35,8 @@ fn has_rotated(encryption: &Encryption) -> bool {
 #[test]
 fn wrong_master_key_stops_the_start() {
     let home = encrypted_home();
-    let both_wrong = Config {
-        previous_master_key: home.master_key("c"),
-        ..home.config("b")
-    };
+    let mut both_wrong = home.config("b");
+    both_wrong.previous_master_key = home.master_key("c");
 
     for config in [home.config("b"), both_wrong] {
         let error = failure_of_start(&home, &config);
@@ -65,10 +64,8 @@ fn missing_master_key_stops_the_start() {
 #[test]
 fn cipher_without_a_master_key_stops_the_start() {
     let home = Home::new();
-    let config = Config {
-        data_encryption_method: Method::Aes128Ctr,
-        ..Config::default()
-    };
+    let mut config = Config::default();
+    config.data_encryption_method = Method::Aes128Ctr;
 
     let error = failure_of_start(&home, &config);
 
@@ -157,10 +154,8 @@ fn damaged_key_file_is_not_taken_for_a_wrong_master_key() {
 #[test]
 fn new_master_key_replaces_the_previous_one_at_a_start() {
     let home = encrypted_home();
-    let config = Config {
-        previous_master_key: home.master_key("a"),
-        ..home.config("b")
-    };
+    let mut config = home.config("b");
+    config.previous_master_key = home.master_key("a");
 
     assert!(has_rotated(&home.open(&config)));
 
@@ -192,11 +187,9 @@ fn master_key_rotates_online() {
 #[test]
 fn key_of_an_old_master_key_is_not_used_again_after_a_plain_period() {
     let home = encrypted_home();
-    let plain = Config {
-        data_encryption_method: Method::Plaintext,
-        previous_master_key: home.master_key("a"),
-        ..home.config("b")
-    };
+    let mut plain = home.config("b");
+    plain.data_encryption_method = Method::Plaintext;
+    plain.previous_master_key = home.master_key("a");
 
     home.open(&plain);
 
@@ -238,10 +231,8 @@ fn key_that_cannot_be_stored_is_never_used() {
 #[test]
 fn directory_needs_no_master_key_once_it_is_rewritten_in_plaintext() {
     let home = encrypted_home();
-    let turned_off = Config {
-        previous_master_key: home.master_key("a"),
-        ..Config::default()
-    };
+    let mut turned_off = Config::default();
+    turned_off.previous_master_key = home.master_key("a");
 
     let encryption = home.open(&turned_off);
     assert_eq!(home.read(&encryption, "file"), SECRET);

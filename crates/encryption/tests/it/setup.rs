@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use encryption::internal::{Config, Encryption, Layout, MasterKeyConfig, Method, Result};
+use encryption::internal::{Encryption, Layout, Result};
+use encryption::{Config, MasterKeyConfig, Method};
 use runtime::Clock;
 use tempfile::TempDir;
 
@@ -66,11 +67,10 @@ impl Home {
 
     /// Returns settings with a cipher and the master key of `digit`.
     pub(crate) fn config(&self, digit: &str) -> Config {
-        Config {
-            data_encryption_method: Method::Aes256Ctr,
-            master_key: self.master_key(digit),
-            ..Config::default()
-        }
+        let mut config = Config::default();
+        config.data_encryption_method = Method::Aes256Ctr;
+        config.master_key = self.master_key(digit);
+        config
     }
 
     pub(crate) fn try_open(&self, config: &Config) -> Result<Encryption> {

@@ -15,7 +15,6 @@ mod gc;
 mod hooks;
 mod references;
 
-use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 
@@ -91,7 +90,7 @@ pub(crate) fn check_files(database: &Database) -> Result<()> {
     for (number, expected_bytes) in hooks::live_files(database.db()) {
         let path = database.path().join(file_name(number));
 
-        let problem = match fs::metadata(&path).map(|file| file.len()) {
+        let problem = match database.files.access.size(&path) {
             Ok(bytes) if bytes >= expected_bytes => continue,
             Ok(bytes) => format!("has only {bytes} of its {expected_bytes} bytes"),
             Err(error) if error.kind() == ErrorKind::NotFound => "is missing".to_owned(),
@@ -177,7 +176,8 @@ fn spans_in(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<Vec
 }
 
 fn original_size(database: &Database, blob: Blob) -> Option<u64> {
-    let file = File::open(database.path().join(file_name(blob.file))).ok()?;
+    let path = database.path().join(file_name(blob.file));
+    let file = database.files.access.open(&path).ok()?;
     let mut prefix = [0; SIZE_PREFIX_BYTES_MAX];
     file.read_exact_at(&mut prefix, blob.offset).ok()?;
 

@@ -22,6 +22,10 @@ impl Directories {
         }
     }
 
+    pub(crate) fn root(&self) -> &Path {
+        self.root.path()
+    }
+
     /// Returns a path that does not exist.
     pub(crate) fn fresh(&self) -> PathBuf {
         self.root

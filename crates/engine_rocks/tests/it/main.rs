@@ -5,6 +5,7 @@
 mod blobs;
 mod corrupt_sst;
 mod corruption;
+mod encrypted;
 mod estimates;
 mod fixture;
 mod lock_tombstones;

@@ -8,9 +8,12 @@ use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use data_files::internal::DataFiles;
 use raft_engine::Engine;
 
+use super::files::Files;
 use super::synced::{self, Place, Synced};
 use super::tail;
 use crate::{Error, Result};
@@ -128,7 +131,11 @@ pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
 }
 
 fn io_error(path: &Path, error: &io::Error) -> Error {
-    Error::Io(format!("{}: {error}", path.display()))
+    match error.kind() {
+        // The header of an encrypted file. The error names the file.
+        ErrorKind::InvalidData => Error::Corruption(error.to_string()),
+        _ => Error::Io(format!("{}: {error}", path.display())),
+    }
 }
 
 /// Makes the names in a directory durable.
@@ -250,9 +257,9 @@ fn check_sequence(
 
 /// Fails if a file is shorter than its synced length.
 fn check_length(path: &Path, synced: u64) -> Result<()> {
-    let length = fs::metadata(path)
-        .map_err(|error| io_error(path, &error))?
-        .len();
+    let length = DataFiles::at(path)
+        .size(path)
+        .map_err(|error| io_error(path, &error))?;
     if length >= synced {
         return Ok(());
     }
@@ -265,7 +272,9 @@ fn check_length(path: &Path, synced: u64) -> Result<()> {
 /// is empty, or all zeros after a crash before its first sync; the result is then 0. Any other
 /// content is corruption.
 fn check_header(path: &Path, is_last: bool) -> Result<u64> {
-    let mut file = File::open(path).map_err(|error| io_error(path, &error))?;
+    let mut file = DataFiles::at(path)
+        .open(path)
+        .map_err(|error| io_error(path, &error))?;
     let mut header = Vec::new();
     let mut beginning = Read::by_ref(&mut file).take(HEADER_BYTES);
     beginning
@@ -288,8 +297,9 @@ fn check_header(path: &Path, is_last: bool) -> Result<u64> {
     }
     let magic = &header[..header.len().min(MAGIC.len())];
     let is_truncated = (header.len() as u64) < HEADER_BYTES && MAGIC.starts_with(magic);
-    let is_blank =
-        is_zero(&header) && rest_is_zero(&mut file).map_err(|error| io_error(path, &error))?;
+    let is_blank = file
+        .is_all_blank()
+        .map_err(|error| io_error(path, &error))?;
     if is_last && (is_truncated || is_blank) {
         return Ok(0);
     }
@@ -297,25 +307,10 @@ fn check_header(path: &Path, is_last: bool) -> Result<u64> {
     Err(Error::Corruption(problem))
 }
 
-fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
-}
-
-fn rest_is_zero(file: &mut File) -> io::Result<bool> {
-    let mut buffer = vec![0; 1 << 16];
-    loop {
-        match file.read(&mut buffer)? {
-            0 => return Ok(true),
-            read if is_zero(&buffer[..read]) => {}
-            _ => return Ok(false),
-        }
-    }
-}
-
 /// Returns the first file with a corrupt record, for the error message: raft-engine does not report
 /// the file.
-pub(super) fn first_broken(files: &[PathBuf]) -> Option<&Path> {
-    let broken = |file: &&PathBuf| match Engine::dump(file) {
+pub(super) fn first_broken<'a>(files: &'a [PathBuf], system: &Arc<Files>) -> Option<&'a Path> {
+    let broken = |file: &&PathBuf| match Engine::dump_with_file_system(file, system.clone()) {
         Ok(mut items) => items.any(|item| item.is_err()),
         Err(_) => true,
     };

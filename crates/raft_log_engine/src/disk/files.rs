@@ -20,10 +20,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
+use data_files::internal::DataFiles;
+use parking_lot::{Mutex, RwLock};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
 use super::directory::{self, Queue};
+use super::log_file::{Cursor, LogFile};
 use super::synced::{Place, Synced};
 
 /// The state of the disk under a log.
@@ -76,20 +78,20 @@ impl DiskState {
     }
 }
 
-type PlainFile = <DefaultFileSystem as FileSystem>::Handle;
-
 /// The file system implementation for raft-engine.
 pub(super) struct Files {
     plain: DefaultFileSystem,
+    data_files: DataFiles,
     disk: Arc<DiskState>,
     /// The last two files of the append queue: see [`Files::active`].
     appended: Mutex<Vec<Arc<File>>>,
 }
 
 impl Files {
-    pub(super) fn new(disk: Arc<DiskState>) -> Self {
+    pub(super) fn new(disk: Arc<DiskState>, data_files: DataFiles) -> Self {
         Files {
             plain: DefaultFileSystem,
+            data_files,
             disk,
             appended: Mutex::default(),
         }
@@ -102,9 +104,9 @@ impl Files {
         self.appended.lock().iter().rfind(is_written).cloned()
     }
 
-    fn file(&self, path: &Path, plain: PlainFile, permission: Permission) -> File {
+    fn file(&self, path: &Path, inner: LogFile, permission: Permission) -> File {
         File {
-            plain: Arc::new(plain),
+            inner: RwLock::new(inner),
             disk: Arc::clone(&self.disk),
             number: Queue::of(path),
             path: path.to_owned(),
@@ -116,7 +118,8 @@ impl Files {
 
 /// An open file.
 pub(super) struct File {
-    plain: Arc<PlainFile>,
+    /// An encrypted log replaces it when it opens, before it appends to the file.
+    inner: RwLock<LogFile>,
     disk: Arc<DiskState>,
     path: PathBuf,
     number: Option<(Queue, u64)>,
@@ -128,29 +131,29 @@ pub(super) struct File {
 
 /// The writer of a file.
 pub(super) struct FileWriter {
-    plain: <DefaultFileSystem as FileSystem>::Writer,
+    cursor: Cursor,
     file: Arc<File>,
 }
 
 impl FileSystem for Files {
     type Handle = File;
-    type Reader = <DefaultFileSystem as FileSystem>::Reader;
+    type Reader = Cursor;
     type Writer = FileWriter;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<File> {
         self.disk.check()?;
-        let created = self.plain.create(&path);
-        let plain = created.inspect_err(|error| {
+        let created = LogFile::create(&self.data_files, path.as_ref());
+        let inner = created.inspect_err(|error| {
             if is_full(error) {
                 self.disk.note_full();
             }
         })?;
-        Ok(self.file(path.as_ref(), plain, Permission::ReadWrite))
+        Ok(self.file(path.as_ref(), inner, Permission::ReadWrite))
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<File> {
-        let plain = self.plain.open(&path, permission)?;
-        Ok(self.file(path.as_ref(), plain, permission))
+        let inner = LogFile::open(&self.data_files, path.as_ref(), permission)?;
+        Ok(self.file(path.as_ref(), inner, permission))
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
@@ -169,16 +172,20 @@ impl FileSystem for Files {
     }
 
     fn new_reader(&self, file: Arc<File>) -> io::Result<Self::Reader> {
-        self.plain.new_reader(Arc::clone(&file.plain))
+        file.inner.read().cursor()
     }
 
     fn new_writer(&self, file: Arc<File>) -> io::Result<FileWriter> {
-        let plain = self.plain.new_writer(Arc::clone(&file.plain))?;
+        let mut inner = file.inner.write();
+        inner.prepare_append(&self.data_files, &file.path)?;
+        let cursor = inner.cursor()?;
+        drop(inner);
+
         if let Some((Queue::Appended, _)) = file.number {
             let files = self.active().into_iter().chain([Arc::clone(&file)]);
             *self.appended.lock() = files.collect();
         }
-        Ok(FileWriter { plain, file })
+        Ok(FileWriter { cursor, file })
     }
 }
 
@@ -194,16 +201,18 @@ impl Handle for File {
             let problem = format!("{path} is corrupt at byte {offset}, within its synced data");
             return Err(io::Error::new(ErrorKind::InvalidData, problem));
         }
-        self.plain.truncate(offset)
+        self.inner.read().truncate(offset)
     }
 
     fn file_size(&self) -> io::Result<usize> {
-        self.plain.file_size()
+        self.inner.read().size()
     }
 
     fn sync(&self) -> io::Result<()> {
         let offset = self.end.load(Ordering::Acquire);
-        match (self.plain.sync(), self.number) {
+        let synced = self.inner.read().sync();
+
+        match (synced, self.number) {
             (Ok(()), Some((queue, file))) => self.disk.synced.note(queue, Place { file, offset }),
             (Ok(()), None) => {}
             (Err(error), _) => self.disk.fail(format!("a sync failed: {error}")),
@@ -231,7 +240,7 @@ pub(super) fn is_full(error: &io::Error) -> bool {
 impl Write for FileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.disk.check()?;
-        match self.plain.write(bytes) {
+        match self.cursor.write(bytes) {
             Ok(written) => {
                 self.file.end.fetch_add(written as u64, Ordering::Release);
                 Ok(written)
@@ -250,13 +259,13 @@ impl Write for FileWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.plain.flush()
+        self.cursor.flush()
     }
 }
 
 impl Seek for FileWriter {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let offset = self.plain.seek(to)?;
+        let offset = self.cursor.seek(to)?;
         self.file.end.store(offset, Ordering::Release);
         Ok(offset)
     }
@@ -264,7 +273,7 @@ impl Seek for FileWriter {
 
 impl WriteExt for FileWriter {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
-        self.plain.truncate(offset)?;
+        self.cursor.truncate(offset)?;
         self.file.end.store(offset as u64, Ordering::Release);
         Ok(())
     }
@@ -276,6 +285,6 @@ impl WriteExt for FileWriter {
             return Ok(());
         }
 
-        self.plain.allocate(offset, size)
+        self.cursor.allocate(offset, size)
     }
 }

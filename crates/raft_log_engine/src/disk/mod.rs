@@ -18,6 +18,7 @@ mod directory;
 mod encode;
 mod files;
 mod last_block;
+mod log_file;
 mod open;
 mod purge;
 mod size_limit;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use data_files::internal::DataFiles;
 use parking_lot::{Mutex, RwLock};
 use raft_engine::{Engine, ReadableSize, RecoveryMode};
 
@@ -33,9 +34,10 @@ impl DiskLog {
         }
         let (files, synced) = directory::prepare(&config.dir)?;
         let disk = Arc::new(DiskState::new(synced));
-        let system = Arc::new(Files::new(Arc::clone(&disk)));
-        let opened = caught(|| Engine::open_with_file_system(settings(config, text), system))?;
-        let engine = opened.map_err(|error| open_error(error, &config.dir, &files))?;
+        let system = Arc::new(Files::new(Arc::clone(&disk), DataFiles::at(&config.dir)));
+        let open = || Engine::open_with_file_system(settings(config, text), system.clone());
+        let opened = caught(open)?;
+        let engine = opened.map_err(|error| open_error(error, &config.dir, &files, &system))?;
         // Syncs the names of the first files; raft-engine syncs those of later ones.
         let names = directory::sync(&config.dir);
         names.map_err(|error| Error::Io(format!("{}: {error}", config.dir.display())))?;
@@ -85,7 +87,12 @@ fn settings(config: &Config, directory: &str) -> raft_engine::Config {
     }
 }
 
-fn open_error(error: raft_engine::Error, directory: &Path, files: &[PathBuf]) -> Error {
+fn open_error(
+    error: raft_engine::Error,
+    directory: &Path,
+    files: &[PathBuf],
+    system: &Arc<Files>,
+) -> Error {
     match error {
         // This error comes from the `files` module and names the location.
         raft_engine::Error::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
@@ -95,7 +102,7 @@ fn open_error(error: raft_engine::Error, directory: &Path, files: &[PathBuf]) ->
         // The configuration is valid and the path is a directory, so the cause must be the lock.
         raft_engine::Error::Other(_) => Error::InUse(directory.to_owned()),
         error => {
-            let broken = caught(|| directory::first_broken(files));
+            let broken = caught(|| directory::first_broken(files, system));
             let broken = broken.ok().flatten().unwrap_or(directory);
             Error::Corruption(format!("{}: {error}", broken.display()))
         }

@@ -9,10 +9,11 @@
 //! A record starts with its length and the offset of the data after its entries, 8 bytes each. The
 //! entries end with their checksum.
 
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+
+use data_files::internal::{DataFiles, File};
 
 const HEAD_BYTES: u64 = 16;
 const CHECKSUM_BYTES: usize = 4;
@@ -20,8 +21,8 @@ const CHECKSUM_BYTES: usize = 4;
 /// Verifies a last file from the record at `offset` on, and truncates it at the first corrupt
 /// entries. Syncs the rest, because the log's user assumes that recovered data is durable.
 pub(super) fn settle(path: &Path, offset: u64) -> io::Result<()> {
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let size = file.metadata()?.len();
+    let file = DataFiles::at(path).open_for_repair(path)?;
+    let size = file.size()?;
     let mut entries = Vec::new();
     let mut offset = offset;
     while let Some((entries_end, end)) = record(&file, offset, size)? {
@@ -30,12 +31,12 @@ pub(super) fn settle(path: &Path, offset: u64) -> io::Result<()> {
         entries.resize(usize::try_from(length).unwrap_or(usize::MAX), 0);
         file.read_exact_at(&mut entries, offset + HEAD_BYTES)?;
         if !is_intact(&entries) {
-            file.set_len(offset)?;
+            file.set_size(offset)?;
             break;
         }
         offset = end;
     }
-    file.sync_all()
+    file.on_disk().sync_all()
 }
 
 /// Returns the end of the entries and the end of the record at `offset`, or `None` if there is no

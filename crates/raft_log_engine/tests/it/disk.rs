@@ -60,7 +60,7 @@ fn an_idle_log_is_small() {
     };
     let log = DiskLog::open(&config).unwrap();
     assert!(log.disk_usage() < 3 << 20, "{}", log.disk_usage());
-    assert_eq!(log.regions(), []);
+    assert!(log.regions().is_empty());
 }
 
 #[test]

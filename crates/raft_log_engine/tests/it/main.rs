@@ -5,6 +5,7 @@
 mod cached;
 mod directory;
 mod disk;
+mod encrypted;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod fixture;

@@ -1,10 +1,12 @@
 //! Snapshot files on disk.
 
 use std::any::Any;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use data_files::internal::DataFiles;
 
 /// The size of one read, in bytes.
 const BLOCK: usize = 256 << 10;
@@ -76,12 +78,12 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
 
 /// Returns the size of a file in bytes. An empty file need not exist.
 pub(super) fn length(path: Option<&Path>) -> io::Result<u64> {
-    path.map_or(Ok(0), |path| Ok(fs::metadata(path)?.len()))
+    path.map_or(Ok(0), |path| DataFiles::at(path).size(path))
 }
 
 /// Returns the size and the CRC32 of a file.
 pub(super) fn digest(path: &Path) -> io::Result<(u64, u32)> {
-    let mut file = File::open(path)?;
+    let mut file = DataFiles::at(path).open(path)?;
     let (mut length, mut hasher) = (0, crc32fast::Hasher::new());
     let mut block = vec![0; BLOCK];
     loop {

@@ -1,11 +1,11 @@
 //! Generates the files of a Raft snapshot from an engine snapshot.
 
-use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
 
 use codec::bytes::encode_compact_bytes;
+use data_files::internal::DataFiles;
 use engine_traits::{Cf, EngineIterator, IterOptions, Iterable, KvEngine};
 use kvproto_messages::eraftpb::Snapshot;
 use kvproto_messages::metapb::Region;
@@ -122,7 +122,8 @@ impl<E: KvEngine> MakeSnapshot<E> {
 
 fn write_plain(path: &Path, entries: &mut impl EngineIterator) -> engine_traits::Result<()> {
     let failed = |error| engine_traits::Error::Io(format!("{}: {error}", path.display()));
-    let mut file = BufWriter::new(File::create(path).map_err(failed)?);
+    let file = DataFiles::at(path).create(path).map_err(failed)?;
+    let mut file = BufWriter::new(file);
     let mut bytes = Vec::new();
     while entries.valid() {
         bytes.clear();

@@ -19,6 +19,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use codec::bytes::decode_compact_bytes;
+use data_files::internal::DataFiles;
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
@@ -158,7 +159,8 @@ impl Restore {
         verify(engine, &self.data, &kept)?;
         let description = self.dir.join(DESCRIPTION);
         let bytes = states::to_bytes(self.region_id(), &self.data)?;
-        fs::write(&description, bytes).map_err(failed)?;
+        let written = DataFiles::at(&description).write(&description, &bytes);
+        written.map_err(failed)?;
         engine.sync_file(&File::open(&description).map_err(failed)?)?;
         for dir in self.dir.ancestors().take(2) {
             engine.sync_file(&File::open(dir).map_err(failed)?)?;
@@ -293,7 +295,9 @@ fn read_plain(
     let region_id = region.get_id();
     let broken =
         |error: codec::Error| Error::corrupt(region_id, format!("invalid snapshot: {error}"));
-    let bytes = fs::read(path).map_err(|error| io_error(path, error))?;
+    let bytes = DataFiles::at(path)
+        .read(path)
+        .map_err(|error| io_error(path, error))?;
     let start = keys::data_key(region.get_start_key());
     let end = keys::data_end_key(region.get_end_key());
     let mut rest = &bytes[..];
@@ -351,7 +355,8 @@ pub(crate) fn resume(
     }
     // Earlier versions wrote the data and the state in one batch.
     if state.get_state() == PeerState::Applying {
-        let bytes = fs::read(dir.join(DESCRIPTION))
+        let bytes = DataFiles::at(dir)
+            .read(&dir.join(DESCRIPTION))
             .map_err(|error| Error::corrupt(region_id, format!("snapshot metadata: {error}")))?;
         let data: RaftSnapshotData = states::parse(region_id, &bytes)?;
         let paths = kept_paths(dir, &data);

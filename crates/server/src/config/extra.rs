@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sections::within;
 use super::{CdcConfig, LogBackupConfig, Problem, StorageConfig};
+use crate::data_encryption;
 
 /// Leaves room for the `POST /config` that raises the limit again.
 const STATUS_BODY_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
@@ -53,6 +54,8 @@ pub struct ExtraConfig {
     pub log_backup: LogBackupConfig,
     /// More keys of `[gc]`.
     pub gc: ExtraGcConfig,
+    /// More keys of `[security]`.
+    pub security: ExtraSecurityConfig,
 }
 
 /// The keys that `POST /config` can change. Each is applied by the component that subscribed to it.
@@ -75,6 +78,7 @@ impl ExtraConfig {
         self.cdc.validate(problems);
         self.log_backup.validate(problems);
         self.rocksdb.validate(storage, problems);
+        problems.extend(data_encryption::problems_of(&self.security.encryption));
     }
 }
 
@@ -161,6 +165,15 @@ impl ExtraGcConfig {
     pub(crate) fn is_paused(&self) -> bool {
         self.ratio_threshold < 0.0
     }
+}
+
+/// The keys of `[security]` beyond those of [`SecurityConfig`](super::SecurityConfig).
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExtraSecurityConfig {
+    /// Encryption at rest.
+    pub encryption: encryption::Config,
 }
 
 /// The keys of `[rocksdb]` beyond those of [`engine_rocks::Config`].

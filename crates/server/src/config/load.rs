@@ -3,8 +3,8 @@
 //! Each key of the file is applied to the defaults separately. This finds every invalid value, not
 //! only the first, and reports each with its full key, its value and what was expected. Unknown
 //! keys are warnings, because a file written for TiKV should start this server (see `tikv`). Keys
-//! that request an unsupported guarantee (encryption at rest, another engine) are rejected instead
-//! of ignored.
+//! that request an unsupported guarantee, such as another engine, are rejected instead of ignored.
+//! So is a near miss of a security key.
 
 use std::path::Path;
 
@@ -16,12 +16,12 @@ use super::{Problem, tikv};
 use crate::Error;
 
 /// Keys that request an unsupported feature and are unsafe to ignore: the key, the one value that
-/// is accepted, and the error message.
+/// is accepted, and the error message. They apply only to a configuration that lacks the key.
 const REJECTED: &[(&str, Option<&str>, &str)] = &[
     (
         "security.encryption.data-encryption-method",
         Some("plaintext"),
-        "encryption at rest is not supported: only \"plaintext\"",
+        "only \"plaintext\": this program reads a Config, and encryption needs a NodeConfig",
     ),
     ("storage.engine", Some("raft-kv"), "only \"raft-kv\""),
     (
@@ -31,8 +31,17 @@ const REJECTED: &[(&str, Option<&str>, &str)] = &[
     ),
 ];
 
-/// Tables with user-defined keys.
-const FREE_TABLES: &[&str] = &["server.labels", "replication", "schedule"];
+/// Tables that are one value: their keys are user-defined, or depend on their `type`.
+pub(super) const FREE_TABLES: &[&str] = &[
+    "server.labels",
+    "replication",
+    "schedule",
+    "security.encryption.master-key",
+    "security.encryption.previous-master-key",
+];
+
+/// The keys outside `[security]` that guard the server.
+const OTHER_GUARDS: &[&str] = &["backup.allowed-storage"];
 
 /// A configuration loaded from a file, with the warnings about that file.
 #[derive(Debug)]
@@ -67,7 +76,9 @@ where
     let mut problems = Vec::new();
     let mut unknown = Vec::new();
     for (key, value) in tikv::renamed(leaves(&file), &mut warnings) {
-        if let Some(reason) = rejection(&key, &value) {
+        if !is_known(&key, &value, &known)
+            && let Some(reason) = rejection(&key, &value)
+        {
             problems.push(Problem::new(&key, &shown(&value), reason));
             continue;
         }
@@ -79,7 +90,12 @@ where
                 Ok(_) => put(&mut accepted, &key, value),
                 Err(error) => problems.push(Problem::new(&key, &shown(&value), cause(&error))),
             }
-        } else if !is_rejectable(&key) {
+        } else if is_rejectable(&key) {
+            continue;
+        } else if let Some(meant) = mistaken_guard(&key, &known) {
+            let reason = format!("no such key, did you mean {meant}?");
+            problems.push(Problem::new(&key, &shown(&value), reason));
+        } else {
             unknown.push(key);
         }
     }
@@ -139,6 +155,17 @@ fn is_known(key: &str, value: &Value, known: &[(String, Value)]) -> bool {
     known.iter().any(|(name, _)| {
         name == key || (!matches!(value, Value::Table(_)) && name.starts_with(&section))
     })
+}
+
+/// Returns the security key that the unknown `key` is a near miss of.
+fn mistaken_guard<'a>(key: &str, known: &'a [(String, Value)]) -> Option<&'a str> {
+    if tikv::is_key_of_tikv(key) {
+        return None;
+    }
+
+    let is_guard = |name: &&str| name.starts_with("security.") || OTHER_GUARDS.contains(name);
+    let guards = Vec::from_iter(known.iter().map(|(name, _)| name.as_str()).filter(is_guard));
+    security::internal::near_miss(key, &guards)
 }
 
 fn rejection(key: &str, value: &Value) -> Option<String> {

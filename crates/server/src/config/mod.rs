@@ -32,7 +32,8 @@ use serde::{Deserialize, Serialize, Serializer};
 pub use self::backup::{BackupConfig, ImportConfig};
 pub use self::change_feed::{CdcConfig, LogBackupConfig};
 pub use self::extra::{
-    ExtraConfig, ExtraGcConfig, ExtraRocksdbConfig, ExtraServerConfig, ExtraSplitConfig,
+    ExtraConfig, ExtraGcConfig, ExtraRocksdbConfig, ExtraSecurityConfig, ExtraServerConfig,
+    ExtraSplitConfig,
 };
 pub(crate) use self::file::write_keys;
 pub use self::load::Loaded;

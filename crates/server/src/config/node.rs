@@ -127,7 +127,7 @@ impl<'de> Deserialize<'de> for NodeConfig {
 
         // The keys must leave the table, because `[rocksdb]` rejects those that it does not know.
         let extra_defaults = Table::try_from(ExtraConfig::default()).map_err(de::Error::custom)?;
-        let extra = split_off(&mut table, &extra_defaults);
+        let extra = split_off(&mut table, &extra_defaults, "");
 
         let invalid = |error: toml::de::Error| de::Error::custom(error.message());
         Ok(NodeConfig {
@@ -151,8 +151,9 @@ fn merge(table: &mut Table, other: Table) {
     }
 }
 
-/// Removes the keys that `template` has from `table`, and returns them with their values.
-fn split_off(table: &mut Table, template: &Table) -> Table {
+/// Removes the keys that `template` has from `table`, and returns them with their values. Both
+/// are the section whose keys begin with `prefix`.
+fn split_off(table: &mut Table, template: &Table, prefix: &str) -> Table {
     let mut taken = Table::new();
 
     for (name, default) in template {
@@ -160,10 +161,13 @@ fn split_off(table: &mut Table, template: &Table) -> Table {
             continue;
         };
 
+        let key = format!("{prefix}{name}");
+        let is_section = !load::FREE_TABLES.contains(&key.as_str());
+
         let value = match (value, default) {
             // An empty default is no section, but a value with user-defined keys.
-            (Value::Table(mut section), Value::Table(keys)) if !keys.is_empty() => {
-                let taken_keys = split_off(&mut section, keys);
+            (Value::Table(mut section), Value::Table(keys)) if is_section && !keys.is_empty() => {
+                let taken_keys = split_off(&mut section, keys, &format!("{key}."));
                 if !section.is_empty() {
                     table.insert(name.clone(), Value::Table(section));
                 }

@@ -36,6 +36,10 @@ const SOURCES: &[(&str, &str)] = &[
         include_str!("../../../engine_rocks/src/config.rs"),
     ),
     (
+        "encryption::",
+        include_str!("../../../encryption/src/config.rs"),
+    ),
+    (
         "security::",
         include_str!("../../../security/src/config.rs"),
     ),
@@ -72,6 +76,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("rocksdb.lockcf", &["CfConfig"]),
     ("rocksdb.raftcf", &["CfConfig"]),
     ("security", &["SecurityConfig", "security::Config"]),
+    ("security.encryption", &["encryption::Config"]),
 ];
 
 /// The sections that have the same keys, and so share one chapter of the reference.

@@ -266,7 +266,7 @@ fn part_of_tikv<'a>(key: &'a str, known: &[&str]) -> Option<&'a str> {
 }
 
 /// All column families of an engine have the same keys, which `KEYS` lists only for `defaultcf`.
-fn is_key_of_tikv(key: &str) -> bool {
+pub(super) fn is_key_of_tikv(key: &str) -> bool {
     let of_family = key.rsplit_once('.').and_then(|(family, name)| {
         let engine = family.strip_suffix("cf")?.rsplit_once('.')?.0;
         Some(format!("{engine}.defaultcf.{name}"))

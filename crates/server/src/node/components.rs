@@ -46,6 +46,7 @@ use crate::bootstrap::{Identity, bootstrap, highest_id, read_ident};
 use crate::config::Config;
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
+use crate::data_encryption::DataEncryption;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
 use crate::gc::{GarbageCollection, load_safe_point};
@@ -97,6 +98,8 @@ pub(super) struct Components {
     /// Transfers this store's leaders to other stores.
     transfer_leaders: Option<futures::future::BoxFuture<'static, usize>>,
     close_engine: Option<futures::future::BoxFuture<'static, ()>>,
+    /// Keeps the data directory encrypted.
+    encrypted: Option<data_files::internal::Registration>,
     /// Released last.
     data_dir: DataDir,
 }
@@ -129,6 +132,7 @@ impl Components {
             leaving: shutdown_pair(),
             transfer_leaders: None,
             close_engine: None,
+            encrypted: None,
             data_dir,
         }
     }
@@ -167,6 +171,7 @@ impl Components {
             listen: Some(reserved.addr()),
             ..Addrs::default()
         };
+        self.open_data_keys()?;
         self.start_status(&config, heap, &mut addrs)?;
         let engine = engines.open_kv(&self.data_dir.kv(), &config)?;
         self.resize_engine_on_change(&engines, &engine);
@@ -268,6 +273,18 @@ impl Components {
                 logger::set_redact_mode(config.security.redact_mode());
             });
         }
+    }
+
+    /// Must precede the opening of any engine, which would take encrypted bytes for a torn write.
+    fn open_data_keys(&mut self) -> Result<()> {
+        let config = self.state.config().config();
+        let opened = DataEncryption::open(&self.data_dir, &config, self.runtime.clock.clone())?;
+
+        if let Some((encryption, registration)) = opened {
+            self.state.encryption.get_or_init(|| encryption);
+            self.encrypted = Some(registration);
+        }
+        Ok(())
     }
 
     /// Registers the engine's block cache and background jobs for online configuration changes.
@@ -569,12 +586,21 @@ impl Components {
             reported.store(config.extra.gc.is_paused(), Ordering::Relaxed);
         });
 
+        let encryption = self.state.encryption.get().cloned();
+        if let Some(encryption) = encryption.clone() {
+            let measuring = encryption.measure_until(self.runtime.timer.clone(), shutdown.clone());
+            self.runtime
+                .spawner
+                .spawn_dedicated("encryption", measuring);
+        }
+
         crate::stale_peers::start(regions, pd.clone(), &self.runtime, shutdown.clone());
         let heartbeats = Heartbeats {
             store_id: store.get_id(),
             registered: Some(store),
             feed_reports: self.feed_reports.clone(),
             is_gc_paused,
+            encryption,
             security: self.security.clone(),
             resend_regions: tokio::sync::Notify::new(),
             regions: regions.clone(),

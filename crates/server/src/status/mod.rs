@@ -12,6 +12,7 @@
 
 mod config;
 mod connection;
+mod encryption;
 mod heap;
 mod pages;
 mod region;
@@ -28,7 +29,7 @@ use axum::extract::{Extension, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
+use axum::routing::{get, post, put};
 use futures::channel::oneshot;
 use runtime::Runtime;
 use security::{HttpAcceptor, Peer};
@@ -153,6 +154,8 @@ fn router(shared: Shared) -> Router {
     let closed = Router::new()
         .route("/config", get(config::get).post(config::post))
         .route("/config/reload", put(config::reload))
+        .route("/encryption", get(encryption::status))
+        .route("/encryption/rotate", post(encryption::rotate))
         .route("/engine_type", get(pages::engine_type))
         .route("/recovery", get(pages::recovery))
         .route("/resource_groups", get(pages::resource_groups))

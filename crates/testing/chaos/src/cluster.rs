@@ -31,6 +31,8 @@ const POOLS: [&str; SERVERS] = [
 ];
 /// The data directory below a server's home. Its parent is the mount point of the server's disk.
 const DATA_DIRECTORY: &str = "data/store";
+/// The configuration file in a server's home.
+pub(crate) const CONFIG_FILE: &str = "config.toml";
 /// Timeout for every region to reach three replicas after the start.
 const START_MAX: Duration = Duration::from_secs(120);
 /// Timeout for a PD member to name the PD leader.
@@ -216,7 +218,7 @@ impl Cluster {
         let home = self.home.join(number.to_string());
         let data = home.join("data");
         fs::create_dir_all(&data)?;
-        let config = home.join("config.toml");
+        let config = home.join(CONFIG_FILE);
         fs::write(&config, &self.configs[number % self.configs.len()])?;
         let mount = || Disk::mount(&home.join("disk"), &data).ok();
         let disk = (rig != Rig::Plain).then(mount).flatten();

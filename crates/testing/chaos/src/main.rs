@@ -50,6 +50,9 @@ struct Arguments {
     /// Give every seed frequent power losses instead of the faults that it would pick.
     #[arg(long, requires = "combined")]
     only_power_losses: bool,
+    /// Give every seed encryption at rest, and not only the odd ones.
+    #[arg(long, requires = "combined")]
+    encrypted: bool,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -65,6 +68,7 @@ fn main() -> anyhow::Result<ExitCode> {
         seeds,
         jobs,
         only_power_losses,
+        encrypted,
     } = Arguments::parse();
     let plan = Plan {
         seed,
@@ -79,6 +83,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut combined_plan = CombinedPlan::new(seed..seed.saturating_add(seeds), plan.length);
     combined_plan.jobs = jobs.get();
     combined_plan.has_only_power_losses = only_power_losses;
+    combined_plan.is_always_encrypted = encrypted;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;

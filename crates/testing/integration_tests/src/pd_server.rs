@@ -49,6 +49,11 @@ impl PdServer {
         self.address
     }
 
+    /// Returns the data directory.
+    pub fn data_dir(&self) -> std::path::PathBuf {
+        self.home.path().join("data")
+    }
+
     /// Returns the current resident memory.
     pub fn resident_bytes(&self) -> anyhow::Result<u64> {
         resources::resident_bytes(self.process.pid())

@@ -22,6 +22,7 @@ pub(super) fn check(survey: &Survey, found: &mut Findings) {
     check_barriers(survey, found);
     check_documents(survey, found);
     note_unfinished_work(survey, found);
+    note_encryption(survey, found);
 }
 
 fn check_documents(survey: &Survey, found: &mut Findings) {
@@ -105,6 +106,32 @@ fn note_unfinished_work(survey: &Survey, found: &mut Findings) {
             found.notes.push(format!(
                 "{} is drained until: tikv-ctl drain --end {store_id}",
                 store.name()
+            ));
+        }
+    }
+}
+
+fn note_encryption(survey: &Survey, found: &mut Findings) {
+    let statuses = Vec::from_iter(survey.stores.values().map(|store| {
+        let status = StoreWarnings::of(&store.stats).encryption;
+        (store.name(), status.unwrap_or_default())
+    }));
+    let is_enabled_anywhere = statuses.iter().any(|(_, status)| status.is_enabled);
+
+    for (name, status) in statuses {
+        if is_enabled_anywhere && !status.is_enabled {
+            let text = format!("{name} does not encrypt its data, unlike other stores");
+            found.notes.push(text);
+        }
+
+        let mib = status.unconverted_bytes().div_ceil(1 << 20);
+        let state = match status.is_enabled {
+            true => "plain",
+            false => "encrypted",
+        };
+        if mib > 0 {
+            found.notes.push(format!(
+                "{mib} MiB of {name} are still {state}, until: tikv-ctl encryption rewrite"
             ));
         }
     }

@@ -4,7 +4,7 @@
 //! separators. A wrong size or checksum is an error, and an error leaves no files behind. File
 //! names are generated locally: no data from another store becomes a path.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::vec;
 
 use crc32fast::Hasher;
+use data_files::internal::{DataFiles, File};
 use kvproto::raft_serverpb::SnapshotCFFile;
 use rustix::fs::Advice;
 
@@ -55,7 +56,7 @@ struct Open {
     /// Bytes still expected.
     left: u64,
     checksum: u32,
-    /// The range that is written but whose writeback has not been started.
+    /// The range on disk that is written but whose writeback has not been started.
     dirty: Range<u64>,
 }
 
@@ -70,7 +71,8 @@ impl Open {
             && length.get() >= WRITEBACK_BYTES
         {
             // The pages are still dirty, so the kernel drops none and only starts their writeback.
-            rustix::fs::fadvise(&self.file, self.dirty.start, Some(length), Advice::DontNeed)?;
+            let file = self.file.on_disk();
+            rustix::fs::fadvise(file, self.dirty.start, Some(length), Advice::DontNeed)?;
             self.dirty.start = self.dirty.end;
         }
         Ok(())
@@ -164,14 +166,15 @@ impl Incoming {
             }
             fs::create_dir_all(&files.dir)?;
             let path = files.dir.join(files.paths.len().to_string());
-            let file = File::create(&path)?;
+            let file = DataFiles::at(&path).create(&path)?;
+            let start = file.content().header_bytes();
             files.paths.push(Some(path));
             return Ok(Some(Open {
                 file,
                 hasher: Hasher::new(),
                 left: described.get_size(),
                 checksum: described.get_checksum(),
-                dirty: 0..0,
+                dirty: start..start,
             }));
         }
         Ok(None)

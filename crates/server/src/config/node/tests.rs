@@ -110,6 +110,58 @@ fn new_sections_nested_sections_and_free_tables_are_split_and_merged() {
     merge(&mut file, extra.clone());
     assert_eq!(file["rocksdb"].as_table().unwrap().len(), 2);
 
-    assert_eq!(split_off(&mut file, &template), extra);
+    assert_eq!(split_off(&mut file, &template, ""), extra);
     assert_eq!(file, base);
+}
+
+#[test]
+fn master_keys_are_read_whole_and_survive_an_online_change() {
+    let text = "[security]\nredact-info-log = true\n\
+                [security.encryption]\ndata-encryption-method = 'aes128-ctr'\n\
+                previous-master-key = { type = 'program', command = ['kms', 'get'] }\n\
+                [security.encryption.master-key]\ntype = 'file'\npath = '/key'\n";
+
+    let Loaded {
+        mut config,
+        warnings,
+    } = NodeConfig::from_toml(text).unwrap();
+    assert_eq!((warnings, config.validate()), (vec![], vec![]));
+
+    let level = online_config::ConfigValue::String("debug".to_owned());
+    config
+        .update(&[("log.level".to_owned(), level)].into())
+        .unwrap();
+
+    let settings = config.extra.security.encryption;
+    let path = "/key".into();
+    let command = vec!["kms".to_owned(), "get".to_owned()];
+    assert_eq!(
+        settings.master_key,
+        encryption::MasterKeyConfig::File { path }
+    );
+    assert_eq!(
+        settings.previous_master_key,
+        encryption::MasterKeyConfig::Program { command }
+    );
+}
+
+#[test]
+fn cipher_needs_a_master_key() {
+    let text = "security.encryption.data-encryption-method = 'aes128-ctr'";
+    let problems = NodeConfig::from_toml(text).unwrap().config.validate();
+
+    assert_eq!(problems[0].key, "security.encryption.master-key.type");
+}
+
+#[test_case::test_case("[securty]\nca-path = 'a'", "security.ca-path")]
+#[test_case::test_case("security.cert-allowed-cns = ['a']", "security.cert-allowed-cn")]
+#[test_case::test_case("backup.allowed_storage = ['a']", "backup.allowed-storage")]
+#[test_case::test_case(
+    "[encryption]\ndata-encryption-method = 'aes128-ctr'",
+    "security.encryption.data-encryption-method"
+)]
+fn near_miss_of_a_security_key_is_an_error(text: &str, meant: &str) {
+    let error = NodeConfig::from_toml(text).unwrap_err().to_string();
+
+    assert!(error.contains(&format!("did you mean {meant}?")), "{error}");
 }

@@ -5,17 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::Read as _;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use encryption::internal::Encryption;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
+use super::at_rest::AtRest;
 use super::profile::{MIB, RESERVE_BYTES};
 use crate::cluster::{Cluster, Server};
 use crate::faults::FaultInjector;
@@ -112,13 +115,14 @@ impl DamageInjector {
         &mut self,
         cluster: &mut Cluster,
         faults: &mut FaultInjector,
+        at_rest: &AtRest,
     ) -> anyhow::Result<Option<String>> {
         let now = Instant::now();
         match self.state {
             State::Idle { until } if now >= until => {
                 // A server that has just been replaced has no data to damage or to copy yet.
                 if cluster.servers[self.victim].is_ready().await {
-                    return self.inject(cluster, faults);
+                    return self.inject(cluster, faults, at_rest);
                 }
                 self.rest();
             }
@@ -168,6 +172,7 @@ impl DamageInjector {
         &mut self,
         cluster: &mut Cluster,
         faults: &mut FaultInjector,
+        at_rest: &AtRest,
     ) -> anyhow::Result<Option<String>> {
         if self.deck.is_empty() {
             self.deck = self.kinds.clone();
@@ -195,7 +200,8 @@ impl DamageInjector {
                 None => return self.heal(cluster, faults).map(|_| None),
             },
             Damage::FlippedBit => {
-                let flipped = flip_a_bit(&server.data_directory().join("db"), &mut self.rng)?;
+                let db = server.data_directory().join("db");
+                let flipped = flip_a_bit(&db, &at_rest.keys_of(server)?, &mut self.rng)?;
                 self.heal(cluster, faults)?;
                 match flipped {
                     Some(path) => event += &format!(" in {}", path.display()),
@@ -277,7 +283,7 @@ fn copy_directory(source: &Path, destination: &Path) -> anyhow::Result<()> {
 
 /// Flips a bit in a data block of an SST with user data, or in a blob file. Returns the file, if
 /// there is one.
-fn flip_a_bit(db: &Path, rng: &mut StdRng) -> anyhow::Result<Option<PathBuf>> {
+fn flip_a_bit(db: &Path, keys: &Encryption, rng: &mut StdRng) -> anyhow::Result<Option<PathBuf>> {
     let mut candidates = Vec::new();
     for entry in fs::read_dir(db)? {
         let path = entry?.path();
@@ -288,24 +294,29 @@ fn flip_a_bit(db: &Path, rng: &mut StdRng) -> anyhow::Result<Option<PathBuf>> {
         };
 
         // A compaction may have deleted the file, or may still be writing it.
-        let bytes = fs::read(&path).unwrap_or_default();
+        let Ok(mut file) = keys.open_file(&path) else {
+            continue;
+        };
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+
         let tail = &bytes[bytes.len().saturating_sub(SST_TAIL_BYTES)..];
         let has = |text: &[u8]| tail.windows(text.len()).any(|window| window == text);
 
         let has_user_data = is_blob_file || (has(b"rocksdb.") && !has(RAFT_CF_PROPERTY));
         if bytes.len() >= SST_BYTES_MIN && has_user_data {
-            candidates.push((path, bytes.len() as u64));
+            candidates.push((path, file.content().header_bytes(), bytes.len() as u64));
         }
     }
 
-    let Some((path, len)) = candidates.choose(rng) else {
+    let Some((path, header_bytes, len)) = candidates.choose(rng) else {
         return Ok(None);
     };
     let Ok(file) = File::options().read(true).write(true).open(path) else {
         return Ok(None);
     };
 
-    let offset = rng.random_range(0..len / 4);
+    let offset = header_bytes + rng.random_range(0..len / 4);
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset)?;
     file.write_all_at(&[byte[0] ^ (1 << rng.random_range(0..u8::BITS))], offset)?;

@@ -18,6 +18,10 @@ pub(super) const ROWS: usize = 128;
 const LARGE_ROW_STRIDE: usize = 16;
 /// The size of the random bytes that values are cut from. No value may be larger.
 const FILLER_BYTES: usize = 4 << 20;
+
+/// Recurs in all values but the shortest, so that a search of the servers' files can find them.
+pub(super) const VALUE_MARKER: &[u8] = b"a-written-value";
+const MARKER_INTERVAL_BYTES: usize = 512;
 /// A value starts with its serial number and its length.
 const HEADER_BYTES: usize = 8;
 /// The id of the keyspace `DEFAULT`, as it follows the mode in an API V2 key.
@@ -163,7 +167,7 @@ impl Span {
 /// Translates keys and values to and from their bytes.
 pub(super) struct Layout {
     pub(super) api: Api,
-    /// Random bytes, so that values do not compress.
+    /// Mostly random bytes, so that values hardly compress.
     filler: Vec<u8>,
     last_serial: AtomicU32,
 }
@@ -172,6 +176,10 @@ impl Layout {
     pub(super) fn new(api: Api, rng: &mut StdRng) -> Layout {
         let mut filler = vec![0; FILLER_BYTES];
         rng.fill(&mut filler[..]);
+        for part in filler.chunks_mut(MARKER_INTERVAL_BYTES) {
+            part[..VALUE_MARKER.len()].copy_from_slice(VALUE_MARKER);
+        }
+
         Layout {
             api,
             filler,

@@ -33,7 +33,11 @@ impl Run<'_> {
             let status = process.wait(STOP_TIMEOUT).await?;
             ensure!(status.success(), "server {number} stopped with {status}");
 
-            self.cluster.servers[number].program = binaries::tikv_server()?;
+            let server = &mut self.cluster.servers[number];
+            server.program = binaries::tikv_server()?;
+            if self.world.profile.is_encrypted {
+                self.world.at_rest.configure(server.home(), 0)?;
+            }
             self.cluster.restart(number)?;
             self.log(&format!("server {number} is upgraded"));
         }
@@ -44,6 +48,29 @@ impl Run<'_> {
 
         self.world
             .note_activity_everywhere(Operation::Upgrade, began);
+
+        if self.world.profile.is_encrypted {
+            self.rewrite_plain_files().await?;
+        }
+        Ok(())
+    }
+
+    /// Repeats the command, because a store rejects it while a client's compaction runs.
+    async fn rewrite_plain_files(&mut self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            let output = self.cluster.ctl(&["encryption", "rewrite"])?;
+            if output.status.success() {
+                break;
+            }
+
+            let printed = String::from_utf8_lossy(&output.stderr);
+            ensure!(Instant::now() < deadline, "the rewrite failed: {printed}");
+            pause(RETRY_INTERVAL).await;
+        }
+
+        self.world.at_rest.seal();
+        self.log("all plain files are rewritten");
         Ok(())
     }
 

@@ -5,12 +5,13 @@
 //!
 //! 1. `profile` picks the operations, the faults and the settings, and a cluster starts.
 //! 2. The clients of `operations` run, and write what the cluster acknowledges into a `history`.
-//!    Faults are injected meanwhile, and `probe` and `usage` watch the replicas and the servers.
+//!    Faults are injected meanwhile, and `probe`, `usage` and `at_rest` watch the servers.
 //! 3. The faults end. Within two minutes every operation must complete, `status` must say
 //!    `healthy`, and every replica must serve reads.
 //! 4. All stores compact, collect garbage and restart. Each replica is read again.
 //! 5. The `model` judges every read of the run.
 
+mod at_rest;
 mod client;
 mod damage;
 mod history;
@@ -48,6 +49,7 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::{Cluster, Rig};
 use crate::faults::FaultInjector;
 use crate::{POLL_INTERVAL, in_temporary_directory};
+use at_rest::AtRest;
 use client::{Client, pause};
 use damage::DamageInjector;
 use layout::Layout;
@@ -86,6 +88,8 @@ pub struct CombinedPlan {
     pub released_server: Option<PathBuf>,
     /// Whether every seed has frequent power losses instead of the faults that it would pick.
     pub has_only_power_losses: bool,
+    /// Whether every seed has encryption at rest, and not only the odd ones.
+    pub is_always_encrypted: bool,
 }
 
 impl CombinedPlan {
@@ -98,6 +102,7 @@ impl CombinedPlan {
             jobs: 1,
             released_server: std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from),
             has_only_power_losses: false,
+            is_always_encrypted: false,
         }
     }
 }
@@ -190,6 +195,8 @@ async fn run_seed(
     let catch_up = result.map_err(|violation| run.explain(violation))?;
 
     let world = &run.world;
+    run.log(&world.at_rest.conclude()?);
+
     let precision = model::check(&world.history.lock())?;
     let marks = world.history.lock().reads_from(operations::WATCH_SOURCE);
     let restored_tables = world.history.lock().reads_from(operations::LOG_SOURCE);
@@ -217,10 +224,10 @@ impl<'a> Run<'a> {
         log: &'a dyn Fn(&str),
     ) -> anyhow::Result<Run<'a>> {
         let mut rng = StdRng::seed_from_u64(seed);
-        let profile = match plan.has_only_power_losses {
-            true => Profile::pick(&mut rng).with_only_power_losses(),
-            false => Profile::pick(&mut rng),
-        };
+        let mut profile = Profile::pick(&mut rng, plan.is_always_encrypted || seed % 2 == 1);
+        if plan.has_only_power_losses {
+            profile = profile.with_only_power_losses();
+        }
         profile.to_string().lines().for_each(log);
 
         let released_server = plan.released_server.as_ref();
@@ -229,7 +236,15 @@ impl<'a> Run<'a> {
             Some(released) => released.clone(),
             None => binaries::tikv_server()?,
         };
-        let mut cluster = Cluster::with_config(home, profile.config(), program)?;
+
+        let at_rest = AtRest::new(home, profile.config())?;
+        let mut config = profile.config();
+        if profile.is_encrypted && !profile.has(Operation::Upgrade) {
+            config = at_rest.config(0);
+            at_rest.seal();
+        }
+
+        let mut cluster = Cluster::with_config(home, config, program)?;
         cluster.tracks_unsynced = profile
             .faults
             .iter()
@@ -261,6 +276,7 @@ impl<'a> Run<'a> {
                 pd_endpoints,
                 home.join("backups"),
                 victim_address,
+                at_rest,
             )),
             usage: Usage::default(),
             rng,
@@ -296,9 +312,17 @@ impl<'a> Run<'a> {
         let rng = StdRng::seed_from_u64(self.rng.random());
         let status = self.cluster.ctl_command(&["status"])?;
 
+        let watch_files = AtRest::watcher(&self.cluster.servers);
+        let watched_world = Arc::clone(&self.world);
+        let search = Thread::spawn(async move || watch_files(&watched_world).await);
+
         Ok(Thread::spawn(async move || {
             let clients = operations::run_clients(&world, rng);
             join(clients, probe::watch_status(&world, status)).await;
+
+            if let Err(error) = search.join().await {
+                world.report_violation(format!("the search of the files: {error:#}"));
+            }
         }))
     }
 
@@ -363,7 +387,7 @@ impl<'a> Run<'a> {
         }
         if let Some(event) = self
             .damages
-            .tick(&mut self.cluster, &mut self.faults)
+            .tick(&mut self.cluster, &mut self.faults, &self.world.at_rest)
             .await?
         {
             self.log(&event);

@@ -79,6 +79,8 @@ pub(super) struct Profile {
     pub(super) gc_worker: GcWorker,
     pub(super) value_bytes_max: usize,
     pub(super) purge_threshold_bytes: u64,
+    /// Whether the servers encrypt their data, from their start or from their upgrade on.
+    pub(super) is_encrypted: bool,
     collector: Collector,
     compactions: Compactions,
     pools: Pools,
@@ -103,7 +105,7 @@ fn subset<T: Copy>(all: &[T], share: f64, rng: &mut StdRng) -> Vec<T> {
 }
 
 impl Profile {
-    pub(super) fn pick(rng: &mut StdRng) -> Profile {
+    pub(super) fn pick(rng: &mut StdRng, is_encrypted: bool) -> Profile {
         let api = one_of(&[Api::V1, Api::V1, Api::V2, Api::V2, Api::V1Ttl], rng);
 
         let share = one_of(&[0.5, 0.7, 0.9], rng);
@@ -139,6 +141,7 @@ impl Profile {
 
         Profile {
             api,
+            is_encrypted,
             servers,
             victim: rng.random_range(0..servers),
             operations,
@@ -196,7 +199,7 @@ impl Profile {
         self.api == Api::V1Ttl && self.value_bytes_max as u64 == VALUE_BYTES_MAX
     }
 
-    /// Returns the configuration file of every server.
+    /// Returns the configuration file of every server, without encryption.
     pub(super) fn config(&self) -> String {
         let mut settings = vec![
             format!("memory-usage-limit = '{MEMORY_LIMIT_BYTES}B'"),
@@ -278,7 +281,7 @@ impl fmt::Display for Profile {
         writeln!(
             f,
             "API {:?}, {} servers, pools: {:?}, GC: {:?} with {:?}, compactions: {:?}, \
-             values up to {} KiB, min-blob-size {} KiB, logs up to {} entries",
+             values up to {} KiB, min-blob-size {} KiB, logs up to {} entries, encrypted: {}",
             self.api,
             self.servers,
             self.pools,
@@ -288,6 +291,7 @@ impl fmt::Display for Profile {
             self.value_bytes_max as u64 / KIB,
             self.min_blob_bytes / KIB,
             self.log_entries_max,
+            self.is_encrypted,
         )?;
         writeln!(f, "operations: {:?}", self.operations)?;
         writeln!(

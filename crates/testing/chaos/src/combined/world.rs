@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use super::at_rest::AtRest;
 use super::client::{BACKOFF, Client, pause};
 use super::history::{History, Interval, NEVER, Time};
 use super::layout::{Key, Span, Table, Value};
@@ -57,6 +58,7 @@ pub(super) struct World {
     pub(super) history: Mutex<History>,
     pub(super) activities: Mutex<Vec<Activity>>,
     pub(super) release: Release,
+    pub(super) at_rest: AtRest,
     /// The region that the last merge has removed.
     pub(super) last_merged: Mutex<Option<Route>>,
     /// Where the stores write backups.
@@ -82,6 +84,7 @@ impl World {
         pd_endpoints: String,
         backup_directory: PathBuf,
         victim_address: String,
+        at_rest: AtRest,
     ) -> World {
         World {
             profile,
@@ -91,6 +94,7 @@ impl World {
             history: Mutex::default(),
             activities: Mutex::default(),
             release: Release::default(),
+            at_rest,
             last_merged: Mutex::default(),
             backup_directory,
             victim_address,

@@ -99,10 +99,10 @@ async fn a_directory_that_only_a_later_version_can_read() {
     let dir = server.data_dir();
     let mark = dir.join("FORMAT");
     let ours = fs::read(&mark).unwrap();
-    let later = "format = 4\nwritten-by = \"tikv-server 9.9.9\"\n";
+    let later = "format = 5\nwritten-by = \"tikv-server 9.9.9\"\n";
     let log = dir.join("raft-engine/0000000000000001.raftlog");
     for (file, text, words) in [
-        (&mark, later, ["format 4", "tikv-server 9.9.9"]),
+        (&mark, later, ["format 5", "tikv-server 9.9.9"]),
         (&log, "entries", ["Raft log", "another directory"]),
     ] {
         fs::create_dir_all(file.parent().unwrap()).unwrap();

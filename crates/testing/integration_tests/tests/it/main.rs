@@ -28,6 +28,7 @@ mod diagnostics;
 mod disk_full;
 mod earlier_data;
 mod edges;
+mod encryption;
 mod failover;
 mod failures;
 mod first_program;

@@ -1,0 +1,161 @@
+//! The log in an encrypted directory: no file shows an entry, and recovery works as on plain files.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use data_files::internal::{HEADER_BYTES, Registration};
+use encryption::internal::{Encryption, Layout};
+use encryption::{MasterKeyConfig, Method};
+use raft_log_engine::{Config, DiskLog, Error, RaftLog};
+use runtime::Clock;
+
+use crate::fixture::{Homes, entries, files, small, write};
+
+const ENTRY_BYTES: usize = 1000;
+
+/// Encrypts all files below `root` until the result is dropped.
+fn encrypt(root: &Path) -> Registration {
+    let path = root.join("master.key");
+    fs::write(&path, "a".repeat(64)).unwrap();
+
+    let mut config = encryption::Config::default();
+    config.data_encryption_method = Method::Aes256Ctr;
+    config.master_key = MasterKeyConfig::File { path };
+
+    let keys = Encryption::open(Layout::below(root, &[]), &config, Clock::system());
+    keys.unwrap().register(root).unwrap()
+}
+
+/// Opens the log and appends entries up to `last`, each of which repeats its index.
+fn append_up_to(config: &Config, last: u64) {
+    let log = DiskLog::open(config).unwrap();
+    let first = log.indexes(1).map_or(1, |indexes| indexes.end() + 1);
+
+    for index in first..=last {
+        write(&log, 1, entries(index..index + 1, ENTRY_BYTES)).unwrap();
+    }
+}
+
+fn assert_has_entries(config: &Config, last: u64) {
+    let log = DiskLog::open(config).unwrap();
+    assert_eq!(log.indexes(1), Some(1..=last));
+
+    for entry in log.entries(1, 1..last + 1, u64::MAX).unwrap() {
+        assert_eq!(entry.data[..], [entry.index as u8; ENTRY_BYTES]);
+    }
+}
+
+fn is_visible(config: &Config, index: u8) -> bool {
+    let shows_entry = |path: PathBuf| {
+        let bytes = fs::read(path).unwrap();
+        bytes
+            .windows(ENTRY_BYTES)
+            .any(|window| window == [index; ENTRY_BYTES])
+    };
+
+    files(&config.dir, "raftlog").into_iter().any(shows_entry)
+}
+
+fn last_file(config: &Config) -> PathBuf {
+    files(&config.dir, "raftlog").pop().unwrap()
+}
+
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(bytes, offset).unwrap();
+}
+
+#[test]
+fn plain_log_is_continued_encrypted_and_survives_a_purge() {
+    let homes = Homes::new();
+    let config = small(homes.next());
+    append_up_to(&config, 10);
+    assert!(is_visible(&config, 10));
+
+    let _encrypted = encrypt(homes.root());
+    append_up_to(&config, 30);
+    assert!(is_visible(&config, 1));
+    assert!((10..=30).all(|index| !is_visible(&config, index)));
+    assert_has_entries(&config, 30);
+
+    DiskLog::open(&config).unwrap().reclaim_all().unwrap();
+    assert!(!is_visible(&config, 1));
+    assert_has_entries(&config, 30);
+}
+
+#[test]
+fn reopened_file_gets_a_new_keystream() {
+    let homes = Homes::new();
+    let _encrypted = encrypt(homes.root());
+    let config = small(homes.next());
+
+    append_up_to(&config, 1);
+    let before = fs::read(last_file(&config)).unwrap();
+    assert_has_entries(&config, 1);
+    let after = fs::read(last_file(&config)).unwrap();
+
+    let entry = HEADER_BYTES as usize..HEADER_BYTES as usize + ENTRY_BYTES;
+    assert_ne!(before[entry.clone()], after[entry]);
+}
+
+#[test]
+fn preallocated_zeros_end_the_log() {
+    let homes = Homes::new();
+    let _encrypted = encrypt(homes.root());
+    let config = small(homes.next());
+
+    // Each round decrypts the zeros with another keystream.
+    for last in 1..40 {
+        append_up_to(&config, last);
+        let file = last_file(&config);
+        overwrite(&file, file.metadata().unwrap().len(), &[0; 5000]);
+    }
+    assert_has_entries(&config, 39);
+}
+
+#[test]
+fn log_opens_after_a_crash_during_the_creation_of_a_file() {
+    let homes = Homes::new();
+    let _encrypted = encrypt(homes.root());
+
+    // The encryption header is torn, is alone, or precedes preallocated space.
+    for (header_bytes, zeros) in [(10, 0), (100, 0), (HEADER_BYTES, 0), (HEADER_BYTES, 4096)] {
+        // The first file of a log, and a later one.
+        for last in [0, 10] {
+            let config = small(homes.next());
+            append_up_to(&config, last);
+
+            let mut torn = fs::read(last_file(&config)).unwrap();
+            torn.truncate(header_bytes as usize);
+            torn.resize(torn.len() + zeros, 0);
+
+            let number = files(&config.dir, "raftlog").len() + usize::from(last > 0);
+            fs::write(config.dir.join(format!("{number:016}.raftlog")), torn).unwrap();
+
+            append_up_to(&config, 20);
+            assert_has_entries(&config, 20);
+        }
+    }
+}
+
+#[test]
+fn corruption_of_synced_data_or_of_the_encryption_header_is_reported() {
+    let homes = Homes::new();
+    let _encrypted = encrypt(homes.root());
+
+    for offset in [20, HEADER_BYTES + 3, HEADER_BYTES + 500] {
+        let config = small(homes.next());
+        append_up_to(&config, 1);
+
+        let file = last_file(&config);
+        overwrite(&file, offset, b"????????");
+        let before = fs::read(&file).unwrap();
+
+        let Err(Error::Corruption(text)) = DiskLog::open(&config).map(drop) else {
+            panic!("byte {offset} is not reported");
+        };
+        assert!(text.contains(file.to_str().unwrap()), "{text}");
+        assert_eq!(fs::read(&file).unwrap(), before);
+    }
+}

@@ -1,0 +1,61 @@
+//! `/encryption` and `/encryption/rotate`. Both block on the disk, so they run on threads of their
+//! own.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use encryption::internal::MasterKeyChange;
+use serde_json::{Value, json};
+
+use super::{Node, error_response, json as json_response};
+use crate::Error;
+
+/// `GET /encryption`. The body is `null` if the directory has no data keys.
+pub(super) async fn status(State(shared): Node) -> Response {
+    let Some(encryption) = shared.node.encryption.get().cloned() else {
+        return json_response(StatusCode::OK, &Value::Null);
+    };
+
+    let measure = async move { encryption.measure() };
+    match shared
+        .runtime
+        .spawner
+        .spawn_dedicated("encryption", measure)
+        .await
+    {
+        Ok(Ok(status)) => json_response(StatusCode::OK, &json!(status)),
+        Ok(Err(error)) => error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        Err(error) => error_response(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    }
+}
+
+/// `POST /encryption/rotate`
+pub(super) async fn rotate(State(shared): Node) -> Response {
+    let encryption = shared.node.encryption.get().cloned();
+    let Some(encryption) = encryption.filter(|encryption| encryption.status().is_enabled) else {
+        let text = "encryption is off: set security.encryption.data-encryption-method and restart";
+        return error_response(StatusCode::CONFLICT, text);
+    };
+
+    let node = shared.node.clone();
+    let rotate = async move { encryption.rotate(node.config()) };
+    match shared
+        .runtime
+        .spawner
+        .spawn_dedicated("encryption", rotate)
+        .await
+    {
+        Ok(Ok(change)) => {
+            let is_replaced = change == MasterKeyChange::Replaced;
+            json_response(
+                StatusCode::OK,
+                &json!({ "is-master-key-replaced": is_replaced }),
+            )
+        }
+        Ok(Err(error @ Error::Config(_))) => {
+            error_response(StatusCode::BAD_REQUEST, error.to_string())
+        }
+        Ok(Err(error)) => error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        Err(error) => error_response(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    }
+}

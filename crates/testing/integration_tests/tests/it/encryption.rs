@@ -1,0 +1,315 @@
+//! Encryption at rest end to end, with the commands and settings of docs/operate/encryption.md.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use integration_tests::{PdServer, ServerBuilder, TikvServer, binaries};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::clients;
+use crate::failures::eventually;
+
+const PAGE: &str = include_str!("../../../../../docs/operate/encryption.md");
+
+/// It has no repetition, so compression leaves it as it is.
+const SECRET: &str = "Zq8-wHat/a+clIent=wr0te";
+const LABEL: &str = "zq8-label-of-the-store";
+
+/// Returns the only block of the page that has this language and contains `words`.
+fn block(language: &str, words: &str) -> &'static str {
+    let fence = format!("```{language}\n");
+    let blocks = PAGE.split(&fence).skip(1);
+
+    let found = blocks.map(|rest| rest.split("```").next().unwrap());
+    let found = Vec::from_iter(found.filter(|block| block.contains(words)));
+    assert_eq!(found.len(), 1, "blocks with {words:?}");
+    found[0]
+}
+
+/// The directory in which the operator works, and keeps the master keys.
+struct Site(TempDir);
+
+impl Site {
+    fn with_master_key() -> Site {
+        let site = Site(TempDir::with_prefix("tikv-keys-").unwrap());
+
+        site.run_block("create-key master.key", "");
+        site
+    }
+
+    fn ctl(&self, pd: &str, arguments: &[&str]) -> Output {
+        let mut command = Command::new(binaries::tikv_ctl().unwrap());
+        if !pd.is_empty() {
+            command.args(["--pd", pd]);
+        }
+
+        let command = command.args(arguments).current_dir(self.0.path());
+        command.output().unwrap()
+    }
+
+    fn run(&self, pd: &str, arguments: &[&str]) -> String {
+        let output = self.ctl(pd, arguments);
+
+        assert!(output.status.success(), "{arguments:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs the shell block with `words`, and returns the output of its last command.
+    fn run_block(&self, words: &str, pd: &str) -> String {
+        let run_line = |line: &str| {
+            let arguments = line.strip_prefix("tikv-ctl ").unwrap().split(' ');
+            self.run(pd, &Vec::from_iter(arguments))
+        };
+
+        let mut outputs = Vec::from_iter(block("sh", words).lines().map(run_line));
+        outputs.pop().unwrap()
+    }
+
+    /// Returns the settings whose master key is `name`, with absolute paths.
+    fn config(&self, name: &str) -> String {
+        let settings = block(
+            "toml",
+            &format!("\nmaster-key = {{ type = \"file\", path = \"{name}\""),
+        );
+
+        settings.replace(
+            "path = \"",
+            &format!("path = \"{}/", self.0.path().display()),
+        )
+    }
+
+    fn server(&self, master_key: &str) -> ServerBuilder {
+        TikvServer::builder().config(&self.config(master_key))
+    }
+
+    /// Returns the encryption status of the only store.
+    fn status(&self, pd: &str) -> Value {
+        let printed = self.run(pd, &["--json", "encryption", "status"]);
+
+        serde_json::from_str::<Value>(&printed).unwrap()[0].take()
+    }
+}
+
+/// Returns all files below `directory` but its lock, which has the id of the last process.
+fn image(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+
+    // A running server may delete any of them.
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if path.is_dir() {
+            files.extend(image(&path));
+        } else if !path.ends_with("LOCK") {
+            files.insert(path.clone(), fs::read(path).unwrap_or_default());
+        }
+    }
+    files
+}
+
+fn files_with_secret(directory: &Path) -> Vec<PathBuf> {
+    let mut files = image(directory);
+
+    files.retain(|_, bytes| String::from_utf8_lossy(bytes).contains(SECRET));
+    files.into_keys().collect()
+}
+
+/// A value that goes to a blob file.
+fn large_value() -> String {
+    format!("{SECRET}{}", "x".repeat(40 << 10))
+}
+
+async fn write(server: &TikvServer, name: &str) {
+    let raw = clients::raw(server).await;
+
+    raw.put(format!("{name}-small"), SECRET).await.unwrap();
+    raw.put(format!("{name}-large"), large_value())
+        .await
+        .unwrap();
+}
+
+async fn assert_has(server: &TikvServer, names: &[&str]) {
+    let raw = clients::raw(server).await;
+
+    for name in names {
+        let small = raw.get(format!("{name}-small")).await.unwrap();
+        assert_eq!(small.unwrap(), SECRET.as_bytes());
+
+        let large = raw.get(format!("{name}-large")).await.unwrap();
+        assert_eq!(large.unwrap(), large_value().as_bytes());
+    }
+}
+
+/// Starts a server that has ended, with these settings.
+async fn restart_with(server: &mut TikvServer, config: &str) -> anyhow::Result<()> {
+    fs::write(server.config_file(), config)?;
+
+    server.restart().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plain_server_is_encrypted_rotated_and_decrypted_again() {
+    let site = Site::with_master_key();
+    let mut server = TikvServer::start().await.unwrap();
+    let pd = server.pd_endpoints().join(",");
+    let data = server.data_dir();
+
+    // The boundary of a region puts the secret into PD's data and into the region states.
+    write(&server, "plain").await;
+    let regions = site.run(&pd, &["--json", "regions", "--raw", "--key", SECRET]);
+    let region_id = serde_json::from_str::<Value>(&regions).unwrap()[0]["id"].to_string();
+    site.run(&pd, &["split-region", &region_id, SECRET, "--raw"]);
+
+    assert!(!files_with_secret(&data.join("pd")).is_empty());
+    assert!(!site.ctl(&pd, &["encryption", "rewrite"]).status.success());
+    assert!(!site.ctl(&pd, &["encryption", "rotate"]).status.success());
+    site.run(&pd, &["compact"]);
+
+    server.stop().await.unwrap();
+    restart_with(&mut server, &site.config("master.key"))
+        .await
+        .unwrap();
+    write(&server, "encrypted").await;
+    assert!(site.status(&pd)["plain-bytes"].as_u64().unwrap() > 0);
+    eventually("status names the plain data", || {
+        let report = site.ctl(&pd, &["status"]).stdout;
+        String::from_utf8_lossy(&report).contains("still plain")
+    })
+    .await;
+
+    let printed = site.run_block("encryption rewrite", &pd);
+    assert!(
+        printed.contains("encryption is on: 0 KiB plain"),
+        "{printed}"
+    );
+    assert_eq!(files_with_secret(&data), [] as [PathBuf; 0]);
+
+    // The master key changes online, and the old one is not needed after a crash.
+    fs::write(server.config_file(), site.config("next.key")).unwrap();
+    let printed = site.run_block("encryption rotate", &pd);
+    assert!(printed.contains("new master key"), "{printed}");
+
+    write(&server, "rotated").await;
+    site.run(&pd, &["encryption", "rewrite"]);
+    server.kill().unwrap();
+    fs::remove_file(site.0.path().join("master.key")).unwrap();
+    server.restart().await.unwrap();
+    assert_eq!(site.status(&pd)["old-key-bytes"], 0);
+    assert_eq!(files_with_secret(&data), [] as [PathBuf; 0]);
+
+    let turned_off = site.config("next.key").replace("aes256-ctr", "plaintext");
+    server.stop().await.unwrap();
+    restart_with(&mut server, &turned_off).await.unwrap();
+    site.run(&pd, &["encryption", "rewrite"]);
+
+    server.stop().await.unwrap();
+    restart_with(&mut server, "").await.unwrap();
+    assert_has(&server, &["plain", "encrypted", "rotated"]).await;
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_without_the_right_keys_changes_no_byte() {
+    let site = Site::with_master_key();
+    let mut server = site.server("master.key").start().await.unwrap();
+    write(&server, "unflushed").await;
+    server.kill().unwrap();
+
+    let data = server.data_dir();
+    let mut assert_rejected = async |config: &str, message: &str| {
+        assert!(PAGE.contains(&format!("| `{message}`")), "{message}");
+        let before = image(&data);
+
+        let error = restart_with(&mut server, config).await.unwrap_err();
+        assert!(format!("{error:#}").contains(message), "{error:#}");
+        assert!(image(&data) == before, "{message}");
+    };
+
+    let right_key = site.config("master.key");
+    let other_key = right_key.replace("master.key", "next.key");
+    let no_key = "";
+
+    assert_rejected(&other_key, "failed to get the master key from").await;
+    site.run("", &["encryption", "create-key", "next.key"]);
+    assert_rejected(&other_key, "the master key does not open").await;
+    assert_rejected(no_key, "is encrypted: set security.encryption.master-key").await;
+
+    let elsewhere = site.0.path().join("DATA-KEYS");
+    fs::rename(data.join("DATA-KEYS"), &elsewhere).unwrap();
+    assert_rejected(&right_key, "its data key is not in").await;
+    assert_rejected(no_key, "its data key is not in").await;
+    fs::rename(elsewhere, data.join("DATA-KEYS")).unwrap();
+
+    // A key is never overwritten.
+    assert!(
+        !site
+            .ctl("", &["encryption", "create-key", "master.key"])
+            .status
+            .success()
+    );
+
+    restart_with(&mut server, &right_key).await.unwrap();
+    assert_has(&server, &["unflushed"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_of_an_encrypted_server_is_restored_without_its_keys() {
+    let site = Site::with_master_key();
+    let mut source = site.server("master.key").start().await.unwrap();
+    write(&source, "saved").await;
+    site.run(&source.pd_endpoints()[0], &["backup", "saved"]);
+    source.stop().await.unwrap();
+
+    let other_site = Site::with_master_key();
+    for builder in [TikvServer::builder(), other_site.server("master.key")] {
+        let mut target = builder.start().await.unwrap();
+        site.run(&target.pd_endpoints()[0], &["restore", "saved"]);
+        assert_has(&target, &["saved"]).await;
+
+        let is_encrypted = target.data_dir().join("DATA-KEYS").exists();
+        assert_eq!(
+            files_with_secret(&target.data_dir()).is_empty(),
+            is_encrypted
+        );
+        target.stop().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standalone_pd_converts_its_data_at_a_start() {
+    let site = Site::with_master_key();
+    let config = site.0.path().join("pd.toml");
+    fs::write(&config, "").unwrap();
+
+    let arguments = vec!["--config".to_owned(), config.display().to_string()];
+    let mut pd = PdServer::start_with(arguments).await.unwrap();
+    let address = pd.address().to_string();
+
+    let builder = TikvServer::builder().pd_endpoints(&address);
+    let mut store = builder
+        .argument("--labels")
+        .argument(format!("zone={LABEL}"))
+        .start()
+        .await
+        .unwrap();
+    store.stop().await.unwrap();
+
+    let shows_label = |pd: &PdServer| {
+        let files = image(&pd.data_dir()).into_values();
+        files
+            .into_iter()
+            .any(|bytes| String::from_utf8_lossy(&bytes).contains(LABEL))
+    };
+    for (settings, is_visible) in [(String::new(), true), (site.config("master.key"), false)] {
+        pd.stop().await.unwrap();
+        fs::write(&config, settings).unwrap();
+        pd.restart().await.unwrap();
+
+        assert_eq!(shows_label(&pd), is_visible);
+        let stores = integration_tests::get(pd.address(), "/pd/api/v1/stores").await;
+        assert!(stores.unwrap().body.contains(LABEL));
+    }
+    pd.stop().await.unwrap();
+}
