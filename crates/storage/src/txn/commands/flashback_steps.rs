@@ -282,6 +282,9 @@ impl WriteCommand for RewriteKeys {
 }
 
 /// Commits the first key: from then on the flashback is complete.
+///
+/// A repeated prepare may have locked a key that was written after the end of the flashback. That
+/// lock is rolled back: change feeds have long passed `commit_ts`, and no commit may follow.
 #[derive(Clone, Debug)]
 pub(super) struct CommitFirst {
     pub(super) target: Target,
@@ -321,12 +324,25 @@ impl WriteCommand for CommitFirst {
         let Target {
             start_ts, ctx: env, ..
         } = &self.target;
+        let fill_cache = !env.get_not_fill_cache();
+
+        let mut now = SnapshotReader::new(TimeStamp::max(), snapshot.clone(), fill_cache);
+        let newest = now.get_write(&self.key, TimeStamp::max())?;
+        let is_written_later = newest.is_some_and(|(ts, _)| ts > self.commit_ts);
+        ctx.statistics.add(&now.take_statistics());
+
         let mut txn = MvccTxn::new(*start_ts);
-        let mut reader = SnapshotReader::new(*start_ts, snapshot, !env.get_not_fill_cache());
-        let role = CommitRole::Unknown;
-        let committed = commit_key(&mut txn, &mut reader, &self.key, self.commit_ts, role);
+        let mut reader = SnapshotReader::new(*start_ts, snapshot, fill_cache);
+        let released = if is_written_later {
+            rollback_unprotected(&mut txn, &mut reader, &self.key, ctx.concurrency_manager)
+        } else {
+            let role = CommitRole::Unknown;
+            let committed = commit_key(&mut txn, &mut reader, &self.key, self.commit_ts, role);
+            committed.map(drop).map_err(Into::into)
+        };
         ctx.statistics.add(&reader.take_statistics());
-        committed?;
+        released?;
+
         Ok(WriteResult::from_txn(txn, ()))
     }
 }
