@@ -124,6 +124,21 @@ struct Node {
     running: Option<Arc<Running>>,
     /// Whether writes to one of the disks fail.
     writes_fail: bool,
+    /// That of the store's last run.
+    concurrency: Option<ConcurrencyManager>,
+}
+
+impl Node {
+    /// A server starts with a timestamp of PD as its `max_ts`, and a region with one peer relies on
+    /// that. A start cannot wait here, so it takes the `max_ts` of the last run, which is older.
+    fn next_concurrency_manager(&mut self) -> ConcurrencyManager {
+        let last_run = self.concurrency.as_ref();
+        let max_ts = last_run.map_or(TimeStamp::zero(), ConcurrencyManager::max_ts);
+
+        self.concurrency
+            .insert(ConcurrencyManager::new(max_ts))
+            .clone()
+    }
 }
 
 pub(crate) struct Cluster {
@@ -375,7 +390,7 @@ impl Cluster {
             snapshots: node.disks.files.path().join("snapshots"),
             on_fatal: self.on_fatal(store_id, &incarnation),
         };
-        let concurrency = ConcurrencyManager::new(TimeStamp::zero());
+        let concurrency = node.next_concurrency_manager();
         let staged = StagedSsts::open(node.disks.files.path().join("import"));
         let engine = Cluster::start_engine(start, (pools, &concurrency, &staged), &runtime);
         let pool = |name: &str| yatp::Builder::new(name).build_stepped(&process);

@@ -364,9 +364,16 @@ impl Watcher {
         } else if self.must_reset_before.is_none() {
             let mut keys = pairs.keys().chain(self.replica.keys());
             let key = keys.find(|key| pairs.get(*key) != self.replica.get(*key));
-            let key = key.expect("the maps differ").escape_ascii();
+            let key = key.expect("the maps differ");
 
-            let difference = format!("differs from a read at {ts} in the key {key}");
+            let shown =
+                |value: Option<&Vec<u8>>| value.map(|bytes| bytes.escape_ascii().to_string());
+            let difference = format!(
+                "has {:?} for the key {}, and a read at {ts} has {:?}",
+                shown(self.replica.get(key)),
+                key.escape_ascii(),
+                shown(pairs.get(key)),
+            );
             assert!(
                 self.range == DELETED_RANGE,
                 "the watch of {:?} {difference}",
