@@ -85,9 +85,16 @@ async fn truncation_keeps_the_long_value_of_a_later_commit() {
 
     // The value is flushed long before its commit, and holds the checkpoint until then.
     let start_ts = prewrite_long_value(&source, &wire, "slow").await;
+    let after_prewrite = source.now().await.into_inner();
     source.until_restorable(start_ts.into()).await;
     let commit_ts = source.now().await;
-    assert_eq!(source.checkpoint().into_inner(), start_ts);
+
+    // The store may have resolved a timestamp between `start_ts` and the arrival of the lock.
+    let checkpoint = source.checkpoint().into_inner();
+    assert!(
+        (start_ts..after_prewrite).contains(&checkpoint),
+        "the lock at {start_ts} did not hold the checkpoint {checkpoint}"
+    );
 
     commit_lock(&wire, "slow", start_ts, commit_ts.into_inner()).await;
     source.until_restorable(commit_ts).await;
