@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::{TimeStamp, Ttl};
 use integration_tests::TikvServer;
-use kvproto::kvrpcpb::PrewriteRequest;
+use kvproto::kvrpcpb::{BatchRollbackRequest, PrewriteRequest};
 use test_case::test_case;
 
 use super::{FREQUENT_FLUSHES, Source, run};
@@ -17,12 +17,14 @@ use crate::wire::{Wire, put};
 
 /// Leaves the lock of a long value, and returns its start timestamp.
 async fn prewrite_long_value(source: &Source, wire: &Wire, key: &str) -> u64 {
+    prewrite_value(source, wire, key, &[b'l'; 1000]).await
+}
+
+async fn prewrite_value(source: &Source, wire: &Wire, key: &str, value: &[u8]) -> u64 {
     let start_ts = source.now().await.into_inner();
 
     let mut request = PrewriteRequest::default();
-    request
-        .mut_mutations()
-        .push(put(key.as_bytes(), &[b'l'; 1000]));
+    request.mut_mutations().push(put(key.as_bytes(), value));
     request.set_primary_lock(key.into());
     request.set_start_version(start_ts);
     request.set_lock_ttl(600_000);
@@ -83,18 +85,19 @@ async fn truncation_keeps_the_long_value_of_a_later_commit() {
     source.until_restorable(old).await;
     source.run("log start DEST");
 
-    // The value is flushed long before its commit, and holds the checkpoint until then.
+    // An older lock keeps the store from resolving past `start_ts` before that lock has arrived.
+    let older_ts = prewrite_value(&source, &wire, "older", b"v").await;
     let start_ts = prewrite_long_value(&source, &wire, "slow").await;
-    let after_prewrite = source.now().await.into_inner();
+
+    let mut rollback = BatchRollbackRequest::default();
+    rollback.mut_keys().push("older".into());
+    rollback.set_start_version(older_ts);
+    assert!(!wire.call(rollback).await.has_error());
+
+    // The value is flushed long before its commit, and holds the checkpoint until then.
     source.until_restorable(start_ts.into()).await;
     let commit_ts = source.now().await;
-
-    // The store may have resolved a timestamp between `start_ts` and the arrival of the lock.
-    let checkpoint = source.checkpoint().into_inner();
-    assert!(
-        (start_ts..after_prewrite).contains(&checkpoint),
-        "the lock at {start_ts} did not hold the checkpoint {checkpoint}"
-    );
+    assert_eq!(source.checkpoint().into_inner(), start_ts);
 
     commit_lock(&wire, "slow", start_ts, commit_ts.into_inner()).await;
     source.until_restorable(commit_ts).await;
