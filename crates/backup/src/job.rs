@@ -40,7 +40,7 @@ pub(crate) struct Job<'a, E: KvEngine> {
 }
 
 /// Returns the ranges of user keys that a request names.
-fn ranges_of(request: &BackupRequest) -> Vec<KeyRange> {
+pub(crate) fn ranges_of(request: &BackupRequest) -> Vec<KeyRange> {
     match request.get_sub_ranges() {
         [] => vec![KeyRange::new(
             request.get_start_key(),
@@ -52,6 +52,11 @@ fn ranges_of(request: &BackupRequest) -> Vec<KeyRange> {
                 .map(|it| KeyRange::new(&it.start_key, &it.end_key)),
         ),
     }
+}
+
+/// Returns whether the store writes the files itself, instead of streaming or discarding them.
+pub(crate) fn has_storage(request: &BackupRequest, responses: &Responses) -> bool {
+    matches!(responses, Responses::Plain(_)) && !request.get_storage_backend().has_noop()
 }
 
 fn scan_of(request: &BackupRequest, from: ApiVersion, now_secs: u64) -> Result<Scan> {
@@ -124,7 +129,7 @@ impl<'a, E: KvEngine> Job<'a, E> {
         }
         Cipher::new(request.get_cipher_info(), &[0; IV_BYTES])?;
         let backend = request.get_storage_backend();
-        let has_storage = matches!(responses, Responses::Plain(_)) && !backend.has_noop();
+        let has_storage = has_storage(request, responses);
         Ok(Job {
             scan: scan_of(
                 request,

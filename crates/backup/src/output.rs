@@ -7,7 +7,7 @@ use cluster_control::transfer::Frame;
 use data_files::internal::DataFiles;
 use external_storage::{Cipher, ExternalStorage, RateLimiter, Sha256, read_chunk};
 use futures::SinkExt as _;
-use grpcio::{ServerStreamingSink, WriteFlags};
+use grpcio::{RpcStatus, ServerStreamingSink, WriteFlags};
 use kvproto::brpb::{BackupRequest, BackupResponse, File};
 
 use crate::error::Result;
@@ -29,6 +29,14 @@ impl Responses {
             (Responses::Plain(_), _) => unreachable!("the files of a plain call go to its storage"),
         }
         Ok(())
+    }
+
+    pub(crate) async fn fail(self, status: RpcStatus) {
+        // The client may have disconnected.
+        let _ = match self {
+            Responses::Plain(sink) => sink.fail(status).await,
+            Responses::Framed(sink) => sink.fail(status).await,
+        };
     }
 
     pub(crate) async fn close(self) -> Result<()> {

@@ -1,13 +1,16 @@
 //! The gRPC handlers. The RPCs for backups by volume snapshot return `UNIMPLEMENTED`.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use access::internal::{Denial, KeyKind, Role};
 use api_version::ApiVersion;
 use cluster_control::transfer::{Frame, PULL};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use external_storage::Policy;
 use external_storage::internal::Opener;
+use futures::future::select;
 use grpcio::{RpcContext, ServerStreamingSink, Service, ServiceBuilder};
 use kvproto::brpb::{Backup, BackupRequest, BackupResponse, create_backup};
 use pd_client::RpcClient;
@@ -15,9 +18,10 @@ use raftkv::RaftEngine;
 use raftstore::StagedSsts;
 use resource_control::BackgroundLimits;
 use runtime::{Runtime, Shutdown};
+use security::internal::{Caller, Gate, Rejection};
 
 use crate::error::{Error, Result};
-use crate::job::Job;
+use crate::job::{Job, has_storage, ranges_of};
 use crate::output::Responses;
 use crate::slots::Slots;
 
@@ -50,6 +54,7 @@ pub struct BackupService<E: KvEngine> {
     storages: Opener,
     threads: Arc<Slots>,
     background: Option<BackgroundLimits>,
+    gate: Gate,
 }
 
 impl<E: KvEngine> BackupService<E> {
@@ -60,6 +65,7 @@ impl<E: KvEngine> BackupService<E> {
             threads: Arc::new(Slots::new(parts.threads)),
             parts: Arc::new(parts),
             background: None,
+            gate: Gate::default(),
         }
     }
 
@@ -75,6 +81,14 @@ impl<E: KvEngine> BackupService<E> {
     #[must_use]
     pub fn with_shutdown(mut self, shutdown: Shutdown) -> Self {
         self.storages = Opener::of_store(&self.parts.runtime, Some(shutdown));
+        self
+    }
+
+    /// Checks the ranges and the storage of each request against the caller's role.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_gate(mut self, gate: Gate) -> Self {
+        self.gate = gate;
         self
     }
 
@@ -100,6 +114,15 @@ impl<E: KvEngine> BackupService<E> {
     }
 
     fn start(&self, ctx: &RpcContext<'_>, request: BackupRequest, responses: Responses) {
+        let mut caller = self.gate.caller(ctx);
+        if let Some(caller) = &mut caller
+            && let Err(rejection) = self.authorize(caller, &request, &responses)
+        {
+            return ctx.spawn(responses.fail(rejection.into()));
+        }
+
+        // Dropping the work cancels the call.
+        let revoked = Caller::revoked(caller.as_ref());
         let this = self.clone();
         ctx.spawn(async move {
             let _slot = this.threads.acquire().await;
@@ -109,6 +132,9 @@ impl<E: KvEngine> BackupService<E> {
                 .map(|it| it.throttle(request.get_context()));
             let work = serve(this.parts.clone(), this.storages, request, responses);
             let work = throttle.unwrap_or_default().run(work);
+            let work = async move {
+                select(pin!(revoked), pin!(work)).await;
+            };
 
             // The client has disconnected, or the store is stopping.
             let _ = this
@@ -118,6 +144,36 @@ impl<E: KvEngine> BackupService<E> {
                 .spawn_dedicated("backup", work)
                 .await;
         });
+    }
+
+    fn authorize(
+        &self,
+        caller: &mut Caller,
+        request: &BackupRequest,
+        responses: &Responses,
+    ) -> std::result::Result<(), Rejection> {
+        caller.check_details("Backup", |roles| {
+            let granted = roles.keys(Role::Backup);
+
+            let kind = if request.is_raw_kv {
+                KeyKind::Raw
+            } else {
+                KeyKind::Txn
+            };
+            if kind == KeyKind::Raw {
+                granted.check_column_family(&request.cf)?;
+            }
+            for range in ranges_of(request) {
+                granted.check_range(kind, &range.start, &range.end)?;
+            }
+
+            // The store writes with its own credentials, and to its own disk.
+            let allows_any_storage = self.parts.policy.allowed.is_empty();
+            match allows_any_storage && has_storage(request, responses) {
+                true => Err(Denial::Storage),
+                false => Ok(()),
+            }
+        })
     }
 }
 

@@ -155,6 +155,7 @@ impl From<grpcio::Error> for Failure {
         match status.code() {
             RpcStatusCode::UNIMPLEMENTED => Error::Unsupported(error.to_string()).into(),
             RpcStatusCode::INVALID_ARGUMENT => Error::Rejected(error.to_string()).into(),
+            RpcStatusCode::PERMISSION_DENIED => Error::Rejected(status.message().to_owned()).into(),
             _ if is_disk_full => Error::Rejected(error.to_string()).into(),
             RpcStatusCode::UNAVAILABLE => Failure::Disconnected(error.to_string()),
             _ => Failure::Transient(error.to_string()),

@@ -3,6 +3,7 @@
 use std::future::ready;
 use std::pin::pin;
 
+use access::internal::{KeyKind, Role};
 use change_feed::internal::Hub;
 use client::internal::{FEATURES_HEADER, MULTIPLEXING_FEATURE, WatchHeaders};
 use engine_traits::KvEngine;
@@ -11,11 +12,15 @@ use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{
     DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Service, WriteFlags,
 };
-use kvproto::cdcpb::{ChangeData, ChangeDataEvent, ChangeDataRequest, create_change_data};
+use kvproto::cdcpb::{
+    ChangeData, ChangeDataEvent, ChangeDataRequest, ChangeDataRequest_KvAPI as KvApi,
+    create_change_data,
+};
 use runtime::Shutdown;
+use security::internal::{Caller, Gate, Rejection};
 use yatp::{Pool, TaskOptions};
 
-use crate::session::StreamOptions;
+use crate::session::{StreamOptions, user_key_range};
 use crate::stream::{StreamError, serve_stream};
 
 /// The change feed of a store. Clones share their state.
@@ -29,6 +34,8 @@ pub struct ChangeDataService<E: KvEngine> {
     pub pool: Pool,
     /// Ends the streams.
     pub shutdown: Shutdown,
+    /// Checks the range of each subscription.
+    pub gate: Gate,
 }
 
 impl<E: KvEngine> ChangeDataService<E> {
@@ -51,13 +58,16 @@ impl<E: KvEngine> ChangeDataService<E> {
             is_multiplexed,
             watch: WatchHeaders::parse(ctx.request_headers().iter()),
         };
-        let stream = run(
-            self.hub.clone(),
-            self.shutdown.clone(),
-            options,
-            requests,
-            sink,
-        );
+        let hub = self.hub.clone();
+        let shutdown = self.shutdown.clone();
+        let caller = self.gate.caller(ctx);
+
+        // Dropping a stream cancels its call. The client subscribes again, under the new policy.
+        let revoked = Caller::revoked(caller.as_ref());
+        let stream = async move {
+            let served = pin!(run(hub, shutdown, options, caller, requests, sink));
+            select(pin!(revoked), served).await;
+        };
 
         // If the store is stopping, dropping the sink cancels the call.
         let _ = self.pool.spawn(TaskOptions::default(), stream);
@@ -68,22 +78,39 @@ async fn run<E: KvEngine>(
     hub: Hub<E>,
     shutdown: Shutdown,
     options: StreamOptions,
-    requests: RequestStream<ChangeDataRequest>,
+    mut caller: Option<Caller>,
+    mut requests: RequestStream<ChangeDataRequest>,
     mut sink: DuplexSink<ChangeDataEvent>,
 ) {
     let peer = options.peer.clone();
-    let requests = requests.scan((), |(), request| ready(request.ok()));
+    let mut rejection = None;
 
     let ended = {
+        let admit = |request: &ChangeDataRequest| {
+            let verdict = caller.as_mut().map(|caller| authorize(caller, request));
+            rejection = verdict.and_then(Result::err);
+            ready(rejection.is_none())
+        };
+        let received = requests
+            .by_ref()
+            .scan((), |(), request| ready(request.ok()));
+        let admitted = received.take_while(admit);
+
         let add_flags = |message| ready(Ok::<_, grpcio::Error>((message, WriteFlags::default())));
         let mut messages = (&mut sink).with(add_flags);
 
-        let served = pin!(serve_stream(&hub, options, requests, &mut messages));
+        let served = pin!(serve_stream(&hub, options, admitted, &mut messages));
         match select(served, shutdown.wait()).await {
             Either::Left((ended, _)) => ended,
             Either::Right(_) => Err(StreamError::Disconnected),
         }
     };
+
+    if let Some(rejection) = rejection {
+        // The client may have disconnected.
+        let _ = sink.fail(rejection.into()).await;
+        return;
+    }
 
     // After an error, dropping the sink cancels the call. A status could not overtake the message
     // that the client does not take.
@@ -95,6 +122,24 @@ async fn run<E: KvEngine>(
             tracing::warn!(peer, "closing a change feed whose client does not read");
         }
     }
+}
+
+/// Checks the keys of a subscription.
+fn authorize(caller: &mut Caller, request: &ChangeDataRequest) -> Result<(), Rejection> {
+    if request.has_deregister() || request.has_notify_txn_status() {
+        return Ok(());
+    }
+
+    let kind = match request.get_kv_api() {
+        KvApi::TiDB | KvApi::TxnKV => KeyKind::Txn,
+        KvApi::RawKV => KeyKind::Raw,
+    };
+    let range = user_key_range(request);
+
+    caller.check_details("EventFeed", |roles| {
+        let granted = roles.keys(Role::Feed);
+        granted.check_range(kind, &range.start, &range.end)
+    })
 }
 
 /// Returns whether the client asks for multiplexing, or else a feature that this server lacks.

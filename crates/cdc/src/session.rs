@@ -177,7 +177,7 @@ impl<E: KvEngine> Session<E> {
                 RawHistory::Newest,
             ),
         };
-        let range = user_key_range(request);
+        let range = user_key_range(request).encoded();
         let checkpoint = TimeStamp::new(request.get_checkpoint_ts());
 
         let id = self.subscriber.subscribe(Request {
@@ -441,12 +441,11 @@ fn single_marks(marks: &[Mark]) -> Option<ChangeDataEvent> {
     (!marks.is_empty()).then_some(message)
 }
 
-/// Returns the range of a request, with each bound moved up to an encoded key. A region boundary
-/// need not be one, and must not separate the lock of a key from its versions.
-fn user_key_range(request: &ChangeDataRequest) -> KeyRange {
-    let range = KeyRange {
+/// Returns the user keys of a request. A region boundary need not be an encoded key, and must not
+/// separate the lock of a key from its versions, so each bound is moved up to one.
+pub(crate) fn user_key_range(request: &ChangeDataRequest) -> KeyRange {
+    KeyRange {
         start: first_key_from(request.get_start_key()),
         end: first_key_from(request.get_end_key()),
-    };
-    range.encoded()
+    }
 }

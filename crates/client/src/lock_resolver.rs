@@ -431,7 +431,7 @@ fn outcome_of(commit_ts: u64) -> Outcome {
 }
 
 /// A shared lock, such as TiDB takes for foreign keys, lists one lock for each of its holders.
-fn holders_of(lock: LockInfo) -> Vec<LockInfo> {
+pub(crate) fn holders_of(lock: LockInfo) -> Vec<LockInfo> {
     if lock.shared_lock_infos.is_empty() {
         return vec![lock];
     }

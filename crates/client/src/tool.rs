@@ -13,7 +13,8 @@ use security::Security;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::grpc::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
-use crate::lock_resolver::Remaining;
+use crate::lock_collector::LockCollector;
+use crate::lock_resolver::{Remaining, holders_of};
 use crate::region_cache::Route;
 use crate::router::{Router, Sent};
 use crate::{Client, Config, Result, grpc};
@@ -184,6 +185,46 @@ impl ToolClient {
         locks.push(lock);
 
         client.resolver().resolve(locks, Some(read_ts)).await
+    }
+
+    /// Releases those of `locks` whose transactions have ended or expired.
+    pub async fn resolve(&self, locks: Vec<LockInfo>) -> Result<Remaining> {
+        self.client.resolver().resolve(locks, None).await
+    }
+
+    /// Returns a lock of the transaction `start_ts` in `range`, among those that name `primary`.
+    pub async fn find_lock(
+        &self,
+        range: &KeyRange,
+        start_ts: TimeStamp,
+        primary: &[u8],
+    ) -> Result<Option<LockInfo>> {
+        let cluster = self.client.router().cluster();
+        let mut collector = LockCollector::new(
+            &cluster.runtime,
+            cluster.pd.clone(),
+            cluster.stores.clone(),
+            LOCK_PAGE_LIMIT,
+        );
+
+        let is_wanted = |lock: &LockInfo| {
+            lock.lock_version == start_ts.into_inner()
+                && lock.primary_lock == primary
+                && range.contains(&lock.key)
+        };
+
+        let mut start = range.start.clone();
+        loop {
+            let page = collector.scan(&start, start_ts).await?;
+            if let Some(lock) = page.locks.into_iter().flat_map(holders_of).find(is_wanted) {
+                return Ok(Some(lock));
+            }
+
+            start = page.next_page.unwrap_or(page.next_region);
+            if start.is_empty() || !range.ends_after(&start) {
+                return Ok(None);
+            }
+        }
     }
 }
 

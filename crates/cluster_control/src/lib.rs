@@ -24,6 +24,7 @@ pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};
 /// Items that only the workspace needs. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
+    pub mod access_policy;
     pub mod feeds;
     pub mod gap_records;
     pub mod log_task;

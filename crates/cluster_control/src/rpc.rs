@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use grpcio::{
     CallOption, Channel, Client, GrpcSlice, Marshaller, MessageReader, Method, MethodType,
-    RpcStatus, RpcStatusCode, Service, ServiceBuilder,
+    RpcContext, RpcStatus, RpcStatusCode, Service, ServiceBuilder,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -102,9 +102,24 @@ where
     Q: Serialize + DeserializeOwned + 'static,
     R: Serialize + DeserializeOwned + Send + 'static,
 {
+    service_with_context(path, move |_, request| handle(request))
+}
+
+/// Like [`service`], for a handler that needs to know its caller.
+pub(crate) fn service_with_context<Q, R>(
+    path: &'static str,
+    handle: impl Fn(&RpcContext<'_>, Q) -> BoxFuture<'static, std::result::Result<R, String>>
+    + Clone
+    + Send
+    + 'static,
+) -> Service
+where
+    Q: Serialize + DeserializeOwned + 'static,
+    R: Serialize + DeserializeOwned + Send + 'static,
+{
     let method = method::<Q, R>(path);
     let builder = ServiceBuilder::new().add_unary_handler(&method, move |ctx, request, sink| {
-        let response = handle(request);
+        let response = handle(&ctx, request);
         ctx.spawn(async move {
             let code = RpcStatusCode::FAILED_PRECONDITION;
             let sent = match response.await {

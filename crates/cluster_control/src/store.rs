@@ -105,7 +105,7 @@ pub fn service(
 
 /// [`StoreControl`] over gRPC, with one channel per address.
 pub struct GrpcControl {
-    cluster_id: u64,
+    pub(crate) cluster_id: u64,
     security: Security,
     /// A weak reference: stopping the gRPC threads waits until the environment has no other owner.
     env: Weak<Environment>,

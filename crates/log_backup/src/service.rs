@@ -11,6 +11,7 @@ use grpcio::{
 };
 use kv::region_error;
 use kvproto::logbackuppb as pb;
+use security::internal::Caller;
 
 use crate::shared::LogBackup;
 
@@ -72,6 +73,7 @@ impl<E: KvEngine> pb::LogBackup for LogBackup<E> {
         drop(state);
 
         let shutdown = self.0.parts.shutdown.clone();
+        let revoked = Caller::revoked(self.0.parts.gate.caller(&ctx).as_ref());
         ctx.spawn(async move {
             let forward = async {
                 while let Some(events) = flushes.next().await {
@@ -85,7 +87,8 @@ impl<E: KvEngine> pb::LogBackup for LogBackup<E> {
             };
 
             // Dropping the sink cancels the call. After OK, TiDB's advancer would not reconnect.
-            select(pin!(forward), shutdown.wait()).await;
+            let revoked = pin!(revoked);
+            select(pin!(forward), select(shutdown.wait(), revoked)).await;
         });
     }
 

@@ -13,6 +13,7 @@ use kvproto::logbackuppb::{FlushEvent, FlushResult};
 use parking_lot::Mutex;
 use pd_client::RpcClient;
 use runtime::{Runtime, Shutdown};
+use security::internal::Gate;
 use txn_types::TimeStamp;
 
 use crate::supervisor;
@@ -27,6 +28,8 @@ pub struct LogBackupParts<E: KvEngine> {
     pub policy: Policy,
     /// Stops the recording and the streams.
     pub shutdown: Shutdown,
+    /// Ends the stream of a caller that loses its role.
+    pub gate: Gate,
 }
 
 /// The settings that may change online.

@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
 use engine_rocks::{CfConfig, RocksEngine};
 use engine_traits::{Cf, KvEngine as _};
 use online_config::ReadableSize;
 use runtime::Runtime;
 use security::Security;
+use security::internal::{Gate, GateSettings};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -111,6 +112,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
 
     let _data_dir = DataDir::open(&settings.data_dir, &settings.encryption)
         .with_context(|| format!("data directory {}", settings.data_dir.display()))?;
+    open_gate(&pd_config.security, &settings)?;
     let engine = RocksEngine::open(settings.data_dir.join(data_dir::META), &engine_config())?;
     let runtime = Runtime::system("pd", 1).context("cannot start threads")?;
     let options = pd_group::Options {
@@ -147,6 +149,17 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         .flush(&[Cf::Default])
         .context("cannot flush the metadata")?;
     Ok(())
+}
+
+/// Loads the saved access policy. It must precede the opening of any port.
+fn open_gate(security: &Security, settings: &Settings) -> anyhow::Result<()> {
+    let opened = Gate::of(security).open(GateSettings {
+        node_names: settings.node_names.clone(),
+        directory: settings.data_dir.clone(),
+        allows_any_storage: false,
+    });
+
+    opened.map_err(|reason| anyhow!("data directory {}: {reason}", settings.data_dir.display()))
 }
 
 /// Reports the first stop signal. The start can wait for other members without a limit: if it is

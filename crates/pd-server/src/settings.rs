@@ -33,6 +33,7 @@ const KEYS: &[&str] = &[
     "security.key-path",
     "security.cert-allowed-cn",
     "security.cert-allowed-san",
+    "security.node-names",
     "security.redact-info-log",
     "security.encryption.data-encryption-method",
     "security.encryption.data-key-rotation-period",
@@ -157,6 +158,7 @@ struct SecuritySection {
     key_path: String,
     cert_allowed_cn: BTreeSet<String>,
     cert_allowed_san: BTreeSet<String>,
+    node_names: BTreeSet<String>,
     redact_info_log: logger::RedactMode,
     encryption: encryption::Config,
 }
@@ -190,6 +192,8 @@ pub(crate) struct Settings {
     /// The first settings of a new cluster.
     pub(crate) first: pd::FileSettings,
     pub(crate) encryption: encryption::Config,
+    /// The names in the certificates of the stores and the other members.
+    pub(crate) node_names: BTreeSet<String>,
     log_rotation: logger::Rotation,
     gc_life_time: ReadableDuration,
     gc_run_interval: ReadableDuration,
@@ -230,7 +234,12 @@ impl Settings {
             bail!("configuration file: security.encryption.{key} = {value}: {allowed}");
         }
 
+        let node_names = file.security.node_names.clone();
         let security = certificates([flags.cacert, flags.cert, flags.key], file.security)?;
+        if !node_names.is_empty() && !security.is_enabled() {
+            bail!("configuration file: security.node-names has no effect without certificates");
+        }
+
         let scheme = if security.is_enabled() {
             "https"
         } else {
@@ -257,6 +266,7 @@ impl Settings {
         let settings = Settings {
             first,
             encryption,
+            node_names,
             log_rotation: logger::Rotation {
                 max_bytes: match log_file.max_size {
                     0 => logger::Rotation::default().max_bytes,

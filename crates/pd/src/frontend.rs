@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::GrpcControl;
+use cluster_control::internal::access_policy;
 use grpcio::{ChannelBuilder, Environment, ResourceQuota, ServerBuilder};
 use kvproto::{etcdserverpb, healthpb, keyspacepb, meta_storagepb, pdpb, resource_manager};
 use pd_core::resource_groups;
 use pd_core::state::PdState;
 use pd_gc::internal::LogAdvancer;
 use pd_gc::{GcWorker, LockResolver};
+use security::internal::Gate;
 
 use crate::instance::PdInstance;
 use crate::members::Group;
 use crate::port::Backend;
-use crate::{Error, PdConfig, Result, health, http};
+use crate::{Error, PdConfig, Result, access_control, health, http};
 
 /// The new calls that gRPC can hand to a thread at once. Debian's gRPC visits every slot in each
 /// operation of the thread, which an embedded PD shares with its store.
@@ -50,6 +52,10 @@ impl Frontend {
         let service = &instance.service;
         let shared = &service.shared;
         store_defaults(instance).await?;
+
+        // A member may have missed the last change of the policy.
+        access_control::reconcile(shared).await;
+
         let resolver = LockResolver::over_grpc(
             shared.cluster.clone(),
             Arc::clone(&shared.oracle),
@@ -93,6 +99,14 @@ impl Frontend {
                 .spawner
                 .spawn(health::watch(Arc::clone(shared))),
         );
+        let spreading = access_control::run(Arc::clone(shared));
+        drop(shared.runtime.spawner.spawn(spreading));
+
+        let policies = access_policy::service(
+            shared.cluster_id,
+            shared.gate.clone(),
+            shared.runtime.clone(),
+        );
         let mut builder = grpc_server(&config, MESSAGE_BYTES_MAX, env)
             .register_service(pdpb::create_pd(service.clone()))
             .register_service(keyspacepb::create_keyspace(service.clone()))
@@ -105,6 +119,7 @@ impl Frontend {
             .register_service(etcdserverpb::create_maintenance(service.clone()))
             .register_service(meta_storagepb::create_meta_storage(service.clone()))
             .register_service(diagnostics::service(&shared.runtime))
+            .register_service(policies)
             .register_service(healthpb::create_health(service.clone()));
         for service in more {
             builder = builder.register_service(service);
@@ -119,7 +134,8 @@ impl Frontend {
 }
 
 /// Returns a gRPC server builder without services, for the connections of a port with this
-/// configuration. It accepts messages of up to `message_bytes_max`.
+/// configuration. It accepts messages of up to `message_bytes_max`. Once the cluster enforces
+/// roles, only nodes may call the services that this crate does not know.
 pub fn grpc_server(
     config: &PdConfig,
     message_bytes_max: usize,
@@ -139,9 +155,10 @@ pub fn grpc_server(
         .keepalive_time(Duration::from_secs(10))
         .keepalive_timeout(Duration::from_secs(3))
         .build_args();
-    ServerBuilder::new(env)
+    let builder = ServerBuilder::new(env)
         .channel_args(args)
-        .requests_slot_per_cq(CALL_SLOTS)
+        .requests_slot_per_cq(CALL_SLOTS);
+    Gate::of(&config.security).guard(builder)
 }
 
 /// Stores the defaults that clients expect in every cluster, before the first client can connect. A

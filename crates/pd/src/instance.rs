@@ -22,6 +22,7 @@ use pd_gc::GcReports;
 use pd_meta::meta_store::MetaStore;
 use pd_scheduler::internal::{HeartbeatStream, file_settings, placement_settings, rules, settings};
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
+use security::internal::Gate;
 use serde_json::{Map, Value};
 
 use crate::health::{self, Report};
@@ -96,6 +97,8 @@ impl PdInstance {
             control: OnceLock::new(),
             grpc_control: OnceLock::new(),
             security: config.security.clone(),
+            gate: Gate::of(&config.security),
+            access: Default::default(),
             monitor: Default::default(),
             recovery: Default::default(),
             request_units: Default::default(),

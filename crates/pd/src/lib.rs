@@ -4,6 +4,7 @@
 //! sibling crate stay out of this API.
 #![doc = include_str!("../README.md")]
 
+mod access_control;
 mod config;
 mod connection_slots;
 mod deprecated;
@@ -36,6 +37,12 @@ pub use port::{Backend, Port};
 pub use recovery::{Assessment, Stage};
 pub use server::Server;
 pub use service::Service;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::http::http_rules;
+}
 
 /// Metadata changes: the effect of a request, as data.
 pub mod change {

@@ -11,15 +11,23 @@
 //! 4. A client that sends nothing is disconnected after [`FIRST_BYTES_MAX`]. The number of
 //!    connections whose protocol is unknown is bounded: beyond the bound the oldest is closed,
 //!    because a well-behaved client sends immediately. The same holds for HTTP/1.1 connections.
+//! 5. Only this module sees a client's certificate. It tells the gate whose socket pair gRPC gets,
+//!    and closes that when the client loses a right, which ends its streams. It has the role of
+//!    each HTTP request checked, whichever backend serves the port.
 //!
-//! This module must never interpret a request, and never hold more than one buffer for a client.
+//! This module must never read a body, and never hold more than one buffer for a client.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{IntoRawFd as _, OwnedFd};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{Either, ready, select};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -27,6 +35,7 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, Shutdown, Timer};
 use security::HttpAcceptor;
+use security::internal::{CALLER_HEADER, Caller, Gate, Identity, identity_of};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -34,7 +43,7 @@ use tokio_io_timeout::TimeoutStream;
 
 use crate::connection_slots::{ConnectionSlots, Slot};
 use crate::port::Backend;
-use crate::{Error, Result};
+use crate::{Error, Result, http};
 
 /// The HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -69,6 +78,7 @@ struct Dispatcher {
     /// The current backend, which can be replaced.
     backend: watch::Receiver<Option<Backend>>,
     acceptor: Option<HttpAcceptor>,
+    gate: Gate,
     timer: Timer,
     undecided: ConnectionSlots,
     http: ConnectionSlots,
@@ -102,6 +112,7 @@ pub(crate) fn serve(
     listeners: Vec<TcpListener>,
     backend: watch::Receiver<Option<Backend>>,
     acceptor: Option<HttpAcceptor>,
+    gate: Gate,
     runtime: &Runtime,
     ends: Ends,
 ) -> Result<JoinHandle<()>> {
@@ -122,6 +133,7 @@ pub(crate) fn serve(
     let dispatcher = Arc::new(Dispatcher {
         backend,
         acceptor,
+        gate,
         timer: runtime.timer.clone(),
         undecided: ConnectionSlots::new(UNDECIDED_MAX),
         http: ConnectionSlots::new(HTTP_MAX),
@@ -160,25 +172,32 @@ impl Dispatcher {
     fn open(self: &Arc<Self>, stream: TcpStream, peer: SocketAddr) {
         let dispatcher = Arc::clone(self);
         self.undecided.occupy(move |slot| async move {
-            if let Err(error) = dispatcher.dispatch(stream, slot).await {
+            if let Err(error) = dispatcher.dispatch(stream, peer, slot).await {
                 tracing::debug!(%error, %peer, "connection closed before its protocol was known");
             }
         });
     }
 
     /// Detects the connection's protocol and dispatches it.
-    async fn dispatch(self: Arc<Self>, stream: TcpStream, slot: Slot) -> io::Result<()> {
+    async fn dispatch(
+        self: Arc<Self>,
+        stream: TcpStream,
+        peer: SocketAddr,
+        slot: Slot,
+    ) -> io::Result<()> {
         // Responses are small and clients wait for them.
         stream.set_nodelay(true)?;
         if let Some(acceptor) = &self.acceptor {
             let accepted = acceptor.accept(stream).await?;
             drop(slot);
+
+            let identity = identity_of(&accepted, peer);
             if accepted.is_http2 {
                 let backend = self.backend().await?;
-                return self.tunnel(accepted.stream, backend.grpc());
+                return self.tunnel(accepted.stream, identity, backend.grpc());
             }
             self.backend().await?;
-            self.serve_http(accepted.stream);
+            self.serve_http(accepted.stream, Some(identity));
             return Ok(());
         }
         let first = self.timer.timeout(FIRST_BYTES_MAX, self.is_http2(&stream));
@@ -193,7 +212,7 @@ impl Dispatcher {
             let stream = stream.into_std()?;
             adopt(backend.grpc(), stream.into());
         } else {
-            self.serve_http(stream);
+            self.serve_http(stream, None);
         }
         Ok(())
     }
@@ -227,7 +246,7 @@ impl Dispatcher {
     }
 
     /// Carries an encrypted gRPC connection.
-    fn tunnel<S>(&self, mut outside: S, grpc: &SharedGrpc) -> io::Result<()>
+    fn tunnel<S>(&self, mut outside: S, identity: Identity, grpc: &SharedGrpc) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -235,8 +254,12 @@ impl Dispatcher {
         ours.set_nonblocking(true)?;
         theirs.set_nonblocking(true)?;
         let mut inside = UnixStream::from_std(ours)?;
+        let (theirs, tunnel) = self.gate.open_tunnel(theirs.into(), identity)?;
+
         let copying = move |slot: Slot| async move {
             let _slot = slot;
+            let revoked = Caller::revoked(Some(tunnel.caller()));
+
             // Both ends see how it ended, and a broken connection is routine.
             let copied = tokio::io::copy_bidirectional_with_sizes(
                 &mut outside,
@@ -244,20 +267,21 @@ impl Dispatcher {
                 COPY_BYTES,
                 COPY_BYTES,
             );
-            if let Err(error) = copied.await {
+            if let Either::Right((Err(error), _)) = select(pin!(revoked), pin!(copied)).await {
                 tracing::debug!(%error, "encrypted connection ended");
             }
         };
         // A tunnel in use must not be closed to admit a new one.
         if self.tunnels.occupy_free(copying) {
-            adopt(grpc, theirs.into());
+            adopt(grpc, theirs);
             Ok(())
         } else {
             Err(io::Error::other("too many encrypted connections"))
         }
     }
 
-    fn serve_http<S>(&self, stream: S)
+    /// Serves HTTP/1.1. The client has no `identity` without TLS.
+    fn serve_http<S>(&self, stream: S, identity: Option<Identity>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -265,10 +289,30 @@ impl Dispatcher {
         stream.set_read_timeout(Some(SILENCE_MAX));
         stream.set_write_timeout(Some(SILENCE_MAX));
         let backend = self.backend.clone();
-        // Looked up for each request: a connection may outlive the backend of its last request.
-        let service = service_fn(move |request| {
+        let gate = self.gate.clone();
+
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            let forwarded = request
+                .headers()
+                .get(CALLER_HEADER)
+                .map(HeaderValue::as_bytes);
+            let caller = identity
+                .clone()
+                .and_then(|identity| gate.http_caller(identity, forwarded));
+
+            if let Some(mut caller) = caller {
+                let path = request.uri().path();
+                if let Some(response) =
+                    http::rejection(&mut caller, request.method().as_str(), path)
+                {
+                    return Either::Left(ready(Ok(response)));
+                }
+                request.extensions_mut().insert(caller);
+            }
+
+            // Looked up for each request: a connection may outlive the backend of its last request.
             let router = backend.borrow().as_ref().map(|it| it.router.clone());
-            TowerToHyperService::new(router.unwrap_or_default()).call(request)
+            Either::Right(TowerToHyperService::new(router.unwrap_or_default()).call(request))
         });
         self.http.occupy(move |slot| async move {
             let _slot = slot;

@@ -9,6 +9,7 @@ use axum::Router;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, Timer, shutdown_pair};
+use security::internal::Gate;
 use security::{ClientCertificate, HttpVersions};
 use tokio::sync::watch;
 
@@ -91,6 +92,7 @@ impl Port {
             ClientCertificate::Required,
             HttpVersions::TwoAndOne,
         );
+        let gate = Gate::of(&config.security);
         let (backend, seen) = watch::channel(None);
         let (accepting, until_closed) = shutdown_pair();
         let (connections, until_ended) = shutdown_pair();
@@ -98,7 +100,7 @@ impl Port {
             accepting: until_closed,
             connections: until_ended,
         };
-        let event_loop = listener::serve(listeners, seen, acceptor, runtime, ends)?;
+        let event_loop = listener::serve(listeners, seen, acceptor, gate, runtime, ends)?;
         Ok(Port {
             client_urls: advertised(config, &bound),
             backend,

@@ -14,19 +14,20 @@ use axum::extract::Request;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use axum::{BoxError, Router};
-use cluster_control::internal::CREATE_KEYSPACE;
+use cluster_control::internal::{CREATE_KEYSPACE, access_policy};
 use engine_traits::KvEngine;
 use futures::future::{Either, select};
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
 use grpcio::{
-    CallOption, Client, DuplexSink, Environment, RequestStream, RpcStatus, RpcStatusCode,
-    ServiceBuilder, WriteFlags,
+    Client, DuplexSink, Environment, RequestStream, RpcStatus, RpcStatusCode, ServiceBuilder,
+    WriteFlags,
 };
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use pd::{Backend, PdConfig, Result, rpc_table};
 use runtime::{Runtime, Timer};
 use security::Security;
+use security::internal::{CALLER_HEADER, Caller, Gate};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -74,17 +75,24 @@ impl<E: KvEngine> Follower<E> {
         runtime: Runtime,
     ) -> Result<Backend> {
         let this = Arc::new(self);
+        let gate = Gate::of(&config.security);
         let mut service = ServiceBuilder::new();
         for method in METHODS.iter() {
             let this = Arc::clone(&this);
+            let gate = gate.clone();
             service = service.add_duplex_streaming_handler(method, move |ctx, requests, sink| {
-                ctx.spawn(Arc::clone(&this).handle(method, requests, sink));
+                let caller = gate.caller(&ctx);
+                ctx.spawn(Arc::clone(&this).handle(method, caller, requests, sink));
             });
         }
+
+        let cluster_id = this.roster.identity.cluster_id;
+        let policies = access_policy::service(cluster_id, gate, runtime.clone());
         let grpc =
             pd::grpc_server(config, pd::MESSAGE_BYTES_MAX, env).register_service(service.build());
         let grpc = grpc.register_service(local_api::hello_service(&this.roster));
         let grpc = grpc.register_service(diagnostics::service(&runtime));
+        let grpc = grpc.register_service(policies);
         let grpc = grpc.build().map_err(|error| pd::Error::Listen {
             address: config.client_urls.join(", "),
             detail: error.to_string(),
@@ -99,6 +107,7 @@ impl<E: KvEngine> Follower<E> {
     async fn handle(
         self: Arc<Self>,
         method: &'static AnyMethod,
+        caller: Option<Caller>,
         mut requests: RequestStream<Vec<u8>>,
         mut sink: DuplexSink<Vec<u8>>,
     ) {
@@ -106,8 +115,8 @@ impl<E: KvEngine> Follower<E> {
             MEMBERS => self.get_members(&mut requests, &mut sink).await,
             // The bytes encode `SERVING`. An empty response would mean `UNKNOWN`.
             HEALTH => respond_unary(&mut requests, &mut sink, vec![8, 1]).await,
-            REGISTER => self.register(&mut requests, &mut sink).await,
-            _ => self.forward(method, &mut requests, &mut sink).await,
+            REGISTER => self.register(caller, &mut requests, &mut sink).await,
+            _ => self.forward(method, caller, &mut requests, &mut sink).await,
         };
         finish(result, requests, sink).await;
     }
@@ -131,13 +140,14 @@ impl<E: KvEngine> Follower<E> {
     /// others, so that they can reach it without a leader.
     async fn register(
         &self,
+        caller: Option<Caller>,
         requests: &mut RequestStream<Vec<u8>>,
         sink: &mut DuplexSink<Vec<u8>>,
     ) -> std::result::Result<(), RpcStatus> {
         let request = one_request(requests).await;
         self.roster.record_address(&request_of(&request)?);
         let leader = self.leader_url().await?;
-        let response = registration::call(&self.channels, &leader, request).await;
+        let response = registration::call(&self.channels, &leader, caller.as_ref(), request).await;
         send(sink, response.map_err(status_of)?).await
     }
 
@@ -162,12 +172,14 @@ impl<E: KvEngine> Follower<E> {
     async fn forward(
         &self,
         method: &AnyMethod,
+        caller: Option<Caller>,
         requests: &mut RequestStream<Vec<u8>>,
         sink: &mut DuplexSink<Vec<u8>>,
     ) -> std::result::Result<(), RpcStatus> {
         let leader = self.leader_url().await?;
         let client = Client::new(self.channels.to(&leader).map_err(status_of)?);
-        let call = client.duplex_streaming(method, CallOption::default());
+        let options = Caller::forwarding(caller.as_ref()).map_err(status_of)?;
+        let call = client.duplex_streaming(method, options);
         let (mut upstream, mut responses) = call.map_err(status_of)?;
         let sending = Box::pin(async {
             while let Some(request) = requests.next().await {
@@ -250,8 +262,7 @@ fn unavailable_response(why: &str) -> Response {
 
 /// Forwards an HTTP request to another member. Runs on the port's event loop.
 ///
-/// The request carries this server's certificate. That grants the client nothing: the port has
-/// admitted it by its own.
+/// The leader sees only this server's certificate, so a header names the client.
 async fn send_to_member(
     security: &Security,
     url: &str,
@@ -273,8 +284,14 @@ async fn exchange(
     drop(tokio::spawn(connection));
     let path = request.uri().path_and_query().map_or("/", |it| it.as_str());
     *request.uri_mut() = path.parse()?;
+
+    let client_names = request.extensions().get().map(Caller::header_value);
     let headers = request.headers_mut();
     headers.insert(FORWARDED, HeaderValue::from_static("follower"));
+    if let Some(names) = client_names {
+        // This replaces any header of that name that the client has sent.
+        headers.insert(CALLER_HEADER, HeaderValue::try_from(names)?);
+    }
     Ok(sender.send_request(request).await?.map(Body::new))
 }
 

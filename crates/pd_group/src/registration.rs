@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
 use grpcio::{
-    CallOption, Client, DuplexSink, RequestStream, RpcStatus, RpcStatusCode, Service,
-    ServiceBuilder, WriteFlags,
+    Client, DuplexSink, RequestStream, RpcStatus, RpcStatusCode, Service, ServiceBuilder,
+    WriteFlags,
 };
 use kvproto::pdpb::{GetMembersResponse, Member};
+use security::internal::Caller;
 
 use crate::channels::{Channels, any_method, bytes_of, request_of};
 
@@ -71,7 +72,7 @@ pub(crate) async fn register(
     request.mut_members().push(me.clone());
     let request =
         bytes_of(&request).map_err(|status| RegisterError::Retryable(status.to_string()))?;
-    let response = call(channels, url, request).await?;
+    let response = call(channels, url, None, request).await?;
     request_of(&response).map_err(|status| RegisterError::Retryable(status.to_string()))
 }
 
@@ -79,10 +80,11 @@ pub(crate) async fn register(
 pub(crate) async fn call(
     channels: &Channels,
     url: &str,
+    forwarded_for: Option<&Caller>,
     request: Vec<u8>,
 ) -> grpcio::Result<Vec<u8>> {
     let client = Client::new(channels.to(url)?);
-    let option = CallOption::default().timeout(JOIN_MAX);
+    let option = Caller::forwarding(forwarded_for)?.timeout(JOIN_MAX);
     let (mut requests, mut responses) = client.duplex_streaming(&any_method(REGISTER), option)?;
     // If this fails, the response stream reports the error.
     if requests

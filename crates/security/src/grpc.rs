@@ -14,6 +14,7 @@ use grpcio::{
     ServerCredentialsBuilder, ServerCredentialsFetcher,
 };
 
+use crate::gate::Gate;
 use crate::handle::Shared;
 use crate::{AllowList, PeerNames, Security};
 
@@ -37,13 +38,15 @@ impl Security {
         }
     }
 
-    /// Makes `server` reject calls from clients that the allow lists do not permit.
+    /// Makes `server` reject calls from clients that the allow lists do not permit. Once the
+    /// cluster enforces roles, it also rejects those that the caller has no role for.
     #[must_use]
     pub fn guard(&self, server: ServerBuilder) -> ServerBuilder {
-        match self.restriction() {
+        let server = match self.restriction() {
             None => server,
             Some(_) => server.add_checker(Guard(self.clone())),
-        }
+        };
+        Gate::of(self).guard(server)
     }
 
     /// Checks the caller against the allow lists. The error is the status to respond with.
@@ -92,7 +95,7 @@ impl Security {
     }
 }
 
-fn names_of(context: &RpcContext<'_>) -> Option<PeerNames> {
+pub(crate) fn names_of(context: &RpcContext<'_>) -> Option<PeerNames> {
     let authenticated = context.auth_context()?;
     if !authenticated.peer_is_authenticated() {
         return None;

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::files::{Files, is_open_to_others};
+use crate::gate::Gate;
 use crate::material::Material;
-use crate::names::AllowList;
+use crate::names::{AllowList, PeerNames};
 use crate::{Config, Error, Result};
 
 /// The TLS certificates and allow lists, or neither if TLS is disabled. Clones share the loaded
@@ -26,6 +27,7 @@ pub struct Security {
 pub(crate) struct Shared {
     config: Config,
     pub(crate) allow: AllowList,
+    pub(crate) gate: Gate,
     loaded: Mutex<Loaded>,
 }
 
@@ -47,10 +49,14 @@ impl Security {
         }
         let material = Material::new(config, Files::read(config)?, 1)?;
         log_loaded(config, &material);
+
+        let own_certificate = material.identity.cert.first();
+        let own_names = own_certificate.map(|der| PeerNames::of_certificate(der));
         Ok(Security {
             shared: Some(Arc::new(Shared {
                 config: config.clone(),
                 allow: AllowList::new(config),
+                gate: Gate::new(own_names.unwrap_or_default()),
                 loaded: Mutex::new(Loaded {
                     material: Arc::new(material),
                     failure: None,

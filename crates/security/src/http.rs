@@ -5,6 +5,7 @@
 //! silent client cannot hold a connection longer than that.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::clients::Clients;
+use crate::gate::Identity;
 use crate::handle::Shared;
 use crate::material::{Material, provider};
 use crate::{AllowList, PeerNames, Security};
@@ -61,6 +63,15 @@ pub struct Accepted<S> {
     pub peer: Peer,
     /// Whether HTTP/2 was negotiated.
     pub is_http2: bool,
+}
+
+/// Returns the identity of the client that has connected from `address`.
+pub fn identity_of<S>(accepted: &Accepted<S>, address: SocketAddr) -> Identity {
+    let (_, connection) = accepted.stream.get_ref();
+    let certificate = connection.peer_certificates().and_then(<[_]>::first);
+
+    let names = certificate.map(|der| PeerNames::of_certificate(der));
+    Identity::new(names.unwrap_or_default(), address.to_string())
 }
 
 /// Accepts TLS connections with the current certificates. Clones share their state.

@@ -6,6 +6,7 @@ mod clients;
 mod config;
 mod error;
 mod files;
+mod gate;
 mod grpc;
 mod handle;
 mod http;
@@ -28,5 +29,7 @@ pub use resolver::use_system_resolver;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::gate::{CALLER_HEADER, Caller, Gate, GateSettings, Identity, Rejection, Tunnel};
+    pub use crate::http::identity_of;
     pub use crate::near_miss::near_miss;
 }

@@ -37,6 +37,13 @@ impl PeerNames {
                 .collect(),
         }
     }
+
+    /// Returns all names, the common name first.
+    pub(crate) fn into_list(self) -> Vec<String> {
+        let mut names = self.alternative_names;
+        names.splice(..0, self.common_name);
+        names
+    }
 }
 
 /// Formats a name as gRPC does, so that one list serves gRPC and HTTP.

@@ -1,6 +1,7 @@
 //! Crate root: module declarations and re-exports.
 #![doc = include_str!("../README.md")]
 
+mod access_control;
 mod addresses;
 mod blob_gc;
 mod bootstrap;
@@ -40,6 +41,7 @@ mod rejected_steps;
 mod removal;
 mod resolved_ts;
 mod resource_groups;
+mod roles_reference;
 mod saturation;
 mod server;
 pub mod signal;
@@ -64,6 +66,12 @@ pub use server::{Server, ServerOptions};
 pub use status::HeapProfiler;
 pub use sys::raise_open_file_limit;
 pub use wiring::PdWiring;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::roles_reference::roles_reference;
+}
 
 /// The TiKV release whose behaviour clients can rely on; they select features by this version.
 pub const COMPATIBLE_VERSION: &str = "8.5.5";

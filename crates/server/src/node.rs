@@ -32,7 +32,7 @@ use crate::node_state::NodeState;
 use crate::online::ConfigController;
 use crate::raft_engine::replicated;
 use crate::status::HeapProfiler;
-use crate::{Error, Result};
+use crate::{Error, Result, access_control};
 
 /// The addresses of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -262,8 +262,8 @@ impl NodeBuilder {
     /// - [`Error::Config`] if the configuration is invalid, or [`Error::Security`] if the
     ///   certificates cannot be loaded. In both cases nothing has been written.
     /// - [`Error::DataDir`] if the data directory cannot be created, is locked by another server,
-    ///   has an unsupported format, is a copy of a running store's directory, or is encrypted
-    ///   and its master key is wrong or missing.
+    ///   has an unsupported format, is a copy of a running store's directory, is encrypted
+    ///   and its master key is wrong or missing, or has an access policy that cannot be applied.
     /// - [`Error::Bind`] or [`Error::Grpc`] if a listen address is unavailable.
     /// - [`Error::EmbeddedPd`] if the embedded PD fails to start, [`Error::Pd`] if PD rejects the
     ///   store, or [`Error::Rejected`] if it conflicts with another store. Startup waits for an
@@ -315,6 +315,8 @@ impl NodeBuilder {
 
         let security = Security::new(&self.config.security.tls)?;
         let data_dir = DataDir::open(&self.config.storage.data_dir)?;
+        access_control::open_gate(&security, &config, &data_dir)?;
+
         let threads = self.config.server.background_thread_count;
         let runtime = Runtime::system("node", threads).map_err(Error::Thread)?;
         let config = ConfigController::new(config, self.config_file.clone());

@@ -17,9 +17,11 @@ use kv::Engine;
 use kvproto::kvrpcpb;
 use lock_manager::LockManager;
 use runtime::{Clock, Instant};
+use security::internal::Caller;
 use storage::{Delivery, MemoryQuota};
 use tracker::{KeyPrefix, RequestInfo, TrackerHandle};
 
+use crate::authorization::{self, Claims, Hints};
 use crate::feedback::HealthFeedback;
 use crate::message::{Request, Response, respond};
 use crate::rpc_table::RpcId;
@@ -80,7 +82,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     }
 
     /// Executes a request with `future`, which receives the part of the service that it needs. A
-    /// request that can never be valid fails immediately.
+    /// request that can never be valid, or that `caller` may not send, fails immediately.
     ///
     /// Much of a request runs on the gRPC thread that received it. Many connections depend on that
     /// thread alone, so a panic is caught and fails only the request. That matters to programs that
@@ -88,19 +90,36 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     pub(crate) fn start<Req, Resp, Part, Begin, Fut>(
         &self,
         call: &Call,
+        caller: Option<&mut Caller>,
         request: Req,
         future: Begin,
     ) -> impl Future<Output = Resp> + Send + 'static + use<Req, Resp, Part, Begin, Fut, E, L, F>
     where
-        Req: Request,
+        Req: Request + Claims<Resp>,
         Resp: Response,
         Begin: FnOnce(&Part, Req, TrackerHandle) -> Fut,
         Fut: Future<Output = Resp> + Send + 'static,
         Self: AsRef<Part>,
     {
         if let Err(error) = request.check() {
-            return Either::Right(ready(call.reject(error)));
+            return Either::Right(ready(call.reject(error)).boxed());
         }
+
+        if let Some((caller, access)) = caller.zip(self.access.as_ref()) {
+            if let Some(response) = authorization::rejection(call, caller, &request) {
+                return Either::Right(ready(response).boxed());
+            }
+
+            if caller.is_enforced()
+                && let Some(handler) = request.hint_handler(caller.rights().roles())
+            {
+                let resolver = access.resolver.clone();
+                let rights = caller.rights().clone();
+                let hints = Hints::new(self.storage.clone(), call.tracker(), resolver, rights);
+                return Either::Right(handler(hints, request));
+            }
+        }
+
         let region_id = call.region_id;
         let begin = || future(self.as_ref(), request, call.tracker());
         match catch_unwind(AssertUnwindSafe(begin)) {
@@ -109,7 +128,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
                     .catch_unwind()
                     .map(move |ended| ended.unwrap_or_else(|_| panicked(region_id))),
             ),
-            Err(_) => Either::Right(ready(panicked(region_id))),
+            Err(_) => Either::Right(ready(panicked(region_id)).boxed()),
         }
     }
 
@@ -147,6 +166,10 @@ fn panicked<Resp: Response>(region_id: u64) -> Resp {
 }
 
 impl Call {
+    pub(crate) fn rpc(&self) -> RpcId {
+        self.rpc
+    }
+
     /// Returns the id of the request's region.
     pub(crate) fn region_id(&self) -> u64 {
         self.region_id

@@ -33,6 +33,25 @@ pub fn failure(error: &Error, region_id: u64) -> Failure {
     }
 }
 
+/// Returns the failure of a request that the client must not repeat.
+pub(crate) fn aborted(text: String) -> Failure {
+    Failure::Key {
+        error: Box::new(abort(text.clone())),
+        text,
+    }
+}
+
+/// Returns the failure of a request that the client should repeat after a backoff.
+pub(crate) fn busy(reason: String) -> Failure {
+    let mut region_error = errorpb::Error::default();
+    region_error.set_message(reason.clone());
+
+    let busy = region_error.mut_server_is_busy();
+    busy.set_reason(reason);
+    busy.set_backoff_ms(BUSY_BACKOFF_MS);
+    Failure::Region(Box::new(region_error))
+}
+
 /// Converts `error` into the error of a single pair, which has no field for region errors.
 pub fn pair_error(error: &Error, region_id: u64) -> KeyError {
     match region_error(error, region_id) {

@@ -2,18 +2,20 @@
 //! names the receiver in the metadata `tikv-forwarded-host`.
 //!
 //! The forwarded call has no such metadata, so it travels one hop at most. It is passed on without
-//! a check or a retry, and the receiver's status is returned as it is.
+//! a check or a retry, and the receiver's status is returned as it is. It names the client, because
+//! the receiver sees only this store's certificate.
 
 use std::sync::{Arc, LazyLock};
 
 use futures::future::{BoxFuture, Either, select};
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
 use grpcio::{
-    CallOption, Channel, Client, DuplexSink, Marshaller, Method, MethodType, RequestStream,
-    RpcContext, RpcStatus, RpcStatusCode, UnarySink, WriteFlags,
+    Channel, Client, DuplexSink, Marshaller, Method, MethodType, RequestStream, RpcContext,
+    RpcStatus, RpcStatusCode, UnarySink, WriteFlags,
 };
 use kvproto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, TikvClient};
 use protobuf::Message;
+use security::internal::Caller;
 
 use crate::metrics;
 use crate::rpc_table::{RPCS, RpcId};
@@ -56,6 +58,7 @@ impl Forward {
     pub(crate) async fn unary<Req: Message, Resp: Message + Unpin>(
         self,
         rpc: RpcId,
+        caller: Option<Caller>,
         request: Req,
         sink: UnarySink<Resp>,
     ) {
@@ -67,7 +70,8 @@ impl Forward {
         };
         let call = async move {
             let client = Client::new(self.0.await?);
-            let response = client.unary_call_async(&method, &request, CallOption::default());
+            let options = Caller::forwarding(caller.as_ref()).map_err(status)?;
+            let response = client.unary_call_async(&method, &request, options);
             response.map_err(status)?.await.map_err(status)
         };
         let response = call.await;
@@ -81,6 +85,7 @@ impl Forward {
 
     pub(crate) async fn batch_commands(
         self,
+        caller: Option<Caller>,
         requests: RequestStream<BatchCommandsRequest>,
         mut sink: DuplexSink<BatchCommandsResponse>,
     ) {
@@ -88,7 +93,8 @@ impl Forward {
         let mut requests = requests.map_ok(|it| (it, WriteFlags::default()));
         let relay = async {
             let client = TikvClient::new(self.0.await?);
-            let (mut upstream, responses) = client.batch_commands().map_err(status)?;
+            let options = Caller::forwarding(caller.as_ref()).map_err(status)?;
+            let (mut upstream, responses) = client.batch_commands_opt(options).map_err(status)?;
             metrics::forwarded("batch_commands", true);
             let mut responses = responses.map(|it| it.map(|it| (it, WriteFlags::default())));
             let up = async {

@@ -1,6 +1,7 @@
 //! Crate root: module declarations and re-exports.
 #![doc = include_str!("../README.md")]
 
+mod authorization;
 mod batch;
 mod call;
 mod deadlock;
@@ -44,6 +45,7 @@ pub use slow_log::SlowLog;
 /// release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::authorization::{AccessControl, LockResolver};
     pub use crate::batch::GrpcYield;
     pub use crate::pessimistic::{
         future_acquire as pessimistic_lock, future_rollback as pessimistic_rollback,

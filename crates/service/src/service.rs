@@ -26,9 +26,11 @@ use lock_manager::LockManager;
 use protobuf::Message;
 use raft_transport::{RaftService, reject_stream};
 use runtime::{Clock, Runtime};
+use security::internal::Caller;
 use storage::Storage;
 use tracker::TrackerHandle;
 
+use crate::authorization::{AccessControl, Claims};
 use crate::batch::{GrpcYield, WaitingBytes};
 use crate::feedback::HealthFeedback;
 use crate::forward::{Forward, ForwardTargets};
@@ -56,6 +58,8 @@ pub struct Service<E: Engine, L: LockManager, F: KvFormat> {
     pub(crate) message_bytes_max: usize,
     pub(crate) waiting_bytes: WaitingBytes,
     pub(crate) grpc_yield: Option<GrpcYield>,
+    /// Without it, every caller may send every request.
+    pub(crate) access: Option<AccessControl>,
     /// Receives Raft messages and snapshots from other stores.
     stores: RaftService,
     forward_targets: Option<Arc<dyn ForwardTargets>>,
@@ -73,6 +77,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
             message_bytes_max: self.message_bytes_max,
             waiting_bytes: self.waiting_bytes.clone(),
             grpc_yield: self.grpc_yield.clone(),
+            access: self.access.clone(),
             stores: self.stores.clone(),
             forward_targets: self.forward_targets.clone(),
         }
@@ -93,6 +98,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             message_bytes_max: MESSAGE_BYTES_MAX,
             waiting_bytes: WaitingBytes::default(),
             grpc_yield: None,
+            access: None,
             stores: RaftService::new(identity),
             forward_targets: None,
         }
@@ -129,6 +135,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     #[must_use]
     pub fn with_grpc_yield(mut self, grpc_yield: GrpcYield) -> Self {
         self.grpc_yield = Some(grpc_yield);
+        self
+    }
+
+    /// Checks the role and the keys of each request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_access_control(mut self, access: AccessControl) -> Self {
+        self.access = Some(access);
         self
     }
 
@@ -175,6 +189,11 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         })
     }
 
+    /// Identifies the caller of a stream or of a forwarded request.
+    fn caller(&self, ctx: &RpcContext<'_>) -> Option<Caller> {
+        self.access.as_ref()?.gate.caller(ctx)
+    }
+
     /// Serves a unary request.
     fn serve<Req, Resp, Part, Fut>(
         &self,
@@ -184,13 +203,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         sink: UnarySink<Resp>,
         future: impl FnOnce(&Part, Req, TrackerHandle) -> Fut,
     ) where
-        Req: Request + Message,
+        Req: Request + Claims<Resp> + Message,
         Resp: Response + Message + Unpin,
         Fut: Future<Output = Resp> + Send + 'static,
         Self: AsRef<Part>,
     {
         if let Some(forward) = Forward::of(&ctx, self.forward_targets.as_ref()) {
-            return ctx.spawn(forward.unary(rpc, request, sink));
+            return ctx.spawn(forward.unary(rpc, self.caller(&ctx), request, sink));
         }
         let arrived = self.clock.now();
         // Count the request first: either shutdown waits for it, or it sees the shutdown.
@@ -205,7 +224,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
             });
             return;
         }
-        let reply = self.start(&call, request, future);
+        let gate = self.access.as_ref().map(|access| &access.gate);
+        let mut caller = gate.and_then(|gate| gate.caller_if_active(&ctx));
+        let reply = self.start(&call, caller.as_mut(), request, future);
         ctx.spawn(async move {
             let mut response = reply.await;
             let elapsed = call.finish(&mut response);
@@ -284,6 +305,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
         let (sender, mut parts) = mpsc::channel(1);
         let last = self.start(
             &call,
+            self.caller(&ctx).as_mut(),
             request,
             |storage: &Storage<E, L, F>, request, tracker| {
                 pushdown::run(storage, request, Some(sender), tracker)
@@ -318,10 +340,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
             reject_stream(&ctx, requests, sink.fail(status));
             return;
         }
+
+        let caller = self.caller(&ctx);
         if let Some(forward) = Forward::of(&ctx, self.forward_targets.as_ref()) {
-            return ctx.spawn(forward.batch_commands(requests, sink));
+            return ctx.spawn(forward.batch_commands(caller, requests, sink));
         }
-        let stream = batch::serve(self.clone(), ctx.peer(), requests, sink);
+
+        let stream = batch::serve(self.clone(), ctx.peer(), caller, requests, sink);
         // As with a unary request, a panic may end the stream but not the thread, which serves
         // other streams too.
         ctx.spawn(AssertUnwindSafe(stream).catch_unwind().map(drop));

@@ -65,7 +65,7 @@ pub(crate) async fn run(op: EncryptionOp, target: &Target) -> anyhow::Result<Out
     }
 }
 
-fn create_key(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn create_key(path: &Path) -> anyhow::Result<()> {
     let mut key = [0; MASTER_KEY_BYTES];
     openssl::rand::rand_priv_bytes(&mut key)?;
 

@@ -2,6 +2,8 @@
 //!
 //! Must never: use another module of this crate. The `ctl_reference` example includes this file.
 
+#[path = "flags/access.rs"]
+pub(crate) mod access;
 #[path = "flags/bulk.rs"]
 pub(crate) mod bulk;
 #[path = "flags/cert.rs"]
@@ -356,6 +358,9 @@ pub(crate) enum Command {
     /// This command works on local files and needs no cluster.
     #[command(after_help = cert::CERT_EXAMPLES)]
     Cert(cert::CertArgs),
+    /// Grant roles to the names in client certificates, and audit or enforce them
+    #[command(subcommand, after_help = access::ACCESS_EXAMPLES)]
+    Access(access::AccessOp),
     /// Show how much of each store is encrypted at rest, rotate the keys, or rewrite old files
     #[command(subcommand, after_help = encryption::ENCRYPTION_EXAMPLES)]
     Encryption(encryption::EncryptionOp),
@@ -441,6 +446,10 @@ pub(crate) struct PlaygroundArgs {
     /// Also run this tidb-server on the cluster, and print the mysql command for it
     #[arg(long, value_name = "PATH")]
     pub(crate) tidb: Option<PathBuf>,
+
+    /// Create certificates and a master key, and run with TLS, roles and encryption at rest
+    #[arg(long)]
+    pub(crate) secure: bool,
 }
 
 #[cfg(test)]

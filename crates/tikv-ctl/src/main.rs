@@ -4,6 +4,7 @@
 //! clap's default.
 #![doc = include_str!("../README.md")]
 
+mod access;
 mod boundaries;
 mod bulk;
 mod cert;
@@ -129,6 +130,9 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     if let Command::Cert(args) = command {
         cert::run(args, style)?;
         return Ok(ExitCode::SUCCESS);
+    }
+    if let Command::Access(op) = command {
+        return access::run(op, style, &target);
     }
     if let Command::Bulk(command) = command {
         return bulk::run(command, style, &target);
@@ -278,6 +282,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         Command::Metrics { pattern } => status(&target).await?.metrics(&pattern),
         Command::Key { key } => Ok(Output::of(&KeyReport::of(&bytes(&key)?))?),
         Command::Shell
+        | Command::Access(_)
         | Command::Bulk(_)
         | Command::Cert(_)
         | Command::Regions(_)

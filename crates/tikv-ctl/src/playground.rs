@@ -9,6 +9,7 @@
 //! 4. Terminal signals reach only this program, which stops the servers in order and waits for
 //!    them.
 
+mod secure;
 mod tidb;
 
 use std::fs::File;
@@ -27,6 +28,7 @@ use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tempfile::TempDir;
 
+use self::secure::Secrets;
 use crate::flags::{PlaygroundArgs, Style, Target};
 use crate::print;
 use crate::status::{Request, Status};
@@ -164,6 +166,8 @@ impl Server {
 struct Playground {
     servers: Vec<Server>,
     target: Target,
+    /// `None` unless the playground is secure.
+    secrets: Option<Secrets>,
     runtime: Runtime,
     stop: Arc<AtomicBool>,
 }
@@ -211,14 +215,25 @@ pub(crate) async fn run(
             .collect(),
         ..target.clone()
     };
+
+    let secrets = Secrets::prepare(&dir, args.secure)?;
+    let target = match &secrets {
+        Some(secrets) => secrets.as_admin(target),
+        None => target,
+    };
+    let tidb = args.tidb_plan(&target.pd, &dir, secrets.as_ref())?;
+
     let mut playground = Playground {
         servers: Vec::new(),
         target,
+        secrets,
         runtime: Runtime::system("playground", 1).context("failed to start a thread")?,
         stop,
     };
-    let tidb = args.tidb_plan(&playground.target.pd, &dir)?;
     playground.start(args, count, &dir)?;
+    if args.secure && playground.until_ready().await? {
+        secure::enforce_roles(&playground.target)?;
+    }
     if let Some(tidb) = tidb
         && playground.until_ready().await?
     {
@@ -312,6 +327,9 @@ impl Playground {
                 flags.push(("--pd-addr", own));
                 flags.push(("--pd-peer-addr", addr(ports.pd_peers)));
             }
+            if let Some(secrets) = &self.secrets {
+                flags.push(("--config", secrets.server_config().display().to_string()));
+            }
             let name = format!("tikv-{}", number + 1);
             plans.push(plan(name, &program, flags, (status, "/ready"), Role::Store));
         }
@@ -376,8 +394,16 @@ impl Playground {
         }
     }
 
+    fn scheme(&self) -> &'static str {
+        if self.secrets.is_some() {
+            "https"
+        } else {
+            "http"
+        }
+    }
+
     fn dashboard(&self) -> String {
-        format!("http://{}/dashboard/", self.target.pd[0])
+        format!("{}://{}/dashboard/", self.scheme(), self.target.pd[0])
     }
 
     fn document(&self, args: &PlaygroundArgs, dir: &Path) -> Value {
@@ -408,6 +434,12 @@ impl Playground {
         let own = std::env::args().next().unwrap_or_default();
         let call = self.target.call().replacen("tikv-ctl", &own, 1);
         let (pd, sql) = (self.target.pd.join(","), args.tidb_welcome());
+        let scheme = self.scheme();
+        let security = self
+            .secrets
+            .as_ref()
+            .map(Secrets::welcome)
+            .unwrap_or_default();
         let servers = self
             .servers
             .iter()
@@ -415,7 +447,7 @@ impl Playground {
         let servers = servers.map(|server| {
             let (name, status) = (&server.plan.name, &server.plan.ready.0);
             let pid = server.child.id();
-            format!("  {name}   pid {pid}, status page: http://{status}/status\n")
+            format!("  {name}   pid {pid}, status page: {scheme}://{status}/status\n")
         });
         let (servers, dashboard): (String, _) = (servers.collect(), self.dashboard());
         let data = match args.data_dir {
@@ -427,7 +459,7 @@ impl Playground {
         };
         format!(
             "The cluster is ready. Clients connect to {pd}\n\n{servers}\n\
-             {sql}\
+             {security}{sql}\
              Dashboard:        {dashboard}\n\
              Write and read:   {call} txn put hello world; {call} txn get hello\n\
              Look around:      {call} status; {call} regions\n\

@@ -16,6 +16,8 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("kvproto_core", "txn_types"),
     ("kvproto_core", "api_version"),
     ("txn_types", "api_version"),
+    ("txn_types", "access"),
+    ("access", "security"),
     ("engine_traits", "engine_rocks"),
     ("engine_traits", "engine_mem"),
     ("pd_client", "client"),

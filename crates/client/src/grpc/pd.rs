@@ -160,6 +160,9 @@ fn call_error(error: pd_client::Error) -> CallError {
         pd_client::Error::ClusterIdMismatch { .. }
         | pd_client::Error::TsoRegressed { .. }
         | pd_client::Error::Unimplemented { .. } => CallError::Rejected(format!("PD: {error}")),
+        pd_client::Error::Rpc { detail, .. } if detail.contains("PERMISSION_DENIED") => {
+            CallError::Rejected(format!("PD: {detail}"))
+        }
         _ => CallError::NoResponse(error.to_string()),
     }
 }

@@ -365,6 +365,11 @@ impl Feed {
         Poll::Ready(
             match std::task::ready!(stream.messages.poll_next_unpin(cx)) {
                 Some(Ok(message)) => self.handle_message(store_id, message),
+                Some(Err(CallError::Rejected(reason)))
+                    if reason.starts_with("permission denied") =>
+                {
+                    Err(Error::Rejected(reason))
+                }
                 Some(Err(CallError::Rejected(reason))) => Err(Error::Rejected(format!(
                     "store {store_id} serves no change feed, and may need an upgrade: {reason}"
                 ))),

@@ -2,7 +2,7 @@
 //! [`state`](crate::state), and writes go through the same plans as gRPC.
 //!
 //! An error is a JSON string with upstream PD's status code. The duration and size of a request
-//! are bounded; the port authenticates connections.
+//! are bounded; the port authenticates connections and checks roles.
 
 mod admin;
 mod cluster;
@@ -15,11 +15,13 @@ mod heat_map;
 mod hotspot;
 mod keyspaces;
 mod operators;
+mod policy;
 mod recovery;
 mod region_actions;
 mod region_labels;
 mod region_lists;
 mod regions;
+mod roles;
 mod routes;
 mod rules;
 mod schedule;
@@ -43,6 +45,8 @@ use pd_etcd::EtcdState;
 use pd_scheduler::internal as scheduler;
 use serde::Serialize;
 
+pub use roles::http_rules;
+pub(crate) use roles::rejection;
 pub use routes::{HttpRoute, ROUTES};
 
 use crate::service::{Service, Shared};

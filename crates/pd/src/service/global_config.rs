@@ -16,6 +16,7 @@ use protobuf::Message as _;
 use super::Service;
 use super::events::Follower;
 use super::reply::{Rejection, header_error};
+use crate::access_control::{EtcdClaim, EtcdClaims, etcd_range};
 use crate::{Error, Result};
 
 /// The path of requests that name none.
@@ -28,6 +29,10 @@ pub(super) fn store(
     req: StoreGlobalConfigRequest,
     sink: UnarySink<StoreGlobalConfigResponse>,
 ) {
+    if let Err(status) = service.shared.authorize_etcd(ctx, &req) {
+        return ctx.spawn(sink.fail(status).map(drop));
+    }
+
     let service = service.clone();
     let responding = async move {
         let sent = match service.store_config(req).await.map_err(rejection) {
@@ -51,6 +56,10 @@ pub(super) fn load(
     req: LoadGlobalConfigRequest,
     sink: UnarySink<LoadGlobalConfigResponse>,
 ) {
+    if let Err(status) = service.shared.authorize_etcd(ctx, &req) {
+        return ctx.spawn(sink.fail(status).map(drop));
+    }
+
     let service = service.clone();
     let responding = async move {
         // The response has no error field.
@@ -74,8 +83,50 @@ pub(super) fn watch(
     req: WatchGlobalConfigRequest,
     sink: ServerStreamingSink<WatchGlobalConfigResponse>,
 ) {
+    if let Err(status) = service.shared.authorize_etcd(ctx, &req) {
+        return ctx.spawn(sink.fail(status).map(drop));
+    }
+
     let watching = follow(service.clone(), req, sink);
     ctx.spawn(watching.map(drop));
+}
+
+impl EtcdClaims for StoreGlobalConfigRequest {
+    fn claims(&self) -> Vec<EtcdClaim> {
+        let path = path_of(self.get_config_path());
+
+        let claim = |item: &GlobalConfigItem| {
+            let key = key_of(&path, item.get_name());
+            match item.get_kind() {
+                EventType::PUT => EtcdClaim::Put(key),
+                EventType::DELETE => EtcdClaim::Delete(etcd_range(&key, b"")),
+            }
+        };
+        self.changes.iter().map(claim).collect()
+    }
+}
+
+impl EtcdClaims for LoadGlobalConfigRequest {
+    fn claims(&self) -> Vec<EtcdClaim> {
+        if self.names.is_empty() {
+            return vec![read_of_path(self.get_config_path())];
+        }
+
+        let path = path_of(self.get_config_path());
+        let claim = |name: &String| EtcdClaim::Read(etcd_range(&key_of(&path, name), b""));
+        self.names.iter().map(claim).collect()
+    }
+}
+
+impl EtcdClaims for WatchGlobalConfigRequest {
+    fn claims(&self) -> Vec<EtcdClaim> {
+        vec![read_of_path(self.get_config_path())]
+    }
+}
+
+fn read_of_path(path: &str) -> EtcdClaim {
+    let (key, end) = prefixed(path);
+    EtcdClaim::Read(etcd_range(&key, &end))
 }
 
 impl Service {

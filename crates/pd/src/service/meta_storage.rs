@@ -37,6 +37,10 @@ replies!(GetResponse, PutResponse, DeleteResponse, WatchResponse);
 
 impl MetaStorage for Service {
     fn get(&mut self, ctx: RpcContext<'_>, req: GetRequest, sink: UnarySink<GetResponse>) {
+        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let service = self.clone();
         self.respond_meta(&ctx, sink, async move {
             service.check_meta(req.get_header())?;
@@ -59,6 +63,10 @@ impl MetaStorage for Service {
     }
 
     fn put(&mut self, ctx: RpcContext<'_>, mut req: PutRequest, sink: UnarySink<PutResponse>) {
+        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let service = self.clone();
         self.respond_meta(&ctx, sink, async move {
             service.check_meta(req.get_header())?;
@@ -84,6 +92,10 @@ impl MetaStorage for Service {
         mut req: DeleteRequest,
         sink: UnarySink<DeleteResponse>,
     ) {
+        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let service = self.clone();
         self.respond_meta(&ctx, sink, async move {
             service.check_meta(req.get_header())?;
@@ -108,6 +120,10 @@ impl MetaStorage for Service {
         req: WatchRequest,
         sink: ServerStreamingSink<WatchResponse>,
     ) {
+        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let watching = watch(self.clone(), req, sink);
         ctx.spawn(watching.map(drop));
     }

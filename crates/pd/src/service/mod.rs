@@ -30,7 +30,9 @@ use pd_core::{Cluster, Oracle};
 use pd_gc::{GcReports, SharedSchedule};
 use pd_scheduler::internal::Scheduler;
 use runtime::{Runtime, Shutdown};
+use security::internal::Gate;
 
+use crate::access_control::Distribution;
 use crate::health::Monitor;
 use crate::members::{Group, host_stores};
 use crate::recovery::Recovery;
@@ -63,6 +65,8 @@ pub(crate) struct Shared {
     pub(crate) request_units: request_units::RequestUnits,
     pub(crate) separate_keyspaces: bool,
     pub(crate) security: security::Security,
+    pub(crate) gate: Gate,
+    pub(crate) access: Distribution,
     pub(crate) runtime: Runtime,
     /// Set off when the server stops: streams end then.
     pub(crate) stop: Shutdown,

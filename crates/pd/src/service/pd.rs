@@ -1,5 +1,8 @@
 //! The RPCs of `pdpb.PD`. All others return `UNIMPLEMENTED`.
 
+use access::internal::Mode;
+use cluster_control::internal::access_policy::CHECKS_ROLES;
+use cluster_control::settings::settings_of;
 use grpcio::{
     ClientStreamingSink, DuplexSink, RequestStream, RpcContext, ServerStreamingSink, UnarySink,
 };
@@ -43,6 +46,7 @@ use pd_scheduler::internal::{Contact, placement_settings};
 use protobuf::Message as _;
 
 use super::{Service, global_config, streams};
+use crate::access_control::GcClaim;
 use crate::markers::Marker;
 use crate::{Error, Result};
 
@@ -53,6 +57,17 @@ macro_rules! unary {
         $(fn $name(&mut self, ctx: RpcContext<'_>, req: $request, sink: UnarySink<$response>) {
             let service = self.clone();
             self.respond(&ctx, sink, async move { service.$method(req).await });
+        })*
+    };
+}
+
+/// Like `unary!`, for the calls that need more than a role: see [`GcClaim`].
+macro_rules! unary_gc {
+    ($(fn $name:ident($request:ty) -> $response:ty, $method:ident;)*) => {
+        $(fn $name(&mut self, ctx: RpcContext<'_>, req: $request, sink: UnarySink<$response>) {
+            let service = self.clone();
+            let claim = GcClaim::from(&req);
+            self.respond_gc(&ctx, claim, sink, async move { service.$method(req).await });
         })*
     };
 }
@@ -93,20 +108,23 @@ impl Pd for Service {
         fn get_operator(GetOperatorRequest) -> GetOperatorResponse, operator;
 
         fn get_gc_safe_point(GetGCSafePointRequest) -> GetGCSafePointResponse, gc_safe_point;
-        fn update_gc_safe_point(UpdateGCSafePointRequest) -> UpdateGCSafePointResponse, move_gc_safe_point;
-        fn update_service_gc_safe_point(UpdateServiceGCSafePointRequest) -> UpdateServiceGCSafePointResponse, move_service_safe_point;
         fn get_gc_safe_point_v2(GetGCSafePointV2Request) -> GetGCSafePointV2Response, keyspace_gc_safe_point;
-        fn update_gc_safe_point_v2(UpdateGCSafePointV2Request) -> UpdateGCSafePointV2Response, move_keyspace_gc_safe_point;
-        fn update_service_safe_point_v2(UpdateServiceSafePointV2Request) -> UpdateServiceSafePointV2Response, move_keyspace_service_safe_point;
         fn get_all_gc_safe_point_v2(GetAllGCSafePointV2Request) -> GetAllGCSafePointV2Response, all_gc_safe_points;
         fn advance_gc_safe_point(AdvanceGCSafePointRequest) -> AdvanceGCSafePointResponse, advance_gc;
         fn advance_txn_safe_point(AdvanceTxnSafePointRequest) -> AdvanceTxnSafePointResponse, advance_txn;
+        fn get_gc_state(GetGCStateRequest) -> GetGCStateResponse, gc_state;
+        fn get_all_keyspaces_gc_states(GetAllKeyspacesGCStatesRequest) -> GetAllKeyspacesGCStatesResponse, all_gc_states;
+    }
+
+    unary_gc! {
+        fn update_gc_safe_point(UpdateGCSafePointRequest) -> UpdateGCSafePointResponse, move_gc_safe_point;
+        fn update_service_gc_safe_point(UpdateServiceGCSafePointRequest) -> UpdateServiceGCSafePointResponse, move_service_safe_point;
+        fn update_gc_safe_point_v2(UpdateGCSafePointV2Request) -> UpdateGCSafePointV2Response, move_keyspace_gc_safe_point;
+        fn update_service_safe_point_v2(UpdateServiceSafePointV2Request) -> UpdateServiceSafePointV2Response, move_keyspace_service_safe_point;
         fn set_gc_barrier(SetGCBarrierRequest) -> SetGCBarrierResponse, set_barrier;
         fn delete_gc_barrier(DeleteGCBarrierRequest) -> DeleteGCBarrierResponse, delete_barrier;
         fn set_global_gc_barrier(SetGlobalGCBarrierRequest) -> SetGlobalGCBarrierResponse, set_global_barrier;
         fn delete_global_gc_barrier(DeleteGlobalGCBarrierRequest) -> DeleteGlobalGCBarrierResponse, delete_global_barrier;
-        fn get_gc_state(GetGCStateRequest) -> GetGCStateResponse, gc_state;
-        fn get_all_keyspaces_gc_states(GetAllKeyspacesGCStatesRequest) -> GetAllKeyspacesGCStatesResponse, all_gc_states;
     }
 
     fn store_global_config(
@@ -313,6 +331,14 @@ impl Service {
         self.shared.check_header(req.get_header())?;
         let store = req.take_store();
         let store_id = store.get_id();
+
+        let is_enforced = self.shared.gate.policy().mode == Mode::Enforce;
+        if is_enforced && !settings_of(&store).contains_key(CHECKS_ROLES) {
+            let text = "the cluster enforces roles, which this store's version cannot check: \
+                        upgrade it, or first run: tikv-ctl access mode off";
+            return Err(Error::Refused(text.to_owned()));
+        }
+
         let cluster_id = self.shared.cluster_id;
         let plan = move |state: &PdState| {
             let changes = state.plan_put_store(store)?;

@@ -25,6 +25,7 @@ use kvproto::pdpb::{
 };
 
 use super::Service;
+use crate::access_control::GcClaim;
 use crate::{Error, Result};
 
 /// A response that carries a header.
@@ -173,6 +174,26 @@ impl Service {
     ) {
         let service = self.clone();
         deliver(ctx, sink, work.map(move |result| service.complete(result)));
+    }
+
+    /// Like [`respond`](Self::respond), if the caller may do this to GC.
+    pub(super) fn respond_gc<R: Reply>(
+        &self,
+        ctx: &RpcContext<'_>,
+        claim: GcClaim,
+        sink: UnarySink<R>,
+        work: impl Future<Output = Result<R>> + Send + 'static,
+    ) {
+        let Some(caller) = self.shared.gate.caller_if_active(ctx) else {
+            return self.respond(ctx, sink, work);
+        };
+
+        let service = self.clone();
+        let call = String::from_utf8_lossy(ctx.method()).into_owned();
+        deliver(ctx, sink, async move {
+            service.shared.authorize_gc(caller, &call, claim).await?;
+            service.complete(work.await)
+        });
     }
 }
 

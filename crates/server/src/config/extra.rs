@@ -5,6 +5,8 @@
 //! the sections of the file, and a section may have keys on both sides: `server.addr` is a field of
 //! `Config`, and `server.status-max-body-size` one of [`ExtraConfig`].
 
+use std::collections::BTreeSet;
+
 use api_version::ApiVersion;
 use online_config::{OnlineConfig, ReadableSize};
 use serde::{Deserialize, Serialize};
@@ -78,7 +80,6 @@ impl ExtraConfig {
         self.cdc.validate(problems);
         self.log_backup.validate(problems);
         self.rocksdb.validate(storage, problems);
-        problems.extend(data_encryption::problems_of(&self.security.encryption));
     }
 }
 
@@ -172,8 +173,26 @@ impl ExtraGcConfig {
 #[serde(default, rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct ExtraSecurityConfig {
+    /// Common names or subject alternative names in the certificates of the other stores and PD
+    /// members. Once the cluster enforces roles, only these may act as its servers, and they may do
+    /// everything. The common name of this server's own certificate always counts.
+    pub node_names: BTreeSet<String>,
     /// Encryption at rest.
     pub encryption: encryption::Config,
+}
+
+impl ExtraSecurityConfig {
+    pub(super) fn validate(&self, tls: &security::Config, problems: &mut Vec<Problem>) {
+        problems.extend(data_encryption::problems_of(&self.encryption));
+
+        if !self.node_names.is_empty() && !tls.is_enabled() {
+            problems.push(Problem::new(
+                "security.node-names",
+                &format!("{:?}", self.node_names),
+                "without ca-path, cert-path and key-path no server presents a certificate",
+            ));
+        }
+    }
 }
 
 /// The keys of `[rocksdb]` beyond those of [`engine_rocks::Config`].

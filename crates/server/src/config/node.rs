@@ -71,6 +71,9 @@ impl NodeConfig {
     pub fn validate(&self) -> Vec<Problem> {
         let mut problems = self.base.validate();
         self.extra.validate(&self.base.storage, &mut problems);
+        self.extra
+            .security
+            .validate(&self.base.security.tls, &mut problems);
         problems
     }
 

@@ -75,7 +75,10 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("rocksdb.writecf", &["CfConfig"]),
     ("rocksdb.lockcf", &["CfConfig"]),
     ("rocksdb.raftcf", &["CfConfig"]),
-    ("security", &["SecurityConfig", "security::Config"]),
+    (
+        "security",
+        &["SecurityConfig", "security::Config", "ExtraSecurityConfig"],
+    ),
     ("security.encryption", &["encryption::Config"]),
 ];
 

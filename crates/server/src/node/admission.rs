@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cluster_control::extension::StoreProfile;
+use cluster_control::internal::access_policy::CHECKS_ROLES;
 use cluster_control::settings::{self, Conflict};
 use grpcio::Environment;
 use kvproto::metapb::Store;
@@ -37,6 +38,7 @@ pub(super) fn profile(config: &Config, pd_server: Option<&pd_group::Server>) -> 
             raft.raft_election_timeout_ticks.to_string(),
         ),
         (settings::STORE_LIVENESS, raft.store_liveness.to_string()),
+        (CHECKS_ROLES, true.to_string()),
     ];
     let members = pd_server.map(|_| {
         (

@@ -32,6 +32,7 @@ use pd_client::{PdClient, RpcClient};
 use pd_group::Host as _;
 use raft_transport::SnapshotLimits;
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
+use security::internal::Gate;
 use security::{ClientCertificate, HttpVersions, Security};
 use service::SlowLog;
 use yatp::Pool;
@@ -61,7 +62,7 @@ use crate::saturation::Saturation;
 use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, pessimistic};
+use crate::{Error, Result, access_control, pessimistic};
 
 /// How long startup waits for the regions that need no other store.
 const OPEN_MAX: Duration = Duration::from_secs(10);
@@ -224,6 +225,7 @@ impl Components {
         retry_until_pd_responds(&self.runtime, register)
             .await
             .map_err(admission::explain)?;
+        self.catch_up_on_access_policy(&client).await?;
         self.start_heartbeats(&config, store, &concurrency, pd.clone(), &regions);
 
         let storage_builder = StorageBuilder {
@@ -359,6 +361,7 @@ impl Components {
                 ClientCertificate::Optional,
                 HttpVersions::One,
             ),
+            gate: Gate::of(&self.security),
             heap,
         };
         let status = StatusServer::start(&config.server.status_addr, options, &self.runtime)?;
@@ -478,6 +481,17 @@ impl Components {
             .cluster_file
             .set_identity(identity.cluster_id, identity.store_id);
         Ok(identity)
+    }
+
+    async fn catch_up_on_access_policy(&self, pd: &RpcClient) -> Result<()> {
+        if !self.security.is_enabled() {
+            return Ok(());
+        }
+
+        let gate = Gate::of(&self.security);
+        let control = GrpcControl::new(pd.cluster_id(), self.security.clone(), &self.threads.env());
+        let attempt = || access_control::catch_up(&gate, pd, &control, &self.runtime);
+        retry_until_pd_responds(&self.runtime, attempt).await
     }
 
     /// Waits for the regions that need no other store, and for the first split.

@@ -5,7 +5,7 @@
 //! a slow client cannot hold a slot. Request bodies are bounded where they are read.
 
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use runtime::{Sleep, Timer};
+use security::internal::identity_of;
 use security::{HttpAcceptor, Peer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -64,10 +65,10 @@ impl Connections {
             tokio::select! {
                 _ = &mut stopped => return,
                 (permit, accepted) = accepted => match accepted {
-                    Ok((stream, _)) => {
+                    Ok((stream, address)) => {
                         let this = this.clone();
                         open.spawn(async move {
-                            this.connection(stream).await;
+                            this.connection(stream, address).await;
                             drop(permit);
                         });
                     }
@@ -82,7 +83,7 @@ impl Connections {
         }
     }
 
-    async fn connection(&self, stream: TcpStream) {
+    async fn connection(&self, stream: TcpStream, address: SocketAddr) {
         let stream = StallTimeoutStream {
             stream,
             timer: self.timer.clone(),
@@ -90,9 +91,16 @@ impl Connections {
         };
         let ended = match &self.acceptor {
             // Without TLS every client that reaches the address is trusted.
-            None => self.requests(stream, Peer::Known).await,
+            None => {
+                self.requests(stream, self.router.clone(), Peer::Known)
+                    .await
+            }
             Some(acceptor) => match acceptor.accept(stream).await {
-                Ok(accepted) => self.requests(accepted.stream, accepted.peer).await,
+                Ok(accepted) => {
+                    let identity = identity_of(&accepted, address);
+                    let router = self.router.clone().layer(Extension(identity));
+                    self.requests(accepted.stream, router, accepted.peer).await
+                }
                 Err(error) => {
                     tracing::debug!(%error, "failed to complete a status server TLS handshake");
                     return;
@@ -104,11 +112,11 @@ impl Connections {
         }
     }
 
-    async fn requests<S>(&self, stream: S, peer: Peer) -> hyper::Result<()>
+    async fn requests<S>(&self, stream: S, router: Router, peer: Peer) -> hyper::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let service = TowerToHyperService::new(self.router.clone().layer(Extension(peer)));
+        let service = TowerToHyperService::new(router.layer(Extension(peer)));
         http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEAD_TIME_MAX)

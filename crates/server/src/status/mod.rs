@@ -2,8 +2,8 @@
 //! and profiles. `docs/reference/status-server.md` documents every path.
 //!
 //! It runs on a current-thread tokio runtime in a dedicated thread, separate from the data path.
-//! This file has the server and the routes; `connection` has the connection limits, and the other
-//! modules have the handlers.
+//! This file has the server, `routes` the paths and their roles, and `connection` the connection
+//! limits. The other modules have the handlers.
 
 #![allow(
     clippy::result_large_err,
@@ -16,6 +16,7 @@ mod encryption;
 mod heap;
 mod pages;
 mod region;
+mod routes;
 mod symbols;
 
 use std::net::{SocketAddr, TcpListener};
@@ -23,18 +24,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{Extension, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
-use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post, put};
 use futures::channel::oneshot;
 use runtime::Runtime;
-use security::{HttpAcceptor, Peer};
+use security::HttpAcceptor;
+use security::internal::Gate;
 
 pub use self::heap::HeapProfiler;
+pub(crate) use self::routes::rules;
 use crate::node_state::NodeState;
 use crate::online::ConfigController;
 use crate::{Error, Result};
@@ -68,6 +68,8 @@ pub(crate) struct StatusOptions {
     pub(crate) node: Arc<NodeState>,
     /// The TLS acceptor; `None` for plain HTTP.
     pub(crate) acceptor: Option<HttpAcceptor>,
+    /// Checks the roles of the clients.
+    pub(crate) gate: Gate,
     /// The heap profiler, if the program has one.
     pub(crate) heap: Option<Arc<dyn HeapProfiler>>,
 }
@@ -93,14 +95,14 @@ impl StatusServer {
             .map_err(Error::Thread)?;
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
-        let router = router(Shared {
+        let shared = Shared {
             body_bytes_max: watch_body_limit(options.node.config()),
             node: options.node,
             runtime: runtime.clone(),
             heap: options.heap,
-        });
+        };
         let connections = connection::Connections {
-            router,
+            router: routes::router(shared, &options.gate),
             acceptor: options.acceptor,
             timer: runtime.timer.clone(),
         };
@@ -142,59 +144,6 @@ fn watch_body_limit(controller: &ConfigController) -> Arc<AtomicU64> {
     });
 
     limit
-}
-
-/// Builds the routes: public paths, and paths that require a client certificate when TLS is
-/// enabled.
-fn router(shared: Shared) -> Router {
-    let open = Router::new()
-        .route("/status", get(pages::status))
-        .route("/metrics", get(pages::metrics))
-        .route("/ready", get(pages::ready));
-    let closed = Router::new()
-        .route("/config", get(config::get).post(config::post))
-        .route("/config/reload", put(config::reload))
-        .route("/encryption", get(encryption::status))
-        .route("/encryption/rotate", post(encryption::rotate))
-        .route("/engine_type", get(pages::engine_type))
-        .route("/recovery", get(pages::recovery))
-        .route("/resource_groups", get(pages::resource_groups))
-        .route("/log-level", put(config::log_level).post(config::log_level))
-        .route("/region/{id}", get(region::region))
-        .route("/debug/pprof/cmdline", get(pages::cmdline))
-        .route("/debug/pprof/profile", get(pages::cpu_profile))
-        .route(
-            "/debug/pprof/symbol",
-            get(symbols::count).post(symbols::resolve),
-        )
-        .route("/debug/pprof/heap", get(heap::dump))
-        .route("/debug/pprof/heap_list", get(heap::list))
-        .route(
-            "/debug/pprof/heap_activate",
-            get(heap::activate).post(heap::activate),
-        )
-        .route(
-            "/debug/pprof/heap_deactivate",
-            get(heap::deactivate).post(heap::deactivate),
-        )
-        .route_layer(from_fn(require_certificate));
-    open.merge(closed).with_state(shared)
-}
-
-/// Rejects a TLS client that has not presented a certificate.
-async fn require_certificate(
-    Extension(peer): Extension<Peer>,
-    request: Request,
-    next: Next,
-) -> Response {
-    match peer {
-        Peer::Known => next.run(request).await,
-        Peer::Stranger => {
-            let path = request.uri().path();
-            let text = format!("{path} requires a client certificate of the cluster\n");
-            (StatusCode::FORBIDDEN, text).into_response()
-        }
-    }
 }
 
 fn json(status: StatusCode, value: &serde_json::Value) -> Response {

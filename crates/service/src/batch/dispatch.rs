@@ -19,11 +19,13 @@ use kvproto::tikvpb::{
 use lock_manager::LockManager;
 use protobuf::Message;
 use runtime::Instant;
+use security::internal::Caller;
 use tracker::TrackerHandle;
 
 use super::Event;
 use super::deadline::{self, Late};
 use super::replies::Reply;
+use crate::authorization::Claims;
 use crate::call::{Call, broken};
 use crate::rpc_table::{self, RpcId};
 use crate::rpcs::{live_rpcs, messages};
@@ -158,12 +160,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     fn serve_batched<Req, Resp, Part, Fut>(
         &self,
         (rpc, slot, peer): (RpcId, Slot, &str),
+        caller: Option<&mut Caller>,
         request: Req,
         future: impl FnOnce(&Part, Req, TrackerHandle) -> Fut,
         case: fn(Resp) -> Response,
     ) -> BoxFuture<'static, Event>
     where
-        Req: message::Request,
+        Req: message::Request + Claims<Resp>,
         Resp: message::Response + Message,
         Fut: Future<Output = Resp> + Send + 'static,
         Self: AsRef<Part>,
@@ -171,7 +174,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         let call = self.begin(rpc, &request, slot.arrived, peer.to_owned());
         let reply = match slot.rejection() {
             Some(error) => Either::Right(ready(call.reject(error))),
-            None => Either::Left(self.start(&call, request, future)),
+            None => Either::Left(self.start(&call, caller, request, future)),
         };
         async move {
             let response = reply.await;
@@ -218,12 +221,13 @@ macro_rules! dispatch {
                 slot: Slot,
                 cmd: Request,
                 peer: &str,
+                caller: Option<&mut Caller>,
             ) -> Option<BoxFuture<'static, Event>> {
                 match cmd {
                     $($(Request::$case(request) => {
                         const RPC: RpcId = rpc_table::live(stringify!($handler));
                         let case: fn(messages::$response) -> Response = Response::$case;
-                        Some(self.serve_batched((RPC, slot, peer), request, $future, case))
+                        Some(self.serve_batched((RPC, slot, peer), caller, request, $future, case))
                     })?)*
                     _ => None,
                 }

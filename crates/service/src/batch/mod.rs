@@ -64,12 +64,13 @@ use kvproto::tikvpb::{
 };
 use lock_manager::LockManager;
 use runtime::Instant;
+use security::internal::Caller;
 use storage::{GetCommand, RawGetCommand};
 
 use crate::message::Request as _;
 use crate::rpc_table::{self, RpcId};
 use crate::service::Service;
-use crate::{metrics, raw, txn};
+use crate::{authorization, metrics, raw, txn};
 
 pub(crate) use backlog::WaitingBytes;
 use backlog::{Backlog, Entry};
@@ -131,6 +132,8 @@ struct Session<E: Engine, L: LockManager, F: KvFormat> {
     /// The service used under load, which runs commands in the pool.
     pooled_service: Service<E, L, F>,
     peer: String,
+    /// `None` without TLS.
+    caller: Option<Caller>,
     /// The unstarted requests of the last message, and its arrival time.
     backlog: Backlog,
     arrived: Instant,
@@ -160,10 +163,11 @@ struct Session<E: Engine, L: LockManager, F: KvFormat> {
 pub(crate) async fn serve<E: Engine, L: LockManager, F: KvFormat>(
     service: Service<E, L, F>,
     peer: String,
+    caller: Option<Caller>,
     mut requests: RequestStream<BatchCommandsRequest>,
     mut sink: DuplexSink<BatchCommandsResponse>,
 ) {
-    let mut session = Session::new(service, peer);
+    let mut session = Session::new(service, peer, caller);
     let end = poll_fn(|cx| session.poll(cx, &mut requests, &mut sink)).await;
     let close = async {
         // The client may have disconnected in the meantime.
@@ -187,7 +191,7 @@ pub(crate) async fn serve<E: Engine, L: LockManager, F: KvFormat>(
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
-    fn new(service: Service<E, L, F>, peer: String) -> Self {
+    fn new(service: Service<E, L, F>, peer: String, caller: Option<Caller>) -> Self {
         let closing = service.in_flight.closing().map(|()| Event::Closing);
         let now = service.clock.now();
         let waiting = service.waiting_bytes.clone();
@@ -196,6 +200,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             burst: Burst::new(service.grpc_yield.clone()),
             service,
             peer,
+            caller,
             backlog: Backlog::new(Default::default(), Vec::new(), &waiting),
             arrived: now,
             transit: Transit::default(),
@@ -509,10 +514,19 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             Some(Request::Get(request)) => self.start_get(slot, request),
             Some(Request::RawGet(request)) => self.start_raw_get(slot, request),
             Some(Request::Empty(request)) => self.replies.push(slot.reply_empty(&request)),
-            Some(cmd) => match self.service_now().start_batched(slot, cmd, &self.peer) {
-                Some(reply) => self.pending.push(reply),
-                None => self.replies.push(slot.reply_unserved()),
-            },
+            Some(cmd) => self.start_command(slot, cmd),
+            None => self.replies.push(slot.reply_unserved()),
+        }
+    }
+
+    fn start_command(&mut self, slot: Slot, cmd: Request) {
+        let service = match self.is_under_load() {
+            true => &self.pooled_service,
+            false => &self.service,
+        };
+
+        match service.start_batched(slot, cmd, &self.peer, self.caller.as_mut()) {
+            Some(reply) => self.pending.push(reply),
             None => self.replies.push(slot.reply_unserved()),
         }
     }
@@ -523,6 +537,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
 
         if let Some(error) = slot.rejection().or_else(|| request.check().err()) {
             let response = call.reject(error);
+            self.replies.push(slot.reply(call, response, Response::Get));
+            return;
+        }
+
+        if let Some(caller) = &mut self.caller
+            && let Some(response) = authorization::rejection(&call, caller, &request)
+        {
             self.replies.push(slot.reply(call, response, Response::Get));
             return;
         }
@@ -552,6 +573,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
             return;
         }
 
+        if let Some(caller) = &mut self.caller
+            && let Some(response) = authorization::rejection(&call, caller, &request)
+        {
+            self.replies
+                .push(slot.reply(call, response, Response::RawGet));
+            return;
+        }
+
         let command = raw::get_command(request, call.tracker());
         if self.tries_inline_gets
             && let Some(found) = self.service.storage.try_raw_get(&command)
@@ -567,18 +596,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
         }
     }
 
-    /// Returns the service for the next command. The stream's task executes small commands inline
-    /// while there are few. If it did so under load it would read the next message late, and no
-    /// limit or deadline sees the requests waiting in the transport: all would be late and none
-    /// rejected.
-    fn service_now(&self) -> &Service<E, L, F> {
+    /// Returns whether the next command must run in the pool. The stream's task executes small
+    /// commands inline while there are few. If it did so under load it would read the next message
+    /// late, and no limit or deadline sees the requests waiting in the transport: all would be late
+    /// and none rejected.
+    fn is_under_load(&self) -> bool {
         // Lock waiters use no thread.
         let waiters = self.service.storage.scheduler().lock_waiters();
-        if self.outstanding - self.lock_requests.min(waiters) > AT_ONCE_MAX {
-            &self.pooled_service
-        } else {
-            &self.service
-        }
+        self.outstanding - self.lock_requests.min(waiters) > AT_ONCE_MAX
     }
 
     fn start_gets(&mut self) {

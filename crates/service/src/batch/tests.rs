@@ -167,7 +167,7 @@ impl World {
             store_id: STORE,
         };
         let service = configure(Service::new(storage, identity, runtime.clock.clone()));
-        let mut session = Session::new(service.clone(), "test".to_owned());
+        let mut session = Session::new(service.clone(), "test".to_owned(), None);
         let replies = session.replies.clone();
         let (requests, mut taken) = mpsc::unbounded();
         let received = Receiver::default();
@@ -679,10 +679,11 @@ fn a_panic_ends_its_request_and_not_the_thread() {
     let call = service.begin(RAW_GET, &request(), service.clock.now(), String::new());
     let at_once = service.start(
         &call,
+        None,
         request(),
         |_: &Store, _, _| -> std::future::Ready<Reply> { panic!("on purpose") },
     );
-    let later = service.start(&call, request(), |_: &Store, _, _| {
+    let later = service.start(&call, None, request(), |_: &Store, _, _| {
         poll_fn(|_| -> Poll<Reply> { panic!("on purpose") })
     });
     for reply in [at_once.now_or_never(), later.now_or_never()] {

@@ -4,6 +4,9 @@ mod directory;
 mod list;
 mod x509;
 
+use std::path::PathBuf;
+use std::time::Duration;
+
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
 use online_config::ReadableDuration;
@@ -18,9 +21,12 @@ use crate::flags::cert::{CertArgs, CertOp, IssueArgs};
 use crate::output::Output;
 use crate::{print, print_notice};
 
+/// How long the certificates of [`create_set`] are valid. Their CA lasts twice as long.
+const SET_LIFETIME: Duration = Duration::from_secs(5 * 365 * 24 * 60 * 60);
+
 pub(crate) fn run(args: CertArgs, style: Style) -> anyhow::Result<()> {
     let directory = Directory::new(args.dir, args.ca_key);
-    let now = Timestamp::from_millisecond(Clock::system().unix_millis().try_into()?)?;
+    let now = now()?;
 
     let (name, certificate) = match &args.op {
         CertOp::List => return print_list(&directory, now, style),
@@ -47,6 +53,39 @@ pub(crate) fn run(args: CertArgs, style: Style) -> anyhow::Result<()> {
 
     print(&Output::both(text, json).show(style.json));
     Ok(())
+}
+
+/// Creates a CA in a new directory, with certificates for `nodes` at `hosts` and for `clients`.
+pub(crate) fn create_set(
+    dir: PathBuf,
+    hosts: &[&str],
+    nodes: &[&str],
+    clients: &[&str],
+) -> anyhow::Result<()> {
+    let directory = Directory::new(dir, None);
+    let now = now()?;
+    create_ca(&directory, ReadableDuration(2 * SET_LIFETIME), now)?;
+
+    let issue = IssueArgs {
+        lifetime: ReadableDuration(SET_LIFETIME),
+        renew: false,
+    };
+    let hosts = hosts.iter().map(|host| Host::parse(host));
+    let node = Purpose::Node(hosts.collect::<anyhow::Result<_>>()?);
+
+    for name in nodes {
+        create(&directory, name, &node, issue, now)?;
+    }
+    for name in clients {
+        create(&directory, name, &Purpose::Client, issue, now)?;
+    }
+    Ok(())
+}
+
+fn now() -> anyhow::Result<Timestamp> {
+    Ok(Timestamp::from_millisecond(
+        Clock::system().unix_millis().try_into()?,
+    )?)
 }
 
 fn print_list(directory: &Directory, now: Timestamp, style: Style) -> anyhow::Result<()> {

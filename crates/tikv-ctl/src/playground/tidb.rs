@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 
+use super::secure::Secrets;
 use super::{Plan, Role, addr};
 use crate::flags::PlaygroundArgs;
 
@@ -23,7 +24,12 @@ impl PlaygroundArgs {
         self.tidb.as_ref().map(line).unwrap_or_default()
     }
 
-    pub(super) fn tidb_plan(&self, pd: &[String], dir: &Path) -> anyhow::Result<Option<Plan>> {
+    pub(super) fn tidb_plan(
+        &self,
+        pd: &[String],
+        dir: &Path,
+        secrets: Option<&Secrets>,
+    ) -> anyhow::Result<Option<Plan>> {
         let Some(program) = &self.tidb else {
             return Ok(None);
         };
@@ -45,10 +51,13 @@ impl PlaygroundArgs {
             ("log-slow-query", "tidb-slow.log"),
         ];
         let paths = paths.map(|(flag, name)| format!("-{flag}={}", dir.join(name).display()));
+        let config = secrets.map(|secrets| format!("-config={}", secrets.tidb_config().display()));
+        let flags = flags.split(' ').map(str::to_owned);
+
         Ok(Some(Plan {
             name: "tidb".to_owned(),
             program: std::path::absolute(program)?,
-            arguments: flags.split(' ').map(str::to_owned).chain(paths).collect(),
+            arguments: flags.chain(paths).chain(config).collect(),
             log: dir.join("tidb.log"),
             ready: (addr(status), "/status"),
             role: Role::Tidb,

@@ -1,6 +1,8 @@
 //! `etcdserverpb.KV`: Range, Put, DeleteRange, Txn, Compact.
 
-use grpcio::{RpcContext, UnarySink};
+use access::internal::Need;
+use futures::FutureExt as _;
+use grpcio::{RpcContext, RpcStatus, UnarySink};
 use kvproto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, Kv, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
@@ -13,6 +15,10 @@ use crate::Result;
 
 impl Kv for Service {
     fn range(&mut self, ctx: RpcContext<'_>, req: RangeRequest, sink: UnarySink<RangeResponse>) {
+        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move {
             let mut response = shared.read_etcd(|etcd| etcd.range(&req)).await?;
@@ -22,6 +28,10 @@ impl Kv for Service {
     }
 
     fn put(&mut self, ctx: RpcContext<'_>, req: PutRequest, sink: UnarySink<PutResponse>) {
+        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move {
             let plan = shared.change_etcd(req.compute_size(), move |etcd| etcd.plan_put(&req));
@@ -37,6 +47,10 @@ impl Kv for Service {
         req: DeleteRangeRequest,
         sink: UnarySink<DeleteRangeResponse>,
     ) {
+        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move {
             let bytes = req.compute_size();
@@ -48,6 +62,10 @@ impl Kv for Service {
     }
 
     fn txn(&mut self, ctx: RpcContext<'_>, req: TxnRequest, sink: UnarySink<TxnResponse>) {
+        if let Err(status) = authorize_txn(&self.shared, &ctx, &req) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move {
             let mut response = transaction(&shared, req).await?;
@@ -73,6 +91,23 @@ impl Kv for Service {
             Ok(response)
         });
     }
+}
+
+/// The gate lets every transaction pass, because it cannot see whether it writes.
+fn authorize_txn(
+    shared: &Shared,
+    ctx: &RpcContext<'_>,
+    req: &TxnRequest,
+) -> std::result::Result<(), RpcStatus> {
+    if let Some(mut caller) = shared
+        .gate
+        .caller_if_active(ctx)
+        .filter(|_| txn_writes(req))
+    {
+        caller.require("/etcdserverpb.KV/Txn", Need::ETCD_WRITER)?;
+    }
+
+    shared.authorize_etcd(ctx, req)
 }
 
 /// A transaction that only reads does not wait behind those that write.

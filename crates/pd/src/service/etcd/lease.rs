@@ -1,6 +1,6 @@
 //! `etcdserverpb.Lease`: all five calls.
 
-use futures::{SinkExt as _, StreamExt as _};
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{DuplexSink, RequestStream, RpcContext, UnarySink, WriteFlags};
 use kvproto::etcdserverpb::{
     Lease, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -52,6 +52,10 @@ impl Lease for Service {
         req: LeaseRevokeRequest,
         sink: UnarySink<LeaseRevokeResponse>,
     ) {
+        if let Err(status) = self.shared.authorize_lease(&ctx, req.get_ID()) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move {
             let plan = shared.change_etcd(req.compute_size(), move |etcd| {
@@ -81,6 +85,10 @@ impl Lease for Service {
         req: LeaseTimeToLiveRequest,
         sink: UnarySink<LeaseTimeToLiveResponse>,
     ) {
+        if let Err(status) = self.shared.authorize_lease(&ctx, req.get_ID()) {
+            return ctx.spawn(sink.fail(status).map(drop));
+        }
+
         let shared = self.shared.clone();
         self.respond_etcd(&ctx, sink, async move { time_to_live(&shared, &req).await });
     }

@@ -17,11 +17,13 @@ use kvproto::etcdserverpb::{
 use kvproto::mvccpb::Event;
 use pd_core::Cluster;
 use pd_etcd::{EtcdError, EventBatch, KeyRange, WatchFilter, event_bytes};
+use security::internal::Caller;
 
 use super::super::events::ROUND_BYTES;
 use super::super::streams::malformed;
 use super::super::{Service, Shared};
 use super::status_of;
+use crate::access_control::EtcdClaims as _;
 use crate::{Error, Result};
 
 /// The id that stands for no watcher.
@@ -43,7 +45,8 @@ impl Watch for Service {
         sink: DuplexSink<WatchResponse>,
     ) {
         let service = self.clone();
-        ctx.spawn(async move { serve(&service.shared, stream, sink).await });
+        let caller = self.shared.gate.caller(&ctx);
+        ctx.spawn(async move { serve(&service.shared, caller, stream, sink).await });
     }
 }
 
@@ -81,11 +84,13 @@ impl From<grpcio::Error> for End {
 
 async fn serve(
     shared: &Shared,
+    caller: Option<Caller>,
     mut stream: RequestStream<WatchRequest>,
     sink: DuplexSink<WatchResponse>,
 ) {
     let mut watching = Watching {
         shared,
+        caller,
         sink,
         watchers: BTreeMap::new(),
         next_id: 0,
@@ -109,6 +114,8 @@ async fn serve(
 
 struct Watching<'a> {
     shared: &'a Shared,
+    /// `None` without TLS.
+    caller: Option<Caller>,
     sink: DuplexSink<WatchResponse>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
@@ -250,7 +257,10 @@ impl Watching<'_> {
 
     async fn create(&mut self, create: WatchCreateRequest) -> std::result::Result<(), End> {
         let present = self.present().await?;
-        match self.admit(&create) {
+        let admitted = self
+            .authorize(&create)
+            .and_then(|()| Ok(self.admit(&create)?));
+        match admitted {
             Ok(mut watcher) => {
                 let id = match create.get_watch_id() {
                     0 => self.free_id(),
@@ -269,10 +279,21 @@ impl Watching<'_> {
                 let mut response = self.response(NO_WATCHER, present);
                 response.set_created(true);
                 response.set_canceled(true);
-                response.set_cancel_reason(reason.to_owned());
+                response.set_cancel_reason(reason);
                 self.send(response).await
             }
         }
+    }
+
+    /// As in etcd, a rejection cancels only this watcher.
+    fn authorize(&mut self, create: &WatchCreateRequest) -> std::result::Result<(), String> {
+        let Some(caller) = &mut self.caller else {
+            return Ok(());
+        };
+
+        let call = "/etcdserverpb.Watch/Watch";
+        let verdict = self.shared.check_etcd_claims(caller, call, create.claims());
+        verdict.map_err(|rejection| rejection.to_string())
     }
 
     /// A watcher for the request, or why there is none.

@@ -8,6 +8,7 @@ use change_feed::internal::{Hub, HubParts, PdGapLog};
 use engine_traits::KvEngine;
 use log_backup::internal::{LogBackup, LogBackupParts};
 use pd_client::{PdClient as _, RpcClient};
+use security::internal::Gate;
 use storage::CausalTs;
 
 use super::Components;
@@ -67,6 +68,7 @@ impl Components {
             cluster_id: pd.cluster_id(),
             pool: self.pool("cdc", threads)?,
             shutdown: self.heartbeat_shutdown(),
+            gate: Gate::of(&self.security),
         };
         services.push(Box::new(move || change_data.service()));
         Ok(services)
@@ -89,6 +91,7 @@ impl Components {
             pd: pd.clone(),
             policy: self.storage_policy(config),
             shutdown: self.heartbeat_shutdown(),
+            gate: Gate::of(&self.security),
         };
         let log_backup = LogBackup::start(parts, settings.settings());
 

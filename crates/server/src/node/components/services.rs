@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api_version::KvFormat;
 use backup::{BackupParts, BackupService};
+use cluster_control::internal::access_policy;
 use external_storage::Policy;
 use futures::channel::mpsc::UnboundedReceiver;
 use lock_manager::Detector;
@@ -12,9 +13,10 @@ use pd_client::PdClient;
 use raft_transport::liveness_service;
 use resource_control::BackgroundLimits;
 use runtime::Shutdown;
+use security::internal::Gate;
 use service::{ForwardTargets, HealthService, Service, ServiceIdentity};
 use sst_importer::{Importer, ImporterParts};
-use storage::CausalTs;
+use storage::{CausalTs, Storage};
 
 use super::Components;
 use crate::bootstrap::Identity;
@@ -30,7 +32,9 @@ use crate::region_watch::RegionWatch;
 use crate::resolved_ts::ResolvedTs;
 use crate::server::{Server, ServerOptions};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, debug, format_mark, net, pessimistic, resource_groups, sys};
+use crate::{
+    Error, Result, access_control, debug, format_mark, net, pessimistic, resource_groups, sys,
+};
 
 impl Components {
     /// Opens the storage, and serves it at `addr` and on the peer port.
@@ -48,6 +52,7 @@ impl Components {
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
         services.push(self.debug_service(config, &storage_builder));
+        services.push(self.access_policy_service(identity.cluster_id));
         let (runtime, background) = (self.runtime.clone(), self.background_limits());
         services.push(Box::new(move || diagnostics::service(&runtime)));
         let causal_ts = storage_builder.causal_ts(&self.runtime);
@@ -82,21 +87,7 @@ impl Components {
                 });
         }
         RegionWatch::new(&storage, &detector, pd, &self.runtime, shutdown).start(event_rx);
-        let changed = storage.clone();
-        self.state
-            .config()
-            .register_prefix("storage.", move |config| {
-                let bounds = config.local_engine();
-                let regions = changed.engine();
-                regions.set_write_limits(bounds.max_write_bytes, bounds.max_pending_bytes);
-                changed.reconfigure(&config.storage());
-            });
-        for part in ["coprocessor.", "raftstore."] {
-            let changed = storage.clone();
-            self.state.config().register_prefix(part, move |config| {
-                changed.engine().set_split_config(config.split());
-            });
-        }
+        self.reconfigure_online(&storage);
         pessimistic::apply(&config.pessimistic_txn(), &storage, &detector);
         let changed = storage.clone();
         let (online, served_detector) = (self.state.config(), detector.clone());
@@ -113,6 +104,7 @@ impl Components {
         let control = control.into_handler();
         let service = Service::new(storage, identity, self.runtime.clock.clone());
         let service = self.attach_inboxes(&regions, service.with_forwarding(targets))?;
+        let service = self.attach_access_control(config, service);
         service.set_snapshot_limit(config.server.concurrent_recv_snap_limit);
         let changed = service.clone();
         let keys = &["server.concurrent-recv-snap-limit"];
@@ -153,6 +145,26 @@ impl Components {
             port.server = listen(port.reserved.addr(), Vec::new(), &port.threads)?;
         }
         Ok(())
+    }
+
+    /// Makes online changes of the configuration reach `storage` and its regions.
+    fn reconfigure_online<N: NodeEngine, F: KvFormat>(&self, storage: &Storage<N, Detector, F>) {
+        let online = self.state.config();
+
+        let changed = storage.clone();
+        online.register_prefix("storage.", move |config| {
+            let bounds = config.local_engine();
+            let regions = changed.engine();
+            regions.set_write_limits(bounds.max_write_bytes, bounds.max_pending_bytes);
+            changed.reconfigure(&config.storage());
+        });
+
+        for section in ["coprocessor.", "raftstore."] {
+            let changed = storage.clone();
+            online.register_prefix(section, move |config| {
+                changed.engine().set_split_config(config.split());
+            });
+        }
     }
 
     /// Returns the limits of background jobs, which follow the resource groups in PD.
@@ -215,6 +227,7 @@ impl Components {
             runtime: self.runtime.clone(),
         })
         .with_shutdown(shutdown.clone())
+        .with_gate(Gate::of(&self.security))
         .with_background_limits(background.clone());
 
         let resized = backup.clone();
@@ -286,6 +299,27 @@ impl Components {
             drop(self.runtime.spawner.spawn(checks));
         }
         debug::service(checker, &self.runtime)
+    }
+
+    /// Returns the service through which the PD leader sends the access policy.
+    fn access_policy_service(&self, cluster_id: u64) -> ServiceFactory {
+        let gate = Gate::of(&self.security);
+        let runtime = self.runtime.clone();
+
+        Box::new(move || access_policy::service(cluster_id, gate.clone(), runtime.clone()))
+    }
+
+    fn attach_access_control<N: NodeEngine, F: KvFormat>(
+        &self,
+        config: &Config,
+        service: Service<N, Detector, F>,
+    ) -> Service<N, Detector, F> {
+        let pd = self
+            .pd_client
+            .clone()
+            .expect("a node connects to PD before it serves");
+
+        service.with_access_control(access_control::for_service(&self.security, config, pd))
     }
 
     /// Connects incoming Raft messages and snapshots to the engine's inboxes, if it has any.

@@ -1,0 +1,77 @@
+//! The role that an HTTP request needs. The port checks it before any router sees the request, so a
+//! path that no table lists is for admins only.
+
+use access::internal::{HttpRule, Need};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use security::internal::Caller;
+
+use super::{ROUTES, http_error};
+
+/// The paths that every member serves itself, and that are not in [`ROUTES`].
+const MEMBER_ROUTES: &[(&str, HttpRule)] = &[
+    ("/pd/api/v1/admin/unsafe/force-new-cluster", HttpRule::ADMIN),
+    ("/pd/api/v1/debug/pprof/profile", HttpRule::ADMIN),
+    ("/pd/api/v1/member/self", HttpRule::TOOLS),
+];
+
+/// The characters of a path that go into the audit log.
+const SHOWN_CHARS_MAX: usize = 200;
+
+/// Returns every HTTP path of PD with its rule.
+pub fn http_rules() -> impl Iterator<Item = (&'static str, HttpRule)> {
+    let routes = ROUTES.iter().map(|route| (route.path, route.rule));
+    routes.chain(MEMBER_ROUTES.iter().copied())
+}
+
+/// Returns the response that rejects a request, unless `caller` may send it.
+pub(crate) fn rejection(caller: &mut Caller, method: &str, path: &str) -> Option<Response> {
+    // Whichever of these the router picks, its rule holds.
+    let matching = Vec::from_iter(http_rules().filter(|(pattern, _)| matches(pattern, path)));
+    let mut needs = Vec::from_iter(matching.iter().map(|(_, rule)| rule.need(method)));
+    if needs.is_empty() {
+        needs.push(Need::ADMIN);
+    }
+
+    // The path of a read may have a key in it. That of a change says what has changed.
+    let shown = match matching.first() {
+        Some((pattern, _)) if method == "GET" => pattern,
+        _ => path,
+    };
+    let call = format!("{method} {shown:.SHOWN_CHARS_MAX$}");
+
+    let verdict = caller.check(&call, |roles| {
+        needs.iter().try_for_each(|need| roles.require(*need))
+    });
+    let rejection = verdict.err()?;
+    Some(http_error(StatusCode::FORBIDDEN, rejection.to_string()).into_response())
+}
+
+/// In a pattern, `{name}` stands for one segment and `{*name}` for the rest of the path.
+fn matches(pattern: &str, path: &str) -> bool {
+    let mut segments = path.split('/');
+
+    for expected in pattern.split('/') {
+        match segments.next() {
+            Some(_) if expected.starts_with("{*") => return true,
+            Some(segment) if expected.starts_with('{') || segment == expected => {}
+            _ => return false,
+        }
+    }
+    segments.next().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    #[test_case("/store/{id}", "/store/4" => true)]
+    #[test_case("/store/{id}", "/store/4/state" => false)]
+    #[test_case("/store/{id}", "/store" => false)]
+    #[test_case("/rule/{*rest}", "/rule/group/id" => true)]
+    #[test_case("/ping", "/ping/" => false)]
+    #[test_case("/ping", "/ping/../access" => false)]
+    fn pattern(pattern: &str, path: &str) -> bool {
+        super::matches(pattern, path)
+    }
+}

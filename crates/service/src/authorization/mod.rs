@@ -1,0 +1,68 @@
+//! Applies the access policy to the requests of `tikvpb.Tikv`, one by one: the role of the RPC, and
+//! then its keys. A rejection is an error in the response, which clients do not retry.
+
+mod claims;
+mod hints;
+
+use std::sync::{Arc, LazyLock};
+
+use access::internal::{Denial, Need, Rule, rpc_rule};
+use security::internal::{Caller, Gate};
+
+pub(crate) use self::claims::Claims;
+pub(crate) use self::hints::Hints;
+pub use self::hints::LockResolver;
+use crate::call::Call;
+use crate::errors;
+use crate::message::Response;
+use crate::rpc_table::{RPCS, RpcId};
+
+/// What a service needs to apply the access policy.
+#[derive(Clone)]
+pub struct AccessControl {
+    /// Identifies the callers.
+    pub gate: Gate,
+    /// Resolves locks for the callers that may not do so themselves.
+    pub resolver: Arc<dyn LockResolver>,
+}
+
+fn rule_of(rpc: RpcId) -> Rule {
+    static RULES: LazyLock<Vec<Rule>> = LazyLock::new(|| {
+        let paths = RPCS.iter().map(|rpc| format!("/tikvpb.Tikv/{}", rpc.name));
+        paths.map(|path| rpc_rule(&path)).collect()
+    });
+
+    RULES[rpc.index()]
+}
+
+/// Returns the response that rejects `request`, unless `caller` may send it.
+pub(crate) fn rejection<Resp: Response>(
+    call: &Call,
+    caller: &mut Caller,
+    request: &impl Claims<Resp>,
+) -> Option<Resp> {
+    // The gate has checked the other RPCs before their handlers.
+    let Rule::Request(need) = rule_of(call.rpc()) else {
+        return None;
+    };
+
+    let verdict = caller.check(call.rpc().rpc().name, |roles| {
+        roles.require(need)?;
+
+        match need {
+            // The keys must be within one of the roles.
+            Need::OneOf(alternatives) => {
+                let checks = alternatives
+                    .iter()
+                    .map(|role| request.check_keys(roles.keys(*role)));
+                checks.reduce(Result::or).unwrap_or(Err(Denial::Role(need)))
+            }
+            Need::Any | Need::OnAllKeys(_) => Ok(()),
+        }
+    });
+    let rejection = verdict.err()?;
+
+    let mut response = Resp::default();
+    response.fail(errors::aborted(rejection.to_string()), call.region_id());
+    Some(response)
+}
