@@ -10,7 +10,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::clients;
+use crate::failover::restart_each_under_load;
 use crate::failures::eventually;
+use crate::upgrade::Installation;
 
 const PAGE: &str = include_str!("../../../../../docs/operate/encryption.md");
 
@@ -208,6 +210,40 @@ async fn plain_server_is_encrypted_rotated_and_decrypted_again() {
     restart_with(&mut server, "").await.unwrap();
     assert_has(&server, &["plain", "encrypted", "rotated"]).await;
     server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_of_the_last_release_is_encrypted_under_load() {
+    let Some(released) = test_tools::skip::program("TIKV_RELEASED_SERVER") else {
+        return;
+    };
+    let site = Site::with_master_key();
+    let installation = Installation::of(&released);
+    let mut cluster = installation.start_cluster().await;
+    let pd = cluster.pd_endpoints().join(",");
+
+    write(&cluster.servers[0], "plain").await;
+    for server in &cluster.servers {
+        let has_secret = || !files_with_secret(&server.data_dir()).is_empty();
+        eventually("the replica has the plain value", has_secret).await;
+
+        fs::write(server.config_file(), site.config("master.key")).unwrap();
+    }
+
+    installation.upgrade();
+    restart_each_under_load(&mut cluster).await;
+
+    let printed = site.run_block("encryption rewrite", &pd);
+    assert_eq!(
+        printed.matches("is on: 0 KiB plain").count(),
+        3,
+        "{printed}"
+    );
+
+    for server in &cluster.servers {
+        assert_eq!(files_with_secret(&server.data_dir()), [] as [PathBuf; 0]);
+    }
+    assert_has(&cluster.servers[0], &["plain"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@
     reason = "the error is the published client's"
 )]
 
+mod access;
 mod bad_input;
 mod broken_snapshot;
 mod bulk;

@@ -73,7 +73,7 @@ fn assert_documented(documented: &str, printed: &str) {
 }
 
 /// Waits for the first line of the playground's output that satisfies `is_wanted`.
-async fn wait_for_line(playground: &mut Process, is_wanted: fn(&str) -> bool) -> String {
+pub(crate) async fn wait_for_line(playground: &mut Process, is_wanted: fn(&str) -> bool) -> String {
     let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(POLL_INTERVAL));
     loop {
         ticks.tick().await;

@@ -2,37 +2,68 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 use integration_tests::{Cluster, TikvServer, binaries, free_address};
+use tempfile::TempDir;
 
 use crate::failover::restart_each_under_load;
 use crate::healing::until_consistent;
 use crate::replicas::{FIRST_REGIONS, until, voters};
+
+/// The program of some servers, as a package installs it.
+pub(crate) struct Installation(TempDir);
+
+impl Installation {
+    pub(crate) fn of(program: &Path) -> Installation {
+        let installation = Installation(tempfile::tempdir().unwrap());
+
+        symlink(program, installation.program()).unwrap();
+        installation
+    }
+
+    fn program(&self) -> PathBuf {
+        self.0.path().join("tikv-server")
+    }
+
+    /// Starts three servers, and waits until each has a replica of every region.
+    pub(crate) async fn start_cluster(&self) -> Cluster {
+        let mut servers: Vec<TikvServer> = Vec::new();
+        for _ in 0..3 {
+            let mut server = TikvServer::builder().installed(self.program());
+            if let Some(first) = servers.first() {
+                server = server.join(first);
+            }
+
+            let server = server.argument(format!("--pd-peer-addr={}", free_address()));
+            servers.push(server.start().await.unwrap());
+        }
+        let cluster = Cluster { servers };
+
+        let endpoint = cluster.pd_endpoints().remove(0);
+        let three = ("three replicas", FIRST_REGIONS);
+        until(&endpoint, three, |region, _| voters(region) == 3).await;
+        cluster
+    }
+
+    /// Makes each server run this build from its next start on.
+    pub(crate) fn upgrade(&self) {
+        fs::remove_file(self.program()).unwrap();
+        symlink(binaries::tikv_server().unwrap(), self.program()).unwrap();
+    }
+}
 
 #[tokio::test]
 async fn no_request_fails_while_each_server_is_upgraded() {
     let Some(released) = test_tools::skip::program("TIKV_RELEASED_SERVER") else {
         return;
     };
-    let dir = tempfile::tempdir().unwrap();
-    let program = dir.path().join("tikv-server");
-    symlink(released, &program).unwrap();
-    let mut servers: Vec<TikvServer> = Vec::new();
-    for _ in 0..3 {
-        let mut server = TikvServer::builder().installed(program.clone());
-        if let Some(first) = servers.first() {
-            server = server.join(first);
-        }
-        let server = server.argument(format!("--pd-peer-addr={}", free_address()));
-        servers.push(server.start().await.unwrap());
-    }
-    let mut cluster = Cluster { servers };
-    let endpoint = cluster.pd_endpoints().remove(0);
-    let three = ("three replicas", FIRST_REGIONS);
-    until(&endpoint, three, |region, _| voters(region) == 3).await;
-    fs::remove_file(&program).unwrap();
-    symlink(binaries::tikv_server().unwrap(), &program).unwrap();
+    let installation = Installation::of(&released);
+    let mut cluster = installation.start_cluster().await;
+
+    installation.upgrade();
     restart_each_under_load(&mut cluster).await;
+
     // The check needs the new cluster version.
-    until_consistent(&endpoint).await;
+    until_consistent(&cluster.pd_endpoints().remove(0)).await;
 }

@@ -1,0 +1,304 @@
+//! Changes of the policy: the commands of docs/operate/access.md, what they reject, and restarts.
+
+use std::fs;
+
+use futures::{SinkExt as _, StreamExt as _};
+use grpcio::{CallOption, MethodType, WriteFlags};
+use integration_tests::{PdServer, TikvServer, binaries};
+use kvproto::etcdserverpb::{WatchClient, WatchRequest};
+use kvproto::kvrpcpb::GetRequest;
+use kvproto::pdpb::{GetMembersRequest, PdClient};
+use kvproto::tikvpb::TikvClient;
+use serde_json::json;
+use test_support::bytes_rpc;
+
+use super::site::{ROOT, Site, TIMEOUT};
+use crate::failures::eventually;
+
+const PAGE: &str = include_str!("../../../../../../docs/operate/access.md");
+const DENIED: &str = "permission denied";
+
+/// Runs the page's block that contains `words`, and returns the output of its last command.
+fn run_block(site: &Site, words: &str) -> String {
+    let blocks = PAGE.split("```sh\n").skip(1);
+    let mut blocks = blocks.map(|rest| rest.split("```").next().unwrap());
+    let block = blocks.find(|block| block.contains(words)).unwrap();
+
+    let mut output = String::new();
+    for line in block.lines() {
+        output = site.run(ROOT, line.strip_prefix("tikv-ctl ").unwrap());
+    }
+    output
+}
+
+fn has_log_line(server: &TikvServer, parts: &[&str]) -> bool {
+    let log = server.log();
+    log.lines()
+        .any(|line| parts.iter().all(|part| line.contains(part)))
+}
+
+/// Asks one store, whether or not it leads the key's region.
+fn is_read_denied(site: &Site, server: usize, name: &str) -> bool {
+    let store = TikvClient::new(site.channel(name, site.servers[server].client_address()));
+    let options = CallOption::default().wait_for_ready(true).timeout(TIMEOUT);
+
+    let response = store.kv_get_opt(&GetRequest::default(), options).unwrap();
+    response.get_error().abort.contains(DENIED)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_commands_work() {
+    let mut site = Site::start(1, "").await;
+    site.run("billing", "txn put other 0");
+
+    run_block(&site, "mode audit");
+    site.run("billing", "txn put other 1");
+    let would_reject = [
+        "audit: call would be rejected",
+        "[caller=billing]",
+        "KvPrewrite",
+    ];
+    eventually("an audit line", || {
+        has_log_line(&site.servers[0], &would_reject)
+    })
+    .await;
+
+    let listed = run_block(&site, "mode enforce");
+    assert_eq!(
+        Vec::from_iter(listed.lines()),
+        [
+            "mode: enforce (calls without a role are rejected)",
+            "  billing  write on the transactional prefix \"bill/\"",
+            "  reports  read on the transactional prefix \"bill/\"",
+            "  root     admin",
+        ]
+    );
+    site.run("billing", "txn put bill/1 paid");
+    site.fails("billing", "txn put other 2", DENIED);
+    site.fails("billing", "unsafe-destroy-range bill/ bill0 --yes", DENIED);
+    site.fails("billing", "access grant billing admin", DENIED);
+    assert_eq!(site.run(ROOT, "txn get other"), "1\n");
+
+    // The revocation reaches a connection that is open.
+    let reports = site.client("reports").await;
+    assert_eq!(reports.get("bill/1").await.unwrap().unwrap(), b"paid");
+    run_block(&site, "revoke reports");
+    assert!(
+        reports
+            .get("bill/1")
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains(DENIED)
+    );
+
+    site.fails(ROOT, "access revoke reports", "no such grant");
+    site.fails(ROOT, "access revoke root", "the last admin");
+    site.run(ROOT, "unsafe-destroy-range bill/ bill0 --yes");
+    site.run("node", "access mode off");
+    site.run("reports", "txn put other 3");
+
+    site.servers[0].stop().await.unwrap();
+    for parts in [
+        [
+            "audit: call rejected",
+            "[caller=billing]",
+            "UnsafeDestroyRange",
+        ],
+        [
+            "audit: administrative call",
+            "[caller=root]",
+            "UnsafeDestroyRange",
+        ],
+        ["audit: access mode changed", "[caller=node]", "[mode=off]"],
+    ] {
+        assert!(has_log_line(&site.servers[0], &parts), "{parts:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn enforce_is_rejected_while_it_would_lock_out_the_caller_or_a_server() {
+    let mut site = Site::start(1, "").await;
+    site.fails(ROOT, "access mode enforce", "needs an admin");
+
+    site.run(ROOT, "access grant rot admin");
+    site.fails(ROOT, "access mode enforce", "would lock you out");
+    site.run(ROOT, "access grant root admin");
+
+    site.run_cert("create-node 127.0.0.1 --name other-node");
+    let unknown_peer = site.server("other-node", "node-names = ['node']");
+    site.servers.push(unknown_peer.start().await.unwrap());
+    site.fails(ROOT, "access mode enforce", "security.node-names");
+
+    site.servers[1].kill().unwrap();
+    let output = site.ctl(ROOT, "access mode enforce");
+    assert!(!output.status.success(), "{output:?}");
+
+    let saved = fs::read_to_string(site.servers[0].data_dir().join("access-policy.json"));
+    assert!(saved.unwrap().contains("\"mode\": \"off\""));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_without_a_policy_takes_one_only_from_a_node() {
+    let site = Site::start(1, "").await;
+
+    let pd = PdClient::new(site.channel(ROOT, site.pd_address(0)));
+    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
+    let offer = json!({
+        "cluster-id": members.get_header().cluster_id,
+        "policy": {
+            "revision": 1,
+            "mode": "enforce",
+            "grants": [{"name": "guest", "role": "admin"}],
+        },
+    });
+
+    for (sender, is_taken) in [("guest", false), ("node", true)] {
+        let channel = site.channel(sender, site.servers[0].client_address());
+        let method = bytes_rpc::method(MethodType::Unary, "/cluster_control.Access/Exchange");
+        let client = grpcio::Client::new(channel);
+        let message = offer.to_string().into_bytes();
+        client
+            .unary_call(&method, &message, CallOption::default())
+            .unwrap();
+
+        assert_eq!(is_read_denied(&site, 0, "app"), is_taken, "{sender}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_joins_a_cluster_that_enforces_roles() {
+    let mut site = Site::start(1, "").await;
+    site.enforce(&["app write --prefix a/"]);
+    site.run("app", "txn put a/1 before");
+
+    for number in 1..3 {
+        let joining = site.server("node", "").start().await.unwrap();
+        site.servers.push(joining);
+        assert!(is_read_denied(&site, number, "guest"));
+    }
+    site.until_replicated().await;
+
+    site.servers[0].stop().await.unwrap();
+    assert_eq!(site.run("app", "txn get a/1"), "before\n");
+}
+
+#[tokio::test]
+async fn roles_need_tls() {
+    let mut server = TikvServer::start().await.unwrap();
+
+    let mut command = std::process::Command::new(binaries::tikv_ctl().unwrap());
+    command.args(["--pd", &server.pd_endpoints()[0], "access", "mode", "audit"]);
+    let output = command.output().unwrap();
+
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains("roles need TLS"),
+        "{output:?}"
+    );
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_that_has_missed_a_revocation_applies_it_before_it_serves() {
+    let mut site = Site::start(3, "").await;
+    site.enforce(&["app read"]);
+    assert!(!is_read_denied(&site, 2, "app"));
+
+    site.servers[2].stop().await.unwrap();
+    let revoked = site.ctl(ROOT, "access revoke app");
+    assert_eq!(revoked.status.code(), Some(3), "{revoked:?}");
+
+    let address = site.servers[2].client_address().to_string();
+    assert!(
+        String::from_utf8_lossy(&revoked.stdout).contains(&address),
+        "{revoked:?}"
+    );
+
+    site.servers[2].restart().await.unwrap();
+    assert!(is_read_denied(&site, 2, "app"));
+
+    // Without a quorum, PD serves nothing.
+    site.servers[0].kill().unwrap();
+    site.servers[1].kill().unwrap();
+    assert!(is_read_denied(&site, 2, "app"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revocation_ends_the_streams_to_pd() {
+    let site = Site::start(2, "").await;
+    site.enforce(&["ticdc feed"]);
+
+    let mut request = WatchRequest::default();
+    request
+        .mut_create_request()
+        .set_key(b"/tidb/cdc/owner".to_vec());
+
+    // Through the leader, and through a follower.
+    let mut streams = Vec::new();
+    for server in 0..2 {
+        let client = WatchClient::new(site.channel("ticdc", site.pd_address(server)));
+        let (mut requests, mut responses) = client.watch().unwrap();
+        requests
+            .send((request.clone(), WriteFlags::default()))
+            .await
+            .unwrap();
+
+        assert!(!responses.next().await.unwrap().unwrap().canceled);
+        streams.push((client, requests, responses));
+    }
+
+    site.run(ROOT, "access revoke ticdc");
+    for (_, _, responses) in &mut streams {
+        let end = tokio::time::timeout(TIMEOUT, responses.next())
+            .await
+            .unwrap();
+        assert!(matches!(end, Some(Err(_))), "{end:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standalone_pd_gets_the_policy_back_after_it_has_lost_it() {
+    let mut site = Site::new();
+    let [ca, cert, key] = site.files("node").map(|path| path.display().to_string());
+    let flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
+    let mut pd = PdServer::start_with(flags.map(str::to_owned).to_vec())
+        .await
+        .unwrap();
+
+    // An old copy of PD's directory has the cluster, but no policy.
+    let store = site
+        .server("node", "")
+        .pd_endpoints(pd.address().to_string());
+    site.servers.push(store.start().await.unwrap());
+    pd.kill().unwrap();
+    let old_copy = site.dir.path().join("old-copy");
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .arg(pd.data_dir())
+        .arg(&old_copy)
+        .status();
+    assert!(copied.unwrap().success());
+    pd.restart().await.unwrap();
+
+    site.enforce(&["app read"]);
+    pd.kill().unwrap();
+    fs::remove_dir_all(pd.data_dir()).unwrap();
+    fs::rename(old_copy, pd.data_dir()).unwrap();
+    assert!(is_read_denied(&site, 0, "guest"));
+
+    // A change of the old policy would get the latest revision.
+    site.servers[0].kill().unwrap();
+    pd.restart().await.unwrap();
+    site.fails("guest", "access grant guest read", "no store responds");
+
+    site.servers[0].restart().await.unwrap();
+    assert!(is_read_denied(&site, 0, "guest"));
+    let is_back = || {
+        site.ctl(ROOT, "access list")
+            .stdout
+            .starts_with(b"mode: enforce")
+    };
+    eventually("PD has the policy again", is_back).await;
+    site.fails("app", "access list", DENIED);
+}

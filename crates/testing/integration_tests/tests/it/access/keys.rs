@@ -1,0 +1,431 @@
+//! Every field in which a request names a key, with keys inside and outside of a grant: sent
+//! directly, in a batch, and through another store.
+//!
+//! The requests name no region, so those that are admitted fail later and change nothing.
+
+use std::collections::BTreeSet;
+
+use kvproto::coprocessor;
+use kvproto::kvrpcpb as pb;
+use protobuf::descriptor::FileDescriptorSet;
+use protobuf::{Message, RepeatedField};
+use test_support::sample::request_of;
+use test_support::varint::varint;
+
+use super::site::{Outcome, ROOT, Route, Site, TIMEOUT, reference_table};
+
+/// The granted prefix is `a/`.
+const OWN: &[u8] = b"a/3";
+
+/// Each with whether it is granted. As the end of a range, the empty key is unbounded.
+const PROBES: [(&[u8], bool); 4] = [(b"a/5", true), (b"b/5", false), (b"0", false), (b"", false)];
+
+/// They may name any primary key: see the tests in `locks`.
+const STATUS_CHECKS: [&str; 2] = ["KvCheckTxnStatus", "KvCleanup"];
+
+/// The name of an RPC, and a request that has the probe in one field.
+type Sample = (&'static str, Vec<u8>);
+
+/// `sample!(Rpc, Request { field: value, … })`
+macro_rules! sample {
+    ($rpc:ident, $request:path { $($field:ident: $value:expr),* }) => {{
+        let mut request = <$request>::default();
+        $(request.$field = $value.into();)*
+        (stringify!($rpc), request.write_to_bytes().unwrap())
+    }};
+}
+
+fn list<T>(first: T, second: T) -> RepeatedField<T> {
+    vec![first, second].into()
+}
+
+fn range(start: &[u8], end: &[u8]) -> pb::KeyRange {
+    let mut range = pb::KeyRange::default();
+    range.set_start_key(start.to_vec());
+    range.set_end_key(end.to_vec());
+    range
+}
+
+fn mutations(probe: &[u8]) -> RepeatedField<pb::Mutation> {
+    let mutation = |key: &[u8]| {
+        let mut mutation = pb::Mutation::default();
+        mutation.set_key(key.to_vec());
+        mutation
+    };
+    list(mutation(OWN), mutation(probe))
+}
+
+fn coprocessor_samples(start: &[u8], end: &[u8]) -> Vec<Sample> {
+    let mut range = coprocessor::KeyRange::default();
+    range.set_start(start.to_vec());
+    range.set_end(end.to_vec());
+
+    let mut task = coprocessor::StoreBatchTask::default();
+    task.mut_ranges().push(range.clone());
+
+    vec![
+        sample!(
+            Coprocessor,
+            coprocessor::Request {
+                start_ts: 1_u64,
+                ranges: vec![range.clone()]
+            }
+        ),
+        sample!(
+            Coprocessor,
+            coprocessor::Request {
+                start_ts: 1_u64,
+                tasks: vec![task]
+            }
+        ),
+        sample!(
+            CoprocessorStream,
+            coprocessor::Request {
+                start_ts: 1_u64,
+                ranges: vec![range]
+            }
+        ),
+    ]
+}
+
+fn transactional_samples(probe: &[u8]) -> Vec<Sample> {
+    let keys = || list(OWN.to_vec(), probe.to_vec());
+
+    let mut samples = vec![
+        sample!(KvGet, pb::GetRequest { key: probe }),
+        sample!(KvBatchGet, pb::BatchGetRequest { keys: keys() }),
+        sample!(KvBufferBatchGet, pb::BufferBatchGetRequest { keys: keys() }),
+        sample!(MvccGetByKey, pb::MvccGetByKeyRequest { key: probe }),
+        sample!(
+            KvPrewrite,
+            pb::PrewriteRequest {
+                primary_lock: OWN,
+                mutations: mutations(probe)
+            }
+        ),
+        sample!(
+            KvPrewrite,
+            pb::PrewriteRequest {
+                primary_lock: probe,
+                mutations: mutations(OWN)
+            }
+        ),
+        sample!(
+            KvPrewrite,
+            pb::PrewriteRequest {
+                primary_lock: OWN,
+                secondaries: keys()
+            }
+        ),
+        sample!(
+            KvPessimisticLock,
+            pb::PessimisticLockRequest {
+                primary_lock: probe
+            }
+        ),
+        sample!(
+            KvPessimisticLock,
+            pb::PessimisticLockRequest {
+                primary_lock: OWN,
+                mutations: mutations(probe)
+            }
+        ),
+        sample!(KvFlush, pb::FlushRequest { primary_key: probe }),
+        sample!(
+            KvFlush,
+            pb::FlushRequest {
+                primary_key: OWN,
+                mutations: mutations(probe)
+            }
+        ),
+        sample!(KvCommit, pb::CommitRequest { keys: keys() }),
+        sample!(KvBatchRollback, pb::BatchRollbackRequest { keys: keys() }),
+        sample!(
+            KVPessimisticRollback,
+            pb::PessimisticRollbackRequest { keys: keys() }
+        ),
+        sample!(KvResolveLock, pb::ResolveLockRequest { keys: keys() }),
+        sample!(
+            KvCheckSecondaryLocks,
+            pb::CheckSecondaryLocksRequest { keys: keys() }
+        ),
+        sample!(
+            KvTxnHeartBeat,
+            pb::TxnHeartBeatRequest {
+                primary_lock: probe
+            }
+        ),
+        sample!(SplitRegion, pb::SplitRegionRequest { split_keys: keys() }),
+    ];
+
+    for (start, end) in [(OWN, probe), (probe, OWN)] {
+        samples.extend(coprocessor_samples(start, end));
+        samples.extend([
+            sample!(
+                KvScan,
+                pb::ScanRequest {
+                    start_key: start,
+                    end_key: end
+                }
+            ),
+            sample!(
+                KvScan,
+                pb::ScanRequest {
+                    start_key: start,
+                    end_key: end,
+                    reverse: true
+                }
+            ),
+            sample!(
+                KvScanLock,
+                pb::ScanLockRequest {
+                    start_key: start,
+                    end_key: end
+                }
+            ),
+            sample!(
+                KvDeleteRange,
+                pb::DeleteRangeRequest {
+                    start_key: start,
+                    end_key: end
+                }
+            ),
+            sample!(
+                ReadIndex,
+                pb::ReadIndexRequest {
+                    ranges: list(range(OWN, OWN), range(start, end))
+                }
+            ),
+        ]);
+    }
+    samples
+}
+
+fn raw_samples(probe: &[u8]) -> Vec<Sample> {
+    let keys = || list(OWN.to_vec(), probe.to_vec());
+    let pair = |key: &[u8]| {
+        let mut pair = pb::KvPair::default();
+        pair.set_key(key.to_vec());
+        pair
+    };
+
+    let mut samples = vec![
+        sample!(RawGet, pb::RawGetRequest { key: probe }),
+        sample!(RawGetKeyTTL, pb::RawGetKeyTTLRequest { key: probe }),
+        sample!(RawPut, pb::RawPutRequest { key: probe }),
+        sample!(RawDelete, pb::RawDeleteRequest { key: probe }),
+        sample!(RawCompareAndSwap, pb::RawCASRequest { key: probe }),
+        sample!(RawBatchGet, pb::RawBatchGetRequest { keys: keys() }),
+        sample!(RawBatchDelete, pb::RawBatchDeleteRequest { keys: keys() }),
+        sample!(
+            RawBatchPut,
+            pb::RawBatchPutRequest {
+                pairs: list(pair(OWN), pair(probe))
+            }
+        ),
+        sample!(
+            SplitRegion,
+            pb::SplitRegionRequest {
+                split_keys: keys(),
+                is_raw_kv: true
+            }
+        ),
+        // The first range ends where the second begins.
+        sample!(
+            RawBatchScan,
+            pb::RawBatchScanRequest {
+                ranges: list(range(OWN, b""), range(probe, OWN))
+            }
+        ),
+    ];
+
+    for (start, end) in [(OWN, probe), (probe, OWN)] {
+        let ranges = || list(range(OWN, OWN), range(start, end));
+        samples.extend([
+            sample!(
+                RawScan,
+                pb::RawScanRequest {
+                    start_key: start,
+                    end_key: end
+                }
+            ),
+            sample!(
+                RawScan,
+                pb::RawScanRequest {
+                    start_key: start,
+                    end_key: end,
+                    reverse: true
+                }
+            ),
+            sample!(
+                RawDeleteRange,
+                pb::RawDeleteRangeRequest {
+                    start_key: start,
+                    end_key: end
+                }
+            ),
+            sample!(RawBatchScan, pb::RawBatchScanRequest { ranges: ranges() }),
+            sample!(
+                RawBatchScan,
+                pb::RawBatchScanRequest {
+                    ranges: ranges(),
+                    reverse: true
+                }
+            ),
+            sample!(RawChecksum, pb::RawChecksumRequest { ranges: ranges() }),
+        ]);
+    }
+    samples
+}
+
+/// Requests for granted keys in the column family of locks.
+fn lock_cf_samples() -> Vec<Sample> {
+    vec![
+        sample!(
+            RawGet,
+            pb::RawGetRequest {
+                key: OWN,
+                cf: "lock"
+            }
+        ),
+        sample!(
+            RawPut,
+            pb::RawPutRequest {
+                key: OWN,
+                cf: "lock"
+            }
+        ),
+        sample!(RawBatchPut, pb::RawBatchPutRequest { cf: "lock" }),
+        sample!(RawBatchScan, pb::RawBatchScanRequest { cf: "lock" }),
+        sample!(
+            RawScan,
+            pb::RawScanRequest {
+                start_key: OWN,
+                end_key: OWN,
+                cf: "lock"
+            }
+        ),
+        sample!(
+            RawDeleteRange,
+            pb::RawDeleteRangeRequest {
+                start_key: OWN,
+                end_key: OWN,
+                cf: "lock"
+            }
+        ),
+    ]
+}
+
+/// Wraps a request for BatchCommands, if that has a case for it.
+fn batched(schema: &FileDescriptorSet, rpc: &str, request: &[u8]) -> Option<Vec<u8>> {
+    const REQUESTS_FIELD: u64 = 1;
+    const REQUEST_IDS_FIELD: u64 = 2;
+    const LENGTH_DELIMITED: u64 = 2;
+
+    let mut messages = schema
+        .get_file()
+        .iter()
+        .flat_map(|file| file.get_message_type());
+    let batch = messages.find(|message| message.get_name() == "BatchCommandsRequest")?;
+
+    let type_name = format!(".{}", request_of("tikvpb.Tikv", rpc));
+    let mut cases = batch.get_nested_type()[0].get_field().iter();
+    let case = cases.find(|case| case.get_type_name() == type_name)?;
+
+    let field = |number: u64, bytes: &[u8]| {
+        let head = [
+            varint(number << 3 | LENGTH_DELIMITED),
+            varint(bytes.len() as u64),
+        ];
+        [&head.concat(), bytes].concat()
+    };
+    let command = field(case.get_number().try_into().unwrap(), request);
+    Some(
+        [
+            field(REQUESTS_FIELD, &command),
+            field(REQUEST_IDS_FIELD, &[1]),
+        ]
+        .concat(),
+    )
+}
+
+/// Sends each sample in every way, and asserts that all are admitted or that all are rejected.
+async fn assert_verdicts(site: &Site, samples: Vec<Sample>, is_granted: bool) {
+    let schema = FileDescriptorSet::parse_from_bytes(kvproto::FILE_DESCRIPTOR_SET).unwrap();
+    let store = site.servers[0].client_address();
+
+    for (address, forward_to) in [
+        (store, None),
+        (site.servers[1].client_address(), Some(store)),
+    ] {
+        let route = Route {
+            channel: site.channel("app", address),
+            forward_to,
+        };
+
+        for (rpc, request) in &samples {
+            if *rpc == "CoprocessorStream" && forward_to.is_some() {
+                continue;
+            }
+
+            let mut calls = vec![(*rpc, request.clone())];
+            calls.extend(batched(&schema, rpc, request).map(|batch| ("BatchCommands", batch)));
+
+            for (name, message) in calls {
+                let outcome = route
+                    .send(&format!("/tikvpb.Tikv/{name}"), message, TIMEOUT)
+                    .await;
+                let is_expected = match outcome {
+                    Outcome::Admitted => is_granted,
+                    Outcome::Rejected(_) => !is_granted,
+                    Outcome::Unimplemented => false,
+                };
+
+                let shown = request.escape_ascii();
+                assert!(
+                    is_expected,
+                    "{rpc} {shown} as {name} to {forward_to:?}: {outcome:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn every_rpc_with_keys_has_a_sample() {
+    let samples = transactional_samples(OWN)
+        .into_iter()
+        .chain(raw_samples(OWN));
+    let sampled = BTreeSet::from_iter(samples.map(|(rpc, _)| rpc).chain(STATUS_CHECKS));
+
+    let rows = reference_table("RPCs");
+    let with_keys = rows
+        .iter()
+        .filter(|row| ["read", "write"].contains(&row[1]));
+    let of_stores = with_keys.filter_map(|row| row[0].strip_prefix("/tikvpb.Tikv/"));
+    assert_eq!(sampled, BTreeSet::from_iter(of_stores));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_key_of_a_request_must_be_granted() {
+    let site = Site::start(2, "").await;
+
+    site.enforce(&["app write --prefix a/"]);
+    for (probe, is_granted) in PROBES {
+        assert_verdicts(&site, transactional_samples(probe), is_granted).await;
+    }
+    assert_verdicts(&site, raw_samples(OWN), false).await;
+
+    site.fails(
+        ROOT,
+        "access grant app write --prefix a/ --raw",
+        "all raw or all transactional",
+    );
+    site.run(ROOT, "access revoke app");
+    site.run(ROOT, "access grant app write --prefix a/ --raw");
+    for (probe, is_granted) in PROBES {
+        assert_verdicts(&site, raw_samples(probe), is_granted).await;
+    }
+    assert_verdicts(&site, transactional_samples(OWN), false).await;
+    assert_verdicts(&site, lock_cf_samples(), false).await;
+}

@@ -1,0 +1,194 @@
+//! What PD checks beyond a role: the etcd keys of a request, and the owner of a GC barrier. The
+//! calls go through a follower, so the leader must know the client by its forwarded name.
+
+use futures::{SinkExt as _, StreamExt as _};
+use grpcio::{RpcStatusCode, WriteFlags};
+use kvproto::etcdserverpb::{self as etcd, KvClient, LeaseClient, WatchClient};
+use kvproto::meta_storagepb::{self as meta, MetaStorageClient};
+use kvproto::pdpb::{self, PdClient};
+
+use super::site::{ROOT, Site};
+
+const OF_TICDC: &str = "/tidb/cdc/owner";
+const OF_TIDB: &str = "/tidb/ddl/owner";
+const POLICY: &str = "/tikv-server/access/policy";
+const LOG_BARRIER: &str = "log-backup-coordinator";
+
+const FOLLOWER: usize = 1;
+const DAY_SECONDS: i64 = 24 * 60 * 60;
+
+fn is_denied<T: std::fmt::Debug>(result: grpcio::Result<T>) -> bool {
+    match result {
+        Ok(_) => false,
+        Err(grpcio::Error::RpcFailure(status))
+            if status.code() == RpcStatusCode::PERMISSION_DENIED =>
+        {
+            true
+        }
+        Err(error) => panic!("{error}"),
+    }
+}
+
+fn put(key: &str) -> etcd::PutRequest {
+    let mut put = etcd::PutRequest::default();
+    put.set_key(key.into());
+    put
+}
+
+fn read(key: &str) -> etcd::RangeRequest {
+    let mut range = etcd::RangeRequest::default();
+    range.set_key(key.into());
+    range
+}
+
+/// Returns transactions that put TiCDC's key, and also use `key`: each in another place.
+fn transactions_with(key: &str) -> Vec<etcd::TxnRequest> {
+    let operation = |key| {
+        let mut operation = etcd::RequestOp::default();
+        operation.set_request_put(put(key));
+        operation
+    };
+
+    let mut base = etcd::TxnRequest::default();
+    base.mut_success().push(operation(OF_TICDC));
+
+    let mut in_comparison = base.clone();
+    in_comparison
+        .mut_compare()
+        .push_default()
+        .set_key(key.into());
+
+    let mut in_other_branch = base.clone();
+    in_other_branch.mut_failure().push(operation(key));
+
+    let mut nested = base;
+    let inner = nested.mut_failure().push_default().mut_request_txn();
+    inner
+        .mut_success()
+        .push_default()
+        .set_request_range(read(key));
+
+    vec![in_comparison, in_other_branch, nested]
+}
+
+async fn is_watch_cancelled(client: &WatchClient, key: &str) -> bool {
+    let mut request = etcd::WatchRequest::default();
+    request.mut_create_request().set_key(key.into());
+
+    let (mut requests, mut responses) = client.watch().unwrap();
+    requests
+        .send((request, WriteFlags::default()))
+        .await
+        .unwrap();
+    responses.next().await.unwrap().unwrap().canceled
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_keys_are_checked_in_every_service() {
+    let site = Site::start(2, "").await;
+    site.enforce(&["ticdc feed", "br backup"]);
+    let channel = |name| site.channel(name, site.pd_address(FOLLOWER));
+    let ticdc = KvClient::new(channel("ticdc"));
+    let root = KvClient::new(channel(ROOT));
+
+    for request in transactions_with(OF_TIDB) {
+        assert!(is_denied(ticdc.txn(&request)), "{request:?}");
+    }
+    assert_eq!(root.range(&read(OF_TICDC)).unwrap().count, 0);
+    for request in transactions_with("/tidb/cdc/other") {
+        assert!(!is_denied(ticdc.txn(&request)), "{request:?}");
+    }
+
+    let watcher = WatchClient::new(channel("ticdc"));
+    assert!(is_watch_cancelled(&watcher, OF_TIDB).await);
+    assert!(!is_watch_cancelled(&watcher, OF_TICDC).await);
+
+    let mut get = meta::GetRequest::default();
+    get.set_key(OF_TIDB.into());
+    assert!(is_denied(
+        MetaStorageClient::new(channel("ticdc")).get(&get)
+    ));
+
+    let mut load = pdpb::LoadGlobalConfigRequest::default();
+    load.set_config_path("/tidb/".to_owned());
+    assert!(is_denied(
+        PdClient::new(channel("ticdc")).load_global_config(&load)
+    ));
+
+    // Revoking a lease deletes its keys.
+    let mut grant = etcd::LeaseGrantRequest::default();
+    grant.set_TTL(DAY_SECONDS);
+    let mut leased = put(OF_TIDB);
+    leased.set_lease(
+        LeaseClient::new(channel(ROOT))
+            .lease_grant(&grant)
+            .unwrap()
+            .ID,
+    );
+    root.put(&leased).unwrap();
+
+    let mut revoke = etcd::LeaseRevokeRequest::default();
+    revoke.set_ID(leased.lease);
+    assert!(is_denied(
+        LeaseClient::new(channel("ticdc")).lease_revoke(&revoke)
+    ));
+    assert_eq!(root.range(&read(OF_TIDB)).unwrap().count, 1);
+
+    // The stores allow any storage, and not even an admin may bypass the checks of a policy change.
+    assert!(is_denied(
+        KvClient::new(channel("br")).put(&put("/tidb/br-stream/info/task"))
+    ));
+    assert!(is_denied(root.put(&put(POLICY))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_its_owner_moves_a_barrier_and_only_an_admin_runs_gc() {
+    let site = Site::start(2, "").await;
+    site.enforce(&["first feed --prefix a/", "second backup"]);
+    let pd = |name| PdClient::new(site.channel(name, site.pd_address(FOLLOWER)));
+
+    let members = pd(ROOT)
+        .get_members(&pdpb::GetMembersRequest::default())
+        .unwrap();
+    let mut header = pdpb::RequestHeader::default();
+    header.set_cluster_id(members.get_header().cluster_id);
+
+    let set_barrier = |name, id: &str, ttl_seconds| {
+        let mut request = pdpb::UpdateServiceGCSafePointRequest::default();
+        request.set_header(header.clone());
+        request.set_service_id(id.into());
+        request.set_safe_point(1);
+        request.set_TTL(ttl_seconds);
+        pd(name).update_service_gc_safe_point(&request)
+    };
+    assert!(!is_denied(set_barrier("first", "job", DAY_SECONDS)));
+    assert!(is_denied(set_barrier("first", "job", 8 * DAY_SECONDS)));
+    assert!(is_denied(set_barrier("first", "gc_worker", i64::MAX)));
+    assert!(is_denied(set_barrier("second", "job", DAY_SECONDS)));
+    assert!(is_denied(set_barrier("second", "job", 0)));
+
+    for ttl_seconds in [0, DAY_SECONDS] {
+        assert!(is_denied(set_barrier("first", LOG_BARRIER, ttl_seconds)));
+        assert!(!is_denied(set_barrier("second", LOG_BARRIER, ttl_seconds)));
+    }
+
+    let mut delete = pdpb::DeleteGCBarrierRequest::default();
+    delete.set_header(header.clone());
+    delete.set_barrier_id("job".to_owned());
+    assert!(is_denied(pd("second").delete_gc_barrier(&delete)));
+    assert!(
+        pd(ROOT)
+            .delete_gc_barrier(&delete)
+            .unwrap()
+            .has_deleted_barrier_info()
+    );
+
+    let mut update = pdpb::UpdateGCSafePointRequest::default();
+    update.set_header(header.clone());
+    assert!(!is_denied(pd("first").update_gc_safe_point(&update)));
+    update.set_safe_point(1);
+    assert!(is_denied(pd("first").update_gc_safe_point(&update)));
+
+    let collector = site.run(ROOT, "--json gc");
+    assert!(collector.contains("placement driver"), "{collector}");
+}

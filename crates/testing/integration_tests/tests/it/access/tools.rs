@@ -1,0 +1,259 @@
+//! Clients and tools with their least roles, and `playground --secure`.
+
+use std::path::Path;
+use std::process::Command;
+
+use client::{Error, KeySpan, WatchEvent, WatchOptions};
+use futures::StreamExt as _;
+use integration_tests::{Process, binaries, ports_in_a_row};
+use serde_json::Value;
+use tikv_client::{RawClient, TransactionClient};
+
+use super::site::{ROOT, Site, TIMEOUT};
+use crate::clients;
+use crate::playground::wait_for_line;
+
+const DENIED: &str = "permission denied";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_transaction_writes_none_of_its_keys() {
+    let site = Site::start(1, "").await;
+    site.enforce(&["app write --prefix a/"]);
+    let app = site.client("app").await;
+
+    let mut straddling = app.begin().await.unwrap();
+    straddling.put("a/1", "lost").await.unwrap();
+    straddling.put("b/1", "lost").await.unwrap();
+    let error = straddling.commit().await.unwrap_err();
+    assert!(
+        matches!(&error, Error::Rejected(text) if text.contains(DENIED)),
+        "{error:?}"
+    );
+
+    let [ca, cert, key] = site.files("app");
+    let config = clients::config().with_security(ca, cert, key);
+    let published = TransactionClient::new_with_config(site.pd_endpoints(), config);
+    let published = published.await.unwrap();
+    clients::write(&published, &[("a/2", "kept")]).await;
+
+    let mut outside = clients::begin(&published).await;
+    outside.put("b/2".to_owned(), "lost").await.unwrap();
+    let error = outside.commit().await.unwrap_err();
+    assert!(format!("{error:?}").contains(DENIED), "{error:?}");
+
+    assert_eq!(site.run(ROOT, "txn scan a z"), "a/2\tkept\n");
+    site.fails(
+        "app",
+        "txn scan a/",
+        "a scan must end within the granted prefix",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keyspace_grant_covers_both_kinds_of_its_keys() {
+    let site = Site::start(1, "[storage]\napi-version = 2\nenable-ttl = true").await;
+    let body = br#"{"name": "shop"}"#;
+    let trust = site.trust(ROOT);
+    let created = trust.request(site.pd_address(0), "POST", "/pd/api/v2/keyspaces", body);
+    assert_eq!(created.await.unwrap().status, 200);
+
+    site.enforce(&["app write --keyspace shop", "saver backup --keyspace shop"]);
+    site.fails(
+        ROOT,
+        "access grant app read --keyspace shpo",
+        "does not exist",
+    );
+
+    for kind in ["txn", "raw"] {
+        site.run("app", &format!("--keyspace shop {kind} put k v"));
+        assert_eq!(
+            site.run("app", &format!("--keyspace shop {kind} scan a")),
+            "k\tv\n"
+        );
+        site.fails("app", &format!("--keyspace DEFAULT {kind} get k"), DENIED);
+    }
+
+    let [ca, cert, key] = site.files("app");
+    let config = clients::config()
+        .with_security(ca, cert, key)
+        .with_keyspace("shop");
+    let published = RawClient::new_with_config(site.pd_endpoints(), config)
+        .await
+        .unwrap();
+    assert_eq!(published.scan(.., 10).await.unwrap().len(), 1);
+
+    site.run("saver", "--keyspace shop backup of-shop");
+    site.fails("saver", "--keyspace DEFAULT backup of-default", DENIED);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operators_tools_work_with_their_least_roles() {
+    let site = Site::start(1, "").await;
+    site.enforce(&["saver backup", "reports read", "grafana monitor"]);
+    site.fails(
+        ROOT,
+        "access grant app read --keyspace DEFAULT",
+        "api-version = 2",
+    );
+    site.run(ROOT, "txn put k v");
+
+    // One server is always at risk, but its cluster is not down.
+    let status = site.ctl("grafana", "--json status");
+    let status: Value = serde_json::from_slice(&status.stdout).unwrap();
+    assert_ne!(status["verdict"], "down", "{status}");
+    site.fails("grafana", "txn get k", DENIED);
+
+    site.run("reports", "export pairs.csv");
+    site.fails("reports", "backup by-reader", DENIED);
+
+    site.run("saver", "backup saved");
+    site.run(ROOT, "txn delete k");
+    site.fails("saver", "restore saved --overwrite", DENIED);
+    site.run(ROOT, "restore saved --overwrite");
+    assert_eq!(site.run("reports", "txn get k"), "v\n");
+
+    let by_stores = site.dir.path().join("by-stores");
+    site.fails(
+        "saver",
+        &format!("log start {}", by_stores.display()),
+        "backup.allowed-storage",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_backup_works_with_the_role_backup() {
+    let storage = tempfile::tempdir().unwrap();
+    let allowed = format!("[backup]\nallowed-storage = [{:?}]", storage.path());
+    let site = Site::start(1, &allowed).await;
+    site.enforce(&["saver backup", "scoped backup --prefix a/"]);
+    site.run(ROOT, "txn put k v");
+
+    let destination = storage.path().join("log").display().to_string();
+    site.fails("scoped", &format!("log start {destination}"), DENIED);
+    site.run("saver", &format!("log start {destination}"));
+    site.fails("scoped", "log stop", DENIED);
+
+    site.run("saver", "log status");
+    site.run("saver", "log stop");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revocation_ends_an_open_watch() {
+    let site = Site::start(1, "").await;
+    site.enforce(&["cache feed --prefix a/"]);
+    let cache = site.client("cache").await;
+
+    // The stores check a span when the watch subscribes to it.
+    let mut outside = cache
+        .watch(KeySpan::prefix("a"), WatchOptions::now())
+        .await
+        .unwrap();
+    let error = outside.next().await.unwrap().unwrap_err();
+    assert!(error.to_string().contains(DENIED), "{error}");
+
+    let mut inside = cache
+        .watch(KeySpan::prefix("a/"), WatchOptions::now())
+        .await
+        .unwrap();
+    site.run(ROOT, "txn put a/1 seen");
+    while !matches!(
+        inside.next().await.unwrap().unwrap(),
+        WatchEvent::Changes { .. }
+    ) {}
+
+    site.run(ROOT, "access revoke cache");
+    site.run(ROOT, "txn put a/2 secret");
+
+    let until_error = async {
+        loop {
+            match inside.next().await.unwrap() {
+                Ok(event) => assert!(!matches!(event, WatchEvent::Changes { .. }), "{event:?}"),
+                Err(error) => return error,
+            }
+        }
+    };
+    let error = tokio::time::timeout(TIMEOUT, until_error).await.unwrap();
+    assert!(error.to_string().contains(DENIED), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn br_backs_up_with_the_role_backup() {
+    let Some(br) = test_tools::skip::program("BR") else {
+        return;
+    };
+    let storage = tempfile::tempdir().unwrap();
+    let allowed = format!("[backup]\nallowed-storage = [{:?}]", storage.path());
+    let site = Site::start(1, &allowed).await;
+    site.enforce(&["saver backup"]);
+    site.run(ROOT, "txn put k v");
+
+    let run_br = |name, action| {
+        let [ca, cert, key] = site.files(name);
+
+        let mut command = Command::new(&br);
+        command.args([action, "txn", "--pd", &site.pd_endpoints()[0]]);
+        command
+            .arg("--ca")
+            .arg(ca)
+            .arg("--cert")
+            .arg(cert)
+            .arg("--key")
+            .arg(key);
+        command.arg(format!("--storage=local://{}", storage.path().display()));
+        command
+            .arg("--log-file")
+            .arg(site.dir.path().join("br.log"));
+
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "br {action}: {output:?}");
+    };
+
+    run_br("saver", "backup");
+    site.run(ROOT, "unsafe-destroy-range a z --yes");
+    run_br(ROOT, "restore");
+    assert_eq!(site.run(ROOT, "txn get k"), "v\n");
+}
+
+#[tokio::test]
+async fn secure_playground_has_tls_roles_and_encryption() {
+    let home = tempfile::tempdir().unwrap();
+    let program = binaries::tikv_ctl().unwrap();
+    let arguments = format!(
+        "playground --secure --json --first-port {}",
+        ports_in_a_row(24)
+    );
+    let arguments = Vec::from_iter(arguments.split(' ').map(str::to_owned));
+
+    let log = home.path().join("log");
+    let mut playground = Process::spawn("the playground", &program, &arguments, &log).unwrap();
+    let cluster = wait_for_line(&mut playground, |line| line.starts_with('{')).await;
+    let cluster: Value = serde_json::from_str(&cluster).unwrap();
+
+    let run = |name: &str, words: &str| {
+        let flags = format!("--ca-path ca.pem --cert-path {name}.pem --key-path {name}-key.pem");
+
+        let mut command = Command::new(&program);
+        command.current_dir(Path::new(cluster["data_dir"].as_str().unwrap()).join("certs"));
+        command.args(["--pd", cluster["pd"].as_str().unwrap()]);
+        let output = command
+            .args(flags.split(' '))
+            .args(words.split(' '))
+            .output()
+            .unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+
+    run("app", "txn put hello world");
+    assert_eq!(run("app", "txn get hello"), "world\n");
+    assert!(run("app", "access mode off").contains(DENIED));
+
+    let encryption = run("admin", "--json encryption status");
+    assert_eq!(
+        encryption.matches("\"is-enabled\":true").count(),
+        3,
+        "{encryption}"
+    );
+
+    playground.terminate().unwrap();
+    assert!(playground.wait(TIMEOUT).await.unwrap().success());
+}
