@@ -32,6 +32,7 @@ mod release;
 mod replication;
 mod rivals;
 mod rust_client;
+mod security;
 mod service;
 mod slow_filters;
 mod sql;
@@ -376,6 +377,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "log-age",
         about: "age of the latest time that a log backup can restore",
         run: change_feed::log_age,
+    },
+    Scenario {
+        name: "security-cost",
+        about: "CPU per operation of YCSB A and C with roles, with encryption, and with neither",
+        run: security::cost,
     },
     Scenario {
         name: "garbage",

@@ -43,6 +43,18 @@ fn every_load_produces_a_result() {
     assert!(lab.runs().iter().all(|run| run.sample.ops > 0));
 }
 
+#[test]
+fn roles_and_encryption_produce_results() {
+    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+
+    let lines = run_scenario(&mut lab, "security-cost").unwrap();
+
+    // The other lines need the last release.
+    for line in &lines[..4] {
+        assert!(line.value.is_some_and(|value| value > 0.0), "{line:?}");
+    }
+}
+
 /// All deliveries of a smoke run may overtake their acknowledgements, which counts as no delay.
 #[test]
 fn delay_of_a_watch_is_shorter_from_the_commit_than_from_the_start() {

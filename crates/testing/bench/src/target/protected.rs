@@ -1,0 +1,120 @@
+//! One server with TLS, roles or encryption at rest, and a client of it.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::ensure;
+use client::Client;
+use integration_tests::{ServerBuilder, TikvServer, Trust, binaries};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use super::replicated::NO_LOAD_SPLITS;
+
+/// The first byte of all keys that the client may use under [`Protection::Roles`].
+pub(crate) const GRANTED_FAMILY: u8 = b'y';
+
+/// The security features of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protection {
+    None,
+    Tls,
+    /// TLS and the mode `enforce`. The client may write one prefix, so every key is checked.
+    Roles,
+    Encryption,
+}
+
+/// A running server. Dropping it kills it, and removes its data and its keys.
+pub(crate) struct Protected {
+    pub(crate) client: Client,
+    server: TikvServer,
+    _keys: TempDir,
+}
+
+impl Protected {
+    /// Starts the server of `builder`. The client runs on `runtime`.
+    pub(crate) fn start(
+        runtime: &Runtime,
+        builder: ServerBuilder,
+        protection: Protection,
+    ) -> anyhow::Result<Protected> {
+        let keys = TempDir::with_prefix("bench-keys-")?;
+        let builder = builder.any_pd_peer_port().config(NO_LOAD_SPLITS);
+
+        let builder = match protection {
+            Protection::None => builder,
+            Protection::Tls | Protection::Roles => with_tls(builder, keys.path())?,
+            Protection::Encryption => with_encryption(builder, keys.path())?,
+        };
+        let server = runtime.block_on(builder.start())?;
+        let pd = server.pd_endpoints().join(",");
+
+        if protection == Protection::Roles {
+            enforce_roles(&pd, keys.path())?;
+        }
+
+        let mut config = client::Config::new(&pd);
+        if matches!(protection, Protection::Tls | Protection::Roles) {
+            let [ca, cert, key] = certificate_files(keys.path(), "app");
+            config = config.tls(ca, cert, key);
+        }
+
+        Ok(Protected {
+            client: runtime.block_on(Client::connect_with(config))?,
+            server,
+            _keys: keys,
+        })
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.server.pid()
+    }
+}
+
+fn with_tls(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
+    run_ctl(keys, "cert create-ca")?;
+    run_ctl(keys, "cert create-node 127.0.0.1")?;
+    run_ctl(keys, "cert create-client app")?;
+
+    let files = certificate_files(keys, "node");
+    let trust = Trust::anonymous(&files[0])?;
+
+    let [ca, cert, key] = files.map(|path| path.display().to_string());
+    let config = format!("[security]\nca-path = {ca:?}\ncert-path = {cert:?}\nkey-path = {key:?}");
+    Ok(builder.config(&config).trust(trust))
+}
+
+fn with_encryption(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
+    run_ctl(keys, "encryption create-key master.key")?;
+
+    let path = keys.join("master.key").display().to_string();
+    Ok(builder.config(&format!(
+        "[security.encryption]\ndata-encryption-method = 'aes256-ctr'\n\
+         master-key = {{ type = 'file', path = {path:?} }}"
+    )))
+}
+
+fn enforce_roles(pd: &str, keys: &Path) -> anyhow::Result<()> {
+    let as_node = "--ca-path certs/ca.pem --cert-path certs/node.pem --key-path certs/node-key.pem";
+    let grant = format!("grant app write --prefix {}", char::from(GRANTED_FAMILY));
+
+    for change in ["grant root admin", &grant, "mode enforce"] {
+        run_ctl(keys, &format!("--pd {pd} {as_node} access {change}"))?;
+    }
+    Ok(())
+}
+
+/// Returns the CA, the certificate of `name` and its key.
+fn certificate_files(keys: &Path, name: &str) -> [PathBuf; 3] {
+    let stems = ["ca", name, &format!("{name}-key")];
+    stems.map(|stem| keys.join(format!("certs/{stem}.pem")))
+}
+
+fn run_ctl(directory: &Path, words: &str) -> anyhow::Result<()> {
+    let mut command = Command::new(binaries::tikv_ctl()?);
+    command.current_dir(directory).args(words.split(' '));
+
+    let output = command.output()?;
+    ensure!(output.status.success(), "tikv-ctl {words}: {output:?}");
+    Ok(())
+}
