@@ -101,8 +101,8 @@ pub(crate) async fn write<E: KvEngine>(
     Ok(())
 }
 
-/// Keeps a flush out of a directory that only has the log's name, such as a bare mount point.
-fn check_destination(task: &Task, storage: &dyn ExternalStorage) -> Result<()> {
+/// Keeps objects out of a directory that only has the log's name, such as a bare mount point.
+pub(crate) fn check_destination(task: &Task, storage: &dyn ExternalStorage) -> Result<()> {
     if !task.is_own() || storage.read_all(own_task::CATALOG)?.is_some() {
         return Ok(());
     }

@@ -14,14 +14,14 @@ use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
 use futures::future::select;
 use kvproto::brpb::StreamBackupError;
-use log_format::internal::objects::{ChainId, Checkpoint};
+use log_format::internal::objects::{ChainId, Checkpoint, CheckpointForm};
 use pd_client::internal::{GcScope, delete_gc_barrier, meta_put, set_gc_barrier};
 use pd_client::{PdClient as _, Result};
 use protobuf::Message as _;
 use runtime::{Instant, JoinHandle, ShutdownTrigger, shutdown_pair};
 use txn_types::TimeStamp;
 
-use crate::flush::open_storage;
+use crate::flush::{check_destination, open_storage};
 use crate::recorder::{self, Assignment, Failure};
 use crate::shared::Shared;
 use crate::task::Task;
@@ -353,9 +353,17 @@ async fn store_checkpoint<E: KvEngine>(
     };
     let checkpoint = Checkpoint { ts, last_flushes };
 
-    let storage = open_storage(&shared, &task);
-    let write = |storage: Arc<_>| checkpoint.write(&*storage, shared.store_id);
-    if let Err(error) = storage.and_then(write) {
+    let form = if task.is_own() {
+        CheckpointForm::Checksummed
+    } else {
+        CheckpointForm::Plain
+    };
+
+    let written = open_storage(&shared, &task).and_then(|storage| {
+        check_destination(&task, &*storage)?;
+        checkpoint.write(&*storage, shared.store_id, form)
+    });
+    if let Err(error) = written {
         return Stored::StorageFailed(error);
     }
 

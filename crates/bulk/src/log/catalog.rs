@@ -44,6 +44,16 @@ struct Versioned {
     format: u32,
 }
 
+/// The catalog's object. An altered timestamp would make a restore leave out changes.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    catalog: Catalog,
+    /// A catalog without it is valid.
+    #[serde(default)]
+    crc64: Option<String>,
+}
+
 impl Catalog {
     pub(crate) fn new(cluster_id: u64, start_ts: u64) -> Catalog {
         Catalog {
@@ -71,20 +81,41 @@ impl Catalog {
     fn parse(bytes: &[u8], name: &str) -> Result<Catalog> {
         let malformed = |error| Error::Damaged(format!("{name}: {CATALOG} is malformed: {error}"));
 
-        match serde_json::from_slice::<Versioned>(bytes)
-            .map_err(malformed)?
-            .format
-        {
-            FORMAT => serde_json::from_slice(bytes).map_err(malformed),
-            format => Err(Error::Unsupported(format!(
+        let Versioned { format } = serde_json::from_slice(bytes).map_err(malformed)?;
+        if format != FORMAT {
+            return Err(Error::Unsupported(format!(
                 "{name} has the format {format}, which needs a later version"
-            ))),
+            )));
         }
+
+        let Stored { catalog, crc64 } = serde_json::from_slice(bytes).map_err(malformed)?;
+        if crc64.is_some_and(|stored| stored != catalog.checksum()) {
+            return Err(Error::Damaged(format!(
+                "{name}: {CATALOG} does not match its checksum; each base is a backup of its own"
+            )));
+        }
+        Ok(catalog)
+    }
+
+    /// Returns the CRC-64 of the other fields as compact JSON, in hexadecimal.
+    fn checksum(&self) -> String {
+        let mut digest = crc64fast::Digest::new();
+        digest.write(&serde_json::to_vec(self).expect("its map has strings as keys"));
+
+        format!("{:016x}", digest.sum64())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let stored = Stored {
+            catalog: self.clone(),
+            crc64: Some(self.checksum()),
+        };
+
+        serde_json::to_vec(&stored).expect("its map has strings as keys")
     }
 
     pub(crate) fn write(&self, archive: &Archive) -> Result<()> {
-        let bytes = serde_json::to_vec(self).expect("its map has strings as keys");
-        Ok(archive.storage.write_all(CATALOG, &bytes)?)
+        Ok(archive.storage.write_all(CATALOG, &self.encode())?)
     }
 }
 
@@ -103,5 +134,27 @@ mod tests {
 
         let catalog = Catalog::parse(text.as_bytes(), "log").unwrap();
         assert_eq!(serde_json::to_string(&catalog).unwrap(), text);
+    }
+
+    #[test]
+    fn no_flipped_bit_yields_another_catalog() {
+        let mut catalog = Catalog::new(7, 10);
+        catalog.bases.push(Base {
+            path: "base/11".to_owned(),
+            settled_at: 11,
+            ended_at: 15,
+        });
+
+        let bytes = catalog.encode();
+        assert_eq!(Catalog::parse(&bytes, "log").unwrap(), catalog);
+
+        for bit in 0..bytes.len() * 8 {
+            let mut altered = bytes.clone();
+            altered[bit / 8] ^= 1 << (bit % 8);
+
+            if let Ok(parsed) = Catalog::parse(&altered, "log") {
+                assert_eq!(parsed, catalog, "bit {bit}");
+            }
+        }
     }
 }

@@ -291,16 +291,26 @@ impl<'s, 'a> Task<'s, 'a> {
                 )));
             }
 
-            // A store that has died meanwhile must not fail the command.
             let is_stored = found.values().any(|stored| stored.ts >= ts);
-            let is_late = session.now() >= deadline;
-            if is_stored && (is_late || claims.iter().all(|(_, claim)| *claim >= ts)) {
+            let lagging = claims.iter().filter(|(_, claim)| *claim < ts);
+            let lagging = BTreeSet::from_iter(lagging.map(|(store_id, _)| *store_id));
+            if is_stored && lagging.is_empty() {
                 return Ok(());
             }
-            if is_late {
-                let name = &archive.name;
+
+            if session.now() >= deadline {
+                // A store that has died meanwhile must not fail the command.
+                let responsive = session.flush_logs()?;
+                let culprit = match lagging.intersection(&responsive).next() {
+                    Some(store_id) => format!("store {store_id} cannot"),
+                    None if is_stored => return Ok(()),
+                    None => "no store can".to_owned(),
+                };
+
                 return Err(Error::Storage(format!(
-                    "no store can write to {name}: see their logs"
+                    "{culprit} write to {}: see the server's log. A log needs an object store, or \
+                     a directory that all machines share",
+                    archive.name
                 )));
             }
 

@@ -17,6 +17,7 @@ pub const METADATA_DIRECTORY: &str = "v1/backupmeta";
 const METADATA_SUFFIX: &str = ".meta";
 const CHECKPOINT_DIRECTORY: &str = "v1/global_checkpoint";
 const CHECKPOINT_SUFFIX: &str = ".ts";
+const CHECKSUM_LABEL: &str = "crc64 ";
 const HEAD_DIRECTORY: &str = "v1/chains";
 const HEAD_SUFFIX: &str = ".head";
 
@@ -160,20 +161,54 @@ pub struct Checkpoint {
     pub last_flushes: Vec<FlushId>,
 }
 
+/// The form of a checkpoint object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckpointForm {
+    /// As BR expects it.
+    Plain,
+    /// With a last line that has the checksum of all before it. A higher timestamp would offer
+    /// times for which the log lacks changes.
+    Checksummed,
+}
+
+fn checksum_line(bytes: &[u8]) -> String {
+    let mut digest = crc64fast::Digest::new();
+    digest.write(bytes);
+
+    format!("{CHECKSUM_LABEL}{:016x}\n", digest.sum64())
+}
+
+/// Returns what precedes a correct checksum line, or else all of `bytes`.
+fn without_checksum(bytes: &[u8]) -> &[u8] {
+    let line_bytes = checksum_line(b"").len();
+    let (content, line) = bytes.split_at(bytes.len().saturating_sub(line_bytes));
+
+    if line == checksum_line(content).as_bytes() {
+        content
+    } else {
+        bytes
+    }
+}
+
 impl Checkpoint {
     /// Returns BR's 8 bytes, followed by a line for each flush.
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self, form: CheckpointForm) -> Vec<u8> {
         let mut bytes = self.ts.into_inner().to_le_bytes().to_vec();
 
         for flush in &self.last_flushes {
             bytes.extend(flush.uuid().as_bytes());
             bytes.push(b'\n');
         }
+
+        if form == CheckpointForm::Checksummed {
+            bytes.extend(checksum_line(&bytes).into_bytes());
+        }
         bytes
     }
 
+    /// A wrong checksum stays among the lines, and is not the name of a flush.
     fn decode(bytes: &[u8]) -> Option<Checkpoint> {
-        let (ts, lines) = bytes.split_first_chunk()?;
+        let (ts, lines) = without_checksum(bytes).split_first_chunk()?;
 
         let lines = std::str::from_utf8(lines).ok()?.split_inclusive('\n');
         let flushes = lines.map(|line| FlushId::of_uuid(line.strip_suffix('\n')?));
@@ -185,9 +220,14 @@ impl Checkpoint {
     }
 
     /// Records it as the latest that a store has seen.
-    pub fn write(&self, storage: &dyn ExternalStorage, store_id: u64) -> Result<()> {
+    pub fn write(
+        &self,
+        storage: &dyn ExternalStorage,
+        store_id: u64,
+        form: CheckpointForm,
+    ) -> Result<()> {
         let name = format!("{CHECKPOINT_DIRECTORY}/{store_id}{CHECKPOINT_SUFFIX}");
-        Ok(storage.write_all(&name, &self.encode())?)
+        Ok(storage.write_all(&name, &self.encode(form))?)
     }
 }
 
@@ -205,7 +245,8 @@ pub fn read_checkpoints(storage: &dyn ExternalStorage) -> Result<BTreeMap<u64, C
         let path = format!("{CHECKPOINT_DIRECTORY}/{name}");
         let bytes = storage.read_all(&path)?.unwrap_or_default();
 
-        let malformed = || Error::Damaged(format!("{path} is malformed"));
+        let advice = "without it, the checkpoints of the other stores apply";
+        let malformed = || Error::Damaged(format!("{path} is malformed; {advice}"));
         checkpoints.insert(store_id, Checkpoint::decode(&bytes).ok_or_else(malformed)?);
     }
     Ok(checkpoints)
@@ -251,13 +292,30 @@ mod tests {
             last_flushes: vec![FLUSH],
         };
 
-        assert_eq!(checkpoint.encode(), bytes);
+        assert_eq!(checkpoint.encode(CheckpointForm::Plain), bytes);
         assert_eq!(Checkpoint::decode(bytes).as_ref(), Some(&checkpoint));
         assert_eq!(Checkpoint::decode(&bytes[..bytes.len() - 1]), None);
 
         checkpoint.last_flushes.clear();
-        assert_eq!(checkpoint.encode(), bytes[..8]);
+        assert_eq!(checkpoint.encode(CheckpointForm::Plain), bytes[..8]);
         assert_eq!(Checkpoint::decode(&bytes[..8]), Some(checkpoint));
+    }
+
+    #[test]
+    fn checksum_of_a_checkpoint_reveals_each_flipped_bit() {
+        let checkpoint = Checkpoint {
+            ts: TimeStamp::new(9),
+            last_flushes: vec![FLUSH],
+        };
+
+        let bytes = checkpoint.encode(CheckpointForm::Checksummed);
+        assert_eq!(Checkpoint::decode(&bytes), Some(checkpoint));
+
+        for bit in 0..bytes.len() * 8 {
+            let mut altered = bytes.clone();
+            altered[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Checkpoint::decode(&altered), None, "bit {bit}");
+        }
     }
 
     #[test]

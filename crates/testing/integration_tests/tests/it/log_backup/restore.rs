@@ -216,6 +216,24 @@ async fn every_lost_or_altered_object_is_noticed() {
         fs::write(&path, bytes).unwrap();
     }
 
+    // These have no content but numbers. The flip turns a digit of the catalog into another.
+    let checkpoint = files_below(&source.directory().join("v1/global_checkpoint")).remove(0);
+    let catalog = source.directory().join("log.json");
+    let text = fs::read_to_string(&catalog).unwrap();
+    let last_digit = text.find(",\"ended-at").unwrap() - 1;
+
+    for (path, offset) in [(checkpoint, 5), (catalog, last_digit)] {
+        let bytes = fs::read(&path).unwrap();
+        let mut altered = bytes.clone();
+        altered[offset] ^= 1;
+
+        fs::write(&path, altered).unwrap();
+        source.fail("log verify DEST");
+        run(&target, &restore).unwrap_err();
+
+        fs::write(&path, bytes).unwrap();
+    }
+
     // The failures have left the target empty.
     run(&target, &restore).unwrap();
 }
