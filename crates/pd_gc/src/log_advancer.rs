@@ -24,7 +24,7 @@ use kvproto::logbackuppb::{LogBackupClient, SubscribeFlushEventRequest};
 use kvproto::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use pd_core::change::Change;
-use pd_core::gc::Place;
+use pd_core::gc::{Moment, NULL_KEYSPACE, Place};
 use pd_core::state::PdState;
 use pd_core::{Cluster, Oracle};
 use protobuf::Message as _;
@@ -107,14 +107,17 @@ impl LogTask {
     /// ingest has changed its keys since the latest one.
     #[must_use]
     pub fn needs_base(&self, state: &PdState) -> bool {
-        let Some(base) = state.etcd().get(&self.name.latest_base()) else {
-            return false;
-        };
-        let base_ts = log_task::decode_checkpoint(Some(base.get_value()), 0);
-        if base_ts.is_zero() {
-            return true;
-        }
+        self.latest_base(state)
+            .is_some_and(|base_ts| base_ts.is_zero() || self.has_gap_after(state, base_ts))
+    }
 
+    /// Returns `None` for a task of BR.
+    fn latest_base(&self, state: &PdState) -> Option<TimeStamp> {
+        let base = state.etcd().get(&self.name.latest_base())?;
+        Some(log_task::decode_checkpoint(Some(base.get_value()), 0))
+    }
+
+    fn has_gap_after(&self, state: &PdState, base_ts: TimeStamp) -> bool {
         let ranges = self.ranges(state);
         let records = scan(state, gap_records::after(base_ts));
         let mut gaps = records
@@ -218,8 +221,13 @@ impl LogAdvancer {
     async fn tick(&self, advancing: &mut Option<Advancing>) -> pd_meta::Result<()> {
         let Some(task) = self.cluster.read(LogTask::of) else {
             *advancing = None;
+
+            let now = self.oracle.moment();
+            self.apply_if_any(move |state| plan_release_of_stores(state, now))
+                .await?;
             return self.release_gc().await;
         };
+        self.apply_if_any(plan_loss_of_base).await?;
 
         let has_tidb = self
             .cluster
@@ -306,15 +314,27 @@ impl LogAdvancer {
     /// Deletes the barrier of this advancer. An earlier leader may have set it.
     async fn release_gc(&self) -> pd_meta::Result<()> {
         let plan = |state: &PdState| {
-            state
+            let planned = state
                 .gc()
-                .plan_delete_barrier(Place::Global, ADVANCER_BARRIER)
+                .plan_delete_barrier(Place::Global, ADVANCER_BARRIER);
+            Ok(planned?.0)
         };
 
-        if self.cluster.read(plan)?.1.is_some() {
-            self.cluster.mutate(plan).await?;
+        self.apply_if_any(plan).await
+    }
+
+    /// Most ticks plan no change, and then do not wait for PD's writer.
+    async fn apply_if_any(
+        &self,
+        plan: impl Fn(&PdState) -> pd_meta::Result<Vec<Change>> + Send + 'static,
+    ) -> pd_meta::Result<()> {
+        if self.cluster.read(&plan)?.is_empty() {
+            return Ok(());
         }
-        Ok(())
+
+        self.cluster
+            .mutate(move |state| Ok((plan(state)?, ())))
+            .await
     }
 
     /// Subscribes to the flushes of each store, again after a stream has ended.
@@ -367,6 +387,43 @@ impl LogAdvancer {
         };
         advancing.resolving = Some(Background(self.runtime.spawner.spawn(resolve)));
     }
+}
+
+/// Records that a gap has ended the window of the latest base. The gap's own record is deleted once
+/// GC has passed it.
+fn plan_loss_of_base(state: &PdState) -> pd_meta::Result<Vec<Change>> {
+    let Some(task) = LogTask::of(state) else {
+        return Ok(Vec::new());
+    };
+
+    let base_ts = task.latest_base(state).unwrap_or_default();
+    if base_ts.is_zero() || !task.has_gap_after(state, base_ts) {
+        return Ok(Vec::new());
+    }
+
+    let mut put = PutRequest::default();
+    put.set_key(task.name.latest_base());
+    put.set_value(log_task::encode_checkpoint(TimeStamp::zero()));
+
+    let (puts, _) = state.etcd().plan_put(&put)?;
+    Ok(puts.into_iter().map(Change::Etcd).collect())
+}
+
+/// Deletes the barriers of the stores that were down when the task was stopped.
+fn plan_release_of_stores(state: &PdState, now: Moment) -> pd_meta::Result<Vec<Change>> {
+    let mut changes = Vec::new();
+    if LogTask::of(state).is_some() {
+        return Ok(changes);
+    }
+
+    for place in [Place::Global, Place::Scope(NULL_KEYSPACE)] {
+        for (id, _) in state.gc().live_barriers(place, now) {
+            if log_task::is_barrier_of_store(id) {
+                changes.extend(state.gc().plan_delete_barrier(place, id)?.0);
+            }
+        }
+    }
+    Ok(changes)
 }
 
 async fn listen(client: LogBackupClient, reported: Arc<Mutex<RangeCheckpoints>>) {

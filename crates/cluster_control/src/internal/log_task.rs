@@ -11,6 +11,15 @@ pub const ADVANCER_BARRIER: &str = "log-backup-coordinator";
 /// How long that barrier and those of a pause last.
 pub const LONG_BARRIER_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
+const STORE_BARRIER_PREFIX: &str = "backup-stream-";
+const PAUSE_GUARD_SUFFIX: &str = "-pause-guard";
+
+/// Returns whether `id` is that of a GC barrier that a store sets for any task.
+#[must_use]
+pub fn is_barrier_of_store(id: &str) -> bool {
+    id.starts_with(STORE_BARRIER_PREFIX) || id.ends_with(PAUSE_GUARD_SUFFIX)
+}
+
 fn below(directory: &str) -> KeyRange {
     KeyRange::with_prefix(format!("{PREFIX}/{directory}/").as_bytes())
 }
@@ -94,7 +103,8 @@ impl TaskName {
         self.key("checkpoint", "/central_global")
     }
 
-    /// Returns the key with the timestamp of the latest base backup. BR does not know it.
+    /// Returns the key with the timestamp of the latest base backup, or 0 if no base can restore
+    /// the present. BR does not know it.
     #[must_use]
     pub fn latest_base(&self) -> Vec<u8> {
         format!("/tikv-server/log-base/{}", self.0).into_bytes()
@@ -115,13 +125,13 @@ impl TaskName {
     /// Returns the id of the barrier that a store holds while it records.
     #[must_use]
     pub fn store_barrier(&self, store_id: u64) -> String {
-        format!("backup-stream-{}-{store_id}", self.0)
+        format!("{STORE_BARRIER_PREFIX}{}-{store_id}", self.0)
     }
 
     /// Returns the id of the barrier that a store sets when it pauses the task after an error.
     #[must_use]
     pub fn pause_guard(&self, store_id: u64) -> String {
-        format!("{}-{store_id}-pause-guard", self.0)
+        format!("{}-{store_id}{PAUSE_GUARD_SUFFIX}", self.0)
     }
 
     /// Returns the id of the barrier that a tool sets when it pauses the task.

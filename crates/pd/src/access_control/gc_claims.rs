@@ -97,7 +97,9 @@ fn owners(state: &PdState, now: Moment) -> BTreeMap<String, Owner> {
 fn is_of_log_backup(id: &str) -> bool {
     let pause_suffix = log_task::TaskName(String::new()).pause_barrier();
 
-    id == log_task::ADVANCER_BARRIER || id.ends_with(&pause_suffix)
+    id == log_task::ADVANCER_BARRIER
+        || log_task::is_barrier_of_store(id)
+        || id.ends_with(&pause_suffix)
 }
 
 impl Shared {

@@ -4,14 +4,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use client::TimeStamp;
+use cluster_control::internal::gap_records;
+use cluster_control::internal::log_task::TaskName;
 use integration_tests::{TikvServer, binaries};
+use kvproto::etcdserverpb::{DeleteRangeRequest, KvClient, RangeRequest};
 use tempfile::TempDir;
 
 use super::{Source, run};
 use crate::bulk::store::{files_below, until};
 use crate::catch_up::metric;
+use crate::change_feed::protocol::delete_range;
 use crate::change_feed::{API_V2, commit};
-use crate::failures::{ctl, text};
+use crate::failures::{ctl, eventually, text};
+use crate::wire::Wire;
 
 fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|own| own == extension)
@@ -84,6 +90,48 @@ async fn flush_waits_while_the_destination_is_a_bare_mount_point() {
 
     source.until_restorable(written).await;
     assert_eq!(source.assert_restores(written).await.len(), 1);
+}
+
+#[tokio::test]
+async fn checkpoint_is_not_written_to_a_bare_mount_point() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+
+    fs::rename(source.directory(), source.home.path().join("mounted")).unwrap();
+    fs::create_dir_all(source.directory()).unwrap();
+    eventually("a rejected checkpoint", || {
+        let log = source.server.log();
+        log.contains("failed to write the checkpoint") && log.contains("log.json is missing")
+    })
+    .await;
+
+    let stopped = source.run("log stop");
+    assert!(stopped.contains("the log lacks the changes"), "{stopped}");
+}
+
+#[tokio::test]
+async fn need_for_a_base_outlasts_the_record_of_its_gap() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+    delete_range(&Wire::connect(&source.server).await, ["a", "c"]).await;
+
+    let etcd = KvClient::new(source.pd_channel());
+    let mut latest_base = RangeRequest::default();
+    latest_base.set_key(TaskName("tikv_ctl".to_owned()).latest_base());
+    eventually("PD has noticed the gap", || {
+        etcd.range(&latest_base).unwrap().kvs[0].value == [0; 8]
+    })
+    .await;
+
+    // A store does this once GC has passed the gap.
+    let records = gap_records::after(TimeStamp::zero());
+    let mut prune = DeleteRangeRequest::default();
+    prune.set_key(records.start);
+    prune.set_range_end(records.end);
+    assert_ne!(etcd.delete_range(&prune).unwrap().deleted, 0);
+
+    let status = text(&ctl(&source.server.pd_endpoints(), "status"));
+    assert!(status.contains("cannot restore the present"), "{status}");
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::sync::mpsc;
 
 use client::TimeStamp;
 use integration_tests::TikvServer;
+use kvproto::pdpb::{GetMembersRequest, PdClient, UpdateServiceGCSafePointRequest};
 use test_tools::object_server::{ObjectServer, Response};
 
 use super::{Source, run};
@@ -145,6 +146,40 @@ async fn gc_waits_for_a_paused_log_and_not_for_a_stopped_one() {
         source.barriers().await.is_empty()
     })
     .await;
+}
+
+#[tokio::test]
+async fn stop_releases_the_barriers_of_a_store_that_is_down() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+
+    let pd = PdClient::new(source.pd_channel());
+    let members = pd.get_members(&GetMembersRequest::default()).unwrap();
+    let ids = ["backup-stream-tikv_ctl-99", "tikv_ctl-99-pause-guard"];
+
+    for id in ids {
+        let mut request = UpdateServiceGCSafePointRequest::default();
+        request
+            .mut_header()
+            .set_cluster_id(members.get_header().cluster_id);
+        request.set_service_id(id.into());
+        request.set_safe_point(source.now().await.into_inner());
+        request.set_TTL(3600);
+        pd.update_service_gc_safe_point(&request).unwrap();
+    }
+    let left = async || {
+        let barriers = source.barriers().await;
+        barriers
+            .iter()
+            .filter(|id| ids.contains(&id.as_str()))
+            .count()
+    };
+
+    source.until_restorable(source.now().await).await;
+    assert_eq!(left().await, ids.len());
+
+    source.run("log stop");
+    until("their barriers are gone", async || left().await == 0).await;
 }
 
 #[tokio::test]

@@ -10,12 +10,14 @@ use std::path::PathBuf;
 
 use client::{Client, KeySpan, TimeStamp};
 use futures::TryStreamExt as _;
+use grpcio::Channel;
 use integration_tests::{TikvServer, get, request};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::change_feed::{connect, text_of};
 use crate::failures::{ctl, eventually, text};
+use crate::wire;
 
 const FREQUENT_FLUSHES: &str = "[log-backup]\nmax-flush-interval = '1s'\n";
 
@@ -48,6 +50,10 @@ impl Source {
 
     fn directory(&self) -> PathBuf {
         self.home.path().join("log")
+    }
+
+    fn pd_channel(&self) -> Channel {
+        wire::channel(&self.server.pd_endpoints()[0])
     }
 
     async fn now(&self) -> TimeStamp {
