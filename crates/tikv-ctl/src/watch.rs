@@ -47,13 +47,15 @@ pub(crate) async fn run(
         connected => Ok(connected?),
     }?;
 
-    let starts_now = position.is_none() && !args.snapshot;
-    if starts_now && let Some(until) = until {
-        let now = client.timestamp().await?;
+    if position.is_none()
+        && let Some(until) = until
+        && until <= client.timestamp().await?
+    {
         ensure!(
-            until > now,
+            args.snapshot,
             "--until is in the past, and the watch starts now: pass --after too"
         );
+        print_notice("warning: --until is in the past, but the snapshot shows the present");
     }
     if target.keyspace.is_none() {
         warn_of_keyspaces(target).await?;
