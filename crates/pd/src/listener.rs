@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, Shutdown, Timer};
 use security::HttpAcceptor;
 use security::internal::{CALLER_HEADER, Caller, Gate, Identity, identity_of};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio_io_timeout::TimeoutStream;
@@ -47,6 +47,8 @@ use crate::{Error, Result, http};
 
 /// The HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Its first word, with which no HTTP/1.1 request begins.
+const PREFACE_METHOD: &[u8] = b"PRI ";
 /// The timeout for a client's first bytes.
 const FIRST_BYTES_MAX: Duration = Duration::from_secs(10);
 /// How long a connection waits for a backend that is about to start.
@@ -188,11 +190,12 @@ impl Dispatcher {
         // Responses are small and clients wait for them.
         stream.set_nodelay(true)?;
         if let Some(acceptor) = &self.acceptor {
-            let accepted = acceptor.accept(stream).await?;
+            let mut accepted = acceptor.accept(stream).await?;
+            let is_http2 = accepted.is_http2 || self.sends_preface(&mut accepted.stream).await?;
             drop(slot);
 
             let identity = identity_of(&accepted, peer);
-            if accepted.is_http2 {
+            if is_http2 {
                 let backend = self.backend().await?;
                 return self.tunnel(accepted.stream, identity, backend.grpc());
             }
@@ -224,6 +227,17 @@ impl Dispatcher {
         match self.timer.timeout(BACKEND_WAIT_MAX, there).await {
             Ok(Ok(backend)) => backend.clone().ok_or(io::ErrorKind::NotConnected.into()),
             Ok(Err(_)) | Err(_) => Err(io::ErrorKind::NotConnected.into()),
+        }
+    }
+
+    /// Returns whether a client speaks HTTP/2, although its handshake has not chosen that. TiDB's
+    /// gRPC offers HTTP/1.1 too, once its HTTP client has used the same TLS configuration.
+    async fn sends_preface(&self, stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<bool> {
+        let first_record = self.timer.timeout(FIRST_BYTES_MAX, stream.fill_buf());
+
+        match first_record.await {
+            Ok(bytes) => Ok(bytes?.starts_with(PREFACE_METHOD)),
+            Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 

@@ -8,6 +8,7 @@ use anyhow::Context;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig, TlsProvider};
@@ -69,6 +70,24 @@ impl Trust {
         body: &[u8],
     ) -> anyhow::Result<Response> {
         http::send(Some(&self.http), address, method, path, &[], body).await
+    }
+
+    /// Sends `bytes` on a new connection that has negotiated no protocol, and returns the first
+    /// `length` bytes of the response.
+    pub async fn exchange(
+        &self,
+        address: SocketAddr,
+        bytes: &[u8],
+        length: usize,
+    ) -> anyhow::Result<Vec<u8>> {
+        let name = ServerName::from(address.ip());
+        let socket = TcpStream::connect(address).await?;
+        let mut stream = self.connector.connect(name, socket).await?;
+        stream.write_all(bytes).await?;
+
+        let mut response = vec![0; length];
+        stream.read_exact(&mut response).await?;
+        Ok(response)
     }
 
     /// Returns the certificate that the server presents to a new connection.

@@ -192,3 +192,17 @@ async fn only_its_owner_moves_a_barrier_and_only_an_admin_runs_gc() {
     let collector = site.run(ROOT, "--json gc");
     assert!(collector.contains("placement driver"), "{collector}");
 }
+
+/// TiDB's etcd client gets HTTP/1.1 in the handshake, and speaks gRPC nevertheless.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn preface_selects_http2_whatever_the_handshake_has_chosen() {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    const FRAME_TYPE_OFFSET: usize = 3;
+    const SETTINGS_FRAME: u8 = 4;
+
+    let site = Site::start(1, "").await;
+    let trust = site.trust(ROOT);
+
+    let response = trust.exchange(site.pd_address(0), PREFACE, FRAME_TYPE_OFFSET + 1);
+    assert_eq!(response.await.unwrap()[FRAME_TYPE_OFFSET], SETTINGS_FRAME);
+}
