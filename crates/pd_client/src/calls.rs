@@ -139,6 +139,9 @@ impl PdClient for RpcClient {
 
     fn handle_region_heartbeat_response(&self, handler: RegionHeartbeatHandler) {
         *self.inner.region_handler.lock() = Some(handler);
+
+        // This opens the stream, on which the responses arrive.
+        self.inner.outbox_bell.ring();
     }
 
     fn handle_reconnect(&self, handler: ReconnectHandler) {

@@ -19,14 +19,32 @@ use crate::rpc_client::Inner;
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 
 /// Starts both tasks. They end when the client is closed.
+///
+/// Each opens its stream with the first report. Tools use this client too, and PD accepts these
+/// streams only from a node.
 pub(crate) fn spawn(inner: &Arc<Inner>) {
-    let heartbeats = Arc::clone(inner);
-    drop(inner.runtime.spawner.spawn(async move {
-        keep_streaming(&heartbeats, "RegionHeartbeat", run_heartbeats).await;
+    let spawner = &inner.runtime.spawner;
+
+    let client = Arc::clone(inner);
+    drop(spawner.spawn(async move {
+        if client
+            .unless_closed(client.outbox_bell.wait())
+            .await
+            .is_ok()
+        {
+            keep_streaming(&client, "RegionHeartbeat", run_heartbeats).await;
+        }
     }));
-    let buckets = Arc::clone(inner);
-    drop(inner.runtime.spawner.spawn(async move {
-        keep_streaming(&buckets, "ReportBuckets", run_buckets).await;
+
+    let client = Arc::clone(inner);
+    drop(spawner.spawn(async move {
+        if client
+            .unless_closed(client.buckets.bell.wait())
+            .await
+            .is_ok()
+        {
+            keep_streaming(&client, "ReportBuckets", run_buckets).await;
+        }
     }));
 }
 
