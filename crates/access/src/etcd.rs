@@ -33,8 +33,13 @@ pub enum EtcdUse {
 const PREFIXES: &[(&str, EtcdUse, Need)] = &[
     ("resource_group/", EtcdUse::Read, Need::Any),
     ("/tidb/cdc/", EtcdUse::Write, TICDC),
+    ("/topology/ticdc/", EtcdUse::Write, TICDC),
+    ("/topology/tidb", EtcdUse::Read, TICDC),
+    ("/tidb/brie/import", EtcdUse::Read, TICDC),
+    ("/global/config/source_id", EtcdUse::Read, TICDC),
     ("/tidb/br-stream/", EtcdUse::Write, FULL_BACKUP),
     ("/tikv-server/log-base/", EtcdUse::Write, FULL_BACKUP),
+    ("/tikv-server/log-chains/", EtcdUse::Write, FULL_BACKUP),
     ("/global/config/last-backup-", EtcdUse::Write, FULL_BACKUP),
     (
         "/global/config/last-scoped-backup-",

@@ -85,7 +85,7 @@ pub(super) fn router(shared: Shared, gate: &Gate) -> Router {
 
         if let Some(rule) = entry.rule {
             let gate = gate.clone();
-            handlers = handlers.route_layer(from_fn(move |request: Request, next: Next| {
+            handlers = handlers.layer(from_fn(move |request: Request, next: Next| {
                 let verdict = authorize(&gate, rule, &request);
                 async move {
                     verdict.map_err(|reason| error_response(StatusCode::FORBIDDEN, reason))?;

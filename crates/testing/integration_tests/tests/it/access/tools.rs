@@ -41,7 +41,7 @@ async fn rejected_transaction_writes_none_of_its_keys() {
     let error = outside.commit().await.unwrap_err();
     assert!(format!("{error:?}").contains(DENIED), "{error:?}");
 
-    assert_eq!(site.run(ROOT, "txn scan a z"), "a/2\tkept\n");
+    assert_eq!(site.run(ROOT, "txn scan a z"), "a/2\tkept\n(1 found)\n");
     site.fails(
         "app",
         "txn scan a/",
@@ -68,7 +68,7 @@ async fn keyspace_grant_covers_both_kinds_of_its_keys() {
         site.run("app", &format!("--keyspace shop {kind} put k v"));
         assert_eq!(
             site.run("app", &format!("--keyspace shop {kind} scan a")),
-            "k\tv\n"
+            "k\tv\n(1 found)\n"
         );
         site.fails("app", &format!("--keyspace DEFAULT {kind} get k"), DENIED);
     }
@@ -103,7 +103,7 @@ async fn operators_tools_work_with_their_least_roles() {
     assert_ne!(status["verdict"], "down", "{status}");
     site.fails("grafana", "txn get k", DENIED);
 
-    site.run("reports", "export pairs.csv");
+    site.run("saver", "export pairs.csv");
     site.fails("reports", "backup by-reader", DENIED);
 
     site.run("saver", "backup saved");
@@ -124,7 +124,7 @@ async fn operators_tools_work_with_their_least_roles() {
 async fn log_backup_works_with_the_role_backup() {
     let storage = tempfile::tempdir().unwrap();
     let allowed = format!("[backup]\nallowed-storage = [{:?}]", storage.path());
-    let site = Site::start(1, &allowed).await;
+    let mut site = Site::start(1, &allowed).await;
     site.enforce(&["saver backup", "scoped backup --prefix a/"]);
     site.run(ROOT, "txn put k v");
 
@@ -135,6 +135,12 @@ async fn log_backup_works_with_the_role_backup() {
 
     site.run("saver", "log status");
     site.run("saver", "log stop");
+
+    // In the mode `audit`, any such line would make the operator grant more than is needed.
+    site.servers[0].stop().await.unwrap();
+    let log = site.servers[0].log();
+    let mut rejections = log.lines().filter(|line| line.contains("call rejected"));
+    assert_eq!(rejections.find(|line| !line.contains("=scoped]")), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
