@@ -32,7 +32,10 @@ pub enum EtcdUse {
 /// A prefix, the most that it may be used for, and what that needs.
 const PREFIXES: &[(&str, EtcdUse, Need)] = &[
     ("resource_group/", EtcdUse::Read, Need::Any),
-    ("/tidb/cdc/", EtcdUse::Write, TICDC),
+    // The etcd client reads this key to check an endpoint.
+    ("health", EtcdUse::Read, Need::Any),
+    ("/tidb/cdc", EtcdUse::Write, TICDC),
+    ("/ticdc/cdc/", EtcdUse::Write, TICDC),
     ("/topology/ticdc/", EtcdUse::Write, TICDC),
     ("/topology/tidb", EtcdUse::Read, TICDC),
     ("/tidb/brie/import", EtcdUse::Read, TICDC),
@@ -92,7 +95,7 @@ mod tests {
     #[test_case("write-a", Write, SAFE_POINT, "" => false)]
     #[test_case("guest", Write, "resource_group/settings/a", "" => false)]
     #[test_case("ticdc", Write, "/tidb/cdc/", "/tidb/cdc0" => true)]
-    #[test_case("ticdc", Read, "/tidb/cdc/", "/tidb/cdc1" => false)]
+    #[test_case("ticdc", Read, "/tidb/cdc/", "/tidb/ddl" => false)]
     #[test_case("ticdc", Read, "/tidb/br-stream/info/task", "" => false)]
     #[test_case("feed-a", Read, "/tidb/cdc/owner", "" => false)]
     #[test_case("br", Write, "/tidb/br-stream/info/task", "" => true)]
