@@ -108,6 +108,13 @@ pub const ROUTES: &[HttpRoute] = &[
         || get(cluster::health),
     ),
     route(
+        "/pd/api/v1/health/",
+        "GET",
+        ANY,
+        "the same, as TiCDC spells it",
+        || get(cluster::health),
+    ),
+    route(
         "/pd/api/v1/members",
         "GET",
         ANY,

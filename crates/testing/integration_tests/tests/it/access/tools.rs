@@ -14,6 +14,8 @@ use crate::clients;
 use crate::playground::wait_for_line;
 
 const DENIED: &str = "permission denied";
+/// The last two are those of TiDB.
+const PLAYGROUND_PORTS: usize = 26;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_transaction_writes_none_of_its_keys() {
@@ -220,20 +222,49 @@ async fn br_backs_up_with_the_role_backup() {
     assert_eq!(site.run(ROOT, "txn get k"), "v\n");
 }
 
+/// Returns a secure playground once it is ready, and its description. It logs to `home`.
+async fn start_playground(home: &Path, tidb: Option<&Path>) -> (Process, Value) {
+    let mut command = Command::new(binaries::tikv_ctl().unwrap());
+    command.args(["playground", "--secure", "--json", "--first-port"]);
+    command.arg(ports_in_a_row(PLAYGROUND_PORTS).to_string());
+    if let Some(program) = tidb {
+        command.arg("--tidb").arg(program);
+    }
+
+    let log = home.join("log");
+    let mut playground = Process::spawn_command("the playground", command, &log).unwrap();
+
+    let cluster = wait_for_line(&mut playground, |line| line.starts_with('{')).await;
+    (playground, serde_json::from_str(&cluster).unwrap())
+}
+
+/// TiDB is ready only after it has run the DDL of its system tables.
+#[tokio::test]
+async fn tidb_starts_in_a_secure_playground() {
+    let Some(tidb) = test_tools::skip::program("TIDB_SERVER") else {
+        return;
+    };
+    let home = tempfile::tempdir().unwrap();
+
+    let (mut playground, cluster) = start_playground(home.path(), Some(&tidb)).await;
+
+    for server in cluster["servers"].as_array().unwrap() {
+        let log = std::fs::read_to_string(server["log"].as_str().unwrap()).unwrap();
+        assert_eq!(
+            log.lines().find(|line| line.contains("call rejected")),
+            None
+        );
+    }
+
+    playground.terminate().unwrap();
+    assert!(playground.wait(TIMEOUT).await.unwrap().success());
+}
+
 #[tokio::test]
 async fn secure_playground_has_tls_roles_and_encryption() {
     let home = tempfile::tempdir().unwrap();
     let program = binaries::tikv_ctl().unwrap();
-    let arguments = format!(
-        "playground --secure --json --first-port {}",
-        ports_in_a_row(24)
-    );
-    let arguments = Vec::from_iter(arguments.split(' ').map(str::to_owned));
-
-    let log = home.path().join("log");
-    let mut playground = Process::spawn("the playground", &program, &arguments, &log).unwrap();
-    let cluster = wait_for_line(&mut playground, |line| line.starts_with('{')).await;
-    let cluster: Value = serde_json::from_str(&cluster).unwrap();
+    let (mut playground, cluster) = start_playground(home.path(), None).await;
 
     let run = |name: &str, words: &str| {
         let flags = format!("--ca-path ca.pem --cert-path {name}.pem --key-path {name}-key.pem");
