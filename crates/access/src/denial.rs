@@ -10,22 +10,31 @@ pub enum Denial {
     #[error("needs the role {0}")]
     Role(Need),
 
-    /// A key or a range is not within the caller's grants.
-    #[error("needs the role {role} on all of its keys; a scan must end within the granted prefix")]
+    /// A key, or the start of a range, is not within the caller's grants.
+    #[error("needs the role {role} on all of its keys")]
     Keys {
         /// The role that the call needs.
         role: Role,
-        /// The key, or the start of the range.
+        /// That key.
         key: Vec<u8>,
     },
+
+    /// A range begins within the caller's grants, and leaves them.
+    #[error("needs the role {0} on its whole range: a scan must end within the granted prefix")]
+    RangeEnd(Role),
 
     /// A raw request names the column family of locks or of commit records.
     #[error("needs the role {0} on all keys for a column family other than the default one")]
     ColumnFamily(Role),
 
     /// An etcd key is not among those of the caller's roles.
-    #[error("needs the role admin for this etcd key")]
-    EtcdKey(Vec<u8>),
+    #[error("needs the role {need} for this etcd key")]
+    EtcdKey {
+        /// The least that suffices.
+        need: Need,
+        /// The key, or the start of the range.
+        key: Vec<u8>,
+    },
 
     /// A GC barrier belongs to another caller.
     #[error("needs the role admin for a GC barrier of another client")]
@@ -48,7 +57,7 @@ impl Denial {
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
         match self {
-            Denial::Keys { key, .. } | Denial::EtcdKey(key) => Some(key),
+            Denial::Keys { key, .. } | Denial::EtcdKey { key, .. } => Some(key),
             _ => None,
         }
     }

@@ -62,14 +62,21 @@ impl Roles {
             return Ok(());
         }
 
-        let allows = |(prefix, usage_max, need): &(&str, EtcdUse, Need)| {
+        let covers = |(prefix, usage_max, _): &&(&str, EtcdUse, Need)| {
             let within = KeyRange::with_prefix(prefix.as_bytes()).intersection(range);
-            within.as_ref() == Some(range) && usage <= *usage_max && self.require(*need).is_ok()
+            within.as_ref() == Some(range) && usage <= *usage_max
         };
-        match PREFIXES.iter().any(allows) {
-            true => Ok(()),
-            false => Err(Denial::EtcdKey(range.start.clone())),
+
+        // No prefix is within another, so at most one covers the range.
+        let listed = PREFIXES.iter().find(covers).map(|(_, _, need)| *need);
+        if listed.is_some_and(|need| self.require(need).is_ok()) {
+            return Ok(());
         }
+
+        Err(Denial::EtcdKey {
+            need: listed.unwrap_or(Need::ADMIN),
+            key: range.start.clone(),
+        })
     }
 }
 

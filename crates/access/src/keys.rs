@@ -129,10 +129,12 @@ impl Keys {
 
     /// Fails unless the whole range is granted. An empty `end` is unbounded.
     pub fn check_range(&self, kind: KeyKind, start: &[u8], end: &[u8]) -> Result<(), Denial> {
-        match self.set(kind).covers(start, end) {
-            true => Ok(()),
-            false => Err(self.denial(start)),
+        if self.set(kind).covers(start, end) {
+            return Ok(());
         }
+
+        self.check(kind, [start])?;
+        Err(Denial::RangeEnd(self.role))
     }
 
     /// Checks the column family of a raw request. In the others a caller could forge a lock, whose

@@ -37,6 +37,8 @@ pub use watch::{Change, Stall, Watch, WatchEvent, WatchOptions};
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use security::internal::REJECTION_WORDS;
+
     pub use crate::client::over_transport;
     pub use crate::grpc::call_unary;
     pub use crate::lock_collector::{Collected, LockCollector, LockOutcome, LockPage};

@@ -29,7 +29,9 @@ pub use resolver::use_system_resolver;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::gate::{CALLER_HEADER, Caller, Gate, GateSettings, Identity, Rejection, Tunnel};
+    pub use crate::gate::{
+        CALLER_HEADER, Caller, Gate, GateSettings, Identity, REJECTION_WORDS, Rejection, Tunnel,
+    };
     pub use crate::http::identity_of;
     pub use crate::near_miss::near_miss;
 }

@@ -47,7 +47,7 @@ fn leader_and_followers_report_consistent_status() {
     for mutate in mutate {
         let mut other = known.clone();
         mutate(&mut other);
-        assert_eq!(agreed(&other), [], "{other:?}");
+        assert_eq!(agreed(&other), [0_u64; 0], "{other:?}");
     }
 
     let index = |position: usize| {

@@ -47,9 +47,12 @@ pub(super) enum Protocol {
     Http,
 }
 
+/// The words by which a client recognizes a [`Rejection`] in the text of an error.
+pub const REJECTION_WORDS: &str = "permission denied for";
+
 /// A request that the policy does not allow. It has had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("permission denied for {name:?}: {call} {denial}")]
+#[error("{REJECTION_WORDS} {name:?}: {call} {denial}")]
 pub struct Rejection {
     name: String,
     call: String,

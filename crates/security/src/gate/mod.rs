@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use self::audit::AuditLog;
 use self::caller::Protocol;
-pub use self::caller::{CALLER_HEADER, Caller, Identity, Rejection};
+pub use self::caller::{CALLER_HEADER, Caller, Identity, REJECTION_WORDS, Rejection};
 pub use self::tunnels::Tunnel;
 use self::tunnels::Tunnels;
 use crate::grpc::names_of;
