@@ -74,6 +74,12 @@ pub enum Error {
     Rejected(String),
 }
 
+/// Returns whether the caller lacks a role for what has failed.
+#[must_use]
+pub fn is_denied(error: &Error) -> bool {
+    matches!(error, Error::Rejected(text) if text.contains(client::internal::REJECTION_WORDS))
+}
+
 impl From<external_storage::Error> for Error {
     fn from(error: external_storage::Error) -> Error {
         match was_stopped(&error) {

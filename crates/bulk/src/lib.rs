@@ -44,5 +44,6 @@ pub use txn_types::{KeyRange, TimeStamp};
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::error::is_denied;
     pub use crate::import::{AscendingImport, Order, ReadAgain, Visit};
 }

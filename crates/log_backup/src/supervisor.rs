@@ -10,10 +10,12 @@ use std::time::Duration;
 use api_version::ApiVersion;
 use cluster_control::internal::log_task::{self, LONG_BARRIER_TTL};
 use engine_traits::KvEngine;
+use external_storage::Error as StorageError;
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
 use futures::future::select;
 use kvproto::brpb::StreamBackupError;
+use log_format::internal::Error as LogError;
 use log_format::internal::objects::{ChainId, Checkpoint, CheckpointForm};
 use pd_client::internal::{GcScope, delete_gc_barrier, meta_put, set_gc_barrier};
 use pd_client::{PdClient as _, Result};
@@ -66,7 +68,9 @@ struct Duty {
 /// The outcome of a write of the global checkpoint to the storage.
 enum Stored {
     Done(TimeStamp),
-    StorageFailed(log_format::internal::Error),
+    StorageFailed(LogError),
+    /// The store may not use the storage, which no retry changes.
+    Forbidden(String),
     PdUnavailable,
 }
 
@@ -162,9 +166,9 @@ impl Duty {
                 let known = &recording.global_checkpoint;
                 known.fetch_max(checkpoint.into_inner(), Ordering::Relaxed);
             }
-            Activity::Idle | Activity::Failed(_) => {
-                self.activity = self.start_recording(shared, checkpoint).await?;
-            }
+            Activity::Idle => self.activity = self.start_recording(shared, checkpoint).await?,
+            // The next poll pauses the task.
+            Activity::Failed(_) => {}
         }
         Ok(())
     }
@@ -257,6 +261,11 @@ impl Duty {
                 Ok(Stored::Done(ts)) => {
                     self.stored_checkpoint = ts;
                     self.is_storage_failing = false;
+                }
+                Ok(Stored::Forbidden(reason)) => {
+                    self.stop_recording(shared);
+                    self.activity = Activity::Failed(reason);
+                    return;
                 }
                 // Each poll tries again, so only the first failure is logged.
                 Ok(Stored::StorageFailed(error)) if !self.is_storage_failing => {
@@ -359,7 +368,12 @@ async fn store_checkpoint<E: KvEngine>(
         CheckpointForm::Plain
     };
 
-    let written = open_storage(&shared, &task).and_then(|storage| {
+    let storage = open_storage(&shared, &task);
+    if let Err(LogError::Storage(error @ StorageError::PermissionDenied(_))) = &storage {
+        return Stored::Forbidden(error.to_string());
+    }
+
+    let written = storage.and_then(|storage| {
         check_destination(&task, &*storage)?;
         checkpoint.write(&*storage, shared.store_id, form)
     });

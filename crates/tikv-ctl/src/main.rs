@@ -169,7 +169,7 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         if matches!(command, Command::Status) {
-            let report = verdict::fetch(&target);
+            let report = verdict::fetch_if_permitted(&target)?;
             print(&Output::of(&report)?.show(style.json));
             return Ok(report.verdict.exit_code().into());
         }

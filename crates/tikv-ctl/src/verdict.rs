@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use security::internal::REJECTION_WORDS;
 use serde::{Deserialize, Serialize};
 
 use crate::flags::Target;
@@ -146,20 +147,31 @@ impl Count {
 
 /// Checks the health of the cluster.
 pub(crate) fn fetch(target: &Target) -> Report {
-    ask(target).unwrap_or_else(|error| {
-        let problems = vec![
-            logger::with_causes(&*error),
-            "clients cannot get timestamps without PD".to_owned(),
-        ];
-        let next = vec![
-            "start the unreachable PD member, or pass another one with --pd".to_owned(),
-            format!(
-                "if most PD members are lost for good: {} recover",
-                target.call()
-            ),
-        ];
-        Report::down(problems, next)
-    })
+    ask(target).unwrap_or_else(|error| without_pd(&error, target))
+}
+
+/// Like [`fetch`], but fails if the caller lacks the role: that says nothing about the cluster.
+pub(crate) fn fetch_if_permitted(target: &Target) -> anyhow::Result<Report> {
+    match ask(target) {
+        Err(error) if format!("{error:#}").contains(REJECTION_WORDS) => Err(error),
+        Err(error) => Ok(without_pd(&error, target)),
+        Ok(report) => Ok(report),
+    }
+}
+
+fn without_pd(error: &anyhow::Error, target: &Target) -> Report {
+    let problems = vec![
+        logger::with_causes(&**error),
+        "clients cannot get timestamps without PD".to_owned(),
+    ];
+    let next = vec![
+        "start the unreachable PD member, or pass another one with --pd".to_owned(),
+        format!(
+            "if most PD members are lost for good: {} recover",
+            target.call()
+        ),
+    ];
+    Report::down(problems, next)
 }
 
 fn ask(target: &Target) -> anyhow::Result<Report> {

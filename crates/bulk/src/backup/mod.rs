@@ -25,6 +25,7 @@ use self::checkpoint::{CHECKPOINT, Checkpoint};
 use self::parts::CopiedParts;
 use crate::archive::{Archive, META};
 use crate::barrier::Barrier;
+use crate::error::is_denied;
 use crate::manifest::{Manifest, Section};
 use crate::session::Session;
 use crate::stored::StoredBackup;
@@ -228,7 +229,7 @@ impl<'a> Backup<'a> {
 
         for section in &self.manifest.sections {
             self.copy_section(section)
-                .inspect_err(|_| self.try_save())?;
+                .inspect_err(|error| self.save_or_abandon(error))?;
         }
 
         let (meta, manifest) = self.completed_meta()?;
@@ -391,6 +392,17 @@ impl<'a> Backup<'a> {
         if let Err(error) = self.save(&*self.archive.optional_storage) {
             let warning = format!("failed to save the progress: {error}");
             self.session.storages.warnings.report(&warning);
+        }
+    }
+
+    /// A backup that may not read its keys has nothing to resume, and must not hold GC back.
+    fn save_or_abandon(&self, error: &Error) {
+        let has_files = self.parts.lock().all_files().next().is_some();
+
+        if is_denied(error) && !has_files {
+            self.clean_up();
+        } else {
+            self.try_save();
         }
     }
 

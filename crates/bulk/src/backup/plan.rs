@@ -7,6 +7,7 @@ use futures::TryStreamExt as _;
 use txn_types::{Key, KeyRange};
 
 use super::BackupOptions;
+use crate::error::is_denied;
 use crate::keys::{Keys, span_of};
 use crate::manifest::{Manifest, Section};
 use crate::session::Session;
@@ -58,11 +59,19 @@ fn kinds_for(
         return Ok(vec![options.kind.unwrap_or(KeyKind::Raw)]);
     }
 
-    // Only under API V1 can raw keys be in the column families of transactions.
+    // Only under API V1 can raw keys be in the column families of transactions. A role on a prefix
+    // may not read those, and a backup of transactional keys fails anyway when it meets a raw one.
+    let is_txn_range = options.kind == Some(KeyKind::Txn) && options.range != KeyRange::default();
+
     let mut has_txn_keys = false;
-    if cluster.api_version == ApiVersion::V1 {
+    if cluster.api_version == ApiVersion::V1 && !is_txn_range {
         for (cf, name) in [(ColumnFamily::Write, "write"), (ColumnFamily::Lock, "lock")] {
-            match first_kind_in(session, cf, &options.range)? {
+            let first_kind = match first_kind_in(session, cf, &options.range) {
+                Err(error) if is_denied(&error) => None,
+                found => found?,
+            };
+
+            match first_kind {
                 None => {}
                 Some(KeyKind::Txn) => has_txn_keys = true,
                 Some(KeyKind::Raw) if options.kind == Some(KeyKind::Raw) => {

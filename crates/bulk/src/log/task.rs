@@ -18,7 +18,7 @@ use super::catalog::{Base, Catalog};
 use super::stored::{LogSummary, StoredLog, show};
 use crate::archive::{Archive, META};
 use crate::barrier::Barrier;
-use crate::error::Failure;
+use crate::error::{Failure, is_denied};
 use crate::session::Session;
 use crate::{Backup, BackupOptions, BackupSummary, Cluster, Error, KeyKind, Location, Result};
 
@@ -186,8 +186,12 @@ impl<'s, 'a> Task<'s, 'a> {
             .info
             .write_to_bytes()
             .expect("it has no required field");
-        session.meta_put(&task.name.info(), &info)?;
-        Ok(task)
+
+        // After any other error the task may exist, and then needs the barrier.
+        match session.meta_put(&task.name.info(), &info) {
+            Err(error) if is_denied(&error) => task.stop().and(Err(error)),
+            stored => stored.map(|()| task),
+        }
     }
 
     /// Holds GC while the stores do not: before they have noticed the task, and during a pause.
@@ -244,13 +248,7 @@ impl<'s, 'a> Task<'s, 'a> {
             if status.checkpoint >= ts {
                 return Ok(stores);
             }
-            if status.is_paused {
-                let reasons =
-                    String::from_iter(status.errors.iter().map(|error| format!("; {error}")));
-                return Err(Error::Rejected(format!(
-                    "the log backup is paused{reasons}"
-                )));
-            }
+            require_unpaused(&status)?;
             if session.meta_get(&self.name.info())?.is_none() {
                 return Err(Error::Rejected("the log backup was stopped".to_owned()));
             }
@@ -298,6 +296,7 @@ impl<'s, 'a> Task<'s, 'a> {
                 return Ok(());
             }
 
+            require_unpaused(&self.status()?)?;
             if session.now() >= deadline {
                 // A store that has died meanwhile must not fail the command.
                 let responsive = session.flush_logs()?;
@@ -367,6 +366,17 @@ impl<'s, 'a> Task<'s, 'a> {
         self.barrier().release(self.session);
         Ok(())
     }
+}
+
+fn require_unpaused(status: &LogTaskStatus) -> Result<()> {
+    if !status.is_paused {
+        return Ok(());
+    }
+
+    let reasons = String::from_iter(status.errors.iter().map(|error| format!("; {error}")));
+    Err(Error::Rejected(format!(
+        "the log backup is paused{reasons}"
+    )))
 }
 
 /// Returns the ranges of a task, in ascending order.

@@ -2,6 +2,7 @@
 
 use anyhow::anyhow;
 use bulk::Error;
+use bulk::internal::is_denied;
 
 use crate::flags::Target;
 
@@ -37,6 +38,11 @@ pub(super) fn after_failure_of(job: Job, error: Error) -> anyhow::Error {
 
     let outcome = match error {
         Error::Invalid(_) => format!("the {name} has failed"),
+        _ if is_denied(&error) => match job {
+            Job::Backup => "the backup has failed; with a grant on a prefix, pass --txn or --raw",
+            Job::Restore => "the restore has failed; it needs the role admin",
+        }
+        .to_owned(),
         // The files of a directory pass through RPCs that are not part of kvproto.
         Error::Unsupported(_) => {
             format!("a store does not support this {name}; it may be TiKV, for which you need BR")

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use bulk::internal::{AscendingImport, Order, Visit};
+use bulk::internal::{AscendingImport, Order, Visit, is_denied};
 use bulk::{Cluster, Import, ImportOptions, ImportSummary};
 use serde_json::json;
 
@@ -44,6 +44,9 @@ pub(super) fn run(console: &Console, args: &ImportArgs) -> anyhow::Result<Output
         Err(bulk::Error::NoKeys) => bail!("{name} has no pairs"),
         Err(error @ bulk::Error::TargetNotEmpty) => {
             return Err(anyhow!(error).context(nothing_imported()));
+        }
+        Err(error) if is_denied(&error) => {
+            return Err(anyhow!(error).context("an import needs the role admin"));
         }
         Err(error) => {
             let outcome = "the import is incomplete; run it again with --overwrite";

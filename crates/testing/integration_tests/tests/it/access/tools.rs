@@ -32,6 +32,12 @@ async fn rejected_transaction_writes_none_of_its_keys() {
         "{error:?}"
     );
 
+    // With one key, the prewrite would have been the commit.
+    let mut single = app.begin().await.unwrap();
+    single.put("b/1", "lost").await.unwrap();
+    let error = single.commit().await.unwrap_err();
+    assert!(matches!(error, Error::Rejected(_)), "{error:?}");
+
     let [ca, cert, key] = site.files("app");
     let config = clients::config().with_security(ca, cert, key);
     let published = TransactionClient::new_with_config(site.pd_endpoints(), config);
@@ -105,6 +111,9 @@ async fn operators_tools_work_with_their_least_roles() {
     assert_ne!(status["verdict"], "down", "{status}");
     site.fails("grafana", "txn get k", DENIED);
 
+    // A rejection is no verdict.
+    site.fails("reports", "status", DENIED);
+
     site.run("saver", "export pairs.csv");
     site.fails("reports", "backup by-reader", DENIED);
 
@@ -120,6 +129,24 @@ async fn operators_tools_work_with_their_least_roles() {
         &format!("log start {}", by_stores.display()),
         "backup.allowed-storage",
     );
+    assert!(!site.run(ROOT, "gc").contains("pause_safepoint"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_role_on_a_prefix_backs_up_only_that() {
+    let site = Site::start(1, "").await;
+    site.enforce(&["saver backup --prefix a/"]);
+    site.run(ROOT, "txn put a/1 v");
+    site.run(ROOT, "txn put b/1 v");
+
+    site.fails("saver", "backup other --txn --prefix b/", DENIED);
+    assert!(!site.run(ROOT, "gc").contains("tikv-ctl-backup"));
+    site.fails("saver", "backup both --prefix a/", "pass --txn or --raw");
+
+    site.run("saver", "backup saved --txn --prefix a/");
+    site.run(ROOT, "txn delete a/1");
+    site.run(ROOT, "restore saved --overwrite");
+    assert_eq!(site.run(ROOT, "txn get a/1"), "v\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,6 +156,9 @@ async fn log_backup_works_with_the_role_backup() {
     let mut site = Site::start(1, &allowed).await;
     site.enforce(&["saver backup", "scoped backup --prefix a/"]);
     site.run(ROOT, "txn put k v");
+
+    // The stores reject the destination, and the command takes its task back.
+    site.fails("saver", "log start elsewhere", "backup.allowed-storage");
 
     let destination = storage.path().join("log").display().to_string();
     site.fails("scoped", &format!("log start {destination}"), DENIED);
