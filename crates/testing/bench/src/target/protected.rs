@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 
 use super::replicated::NO_LOAD_SPLITS;
 
-/// The first byte of all keys that the client may use under [`Protection::Roles`].
+/// The family of [`key`](super::key) that the client may use under [`Protection::Roles`].
 pub(crate) const GRANTED_FAMILY: u8 = b'y';
 
 /// The security features of a server.
@@ -96,7 +96,7 @@ fn with_encryption(builder: ServerBuilder, keys: &Path) -> anyhow::Result<Server
 
 fn enforce_roles(pd: &str, keys: &Path) -> anyhow::Result<()> {
     let as_node = "--ca-path certs/ca.pem --cert-path certs/node.pem --key-path certs/node-key.pem";
-    let grant = format!("grant app write --prefix {}", char::from(GRANTED_FAMILY));
+    let grant = format!("grant app write --prefix s{}", char::from(GRANTED_FAMILY));
 
     for change in ["grant root admin", &grant, "mode enforce"] {
         run_ctl(keys, &format!("--pd {pd} {as_node} access {change}"))?;
