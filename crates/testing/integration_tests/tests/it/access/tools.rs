@@ -157,9 +157,6 @@ async fn log_backup_works_with_the_role_backup() {
     site.enforce(&["saver backup", "scoped backup --prefix a/"]);
     site.run(ROOT, "txn put k v");
 
-    // The stores reject the destination, and the command takes its task back.
-    site.fails("saver", "log start elsewhere", "backup.allowed-storage");
-
     let destination = storage.path().join("log").display().to_string();
     site.fails("scoped", &format!("log start {destination}"), DENIED);
     site.run("saver", &format!("log start {destination}"));
@@ -173,6 +170,19 @@ async fn log_backup_works_with_the_role_backup() {
     let log = site.servers[0].log();
     let mut rejections = log.lines().filter(|line| line.contains("call rejected"));
     assert_eq!(rejections.find(|line| !line.contains("=scoped]")), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_outside_the_allowed_storage_fails_and_leaves_no_task() {
+    let storage = tempfile::tempdir().unwrap();
+    let allowed = format!("[backup]\nallowed-storage = [{:?}]", storage.path());
+    let site = Site::start(1, &allowed).await;
+    site.enforce(&["saver backup"]);
+
+    site.fails("saver", "log start elsewhere", "backup.allowed-storage");
+
+    let destination = storage.path().join("log").display().to_string();
+    site.run("saver", &format!("log start {destination}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
