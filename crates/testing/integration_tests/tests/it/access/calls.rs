@@ -127,7 +127,8 @@ async fn every_rpc_needs_its_role() {
 
         let mut checks = Vec::new();
         for row in &rows {
-            let (path, need) = (row[0], row[1]);
+            let path = row[0];
+            let need = row[1];
             let is_in =
                 |packages: &[&str]| packages.iter().any(|package| path.starts_with(package));
 
