@@ -1,6 +1,6 @@
 //! The streams on which a store sends region heartbeats and buckets.
 //!
-//! Each stream has one task. A broken stream is reopened on the current connection, and every new
+//! Each stream has one task. A broken stream is reopened on a new connection, and every new
 //! heartbeat stream starts with the newest heartbeat of each region. Buckets are hints: those in
 //! flight are not resent, because the next report replaces them.
 
@@ -73,13 +73,17 @@ pub(crate) async fn keep_streaming(
     }
 }
 
-/// Fails only if the client is closed. Any other problem shows again on the next stream.
+/// Returns once `failed` has been replaced. Fails only if the client is closed.
+///
+/// A stream on `failed` might work again, because gRPC reconnects by itself. But only a replacement
+/// calls the reconnect handler, so the store would not learn that PD has restarted.
 async fn pause_and_reconnect(inner: &Inner, failed: &Connection, wait: Duration) -> Result<()> {
     let pause = failed.while_leading(inner.runtime.timer.sleep(wait));
     if inner.unless_closed(pause).await?.is_err() {
         return Ok(());
     }
-    if let Err(error) = inner.reconnect(failed.generation).await {
+
+    while let Err(error) = inner.reconnect(failed.generation).await {
         if inner.closed.is_triggered() {
             return Err(error);
         }

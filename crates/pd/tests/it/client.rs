@@ -1,5 +1,6 @@
 //! `pd_client::RpcClient` against a real server, including across restarts.
 
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -189,6 +190,42 @@ fn a_restart_is_survived_by_calls_timestamps_and_heartbeats() {
         });
     }
     assert!(reconnects.load(Ordering::Relaxed) >= 2);
+}
+
+#[test]
+fn restart_after_a_failed_search_is_reported_as_a_reconnect() {
+    let mut world = World::bootstrapped();
+
+    // The server returns during the backoff that follows the first search.
+    let mut config = Config::new(vec![world.address.clone()]);
+    config.retry_interval = Duration::from_secs(2);
+
+    let env = Arc::clone(&world.env);
+    let client = RpcClient::connect(config, Security::disabled(), env, &world.runtime);
+    let client = block_on(client).unwrap();
+
+    client
+        .region_heartbeat(heartbeat(region(2, "", "", 5), 3))
+        .unwrap();
+    eventually(&world, async || {
+        let found = client.get_region_by_id(2).await.unwrap().unwrap();
+        found.region.get_region_epoch().get_version() == 5
+    });
+
+    let reconnects = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&reconnects);
+    client.handle_reconnect(Arc::new(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }));
+
+    // Hang up on the first search.
+    world.stop();
+    let listener = TcpListener::bind(&world.address).unwrap();
+    drop(listener.accept().unwrap());
+    drop(listener);
+
+    world.restart();
+    eventually(&world, async || reconnects.load(Ordering::Relaxed) > 0);
 }
 
 #[test]
