@@ -27,8 +27,15 @@ const NO_SUCH_ROUTE: &str = "404 page not found";
 /// The policy, and the servers that have not confirmed it.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct PolicyStatus {
-    pub(crate) policy: Policy,
+    policy: Policy,
     pending: Vec<Pending>,
+}
+
+impl PolicyStatus {
+    /// Returns whether every server has the policy.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.pending.is_empty()
+    }
 }
 
 #[derive(Deserialize, Serialize)]
@@ -54,13 +61,13 @@ pub(crate) fn run(op: AccessOp, style: Style, target: &Target) -> anyhow::Result
     };
 
     print(&Output::of(&status)?.show(style.json));
-    Ok(match status.pending.is_empty() {
+    Ok(match status.is_confirmed() {
         true => ExitCode::SUCCESS,
         false => EXIT_UNCONFIRMED.into(),
     })
 }
 
-pub(crate) fn fetch(pd: &PdEndpoints) -> anyhow::Result<PolicyStatus> {
+fn fetch(pd: &PdEndpoints) -> anyhow::Result<PolicyStatus> {
     send(pd, &Request::Get, PATH)
 }
 
@@ -124,7 +131,7 @@ impl fmt::Display for PolicyStatus {
         for Pending { server, reason } in &self.pending {
             write!(formatter, "\nnot confirmed by {server}: {reason}")?;
         }
-        if !self.pending.is_empty() {
+        if !self.is_confirmed() {
             formatter.write_str(
                 "\nA stopped server gets the policy before it serves. One that runs, but cannot \
                  reach PD, keeps its last.",

@@ -232,7 +232,7 @@ pub(crate) async fn run(
     };
     playground.start(args, count, &dir)?;
     if args.secure && playground.until_ready().await? {
-        secure::enforce_roles(&playground.target)?;
+        playground.enforce_roles().await?;
     }
     if let Some(tidb) = tidb
         && playground.until_ready().await?
@@ -392,6 +392,25 @@ impl Playground {
             }
             self.runtime.timer.sleep(PAUSE).await;
         }
+    }
+
+    /// Retries, because PD rejects the change while a server is slow to respond.
+    async fn enforce_roles(&self) -> anyhow::Result<()> {
+        let Some(secrets) = &self.secrets else {
+            return Ok(());
+        };
+        let deadline = self.runtime.clock.now() + READY_MAX;
+
+        while let Err(error) = secrets.enforce_roles(&self.target) {
+            if self.is_stopped() {
+                break;
+            }
+            if self.runtime.clock.now() >= deadline {
+                return Err(error.context("failed to enforce the roles"));
+            }
+            self.runtime.timer.sleep(PAUSE).await;
+        }
+        Ok(())
     }
 
     fn scheme(&self) -> &'static str {

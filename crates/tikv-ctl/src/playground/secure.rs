@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
 
 use crate::flags::Target;
@@ -123,6 +123,25 @@ impl Secrets {
         }
     }
 
+    /// Grants the roles and enforces them, once: the user may change the policy afterwards. After a
+    /// failure it can be repeated.
+    pub(super) fn enforce_roles(&self, target: &Target) -> anyhow::Result<()> {
+        let marker = self.dir.join("roles-granted");
+        if marker.exists() {
+            return Ok(());
+        }
+
+        let pd = PdEndpoints::new(target)?;
+        for (name, role) in GRANTS {
+            access::change(&pd, "grant", &json!({ "name": name, "role": role }))?;
+        }
+
+        let status = access::change(&pd, "mode", &json!({ "mode": "enforce" }))?;
+        ensure!(status.is_confirmed(), "{status}");
+
+        fs::write(&marker, "").with_context(|| marker.display().to_string())
+    }
+
     pub(super) fn welcome(&self) -> String {
         format!(
             "TLS, roles and encryption at rest are on. The certificates are in {}:\n\
@@ -130,18 +149,4 @@ impl Secrets {
             self.certs().display()
         )
     }
-}
-
-/// Grants the roles and enforces them. A policy that the user has changed stays as it is.
-pub(super) fn enforce_roles(target: &Target) -> anyhow::Result<()> {
-    let pd = PdEndpoints::new(target)?;
-    if access::fetch(&pd)?.policy.revision > 0 {
-        return Ok(());
-    }
-
-    for (name, role) in GRANTS {
-        access::change(&pd, "grant", &json!({ "name": name, "role": role }))?;
-    }
-    access::change(&pd, "mode", &json!({ "mode": "enforce" }))?;
-    Ok(())
 }

@@ -311,7 +311,7 @@ async fn secure_playground_has_tls_roles_and_encryption() {
 
         let mut command = Command::new(&program);
         command.current_dir(Path::new(cluster["data_dir"].as_str().unwrap()).join("certs"));
-        command.args(["--pd", cluster["pd"].as_str().unwrap()]);
+        command.args(["--pd", cluster["pd"].as_str().unwrap(), "--timeout", "30s"]);
         let output = command
             .args(flags.split(' '))
             .args(words.split(' '))
@@ -320,9 +320,11 @@ async fn secure_playground_has_tls_roles_and_encryption() {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
 
-    run("app", "txn put hello world");
-    assert_eq!(run("app", "txn get hello"), "world\n");
-    assert!(run("app", "access mode off").contains(DENIED));
+    let put = run("app", "txn put hello world");
+    assert_eq!(run("app", "txn get hello"), "world\n", "{put}");
+
+    let mode_change = run("app", "access mode off");
+    assert!(mode_change.contains(DENIED), "{mode_change}");
 
     let encryption = run("admin", "--json encryption status");
     assert_eq!(
