@@ -21,6 +21,7 @@ use security::internal::Caller;
 use storage::{Delivery, MemoryQuota};
 use tracker::{KeyPrefix, RequestInfo, TrackerHandle};
 
+use crate::authorization::java::ClientKind;
 use crate::authorization::{self, Claims, Hints};
 use crate::feedback::HealthFeedback;
 use crate::message::{Request, Response, respond};
@@ -37,6 +38,8 @@ const LARGE_RESPONSE: usize = 64 << 10;
 pub(crate) struct Call {
     rpc: RpcId,
     region_id: u64,
+    /// Determined only for a unary request, and only while roles are checked.
+    pub(crate) client: ClientKind,
     arrived: Instant,
     tracker: TrackerHandle,
     clock: Clock,
@@ -70,6 +73,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         Call {
             rpc,
             region_id: context.get_region_id(),
+            client: ClientKind::Other,
             arrived,
             tracker: TrackerHandle::begin(info, arrived.as_nanos()),
             clock: self.clock.clone(),

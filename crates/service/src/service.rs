@@ -30,6 +30,7 @@ use security::internal::Caller;
 use storage::Storage;
 use tracker::TrackerHandle;
 
+use crate::authorization::java::{self, ClientKind};
 use crate::authorization::{AccessControl, Claims};
 use crate::batch::{GrpcYield, WaitingBytes};
 use crate::feedback::HealthFeedback;
@@ -226,11 +227,16 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         }
         let gate = self.access.as_ref().map(|access| &access.gate);
         let mut caller = gate.and_then(|gate| gate.caller_if_active(&ctx));
+        if caller.is_some() {
+            call.client = ClientKind::of(&ctx);
+        }
+
         let reply = self.start(&call, caller.as_mut(), request, future);
         ctx.spawn(async move {
             let mut response = reply.await;
             let elapsed = call.finish(&mut response);
-            if let Some(status) = crate::call::broken(&response) {
+            let status = crate::call::broken(&response);
+            if let Some(status) = status.or_else(|| java::rejection_status(&call, &response)) {
                 metrics::failed(rpc);
                 // The client may have disconnected.
                 let _ = sink.fail(status).await;

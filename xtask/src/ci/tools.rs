@@ -12,11 +12,12 @@ use crate::lint::SCRIPT_CHECKS;
 use crate::process::{self, ask};
 use crate::setup::{self, Machine};
 
-/// The variables of programs that no registry offers.
-const NEVER_INSTALLED: [&str; 7] = [
+/// The variables of programs that neither Debian nor conda-forge offers.
+const NEVER_INSTALLED: [&str; 8] = [
     "BR",
     "GO_TPC",
     "GO_YCSB",
+    "JAVA_CLIENT",
     "TICDC",
     "TIDB_SERVER",
     "TIKV_RELEASED_SERVER",

@@ -3,6 +3,7 @@
 
 mod claims;
 mod hints;
+pub(crate) mod java;
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,7 +14,6 @@ pub(crate) use self::claims::Claims;
 pub(crate) use self::hints::Hints;
 pub use self::hints::LockResolver;
 use crate::call::Call;
-use crate::errors;
 use crate::message::Response;
 use crate::rpc_table::{RPCS, RpcId};
 
@@ -63,6 +63,6 @@ pub(crate) fn rejection<Resp: Response>(
     let rejection = verdict.err()?;
 
     let mut response = Resp::default();
-    response.fail(errors::aborted(rejection.to_string()), call.region_id());
+    response.fail(java::failure(call, rejection.to_string()), call.region_id());
     Some(response)
 }

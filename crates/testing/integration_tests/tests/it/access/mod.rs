@@ -3,6 +3,7 @@
 
 mod calls;
 mod changes;
+mod java;
 mod keys;
 mod locks;
 mod pd;
