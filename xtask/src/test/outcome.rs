@@ -26,12 +26,39 @@ impl Skip {
     }
 }
 
+/// How much of a panic the summary repeats. The log of the program has all of it.
+const PANIC_LINES: usize = 3;
+const PANIC_LINE_CHARS: usize = 300;
+
+/// Returns the name and the beginning of the panic of each failed test in `output`.
+fn failures(job: &str, output: &str) -> Vec<String> {
+    let mut failures = Vec::new();
+
+    // libtest prints the captured output of each failed test under `---- NAME stdout ----`.
+    for section in output.split("\n---- ").skip(1) {
+        let Some((test, captured)) = section.split_once(" stdout ----") else {
+            continue;
+        };
+
+        let mut failure = format!("== failed: {job}: {test}\n");
+        let panic = captured
+            .lines()
+            .skip_while(|line| !line.contains(" panicked at "));
+        for line in panic.take_while(|line| !line.is_empty()).take(PANIC_LINES) {
+            let _ = writeln!(failure, "    {line:.PANIC_LINE_CHARS$}");
+        }
+        failures.push(failure);
+    }
+    failures
+}
+
 /// The result of one or more test programs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Outcome {
     /// libtest counts a skipped test as passed, and so does this number.
     not_failed: usize,
     failed: usize,
+    failures: Vec<String>,
     skips: BTreeSet<Skip>,
 }
 
@@ -54,6 +81,7 @@ impl Outcome {
         if !has_succeeded {
             // The program may have crashed before its result line.
             outcome.failed = outcome.failed.max(1);
+            outcome.failures = failures(job, output);
         } else if !is_libtest {
             // An example that checks itself is one test.
             outcome.not_failed = 1;
@@ -64,6 +92,7 @@ impl Outcome {
     pub(super) fn add(&mut self, other: Outcome) {
         self.not_failed += other.not_failed;
         self.failed += other.failed;
+        self.failures.extend(other.failures);
         self.skips.extend(other.skips);
     }
 
@@ -86,7 +115,7 @@ impl Outcome {
         needs.filter(|need| !expected.contains(need)).collect()
     }
 
-    /// Returns the skipped tests under their reasons, and the closing line.
+    /// Returns the skipped tests under their reasons, the failed ones, and the closing line.
     pub(super) fn summary(&self) -> String {
         let mut by_reason: BTreeMap<_, Vec<&str>> = BTreeMap::new();
         for skip in &self.skips {
@@ -101,6 +130,9 @@ impl Outcome {
                 let _ = writeln!(text, "    {test}");
             }
         }
+
+        // A CI system often shows only the end of the output.
+        text.push_str(&self.failures.concat());
 
         // A test may lack several things.
         let skipped_tests: BTreeSet<_> = by_reason.values().flatten().collect();
@@ -150,6 +182,36 @@ test result: ok. 12 passed; 0 failed; 0 ignored
     a it: disk::full
 13 passed, 2 failed, 2 skipped";
         assert_eq!(outcome.summary(), expected);
+    }
+
+    #[test]
+    fn summary_repeats_the_panic_of_each_failed_test() {
+        let output = "\
+failures:
+
+---- disk::full stdout ----
+a line of a log
+
+thread 'disk::full' panicked at disk.rs:7:5:
+no space
+
+---- latch stdout ----
+thread 'latch' panicked at latch.rs:1:1:
+first
+second
+third
+test result: FAILED. 1 passed; 2 failed; 0 ignored";
+
+        let expected = "\
+== failed: a it: disk::full
+    thread 'disk::full' panicked at disk.rs:7:5:
+    no space
+== failed: a it: latch
+    thread 'latch' panicked at latch.rs:1:1:
+    first
+    second
+1 passed, 2 failed, 0 skipped";
+        assert_eq!(Outcome::parse("a it", output, false).summary(), expected);
     }
 
     #[test]
