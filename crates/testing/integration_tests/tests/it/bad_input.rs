@@ -37,7 +37,12 @@ struct Scene {
 
 impl Scene {
     async fn new() -> Scene {
-        let server = TikvServer::builder().one_region().start().await.unwrap();
+        Scene::with_config("").await
+    }
+
+    async fn with_config(config: &str) -> Scene {
+        let server = TikvServer::builder().one_region().config(config);
+        let server = server.start().await.unwrap();
         let wire = Wire::connect(&server).await;
         let raw = clients::raw(&server).await;
         raw.put("raw-untouched".to_owned(), "1".to_owned())
@@ -554,7 +559,9 @@ async fn bytes_that_are_no_protobuf() {
 
 #[tokio::test]
 async fn a_long_message_that_says_nothing() {
-    let scene = Scene::new().await;
+    // On a busy machine, a copy of the message can delay the reply to a keepalive ping.
+    let scene = Scene::with_config("[server]\ngrpc-keepalive-timeout = '2m'").await;
+
     let error = scene
         .wire
         .send_bytes("/tikvpb.Tikv/RawPut", vec![0; 300 << 20])

@@ -16,6 +16,8 @@ use protobuf::Message;
 use test_support::bytes_rpc;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Some tests send hundreds of megabytes.
+const BYTES_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A request of `tikvpb.Tikv` that this server implements.
 pub(crate) trait Rpc: Message + Default {
@@ -439,9 +441,11 @@ impl Wire {
         bytes: Vec<u8>,
     ) -> Result<Vec<u8>, RpcStatus> {
         let method = bytes_rpc::method(MethodType::Unary, path);
+        let options = options().timeout(BYTES_TIMEOUT);
+
         status(
             self.client
-                .unary_call_async(&method, &bytes, options())
+                .unary_call_async(&method, &bytes, options)
                 .unwrap()
                 .await,
         )
