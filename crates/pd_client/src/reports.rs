@@ -78,18 +78,19 @@ pub(crate) async fn keep_streaming(
 /// A stream on `failed` might work again, because gRPC reconnects by itself. But only a replacement
 /// calls the reconnect handler, so the store would not learn that PD has restarted.
 async fn pause_and_reconnect(inner: &Inner, failed: &Connection, wait: Duration) -> Result<()> {
-    let pause = failed.while_leading(inner.runtime.timer.sleep(wait));
-    if inner.unless_closed(pause).await?.is_err() {
-        return Ok(());
-    }
-
-    while let Err(error) = inner.reconnect(failed.generation).await {
-        if inner.closed.is_triggered() {
-            return Err(error);
+    loop {
+        // The pause also lets the calls take the lock of the search, which is not fair.
+        let pause = failed.while_leading(inner.runtime.timer.sleep(wait));
+        if inner.unless_closed(pause).await?.is_err() {
+            return Ok(());
         }
-        tracing::warn!(error = %error, "failed to reconnect to PD");
+
+        match inner.reconnect(failed.generation).await {
+            Ok(()) => return Ok(()),
+            Err(error) if inner.closed.is_triggered() => return Err(error),
+            Err(error) => tracing::warn!(error = %error, "failed to reconnect to PD"),
+        }
     }
-    Ok(())
 }
 
 async fn run_heartbeats(inner: &Inner, connection: &Connection) -> grpcio::Result<()> {

@@ -45,6 +45,10 @@ pub(crate) struct TsoBatcher {
 impl TsoBatcher {
     /// Queues a caller, or returns it if too many are waiting.
     pub(crate) fn push(&mut self, waiter: Waiter) -> std::result::Result<(), Waiter> {
+        // While PD is unreachable, no batch removes the callers that have timed out.
+        let has_left = |oldest: &mut Waiter| oldest.deliver.is_canceled();
+        while self.queued.pop_front_if(has_left).is_some() {}
+
         if self.queued.len() >= WAITERS_MAX {
             return Err(waiter);
         }
@@ -257,6 +261,17 @@ mod tests {
                 .on_response(&response(1, 4, 1))
                 .is_err()
         );
+    }
+
+    #[test]
+    fn callers_that_have_left_do_not_fill_the_queue() {
+        let mut batcher = TsoBatcher::default();
+        for _ in 0..WAITERS_MAX {
+            drop(ask(&mut batcher, 1));
+        }
+
+        let _waiting = ask(&mut batcher, 3);
+        assert_eq!(batcher.next_batch(), Some(3));
     }
 
     #[test]

@@ -192,13 +192,11 @@ fn a_restart_is_survived_by_calls_timestamps_and_heartbeats() {
     assert!(reconnects.load(Ordering::Relaxed) >= 2);
 }
 
-#[test]
-fn restart_after_a_failed_search_is_reported_as_a_reconnect() {
-    let mut world = World::bootstrapped();
-
-    // The server returns during the backoff that follows the first search.
+/// Returns a client with a constant backoff, once its heartbeat stream is open.
+fn with_open_stream(world: &World, backoff: Duration) -> RpcClient {
     let mut config = Config::new(vec![world.address.clone()]);
-    config.retry_interval = Duration::from_secs(2);
+    config.retry_interval = backoff;
+    config.retry_interval_max = backoff;
 
     let env = Arc::clone(&world.env);
     let client = RpcClient::connect(config, Security::disabled(), env, &world.runtime);
@@ -207,10 +205,31 @@ fn restart_after_a_failed_search_is_reported_as_a_reconnect() {
     client
         .region_heartbeat(heartbeat(region(2, "", "", 5), 3))
         .unwrap();
-    eventually(&world, async || {
+    eventually(world, async || {
         let found = client.get_region_by_id(2).await.unwrap().unwrap();
         found.region.get_region_epoch().get_version() == 5
     });
+    client
+}
+
+#[test]
+fn call_fails_while_a_stream_searches_for_a_stopped_server() {
+    let mut world = World::bootstrapped();
+    let client = with_open_stream(&world, Duration::from_millis(20));
+
+    world.stop();
+
+    let timer = &world.runtime.timer;
+    let call = timer.timeout(Duration::from_secs(120), client.is_bootstrapped());
+    assert!(block_on(call).expect("the call hangs").is_err());
+}
+
+#[test]
+fn restart_after_a_failed_search_is_reported_as_a_reconnect() {
+    let mut world = World::bootstrapped();
+
+    // The server returns during the backoff that follows the first search.
+    let client = with_open_stream(&world, Duration::from_secs(1));
 
     let reconnects = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&reconnects);
