@@ -394,7 +394,8 @@ impl Playground {
         }
     }
 
-    /// Retries, because PD rejects the change while a server is slow to respond.
+    /// Waits until all servers of a secure playground enforce the roles. PD rejects the change
+    /// while a server is slow to respond.
     async fn enforce_roles(&self) -> anyhow::Result<()> {
         let Some(secrets) = &self.secrets else {
             return Ok(());

@@ -47,6 +47,12 @@ impl Secrets {
             (true, true) => {}
         }
 
+        // A new cluster has no policy, even if its certificates have served an earlier one.
+        let marker = secrets.roles_marker();
+        if !has_data && marker.exists() {
+            fs::remove_file(&marker).with_context(|| marker.display().to_string())?;
+        }
+
         secrets.write_configurations()?;
         Ok(Some(secrets))
     }
@@ -105,6 +111,11 @@ impl Secrets {
         self.dir.join("master.key")
     }
 
+    /// This file exists once all servers have enforced the roles.
+    fn roles_marker(&self) -> PathBuf {
+        self.dir.join("roles-granted")
+    }
+
     pub(super) fn server_config(&self) -> PathBuf {
         self.dir.join("server.toml")
     }
@@ -126,7 +137,7 @@ impl Secrets {
     /// Grants the roles and enforces them, once: the user may change the policy afterwards. After a
     /// failure it can be repeated.
     pub(super) fn enforce_roles(&self, target: &Target) -> anyhow::Result<()> {
-        let marker = self.dir.join("roles-granted");
+        let marker = self.roles_marker();
         if marker.exists() {
             return Ok(());
         }
