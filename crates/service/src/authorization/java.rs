@@ -33,15 +33,13 @@ impl ClientKind {
             _ => ClientKind::Other,
         }
     }
-}
 
-/// Returns the failure that rejects `call` with `text`.
-pub(super) fn failure(call: &Call, text: String) -> Failure {
-    match call.client {
-        ClientKind::Java => {
-            Failure::Region(Box::new(errors::non_retryable(text, call.region_id())))
+    /// Returns the failure with which this client gets the rejection `text`.
+    pub(super) fn rejection(self, text: String, region_id: u64) -> Failure {
+        match self {
+            ClientKind::Java => Failure::Region(Box::new(errors::non_retryable(text, region_id))),
+            ClientKind::Other => errors::aborted(text),
         }
-        ClientKind::Other => errors::aborted(text),
     }
 }
 

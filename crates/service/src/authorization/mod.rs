@@ -62,7 +62,10 @@ pub(crate) fn rejection<Resp: Response>(
     });
     let rejection = verdict.err()?;
 
+    let region_id = call.region_id();
+    let failure = call.client.rejection(rejection.to_string(), region_id);
+
     let mut response = Resp::default();
-    response.fail(java::failure(call, rejection.to_string()), call.region_id());
+    response.fail(failure, region_id);
     Some(response)
 }
