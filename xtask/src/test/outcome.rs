@@ -27,7 +27,7 @@ impl Skip {
 }
 
 /// How much of a panic the summary repeats. The log of the program has all of it.
-const PANIC_LINES: usize = 3;
+const PANIC_LINES: usize = 4;
 const PANIC_LINE_CHARS: usize = 300;
 
 /// Returns the name and the beginning of the panic of each failed test in `output`.
@@ -48,6 +48,11 @@ fn failures(job: &str, output: &str) -> Vec<String> {
             let _ = writeln!(failure, "    {line:.PANIC_LINE_CHARS$}");
         }
         failures.push(failure);
+    }
+
+    // A program that has crashed names no test.
+    if failures.is_empty() {
+        failures.push(format!("== failed: {job}\n"));
     }
     failures
 }
@@ -180,6 +185,7 @@ test result: ok. 12 passed; 0 failed; 0 ignored
     a it: soak
 == skipped without mount: run as root
     a it: disk::full
+== failed: b unit
 13 passed, 2 failed, 2 skipped";
         assert_eq!(outcome.summary(), expected);
     }
@@ -200,6 +206,7 @@ thread 'latch' panicked at latch.rs:1:1:
 first
 second
 third
+fourth
 test result: FAILED. 1 passed; 2 failed; 0 ignored";
 
         let expected = "\
@@ -210,6 +217,7 @@ test result: FAILED. 1 passed; 2 failed; 0 ignored";
     thread 'latch' panicked at latch.rs:1:1:
     first
     second
+    third
 1 passed, 2 failed, 0 skipped";
         assert_eq!(Outcome::parse("a it", output, false).summary(), expected);
     }
@@ -230,6 +238,9 @@ test result: FAILED. 1 passed; 2 failed; 0 ignored";
         let summary = |has_succeeded| Outcome::parse("a", "output", has_succeeded).summary();
 
         assert_eq!(summary(true), "1 passed, 0 failed, 0 skipped");
-        assert_eq!(summary(false), "0 passed, 1 failed, 0 skipped");
+        assert_eq!(
+            summary(false),
+            "== failed: a\n0 passed, 1 failed, 0 skipped"
+        );
     }
 }
