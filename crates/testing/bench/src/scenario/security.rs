@@ -85,7 +85,7 @@ const ENCRYPTION: Plan = Plan {
 };
 
 const BOTH_OFF: Plan = Plan {
-    label: "without roles and encryption ÷ the last release",
+    label: "both off ÷ a server without them",
     protection: Both {
         ours: Protection::None,
         rival: Protection::None,
