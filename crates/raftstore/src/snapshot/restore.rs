@@ -97,7 +97,10 @@ impl Restore {
         let has_begun = states::region_state(engine, region_id)?.as_ref() == Some(&state);
         if !has_begun {
             match self.persist_files(engine) {
-                Err(Error::Corrupt { what, .. }) => return ended(Err(Unusable::Rejected(what))),
+                Err(Error::Corrupt { what, .. }) => {
+                    super::remove_unused(&self.dir);
+                    return ended(Err(Unusable::Rejected(what)));
+                }
                 persisted => persisted?,
             }
         }

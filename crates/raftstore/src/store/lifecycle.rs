@@ -325,6 +325,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
             return Ok(());
         }
         for region_id in replicas.iter().map(|it| it.region.get_id()) {
+            // A restore that has failed halfway keeps its files, so that a restart can repeat it.
+            snapshot::remove_unused(&self.context.restore_dir(region_id));
+
             self.meta.end_removal(region_id);
             self.deliver_initial_message(region_id, now)?;
         }

@@ -243,6 +243,8 @@ fn invalid_snapshots_are_rejected_and_sent_again() {
         cluster.deliver(Packet::Snapshot(message, files));
         let peer = cluster.store(2).peer(1).unwrap();
         assert!(!peer.is_initialized(), "{name}");
+        assert!(!cluster.snapshots(2).join("1").exists(), "{name}");
+
         cluster.live(10);
         let peer = cluster.store(2).peer(1).unwrap();
         assert!(peer.is_initialized(), "{name}: it is not sent again");

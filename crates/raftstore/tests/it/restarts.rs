@@ -181,6 +181,25 @@ fn region_with_missing_snapshot_files_is_corrupt() {
     assert!(written(&outcome), "the other peers continue");
 }
 
+#[test]
+fn files_of_a_failed_restore_are_removed_with_the_replica() {
+    let mut cluster = Cluster::new(3, 3, Config::default(), 1);
+    cluster.elect(1);
+
+    let restore_dir = cluster.snapshots(3).join("1");
+    std::fs::create_dir_all(&restore_dir).unwrap();
+    std::fs::write(restore_dir.join("message"), "of a failed restore").unwrap();
+
+    let mut change = ChangePeerRequest::default();
+    change.set_change_type(ConfChangeType::RemoveNode);
+    change.set_peer(peer(13, 3));
+    cluster.administer(1, 1, conf_change(vec![change]));
+    cluster.live(60);
+
+    assert!(cluster.store(3).peer(1).is_none());
+    assert!(!restore_dir.exists());
+}
+
 fn vote(from: u64, store_id: u64) -> RaftMessage {
     let mut message = RaftMessage::default();
     message.set_region_id(9);
