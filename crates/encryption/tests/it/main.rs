@@ -5,6 +5,7 @@
     reason = "tests may unwrap, also in what they share"
 )]
 
+mod crashes;
 mod files;
 mod keys;
 mod setup;
