@@ -8,10 +8,12 @@ use std::process::{Command, Output};
 use integration_tests::{PdServer, ServerBuilder, TikvServer, binaries};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_case::test_case;
 
 use crate::clients;
 use crate::failover::restart_each_under_load;
 use crate::failures::eventually;
+use crate::replicas::{self, FIRST_REGIONS, voters};
 use crate::upgrade::Installation;
 
 const PAGE: &str = include_str!("../../../../../docs/operate/encryption.md");
@@ -311,6 +313,99 @@ async fn backup_of_an_encrypted_server_is_restored_without_its_keys() {
         );
         target.stop().await.unwrap();
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Files {
+    Plain,
+    Encrypted,
+}
+
+#[test_case(Files::Plain, Files::Encrypted)]
+#[test_case(Files::Encrypted, Files::Plain)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_moves_between_plain_and_encrypted_stores(of_sender: Files, of_receivers: Files) {
+    let site = Site::with_master_key();
+    let builder = |files| match files {
+        Files::Plain => TikvServer::builder(),
+        Files::Encrypted => site.server("master.key"),
+    };
+
+    let sender = builder(of_sender).start().await.unwrap();
+    let pd = sender.pd_endpoints().remove(0);
+    write(&sender, "sent").await;
+
+    // A new replica gets its data as a snapshot.
+    let mut receivers = Vec::new();
+    for _ in 0..2 {
+        receivers.push(builder(of_receivers).join(&sender).start().await.unwrap());
+    }
+    replicas::until(&pd, ("three voters", FIRST_REGIONS), |region, _| {
+        voters(region) == 3
+    })
+    .await;
+
+    let sender_address = sender.client_address().to_string();
+    site.run(&pd, &["drain", "--no-wait", &sender_address]);
+    replicas::until(&pd, ("the receivers lead", FIRST_REGIONS), |_, leader| {
+        !leader.is_empty() && leader != sender_address
+    })
+    .await;
+    assert_has(&sender, &["sent"]).await;
+
+    let shows_secret = |server: &TikvServer| !files_with_secret(&server.data_dir()).is_empty();
+    assert_eq!(shows_secret(&sender), of_sender == Files::Plain);
+    assert_eq!(
+        receivers.iter().any(shows_secret),
+        of_receivers == Files::Plain
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moved_directory_starts() {
+    let site = Site::with_master_key();
+    let mut server = site.server("master.key").start().await.unwrap();
+    write(&server, "moved").await;
+    server.stop().await.unwrap();
+
+    let new_home = server.copy_home().unwrap();
+    drop(server);
+
+    let moved = site.server("master.key").start_in(new_home).await.unwrap();
+    assert_has(&moved, &["moved"]).await;
+}
+
+/// Returns whether `text` has as many bytes as a key, in hex or as a list of numbers.
+fn may_show_key(text: &str) -> bool {
+    const KEY_BYTES: usize = 32;
+
+    let mut hex_runs = text.split(|symbol: char| !symbol.is_ascii_hexdigit());
+    let mut lists = text.split(|symbol: char| !symbol.is_ascii_digit() && !", ".contains(symbol));
+
+    hex_runs.any(|digits| digits.len() >= 2 * KEY_BYTES)
+        || lists.any(|list| list.split(',').count() >= KEY_BYTES)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_key_is_in_the_log_or_in_the_served_configuration() {
+    let site = Site::with_master_key();
+    let builder = site.server("master.key").config("[log]\nlevel = 'debug'");
+    let mut server = builder.start().await.unwrap();
+    site.run(&server.pd_endpoints()[0], &["encryption", "rotate"]);
+
+    let config = integration_tests::get(server.status_address(), "/config").await;
+    let config = config.unwrap().body;
+    assert!(config.contains("master.key"), "{config}");
+
+    server.stop().await.unwrap();
+    let log = server.log();
+    assert!(log.contains("rotated the encryption keys"), "{log}");
+
+    let master_key = fs::read_to_string(site.0.path().join("master.key")).unwrap();
+    assert!(may_show_key(&master_key));
+
+    let mut lines = config.lines().chain(log.lines());
+    assert_eq!(lines.find(|line| may_show_key(line)), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

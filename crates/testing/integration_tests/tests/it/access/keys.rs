@@ -1,16 +1,19 @@
 //! Every field in which a request names a key, with keys inside and outside of a grant: sent
 //! directly, in a batch, and through another store.
 //!
-//! The requests name no region, so those that are admitted fail later and change nothing.
+//! The samples name no region, so those that are admitted fail later and change nothing.
 
 use std::collections::BTreeSet;
 
+use client::internal::{KeyForm, ToolClient};
 use kvproto::coprocessor;
 use kvproto::kvrpcpb as pb;
 use protobuf::descriptor::FileDescriptorSet;
 use protobuf::{Message, RepeatedField};
 use test_support::sample::request_of;
 use test_support::varint::varint;
+use tokio::time::Instant;
+use txn_types::KeyRange;
 
 use super::site::{Outcome, ROOT, Route, Site, TIMEOUT, reference_table};
 
@@ -316,11 +319,19 @@ fn lock_cf_samples() -> Vec<Sample> {
     ]
 }
 
+/// Encodes a protobuf field that holds a message.
+fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
+    const LENGTH_DELIMITED: u64 = 2;
+
+    let tag = varint(number << 3 | LENGTH_DELIMITED);
+    let length = varint(bytes.len() as u64);
+    [&tag, &length, bytes].concat()
+}
+
 /// Wraps a request for BatchCommands, if that has a case for it.
 fn batched(schema: &FileDescriptorSet, rpc: &str, request: &[u8]) -> Option<Vec<u8>> {
     const REQUESTS_FIELD: u64 = 1;
     const REQUEST_IDS_FIELD: u64 = 2;
-    const LENGTH_DELIMITED: u64 = 2;
 
     let mut messages = schema
         .get_file()
@@ -332,13 +343,6 @@ fn batched(schema: &FileDescriptorSet, rpc: &str, request: &[u8]) -> Option<Vec<
     let mut cases = batch.get_nested_type()[0].get_field().iter();
     let case = cases.find(|case| case.get_type_name() == type_name)?;
 
-    let field = |number: u64, bytes: &[u8]| {
-        let head = [
-            varint(number << 3 | LENGTH_DELIMITED),
-            varint(bytes.len() as u64),
-        ];
-        [&head.concat(), bytes].concat()
-    };
     let command = field(case.get_number().try_into().unwrap(), request);
     Some(
         [
@@ -428,4 +432,46 @@ async fn every_key_of_a_request_must_be_granted() {
     }
     assert_verdicts(&site, transactional_samples(OWN), false).await;
     assert_verdicts(&site, lock_cf_samples(), false).await;
+}
+
+/// Addresses each sample to the region of [`OWN`], so that an admitted one takes effect.
+async fn in_region(site: &Site, mut samples: Vec<Sample>) -> Vec<Sample> {
+    const CONTEXT_FIELD: u64 = 1;
+
+    let tool = ToolClient::connect(site.client_config(ROOT)).await.unwrap();
+    let from_own = KeyRange::new(OWN, b"");
+    let region = tool.locate(KeyForm::Encoded, &from_own).await.unwrap();
+    let context = field(CONTEXT_FIELD, &region.context().write_to_bytes().unwrap());
+
+    for (_, request) in &mut samples {
+        request.extend(&context);
+    }
+    samples
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_request_changes_nothing() {
+    let site = Site::start(2, "").await;
+    site.enforce(&["app write --prefix a/ --raw"]);
+    for words in ["raw put a/3", "raw put b/5", "txn put a/4", "txn put b/4"] {
+        site.run(ROOT, &format!("{words} kept"));
+    }
+
+    let read_all = || ["raw scan a c", "txn scan a c"].map(|words| site.run(ROOT, words));
+    let before = read_all();
+
+    let mut rejected = raw_samples(b"b/5");
+    rejected.extend(transactional_samples(b"b/5"));
+    assert_verdicts(&site, in_region(&site, rejected).await, false).await;
+    assert_eq!(read_all(), before);
+
+    // Such a request does change a granted key, unless the epoch of the region has just changed.
+    let deadline = Instant::now() + TIMEOUT;
+    while read_all() == before {
+        assert!(Instant::now() < deadline, "the samples have no effect");
+
+        let mut granted = raw_samples(OWN);
+        granted.retain(|(rpc, _)| *rpc == "RawDelete");
+        assert_verdicts(&site, in_region(&site, granted).await, true).await;
+    }
 }
