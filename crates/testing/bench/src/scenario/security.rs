@@ -146,16 +146,24 @@ impl Plan {
                     ops_per_task: scaled(lab.settings, workload.quick_ops) / TASKS,
                     seed: number as u64,
                 };
-                let samples = round.run(&runtime, &sides)?;
+                let samples = lab.progress.during(
+                    &format!("{}, round {number}", line.what),
+                    || round.run(&runtime, &sides),
+                    |samples| format!("{:.3}", cpu_ratio(samples)),
+                )?;
 
                 lab.record(SCENARIO, &line.what, &format!("A{number}"), &samples.ours);
                 lab.record(SCENARIO, &line.what, &format!("B{number}"), &samples.rival);
-                Ok(samples.ratio(|sample| sample.server_cpu_us_per_op().unwrap_or(f64::NAN)))
+                Ok(cpu_ratio(&samples))
             })?;
             lines.push(line.estimate(ratio, ""));
         }
         Ok(lines)
     }
+}
+
+fn cpu_ratio(samples: &Both<Sample>) -> f64 {
+    samples.ratio(|sample| sample.server_cpu_us_per_op().unwrap_or(f64::NAN))
 }
 
 async fn load(client: &Client, records: u64) -> anyhow::Result<()> {
