@@ -2,7 +2,8 @@
 //!
 //! The operations come from the `client` crate, because go-ycsb cannot connect with TLS. The goals
 //! allow a few percent, which is less than a shared machine varies from second to second. So both
-//! sides do the same operations at the same time.
+//! sides do the same operations at the same time, and start each workload with compacted data.
+//! Otherwise one side has more SSTs to search, or compacts a round later than the other.
 
 use std::time::{Duration, Instant};
 
@@ -120,15 +121,15 @@ impl Plan {
         let records = lab.settings.amount(self.records);
 
         let start = |builder: ServerBuilder, protection| {
-            let side = Protected::start(&runtime, builder.config(CONFIG), protection)?;
-            runtime.block_on(load(&side.client, records))?;
-            anyhow::Ok(side)
+            Protected::start(&runtime, builder.config(CONFIG), protection)
         };
         let start_both = || {
-            Ok(Both {
-                ours: start(TikvServer::builder(), self.protection.ours)?,
-                rival: start(rival, self.protection.rival)?,
-            })
+            let ours = start(TikvServer::builder(), self.protection.ours)?;
+            let rival = start(rival, self.protection.rival)?;
+
+            let loads = [&ours, &rival].map(|side| load(&side.client, records));
+            runtime.block_on(try_join_all(loads))?;
+            Ok(Both { ours, rival })
         };
         let what = format!("{SCENARIO}: start and load two servers for {}", self.label);
         let sides = lab
@@ -138,6 +139,7 @@ impl Plan {
         let mut lines = Vec::new();
         for workload in WORKLOADS {
             let line = self.line(workload);
+            sides.try_map(Protected::compact)?;
 
             let ratio = lab.repeat(line.target, |lab, number| {
                 let round = Round {

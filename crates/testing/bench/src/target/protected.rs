@@ -14,6 +14,9 @@ use super::replicated::NO_LOAD_SPLITS;
 /// The family of [`key`](super::key) that the client may use under [`Protection::Roles`].
 pub(crate) const GRANTED_FAMILY: u8 = b'y';
 
+const AS_NODE: &str =
+    " --ca-path certs/ca.pem --cert-path certs/node.pem --key-path certs/node-key.pem";
+
 /// The security features of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protection {
@@ -28,7 +31,9 @@ pub(crate) enum Protection {
 pub(crate) struct Protected {
     pub(crate) client: Client,
     server: TikvServer,
-    _keys: TempDir,
+    keys: TempDir,
+    /// The flags with which `tikv-ctl` reaches the server.
+    ctl_flags: String,
 }
 
 impl Protected {
@@ -49,21 +54,30 @@ impl Protected {
         let server = runtime.block_on(builder.start())?;
         let pd = server.pd_endpoints().join(",");
 
-        if protection == Protection::Roles {
-            enforce_roles(&pd, keys.path())?;
-        }
-
         let mut config = client::Config::new(&pd);
+        let mut ctl_flags = format!("--pd {pd}");
         if matches!(protection, Protection::Tls | Protection::Roles) {
             let [ca, cert, key] = certificate_files(keys.path(), "app");
             config = config.tls(ca, cert, key);
+            ctl_flags += AS_NODE;
+        }
+
+        if protection == Protection::Roles {
+            enforce_roles(&ctl_flags, keys.path())?;
         }
 
         Ok(Protected {
             client: runtime.block_on(Client::connect_with(config))?,
             server,
-            _keys: keys,
+            keys,
+            ctl_flags,
         })
+    }
+
+    /// Flushes the memtables, and compacts all SSTs into one level.
+    pub(crate) fn compact(&self) -> anyhow::Result<()> {
+        let words = format!("{} --timeout 5m compact", self.ctl_flags);
+        run_ctl(self.keys.path(), &words)
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -94,12 +108,11 @@ fn with_encryption(builder: ServerBuilder, keys: &Path) -> anyhow::Result<Server
     )))
 }
 
-fn enforce_roles(pd: &str, keys: &Path) -> anyhow::Result<()> {
-    let as_node = "--ca-path certs/ca.pem --cert-path certs/node.pem --key-path certs/node-key.pem";
+fn enforce_roles(ctl_flags: &str, keys: &Path) -> anyhow::Result<()> {
     let grant = format!("grant app write --prefix s{}", char::from(GRANTED_FAMILY));
 
     for change in ["grant root admin", &grant, "mode enforce"] {
-        run_ctl(keys, &format!("--pd {pd} {as_node} access {change}"))?;
+        run_ctl(keys, &format!("{ctl_flags} access {change}"))?;
     }
     Ok(())
 }
