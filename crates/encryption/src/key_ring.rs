@@ -180,11 +180,8 @@ impl KeyRing {
     pub(crate) fn keystream(&self, header: Header) -> Option<Keystream> {
         let key = self.keys.iter().rfind(|key| key.id == header.key_id)?;
 
-        Some(Keystream {
-            cipher: cipher_of(key.method)?,
-            key: key.secret.clone(),
-            iv: header.iv,
-        })
+        let cipher = cipher_of(key.method)?;
+        Some(Keystream::new(cipher, key.secret.clone(), header.iv))
     }
 }
 

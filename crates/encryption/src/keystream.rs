@@ -8,6 +8,7 @@ use std::io;
 use openssl::cipher::{Cipher, CipherRef};
 use openssl::cipher_ctx::CipherCtx;
 use openssl::error::ErrorStack;
+use parking_lot::Mutex;
 
 use crate::config::Method;
 
@@ -27,13 +28,35 @@ pub(crate) fn cipher_of(method: Method) -> Option<&'static CipherRef> {
 
 /// The key and the IV of one file. It must not implement `Debug`.
 pub(crate) struct Keystream {
-    pub(crate) cipher: &'static CipherRef,
-    /// It has the key length of the cipher.
-    pub(crate) key: Vec<u8>,
-    pub(crate) iv: u128,
+    cipher: &'static CipherRef,
+    key: Vec<u8>,
+    iv: u128,
+    /// Contexts with the key that no thread is using. For a new one OpenSSL looks up the cipher,
+    /// allocates and expands the key, which every read of a block would pay for.
+    idle_contexts: Mutex<Vec<CipherCtx>>,
 }
 
 impl Keystream {
+    /// `key` has the key length of `cipher`.
+    pub(crate) fn new(cipher: &'static CipherRef, key: Vec<u8>, iv: u128) -> Keystream {
+        Keystream {
+            cipher,
+            key,
+            iv,
+            idle_contexts: Mutex::default(),
+        }
+    }
+
+    fn take_context(&self) -> Result<CipherCtx, ErrorStack> {
+        if let Some(context) = self.idle_contexts.lock().pop() {
+            return Ok(context);
+        }
+
+        let mut context = CipherCtx::new()?;
+        context.encrypt_init(Some(self.cipher), Some(&self.key), None)?;
+        Ok(context)
+    }
+
     /// Encrypts or decrypts `data`, which is at `offset` of the file's content.
     pub(crate) fn apply(&self, offset: u64, data: &mut [u8]) -> Result<(), ErrorStack> {
         let block_number = offset / BLOCK_BYTES as u64;
@@ -41,8 +64,10 @@ impl Keystream {
 
         // OpenSSL also counts with all 128 bits, and wraps around.
         let counter = self.iv.wrapping_add(block_number.into()).to_be_bytes();
-        let mut context = CipherCtx::new()?;
-        context.encrypt_init(Some(self.cipher), Some(&self.key), Some(&counter))?;
+
+        // This keeps the key, and discards the rest of the last block.
+        let mut context = self.take_context()?;
+        context.encrypt_init(None, None, Some(&counter))?;
 
         let mut skipped = [0; BLOCK_BYTES];
         context.cipher_update_inplace(&mut skipped, offset_in_block)?;
@@ -50,6 +75,8 @@ impl Keystream {
         for chunk in data.chunks_mut(CHUNK_BYTES_MAX) {
             context.cipher_update_inplace(chunk, chunk.len())?;
         }
+
+        self.idle_contexts.lock().push(context);
         Ok(())
     }
 }
@@ -69,18 +96,21 @@ mod tests {
     /// The first two blocks of example F.5.1 in NIST SP 800-38A.
     #[test]
     fn output_is_that_of_the_standard() {
-        let keystream = Keystream {
-            cipher: Cipher::aes_128_ctr(),
-            key: hex::decode("2b7e151628aed2a6abf7158809cf4f3c").unwrap(),
-            iv: 0xf0f1f2f3_f4f5f6f7_f8f9fafb_fcfdfeff,
-        };
+        let key = hex::decode("2b7e151628aed2a6abf7158809cf4f3c").unwrap();
+        let iv = 0xf0f1f2f3_f4f5f6f7_f8f9fafb_fcfdfeff;
+        let keystream = Keystream::new(Cipher::aes_128_ctr(), key, iv);
+
         let plain = "6bc1bee22e409f96e93d7e117393172aae2d8a571e03ac9c9eb76fac45af8e51";
         let encrypted = "874d6191b620e3261bef6864990db6ce9806f66b7970fdff8617187bb9fffdff";
 
-        let mut data = hex::decode(plain).unwrap();
-        keystream.apply(0, &mut data).unwrap();
+        // The second round reuses a context that has stopped within a block.
+        for _ in 0..2 {
+            let mut data = hex::decode(plain).unwrap();
+            keystream.apply(0, &mut data).unwrap();
+            assert_eq!(hex::encode(data), encrypted);
 
-        assert_eq!(hex::encode(data), encrypted);
+            keystream.apply(100, &mut [0; 5]).unwrap();
+        }
     }
 
     proptest! {
@@ -91,11 +121,8 @@ mod tests {
             offset in 0..256_usize,
         ) {
             let all_ones = u128::MAX >> (u128::BITS - carrying_bits);
-            let keystream = Keystream {
-                cipher: Cipher::aes_256_ctr(),
-                key: vec![7; 32],
-                iv: all_ones - blocks_before_carry,
-            };
+            let iv = all_ones - blocks_before_carry;
+            let keystream = Keystream::new(Cipher::aes_256_ctr(), vec![7; 32], iv);
 
             let mut whole = [0; 256];
             keystream.apply(0, &mut whole).unwrap();
