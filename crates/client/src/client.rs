@@ -125,6 +125,16 @@ impl Client {
         options: TransactionOptions,
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
+        let (output, _) = self.transact_with_commit_ts(options, body).await?;
+        Ok(output)
+    }
+
+    /// Also returns what [`Transaction::commit`] has returned.
+    pub(crate) async fn transact_with_commit_ts<T, E: From<Error>>(
+        &self,
+        options: TransactionOptions,
+        body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
+    ) -> Result<(T, Option<TimeStamp>), E> {
         let mut attempts = self.router().attempts();
 
         loop {
@@ -133,7 +143,7 @@ impl Client {
             // With `AsyncFnMut`, rustc could not prove this future `Send` if `body` borrows.
             let error = match body.clone()(&mut transaction).await {
                 Ok(output) => match transaction.commit().await {
-                    Ok(_) => return Ok(output),
+                    Ok(commit_ts) => return Ok((output, commit_ts)),
                     Err(error) => error,
                 },
                 // The caller's error type may hide a conflict, but the transaction has recorded it.

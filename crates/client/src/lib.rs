@@ -7,6 +7,7 @@ mod batches;
 mod client;
 mod config;
 mod error;
+mod gateway;
 mod grpc;
 mod key_span;
 mod keyspace;
@@ -40,10 +41,12 @@ pub mod internal {
     pub use security::internal::REJECTION_WORDS;
 
     pub use crate::client::over_transport;
+    pub use crate::gateway::Gateway;
     pub use crate::grpc::call_unary;
     pub use crate::lock_collector::{Collected, LockCollector, LockOutcome, LockPage};
     pub use crate::lock_resolver::Remaining;
     pub use crate::message::{Request, Response};
+    pub use crate::snapshot::Versioned;
     pub use crate::tool::{KeyForm, Located, Resolution, ToolClient, resolve_lock};
     pub use crate::transport::{CallError, GcBarrier, PlacementDriver, Transport};
     pub use crate::watch::wire::{

@@ -27,6 +27,15 @@ pub enum ReadFrom {
     AnyReplicaIfCurrent,
 }
 
+/// A value, and the commit that has put it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Versioned {
+    /// The value.
+    pub value: Vec<u8>,
+    /// Zero from a store that does not report it, such as TiKV 8.5.
+    pub commit_ts: TimeStamp,
+}
+
 /// A read-only view of all transactional keys at one timestamp. It takes no locks.
 ///
 /// It can be read until the GC safe point passes its timestamp, by default for 10 minutes.
@@ -84,6 +93,12 @@ impl Snapshot {
     }
 
     pub(crate) async fn get_request_key(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let stored = self.get_versioned(key).await?;
+        Ok(stored.map(|stored| stored.value))
+    }
+
+    /// Reads a request key.
+    pub(crate) async fn get_versioned(&self, key: &[u8]) -> Result<Option<Versioned>> {
         let router = self.client.router();
         let mut reader = Reader::new(self);
         let mut attempts = reader.attempts();
@@ -93,6 +108,7 @@ impl Snapshot {
                 let mut request = GetRequest::default();
                 request.set_context(reader.context());
                 request.set_key(key.to_vec());
+                request.set_need_commit_ts(true);
                 request.set_version(self.ts.into_inner());
                 request
             };
@@ -100,13 +116,17 @@ impl Snapshot {
 
             let locks = locks_in(response.error.take(), &mut [])?;
             if locks.is_empty() {
-                return Ok((!response.not_found).then_some(response.value));
+                let stored = Versioned {
+                    value: response.value,
+                    commit_ts: response.commit_ts.into(),
+                };
+                return Ok((!response.not_found).then_some(stored));
             }
 
             // At the maximum timestamp, each new async commit on a busy key would block the read.
             if self.ts.is_max() {
                 let current = self.client.snapshot().await?;
-                return Box::pin(current.get_request_key(key)).await;
+                return Box::pin(current.get_versioned(key)).await;
             }
             reader.resolve_or_wait(locks, &mut attempts).await?;
         }
@@ -117,6 +137,15 @@ impl Snapshot {
         &self,
         keys: &[Vec<u8>],
     ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let pairs = self.batch_get_versioned(keys).await?;
+        Ok(pairs.map(|(key, stored)| (key, stored.value)).collect())
+    }
+
+    /// Reads sorted request keys. Returns those that have a value, as user keys.
+    pub(crate) async fn batch_get_versioned(
+        &self,
+        keys: &[Vec<u8>],
+    ) -> Result<impl Iterator<Item = (Vec<u8>, Versioned)>> {
         let mut tasks = Vec::new();
         for batch in self.client.router().batches(keys).await? {
             tasks.push(self.get_batch(batch));
@@ -124,9 +153,14 @@ impl Snapshot {
 
         let keyspace = self.client.keyspace();
         let pairs = concurrently(tasks).await?.into_iter().flatten();
-        Ok(pairs
-            .map(|pair| (keyspace.user_key(pair.key), pair.value))
-            .collect())
+
+        Ok(pairs.map(|pair| {
+            let stored = Versioned {
+                value: pair.value,
+                commit_ts: pair.commit_ts.into(),
+            };
+            (keyspace.user_key(pair.key), stored)
+        }))
     }
 
     async fn get_batch(&self, mut keys: &[Vec<u8>]) -> Result<Vec<KvPair>> {
@@ -140,6 +174,7 @@ impl Snapshot {
                 let mut request = BatchGetRequest::default();
                 request.set_context(reader.context());
                 request.set_keys(keys.into());
+                request.set_need_commit_ts(true);
                 request.set_version(self.ts.into_inner());
                 request
             };

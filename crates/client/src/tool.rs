@@ -124,6 +124,12 @@ impl ToolClient {
         self.client.in_keyspace(keyspace_id)
     }
 
+    /// Returns the id of a keyspace. One that does not exist or is disabled is
+    /// [`Error::Rejected`](crate::Error::Rejected).
+    pub async fn keyspace_id(&self, name: &str) -> Result<u32> {
+        grpc::keyspace_id(&self.pd, name).await
+    }
+
     /// Opens a new connection to a store or a PD member.
     #[must_use]
     pub fn dial(&self, address: &str) -> Channel {

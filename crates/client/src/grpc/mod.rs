@@ -13,7 +13,8 @@ use pd_client::RpcClient;
 use runtime::Runtime;
 use security::Security;
 
-use self::pd::{GrpcPd, OwnedRuntime, keyspace_id};
+pub(crate) use self::pd::keyspace_id;
+use self::pd::{GrpcPd, OwnedRuntime};
 use self::stores::GrpcStores;
 pub use self::stores::call_unary;
 use crate::client::over_transport;

@@ -24,7 +24,7 @@ impl Drop for OwnedRuntime {
 }
 
 /// Returns the id of a keyspace that is enabled.
-pub(super) async fn keyspace_id(pd: &RpcClient, name: &str) -> Result<u32> {
+pub(crate) async fn keyspace_id(pd: &RpcClient, name: &str) -> Result<u32> {
     let keyspace = match pd.load_keyspace(name).await {
         Ok(keyspace) => keyspace,
         Err(error) if error.is_transient() => {

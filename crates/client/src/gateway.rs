@@ -1,0 +1,95 @@
+//! The client as a server uses it that acts for other callers, such as the HTTP API. That needs the
+//! versions of values, and the keys as the access policy names them.
+
+use std::collections::BTreeMap;
+
+use txn_types::{KeyRange, TimeStamp};
+
+use crate::snapshot::Versioned;
+use crate::{Client, Error, Result, Snapshot, Transaction, TransactionOptions};
+
+/// A client of the transactional keys of one keyspace. All keys are user keys, unless a method says
+/// otherwise.
+#[derive(Clone, Debug)]
+pub struct Gateway(pub Client);
+
+impl Gateway {
+    /// Reads a key at `ts`, which is not in the future. [`TimeStamp::max`] reads the latest value.
+    pub async fn get(&self, key: &[u8], ts: TimeStamp) -> Result<Option<Versioned>> {
+        let snapshot = Snapshot::new(self.0.clone(), ts);
+        snapshot.get_versioned(&self.request_key(key)).await
+    }
+
+    /// Returns those of `keys` that have a value at `ts`, which is not in the future.
+    pub async fn batch_get(
+        &self,
+        keys: &[&[u8]],
+        ts: TimeStamp,
+    ) -> Result<BTreeMap<Vec<u8>, Versioned>> {
+        let snapshot = Snapshot::new(self.0.clone(), ts);
+        let keys = self.0.keyspace().request_keys(keys);
+
+        let pairs = snapshot.batch_get_versioned(&keys).await?;
+        Ok(pairs.collect())
+    }
+
+    /// Like [`Client::transact`]. Also returns the commit timestamp, unless `body` has written and
+    /// locked nothing.
+    pub async fn transact<T, E: From<Error>>(
+        &self,
+        body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
+    ) -> Result<(T, Option<TimeStamp>), E> {
+        let options = TransactionOptions::optimistic();
+        self.0.transact_with_commit_ts(options, body).await
+    }
+
+    /// Returns the GC safe point.
+    pub async fn gc_safe_point(&self) -> Result<TimeStamp> {
+        self.0.router().gc_safe_point().await
+    }
+
+    /// Returns `key` as a request names it.
+    #[must_use]
+    pub fn request_key(&self, key: &[u8]) -> Vec<u8> {
+        self.0.keyspace().request_key(key)
+    }
+
+    /// Returns `range` as a request names it.
+    #[must_use]
+    pub fn request_range(&self, range: &KeyRange) -> KeyRange {
+        let end = match range.end.as_slice() {
+            [] => self.0.keyspace().whole_range().end,
+            end => self.request_key(end),
+        };
+
+        KeyRange {
+            start: self.request_key(&range.start),
+            end,
+        }
+    }
+
+    /// Widens `range`, which is not empty, to the boundaries of its regions as they are cached.
+    pub async fn widen_to_regions(&self, range: &KeyRange) -> Result<KeyRange> {
+        let router = self.0.router();
+        let keyspace = router.keyspace();
+        let all_keys = keyspace.whole_range();
+        let requested = self.request_range(range);
+        let mut attempts = router.attempts();
+
+        let first_region = router.locate(&requested.start, &mut attempts).await?;
+        let mut widened = KeyRange {
+            start: keyspace.user_key(router.part_in(&all_keys, &first_region).start),
+            end: Vec::new(),
+        };
+
+        if !range.end.is_empty() {
+            let last_region = router.locate_below(&requested.end, &mut attempts).await?;
+            let end = router.part_in(&all_keys, &last_region).end;
+
+            if end != all_keys.end {
+                widened.end = keyspace.user_key(end);
+            }
+        }
+        Ok(widened)
+    }
+}
