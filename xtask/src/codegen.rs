@@ -19,6 +19,7 @@ pub(crate) const DOCUMENTS: &[(&[&str], &str)] = &[
     (&["config_reference"], "docs/reference/config.md"),
     (&["config_sample"], "crates/tikv-server/package/tikv.toml"),
     (&["roles_reference"], "docs/reference/roles.md"),
+    (&["openapi_document"], "docs/reference/openapi.json"),
     (&["metrics_reference"], "docs/reference/metrics.md"),
     (&["alert_rules"], "docs/operate/monitoring/alerts.yml"),
     (

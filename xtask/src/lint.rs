@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: formatting, the dashboard's script, clippy, rustdoc, dependencies.
+//! `cargo xtask lint`: formatting, scripts in other languages, clippy, rustdoc, dependencies.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,36 +13,82 @@ const CARGO_DENY: &str = "0.20.2";
 /// The binaries without a library of the same name, whose pages theirs would overwrite.
 const DOCUMENTED_BINARIES: [&str; 4] = ["tikv-server", "pd-server", "tikv-ctl", "xtask"];
 
-/// The only JavaScript of the repository. Its types are JSDoc comments.
-const DASHBOARD_SCRIPT: &str = "crates/pd/dashboard/app.js";
+/// Their types are JSDoc comments.
+const JAVASCRIPT: &[&str] = &[
+    "crates/pd/dashboard/app.js",
+    "crates/pd/dashboard/elements.js",
+    "crates/pd/dashboard/format.js",
+    "crates/pd/dashboard/plots.js",
+    "crates/pd/dashboard/types.js",
+    "crates/pd/dashboard/view.js",
+    "crates/http_api/examples/tour.mjs",
+];
 
-/// A check of that script.
-pub(crate) struct ScriptCheck {
-    program: &'static str,
-    /// The npm package of the program. A newer version may find more, so it is fixed.
-    pub(crate) package: &'static str,
-    flags: &'static str,
+const PYTHON: &[&str] = &["crates/http_api/examples/tour.py"];
+
+/// Where the program of a check comes from.
+#[derive(Clone, Copy)]
+pub(crate) enum Source {
+    Npm,
+    CondaForge,
 }
 
-pub(crate) const SCRIPT_CHECKS: [ScriptCheck; 2] = [
+/// A check of the scripts in one language.
+pub(crate) struct ScriptCheck {
+    pub(crate) program: &'static str,
+    pub(crate) source: Source,
+    /// The package of the program. A newer version may find more, so it is fixed.
+    pub(crate) package: &'static str,
+    flags: &'static str,
+    paths: &'static [&'static str],
+}
+
+pub(crate) const SCRIPT_CHECKS: [ScriptCheck; 4] = [
     ScriptCheck {
         program: "tsc",
+        source: Source::Npm,
         package: "typescript@5.9.3",
         flags: "--allowJs --checkJs --strict --noEmit --noUncheckedIndexedAccess \
                 --noImplicitReturns --noUnusedLocals --noUnusedParameters --target es2022 \
+                --module es2022 --lib es2022,dom,dom.iterable,dom.asynciterable \
                 --moduleDetection force",
+        paths: JAVASCRIPT,
     },
     ScriptCheck {
         program: "oxlint",
+        source: Source::Npm,
         package: "oxlint@1.16.0",
         flags: "--deny-warnings --deny suspicious",
+        paths: JAVASCRIPT,
+    },
+    ScriptCheck {
+        program: "ruff",
+        source: Source::CondaForge,
+        package: "ruff=0.16.9",
+        flags: "check --no-cache --isolated --line-length 100 --select E,F,I,B,UP",
+        paths: PYTHON,
+    },
+    ScriptCheck {
+        program: "mypy",
+        source: Source::CondaForge,
+        package: "mypy=2.3.0",
+        flags: "--strict --cache-dir /dev/null",
+        paths: PYTHON,
     },
 ];
 
 impl ScriptCheck {
+    /// Returns the directory into which CI installs the package.
+    pub(crate) fn prefix(&self, machine: &Machine) -> PathBuf {
+        match self.source {
+            Source::Npm => machine.tools_directory(),
+            Source::CondaForge => machine.tools_directory().join(self.program),
+        }
+    }
+
     /// Returns the program that CI has installed, or else the user's.
     pub(crate) fn find(&self, machine: &Machine) -> Option<PathBuf> {
-        let installed = machine.tools_directory().join("bin").join(self.program);
+        let installed = self.prefix(machine).join("bin").join(self.program);
 
         match installed.is_file() {
             true => Some(installed),
@@ -60,10 +106,10 @@ pub(crate) enum Deny {
     Install,
 }
 
-/// Checks formatting, the script, clippy over every target, rustdoc, and then the dependencies.
+/// Checks formatting, the scripts, clippy over every target, rustdoc, and then the dependencies.
 pub(crate) fn lint(machine: &Machine, deny: Deny) -> anyhow::Result<()> {
     run(machine.cargo().args(["fmt", "--all", "--check"]))?;
-    check_script(machine)?;
+    check_scripts(machine)?;
     run(compile::workspace(machine, "clippy").args(["--all-targets", "--", "--deny", "warnings"]))?;
     // With the examples, the dependencies are those that clippy has just checked.
     run(compile::workspace(machine, "doc")
@@ -85,13 +131,16 @@ pub(crate) fn lint(machine: &Machine, deny: Deny) -> anyhow::Result<()> {
     }
 }
 
-/// Type-checks and lints the dashboard's script. A check whose program is missing is skipped.
-fn check_script(machine: &Machine) -> anyhow::Result<()> {
+/// Type-checks and lints the scripts. A check whose program is missing is skipped.
+fn check_scripts(machine: &Machine) -> anyhow::Result<()> {
     for check in SCRIPT_CHECKS {
         let Some(program) = check.find(machine) else {
+            let installer = match check.source {
+                Source::Npm => "npm install --global",
+                Source::CondaForge => "micromamba install --channel conda-forge",
+            };
             println!(
-                "lint: SKIPPED {} on {DASHBOARD_SCRIPT}, because it is not installed; run `npm \
-                 install --global {}`",
+                "lint: SKIPPED {}, because it is not installed; run `{installer} {}`",
                 check.program, check.package
             );
             continue;
@@ -100,7 +149,7 @@ fn check_script(machine: &Machine) -> anyhow::Result<()> {
         run(Command::new(program)
             .current_dir(machine.repo().root())
             .args(check.flags.split_whitespace())
-            .arg(DASHBOARD_SCRIPT))?;
+            .args(check.paths))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a store heartbeat tells PD about the faults that kvproto has no field for.
+//! What a store heartbeat tells PD that kvproto has no field for, mostly faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +32,23 @@ pub struct StoreWarnings {
     /// `None` if the store has never encrypted its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionStatus>,
+    /// `None` if the store has not measured it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<ProcessUsage>,
+}
+
+/// What a store's process has used since its previous heartbeat, and what it may use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct ProcessUsage {
+    /// 1,000 is one busy core.
+    pub cpu_millicores: u64,
+    /// The cores of the machine or of the container.
+    pub cores: u64,
+    /// The memory in use.
+    pub resident_bytes: u64,
+    /// The memory of the machine or of the container.
+    pub memory_bytes: u64,
 }
 
 /// How much of a store's data is encrypted, in bytes on disk. It is also the body of

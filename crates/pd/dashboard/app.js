@@ -5,55 +5,33 @@
 // - At most one request is in flight, and none starts while the page is hidden.
 // - Without a recent response the page shows no verdict, and marks the other data as old.
 
-/**
- * @typedef {object} Overview
- * @property {string} cluster-id
- * @property {number} unix-ms
- * @property {Report} report
- * @property {string} zone-label
- * @property {Store[]} stores
- * @property {Member[]} members
- * @property {Region[]} regions
- * @property {Sample[]} history
- * @property {HeatMap} heat-map
- * @property {number} operator-count
- * @property {{region: string, reason: string, done: number, steps: number}[]} operators
- * @property {{key: string, holder: string, waiter: string, "wait-ms": number}[]} lock-waits
- * @property {Gc} gc
- */
-/**
- * @typedef {{verdict: string, regions: number, problems: string[], notes: string[],
- *   next: string[]}} Report
- * @typedef {{id: string, address: string, zone: ?string, state: string, replicas: number,
- *   leaders: ?number, available: number, capacity: number}} Store
- * @typedef {{name: string, url: string, role: string, reachable: boolean}} Member
- * @typedef {{id: string, start: string, end: string, leader: ?string,
- *   replicas: {store: string, down: boolean}[], bytes: number}} Region
- * @typedef {{"unix-ms": number, "reads-per-second": number, "writes-per-second": number,
- *   p50: ?number, p99: ?number}} Sample
- * @typedef {{starts: string[],
- *   columns: {"unix-ms": number, reads: number[], writes: number[]}[]}} HeatMap
- * @typedef {{"safe-point-ms": number, "life-time-seconds": number,
- *   collector: {"who": string, client?: string}, "last-run": ?GcRun}} Gc
- * @typedef {{ended_at: number, result: string, error?: string, resolved_locks?: number,
- *   held_by?: {start_ts: string, primary: string, reason: string}}} GcRun
- * @typedef {{name: string, tone: string, field: keyof Sample}} Series
- * @typedef {{title: string, tone: string, icon: string, text: string}} Headline
- * @typedef {Node | string | null} Child
- */
+/** @import {Child, Headline, Overview, Region, Report, Store} from "./types.js" */
+import { UNKNOWN, ago, count, duration, rate, rounded, size, timeOfDay } from "./format.js";
+import {
+  badge,
+  bar,
+  byId,
+  code,
+  empty,
+  facts,
+  fill,
+  html,
+  rows,
+  spread,
+  svg,
+  truncationNote,
+  withAttributes,
+} from "./elements.js";
+import { inputById, renderEvents, renderRange, viewParameters, viewWith } from "./view.js";
+import { renderHeatMap, renderPlots } from "./plots.js";
 
 /** The pause between a response and the next request. */
 const REFRESH_MS = 3000;
 /** The age at which a verdict is no longer shown. */
 const STALE_MS = 10_000;
 const REQUEST_TIMEOUT_MS = 15_000;
-/** PD samples at least every 10 s. A longer gap interrupts the line of a plot. */
-const SAMPLE_GAP_MS_MAX = 30_000;
 /** PD reports low space above this fraction. */
 const DISK_USED_MAX = 0.8;
-/** Stands for a value that PD does not have. */
-const UNKNOWN = "–";
-
 const ICONS = {
   check: "M7 12.5l3.5 3.5L17 9",
   alert: "M12 6.5V13m0 4v.01",
@@ -93,148 +71,6 @@ const VERDICTS = {
 const STORE_TONES = { up: "good", leaving: "warning", stopping: "warning" };
 /** @type {Record<string, string>} */
 const GC_TONES = { finished: "good", held: "warning", failed: "bad" };
-
-// Elements
-
-/** @type {(tag: string, className: string, ...children: Child[]) => HTMLElement} */
-function html(tag, className, ...children) {
-  const element = document.createElement(tag);
-  if (className) element.className = className;
-  element.append(...children.filter((child) => child !== null));
-  return element;
-}
-
-/** @type {(element: Element, attributes: Record<string, string | number>) => Element} */
-function withAttributes(element, attributes) {
-  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, `${value}`);
-  return element;
-}
-
-/**
- * @type {(tag: string, attributes: Record<string, string | number>,
- *   ...children: (Node | string)[]) => Element}
- */
-function svg(tag, attributes, ...children) {
-  const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  element.append(...children);
-  return withAttributes(element, attributes);
-}
-
-/** @type {(id: string) => HTMLElement} */
-function byId(id) {
-  const element = document.getElementById(id);
-  if (!element) throw new Error(`index.html has no element ${id}`);
-  return element;
-}
-
-/**
- * Makes the children of `parent` equal to `wanted`. Nodes are updated in place, so that a refresh
- * keeps the selection, the focus and scroll positions.
- * @type {(parent: Element, wanted: Node[]) => void}
- */
-function patch(parent, wanted) {
-  const present = [...parent.childNodes];
-  for (const extra of present.slice(wanted.length)) extra.remove();
-  wanted.forEach((node, index) => {
-    const old = present[index];
-    if (!old) {
-      parent.append(node);
-    } else if (old instanceof Element && node instanceof Element && old.tagName === node.tagName) {
-      for (const name of old.getAttributeNames()) {
-        if (!node.hasAttribute(name)) old.removeAttribute(name);
-      }
-      for (const { name, value } of node.attributes) {
-        if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-      }
-      patch(old, [...node.childNodes]);
-    } else if (!old.isEqualNode(node)) {
-      old.replaceWith(node);
-    }
-  });
-}
-
-/** @type {(id: string, ...children: Child[]) => void} */
-function fill(id, ...children) {
-  patch(byId(id), [...html("div", "", ...children).childNodes]);
-}
-
-/** @type {(text: string) => Element} */
-const code = (text) => html("code", "", text);
-/** @type {(text: string) => Element} */
-const empty = (text) => html("p", "empty", text);
-/** @type {(text: string, tone: string) => Element} */
-const badge = (text, tone) => html("span", `badge ${tone}`, text);
-/** @type {(left: Child, right: Child) => Element} */
-const spread = (left, right) => html("div", "spread", left, right);
-
-/** @type {(fraction: number, tone: string) => Element} */
-function bar(fraction, tone) {
-  const rect = svg("rect", { width: `${(fraction * 100).toFixed(1)}%`, height: "100%" });
-  return svg("svg", { class: `bar ${tone}`, "aria-hidden": "true" }, rect);
-}
-
-/**
- * Returns a list of names and values, without the values that are null.
- * @type {(entries: Record<string, Child>) => Element}
- */
-function facts(entries) {
-  const present = Object.entries(entries).filter(([, value]) => value !== null);
-  const pairs = present.map(([name, value]) => [html("dt", "", name), html("dd", "", value)]);
-  return html("dl", "facts", ...pairs.flat());
-}
-
-/** @type {(items: Child[][], whenEmpty: string) => Element} */
-function rows(items, whenEmpty) {
-  if (items.length === 0) return empty(whenEmpty);
-  return html("ul", "rows", ...items.map((item) => html("li", "", ...item)));
-}
-
-/** @type {(shown: number, total: number, noun: string) => Child} */
-function truncationNote(shown, total, noun) {
-  if (shown >= total) return null;
-  return html("p", "muted footnote", `Showing ${shown} of ${count(total)} ${noun}.`);
-}
-
-// Numbers
-
-/** @type {(value: number) => string} */
-const count = (value) => value.toLocaleString("en-US");
-/** @type {(value: number) => string} */
-const rounded = (value) => value.toLocaleString("en-US", { maximumSignificantDigits: 3 });
-/** @type {(unixMs: number) => string} */
-const timeOfDay = (unixMs) => new Date(unixMs).toLocaleTimeString("en-GB");
-
-/** @type {(perSecond: number) => string} */
-function rate(perSecond) {
-  if (perSecond < 10) return `${Number(perSecond.toFixed(1))}/s`;
-  return perSecond < 1000 ? `${rounded(perSecond)}/s` : `${rounded(perSecond / 1000)}k/s`;
-}
-
-/** @type {(bytes: number) => string} */
-function size(bytes) {
-  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-  const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), units.length - 1);
-  return `${rounded(bytes / 1024 ** power)} ${units[power]}`;
-}
-
-/** @type {(seconds: number) => string} */
-function duration(seconds) {
-  if (seconds <= 0) return "0 s";
-  if (seconds < 0.001) return `${rounded(seconds * 1e6)} µs`;
-  if (seconds < 1) return `${rounded(seconds * 1e3)} ms`;
-  if (seconds < 120) return `${rounded(seconds)} s`;
-  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
-  if (seconds < 172_800) return `${Math.round(seconds / 3600)} h`;
-  return `${Math.round(seconds / 86_400)} days`;
-}
-
-/**
- * Returns an age by PD's clock, because the browser's clock may differ from it.
- * @type {(overview: Overview, unixMs: number) => string}
- */
-function ago(overview, unixMs) {
-  return `${duration(Math.round((overview["unix-ms"] - unixMs) / 1000))} ago`;
-}
 
 // Verdict
 
@@ -281,14 +117,14 @@ function fractionTile(name, part, total) {
 }
 
 /** @type {(overview: Overview) => void} */
-function renderTotals({ stores, members, report, history }) {
+function renderTotals({ stores, members, report, "latest-sample": last }) {
   const reachable = members.filter((member) => member.reachable);
   const running = stores.filter(({ state }) => state === "up" || state === "leaving");
   const leaders = stores.reduce((sum, store) => sum + (store.leaders ?? 0), 0);
   // A store of an earlier version runs, but does not report its leaders.
   const hasAllLeaders = running.every((store) => store.leaders !== null);
-  const last = history.at(-1);
-  const requests = last ? rate(last["reads-per-second"] + last["writes-per-second"]) : UNKNOWN;
+  const reads = last?.["reads-per-second"] ?? null;
+  const requests = reads === null ? UNKNOWN : rate(reads + (last?.["writes-per-second"] ?? 0));
   fill(
     "totals",
     fractionTile("Stores running", running.length, stores.length),
@@ -300,159 +136,11 @@ function renderTotals({ stores, members, report, history }) {
   );
 }
 
-// Plots
-
-/** The height of a plot, and the margins for its axis labels, in pixels. */
-const PLOT = { height: 160, top: 8, right: 4, bottom: 20, left: 50 };
-
-/**
- * Returns ticks from 0 to at least `max`, at a step of 1, 2 or 5 times a power of 10.
- * @type {(max: number) => number[]}
- */
-function valueTicks(max) {
-  const power = 10 ** Math.floor(Math.log10(max / 4));
-  const step = power * ([1, 2, 5].find((factor) => factor * power * 4 >= max) ?? 10);
-  return Array.from({ length: Math.ceil(max / step) + 1 }, (_, index) => index * step);
-}
-
-/**
- * Returns at most `limit` round times between `from` and `to`, with their labels.
- * @type {(from: number, to: number, limit: number) => [number, string][]}
- */
-function timeTicks(from, to, limit) {
-  const steps = [15, 30, 60, 120, 300, 600].map((seconds) => seconds * 1000);
-  const step = steps.find((ms) => (to - from) / ms < limit) ?? 900_000;
-  /** @type {[number, string][]} */
-  const ticks = [];
-  for (let at = Math.ceil(from / step) * step; at <= to; at += step) {
-    ticks.push([at, timeOfDay(at).slice(0, step < 60_000 ? 8 : 5)]);
-  }
-  return ticks;
-}
-
-/**
- * Returns the SVG path of a series. It has a gap where samples or values are missing.
- * @type {(samples: Sample[], field: keyof Sample, x: (unixMs: number) => number,
- *   y: (value: number) => number) => string}
- */
-function seriesPath(samples, field, x, y) {
-  let previousMs = -Infinity;
-  const segments = samples.map(({ "unix-ms": at, [field]: value }) => {
-    const isJoined = at - previousMs <= SAMPLE_GAP_MS_MAX;
-    previousMs = value === null ? -Infinity : at;
-    if (value === null) return "";
-    const point = `${x(at).toFixed(1)} ${y(value).toFixed(1)}`;
-    // "h0" draws an isolated sample as a dot.
-    return isJoined ? `L${point}` : `M${point}h0`;
-  });
-  return segments.join("");
-}
-
-/**
- * @type {(id: string, samples: Sample[], series: Series[],
- *   format: (value: number) => string) => void}
- */
-function renderPlot(id, samples, series, format) {
-  const [first, last] = [samples[0], samples.at(-1)];
-  const max = Math.max(...samples.flatMap((it) => series.map(({ field }) => it[field] ?? 0)));
-  if (!first || !last) return fill(id, empty("This PD leader has no samples yet."));
-  if (max === 0) return fill(id, empty(`No requests since ${timeOfDay(first["unix-ms"])}.`));
-
-  const [right, bottom] = [byId(id).clientWidth - PLOT.right, PLOT.height - PLOT.bottom];
-  const to = last["unix-ms"];
-  const from = Math.min(first["unix-ms"], to - 60_000);
-  const values = valueTicks(max);
-  /** @type {(unixMs: number) => number} */
-  const x = (unixMs) => PLOT.left + ((right - PLOT.left) * (unixMs - from)) / (to - from);
-  /** @type {(value: number) => number} */
-  const y = (value) => bottom - ((bottom - PLOT.top) * value) / Math.max(...values);
-
-  const valueAxis = values.flatMap((value) => {
-    const label = value === 0 ? "0" : format(value);
-    return [
-      svg("path", { class: "grid", d: `M${PLOT.left} ${Math.round(y(value)) + 0.5}H${right}` }),
-      svg("text", { x: PLOT.left - 6, y: y(value) + 4, "text-anchor": "end" }, label),
-    ];
-  });
-  const times = timeTicks(from, to, (right - PLOT.left) / 75).filter(([at]) => x(at) < right - 12);
-  const timeAxis = times.flatMap(([at, label]) => [
-    svg("path", { class: "grid", d: `M${x(at)} ${bottom}v5` }),
-    svg("text", { x: x(at), y: PLOT.height - 2, "text-anchor": "middle" }, label),
-  ]);
-  const lines = series.map(({ tone, field }) =>
-    svg("path", { class: `series ${tone}`, d: seriesPath(samples, field, x, y) }),
-  );
-  const legend = series.map(({ name, tone, field }) => {
-    const value = last[field];
-    return html("span", tone, `${name} `, html("b", "", value === null ? UNKNOWN : format(value)));
-  });
-  const summary = `${id} since ${timeOfDay(first["unix-ms"])}, with a peak of ${format(max)}`;
-  const attributes = { height: PLOT.height, role: "img", "aria-label": summary };
-  const plot = svg("svg", attributes, ...valueAxis, ...timeAxis, ...lines);
-  fill(id, html("p", "legend", ...legend), plot);
-}
-
-/** @type {(overview: Overview) => void} */
-function renderPlots({ history }) {
-  /** @type {Series[]} */
-  const throughput = [
-    { name: "Reads", tone: "first", field: "reads-per-second" },
-    { name: "Writes", tone: "second", field: "writes-per-second" },
-  ];
-  /** @type {Series[]} */
-  const latency = [
-    { name: "p50", tone: "first", field: "p50" },
-    { name: "p99", tone: "second", field: "p99" },
-  ];
-  renderPlot("throughput", history, throughput, rate);
-  renderPlot("latency", history, latency, duration);
-}
-
-/** The height of a row, and the width and length of its key, in pixels and characters. */
-const HEAT = { row: 15, left: 124, keyLength: 17 };
-/** PD samples the hot regions at this spacing. */
-const HEAT_SPACING_MS = 10_000;
-
-/** @type {(kind: "reads" | "writes", heatMap: HeatMap) => void} */
-function renderHeatMap(kind, { starts, columns }) {
-  const [id, first, last] = [`hot-${kind}`, columns[0], columns.at(-1)];
-  const max = Math.max(0, ...columns.flatMap((column) => column[kind]));
-  if (!first || !last || max === 0) return fill(id, empty(`No region has had many ${kind}.`));
-
-  const [right, bottom] = [byId(id).clientWidth - PLOT.right, starts.length * HEAT.row];
-  const to = last["unix-ms"];
-  const from = Math.min(first["unix-ms"] - HEAT_SPACING_MS, to - 60_000);
-  /** @type {(unixMs: number) => number} */
-  const x = (unixMs) => Math.round(HEAT.left + ((right - HEAT.left) * (unixMs - from)) / (to - from));
-  const cells = columns.flatMap(({ "unix-ms": at, [kind]: values }, index) => {
-    const left = x(columns[index - 1]?.["unix-ms"] ?? at - HEAT_SPACING_MS);
-    return values.flatMap((value, row) => {
-      if (value === 0) return [];
-      const box = { x: left, y: row * HEAT.row, width: x(at) - left, height: HEAT.row - 1 };
-      const title = svg("title", {}, `${rate(value)} from ${starts[row] || "−∞"}, ${timeOfDay(at)}`);
-      return [svg("rect", { ...box, class: "heat", opacity: 0.08 + (0.92 * value) / max }, title)];
-    });
-  });
-  const keys = starts.map((key, row) => {
-    // Neighbouring keys differ at their ends.
-    const label = key.length > HEAT.keyLength ? `…${key.slice(1 - HEAT.keyLength)}` : key || "−∞";
-    const place = { x: HEAT.left - 6, y: (row + 1) * HEAT.row - 4, "text-anchor": "end" };
-    return svg("text", place, label, svg("title", {}, key));
-  });
-  const times = timeTicks(from, to, (right - HEAT.left) / 75).filter(([at]) => x(at) < right - 24);
-  const timeAxis = times.map(([at, label]) =>
-    svg("text", { x: x(at), y: bottom + PLOT.bottom - 4, "text-anchor": "middle" }, label),
-  );
-  const summary = `${kind} by key range, with a peak of ${rate(max)}`;
-  const attributes = { height: bottom + PLOT.bottom, role: "img", "aria-label": summary };
-  const legend = html("p", "legend", html("span", "", "Peak ", html("b", "", rate(max))));
-  fill(id, legend, svg("svg", attributes, ...cells, ...keys, ...timeAxis));
-}
-
 // Stores, members and regions
 
-/** @type {(store: Store) => Element} */
-function storeCard({ id, address, state, replicas, leaders, available, capacity }) {
+/** @type {(overview: Overview, store: Store) => Element} */
+function storeCard(overview, store) {
+  const { id, address, state, replicas, leaders, available, capacity, usage } = store;
   const tone = STORE_TONES[state] ?? "bad";
   const used = capacity > 0 ? Math.max(1 - available / capacity, 0) : 0;
   return html(
@@ -461,6 +149,12 @@ function storeCard({ id, address, state, replicas, leaders, available, capacity 
     spread(html("b", "", `Store ${id}`), badge(state, tone)),
     html("code", "muted", address),
     facts({
+      Version: withAttributes(html("span", "", store.version), { title: store.commit }),
+      Started: store["started-ms"] > 0 ? ago(overview, store["started-ms"]) : UNKNOWN,
+      CPU: usage ? `${rounded(usage["cpu-millicores"] / 1000)} of ${usage.cores} cores` : UNKNOWN,
+      Memory: usage
+        ? `${size(usage["resident-bytes"])} of ${size(usage["memory-bytes"])}`
+        : UNKNOWN,
       Replicas: count(replicas),
       Leaders: leaders === null ? UNKNOWN : count(leaders),
       "Disk free": capacity > 0 ? size(available) : UNKNOWN,
@@ -474,12 +168,14 @@ function storeCard({ id, address, state, replicas, leaders, available, capacity 
 const zoneOf = (store) => store.zone?.toLowerCase() ?? "";
 
 /** @type {(overview: Overview) => void} */
-function renderStores({ stores, "zone-label": label }) {
+function renderStores(overview) {
+  const { stores, "zone-label": label } = overview;
   if (stores.length === 0) return fill("stores", empty("No store has joined the cluster yet."));
   const zones = [...new Set(stores.map(zoneOf))];
   zones.sort((a, b) => Number(!a) - Number(!b) || a.localeCompare(b, "en", { numeric: true }));
   const groups = zones.map((zone) => {
-    const cards = stores.filter((store) => zoneOf(store) === zone).map(storeCard);
+    const inZone = stores.filter((store) => zoneOf(store) === zone);
+    const cards = inZone.map((store) => storeCard(overview, store));
     const title = [html("small", "", zone ? `${label} ` : `no ${label} label`), zone];
     return html("div", "zone", html("h3", "", ...title), html("ul", "", ...cards));
   });
@@ -513,20 +209,97 @@ function regionRow({ id, start, end, leader, replicas, bytes }) {
   return html("tr", "", head, ...cells.map((cell) => html("td", "", cell)));
 }
 
-/** @type {(overview: Overview) => void} */
-function renderRegions({ regions, report }) {
-  if (regions.length === 0) return fill("regions", empty("No region has reported to PD yet."));
+/** @type {(regions: Region[], label: string) => Element} */
+function regionTable(regions, label) {
   const titles = ["Region", "Leader store", "Replica stores", "Size", "Start key", "End key"];
   const heads = titles.map((title) => withAttributes(html("th", "", title), { scope: "col" }));
   const head = html("thead", "", html("tr", "", ...heads));
   const table = html("table", "", head, html("tbody", "", ...regions.map(regionRow)));
   // The table scrolls on a narrow screen, so the keyboard must be able to reach it.
-  const scrollable = { tabindex: 0, role: "region", "aria-label": "Region table" };
-  const scroll = withAttributes(html("div", "scroll", table), scrollable);
-  fill("regions", scroll, truncationNote(regions.length, report.regions, "regions"));
+  const scrollable = { tabindex: 0, role: "region", "aria-label": label };
+  return withAttributes(html("div", "scroll", table), scrollable);
 }
 
-// Operators, locks and GC
+/** @type {(overview: Overview) => void} */
+function renderRegions({ regions, report }) {
+  if (regions.length === 0) return fill("regions", empty("No region has reported to PD yet."));
+
+  const note = truncationNote(regions.length, report.regions, "regions");
+  fill("regions", regionTable(regions, "Region table"), note);
+}
+
+/**
+ * Returns the bytes of a key in hexadecimal. It reads the escapes with which the page shows keys.
+ * @type {(text: string) => string}
+ */
+function hexOfKey(text) {
+  /** @type {Record<string, string>} */
+  const controls = { n: "\n", r: "\r", t: "\t" };
+
+  return text.replace(/\\x([\da-f]{2})|\\([nrt\\'"])|./gisu, (character, digits, escaped) => {
+    if (digits) return digits;
+
+    const bytes = new TextEncoder().encode(escaped ? (controls[escaped] ?? escaped) : character);
+    return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  });
+}
+
+/**
+ * Shows the region of the key in the URL's fragment, if it has one.
+ * @type {(signal: AbortSignal) => Promise<void>}
+ */
+async function loadRegionOfKey(signal) {
+  const view = viewParameters();
+  const key = view.get("key");
+  if (key === null) return fill("found");
+
+  const keyspace = view.get("keyspace") ?? "";
+  const query = new URLSearchParams({ hex: hexOfKey(key), keyspace, raw: `${view.has("raw")}` });
+  const response = await fetch(`region.json?${query}`, { signal });
+
+  // PD's errors are JSON strings.
+  const body = await response.json();
+  if (!response.ok || !body)
+    return fill("found", empty(body ?? "PD knows no region for this key."));
+
+  fill("found", html("p", "", code(key), " is in"), regionTable([body], "Region of the key"));
+}
+
+// Jobs, operators, locks and GC
+
+/** @type {(overview: Overview) => void} */
+function renderJobs(overview) {
+  const running = overview.jobs.map(({ id, title }) => [
+    spread(
+      html(
+        "b",
+        "",
+        title.replace(/^./, (first) => first.toUpperCase()),
+      ),
+      badge("in progress", "first"),
+    ),
+    html("code", "muted", id),
+  ]);
+  const backups = overview["last-backups"].map(({ kind, "unix-ms": at }) => [
+    spread(html("span", "", `Last backup of ${kind} keys`), badge(ago(overview, at), "good")),
+  ]);
+
+  fill("jobs", rows([...running, ...backups], "No job is running, and no backup was taken."));
+}
+
+/** @type {(overview: Overview) => void} */
+function renderBarriers(overview) {
+  const { oldest, count: total } = overview.barriers;
+
+  const items = oldest.map(({ id, "unix-ms": at, "expires-ms": expiresMs }) => {
+    const secondsLeft = expiresMs && Math.round((expiresMs - overview["unix-ms"]) / 1000);
+    const expiry = secondsLeft === null ? "never" : `in ${duration(secondsLeft)}`;
+    return [code(id), facts({ "Keeps versions from": ago(overview, at), Expires: expiry })];
+  });
+
+  const note = truncationNote(oldest.length, total, "barriers");
+  fill("barriers", rows(items, "No barrier holds GC back."), note);
+}
 
 /** @type {(overview: Overview) => void} */
 function renderOperators({ operators, "operator-count": total }) {
@@ -566,7 +339,7 @@ function renderLocks(overview) {
 /** @type {(overview: Overview) => void} */
 function renderGc(overview) {
   const { collector, "last-run": run, "safe-point-ms": safePointMs } = overview.gc;
-  const { "who": kind, client: clientName } = collector;
+  const { who: kind, client: clientName } = collector;
   const isPd = kind === "placement driver";
   const client = clientName ? `client ${clientName}` : "a client";
   const result = run && badge(run.result, GC_TONES[run.result] ?? "neutral");
@@ -600,15 +373,19 @@ function render(overview) {
   fill("updated", `Updated ${timeOfDay(Date.now())}`);
   renderVerdict(overview.report);
   renderTotals(overview);
+  renderRange(overview);
   renderPlots(overview);
+  renderEvents(overview);
   renderHeatMap("reads", overview["heat-map"]);
   renderHeatMap("writes", overview["heat-map"]);
   renderStores(overview);
   renderMembers(overview);
   renderRegions(overview);
+  renderJobs(overview);
   renderOperators(overview);
   renderLocks(overview);
   renderGc(overview);
+  renderBarriers(overview);
 }
 
 /**
@@ -643,7 +420,11 @@ function renderErrorResponse(response, body) {
  */
 async function load() {
   const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
-  const response = await fetch("overview.json", { signal, redirect: "manual" });
+  const range = [...viewParameters()].filter(([name]) => name === "seconds" || name === "until");
+  const response = await fetch(`overview.json?${new URLSearchParams(range)}`, {
+    signal,
+    redirect: "manual",
+  });
   const body = await response.text();
   hasFailed = !response.ok;
   if (hasFailed) return renderErrorResponse(response, body);
@@ -651,6 +432,7 @@ async function load() {
   const overview = JSON.parse(body);
   render(overview);
   latest = { overview, receivedMs: Date.now() };
+  await loadRegionOfKey(signal);
 }
 
 /** @type {() => Promise<void>} */
@@ -658,6 +440,7 @@ async function refresh() {
   if (isInFlight || document.hidden) return;
   clearTimeout(refreshTimer);
   isInFlight = true;
+  const requestedView = location.hash;
   // The verdict expires during a slow request, and at once if the page was hidden for long.
   const expiresInMs = (latest?.receivedMs ?? Date.now()) + STALE_MS - Date.now();
   const expiry = setTimeout(() => {
@@ -672,10 +455,30 @@ async function refresh() {
   } finally {
     clearTimeout(expiry);
     isInFlight = false;
-    refreshTimer = setTimeout(refresh, REFRESH_MS);
+    refreshTimer = setTimeout(refresh, location.hash === requestedView ? REFRESH_MS : 0);
   }
 }
 
+byId("until").addEventListener("change", () => {
+  location.hash = viewWith({ until: new Date(inputById("until").value).getTime() || "" });
+});
+
+byId("lookup").addEventListener("submit", (event) => {
+  event.preventDefault();
+
+  const raw = inputById("raw").checked ? "true" : "";
+  location.hash = viewWith({
+    key: inputById("key").value,
+    keyspace: inputById("keyspace").value,
+    raw,
+  });
+});
+
+inputById("key").value = viewParameters().get("key") ?? "";
+inputById("keyspace").value = viewParameters().get("keyspace") ?? "";
+inputById("raw").checked = viewParameters().has("raw");
+
+window.addEventListener("hashchange", refresh);
 document.addEventListener("visibilitychange", refresh);
 window.addEventListener("resize", () => latest && renderPlots(latest.overview));
 void refresh();

@@ -82,6 +82,7 @@ impl PdInstance {
             cluster,
             oracle,
             scheduler,
+            store,
             tasks,
         } = parts;
         crate::metrics::count_as_leader(runtime, stopped.clone());
@@ -99,7 +100,7 @@ impl PdInstance {
             security: config.security.clone(),
             gate: Gate::of(&config.security),
             access: Default::default(),
-            monitor: Default::default(),
+            monitor: health::Monitor::new(store),
             recovery: Default::default(),
             request_units: Default::default(),
             separate_keyspaces: config.separate_keyspaces,

@@ -22,6 +22,7 @@ pub(crate) struct Parts {
     pub(crate) cluster: Cluster,
     pub(crate) oracle: Arc<Oracle>,
     pub(crate) scheduler: Scheduler,
+    pub(crate) store: Arc<dyn MetaStore>,
     /// The tasks that write to the engine.
     pub(crate) tasks: [JoinHandle<()>; 2],
 }
@@ -59,7 +60,7 @@ impl Parts {
         let maintenance = etcd_maintenance::run(cluster.clone(), runtime.clone(), stopped.clone());
         drop(spawner.spawn(maintenance));
         let (oracle, tso_task) =
-            Oracle::start(store, fatal.clone(), runtime, stopped.clone()).await?;
+            Oracle::start(Arc::clone(&store), fatal.clone(), runtime, stopped.clone()).await?;
         let scheduler = Scheduler::new(cluster_id, runtime);
         // A round over many regions must not delay the Raft heartbeats of this member.
         drop(spawner.spawn_dedicated(
@@ -77,6 +78,7 @@ impl Parts {
             cluster,
             oracle,
             scheduler,
+            store,
             tasks: [meta_task, tso_task],
         })
     }

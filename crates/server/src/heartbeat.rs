@@ -32,6 +32,7 @@ use crate::clock_skew::ClockSkew;
 use crate::config::RaftstoreConfig;
 use crate::data_encryption::DataEncryption;
 use crate::node_engine::NodeEngine;
+use crate::process_usage::UsageMeter;
 use crate::{metrics, removal, sys};
 
 /// Interval at which the `max_ts` limit is refreshed.
@@ -124,6 +125,8 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) is_gc_paused: Arc<AtomicBool>,
     /// The keys of the data directory, if it has any.
     pub(crate) encryption: Option<Arc<DataEncryption>>,
+    /// `None` if the process does more than run this store.
+    pub(crate) usage: Option<UsageMeter>,
     /// Makes all leaders send a region heartbeat at once.
     pub(crate) resend_regions: Notify,
 }
@@ -283,6 +286,7 @@ impl<N: NodeEngine> Heartbeats<N> {
             feeds,
             is_gc_paused: self.is_gc_paused.load(Ordering::Relaxed),
             encryption: self.encryption.as_deref().map(DataEncryption::status),
+            usage: self.usage.as_ref().and_then(UsageMeter::measure),
             certificate_expires_at: self.security.certificate_expires_at(),
             // If the engine cannot be read, the heartbeat still reports these regions as damaged.
             regions_with_lost_writes: lost_writes.unwrap_or_default(),

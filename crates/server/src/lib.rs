@@ -34,6 +34,7 @@ mod node_engine;
 mod node_state;
 mod online;
 mod pessimistic;
+mod process_usage;
 mod raft_engine;
 mod readiness;
 mod region_watch;

@@ -150,6 +150,7 @@ pub fn all() -> Vec<&'static dyn Collector> {
         raftkv::metrics::all(),
         change_feed::internal::metrics(),
         log_backup::internal::metrics(),
+        http_api::internal::metrics(),
         storage::metrics::all(),
         gc::metrics::all(),
         service::metrics::all(),

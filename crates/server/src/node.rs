@@ -4,6 +4,7 @@
 //! components of a node and their startup and shutdown order.
 
 mod admission;
+mod api_port;
 mod components;
 mod duplicate_store;
 mod embedded_pd;
@@ -357,6 +358,11 @@ impl Node {
     /// Returns the node's addresses.
     pub fn addrs(&self) -> &Addrs {
         &self.addrs
+    }
+
+    /// Returns the address on which the HTTP API listens, or `None` if it is off.
+    pub fn api_addr(&self) -> Option<SocketAddr> {
+        self.components.as_ref()?.api_addr()
     }
 
     /// Returns the node's cluster id, store id and first region.

@@ -30,7 +30,19 @@ pub fn roles_reference() -> String {
 
     let of_pd = pd::internal::http_rules().map(|(path, rule)| (path, Some(rule)));
     text += &http_table("PD", of_pd);
-    text + &http_table("the status server", crate::status::rules())
+    text += &http_table("the status server", crate::status::rules());
+    text + &api_table()
+}
+
+fn api_table() -> String {
+    let mut text =
+        "\n## Routes of the HTTP API\n\n| route | role on its keys |\n|---|---|\n".to_owned();
+
+    for (method, path, role) in http_api::internal::roles() {
+        let role = role.map_or("any".to_owned(), |role| role.to_string());
+        text += &format!("| `{method} {path}` | {role} |\n");
+    }
+    text + "\nA transaction without a put or a delete in either list needs only `read`.\n"
 }
 
 fn http_table(

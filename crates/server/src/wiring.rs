@@ -57,6 +57,7 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             feed_reports: Arc::default(),
             is_gc_paused: Arc::default(),
             encryption: None,
+            usage: None,
             security: security::Security::disabled(),
             resend_regions: Notify::new(),
         };

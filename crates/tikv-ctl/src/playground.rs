@@ -49,6 +49,7 @@ const SHOWN_LINES: usize = 8;
 struct Ports {
     clients: u16,
     status: u16,
+    api: u16,
     /// The client and peer ports of its embedded PD member.
     pd: u16,
     pd_peers: u16,
@@ -63,12 +64,15 @@ impl PlaygroundArgs {
             None => Ports {
                 clients: 20_160 + number,
                 status: 20_180 + number,
+                api: 20_280 + number,
                 pd: 2379 + 10 * number,
                 pd_peers: 2380 + 10 * number,
             },
             Some(first) => Ports {
                 clients: first + 1 + 2 * number,
                 status: first + 2 + 2 * number,
+                // After the ports of TiDB.
+                api: first + 26 + number,
                 // After the store and status ports of 9 servers.
                 pd: first + if number == 0 { 0 } else { 18 + number },
                 pd_peers: first + 21 + number,
@@ -309,6 +313,7 @@ impl Playground {
             let mut flags = vec![
                 ("--addr", addr(ports.clients)),
                 ("--status-addr", status.clone()),
+                ("--api-addr", addr(ports.api)),
             ];
             let own = addr(ports.pd);
             let others = self.target.pd.iter().filter(|at| **at != own).cloned();
@@ -426,16 +431,21 @@ impl Playground {
         format!("{}://{}/dashboard/", self.scheme(), self.target.pd[0])
     }
 
+    fn api_url(&self, args: &PlaygroundArgs) -> String {
+        format!("{}://{}/v1", self.scheme(), addr(args.ports(0).api))
+    }
+
     fn document(&self, args: &PlaygroundArgs, dir: &Path) -> Value {
         let servers = self
             .servers
             .iter()
             .filter(|server| server.plan.role == Role::Store);
-        let servers = servers.map(|server| {
+        let servers = servers.zip(0..).map(|(server, number)| {
             json!({
                 "name": server.plan.name,
                 "pid": server.child.id(),
                 "status_addr": server.plan.ready.0,
+                "api_addr": addr(args.ports(number).api),
                 "log": server.plan.log,
             })
         });
@@ -443,6 +453,7 @@ impl Playground {
             "pd": self.target.pd[0],
             "pds": self.target.pd,
             "dashboard": self.dashboard(),
+            "api": self.api_url(args),
             "tidb": args.tidb.as_ref().map(|_| addr(args.tidb_ports()[0])),
             "data_dir": dir,
             "servers": servers.collect::<Vec<_>>(),
@@ -470,6 +481,7 @@ impl Playground {
             format!("  {name}   pid {pid}, status page: {scheme}://{status}/status\n")
         });
         let (servers, dashboard): (String, _) = (servers.collect(), self.dashboard());
+        let api = self.api_url(args);
         let data = match args.data_dir {
             Some(_) => format!("Data and logs stay in {}.", dir.display()),
             None => format!(
@@ -481,6 +493,7 @@ impl Playground {
             "The cluster is ready. Clients connect to {pd}\n\n{servers}\n\
              {security}{sql}\
              Dashboard:        {dashboard}\n\
+             HTTP API:         {api}/kv\n\
              Write and read:   {call} txn put hello world; {call} txn get hello\n\
              Look around:      {call} status; {call} regions\n\
              Kill a server to watch a failover: it is restarted after 5 s.\n\n\

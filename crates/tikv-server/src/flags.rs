@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 use online_config::ReadableSize;
-use server::config::Config;
+use server::config::{Config, NodeConfig};
 
 /// A TiKV-compatible key-value server. Without flags it runs as a single node with an embedded
 /// placement driver (PD).
@@ -52,6 +52,11 @@ pub(crate) struct Flags {
     /// Status server address advertised to PD [default: the value of --status-addr]
     #[arg(long, value_name = "HOST:PORT")]
     advertise_status_addr: Option<String>,
+
+    /// Address on which the HTTP API for keys, transactions and watches listens, for example
+    /// 127.0.0.1:20280 [default: off]
+    #[arg(long, value_name = "IP:PORT")]
+    api_addr: Option<String>,
 
     /// Path of the data directory [default: ./tikv-data]
     #[arg(short = 's', long, visible_alias = "store", value_name = "DIR")]
@@ -157,7 +162,12 @@ fn set<T>(place: &mut T, value: Option<T>) {
 
 impl Flags {
     /// Overrides `config` with the flags that were given.
-    pub(crate) fn apply(self, config: &mut Config) {
+    pub(crate) fn apply(mut self, config: &mut NodeConfig) {
+        set(&mut config.extra.api.addr, self.api_addr.take());
+        self.apply_to_base(&mut config.base);
+    }
+
+    fn apply_to_base(self, config: &mut Config) {
         set(&mut config.log.level, self.log_level);
         set(&mut config.log.file.filename, self.log_file);
         set(&mut config.server.addr, self.addr);
@@ -210,7 +220,7 @@ mod tests {
     fn config(args: &[&str]) -> Config {
         let mut config = Config::default();
         let flags = Flags::parse_from([&["tikv-server"], args].concat());
-        flags.apply(&mut config);
+        flags.apply_to_base(&mut config);
         config
     }
 
@@ -254,7 +264,7 @@ mod tests {
         assert!(Flags::try_parse_from(both).is_err());
         let mut config = Config::default();
         config.pd.endpoints = vec!["a:1".to_owned()];
-        Flags::parse_from(["tikv-server", "--pd-addr", "127.0.0.1:1"]).apply(&mut config);
+        Flags::parse_from(["tikv-server", "--pd-addr", "127.0.0.1:1"]).apply_to_base(&mut config);
         assert_eq!(config.pd.endpoints, Vec::<String>::new());
         assert_eq!(config.pd.embedded.addr, "127.0.0.1:1");
     }

@@ -100,7 +100,7 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
     let check_only = flags.config_check;
     let info = flags.config_info;
     let config_file = flags.config.clone();
-    flags.apply(&mut config.base);
+    flags.apply(&mut config);
     let problems = config.validate();
     if !problems.is_empty() {
         return Err(Error::Config(problems).into());
@@ -201,6 +201,7 @@ fn serve(
     tracing::info!(
         addr = addrs.advertised,
         status_addr = addrs.advertised_status,
+        api_addr = node.api_addr().map(tracing::field::display),
         pd = addrs.pd.join(","),
         cluster_id = node.identity().cluster_id,
         store_id = node.identity().store_id,

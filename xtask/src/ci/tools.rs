@@ -8,16 +8,17 @@ use std::env;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::lint::SCRIPT_CHECKS;
+use crate::lint::{SCRIPT_CHECKS, Source};
 use crate::process::{self, ask};
 use crate::setup::{self, Machine};
 
 /// The variables of programs that neither Debian nor conda-forge offers.
-const NEVER_INSTALLED: [&str; 8] = [
+const NEVER_INSTALLED: [&str; 9] = [
     "BR",
     "GO_TPC",
     "GO_YCSB",
     "JAVA_CLIENT",
+    "SCHEMATHESIS",
     "TICDC",
     "TIDB_SERVER",
     "TIKV_RELEASED_SERVER",
@@ -55,8 +56,10 @@ pub(crate) fn install_for_tests(machine: &Machine) -> TestTools {
     install_from_conda(machine, &mut tools);
     install_from_apt(&mut tools);
 
-    if process::find_program("go").is_none() {
-        tools.unavailable.insert("go");
+    for program in ["go", "node", "python3"] {
+        if process::find_program(program).is_none() {
+            tools.unavailable.insert(program);
+        }
     }
     if !can_mount() {
         tools.unavailable.insert("mount");
@@ -118,15 +121,19 @@ fn install_from_apt(tools: &mut TestTools) {
     }
 }
 
-/// Installs the checks of the dashboard's script, if the machine has npm.
+/// Installs the checks of scripts, as far as the machine has npm and micromamba.
 pub(super) fn install_linters(machine: &Machine) {
     for check in SCRIPT_CHECKS {
-        if check.find(machine).is_none() && process::find_program("npm").is_some() {
-            let mut install = Command::new("npm");
-            install.args(["install", "--silent", "--global", "--prefix"]);
-            report(process::run(
-                install.arg(machine.tools_directory()).arg(check.package),
-            ));
+        let (installer, arguments) = match check.source {
+            Source::Npm => ("npm", "install --silent --global"),
+            Source::CondaForge => ("micromamba", "create --quiet --yes --channel conda-forge"),
+        };
+
+        if check.find(machine).is_none() && process::find_program(installer).is_some() {
+            let mut install = Command::new(installer);
+            install.args(arguments.split(' '));
+            install.arg("--prefix").arg(check.prefix(machine));
+            report(process::run(install.arg(check.package)));
         }
     }
 }

@@ -146,6 +146,7 @@ fn provided(tree: &Tree) -> anyhow::Result<Provided> {
     );
     add("http", tables::routes(tree, "server"));
     add("http", tables::routes(tree, "pd"));
+    add("http", tables::routes(tree, "http_api"));
     add("examples", examples(tree));
     Ok(provided)
 }

@@ -23,7 +23,7 @@ const LOGICAL_BITS: u32 = 18;
 /// The task of the log backup.
 #[derive(Clone, Debug)]
 pub(crate) struct LogBackup {
-    name: String,
+    pub(super) name: String,
     checkpoint: u64,
     is_paused: bool,
     needs_base: bool,

@@ -8,22 +8,26 @@ mod condition;
 mod feeds;
 mod gauges;
 mod history;
+mod jobs;
 mod leftovers;
 mod stalls;
 mod survey;
 mod verdict;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::select;
 use parking_lot::Mutex;
+use pd_meta::meta_store::MetaStore;
 
 pub use self::condition::{Condition, Verdict};
 use self::history::History;
-pub(crate) use self::history::Sample;
+pub(crate) use self::history::{KEPT_MS, Sample, View};
+pub(crate) use self::jobs::{Job, running_jobs};
 use self::survey::Scope;
-pub(crate) use self::survey::{Reach, StoreHealth, Survey, holes};
+pub(crate) use self::survey::{Reach, StoreHealth, StoreStatus, Survey, holes};
 pub use self::verdict::Report;
 use crate::Result;
 use crate::service::Shared;
@@ -33,6 +37,11 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The first checks of a leader follow each other sooner, because stores may still be starting.
 const FIRST_INTERVALS: [u64; 4] = [0, 1, 2, 4];
 
+/// The entries of the history that are loaded at once, and the pause that leaves the thread to
+/// other tasks in between.
+const LOAD_PAGE: usize = 512;
+const LOAD_PAUSE: Duration = Duration::from_millis(1);
+
 /// The result of one check.
 pub(crate) struct Check {
     pub(crate) survey: Survey,
@@ -40,15 +49,30 @@ pub(crate) struct Check {
 }
 
 /// The state that the checks of one PD leader share.
-#[derive(Default)]
 pub(crate) struct Monitor {
-    history: Mutex<History>,
+    store: Arc<dyn MetaStore>,
+    /// `None` until it is loaded. No check is recorded before that.
+    history: Mutex<Option<History>>,
 }
 
 impl Monitor {
-    /// Returns the recent throughput and latency, oldest first.
-    pub(crate) fn history(&self) -> Vec<Sample> {
-        self.history.lock().samples()
+    pub(crate) fn new(store: Arc<dyn MetaStore>) -> Monitor {
+        Monitor {
+            store,
+            history: Mutex::default(),
+        }
+    }
+
+    /// Returns the history between two times, in milliseconds since the Unix epoch.
+    pub(crate) fn view(&self, range_ms: RangeInclusive<u64>) -> View {
+        match &*self.history.lock() {
+            Some(history) => history.view(range_ms),
+            None => History::default().view(range_ms),
+        }
+    }
+
+    pub(crate) fn latest_sample(&self) -> Option<Sample> {
+        self.history.lock().as_ref()?.latest_sample()
     }
 }
 
@@ -67,8 +91,13 @@ async fn run(shared: &Shared, scope: Scope) -> Result<Check> {
             .cluster
             .read(|state| gauges::publish_backups(state.etcd()));
     }
-    shared.monitor.history.lock().record(began, &survey);
-    Ok(Check { survey, report })
+
+    let jobs = running_jobs(shared, &survey);
+    let check = Check { survey, report };
+    if let Some(history) = &mut *shared.monitor.history.lock() {
+        history.record(began, &check, &jobs, shared.member()?.get_name());
+    }
+    Ok(check)
 }
 
 /// Checks once, so that the stores learn of a jump of ids or timestamps.
@@ -77,15 +106,55 @@ pub(crate) async fn spread_floors(shared: &Shared) {
     drop(run(shared, Scope::StoresWithProfile).await);
 }
 
-/// Checks periodically until PD stops.
+async fn load_history(shared: &Shared) -> Result<History> {
+    let mut history = History::default();
+    let mut from = history::PREFIX.to_vec();
+
+    loop {
+        let mut page = shared.monitor.store.scan_page(&from, LOAD_PAGE)?;
+        page.retain(|(key, _)| key.starts_with(history::PREFIX));
+
+        let Some((last_key, _)) = page.last() else {
+            return Ok(history);
+        };
+        from = [last_key, &[0][..]].concat();
+
+        for (key, value) in page {
+            if let Err(error) = history.load(&key, &value) {
+                tracing::debug!(%error, "skipping an entry of the dashboard's history");
+            }
+        }
+        shared.runtime.timer.sleep(LOAD_PAUSE).await;
+    }
+}
+
+/// A failure loses only a few seconds of the history.
+async fn save_history(monitor: &Monitor) {
+    let unsaved = monitor.history.lock().as_mut().map(History::take_unsaved);
+
+    if let Some(batch) = unsaved.filter(|batch| !batch.is_empty())
+        && let Err(error) = monitor.store.commit_later(batch).await
+    {
+        tracing::debug!(%error, "failed to save the dashboard's history");
+    }
+}
+
+/// Checks periodically until PD stops, and saves the history.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let checks = async {
+        let history = load_history(&shared).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to load the dashboard's history");
+            History::default()
+        });
+        *shared.monitor.history.lock() = Some(history);
+
         let first = FIRST_INTERVALS.map(Duration::from_secs);
         for pause in first.into_iter().chain(std::iter::repeat(INTERVAL)) {
             shared.runtime.timer.sleep(pause).await;
             if let Err(error) = run(&shared, Scope::StoresWithProfile).await {
                 tracing::debug!(%error, "failed to check the cluster's health");
             }
+            save_history(&shared.monitor).await;
         }
     };
     select(shared.stop.wait(), Box::pin(checks)).await;

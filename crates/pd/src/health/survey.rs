@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
+use cluster_control::store_warnings::{ProcessUsage, StoreWarnings};
 use cluster_control::{Error as CallError, Floors, Probe, ProbeRequest, RegionGroup, id_digest};
 use futures::future::{join, join_all};
-use kvproto::metapb::{Peer, Store};
+use kvproto::metapb::{Peer, Store, StoreState};
 use kvproto::pdpb::StoreStats;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
@@ -21,6 +22,7 @@ use pd_scheduler::internal::{
     CorruptDocument, Error as SchedulerError, RuleStatus, placement_settings,
 };
 use placement::Settings;
+use serde::{Deserialize, Serialize};
 
 use super::leftovers::{self, Leftovers};
 use crate::service::Shared;
@@ -52,6 +54,18 @@ pub(crate) enum Reach {
     Unreachable,
 }
 
+/// The state of a store, as the dashboard and its event log name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum StoreStatus {
+    Up,
+    /// It runs, and its replicas are being moved away.
+    Leaving,
+    Stopping,
+    Unreachable,
+    Destroyed,
+}
+
 /// A store that is not a tombstone.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreHealth {
@@ -76,6 +90,22 @@ impl StoreHealth {
             Reach::Running => true,
             Reach::Unreachable => false,
         }
+    }
+
+    pub(crate) fn status(&self) -> StoreStatus {
+        match self.reach {
+            _ if self.store.get_physically_destroyed() => StoreStatus::Destroyed,
+            Reach::Unreachable => StoreStatus::Unreachable,
+            _ if !self.is_live() => StoreStatus::Stopping,
+            _ if self.store.get_state() == StoreState::Offline => StoreStatus::Leaving,
+            Reach::Probed(..) | Reach::Running => StoreStatus::Up,
+        }
+    }
+
+    /// Returns the CPU and the memory of its last heartbeat, while it is live.
+    pub(crate) fn usage(&self) -> Option<ProcessUsage> {
+        let usage = StoreWarnings::of(&self.stats).usage;
+        usage.filter(|_| self.is_live())
     }
 
     /// Returns the available space and the capacity in bytes.

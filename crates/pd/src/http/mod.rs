@@ -253,6 +253,11 @@ pub fn local_routes() -> Router {
         .route("/dashboard/", get(dashboard::page))
         .route("/dashboard/app.js", get(dashboard::script))
         .route("/dashboard/style.css", get(dashboard::style));
+
+    for (name, text) in dashboard::MODULES {
+        let module = get(move || async move { dashboard::javascript(text) });
+        router = router.route(&format!("/dashboard/{name}"), module);
+    }
     for path in ["/ping", "/pd/ping", "/pd/api/v1/ping"] {
         router = router.route(path, get(cluster::ping));
     }

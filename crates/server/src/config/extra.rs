@@ -12,7 +12,7 @@ use online_config::{OnlineConfig, ReadableSize};
 use serde::{Deserialize, Serialize};
 
 use super::sections::within;
-use super::{CdcConfig, LogBackupConfig, Problem, StorageConfig};
+use super::{ApiConfig, CdcConfig, LogBackupConfig, Problem, StorageConfig};
 use crate::data_encryption;
 
 /// Leaves room for the `POST /config` that raises the limit again.
@@ -46,6 +46,8 @@ const BLOB_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
 pub struct ExtraConfig {
     /// More keys of `[server]`.
     pub server: ExtraServerConfig,
+    /// The HTTP API for keys, transactions and watches.
+    pub api: ApiConfig,
     /// More keys of `[split]`.
     pub split: ExtraSplitConfig,
     /// More keys of `[rocksdb]`.
@@ -76,6 +78,7 @@ impl OnlineConfig for ExtraConfig {
 impl ExtraConfig {
     pub(super) fn validate(&self, storage: &StorageConfig, problems: &mut Vec<Problem>) {
         self.server.validate(problems);
+        self.api.validate(storage, problems);
         self.split.validate(problems);
         self.cdc.validate(problems);
         self.log_backup.validate(problems);

@@ -7,6 +7,7 @@
 //! [`Config`] and its sections never gain a field. A new setting goes into [`ExtraConfig`], and
 //! [`NodeConfig`] reads both from one file.
 
+mod api;
 mod backup;
 mod change_feed;
 mod extra;
@@ -29,6 +30,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize, Serializer};
 
+pub use self::api::ApiConfig;
 pub use self::backup::{BackupConfig, ImportConfig};
 pub use self::change_feed::{CdcConfig, LogBackupConfig};
 pub use self::extra::{

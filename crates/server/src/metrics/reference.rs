@@ -69,6 +69,13 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         "request units",
         Upstream::Pd,
     ),
+    ("tikv_api_errors_total", "errors", Upstream::None),
+    (
+        "tikv_api_request_duration_seconds",
+        "seconds",
+        Upstream::None,
+    ),
+    ("tikv_api_watches", "watches", Upstream::None),
     ("tikv_cdc_captured_region_total", "regions", Upstream::Tikv),
     (
         "tikv_cdc_min_resolved_ts_lag",
@@ -386,6 +393,7 @@ mod tests {
         include_str!("../../../raftkv/src/metrics.rs"),
         include_str!("../../../change_feed/src/metrics.rs"),
         include_str!("../../../log_backup/src/metrics.rs"),
+        include_str!("../../../http_api/src/metrics.rs"),
     ];
 
     fn listed() -> BTreeSet<String> {

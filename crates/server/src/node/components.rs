@@ -1,10 +1,10 @@
 //! The components of a node, and their startup and shutdown order.
 //!
 //! Each component is recorded in [`Components`] as soon as it starts, so a failed startup and a
-//! shutdown use the same sequence: transfer leaders, reject new requests, drain, stop GC, complete
-//! the admitted writes, stop the heartbeats, stop gRPC (and with it incoming Raft messages), stop
-//! the thread pools, close the PD client, stop the embedded PD, and finally unlock the data
-//! directory.
+//! shutdown use the same sequence: transfer leaders and drain the HTTP API, reject new requests,
+//! drain, stop GC, complete the admitted writes, stop the heartbeats, stop gRPC (and with it
+//! incoming Raft messages), stop the thread pools, close the PD client, stop the embedded PD, and
+//! finally unlock the data directory.
 //!
 //! `server.graceful-shutdown-timeout` bounds the wait for the leader transfers and then the wait
 //! for requests.
@@ -12,6 +12,7 @@
 mod change_feeds;
 mod services;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,7 +24,8 @@ use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
-use futures::future::{join, select};
+use futures::future::{OptionFuture, join, select};
+use http_api::internal::ApiServer;
 use kv::OnFatal;
 use kvproto::metapb::Store;
 use lock_manager::Detector;
@@ -38,6 +40,7 @@ use service::SlowLog;
 use yatp::Pool;
 
 use super::admission::{self, Admission};
+use super::api_port::ApiPort;
 use super::embedded_pd::EmbeddedPd;
 use super::first_region::wait_for_split;
 use super::pd_link::{PdLink, retry_until_pd_responds};
@@ -57,6 +60,7 @@ use crate::load_split;
 use crate::net::{self, Reservation};
 use crate::node_engine::{EngineContext, NodeEngine};
 use crate::node_state::NodeState;
+use crate::process_usage::UsageMeter;
 use crate::readiness::Readiness;
 use crate::saturation::Saturation;
 use crate::server::Server;
@@ -81,6 +85,7 @@ pub(super) struct Components {
     state: Arc<NodeState>,
     slow_log: SlowLog,
     status: Option<StatusServer>,
+    api: Option<ApiServer>,
     pd_server: Option<pd_group::Server>,
     /// The task that keeps the cluster file and the generation up to date.
     cluster_file: Option<JoinHandle<()>>,
@@ -119,6 +124,7 @@ impl Components {
             state: Arc::new(state),
             slow_log: SlowLog::default(),
             status: None,
+            api: None,
             pd_server: None,
             cluster_file: None,
             pd_client: None,
@@ -167,6 +173,7 @@ impl Components {
         self.register_log_changes(&config, log);
         let reserved = Reservation::new("server.addr", &config.server.addr)?;
         self.peer_port = PeerPort::reserve(&config.server)?;
+        let api = ApiPort::reserve(&self.state.config().config())?;
         let mut addrs = Addrs {
             advertised: net::advertised(config.server.advertised(), reserved.addr()),
             listen: Some(reserved.addr()),
@@ -254,6 +261,11 @@ impl Components {
         self.state.set_identity(identity.clone());
         self.wait_for_regions(&regions, &mut identity, pd.as_ref())
             .await?;
+        if let Some(port) = api {
+            let config = self.state.config().config();
+            let opened = port.open(&config, &client, &addrs.pd, &self.security, &self.runtime);
+            self.api = Some(opened.await?);
+        }
         self.enter_service(identity.store_id, client).await;
         self.state.serving.store(true, Ordering::Relaxed);
         Ok((addrs, identity))
@@ -261,6 +273,10 @@ impl Components {
 }
 
 impl Components {
+    pub(super) fn api_addr(&self) -> Option<SocketAddr> {
+        self.api.as_ref().map(ApiServer::addr)
+    }
+
     /// Registers the logger and the slow log for online configuration changes.
     fn register_log_changes(&self, config: &Config, log: Option<Arc<logger::Guard>>) {
         self.slow_log.set_threshold(config.slow_log_threshold.0);
@@ -615,6 +631,7 @@ impl Components {
             feed_reports: self.feed_reports.clone(),
             is_gc_paused,
             encryption,
+            usage: Some(UsageMeter::start(self.runtime.clock.clone())),
             security: self.security.clone(),
             resend_regions: tokio::sync::Notify::new(),
             regions: regions.clone(),
@@ -723,7 +740,13 @@ impl Components {
         self.state.standing.lock().take();
         // The change handlers hold references to the components that are about to stop.
         self.state.config().close();
-        self.transfer_leaders().await;
+
+        // The requests of the API may need this store, which still serves meanwhile.
+        let server_config = self.state.config().config().base.server;
+        let limit = server_config.graceful_shutdown_timeout.0;
+        let api_drained = OptionFuture::from(self.api.take().map(|api| api.shutdown(limit)));
+        join(api_drained, self.transfer_leaders()).await;
+
         if let Some(server) = &mut self.server {
             server.drain().await;
         }

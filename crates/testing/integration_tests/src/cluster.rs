@@ -7,7 +7,7 @@ use anyhow::ensure;
 use serde_json::Value;
 use tokio::time::{Instant, interval};
 
-use crate::{TikvServer, get};
+use crate::{ServerBuilder, TikvServer, get};
 
 const SERVERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,9 +23,18 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the servers and waits until the cluster tolerates the failure of any one.
     pub async fn start() -> anyhow::Result<Cluster> {
-        let mut servers = vec![TikvServer::start().await?];
+        Cluster::start_from(TikvServer::builder).await
+    }
+
+    /// Like [`start`](Self::start), with the HTTP API on every server.
+    pub async fn start_with_api() -> anyhow::Result<Cluster> {
+        Cluster::start_from(|| TikvServer::builder().with_api()).await
+    }
+
+    async fn start_from(builder: fn() -> ServerBuilder) -> anyhow::Result<Cluster> {
+        let mut servers = vec![builder().start().await?];
         while servers.len() < SERVERS {
-            servers.push(TikvServer::builder().join(&servers[0]).start().await?);
+            servers.push(builder().join(&servers[0]).start().await?);
         }
         let cluster = Cluster { servers };
         let is_whole = |region: &Value| {

@@ -5,6 +5,7 @@
 pub mod binaries;
 mod cluster;
 mod deprecated;
+mod event_stream;
 pub mod go;
 pub mod history;
 mod http;
@@ -18,6 +19,7 @@ mod tikv_server;
 mod tls;
 
 pub use cluster::Cluster;
+pub use event_stream::{Event, EventStream};
 pub use http::{Response, exchange, get, request};
 pub use pd_server::PdServer;
 pub use poll::PollPauses;

@@ -33,6 +33,7 @@ pub struct ServerBuilder {
     trust: Option<Trust>,
     program: Option<(PathBuf, Option<String>)>,
     one_region: bool,
+    has_api: bool,
     fixed_addresses: Option<Addresses>,
 }
 
@@ -66,6 +67,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Serves the HTTP API.
+    #[must_use]
+    pub fn with_api(mut self) -> Self {
+        self.has_api = true;
+        self
+    }
+
     /// Listens on the fixed ports of server `index` (0 to 2) instead of on free ones. Servers 1 and
     /// 2 join server 0.
     #[must_use]
@@ -76,6 +84,7 @@ impl ServerBuilder {
             status,
             pd,
             pd_peer,
+            api: None,
         });
         if index == 0 {
             return self;
@@ -156,16 +165,18 @@ struct Addresses {
     status: SocketAddr,
     pd: SocketAddr,
     pd_peer: SocketAddr,
+    api: Option<SocketAddr>,
 }
 
 impl Addresses {
-    fn choose() -> Addresses {
+    fn choose(builder: &ServerBuilder) -> Addresses {
         Addresses {
             client: ports::free_address(),
             status: ports::free_address(),
             pd: ports::free_address(),
             // Any free port, bound on demand.
             pd_peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            api: builder.has_api.then(ports::free_address),
         }
     }
 }
@@ -200,6 +211,11 @@ impl TikvServer {
     /// Returns the address of the status server.
     pub fn status_address(&self) -> SocketAddr {
         self.addresses.status
+    }
+
+    /// Returns the address of the HTTP API. Panics without [`ServerBuilder::with_api`].
+    pub fn api_address(&self) -> SocketAddr {
+        self.addresses.api.expect("the server has the HTTP API")
     }
 
     /// Returns the PD endpoints, in the format that clients take.
@@ -384,7 +400,11 @@ async fn launch(
         Some((program, _)) => program.clone(),
         None => binaries::tikv_server()?,
     };
-    let choose = || builder.fixed_addresses.unwrap_or_else(Addresses::choose);
+    let choose = || {
+        builder
+            .fixed_addresses
+            .unwrap_or_else(|| Addresses::choose(builder))
+    };
     let mut addresses = previous.unwrap_or_else(choose);
     for _ in 0..PORT_ATTEMPTS {
         // A server may have written changes into its file: a restart keeps them.
@@ -480,6 +500,9 @@ fn arguments(builder: &ServerBuilder, home: &Path, addresses: &Addresses) -> Vec
                 arguments.extend(["--pd-peer-addr".to_owned(), addresses.pd_peer.to_string()]);
             }
         }
+    }
+    if let Some(api) = addresses.api {
+        arguments.extend(["--api-addr".to_owned(), api.to_string()]);
     }
     arguments.extend(builder.arguments.iter().cloned());
     arguments

@@ -4,14 +4,17 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
-use integration_tests::{Process, TikvServer, binaries, get, request};
+use grpcio::{ChannelBuilder, Environment};
+use integration_tests::{Cluster, Process, TikvServer, binaries, get, request};
+use kvproto::pdpb::{PdClient, UpdateServiceGCSafePointRequest};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::{Instant, interval};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const OVERVIEW: &str = "/dashboard/overview.json";
 /// Becomes an element if the page takes it for markup.
 const MARKUP_KEY: &str = "<img src=x onerror=document.title=1>";
@@ -65,12 +68,12 @@ fn ranges(overview: &Value) -> Vec<[&str; 2]> {
 }
 
 /// Returns the DOM of the rendered dashboard, and Chromium's log with the console messages.
-async fn render(chromium: &Path, pd: SocketAddr) -> String {
+async fn render(chromium: &Path, pd: SocketAddr, fragment: &str) -> String {
     let home = TempDir::with_prefix("tikv-test-").unwrap();
     let mut command = Command::new(chromium);
     command.args(CHROMIUM_FLAGS.split_whitespace());
     command.arg(format!("--user-data-dir={}", home.path().display()));
-    command.arg(format!("http://{pd}/dashboard"));
+    command.arg(format!("http://{pd}/dashboard#{fragment}"));
     let log = home.path().join("output.log");
     let mut browser = Process::spawn_command("chromium", command, &log).unwrap();
     let status = browser.wait(TIMEOUT).await.unwrap();
@@ -90,6 +93,10 @@ async fn dashboard_is_read_only_and_loads_no_outside_url() {
     let files = [
         ("/dashboard/", "text/html", r#"src="app.js""#),
         ("/dashboard/app.js", "text/javascript", "overview.json"),
+        ("/dashboard/elements.js", "text/javascript", "export "),
+        ("/dashboard/format.js", "text/javascript", "export "),
+        ("/dashboard/plots.js", "text/javascript", "export "),
+        ("/dashboard/view.js", "text/javascript", "export "),
         ("/dashboard/style.css", "text/css", "prefers-color-scheme"),
         (OVERVIEW, "application/json", r#""verdict""#),
     ];
@@ -160,15 +167,17 @@ async fn page_shows_the_verdict_and_keys_as_text() {
     // A single server has no redundancy.
     let problem = "2 regions would lose quorum if another server fails";
     overview_when(pd, |it| it["report"]["problems"][0] == problem).await;
-    let page = render(Path::new(&chromium), pd).await;
+    let page = render(Path::new(&chromium), pd, "key=%3Cimg%20src%3Dy%3E%5Cxff").await;
     let escaped_key = MARKUP_KEY.replace('<', "&lt;").replace('>', "&gt;");
     let expected = [
         "<h2>At risk</h2>".to_owned(),
         format!("<li>{problem}</li>"),
         format!(">{}</code>", server.client_address()),
         format!("<code>{escaped_key}</code>"),
-        // GC is rendered last.
+        "<dt>Version</dt>".to_owned(),
         "<dt>Safe point</dt>".to_owned(),
+        // The region of the key is rendered last.
+        r"<code>&lt;img src=y&gt;\xff</code> is in".to_owned(),
     ];
     for text in expected {
         assert!(page.contains(&text), "no {text} in {page}");
@@ -177,4 +186,156 @@ async fn page_shows_the_verdict_and_keys_as_text() {
     // Script errors and violations of the Content-Security-Policy are console messages.
     assert!(!page.contains(":CONSOLE"), "{page}");
     server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn lookup_finds_the_region_of_a_key() {
+    let (mut server, pd) = server_with_split().await;
+    let lookup = async |parameters: &str| {
+        let response = get(pd, &format!("/dashboard/region.json?{parameters}")).await;
+        let response = response.unwrap();
+
+        let region: Value = serde_json::from_str(&response.body).unwrap();
+        (response.status, region["start"].as_str().map(str::to_owned))
+    };
+
+    let boundary = hex::encode(MARKUP_KEY);
+    let upper_region = (200, Some(MARKUP_KEY.to_owned()));
+    let lower_region = (200, Some(String::new()));
+
+    assert_eq!(lookup(&format!("hex={boundary}")).await, upper_region);
+    assert_eq!(lookup("hex=3c").await, lower_region);
+    assert_eq!(lookup("hex=3").await, (400, None));
+
+    // As a raw key it is below the encoded boundary, which has a marker after its eighth byte.
+    assert_eq!(
+        lookup(&format!("hex={boundary}&raw=true")).await,
+        lower_region
+    );
+    assert_eq!(lookup("hex=61&keyspace=DEFAULT").await, upper_region);
+    assert_eq!(lookup("hex=61&keyspace=missing").await.1, None);
+    server.stop().await.unwrap();
+}
+
+fn event_texts(overview: &Value) -> Vec<&str> {
+    let events = overview["events"].as_array().unwrap().iter();
+    events
+        .map(|event| event["text"].as_str().unwrap())
+        .collect()
+}
+
+#[tokio::test]
+async fn unfinished_restore_is_a_job_and_its_barrier_is_listed() {
+    let mut server = TikvServer::start().await.unwrap();
+    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let client = client::Client::connect(&server.pd_endpoints()[0])
+        .await
+        .unwrap();
+    let now = client.timestamp().await.unwrap();
+
+    let mut barrier = UpdateServiceGCSafePointRequest::default();
+    let cluster_id = overview_when(pd, |_| true).await["cluster-id"].take();
+    barrier.mut_header().cluster_id = cluster_id.as_str().unwrap().parse().unwrap();
+    barrier.set_service_id(b"tikv-ctl-restore-7".to_vec());
+    barrier.set_safe_point(now.into_inner());
+    barrier.set_TTL(3600);
+
+    let channel = ChannelBuilder::new(Arc::new(Environment::new(1))).connect(&pd.to_string());
+    let pd_client = PdClient::new(channel);
+    pd_client.update_service_gc_safe_point(&barrier).unwrap();
+
+    let has_begun = |overview: &Value| event_texts(overview).contains(&"Began: a restore.");
+    let overview = overview_when(pd, has_begun).await;
+    assert_eq!(overview["jobs"][0]["id"], "tikv-ctl-restore-7");
+    assert_eq!(overview["barriers"]["oldest"][0]["unix-ms"], now.physical());
+
+    barrier.set_TTL(0);
+    pd_client.update_service_gc_safe_point(&barrier).unwrap();
+
+    let has_ended = |overview: &Value| event_texts(overview).contains(&"Ended: a restore.");
+    assert_eq!(overview_when(pd, has_ended).await["barriers"]["count"], 0);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn history_survives_the_pd_leader_and_shows_its_outage() {
+    let mut cluster = Cluster::start().await.unwrap();
+    let leader = cluster.pd_leader().await.unwrap();
+    let survivor = cluster.pd_endpoints()[(leader + 1) % 3].parse().unwrap();
+    let lost_address = cluster.servers[leader].client_address().to_string();
+
+    // PD saves the history every 10 s. So it has saved a sample that is older than twice that.
+    let is_whole = |sample: &Value| sample["memory-mib"].as_object().unwrap().len() == 3;
+    let saved_sample = |overview: &Value| {
+        let sample = overview["history"]
+            .as_array()?
+            .iter()
+            .find(|sample| is_whole(sample))?;
+        let age_ms = overview["unix-ms"]
+            .as_u64()?
+            .checked_sub(sample["unix-ms"].as_u64()?)?;
+        (age_ms > 20_000).then(|| sample.clone())
+    };
+    let before = overview_when(survivor, |overview| saved_sample(overview).is_some()).await;
+
+    cluster.servers[leader].kill().unwrap();
+
+    let is_in_history = |overview: &Value| overview["latest-sample"]["stores-up"] == 2;
+    let after = overview_when(survivor, is_in_history).await;
+
+    let old_sample = saved_sample(&before).unwrap();
+    let samples = after["history"].as_array().unwrap();
+    assert!(
+        samples
+            .iter()
+            .any(|sample| sample["unix-ms"] == old_sample["unix-ms"])
+    );
+
+    let events = event_texts(&after);
+    let failure = format!("at {lost_address} is unreachable.");
+    let elections = events
+        .iter()
+        .filter(|text| text.ends_with("became the PD leader."));
+    assert!(
+        events.iter().any(|text| text.ends_with(&failure)),
+        "{events:?}"
+    );
+    assert!(elections.count() >= 2, "{events:?}");
+
+    let mut stores = after["stores"].as_array().unwrap().iter();
+    let lost_store = stores
+        .find(|store| store["address"] == lost_address)
+        .unwrap();
+    assert_eq!(lost_store["replicas"], after["report"]["regions"]);
+
+    // A range that ends before the kill has no trace of it.
+    let earlier = format!("{OVERVIEW}?seconds=300&until={}", before["unix-ms"]);
+    let earlier: Value =
+        serde_json::from_str(&get(survivor, &earlier).await.unwrap().body).unwrap();
+    assert!(
+        !event_texts(&earlier)
+            .iter()
+            .any(|text| text.ends_with(&failure))
+    );
+
+    let Some(chromium) = test_tools::skip::program("CHROMIUM") else {
+        return;
+    };
+
+    // The range begins once all three stores were up.
+    let seconds =
+        (after["unix-ms"].as_u64().unwrap() - old_sample["unix-ms"].as_u64().unwrap()) / 1000;
+    let fragment = format!("seconds={seconds}&until={}", after["unix-ms"]);
+    let page = render(&chromium, survivor, &fragment).await;
+
+    let expected = [
+        "availability: Stores up from 2 to 3".to_owned(),
+        r#"<path class="mark bad""#.to_owned(),
+        format!("{failure}</span></li>"),
+        "became the PD leader.</span></li>".to_owned(),
+    ];
+    for text in expected {
+        assert!(page.contains(&text), "no {text} in {page}");
+    }
+    assert!(!page.contains(":CONSOLE"), "{page}");
 }

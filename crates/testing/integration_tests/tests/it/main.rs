@@ -39,6 +39,7 @@ mod graceful_stop;
 mod healing;
 mod hostile_transactions;
 mod hot_regions;
+mod http_api;
 mod lifecycle;
 mod limits;
 mod lock_resolution;

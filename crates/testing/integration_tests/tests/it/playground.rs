@@ -3,7 +3,8 @@
 //! `cargo xtask playground` builds the binaries and then executes `tikv-ctl playground`. The tests
 //! run that command with the binaries that are already built, on free ports.
 
-use std::process::Command;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use integration_tests::{Process, binaries, ports_in_a_row};
@@ -15,6 +16,9 @@ use tokio::time::{Instant, interval};
 use crate::clients;
 
 const README: &str = include_str!("../../../../../README.md");
+const HTTP_API_PAGE: &str = include_str!("../../../../../docs/programs/http-api.md");
+/// The ports of a playground of three servers.
+const PORTS: usize = 29;
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -46,6 +50,7 @@ fn with_ports(text: &str, first_port: u16) -> String {
             "20180" => 2,
             "20181" => 4,
             "20182" => 6,
+            "20280" => 26,
             _ => panic!("the README shows the unknown port {port}"),
         };
         replaced += &format!("127.0.0.1:{}{rest}", first_port + offset);
@@ -124,7 +129,7 @@ fn is_running(pid: u64) -> bool {
 async fn readme_quick_start_prints_the_documented_output() {
     let home = TempDir::with_prefix("tikv-playground-test-").unwrap();
     let log = home.path().join("log");
-    let first_port = ports_in_a_row(24);
+    let first_port = ports_in_a_row(PORTS);
     let arguments = playground_arguments(first_port);
     let program = binaries::tikv_ctl().unwrap();
     let mut playground = Process::spawn("the playground", &program, &arguments, &log).unwrap();
@@ -140,6 +145,9 @@ async fn readme_quick_start_prints_the_documented_output() {
             .output();
         results.push((documented, output.unwrap()));
     }
+    let mut curl_results = run_curl_commands(README, first_port);
+    curl_results.extend(run_curl_commands(HTTP_API_PAGE, first_port));
+
     // Stop the cluster first, so that a failed assertion leaves no server running.
     playground.terminate().unwrap();
     let ended = playground.wait(TIMEOUT).await.unwrap();
@@ -151,13 +159,52 @@ async fn readme_quick_start_prints_the_documented_output() {
         assert!(output.status.success(), "{output:?}");
         assert_documented(documented, &String::from_utf8_lossy(&output.stdout));
     }
+    for (documented, printed) in curl_results {
+        assert_documented(documented, printed.trim_end());
+    }
+}
+
+/// Returns what a page shows for each of its `curl` commands, and what that has printed.
+fn run_curl_commands(page: &'static str, first_port: u16) -> Vec<(&'static str, String)> {
+    if !test_tools::skip::has_programs(&["curl"]) {
+        return Vec::new();
+    }
+
+    let blocks = page.split("```console\n$ curl ").skip(1);
+    let blocks = blocks.map(|rest| rest.split_once("```").unwrap().0);
+    let steps = Vec::from_iter(blocks.flat_map(|block| block.split("$ curl ")));
+    assert!(steps.len() >= 3, "{steps:?}");
+
+    let run = |step: &'static str| {
+        let (arguments, documented) = step.split_once('\n').unwrap();
+        let script = format!(
+            "exec curl --noproxy '*' {}",
+            with_ports(arguments, first_port)
+        );
+
+        let mut shell = Command::new("/bin/sh");
+        let mut curl = shell
+            .args(["-c", &script])
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+
+        // A watch does not end.
+        let lines = BufReader::new(curl.stdout.take().unwrap()).lines();
+        let lines = Vec::from_iter(lines.take(documented.lines().count()).map(Result::unwrap));
+        curl.kill().unwrap();
+        curl.wait().unwrap();
+
+        (documented, lines.join("\n"))
+    };
+    steps.into_iter().map(run).collect()
 }
 
 #[tokio::test]
 async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
     let home = TempDir::with_prefix("tikv-playground-test-").unwrap();
     let log = home.path().join("log");
-    let mut arguments = playground_arguments(ports_in_a_row(24));
+    let mut arguments = playground_arguments(ports_in_a_row(PORTS));
     arguments.push("--json".to_owned());
     let program = binaries::tikv_ctl().unwrap();
     let mut playground = Process::spawn("the playground", &program, &arguments, &log).unwrap();
@@ -206,7 +253,7 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
 #[tokio::test]
 async fn playground_reports_a_port_in_use() {
     // The other ports of the playground must be free, or it may name one of those.
-    let taken = std::net::TcpListener::bind(("127.0.0.1", ports_in_a_row(24))).unwrap();
+    let taken = std::net::TcpListener::bind(("127.0.0.1", ports_in_a_row(PORTS))).unwrap();
     let address = taken.local_addr().unwrap();
     let port = address.port().to_string();
     let program = binaries::tikv_ctl().unwrap();

@@ -3,6 +3,7 @@
 
 mod calls;
 mod changes;
+mod http_api;
 mod java;
 mod keys;
 mod locks;

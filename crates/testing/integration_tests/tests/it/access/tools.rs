@@ -15,7 +15,7 @@ use crate::playground::wait_for_line;
 
 const DENIED: &str = "permission denied";
 /// The last two are those of TiDB.
-const PLAYGROUND_PORTS: usize = 26;
+const PLAYGROUND_PORTS: usize = 29;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_transaction_writes_none_of_its_keys() {

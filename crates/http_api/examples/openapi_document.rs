@@ -1,0 +1,7 @@
+//! Prints `docs/reference/openapi.json`.
+
+#![allow(clippy::print_stdout, reason = "the output is the document")]
+
+fn main() {
+    println!("{:#}", http_api::internal::openapi_document());
+}

@@ -1,0 +1,113 @@
+//! A request as its handler gets it, and the check of the caller's role.
+
+use std::sync::Arc;
+
+use access::internal::{KeyKind, Role, Roles};
+use axum::http::HeaderMap;
+use client::internal::Gateway;
+use security::internal::{Caller, Rejection};
+use txn_types::{KeyRange, TimeStamp};
+
+use crate::error::{ApiError, Code, Result};
+use crate::keyspaces::Keyspace;
+use crate::query::Query;
+use crate::routes::Route;
+
+/// A request whose route, parameters and keyspace are known.
+pub(crate) struct Call {
+    pub(crate) authorizer: Authorizer,
+    pub(crate) keyspace: Arc<Keyspace>,
+    pub(crate) query: Query,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Call {
+    pub(crate) fn gateway(&self) -> &Gateway {
+        &self.keyspace.gateway
+    }
+
+    /// Returns the timestamp that the parameter `at` names. It fails for one in the future, at
+    /// which a read would not be repeatable.
+    pub(crate) async fn past_timestamp(&self) -> Result<Option<TimeStamp>> {
+        let Some(ts) = self.query.time("at")? else {
+            return Ok(None);
+        };
+
+        self.gateway().0.snapshot_at(ts).await?;
+        Ok(Some(ts))
+    }
+}
+
+/// Applies the access policy to the keys of one request.
+pub(crate) struct Authorizer {
+    /// `None` without TLS.
+    caller: Option<Caller>,
+    route: &'static Route,
+    gateway: Gateway,
+}
+
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> ApiError {
+        Code::PermissionDenied.because(rejection.to_string())
+    }
+}
+
+impl Authorizer {
+    pub(crate) fn new(caller: Option<Caller>, route: &'static Route, gateway: Gateway) -> Self {
+        Authorizer {
+            caller,
+            route,
+            gateway,
+        }
+    }
+
+    /// Returns the name of the request for the audit log. It has no key.
+    fn name(route: &Route) -> String {
+        format!("{} {}", route.method, route.path)
+    }
+
+    /// Returns the role in the table of routes. A handler without one may touch no key.
+    fn role(&self) -> Role {
+        self.route.operation.role().unwrap_or(Role::Admin)
+    }
+
+    /// Fails unless the caller has the route's role on `key`.
+    pub(crate) fn check_key(&mut self, key: &[u8]) -> Result<()> {
+        self.check_keys(self.role(), &[key])
+    }
+
+    pub(crate) fn check_keys(&mut self, role: Role, keys: &[&[u8]]) -> Result<()> {
+        let Some(caller) = &mut self.caller else {
+            return Ok(());
+        };
+
+        let keys = keys.iter().map(|key| self.gateway.request_key(key));
+        let check = |roles: &Roles| roles.keys(role).check(KeyKind::Txn, keys);
+        Ok(caller.check(&Authorizer::name(self.route), check)?)
+    }
+
+    /// Fails unless the caller has the route's role on all of `range`, by the latest policy.
+    pub(crate) fn check_range(&mut self, range: &KeyRange, attempt: Attempt) -> Result<()> {
+        let role = self.role();
+        let Some(caller) = &mut self.caller else {
+            return Ok(());
+        };
+
+        let KeyRange { start, end } = self.gateway.request_range(range);
+        let check = |roles: &Roles| roles.keys(role).check_range(KeyKind::Txn, &start, &end);
+
+        let name = Authorizer::name(self.route);
+        match attempt {
+            Attempt::First => Ok(caller.check(&name, check)?),
+            Attempt::Repeated => Ok(caller.check_details(&name, check)?),
+        }
+    }
+}
+
+/// The audit log has an administrative call only at its first check.
+#[derive(Clone, Copy)]
+pub(crate) enum Attempt {
+    First,
+    Repeated,
+}

@@ -1,0 +1,193 @@
+//! The steps that all requests share: origin, route, parameters, limits, body and keyspace. The
+//! cheap rejections come first, and none of them waits for the body.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, header};
+use axum::response::Response;
+use futures::TryStreamExt as _;
+use hyper::body::{Body as _, Incoming};
+use runtime::Runtime;
+use security::internal::Caller;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::call::{Authorizer, Call};
+use crate::error::{ApiError, Code, Result, invalid};
+use crate::keyspaces::Keyspaces;
+use crate::limits::{BODY_TIMEOUT, REQUEST_BYTES_MIN};
+use crate::query::{Query, percent_decoded};
+use crate::routes::{self, Operation, Route};
+use crate::watch::Watches;
+use crate::{key, list, metrics, openapi, origin, txn, wire};
+
+/// No browser may render a response or hand it to another origin, and no cache may keep one.
+const SAFETY_HEADERS: [(HeaderName, &str); 4] = [
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; sandbox",
+    ),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        "same-origin",
+    ),
+    (header::CACHE_CONTROL, "no-store"),
+];
+
+/// The state that all connections share.
+pub(crate) struct Api {
+    pub(crate) keyspaces: Keyspaces,
+    pub(crate) allowed_hosts: Vec<String>,
+    pub(crate) body_bytes_max: usize,
+    /// One permit for each byte of the requests in flight.
+    pub(crate) memory: Semaphore,
+    pub(crate) watches: Arc<Watches>,
+    pub(crate) runtime: Runtime,
+}
+
+impl Api {
+    pub(crate) async fn respond(
+        &self,
+        caller: Option<Caller>,
+        request: Request<Incoming>,
+    ) -> Response {
+        let uri = request.uri().clone();
+
+        let mut response = match self.route(caller, request).await {
+            Ok(response) => response,
+            Err(error) => error_response(error, uri.path()),
+        };
+
+        for (name, value) in SAFETY_HEADERS {
+            let value = HeaderValue::from_static(value);
+            response.headers_mut().insert(name, value);
+        }
+        response
+    }
+
+    async fn route(&self, caller: Option<Caller>, request: Request<Incoming>) -> Result<Response> {
+        origin::check(request.headers(), &self.allowed_hosts)?;
+
+        let (route, encoded_key) = routes::find(request.method(), request.uri().path())?;
+        let key = percent_decoded(encoded_key)?;
+
+        let began = self.runtime.clock.now();
+        let outcome = self.serve(route, key, caller, request).await;
+
+        let elapsed = self.runtime.clock.now() - began;
+        let histogram = metrics::REQUEST_SECONDS.with_label_values(&[route.operation.name()]);
+        histogram.observe(elapsed.as_secs_f64());
+        outcome
+    }
+
+    async fn serve(
+        &self,
+        route: &'static Route,
+        key: Vec<u8>,
+        caller: Option<Caller>,
+        request: Request<Incoming>,
+    ) -> Result<Response> {
+        let (head, body) = request.into_parts();
+        let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
+
+        check_body_is_usable(route, &head.headers, &body)?;
+        let _memory = self.reserve_memory(&body)?;
+        let body = self.read(body).await?;
+
+        let keyspace = self.keyspaces.get(query.text("keyspace")?).await?;
+        let call = Call {
+            authorizer: Authorizer::new(caller, route, keyspace.gateway.clone()),
+            keyspace,
+            query,
+            headers: head.headers,
+            body,
+        };
+
+        // With boxes, a get does not allocate and move the large future of a transaction.
+        match route.operation {
+            Operation::Get => Box::pin(key::get(call, key)).await,
+            Operation::Put => Box::pin(key::put(call, key)).await,
+            Operation::Delete => Box::pin(key::delete(call, key)).await,
+            Operation::List => Box::pin(list::list(call)).await,
+            Operation::Txn => Box::pin(txn::txn(call)).await,
+            Operation::Watch => Box::pin(self.watches.open(call)).await,
+            Operation::Describe => Ok(wire::json_response(&openapi::document())),
+        }
+    }
+
+    fn body_too_large(&self) -> ApiError {
+        Code::TooLarge.because(format!(
+            "a body may have {} bytes; the limit is api.max-body-size",
+            self.body_bytes_max
+        ))
+    }
+
+    /// A chunked body has no declared length, and counts with the largest one.
+    fn reserve_memory(&self, body: &Incoming) -> Result<SemaphorePermit<'_>> {
+        let bytes_max = self.body_bytes_max as u64;
+        let bytes = body.size_hint().exact().unwrap_or(bytes_max);
+        if bytes > bytes_max {
+            return Err(self.body_too_large());
+        }
+
+        let permits = u32::try_from(bytes.max(REQUEST_BYTES_MIN as u64)).unwrap_or(u32::MAX);
+        self.memory
+            .try_acquire_many(permits)
+            .map_err(|_| Code::TooManyRequests.because("too many requests are in flight"))
+    }
+
+    async fn read(&self, body: Incoming) -> Result<Vec<u8>> {
+        if body.is_end_stream() {
+            return Ok(Vec::new());
+        }
+
+        let reading = async {
+            let mut chunks = Body::new(body).into_data_stream();
+            let mut bytes = Vec::new();
+
+            let broken = |error| invalid(format!("failed to read the body: {error}"));
+            while let Some(chunk) = chunks.try_next().await.map_err(broken)? {
+                if bytes.len() + chunk.len() > self.body_bytes_max {
+                    return Err(self.body_too_large());
+                }
+                bytes.extend_from_slice(&chunk);
+            }
+            Ok(bytes)
+        };
+
+        match self.runtime.timer.timeout(BODY_TIMEOUT, reading).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err(Code::RequestTimeout
+                .because(format!("the body did not arrive within {BODY_TIMEOUT:?}"))),
+        }
+    }
+}
+
+/// Rejects a body that would be ignored, or stored as something else than the caller means.
+fn check_body_is_usable(route: &Route, headers: &HeaderMap, body: &Incoming) -> Result<()> {
+    // Some clients send an empty chunked body with every request.
+    if !route.operation.has_body() && body.size_hint().lower() > 0 {
+        let Route { method, path, .. } = route;
+        return Err(invalid(format!("{method} {path} takes no body")));
+    }
+
+    for name in [header::CONTENT_ENCODING, header::CONTENT_RANGE] {
+        if headers.contains_key(&name) {
+            return Err(invalid(format!("the header {name} is not supported")));
+        }
+    }
+    Ok(())
+}
+
+fn error_response(error: ApiError, path: &str) -> Response {
+    let code = error.code;
+    let mut response = error.into_response();
+
+    if code == Code::MethodNotAllowed
+        && let Ok(methods) = HeaderValue::try_from(routes::methods_of(path))
+    {
+        response.headers_mut().insert(header::ALLOW, methods);
+    }
+    response
+}

@@ -1,0 +1,119 @@
+//! `GET`, `PUT` and `DELETE /v1/kv/{key}`.
+
+use axum::body::Body;
+use axum::http::{StatusCode, header};
+use axum::response::Response;
+use client::Transaction;
+use schemars::JsonSchema;
+use serde::Serialize;
+use txn_types::TimeStamp;
+
+use crate::call::Call;
+use crate::error::{ApiError, Code, Result, invalid};
+use crate::precondition::{Preconditions, Verdict, entity_tag};
+use crate::wire::{self, Timestamp, version_of};
+
+/// The type of every value. A browser renders none of them, whatever they contain.
+pub(crate) const OCTET_STREAM: &str = "application/octet-stream";
+
+/// A write that has taken effect.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Commit {
+    /// The timestamp of the commit. After a put it is the version of the key.
+    timestamp: Timestamp,
+}
+
+/// Checks the key and the caller's role, and returns the preconditions.
+fn admit(call: &mut Call, key: &[u8]) -> Result<Preconditions> {
+    if key.is_empty() {
+        return Err(invalid("the key is empty; GET /v1/kv lists keys"));
+    }
+
+    call.authorizer.check_key(key)?;
+    Preconditions::of(&call.headers)
+}
+
+fn precondition_failed(version: Option<TimeStamp>) -> ApiError {
+    Code::PreconditionFailed.because(match version {
+        Some(version) => format!("the key has the version {}", version.into_inner()),
+        None => "the key has no value".to_owned(),
+    })
+}
+
+pub(crate) async fn get(mut call: Call, key: Vec<u8>) -> Result<Response> {
+    let preconditions = admit(&mut call, &key)?;
+    let ts = call.past_timestamp().await?.unwrap_or(TimeStamp::max());
+
+    let stored = call.gateway().get(&key, ts).await?;
+    let stored = stored.ok_or_else(|| Code::KeyNotFound.because("the key has no value"))?;
+    let version = version_of(&stored)?;
+
+    let mut response = match preconditions.judge(Some(version)) {
+        Verdict::Holds => wire::response(OCTET_STREAM, stored.value.into()),
+        Verdict::IfMatchFails => return Err(precondition_failed(Some(version))),
+        Verdict::IfNoneMatchFails => {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            response
+        }
+    };
+
+    let headers = response.headers_mut();
+    headers.insert(header::ETAG, entity_tag(version));
+    Ok(response)
+}
+
+pub(crate) async fn put(mut call: Call, key: Vec<u8>) -> Result<Response> {
+    let preconditions = admit(&mut call, &key)?;
+    let version = write(&call, &preconditions, &key, Some(&call.body)).await?;
+
+    let mut response = committed(version);
+    let headers = response.headers_mut();
+    headers.insert(header::ETAG, entity_tag(version));
+    Ok(response)
+}
+
+pub(crate) async fn delete(mut call: Call, key: Vec<u8>) -> Result<Response> {
+    let preconditions = admit(&mut call, &key)?;
+    let commit_ts = write(&call, &preconditions, &key, None).await?;
+
+    Ok(committed(commit_ts))
+}
+
+fn committed(commit_ts: TimeStamp) -> Response {
+    wire::json_response(&Commit {
+        timestamp: Timestamp(commit_ts),
+    })
+}
+
+/// Puts `value`, or deletes the key. Returns the commit timestamp.
+///
+/// The preconditions are judged at the transaction's snapshot. A later write of the key is a
+/// conflict, after which they are judged again.
+async fn write(
+    call: &Call,
+    preconditions: &Preconditions,
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<TimeStamp> {
+    let gateway = call.gateway();
+
+    let attempt = async |transaction: &mut Transaction| {
+        if !preconditions.is_empty() {
+            let stored = gateway.get(key, transaction.start_timestamp()).await?;
+            let version = stored.as_ref().map(version_of).transpose()?;
+
+            if preconditions.judge(version) != Verdict::Holds {
+                return Err(precondition_failed(version));
+            }
+        }
+
+        match value {
+            Some(value) => Ok(transaction.put(key, value).await?),
+            None => Ok(transaction.delete(key).await?),
+        }
+    };
+
+    let ((), commit_ts) = gateway.transact(attempt).await?;
+    Ok(commit_ts.expect("the transaction has written a key"))
+}

@@ -1,0 +1,131 @@
+//! The connection to the cluster, and a client for each keyspace that requests have named.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::internal::{Gateway, ToolClient};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use pd_client::PdClient as _;
+use runtime::{Instant, Runtime};
+
+use crate::error::{Code, Result, invalid};
+use crate::limits::CLUSTER_TIMEOUT;
+use crate::watch::SharedFeeds;
+
+const DEFAULT_KEYSPACE: &str = "DEFAULT";
+
+/// PD is asked again after this time, so that a disabled keyspace is noticed.
+const LOOKUP_TTL: Duration = Duration::from_secs(5);
+
+/// Whether a cluster has keyspaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyLayout {
+    /// API V1.
+    Flat,
+    /// API V2.
+    Keyspaces,
+}
+
+/// The keys that a request acts on.
+pub(crate) struct Keyspace {
+    pub(crate) gateway: Gateway,
+    pub(crate) feeds: SharedFeeds,
+}
+
+struct Lookup {
+    keyspace_id: u32,
+    expires_at: Instant,
+}
+
+/// The API's connection to its cluster.
+pub struct Keyspaces {
+    connection: ToolClient,
+    layout: KeyLayout,
+    /// By name. Only keyspaces that exist get an entry.
+    lookups: Mutex<BTreeMap<String, Lookup>>,
+    /// By id, which is `None` in a cluster without keyspaces.
+    opened: Mutex<BTreeMap<Option<u32>, Arc<Keyspace>>>,
+}
+
+impl Keyspaces {
+    /// Connects to the cluster. The timeout of `config` is replaced.
+    pub async fn connect(config: client::Config, layout: KeyLayout) -> client::Result<Keyspaces> {
+        Ok(Keyspaces {
+            connection: ToolClient::connect(config.timeout(CLUSTER_TIMEOUT)).await?,
+            layout,
+            lookups: Mutex::default(),
+            opened: Mutex::default(),
+        })
+    }
+
+    /// Returns the id of the cluster that it has reached.
+    #[must_use]
+    pub fn cluster_id(&self) -> u64 {
+        self.connection.pd().cluster_id()
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self.connection.runtime()
+    }
+
+    /// Returns the keyspace that a request names, or the default one.
+    pub(crate) async fn get(&self, name: Option<&str>) -> Result<Arc<Keyspace>> {
+        let keyspace_id = match (self.layout, name) {
+            (KeyLayout::Flat, None) => None,
+            (KeyLayout::Flat, Some(_)) => {
+                return Err(invalid("this cluster has no keyspaces: it runs API V1"));
+            }
+            (KeyLayout::Keyspaces, _) => Some(self.id_of(name.unwrap_or(DEFAULT_KEYSPACE)).await?),
+        };
+
+        let open = || {
+            Arc::new(Keyspace {
+                gateway: Gateway(self.connection.in_keyspace(keyspace_id)),
+                feeds: SharedFeeds::default(),
+            })
+        };
+        let mut opened = self.opened.lock();
+        Ok(opened.entry(keyspace_id).or_insert_with(open).clone())
+    }
+
+    async fn id_of(&self, name: &str) -> Result<u32> {
+        let now = self.runtime().clock.now();
+
+        // One request renews an expired entry. The others go on with it, also while PD is down.
+        let mut last_id = None;
+        if let Some(lookup) = self.lookups.lock().get_mut(name) {
+            if now < lookup.expires_at {
+                return Ok(lookup.keyspace_id);
+            }
+
+            lookup.expires_at = now + LOOKUP_TTL;
+            last_id = Some(lookup.keyspace_id);
+        }
+
+        match self.connection.keyspace_id(name).await {
+            Ok(keyspace_id) => {
+                let lookup = Lookup {
+                    keyspace_id,
+                    expires_at: now + LOOKUP_TTL,
+                };
+                self.lookups.lock().insert(name.to_owned(), lookup);
+                Ok(keyspace_id)
+            }
+            Err(client::Error::Rejected(reason)) => {
+                self.lookups.lock().remove(name);
+                Err(Code::KeyspaceNotFound.because(reason))
+            }
+            Err(error) => last_id.ok_or_else(|| error.into()),
+        }
+    }
+
+    /// Waits until the transactions that have ended have released their locks.
+    pub(crate) async fn until_unlocked(&self) {
+        let keyspaces = Vec::from_iter(self.opened.lock().values().cloned());
+
+        let clients = keyspaces.iter().map(|keyspace| keyspace.gateway.0.clone());
+        join_all(clients.map(client::Client::close)).await;
+    }
+}

@@ -1,0 +1,39 @@
+//! The limits of the API. `docs/programs/http-api.md` states them.
+
+use std::time::Duration;
+
+/// The comparisons of a transaction, and the operations in each of its lists.
+pub(crate) const OPERATIONS_MAX: usize = 128;
+
+/// The keys and values that a transaction reads, and those that it returns.
+pub(crate) const TXN_READ_BYTES_MAX: usize = 16 << 20;
+
+pub(crate) const PAGE_ITEMS_DEFAULT: usize = 100;
+pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
+/// A page ends with the item that reaches this size.
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
+
+/// The keys of one batch read. The size of their values is unknown until they have arrived.
+pub(crate) const READ_BATCH_KEYS: usize = 32;
+
+/// The memory for the requests in flight. Each counts with its body, and with at least
+/// [`REQUEST_BYTES_MIN`].
+pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
+pub(crate) const REQUEST_BYTES_MIN: usize = 64 << 10;
+
+/// The time that a client has to send a body.
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a request waits for an unavailable cluster, and how long it retries conflicts.
+pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The limits that depend on the server.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The size of a request body.
+    pub body_bytes_max: usize,
+    /// The open watches.
+    pub watches_max: usize,
+    /// The open connections, including those of watches.
+    pub connections_max: usize,
+}

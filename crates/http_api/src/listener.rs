@@ -1,0 +1,304 @@
+//! The threads and the connections of the API.
+//!
+//! Each thread runs a tokio runtime of its own. The first one also accepts, and deals the
+//! connections out in turn.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::join_all;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
+use security::internal::{Caller, Gate, identity_of};
+use security::{ClientCertificate, HttpAcceptor, HttpVersions, Security};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio_io_timeout::TimeoutWriter;
+
+use crate::dispatch::Api;
+use crate::keyspaces::Keyspaces;
+use crate::limits::{IN_FLIGHT_BYTES_MAX, Limits};
+use crate::origin::ANY_HOST;
+use crate::watch::Watches;
+
+/// The connections that wait to be accepted, as when the watches of a stopped server move here.
+const BACKLOG: u32 = 4096;
+/// The pause after a failed accept, for example because too many files are open.
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a connection may be idle between requests. A load balancer should be the one to close
+/// it, commonly after 60 s: otherwise it may send a request just as this server closes.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+/// How long a client may leave a response unread.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The size of a request head. It has room for three keys of 8 KiB in percent escapes.
+const HEAD_BYTES_MAX: usize = 128 << 10;
+/// How long the rest of a rejected body is read and discarded.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The settings of an [`ApiServer`].
+pub struct ApiOptions {
+    /// The listen address.
+    pub addr: SocketAddr,
+    /// The names, beside `localhost`, by which clients may call a server without TLS.
+    pub allowed_hosts: Vec<String>,
+    /// The limits.
+    pub limits: Limits,
+    /// The number of threads, at least 1.
+    pub threads: usize,
+    /// The TLS settings and the access policy of the server.
+    pub security: Security,
+}
+
+/// A running HTTP API. Dropping it aborts its requests.
+pub struct ApiServer {
+    addr: SocketAddr,
+    connections: Arc<Connections>,
+    /// Closes the port, ends the watches, and closes each connection after its response.
+    drain: ShutdownTrigger,
+    stop_threads: ShutdownTrigger,
+    threads: Vec<JoinHandle<()>>,
+}
+
+struct Connections {
+    api: Api,
+    acceptor: Option<HttpAcceptor>,
+    gate: Gate,
+    connections_max: usize,
+    slots: Arc<Semaphore>,
+    draining: Shutdown,
+}
+
+impl ApiServer {
+    /// Listens, and serves from threads of its own.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address is unavailable, or an event loop cannot be created.
+    pub fn start(
+        options: ApiOptions,
+        keyspaces: Keyspaces,
+        runtime: &Runtime,
+    ) -> io::Result<ApiServer> {
+        let (drain, draining) = shutdown_pair();
+        let (stop_threads, stopping) = shutdown_pair();
+
+        let mut threads = Vec::new();
+        let mut handles = Vec::new();
+        for index in 0..options.threads {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            let event_loop = builder.enable_all().build()?;
+            handles.push(event_loop.handle().clone());
+
+            // The future blocks its thread in tokio's event loop.
+            let stopped = stopping.wait();
+            let thread = async move { event_loop.block_on(stopped) };
+            let name = format!("http-api-{index}");
+            threads.push(runtime.spawner.spawn_dedicated(&name, thread));
+        }
+
+        let first_thread = handles[0].clone();
+        let listener = listen(options.addr, &first_thread)?;
+        let addr = listener.local_addr()?;
+
+        let connections = Arc::new(Connections::new(options, keyspaces, runtime, draining));
+        first_thread.spawn(connections.clone().accept(listener, handles));
+
+        Ok(ApiServer {
+            addr,
+            connections,
+            drain,
+            stop_threads,
+            threads,
+        })
+    }
+
+    /// Returns the address on which it listens.
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Stops listening, and waits up to `timeout` for the requests in flight and their locks.
+    pub async fn shutdown(self, timeout: Duration) {
+        self.drain.trigger();
+
+        let connections = &self.connections;
+        let drained = async {
+            let all_slots = u32::try_from(connections.connections_max).unwrap_or(u32::MAX);
+            let _closed = connections.slots.acquire_many(all_slots).await;
+
+            connections.api.keyspaces.until_unlocked().await;
+        };
+
+        let timer = &connections.api.runtime.timer;
+        if timer.timeout(timeout, drained).await.is_err() {
+            tracing::warn!(?timeout, "timed out draining the HTTP API");
+        }
+
+        self.stop_threads.trigger();
+        join_all(self.threads).await;
+    }
+}
+
+fn listen(addr: SocketAddr, event_loop: &Handle) -> io::Result<TcpListener> {
+    let _entered = event_loop.enter();
+
+    let socket = match addr {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+impl Connections {
+    fn new(
+        options: ApiOptions,
+        keyspaces: Keyspaces,
+        runtime: &Runtime,
+        draining: Shutdown,
+    ) -> Connections {
+        let security = &options.security;
+        let limits = options.limits;
+
+        let allowed_hosts = match security.is_enabled() {
+            true => vec![ANY_HOST.to_owned()],
+            false => options.allowed_hosts,
+        };
+        let watches = Watches::new(limits.watches_max, runtime.timer.clone(), draining.clone());
+
+        Connections {
+            api: Api {
+                keyspaces,
+                allowed_hosts,
+                body_bytes_max: limits.body_bytes_max,
+                memory: Semaphore::new(IN_FLIGHT_BYTES_MAX),
+                watches: Arc::new(watches),
+                runtime: runtime.clone(),
+            },
+            acceptor: security.http_acceptor(
+                runtime,
+                ClientCertificate::Required,
+                HttpVersions::One,
+            ),
+            gate: Gate::of(security),
+            connections_max: limits.connections_max,
+            slots: Arc::new(Semaphore::new(limits.connections_max)),
+            draining,
+        }
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener, threads: Vec<Handle>) {
+        let accepting = async {
+            for thread in threads.iter().cycle() {
+                if let Err(error) = self.accept_one(&listener, thread).await {
+                    tracing::warn!(%error, "failed to accept a connection of the HTTP API");
+                    self.api.runtime.timer.sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        };
+
+        tokio::select! {
+            () = self.draining.wait() => {}
+            () = accepting => {}
+        }
+    }
+
+    /// At the limit, further connections wait in the backlog.
+    async fn accept_one(
+        self: &Arc<Self>,
+        listener: &TcpListener,
+        thread: &Handle,
+    ) -> io::Result<()> {
+        let slot = self.slots.clone().acquire_owned().await;
+        let (stream, address) = listener.accept().await?;
+
+        // The socket moves to the event loop of its thread.
+        let stream = stream.into_std()?;
+        let connections = self.clone();
+
+        thread.spawn(async move {
+            if let Err(error) = connections.serve(stream, address).await {
+                tracing::debug!(%error, "connection of the HTTP API closed with an error");
+            }
+            drop(slot);
+        });
+        Ok(())
+    }
+
+    async fn serve(&self, stream: std::net::TcpStream, address: SocketAddr) -> io::Result<()> {
+        let mut stream = TcpStream::from_std(stream)?;
+        stream.set_nodelay(true)?;
+
+        match &self.acceptor {
+            None => self.serve_requests(&mut stream, None).await?,
+            // A plain connection must not keep room for the state of TLS.
+            Some(acceptor) => Box::pin(self.serve_tls(acceptor, &mut stream, address)).await?,
+        }
+
+        // Closing a socket with unread bytes resets the connection. A client that is still sending
+        // a body of too many bytes would then miss its 413.
+        if !self.draining.is_triggered() {
+            let mut sink = tokio::io::sink();
+            let discarding = tokio::io::copy(&mut stream, &mut sink);
+
+            let timer = &self.api.runtime.timer;
+            let _ = timer.timeout(LINGER_TIMEOUT, discarding).await;
+        }
+        Ok(())
+    }
+
+    async fn serve_tls(
+        &self,
+        acceptor: &HttpAcceptor,
+        stream: &mut TcpStream,
+        address: SocketAddr,
+    ) -> io::Result<()> {
+        let accepted = acceptor.accept(stream).await?;
+
+        // No server forwards requests to this port.
+        let caller = self.gate.http_caller(identity_of(&accepted, address), None);
+        self.serve_requests(accepted.stream, caller).await
+    }
+
+    async fn serve_requests(
+        &self,
+        stream: impl AsyncRead + AsyncWrite,
+        caller: Option<Caller>,
+    ) -> io::Result<()> {
+        let mut stream = TimeoutWriter::new(stream);
+        stream.set_timeout(Some(WRITE_TIMEOUT));
+
+        let service = service_fn(|request| {
+            let response = self.api.respond(caller.clone(), request);
+            response.map(Ok::<_, Infallible>).boxed()
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(Box::pin(stream)), service);
+        let mut connection = pin!(connection);
+
+        let outcome = tokio::select! {
+            biased;
+            outcome = &mut connection => outcome,
+            () = self.draining.wait() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        outcome.map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,347 @@
+//! The watches of the `client` crate that the watchers of a keyspace share.
+//!
+//! A feed covers whole regions, so that watchers of neighbouring keys find it. It hands the changes
+//! between two resolved timestamps to its subscribers as one batch, and wakes only those whose
+//! range has a change. It never waits for a subscriber.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use client::internal::Gateway;
+use client::{Watch, WatchEvent, WatchOptions};
+use futures::StreamExt as _;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use txn_types::{KeyRange, TimeStamp};
+
+use super::events::Change;
+use crate::error::Result;
+use crate::query::span_of;
+
+/// Beyond this many feeds, a new one covers the whole keyspace, and so is the last.
+const REGIONAL_FEEDS_MAX: usize = 16;
+
+/// The changes that a watch of the `client` crate may buffer, and also those by which a subscriber
+/// may lag behind its feed.
+pub(super) const BUFFER_BYTES: usize = 32 << 20;
+
+/// The memory of a change beyond its key and its value.
+const CHANGE_OVERHEAD_BYTES: usize = 64;
+
+/// The changes of a feed between two of its resolved timestamps.
+pub(super) struct Batch {
+    /// With their commit timestamps, in key order.
+    pub(super) changes: Vec<(TimeStamp, Change)>,
+    pub(super) resolved_ts: TimeStamp,
+    /// The bytes that the feed has published up to the end of this batch.
+    end_offset: usize,
+}
+
+impl Batch {
+    /// Returns the indexes of the changes in `range`.
+    pub(super) fn indexes_in(&self, range: &KeyRange) -> Range<usize> {
+        let changes = &self.changes;
+
+        let start = changes.partition_point(|(_, change)| change.key.0 < range.start);
+        let end = changes.partition_point(|(_, change)| range.ends_after(&change.key.0));
+        start..end
+    }
+}
+
+/// What a subscription has for its watcher.
+pub(super) enum Delivery {
+    Batch(Arc<Batch>),
+    /// The range has no further change up to this timestamp.
+    Idle(TimeStamp),
+    /// The same, but the feed has failed there.
+    Ended(TimeStamp),
+    /// The subscriber was too slow, and has lost batches.
+    Evicted,
+}
+
+struct Subscriber {
+    range: KeyRange,
+    /// The batches that have a change in the range.
+    unread: VecDeque<Arc<Batch>>,
+    wake: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct FeedState {
+    /// All changes up to here have been published.
+    position: TimeStamp,
+    published_bytes: usize,
+    has_ended: bool,
+    last_id: u64,
+    subscribers: BTreeMap<u64, Subscriber>,
+}
+
+struct Feed {
+    range: KeyRange,
+    state: Mutex<FeedState>,
+}
+
+/// Dropping it unsubscribes.
+pub(super) struct Subscription {
+    feed: Arc<Feed>,
+    id: u64,
+    wake: Arc<Notify>,
+    /// The subscription has all changes above this timestamp.
+    pub(super) start_ts: TimeStamp,
+}
+
+impl Subscription {
+    pub(super) fn take(&self) -> Delivery {
+        let mut state = self.feed.state.lock();
+        let Some(subscriber) = state.subscribers.get_mut(&self.id) else {
+            return Delivery::Evicted;
+        };
+
+        match subscriber.unread.pop_front() {
+            Some(batch) => Delivery::Batch(batch),
+            None if state.has_ended => Delivery::Ended(state.position),
+            None => Delivery::Idle(state.position),
+        }
+    }
+
+    /// Completes once [`take`](Self::take) may have more than [`Delivery::Idle`].
+    pub(super) async fn changed(&self) {
+        self.wake.notified().await;
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.feed.state.lock().subscribers.remove(&self.id);
+    }
+}
+
+impl Feed {
+    fn new(range: KeyRange, position: TimeStamp) -> Arc<Feed> {
+        let state = FeedState {
+            position,
+            ..FeedState::default()
+        };
+
+        Arc::new(Feed {
+            range,
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Returns `None` if the feed has ended, or lacks keys of `range`.
+    fn subscribe(self: &Arc<Self>, range: &KeyRange) -> Option<Subscription> {
+        let is_covered = self.range.intersection(range).as_ref() == Some(range);
+
+        let mut state = self.state.lock();
+        if !is_covered || state.has_ended {
+            return None;
+        }
+
+        let wake = Arc::new(Notify::new());
+        let subscriber = Subscriber {
+            range: range.clone(),
+            unread: VecDeque::new(),
+            wake: wake.clone(),
+        };
+
+        state.last_id += 1;
+        let id = state.last_id;
+        state.subscribers.insert(id, subscriber);
+
+        Some(Subscription {
+            feed: self.clone(),
+            id,
+            wake,
+            start_ts: state.position,
+        })
+    }
+
+    /// Publishes all changes between the position and `resolved_ts`.
+    fn publish(&self, mut changes: Vec<(TimeStamp, Change)>, resolved_ts: TimeStamp) {
+        changes.sort_by(|(_, left), (_, right)| left.key.0.cmp(&right.key.0));
+        let bytes: usize = changes.iter().map(|(_, change)| bytes_of(change)).sum();
+
+        let mut state = self.state.lock();
+        state.position = resolved_ts;
+        if changes.is_empty() {
+            return;
+        }
+
+        state.published_bytes += bytes;
+        let batch = Arc::new(Batch {
+            changes,
+            resolved_ts,
+            end_offset: state.published_bytes,
+        });
+
+        // A subscriber keeps whole batches in memory, so its lag counts the bytes of all ranges.
+        state.subscribers.retain(|_, subscriber| {
+            if !batch.indexes_in(&subscriber.range).is_empty() {
+                subscriber.unread.push_back(batch.clone());
+                subscriber.wake.notify_one();
+            }
+
+            let oldest = subscriber.unread.front();
+            oldest.is_none_or(|oldest| batch.end_offset - oldest.end_offset <= BUFFER_BYTES)
+        });
+    }
+
+    /// Ends the feed if it has no subscriber. Returns whether it has.
+    fn end_if_unused(&self) -> bool {
+        let mut state = self.state.lock();
+        state.has_ended |= state.subscribers.is_empty();
+        state.has_ended
+    }
+
+    fn end(&self) {
+        let mut state = self.state.lock();
+        state.has_ended = true;
+
+        for subscriber in state.subscribers.values() {
+            subscriber.wake.notify_one();
+        }
+    }
+
+    /// Publishes the events of `watch` until it fails, or no subscriber is left.
+    async fn follow(self: Arc<Self>, mut watch: Watch) {
+        let mut unresolved = Vec::new();
+
+        while !self.end_if_unused() {
+            match watch.next().await {
+                Some(Ok(WatchEvent::Changes {
+                    commit_ts, changes, ..
+                })) => {
+                    let changes = changes.into_iter().map(Change::from);
+                    unresolved.extend(changes.map(|change| (commit_ts, change)));
+                }
+                Some(Ok(WatchEvent::Resolved { ts, .. })) => {
+                    self.publish(std::mem::take(&mut unresolved), ts);
+                }
+                Some(Ok(_)) => {}
+                // Each watcher that the error concerns gets it from its private watch.
+                Some(Err(_)) | None => self.end(),
+            }
+        }
+    }
+}
+
+fn bytes_of(change: &Change) -> usize {
+    let value_bytes = change.value.as_ref().map_or(0, |value| value.0.len());
+    CHANGE_OVERHEAD_BYTES + change.key.0.len() + value_bytes
+}
+
+/// The feeds of one keyspace.
+#[derive(Default)]
+pub(crate) struct SharedFeeds {
+    /// The oldest first.
+    feeds: Mutex<Vec<Arc<Feed>>>,
+    /// Held while a feed starts, so that the watchers that arrive meanwhile share it.
+    starting: tokio::sync::Mutex<()>,
+}
+
+impl SharedFeeds {
+    /// Subscribes to a feed that covers `range`, and starts one if necessary.
+    pub(super) async fn subscribe(
+        &self,
+        gateway: &Gateway,
+        range: &KeyRange,
+    ) -> Result<Subscription> {
+        if let Some(subscription) = self.join(range) {
+            return Ok(subscription);
+        }
+
+        let _starting = self.starting.lock().await;
+        if let Some(subscription) = self.join(range) {
+            return Ok(subscription);
+        }
+
+        let running = self.feeds.lock().len();
+        let covered = match running < REGIONAL_FEEDS_MAX {
+            true => gateway.widen_to_regions(range).await?,
+            false => KeyRange::default(),
+        };
+
+        let options = WatchOptions::now().buffer_bytes(BUFFER_BYTES);
+        let watch = gateway.0.watch(span_of(&covered), options).await?;
+        let position = watch.position().expect("only a snapshot has no position");
+
+        // The first subscriber joins before the task can find the feed unused.
+        let feed = Feed::new(covered, position);
+        let subscription = feed.subscribe(range).expect("a new feed covers its range");
+
+        self.feeds.lock().push(feed.clone());
+        tokio::spawn(feed.follow(watch));
+        Ok(subscription)
+    }
+
+    fn join(&self, range: &KeyRange) -> Option<Subscription> {
+        let mut feeds = self.feeds.lock();
+        feeds.retain(|feed| !feed.state.lock().has_ended);
+
+        feeds.iter().find_map(|feed| feed.subscribe(range))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::wire::Data;
+
+    fn publish(feed: &Feed, key: &str, value_bytes: usize, ts: u64) {
+        let change = Change {
+            key: Data(key.into()),
+            value: Some(Data(vec![0; value_bytes])),
+        };
+        feed.publish(vec![(ts.into(), change)], ts.into());
+    }
+
+    fn subscribe(feed: &Arc<Feed>, prefix: &str) -> Option<Subscription> {
+        feed.subscribe(&KeyRange::with_prefix(prefix.as_bytes()))
+    }
+
+    #[test]
+    fn change_wakes_only_the_subscribers_of_its_key() {
+        let feed = Feed::new(KeyRange::new(b"a", b"c"), 1.into());
+        let of_a = subscribe(&feed, "a").unwrap();
+        let of_b = subscribe(&feed, "b").unwrap();
+        assert!(subscribe(&feed, "c").is_none());
+
+        publish(&feed, "a1", 1, 5);
+
+        assert!(of_a.changed().now_or_never().is_some());
+        assert!(matches!(of_a.take(), Delivery::Batch(_)));
+
+        assert!(of_b.changed().now_or_never().is_none());
+        assert!(matches!(of_b.take(), Delivery::Idle(ts) if ts == 5.into()));
+    }
+
+    #[test]
+    fn slow_subscriber_is_evicted_and_an_idle_one_is_not() {
+        let feed = Feed::new(KeyRange::default(), 1.into());
+        let slow = subscribe(&feed, "a").unwrap();
+        let idle = subscribe(&feed, "b").unwrap();
+
+        publish(&feed, "a1", 1, 2);
+        publish(&feed, "c1", BUFFER_BYTES, 3);
+
+        assert!(matches!(slow.take(), Delivery::Evicted));
+        assert!(matches!(idle.take(), Delivery::Idle(_)));
+    }
+
+    #[test]
+    fn failed_feed_delivers_its_batches_before_its_end() {
+        let feed = Feed::new(KeyRange::default(), 1.into());
+        let subscription = subscribe(&feed, "a").unwrap();
+
+        publish(&feed, "a1", 1, 2);
+        feed.end();
+
+        assert!(matches!(subscription.take(), Delivery::Batch(_)));
+        assert!(matches!(subscription.take(), Delivery::Ended(ts) if ts == 2.into()));
+        assert!(subscribe(&feed, "a").is_none());
+    }
+}

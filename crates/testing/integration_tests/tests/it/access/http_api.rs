@@ -1,0 +1,134 @@
+//! The caller's role in the HTTP API, whose own client has the certificate of a node.
+
+use integration_tests::{Trust, get};
+use serde_json::Value;
+
+use super::site::{ROOT, Site, reference_table};
+
+const GRANTS: [&str; 3] = [
+    "writer write --prefix a/",
+    "reader read --prefix a/",
+    "watcher feed --prefix a/",
+];
+
+async fn start_site() -> Site {
+    let mut site = Site::new();
+    let server = site.server("node", "").with_api().start().await.unwrap();
+
+    site.servers.push(server);
+    site.enforce(&GRANTS);
+    site
+}
+
+/// Returns whether the policy rejects a request, such as `GET /v1/kv`.
+async fn is_rejected(site: &Site, trust: &Trust, line: &str, body: &str) -> bool {
+    let (method, path) = line.split_once(' ').unwrap();
+    let address = site.servers[0].api_address();
+
+    let response = trust.request(address, method, path, body.as_bytes());
+    let response = response.await.unwrap();
+
+    let error: Value = serde_json::from_str(&response.body).unwrap_or_default();
+    assert_eq!(response.status == 403, error["code"] == "permission_denied");
+    response.status == 403
+}
+
+#[tokio::test]
+async fn each_route_needs_its_role_on_its_keys() {
+    let site = start_site().await;
+    let routes = reference_table("Routes of the HTTP API");
+    assert_eq!(routes.len(), 7);
+
+    for (name, roles) in [
+        ("guest", &["any"][..]),
+        ("reader", &["any", "read"]),
+        ("writer", &["any", "read", "write"]),
+        ("watcher", &["any", "read", "feed"]),
+    ] {
+        let trust = site.trust(name);
+
+        for (route, prefix) in routes
+            .iter()
+            .flat_map(|route| [(route, "a/"), (route, "b/")])
+        {
+            let put = format!(r#"{{"success":[{{"put":{{"key":"{prefix}","value":""}}}}]}}"#);
+
+            // A watch that is admitted then fails for its time, instead of streaming.
+            let (line, body) = match route[0] {
+                "GET /v1/kv" => (format!("GET /v1/kv?prefix={prefix}"), ""),
+                "GET /v1/watch" => (format!("GET /v1/watch?prefix={prefix}&after=never"), ""),
+                "POST /v1/txn" => (route[0].to_owned(), put.as_str()),
+                line => (line.replace("{key}", prefix), ""),
+            };
+
+            let is_allowed = roles.contains(&route[1]) && (prefix == "a/" || route[1] == "any");
+            let is_rejected = is_rejected(&site, &trust, &line, body).await;
+            assert_eq!(is_rejected, !is_allowed, "{name}: {line} {body}");
+        }
+    }
+
+    assert_eq!(site.client(ROOT).await.get("b/").await, Ok(None));
+}
+
+#[tokio::test]
+async fn transaction_needs_its_role_on_every_key_of_both_lists() {
+    let site = start_site().await;
+    let get_own = r#""success":[{"get":{"key":"a/1"}}]"#;
+
+    let cases = [
+        ("reader", "", false),
+        ("reader", r#","failure":[{"delete":{"key":"a/1"}}]"#, true),
+        ("writer", r#","failure":[{"delete":{"key":"a/1"}}]"#, false),
+        ("writer", r#","failure":[{"get":{"key":"b/1"}}]"#, true),
+        (
+            "writer",
+            r#","compare":[{"key":"b/1","value":"guess"}]"#,
+            true,
+        ),
+    ];
+    for (name, rest, expected) in cases {
+        let body = format!("{{{get_own}{rest}}}");
+        let is_rejected = is_rejected(&site, &site.trust(name), "POST /v1/txn", &body).await;
+        assert_eq!(is_rejected, expected, "{name}: {body}");
+    }
+
+    assert!(is_rejected(&site, &site.trust("reader"), "GET /v1/kv?start=a/", "").await);
+}
+
+#[tokio::test]
+async fn client_without_a_certificate_gets_no_response() {
+    let site = start_site().await;
+    let address = site.servers[0].api_address();
+    let [ca, ..] = site.files(ROOT);
+
+    assert!(get(address, "/v1/kv").await.is_err());
+    assert!(
+        Trust::anonymous(&ca)
+            .unwrap()
+            .get(address, "/v1/kv")
+            .await
+            .is_err()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_sends_no_change_after_its_role_is_revoked() {
+    let site = start_site().await;
+    let server = &site.servers[0];
+    let trust = site.trust("watcher");
+    let address = server.api_address();
+
+    let watch = tokio::spawn(async move { trust.get(address, "/v1/watch?prefix=a/").await });
+    let is_open = || site.run(ROOT, "metrics").contains("tikv_api_watches 1");
+    crate::failures::eventually("the watch is open", is_open).await;
+
+    site.run(ROOT, "access revoke watcher");
+    site.run(ROOT, "txn put a/1 secret");
+
+    let events = watch.await.unwrap().unwrap().body;
+    assert!(
+        events.contains("event: error\ndata: {\"code\":\"permission_denied\""),
+        "{events}"
+    );
+    assert!(!events.contains("secret"), "{events}");
+}

@@ -1,0 +1,201 @@
+//! Gets, puts, deletes and lists.
+
+use client::Client;
+use futures::future::join_all;
+use integration_tests::{Cluster, request};
+use serde_json::{Value, json};
+
+use super::{Api, assert_fails, ctl, start, success, timestamp_of};
+
+const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
+
+fn keys_of(page: &Value) -> Vec<&str> {
+    let items = page["items"].as_array().unwrap().iter();
+    items.map(|item| item["key"].as_str().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn keys_are_shared_with_transactional_clients() {
+    let (mut server, api) = start("").await;
+    let client = Client::connect(&server.pd_endpoints()[0]).await.unwrap();
+
+    let version = api.put("a/b%20c+%FF", b"\x00\xff").await;
+    let stored = client.get(b"a/b c+\xff").await.unwrap();
+    assert_eq!(stored.as_deref(), Some(&b"\x00\xff"[..]));
+
+    let page = success(&api.get("/v1/kv?prefix=a/").await);
+    let item = json!({
+        "key": { "base64": "YS9iIGMr/w==" },
+        "value": { "base64": "AP8=" },
+        "version": version.to_string(),
+    });
+    assert_eq!(page["items"], json!([item]));
+
+    let mut transaction = client.begin().await.unwrap();
+    transaction.put("empty", "").await.unwrap();
+    let commit_ts = transaction.commit().await.unwrap().unwrap();
+
+    let response = api.get("/v1/kv/empty").await;
+    assert_eq!((response.status, response.body.as_str()), (200, ""));
+    assert_eq!(response.header("etag"), format!("\"{commit_ts}\""));
+
+    for _ in 0..2 {
+        success(&api.send("DELETE /v1/kv/empty", &[], b"").await);
+    }
+    assert_fails(&api.get("/v1/kv/empty").await, 404, "key_not_found");
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn preconditions_compare_and_swap() {
+    let (mut server, api) = start("").await;
+    let must_be_absent = [("If-None-Match", "*")];
+
+    let created = api.send("PUT /v1/kv/k", &must_be_absent, b"first").await;
+    let first_tag = created.header("etag");
+    assert_eq!(
+        first_tag,
+        format!("\"{}\"", timestamp_of(&success(&created)))
+    );
+
+    let repeated = api.send("PUT /v1/kv/k", &must_be_absent, b"lost").await;
+    assert_fails(&repeated, 412, "precondition_failed");
+
+    let cached_tag = [("If-None-Match", first_tag)];
+    let cached = api.send("GET /v1/kv/k", &cached_tag, b"").await;
+    assert_eq!(cached.status, 304);
+
+    let must_be_first = [("If-Match", first_tag)];
+    success(&api.send("PUT /v1/kv/k", &must_be_first, b"second").await);
+    for line in ["PUT /v1/kv/k", "DELETE /v1/kv/k", "PUT /v1/kv/absent"] {
+        let response = api.send(line, &must_be_first, b"").await;
+        assert_fails(&response, 412, "precondition_failed");
+    }
+
+    assert_eq!(api.get("/v1/kv/k").await.body, "second");
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn server_retries_the_conflicts_of_one_key() {
+    let (mut server, api) = start("").await;
+
+    let puts = (0..32).map(|number| api.put("hot", format!("{number}")));
+    let versions = join_all(puts).await;
+
+    let (last, _) = versions
+        .iter()
+        .enumerate()
+        .max_by_key(|(_, version)| **version)
+        .unwrap();
+    assert_eq!(api.get("/v1/kv/hot").await.body, last.to_string());
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn pages_come_from_one_snapshot_on_any_server() {
+    let cluster = Cluster::start_with_api().await.unwrap();
+    let apis = Vec::from_iter(
+        cluster
+            .servers
+            .iter()
+            .map(|server| Api(server.api_address())),
+    );
+    let keys = Vec::from_iter((0..7).map(|number| format!("p/{number}")));
+
+    for is_reverse in [false, true] {
+        for key in keys.iter().map(String::as_str).chain(["p", "p0"]) {
+            apis[0].put(key, "old").await;
+        }
+
+        let first_path = format!("/v1/kv?prefix=p/&limit=3&reverse={is_reverse}");
+        let mut pages = vec![success(&apis[0].get(&first_path).await)];
+
+        for key in &keys {
+            success(
+                &apis[0]
+                    .send(&format!("DELETE /v1/kv/{key}"), &[], b"")
+                    .await,
+            );
+        }
+        while let Some(cursor) = pages[pages.len() - 1]["next"].as_str() {
+            let path = format!("{first_path}&cursor={cursor}");
+            pages.push(success(&apis[pages.len()].get(&path).await));
+        }
+
+        let mut listed = Vec::from_iter(pages.iter().flat_map(keys_of));
+        if is_reverse {
+            listed.reverse();
+        }
+        assert_eq!(listed, keys);
+        assert_eq!(timestamp_of(&pages[2]), timestamp_of(&pages[0]));
+    }
+
+    let page = success(&apis[1].get("/v1/kv?start=p&end=p0&reverse=true").await);
+    assert_eq!((keys_of(&page), &page["next"]), (vec!["p"], &Value::Null));
+}
+
+#[tokio::test]
+async fn page_of_large_values_ends_early() {
+    let (mut server, api) = start("").await;
+    for key in ["a", "b", "c"] {
+        api.put(key, vec![b'v'; 3 << 20]).await;
+    }
+
+    let first = success(&api.get("/v1/kv").await);
+    assert_eq!(keys_of(&first), ["a", "b"]);
+
+    let path = format!("/v1/kv?cursor={}", first["next"].as_str().unwrap());
+    assert_eq!(keys_of(&success(&api.get(&path).await)), ["c"]);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn read_names_a_past_time() {
+    let (mut server, api) = start("").await;
+    let first = api.put("k", "first").await;
+    let second = api.put("k", "second").await;
+
+    assert_eq!(api.get(&format!("/v1/kv/k?at={first}")).await.body, "first");
+    let page = success(&api.get(&format!("/v1/kv?at={}", second - 1)).await);
+    assert_eq!(page["items"][0]["value"], "first");
+
+    let before = api.get(&format!("/v1/kv/k?at={}", first - 1)).await;
+    assert_fails(&before, 404, "key_not_found");
+
+    for path in ["/v1/kv/k?at", "/v1/kv?at", "/v1/watch?after"] {
+        let future = api.get(&format!("{path}=2200-01-01T00:00:00Z")).await;
+        assert_fails(&future, 400, "invalid_request");
+    }
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn keyspaces_are_separate() {
+    let (mut server, api) = start(API_V2).await;
+    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let created = request(
+        pd,
+        "POST",
+        "/pd/api/v2/keyspaces",
+        &[],
+        br#"{"name":"shop"}"#,
+    );
+    assert_eq!(created.await.unwrap().status, 200);
+
+    api.put("k", "default").await;
+    api.put("k?keyspace=shop", "shop").await;
+
+    assert_eq!(ctl(&server, "--keyspace shop txn get k").trim(), "shop");
+    assert_eq!(api.get("/v1/kv/k?keyspace=DEFAULT").await.body, "default");
+
+    for parameters in ["", "&reverse=true"] {
+        let page = success(&api.get(&format!("/v1/kv?keyspace=shop{parameters}")).await);
+        assert_eq!(keys_of(&page), ["k"]);
+        assert_eq!(page["items"][0]["value"], "shop");
+    }
+
+    let unknown = api.get("/v1/kv/k?keyspace=shpo").await;
+    assert_fails(&unknown, 404, "keyspace_not_found");
+    server.stop().await.unwrap();
+}
