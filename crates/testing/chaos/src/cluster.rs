@@ -58,6 +58,8 @@ pub(crate) struct Server {
     arguments: Vec<String>,
     home: PathBuf,
     pub(crate) status: SocketAddr,
+    /// The address of its HTTP API, if it has one.
+    pub(crate) api: Option<SocketAddr>,
     /// The advertised address of its store.
     pub(crate) store_proxy: SocketAddr,
     /// The client address that the embedded PD member listens on.
@@ -121,6 +123,8 @@ pub(crate) struct Cluster {
     program: PathBuf,
     /// Whether new servers can lose power. The record that this needs slows their writes down.
     pub(crate) tracks_unsynced: bool,
+    /// Whether new servers serve the HTTP API.
+    pub(crate) has_api: bool,
 }
 
 /// The faults that a server is prepared for, beside those of its process.
@@ -137,11 +141,19 @@ pub(crate) enum Rig {
 fn spawn(
     program: &Path,
     arguments: &[String],
+    api: Option<SocketAddr>,
     home: &Path,
     page_cache: &PageCache,
 ) -> anyhow::Result<Process> {
     let mut command = Command::new(program);
     page_cache.track(command.args(arguments));
+
+    // The last release lacks the flag.
+    if let Some(api) = api
+        && program == binaries::tikv_server()?
+    {
+        command.arg(format!("--api-addr={api}"));
+    }
     Process::spawn_command("a server", command, &home.join("log"))
 }
 
@@ -179,6 +191,7 @@ impl Cluster {
             configs: vec![config],
             program,
             tracks_unsynced: true,
+            has_api: false,
         })
     }
 
@@ -249,7 +262,8 @@ impl Cluster {
         if let Some(first) = self.servers.first() {
             arguments.extend(["--join".to_owned(), first.pd_proxy.to_string()]);
         }
-        let process = spawn(&self.program, &arguments, &home, &page_cache)?;
+        let api = self.has_api.then(free_address);
+        let process = spawn(&self.program, &arguments, api, &home, &page_cache)?;
         self.links.started(number, process.pid());
         let (_, store_proxy) = addresses[0];
         let (pd, pd_proxy) = addresses[1];
@@ -261,6 +275,7 @@ impl Cluster {
             arguments,
             home,
             status,
+            api,
             store_proxy,
             pd,
             pd_proxy,
@@ -286,6 +301,7 @@ impl Cluster {
         server.process = spawn(
             &server.program,
             &server.arguments,
+            server.api,
             &server.home,
             &server.page_cache,
         )?;

@@ -200,9 +200,10 @@ async fn run_seed(
     let precision = model::check(&world.history.lock())?;
     let marks = world.history.lock().reads_from(operations::WATCH_SOURCE);
     let restored_tables = world.history.lock().reads_from(operations::LOG_SOURCE);
+    let http_reads = world.history.lock().reads_from(operations::HTTP_SOURCE);
     run.log(&format!(
-        "passed: {} values agree with the model, with {marks} marks of watches and {restored_tables} \
-         tables from logs",
+        "passed: {} values agree with the model, with {marks} marks of watches, {restored_tables} \
+         tables from logs and {http_reads} reads over HTTP",
         precision.checked,
     ));
     Ok(SeedReport {
@@ -245,6 +246,7 @@ impl<'a> Run<'a> {
         }
 
         let mut cluster = Cluster::with_config(home, config, program)?;
+        cluster.has_api = profile.has(Operation::Http);
         cluster.tracks_unsynced = profile
             .faults
             .iter()
@@ -265,6 +267,7 @@ impl<'a> Run<'a> {
         let pd_addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.pd));
         let client = Client::new(Layout::new(profile.api, &mut rng), &pd_addresses);
         let pd_endpoints = cluster.pd_endpoints().join(",");
+        let api_addresses = Vec::from_iter(cluster.servers.iter().filter_map(|server| server.api));
         let victim_address = cluster.servers[profile.victim].store_proxy.to_string();
         let mut run = Run {
             cluster,
@@ -274,6 +277,7 @@ impl<'a> Run<'a> {
                 profile,
                 client,
                 pd_endpoints,
+                api_addresses,
                 home.join("backups"),
                 victim_address,
                 at_rest,

@@ -112,6 +112,7 @@ impl Profile {
         let is_picked = |operation: &Operation| match operation {
             Operation::LogPurge
             | Operation::Application
+            | Operation::Http
             | Operation::BackupChain
             | Operation::LogBackup
             | Operation::Watch => true,

@@ -1,6 +1,7 @@
 //! The state that the operations of one run share: the client, the history and the GC holds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -53,6 +54,8 @@ pub(super) struct World {
     pub(super) client: Client,
     /// The endpoints of PD, for the `client` crate and for `tikv-ctl`.
     pub(super) pd_endpoints: String,
+    /// The address of each server's HTTP API.
+    pub(super) api_addresses: Vec<SocketAddr>,
     /// The client of [`Operation::Application`].
     pub(super) application: OnceCell<::client::Client>,
     pub(super) history: Mutex<History>,
@@ -82,6 +85,7 @@ impl World {
         profile: Profile,
         client: Client,
         pd_endpoints: String,
+        api_addresses: Vec<SocketAddr>,
         backup_directory: PathBuf,
         victim_address: String,
         at_rest: AtRest,
@@ -90,6 +94,7 @@ impl World {
             profile,
             client,
             pd_endpoints,
+            api_addresses,
             application: OnceCell::new(),
             history: Mutex::default(),
             activities: Mutex::default(),

@@ -142,7 +142,7 @@ async fn commit(
 
 /// The client commits secondaries in the background. A range deletion of the primary before that
 /// would roll them back, so the model must see the transaction last until they are unlocked.
-async fn until_unlocked(world: &World, client: &Client, keys: &BTreeSet<Key>) {
+pub(super) async fn until_unlocked(world: &World, client: &Client, keys: &BTreeSet<Key>) {
     client.clone().close().await;
 
     loop {

@@ -6,6 +6,7 @@ mod application;
 mod backup;
 mod backup_chain;
 pub(super) mod compaction;
+mod http;
 mod ingest;
 mod locks;
 mod log_backup;
@@ -28,9 +29,10 @@ use super::client::pause;
 use super::layout::Api;
 use super::world::World;
 
-/// The sources of the reads that watches and log backups add to the history.
+/// The sources of the reads that watches, log backups and HTTP clients add to the history.
 pub(super) const WATCH_SOURCE: &str = "the replica of a watch";
 pub(super) const LOG_SOURCE: &str = "the restore of a log to a point in time";
+pub(super) const HTTP_SOURCE: &str = "the HTTP API";
 
 /// The number of clients that only read.
 const READERS: usize = 2;
@@ -46,6 +48,8 @@ pub(super) enum Operation {
     Pipelined,
     /// Transactions in every mode, and scans, through the `client` crate.
     Application,
+    /// Gets, puts, transactions, lists and watches through the HTTP API.
+    Http,
     RawWrite,
     RawWriteWithTtl,
     DeleteRange,
@@ -79,13 +83,14 @@ pub(super) enum Operation {
 
 impl Operation {
     /// All operations, in their order.
-    pub(super) const ALL: [Operation; 26] = [
+    pub(super) const ALL: [Operation; 27] = [
         Operation::TwoPhaseCommit,
         Operation::OnePhaseCommit,
         Operation::AsyncCommit,
         Operation::Pessimistic,
         Operation::Pipelined,
         Operation::Application,
+        Operation::Http,
         Operation::RawWrite,
         Operation::RawWriteWithTtl,
         Operation::DeleteRange,
@@ -116,6 +121,7 @@ impl Operation {
             | Operation::Pessimistic
             | Operation::Pipelined
             | Operation::Application
+            | Operation::Http
             | Operation::IngestOld
             | Operation::Restore
             | Operation::LogBackup
@@ -135,7 +141,8 @@ impl Operation {
             | Operation::OnePhaseCommit
             | Operation::AsyncCommit
             | Operation::Pessimistic
-            | Operation::Application => 200,
+            | Operation::Application
+            | Operation::Http => 200,
             Operation::Pipelined | Operation::Watch => 600,
             Operation::Split | Operation::Merge | Operation::Gc => 1_000,
             Operation::Ingest | Operation::Flashback | Operation::TransferLeader => 2_000,
@@ -155,6 +162,7 @@ impl Operation {
             | Operation::Pessimistic
             | Operation::Pipelined => transactions::run(world, self, rng).await,
             Operation::Application => application::run(world, rng).await,
+            Operation::Http => http::run(world, rng).await,
             Operation::RawWrite | Operation::RawWriteWithTtl => raw::run(world, self, rng).await,
             Operation::DeleteRange => ranges::delete(world, rng).await,
             Operation::DestroyRange => ranges::destroy(world, rng).await,
