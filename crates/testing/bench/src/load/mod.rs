@@ -5,6 +5,7 @@
 mod batched;
 mod checks;
 mod closed;
+pub(crate) mod http;
 mod mux;
 mod open;
 mod program;

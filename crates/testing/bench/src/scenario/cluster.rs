@@ -25,7 +25,7 @@ const KILLS: usize = 4;
 /// A restarted member grants no votes until this time has passed.
 const RESTED: Duration = Duration::from_secs(1);
 /// The consecutive ports that a playground of three servers needs.
-const PLAYGROUND_PORTS: usize = 24;
+const PLAYGROUND_PORTS: usize = 29;
 
 fn median_seconds(times: Vec<Duration>) -> anyhow::Result<f64> {
     Ok(quantile(times, 0.5).context("no starts")?.as_secs_f64())

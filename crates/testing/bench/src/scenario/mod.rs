@@ -14,6 +14,7 @@ mod feed_latency;
 mod filters;
 mod flow_control;
 mod garbage;
+mod http_api;
 mod large_store;
 mod latency;
 mod line;
@@ -382,6 +383,16 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "security-cost",
         about: "CPU per operation of YCSB A and C with roles, with encryption, and with neither",
         run: security::cost,
+    },
+    Scenario {
+        name: "http-api",
+        about: "gets and puts over HTTP on three nodes, beside etcd's HTTP gateway",
+        run: http_api::throughput,
+    },
+    Scenario {
+        name: "http-watches",
+        about: "memory and CPU of 10,000 idle HTTP watches",
+        run: http_api::idle_watches,
     },
     Scenario {
         name: "garbage",

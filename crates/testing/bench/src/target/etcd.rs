@@ -35,6 +35,8 @@ pub(crate) struct Etcd {
     leader: u32,
     _processes: Vec<Process>,
     _home: TempDir,
+    /// Of all members. They serve both gRPC and its HTTP gateway.
+    pub(crate) client_addresses: Vec<SocketAddr>,
     /// Connections to the leader.
     pub(crate) connections: Connections,
 }
@@ -88,6 +90,7 @@ impl Etcd {
             leader,
             _processes: processes,
             _home: home,
+            client_addresses: members.iter().map(|member| member.client).collect(),
             connections: Connections::open(env, &address.to_string(), CONNECTIONS),
         })
     }

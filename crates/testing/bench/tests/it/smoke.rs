@@ -31,6 +31,7 @@ fn every_load_produces_a_result() {
         "idle-member",
         "playground",
         "log-age",
+        "http-api",
     ];
     for name in names {
         let lines =
@@ -68,6 +69,19 @@ fn delay_of_a_watch_is_shorter_from_the_commit_than_from_the_start() {
     };
     assert!(early < early_from_start, "{lines:?}");
     assert!(ordered < ordered_from_start, "{lines:?}");
+}
+
+/// The server may use no tick of CPU in a smoke run, and no new page of memory.
+#[test]
+fn idle_watches_produce_results() {
+    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
+
+    let lines = run_scenario(&mut lab, "http-watches").unwrap();
+
+    assert_eq!(lines.len(), 2);
+    for line in lines {
+        assert!(line.value.is_some_and(f64::is_finite), "{line:?}");
+    }
 }
 
 /// A smoke run is too short for a write stall, so the values may be zero.

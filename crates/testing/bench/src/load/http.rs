@@ -1,0 +1,141 @@
+//! HTTP/1.1 without pipelining: one connection for each request in flight.
+//!
+//! The requests are built in advance, and of a response only its status and its length are parsed.
+//! So the load generator takes little of the CPU that it shares with the servers.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
+use memchr::memmem;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+
+use crate::random::Random;
+use crate::sample::Sample;
+use crate::window::{Timing, measure};
+
+/// Larger than any response of a load.
+const RESPONSE_BYTES_MAX: usize = 16 << 10;
+const HEAD_END: &[u8] = b"\r\n\r\n";
+/// Without its first letter and that of `Length`, whose case differs between servers.
+const LENGTH_HEADER_END: &[u8] = b"ength: ";
+
+/// The connections that fill a cluster.
+const FILLING_CONNECTIONS: usize = 64;
+
+pub(crate) fn request(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
+    let length = body.len();
+    let head =
+        format!("{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {length}\r\n\r\n");
+
+    [head.as_bytes(), body].concat()
+}
+
+struct Connection {
+    stream: TcpStream,
+    buffer: Vec<u8>,
+}
+
+impl Connection {
+    /// Connections with consecutive numbers go to the servers in turn.
+    async fn open(servers: &[SocketAddr], number: usize) -> anyhow::Result<Connection> {
+        let stream = TcpStream::connect(servers[number % servers.len()]).await?;
+        stream.set_nodelay(true)?;
+
+        Ok(Connection {
+            stream,
+            buffer: vec![0; RESPONSE_BYTES_MAX],
+        })
+    }
+
+    /// Fails unless the response has the status 200.
+    async fn exchange(&mut self, request: &[u8]) -> anyhow::Result<()> {
+        self.stream.write_all(request).await?;
+
+        let mut received = 0;
+        while response_length(&self.buffer[..received])?.is_none_or(|length| received < length) {
+            let added = self.stream.read(&mut self.buffer[received..]).await?;
+            ensure!(added > 0, "the connection has ended");
+            received += added;
+        }
+
+        let response = &self.buffer[..received];
+        ensure!(
+            response.starts_with(b"HTTP/1.1 200"),
+            "{}",
+            response.escape_ascii()
+        );
+        Ok(())
+    }
+}
+
+/// Returns the length of a whole response, once its head has arrived.
+fn response_length(received: &[u8]) -> anyhow::Result<Option<usize>> {
+    let Some(head_length) = memmem::find(received, HEAD_END) else {
+        return Ok(None);
+    };
+
+    let header_at = memmem::find(received, LENGTH_HEADER_END).context("no Content-Length")?;
+    let value = &received[header_at + LENGTH_HEADER_END.len()..];
+    let digits = &value[..memchr::memchr(b'\r', value).context("a header has no end")?];
+
+    let body_length: usize = str::from_utf8(digits)?.parse()?;
+    Ok(Some(head_length + HEAD_END.len() + body_length))
+}
+
+/// Sends each of `requests` once.
+pub(crate) fn send_each(
+    runtime: &Handle,
+    servers: &[SocketAddr],
+    requests: &[Vec<u8>],
+) -> anyhow::Result<()> {
+    let send_share = async |number| {
+        let mut connection = Connection::open(servers, number).await?;
+
+        for request in requests.iter().skip(number).step_by(FILLING_CONNECTIONS) {
+            connection.exchange(request).await?;
+        }
+        anyhow::Ok(())
+    };
+
+    runtime.block_on(try_join_all((0..FILLING_CONNECTIONS).map(send_share)))?;
+    Ok(())
+}
+
+/// Keeps `in_flight` random ones of `requests` running.
+pub(crate) fn run(
+    runtime: &Handle,
+    servers: &[SocketAddr],
+    requests: &Arc<Vec<Vec<u8>>>,
+    in_flight: usize,
+    timing: Timing,
+) -> anyhow::Result<Sample> {
+    measure(timing, None, |workers| {
+        for number in 0..in_flight {
+            let mut connection = runtime.block_on(Connection::open(servers, number))?;
+            let mut worker = workers.worker();
+            let mut random = Random::fresh();
+            let requests = requests.clone();
+
+            runtime.spawn(async move {
+                while worker.goes_on() {
+                    let request = &requests[random.below(requests.len() as u64) as usize];
+                    let started = Instant::now();
+
+                    let outcome = connection.exchange(request).await;
+                    let has_failed = outcome.is_err();
+                    worker.done(started, outcome.map(|()| 1));
+
+                    if has_failed {
+                        return;
+                    }
+                }
+            });
+        }
+        Ok(())
+    })
+}
