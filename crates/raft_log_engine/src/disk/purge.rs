@@ -6,6 +6,7 @@
 //! 1. **Nothing reappears.** raft-engine forgets which regions were removed if it fails to rewrite
 //!    their tombstones, so they would reappear after the next purge and a restart. They are
 //!    therefore remembered until the tombstones are rewritten, and removed again after a failure.
+//!    Where that is impossible, their old data is dropped from the rewrite queue instead.
 //! 2. **No panic.** A purge looks up entries, rewrites them and updates their locations. It panics
 //!    if the end of a log was truncated meanwhile. A write that truncates therefore waits for the
 //!    purge; appends and ordinary compactions do not.
@@ -39,8 +40,9 @@ pub(super) struct Purge {
     /// The removed regions whose tombstones are not rewritten yet. `None` before the first rewrite,
     /// because regions may have been removed before the log was opened.
     removed: Option<BTreeSet<u64>>,
-    /// The error of the last purge, kept until the regions have been removed again.
-    failed: Option<Error>,
+    /// Whether a failed purge may have forgotten tombstones. No file of the append queue, which has
+    /// the only record of those removals, may be deleted while this is set.
+    may_have_lost_tombstones: bool,
     /// Whether the blank must be rewritten: see [`last_block`](super::last_block).
     pub(super) may_have_moved_blank: bool,
 }
@@ -179,38 +181,43 @@ impl DiskLog {
     fn purge_by<T>(&self, run: impl FnOnce(&mut Purge) -> Result<T>) -> Result<T> {
         let mut purge = self.no_purge();
         self.check()?;
-        self.remove_again(&mut purge)?;
+
         self.own_block(&mut purge)?;
-        let deleted = self.shared.disk.deleted();
         purge.may_have_moved_blank = true;
+
+        if purge.may_have_lost_tombstones {
+            self.make_up_for_lost_tombstones(&purge)?;
+            purge.may_have_lost_tombstones = false;
+        }
+
+        let deleted = self.shared.disk.deleted();
         let purged = run(&mut purge);
         self.check()?;
         if self.shared.disk.deleted() > deleted {
             purge.removed = Some(BTreeSet::new());
         }
 
-        if purge.has_pending_tombstones() {
-            purge.failed = purged.as_ref().err().cloned();
-        }
+        purge.may_have_lost_tombstones = purged.is_err() && purge.has_pending_tombstones();
         purged
     }
 
-    /// Repeats the region removals that a failed purge has forgotten.
-    fn remove_again(&self, purge: &mut Purge) -> Result<()> {
-        let Some(error) = &purge.failed else {
-            return Ok(());
-        };
-        let removed = purge.removed.as_ref().ok_or_else(|| error.clone())?;
-        if removed.iter().any(|id| self.is_used(*id)) {
-            // The removal would also delete the region's current data.
-            return Err(error.clone());
+    /// Keeps the regions that a failed purge has forgotten from reappearing.
+    fn make_up_for_lost_tombstones(&self, purge: &Purge) -> Result<()> {
+        // A repeated removal would also delete the data of a region that has returned since.
+        let is_repeatable =
+            |removed: &&BTreeSet<u64>| !removed.iter().any(|region_id| self.is_used(*region_id));
+
+        if let Some(removed) = purge.removed.as_ref().filter(is_repeatable) {
+            let mut batch = raft_engine::LogBatch::default();
+            for region_id in removed {
+                batch.add_command(*region_id, Command::Clean);
+            }
+            return self.commit(&mut batch, Durability::Buffered);
         }
-        let mut batch = raft_engine::LogBatch::default();
-        for region_id in removed {
-            batch.add_command(*region_id, Command::Clean);
-        }
-        self.commit(&mut batch, Durability::Buffered)?;
-        purge.failed = None;
-        Ok(())
+
+        // Only data in the rewrite queue can outlive its removal, because the append queue is
+        // deleted in order. A copy of that queue's live data needs more space, but no tombstone.
+        let manager = self.shared.engine.purge_manager();
+        self.run_forced(|| manager.must_rewrite_rewrite_queue())
     }
 }

@@ -6,6 +6,7 @@ use std::thread;
 
 use fail::FailScenario;
 use raft_log_engine::{DiskLog, Error, LogChange, RaftLog};
+use test_case::test_case;
 
 use crate::fixture::{Homes, entries, files, small, write};
 
@@ -35,33 +36,63 @@ fn full_disk_is_a_recoverable_error() {
     scenario.teardown();
 }
 
+/// What happens between the removal of regions and the purge that meets a full disk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Interlude {
+    None,
+    /// The log then does not know which regions were removed.
+    Restart,
+    /// Its removal then cannot be repeated.
+    RegionReturns,
+}
+
 /// A full disk must not permanently break the purge that frees it.
-#[test]
-fn space_is_reclaimed_after_a_full_disk() {
+#[test_case(Interlude::None; "at once")]
+#[test_case(Interlude::Restart; "after a restart")]
+#[test_case(Interlude::RegionReturns; "after a removed region has returned")]
+fn space_is_reclaimed_after_a_full_disk(interlude: Interlude) {
     let scenario = FailScenario::setup();
     let homes = Homes::new();
     let config = small(homes.next());
-    let log = DiskLog::open(&config).unwrap();
-    let fill = |from| {
+    let mut log = DiskLog::open(&config).unwrap();
+    let fill = |log: &DiskLog, from| {
         for index in from..from + 100 {
-            write(&log, 3, entries(index..index + 1, 1000)).unwrap();
-            write(&log, 3, LogChange::Compact(index)).unwrap();
+            write(log, 3, entries(index..index + 1, 1000)).unwrap();
+            write(log, 3, LogChange::Compact(index)).unwrap();
         }
     };
+
     let removed = 1..6;
     for region_id in removed.clone() {
         write(&log, region_id + 10, entries(1..5, 10)).unwrap();
     }
-    fill(1);
+    fill(&log, 1);
+
     // The entries are rewritten, and only the record of their removal keeps them from reappearing.
     log.reclaim().unwrap();
     for region_id in removed {
         write(&log, region_id + 10, LogChange::Remove).unwrap();
     }
-    fill(101);
+
+    if interlude == Interlude::RegionReturns {
+        write(&log, 11, entries(20..22, 10)).unwrap();
+    }
+    fill(&log, 101);
+    if interlude == Interlude::Restart {
+        drop(log);
+        log = DiskLog::open(&config).unwrap();
+    }
+
     fail::cfg(NO_SPACE, "return").unwrap();
-    assert!(matches!(log.reclaim(), Err(Error::Full(_))));
-    assert!(matches!(log.reclaim(), Err(Error::Full(_))));
+
+    // On a thread that has read another log, a purge would fail at an earlier write.
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(matches!(log.reclaim(), Err(Error::Full(_))));
+            assert!(matches!(log.reclaim(), Err(Error::Full(_))));
+        });
+    });
+
     fail::remove(NO_SPACE);
     let full = log.disk_usage();
     log.reclaim().unwrap();
@@ -70,9 +101,15 @@ fn space_is_reclaimed_after_a_full_disk() {
         "{} of {full}",
         log.disk_usage()
     );
+
     drop(log);
     let log = DiskLog::open(&config).unwrap();
-    assert_eq!(log.regions(), [3]);
+    if interlude == Interlude::RegionReturns {
+        assert_eq!(log.regions(), [3, 11]);
+        assert_eq!(log.indexes(11), Some(20..=21));
+    } else {
+        assert_eq!(log.regions(), [3]);
+    }
     assert_eq!(log.indexes(3), Some(200..=200));
     scenario.teardown();
 }
