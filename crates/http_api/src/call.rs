@@ -10,6 +10,7 @@ use txn_types::{KeyRange, TimeStamp};
 
 use crate::error::{ApiError, Code, Result};
 use crate::keyspaces::Keyspace;
+use crate::memory::MemoryBudget;
 use crate::query::Query;
 use crate::routes::Route;
 
@@ -20,6 +21,8 @@ pub(crate) struct Call {
     pub(crate) query: Query,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Vec<u8>,
+    /// For a response that has values.
+    pub(crate) memory: MemoryBudget,
 }
 
 impl Call {

@@ -10,12 +10,13 @@ use futures::TryStreamExt as _;
 use hyper::body::{Body as _, Incoming};
 use runtime::Runtime;
 use security::internal::Caller;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 use crate::call::{Authorizer, Call};
 use crate::error::{ApiError, Code, Result, invalid};
 use crate::keyspaces::Keyspaces;
 use crate::limits::{BODY_TIMEOUT, REQUEST_BYTES_MIN};
+use crate::memory::{MemoryBudget, Reservation};
 use crate::query::{Query, percent_decoded};
 use crate::routes::{self, Operation, Route};
 use crate::watch::Watches;
@@ -40,8 +41,9 @@ pub(crate) struct Api {
     pub(crate) keyspaces: Keyspaces,
     pub(crate) allowed_hosts: Vec<String>,
     pub(crate) body_bytes_max: usize,
-    /// One permit for each byte of the requests in flight.
-    pub(crate) memory: Semaphore,
+    pub(crate) memory: MemoryBudget,
+    /// One permit for each list that may read.
+    pub(crate) lists: Semaphore,
     pub(crate) watches: Arc<Watches>,
     pub(crate) runtime: Runtime,
 }
@@ -102,6 +104,7 @@ impl Api {
             query,
             headers: head.headers,
             body,
+            memory: self.memory.clone(),
         };
 
         // With boxes, a get does not allocate and move the large future of a transaction.
@@ -109,7 +112,7 @@ impl Api {
             Operation::Get => Box::pin(key::get(call, key)).await,
             Operation::Put => Box::pin(key::put(call, key)).await,
             Operation::Delete => Box::pin(key::delete(call, key)).await,
-            Operation::List => Box::pin(list::list(call)).await,
+            Operation::List => Box::pin(list::list(call, &self.lists)).await,
             Operation::Txn => Box::pin(txn::txn(call)).await,
             Operation::Watch => Box::pin(self.watches.open(call)).await,
             Operation::Describe => Ok(wire::json_response(&openapi::document())),
@@ -124,17 +127,14 @@ impl Api {
     }
 
     /// A chunked body has no declared length, and counts with the largest one.
-    fn reserve_memory(&self, body: &Incoming) -> Result<SemaphorePermit<'_>> {
+    fn reserve_memory(&self, body: &Incoming) -> Result<Reservation> {
         let bytes_max = self.body_bytes_max as u64;
         let bytes = body.size_hint().exact().unwrap_or(bytes_max);
         if bytes > bytes_max {
             return Err(self.body_too_large());
         }
 
-        let permits = u32::try_from(bytes.max(REQUEST_BYTES_MIN as u64)).unwrap_or(u32::MAX);
-        self.memory
-            .try_acquire_many(permits)
-            .map_err(|_| Code::TooManyRequests.because("too many requests are in flight"))
+        self.memory.reserve(REQUEST_BYTES_MIN.max(bytes as usize))
     }
 
     async fn read(&self, body: Incoming) -> Result<Vec<u8>> {

@@ -49,7 +49,7 @@ pub(crate) async fn get(mut call: Call, key: Vec<u8>) -> Result<Response> {
     let version = version_of(&stored)?;
 
     let mut response = match preconditions.judge(Some(version)) {
-        Verdict::Holds => wire::response(OCTET_STREAM, stored.value.into()),
+        Verdict::Holds => wire::response(OCTET_STREAM, call.memory.body(stored.value)?),
         Verdict::IfMatchFails => return Err(precondition_failed(Some(version))),
         Verdict::IfNoneMatchFails => {
             let mut response = Response::new(Body::empty());

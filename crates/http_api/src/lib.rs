@@ -1,6 +1,7 @@
 //! Crate root: the modules and what they export. It holds no logic of its own.
 #![doc = include_str!("../README.md")]
 
+mod batch_reader;
 mod call;
 mod dispatch;
 mod error;
@@ -9,6 +10,7 @@ mod keyspaces;
 mod limits;
 mod list;
 mod listener;
+mod memory;
 mod metrics;
 mod openapi;
 mod origin;

@@ -13,11 +13,11 @@ pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
 /// A page ends with the item that reaches this size.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
-/// The keys of one batch read. The size of their values is unknown until they have arrived.
-pub(crate) const READ_BATCH_KEYS: usize = 32;
+/// The lists that read at once. Further ones wait, because each may gather a whole page.
+pub(crate) const LISTS_MAX: usize = 64;
 
-/// The memory for the requests in flight. Each counts with its body, and with at least
-/// [`REQUEST_BYTES_MIN`].
+/// The memory for the requests in flight and for unread responses. A request counts with its body,
+/// and with at least [`REQUEST_BYTES_MIN`].
 pub(crate) const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
 pub(crate) const REQUEST_BYTES_MIN: usize = 64 << 10;
 

@@ -1,8 +1,8 @@
 //! `GET /v1/kv`: the keys of a range, page by page.
 //!
 //! The cursor has the timestamp of the first page and the last key so far. So any server can return
-//! the next page, from the same snapshot. A cursor only narrows the range on which the caller's role
-//! was checked.
+//! the next page, from the same snapshot. A cursor only narrows the range on which the caller's
+//! role was checked.
 
 use axum::response::Response;
 use base64::Engine as _;
@@ -12,11 +12,13 @@ use client::{Scan, Snapshot};
 use futures::TryStreamExt as _;
 use schemars::JsonSchema;
 use serde::Serialize;
+use tokio::sync::Semaphore;
 use txn_types::{KeyRange, TimeStamp};
 
+use crate::batch_reader::BatchReader;
 use crate::call::{Attempt, Call};
 use crate::error::{Result, invalid};
-use crate::limits::{PAGE_BYTES, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, READ_BATCH_KEYS};
+use crate::limits::{PAGE_BYTES, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::query::{Query, span_of};
 use crate::wire::{self, Item, Timestamp};
 
@@ -91,7 +93,7 @@ fn page_size(query: &Query) -> Result<usize> {
     }
 }
 
-pub(crate) async fn list(mut call: Call) -> Result<Response> {
+pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> {
     let mut range = call.query.range()?;
     call.authorizer.check_range(&range, Attempt::First)?;
 
@@ -118,8 +120,11 @@ pub(crate) async fn list(mut call: Call) -> Result<Response> {
         None => client.snapshot().await?,
     };
 
+    let _turn = turns.acquire().await;
     let page = read_page(call.gateway(), &snapshot, &range, direction, limit).await?;
-    Ok(wire::json_response(&page))
+
+    let body = call.memory.body(wire::json_body(&page))?;
+    Ok(wire::response(wire::JSON, body))
 }
 
 /// A scan returns no versions. So it finds the keys, and batch reads fetch their values.
@@ -144,21 +149,19 @@ async fn read_page(
     let mut page_bytes = 0;
     let mut keys_done = 0;
 
-    'batches: for batch in keys[..keys.len().min(limit)].chunks(READ_BATCH_KEYS) {
-        let mut values = gateway.batch_get(batch, ts).await?;
+    let page_keys = &keys[..keys.len().min(limit)];
+    let mut reader = BatchReader::new(gateway, page_keys, ts);
 
-        for key in batch {
-            keys_done += 1;
+    while page_bytes < PAGE_BYTES && keys_done < page_keys.len() {
+        for (_, item) in reader.next_batch().await? {
+            if page_bytes >= PAGE_BYTES {
+                break;
+            }
 
             // A range deletion since the scan also removes the versions of this snapshot.
-            if let Some((key, stored)) = values.remove_entry(*key) {
-                let item = Item::new(key, stored)?;
-                page_bytes += item.bytes();
-                items.push(item);
-            }
-            if page_bytes >= PAGE_BYTES {
-                break 'batches;
-            }
+            keys_done += 1;
+            page_bytes += item.as_ref().map_or(0, Item::bytes);
+            items.extend(item);
         }
     }
 

@@ -26,7 +26,8 @@ use tokio_io_timeout::TimeoutWriter;
 
 use crate::dispatch::Api;
 use crate::keyspaces::Keyspaces;
-use crate::limits::{IN_FLIGHT_BYTES_MAX, Limits};
+use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX, Limits};
+use crate::memory::MemoryBudget;
 use crate::origin::ANY_HOST;
 use crate::watch::Watches;
 
@@ -40,7 +41,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a client may leave a response unread.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The size of a request head. It has room for three keys of 8 KiB in percent escapes.
+/// The size of a request head. Hyper limits the URL in it to 64 KiB.
 const HEAD_BYTES_MAX: usize = 128 << 10;
 /// How long the rest of a rejected body is read and discarded.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -183,7 +184,8 @@ impl Connections {
                 keyspaces,
                 allowed_hosts,
                 body_bytes_max: limits.body_bytes_max,
-                memory: Semaphore::new(IN_FLIGHT_BYTES_MAX),
+                memory: MemoryBudget::new(IN_FLIGHT_BYTES_MAX),
+                lists: Semaphore::new(LISTS_MAX),
                 watches: Arc::new(watches),
                 runtime: runtime.clone(),
             },
@@ -284,7 +286,10 @@ impl Connections {
             let response = self.api.respond(caller.clone(), request);
             response.map(Ok::<_, Infallible>).boxed()
         });
+
+        // Without vectored writes hyper would copy each body: past its budget, for each watcher.
         let connection = http1::Builder::new()
+            .writev(true)
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX)

@@ -46,7 +46,7 @@ pub fn document() -> Value {
     }
 
     // OpenAPI 3.1 cannot refer to them from a stream.
-    schemas.subschema_for::<ChangesEvent<'_>>();
+    schemas.subschema_for::<ChangesEvent>();
     schemas.subschema_for::<ProgressEvent>();
 
     json!({

@@ -1,4 +1,4 @@
-//! `If-Match` and `If-None-Match`, as RFC 9110 defines them. The entity tag of a key is its version.
+//! `If-Match` and `If-None-Match`, as RFC 9110 defines them. A key's entity tag is its version.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use txn_types::TimeStamp;

@@ -171,7 +171,7 @@ pub(crate) fn find<'a>(method: &Method, path: &'a str) -> Result<(&'static Route
     })
 }
 
-/// Returns the value of `Allow` for a path.
+/// Returns the methods that a path takes, separated by commas.
 pub(crate) fn methods_of(path: &str) -> String {
     let routes = ROUTES.iter().filter(|route| route.key_in(path).is_some());
     Vec::from_iter(routes.map(|route| route.method)).join(", ")

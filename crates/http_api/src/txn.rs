@@ -16,9 +16,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use txn_types::TimeStamp;
 
+use crate::batch_reader::BatchReader;
 use crate::call::Call;
 use crate::error::{Code, Result, invalid};
-use crate::limits::{OPERATIONS_MAX, READ_BATCH_KEYS, TXN_READ_BYTES_MAX};
+use crate::limits::{OPERATIONS_MAX, TXN_READ_BYTES_MAX};
+use crate::memory::Reservation;
 use crate::wire::{self, Data, Item, Timestamp};
 
 /// The type that the schema needs.
@@ -86,12 +88,19 @@ pub(crate) struct TxnResponse {
 const UNCOMMITTED: Timestamp = Timestamp(TimeStamp::max());
 
 impl Comparison {
+    /// Returns how the stored version or value relates to the given one.
+    fn ordering(&self, stored: Option<&Item>) -> Option<Ordering> {
+        if let Some(version) = self.version {
+            let stored_version = stored.map_or(TimeStamp::zero(), |item| item.version.0);
+            return Some(stored_version.cmp(&version.0));
+        }
+
+        Some(stored?.value.0.cmp(&self.value.as_ref()?.0))
+    }
+
     fn holds(&self, stored: Option<&Item>) -> bool {
-        let ordering = match (self.version, &self.value, stored) {
-            (Some(version), _, Some(item)) => item.version.0.cmp(&version.0),
-            (Some(version), _, None) => TimeStamp::zero().cmp(&version.0),
-            (None, Some(value), Some(item)) => item.value.0.cmp(&value.0),
-            (None, ..) => return false,
+        let Some(ordering) = self.ordering(stored) else {
+            return false;
         };
 
         match self.is {
@@ -170,9 +179,8 @@ pub(crate) async fn txn(mut call: Call) -> Result<Response> {
     };
     call.authorizer.check_keys(role, &request.keys())?;
 
-    let gateway = call.gateway();
-    let attempt = async |transaction: &mut Transaction| run(&request, gateway, transaction).await;
-    let (mut response, commit_ts) = gateway.transact(attempt).await?;
+    let attempt = async |transaction: &mut Transaction| run(&request, &call, transaction).await;
+    let ((mut response, reservation), commit_ts) = call.gateway().transact(attempt).await?;
 
     if let Some(commit_ts) = commit_ts.map(Timestamp) {
         response.timestamp = commit_ts;
@@ -182,15 +190,20 @@ pub(crate) async fn txn(mut call: Call) -> Result<Response> {
             item.version = commit_ts;
         }
     }
-    Ok(wire::json_response(&response))
+
+    let body = reservation.into_body(wire::json_body(&response));
+    Ok(wire::response(wire::JSON, body))
 }
 
-/// Makes one attempt, up to its commit.
+/// Makes one attempt, up to its commit. It also reserves the memory of the response, which must not
+/// fail after the commit.
 async fn run(
     request: &TxnRequest,
-    gateway: &Gateway,
+    call: &Call,
     transaction: &mut Transaction,
-) -> Result<TxnResponse> {
+) -> Result<(TxnResponse, Reservation)> {
+    let gateway = call.gateway();
+
     let mut view = View::at(transaction.start_timestamp());
     view.load(gateway, request.compared_keys().collect())
         .await?;
@@ -220,11 +233,12 @@ async fn run(
         results.push(result);
     }
 
-    Ok(TxnResponse {
+    let response = TxnResponse {
         succeeded,
         timestamp: Timestamp(view.ts),
         results,
-    })
+    };
+    Ok((response, call.memory.reserve(result_bytes)?))
 }
 
 fn check_read_size(bytes: usize) -> Result<()> {
@@ -266,19 +280,19 @@ impl View {
         keys.sort_unstable();
         keys.dedup();
 
-        for batch in keys.chunks(READ_BATCH_KEYS) {
-            for key in batch {
-                self.items.insert(key.to_vec(), None);
+        let mut reader = BatchReader::new(gateway, &keys, self.ts);
+        loop {
+            let batch = reader.next_batch().await?;
+            if batch.is_empty() {
+                return Ok(());
             }
 
-            for (key, stored) in gateway.batch_get(batch, self.ts).await? {
-                let item = Item::new(key.clone(), stored)?;
-                self.loaded_bytes += item.bytes();
-                self.items.insert(key, Some(item));
+            for (key, item) in batch {
+                self.loaded_bytes += item.as_ref().map_or(0, Item::bytes);
+                self.items.insert(key.to_vec(), item);
             }
             check_read_size(self.loaded_bytes)?;
         }
-        Ok(())
     }
 
     /// Returns the result of `operation`. The key of a get must be loaded.

@@ -182,13 +182,18 @@ pub(crate) fn write_json(buffer: &mut Vec<u8>, document: &impl Serialize) {
     serde_json::to_writer(buffer, document).expect("the documents of the API are valid JSON");
 }
 
-pub(crate) fn json_response(document: &impl Serialize) -> Response {
+pub(crate) fn json_body(document: &impl Serialize) -> Vec<u8> {
     let mut body = Vec::new();
     write_json(&mut body, document);
 
     // Keeps the prompt of a shell on a line of its own.
     body.push(b'\n');
-    response(JSON, body.into())
+    body
+}
+
+/// For a document that is always small.
+pub(crate) fn json_response(document: &impl Serialize) -> Response {
+    response(JSON, json_body(document).into())
 }
 
 pub(crate) fn response(content_type: &'static str, body: Body) -> Response {

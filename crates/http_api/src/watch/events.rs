@@ -1,4 +1,7 @@
 //! The server-sent events of a watch, as bytes.
+//!
+//! A change is serialized once. The events of all its watchers refer to those bytes, so a large
+//! value takes its memory only once.
 
 use axum::body::Bytes;
 use schemars::JsonSchema;
@@ -8,30 +11,27 @@ use txn_types::TimeStamp;
 use crate::error::ApiError;
 use crate::wire::{self, Data, Timestamp};
 
-/// A put or a deletion.
-#[derive(Debug, Serialize, JsonSchema)]
-pub(super) struct Change {
-    pub(super) key: Data,
-    /// Null for a deletion.
-    pub(super) value: Option<Data>,
-}
+/// The memory of a change beyond its key and its JSON.
+const CHANGE_OVERHEAD_BYTES: usize = 96;
 
-impl From<client::Change> for Change {
-    fn from(change: client::Change) -> Change {
-        Change {
-            key: Data(change.key),
-            value: change.value.map(Data),
-        }
-    }
+/// The parts of one event, in order.
+pub(super) type Event = Vec<Bytes>;
+
+/// A put or a deletion.
+#[derive(Serialize, JsonSchema)]
+struct Change {
+    key: Data,
+    /// Null for a deletion.
+    value: Option<Data>,
 }
 
 /// The data of the event `changes`.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct ChangesEvent<'a> {
+pub(crate) struct ChangesEvent {
     /// The timestamp of the commit, which is the version of the keys that it has put.
     timestamp: Timestamp,
     /// All changes of the range at that timestamp, in key order.
-    changes: Vec<&'a Change>,
+    changes: Vec<Change>,
 }
 
 /// The data of the event `progress`.
@@ -41,34 +41,110 @@ pub(crate) struct ProgressEvent {
     timestamp: Timestamp,
 }
 
-pub(super) fn changes(commit_ts: TimeStamp, changes: Vec<&Change>) -> Bytes {
-    let timestamp = Timestamp(commit_ts);
-    event(
-        "changes",
-        Some(commit_ts),
-        &ChangesEvent { timestamp, changes },
-    )
+/// A committed change, ready to be sent.
+pub(super) struct EncodedChange {
+    pub(super) key: Vec<u8>,
+    pub(super) commit_ts: TimeStamp,
+    /// A [`Change`], after the comma that separates it from the one before.
+    json: Bytes,
 }
 
-pub(super) fn progress(position: TimeStamp) -> Bytes {
+impl EncodedChange {
+    pub(super) fn new(commit_ts: TimeStamp, key: Vec<u8>, value: Option<Vec<u8>>) -> Self {
+        let change = Change {
+            key: Data(key),
+            value: value.map(Data),
+        };
+
+        let mut json = vec![b','];
+        wire::write_json(&mut json, &change);
+        json.shrink_to_fit();
+
+        EncodedChange {
+            key: change.key.0,
+            commit_ts,
+            json: json.into(),
+        }
+    }
+
+    /// Encodes the changes of one commit.
+    pub(super) fn all(
+        commit_ts: TimeStamp,
+        changes: Vec<client::Change>,
+    ) -> impl Iterator<Item = EncodedChange> {
+        let encode =
+            move |change: client::Change| EncodedChange::new(commit_ts, change.key, change.value);
+        changes.into_iter().map(encode)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        CHANGE_OVERHEAD_BYTES + self.key.len() + self.json.len()
+    }
+}
+
+/// Puts a [`ChangesEvent`] together.
+pub(super) fn changes<'a>(
+    commit_ts: TimeStamp,
+    changes: impl Iterator<Item = &'a EncodedChange>,
+) -> Event {
+    let id = commit_ts.into_inner();
+    let head = format!("event: changes\nid: {id}\ndata: {{\"timestamp\":\"{id}\",\"changes\":[");
+
+    let mut event = vec![Bytes::from(head)];
+    for (index, change) in changes.enumerate() {
+        let comma_bytes_skipped = usize::from(index == 0);
+        event.push(change.json.slice(comma_bytes_skipped..));
+    }
+
+    event.push(Bytes::from_static(b"]}\n\n"));
+    event
+}
+
+pub(super) fn progress(position: TimeStamp) -> Event {
+    let head = format!("event: progress\nid: {}\n", position.into_inner());
     let timestamp = Timestamp(position);
-    event("progress", Some(position), &ProgressEvent { timestamp })
+
+    with_data(head, &ProgressEvent { timestamp })
 }
 
-pub(super) fn error(error: &ApiError) -> Bytes {
+pub(super) fn error(error: &ApiError) -> Event {
     error.count();
-    event("error", None, error)
+    with_data("event: error\n".to_owned(), error)
 }
 
-fn event(name: &str, id: Option<TimeStamp>, data: &impl Serialize) -> Bytes {
-    let head = match id {
-        Some(id) => format!("event: {name}\nid: {}\ndata: ", id.into_inner()),
-        None => format!("event: {name}\ndata: "),
-    };
-
-    // JSON escapes line breaks, so the data is one line.
+/// JSON escapes line breaks, so the data is one line.
+fn with_data(head: String, data: &impl Serialize) -> Event {
     let mut bytes = head.into_bytes();
+
+    bytes.extend(b"data: ");
     wire::write_json(&mut bytes, data);
     bytes.extend(b"\n\n");
-    bytes.into()
+    vec![bytes.into()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assembled_event_has_the_form_of_its_schema() {
+        let commit_ts = TimeStamp::new(7);
+        let pairs = [("a", Some("1")), ("b", None)];
+
+        let encoded = pairs
+            .map(|(key, value)| EncodedChange::new(commit_ts, key.into(), value.map(Vec::from)));
+        let document = ChangesEvent {
+            timestamp: Timestamp(commit_ts),
+            changes: Vec::from(pairs.map(|(key, value)| Change {
+                key: Data(key.into()),
+                value: value.map(|value| Data(value.into())),
+            })),
+        };
+
+        let expected = with_data("event: changes\nid: 7\n".to_owned(), &document);
+        assert_eq!(
+            changes(commit_ts, encoded.iter()).concat(),
+            expected.concat()
+        );
+    }
 }

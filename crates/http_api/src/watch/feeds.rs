@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use txn_types::{KeyRange, TimeStamp};
 
-use super::events::Change;
+use super::events::EncodedChange;
 use crate::error::Result;
 use crate::query::span_of;
 
@@ -26,25 +26,31 @@ const REGIONAL_FEEDS_MAX: usize = 16;
 /// may lag behind its feed.
 pub(super) const BUFFER_BYTES: usize = 32 << 20;
 
-/// The memory of a change beyond its key and its value.
-const CHANGE_OVERHEAD_BYTES: usize = 64;
-
-/// The changes of a feed between two of its resolved timestamps.
+/// The changes between two resolved timestamps.
 pub(super) struct Batch {
-    /// With their commit timestamps, in key order.
-    pub(super) changes: Vec<(TimeStamp, Change)>,
+    /// In key order.
+    pub(super) changes: Vec<EncodedChange>,
     pub(super) resolved_ts: TimeStamp,
-    /// The bytes that the feed has published up to the end of this batch.
-    end_offset: usize,
+    pub(super) bytes: usize,
 }
 
 impl Batch {
+    pub(super) fn new(mut changes: Vec<EncodedChange>, resolved_ts: TimeStamp) -> Arc<Batch> {
+        changes.sort_by(|left, right| left.key.cmp(&right.key));
+
+        Arc::new(Batch {
+            bytes: changes.iter().map(EncodedChange::bytes).sum(),
+            changes,
+            resolved_ts,
+        })
+    }
+
     /// Returns the indexes of the changes in `range`.
     pub(super) fn indexes_in(&self, range: &KeyRange) -> Range<usize> {
         let changes = &self.changes;
 
-        let start = changes.partition_point(|(_, change)| change.key.0 < range.start);
-        let end = changes.partition_point(|(_, change)| range.ends_after(&change.key.0));
+        let start = changes.partition_point(|change| change.key < range.start);
+        let end = changes.partition_point(|change| range.ends_after(&change.key));
         start..end
     }
 }
@@ -54,7 +60,7 @@ pub(super) enum Delivery {
     Batch(Arc<Batch>),
     /// The range has no further change up to this timestamp.
     Idle(TimeStamp),
-    /// The same, but the feed has failed there.
+    /// The feed has failed. The range has no further change up to this timestamp.
     Ended(TimeStamp),
     /// The subscriber was too slow, and has lost batches.
     Evicted,
@@ -62,8 +68,8 @@ pub(super) enum Delivery {
 
 struct Subscriber {
     range: KeyRange,
-    /// The batches that have a change in the range.
-    unread: VecDeque<Arc<Batch>>,
+    /// The batches that have a change in the range, each with `published_bytes` after it.
+    unread: VecDeque<(Arc<Batch>, usize)>,
     wake: Arc<Notify>,
 }
 
@@ -99,7 +105,7 @@ impl Subscription {
         };
 
         match subscriber.unread.pop_front() {
-            Some(batch) => Delivery::Batch(batch),
+            Some((batch, _)) => Delivery::Batch(batch),
             None if state.has_ended => Delivery::Ended(state.position),
             None => Delivery::Idle(state.position),
         }
@@ -159,36 +165,35 @@ impl Feed {
     }
 
     /// Publishes all changes between the position and `resolved_ts`.
-    fn publish(&self, mut changes: Vec<(TimeStamp, Change)>, resolved_ts: TimeStamp) {
-        changes.sort_by(|(_, left), (_, right)| left.key.0.cmp(&right.key.0));
-        let bytes: usize = changes.iter().map(|(_, change)| bytes_of(change)).sum();
+    fn publish(&self, changes: Vec<EncodedChange>, resolved_ts: TimeStamp) {
+        let batch = Batch::new(changes, resolved_ts);
 
         let mut state = self.state.lock();
         state.position = resolved_ts;
-        if changes.is_empty() {
+        if batch.changes.is_empty() {
             return;
         }
 
-        state.published_bytes += bytes;
-        let batch = Arc::new(Batch {
-            changes,
-            resolved_ts,
-            end_offset: state.published_bytes,
-        });
+        state.published_bytes += batch.bytes;
+        let published_bytes = state.published_bytes;
+
+        for subscriber in state.subscribers.values_mut() {
+            if !batch.indexes_in(&subscriber.range).is_empty() {
+                subscriber
+                    .unread
+                    .push_back((batch.clone(), published_bytes));
+                subscriber.wake.notify_one();
+            }
+        }
 
         // A subscriber keeps whole batches in memory, so its lag counts the bytes of all ranges.
         state.subscribers.retain(|_, subscriber| {
-            if !batch.indexes_in(&subscriber.range).is_empty() {
-                subscriber.unread.push_back(batch.clone());
-                subscriber.wake.notify_one();
-            }
-
             let oldest = subscriber.unread.front();
-            oldest.is_none_or(|oldest| batch.end_offset - oldest.end_offset <= BUFFER_BYTES)
+            oldest.is_none_or(|(_, bytes_then)| published_bytes - bytes_then <= BUFFER_BYTES)
         });
     }
 
-    /// Ends the feed if it has no subscriber. Returns whether it has.
+    /// Ends the feed if it has no subscriber. Returns whether it has ended, for any reason.
     fn end_if_unused(&self) -> bool {
         let mut state = self.state.lock();
         state.has_ended |= state.subscribers.is_empty();
@@ -212,10 +217,7 @@ impl Feed {
             match watch.next().await {
                 Some(Ok(WatchEvent::Changes {
                     commit_ts, changes, ..
-                })) => {
-                    let changes = changes.into_iter().map(Change::from);
-                    unresolved.extend(changes.map(|change| (commit_ts, change)));
-                }
+                })) => unresolved.extend(EncodedChange::all(commit_ts, changes)),
                 Some(Ok(WatchEvent::Resolved { ts, .. })) => {
                     self.publish(std::mem::take(&mut unresolved), ts);
                 }
@@ -225,11 +227,6 @@ impl Feed {
             }
         }
     }
-}
-
-fn bytes_of(change: &Change) -> usize {
-    let value_bytes = change.value.as_ref().map_or(0, |value| value.0.len());
-    CHANGE_OVERHEAD_BYTES + change.key.0.len() + value_bytes
 }
 
 /// The feeds of one keyspace.
@@ -289,14 +286,10 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::wire::Data;
 
     fn publish(feed: &Feed, key: &str, value_bytes: usize, ts: u64) {
-        let change = Change {
-            key: Data(key.into()),
-            value: Some(Data(vec![0; value_bytes])),
-        };
-        feed.publish(vec![(ts.into(), change)], ts.into());
+        let change = EncodedChange::new(ts.into(), key.into(), Some(vec![b'v'; value_bytes]));
+        feed.publish(vec![change], ts.into());
     }
 
     fn subscribe(feed: &Arc<Feed>, prefix: &str) -> Option<Subscription> {

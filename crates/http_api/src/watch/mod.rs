@@ -6,7 +6,7 @@
 //!
 //! 1. A watcher subscribes to a shared feed that covers its range, and so gets all changes after
 //!    the feed's current position.
-//! 2. If the watcher's own position is older, it catches up to there with a private watch.
+//! 2. If the watcher's own position is older, a private watch collects the changes up to there.
 //! 3. It sends the changes of the subscription that are above its position.
 //! 4. The subscription ends if the watcher is too slow, or if the feed fails. The watcher then
 //!    returns to step 1. The cause may lie outside its range, such as a range deletion nearby, so
@@ -32,6 +32,7 @@ pub(crate) use self::feeds::SharedFeeds;
 use self::watcher::Watcher;
 use crate::call::{Attempt, Call};
 use crate::error::{Code, Result, invalid};
+use crate::memory::MemoryBudget;
 use crate::wire::Timestamp;
 use crate::{metrics, wire};
 
@@ -40,12 +41,15 @@ pub(crate) const LAST_EVENT_ID: &str = "Last-Event-ID";
 
 /// The watchers that catch up at once. Others wait for their turn.
 const CATCH_UPS_MAX: usize = 32;
+/// The changes that catch-ups have collected, and that their clients have not read yet.
+const CAUGHT_UP_BYTES_MAX: usize = 512 << 20;
 
 /// What the watches of a server share.
 pub(crate) struct Watches {
     watches_max: usize,
     slots: Arc<Semaphore>,
-    catch_ups: Arc<Semaphore>,
+    catch_ups: Semaphore,
+    caught_up: MemoryBudget,
     timer: Timer,
     stop: Shutdown,
 }
@@ -66,7 +70,8 @@ impl Watches {
         Watches {
             watches_max,
             slots: Arc::new(Semaphore::new(watches_max)),
-            catch_ups: Arc::new(Semaphore::new(CATCH_UPS_MAX)),
+            catch_ups: Semaphore::new(CATCH_UPS_MAX),
+            caught_up: MemoryBudget::new(CAUGHT_UP_BYTES_MAX),
             timer,
             stop,
         }
@@ -104,10 +109,11 @@ impl Watches {
                 Err(error) => (events::error(&error), None),
             })
         });
-        let events = events.take_until(self.stop.wait()).map(Ok::<_, Infallible>);
+        let events = events.take_until(self.stop.wait());
+        let parts = events.flat_map(stream::iter).map(Ok::<_, Infallible>);
 
         // Without this header nginx would hold the events back.
-        let mut response = wire::response(EVENT_STREAM, Body::from_stream(events));
+        let mut response = wire::response(EVENT_STREAM, Body::from_stream(parts));
         let headers = response.headers_mut();
         headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
         Ok(response)

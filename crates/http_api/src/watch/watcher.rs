@@ -4,19 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Bytes;
-use client::{Watch, WatchEvent, WatchOptions};
+use client::{WatchEvent, WatchOptions};
 use futures::StreamExt as _;
-use tokio::sync::OwnedSemaphorePermit;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::Watches;
-use super::events::{self, Change};
+use super::events::{self, EncodedChange, Event};
 use super::feeds::{BUFFER_BYTES, Batch, Delivery, Subscription};
 use crate::call::{Attempt, Authorizer};
 use crate::error::{Code, Result};
 use crate::keyspaces::Keyspace;
 use crate::limits::CLUSTER_TIMEOUT;
+use crate::memory::Reservation;
 use crate::query::span_of;
 
 /// An idle watch sends its position at this interval. Load balancers commonly close a connection
@@ -27,18 +26,16 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(100);
 
 enum Phase {
-    /// The caller has not been told the position yet.
-    Starting,
-    /// The position is below the start of the subscription.
-    CatchingUp {
-        watch: Watch,
-        _turn: OwnedSemaphorePermit,
-    },
+    /// The caller is told the position next.
+    Reporting,
+    /// The watcher catches up if it must, and else waits for its subscription.
     Following,
     /// Some commits of a batch are unsent. Each has the indexes of its changes.
     Sending {
         batch: Arc<Batch>,
         commits: BTreeMap<TimeStamp, Vec<usize>>,
+        /// Set for the batch of a catch-up. A shared feed bounds its own batches.
+        _reservation: Option<Reservation>,
     },
 }
 
@@ -91,99 +88,88 @@ impl Watcher {
             range,
             position,
             subscription,
-            phase: Phase::Starting,
+            phase: Phase::Reporting,
         })
     }
 
     /// Returns the next event, unless the caller has lost its role meanwhile.
-    pub(super) async fn next_event(&mut self) -> Result<Bytes> {
+    pub(super) async fn next_event(&mut self) -> Result<Event> {
         loop {
-            if let Some(event) = self.step().await? {
+            if let Some(event) = self.take_event() {
                 self.authorizer
                     .check_range(&self.range, Attempt::Repeated)?;
                 return Ok(event);
             }
+
+            // The futures of rare steps are boxed. Otherwise each idle watch would keep their room.
+            self.phase = match self.position < self.subscription.start_ts {
+                true => Box::pin(self.catch_up()).await?,
+                false => self.follow().await?,
+            };
         }
     }
 
-    /// The futures of the rare steps are boxed. Otherwise each idle watch would keep room for them.
-    async fn step(&mut self) -> Result<Option<Bytes>> {
-        let is_behind = self.position < self.subscription.start_ts;
+    /// Returns an event that is ready, or else enters [`Phase::Following`].
+    fn take_event(&mut self) -> Option<Event> {
+        let event = match &mut self.phase {
+            Phase::Following => None,
+            Phase::Reporting => Some(events::progress(self.position)),
+            Phase::Sending { batch, commits, .. } => {
+                if let Some((commit_ts, indexes)) = commits.pop_first() {
+                    self.position = commit_ts;
 
-        match &mut self.phase {
-            Phase::Starting => {
-                self.phase = Phase::Following;
-                Ok(Some(events::progress(self.position)))
-            }
-            Phase::Following if is_behind => Box::pin(self.begin_catching_up()).await,
-            Phase::Following => self.follow().await,
-            Phase::CatchingUp { watch, .. } if is_behind => {
-                let event = watch.next().await.expect("a watch ends with an error");
-                Ok(self.catch_up_with(event?))
-            }
-            Phase::CatchingUp { .. } => {
-                self.phase = Phase::Following;
-                Ok(None)
-            }
-            Phase::Sending { batch, commits } => {
-                let Some((commit_ts, indexes)) = commits.pop_first() else {
-                    self.position = self.position.max(batch.resolved_ts);
-                    self.phase = Phase::Following;
-                    return Ok(None);
-                };
+                    let changes = indexes.into_iter().map(|index| &batch.changes[index]);
+                    return Some(events::changes(commit_ts, changes));
+                }
 
-                self.position = commit_ts;
-                let changes = indexes.into_iter().map(|index| &batch.changes[index].1);
-                Ok(Some(events::changes(commit_ts, changes.collect())))
+                self.position = self.position.max(batch.resolved_ts);
+                None
             }
-        }
+        };
+
+        self.phase = Phase::Following;
+        event
     }
 
-    async fn begin_catching_up(&mut self) -> Result<Option<Bytes>> {
-        let turn = self.watches.catch_ups.clone().acquire_owned();
-        let Ok(turn) = self.watches.timer.timeout(HEARTBEAT_INTERVAL, turn).await else {
-            return Ok(Some(events::progress(self.position)));
+    /// Collects the changes after the position. The turn ends before any is sent, and at a stall,
+    /// so neither a slow client nor a lock keeps other watchers from catching up.
+    async fn catch_up(&self) -> Result<Phase> {
+        let turn = self.watches.catch_ups.acquire();
+        let Ok(_turn) = self.watches.timer.timeout(HEARTBEAT_INTERVAL, turn).await else {
+            return Ok(Phase::Reporting);
         };
 
         let options = WatchOptions::after(self.position).buffer_bytes(BUFFER_BYTES);
         let client = &self.keyspace.gateway.0;
+        let mut watch = client.watch(span_of(&self.range), options).await?;
 
-        self.phase = Phase::CatchingUp {
-            _turn: turn.expect("the semaphore is never closed"),
-            watch: client.watch(span_of(&self.range), options).await?,
-        };
-        Ok(None)
-    }
-
-    fn catch_up_with(&mut self, event: WatchEvent) -> Option<Bytes> {
-        match event {
-            WatchEvent::Changes {
-                commit_ts, changes, ..
-            } => {
-                self.position = commit_ts;
-
-                let changes = Vec::from_iter(changes.into_iter().map(Change::from));
-                Some(events::changes(commit_ts, changes.iter().collect()))
+        let mut collected = Vec::new();
+        loop {
+            match watch.next().await.expect("a watch ends with an error")? {
+                WatchEvent::Changes {
+                    commit_ts, changes, ..
+                } => collected.extend(EncodedChange::all(commit_ts, changes)),
+                // Changes come just before their resolved timestamp, so none is lost here.
+                WatchEvent::Stalled(_) => return Ok(Phase::Reporting),
+                WatchEvent::Resolved { ts, .. }
+                    if ts >= self.subscription.start_ts || !collected.is_empty() =>
+                {
+                    let batch = Batch::new(collected, ts);
+                    let reservation = self.watches.caught_up.reserve(batch.bytes)?;
+                    return Ok(self.sending(batch, Some(reservation)));
+                }
+                _ => {}
             }
-            WatchEvent::Resolved { ts, .. } => {
-                self.position = ts;
-                None
-            }
-            WatchEvent::Stalled(_) => Some(events::progress(self.position)),
-            _ => None,
         }
     }
 
-    /// Waits for the next batch, or returns a heartbeat.
-    async fn follow(&mut self) -> Result<Option<Bytes>> {
+    /// Waits for the next batch, or until a heartbeat is due.
+    async fn follow(&mut self) -> Result<Phase> {
         let mut is_heartbeat_due = false;
 
         loop {
             match self.subscription.take() {
-                Delivery::Batch(batch) => {
-                    self.begin_sending(batch);
-                    return Ok(None);
-                }
+                Delivery::Batch(batch) => return Ok(self.sending(batch, None)),
                 Delivery::Idle(ts) => self.position = self.position.max(ts),
                 Delivery::Ended(ts) => {
                     self.position = self.position.max(ts);
@@ -193,7 +179,7 @@ impl Watcher {
             }
 
             if is_heartbeat_due {
-                return Ok(Some(events::progress(self.position)));
+                return Ok(Phase::Reporting);
             }
 
             let changed = self.subscription.changed();
@@ -202,23 +188,28 @@ impl Watcher {
         }
     }
 
-    fn begin_sending(&mut self, batch: Arc<Batch>) {
+    fn sending(&self, batch: Arc<Batch>, reservation: Option<Reservation>) -> Phase {
         let mut commits = BTreeMap::<TimeStamp, Vec<usize>>::new();
 
         for index in batch.indexes_in(&self.range) {
-            let (commit_ts, _) = batch.changes[index];
+            let commit_ts = batch.changes[index].commit_ts;
 
             if commit_ts > self.position {
                 commits.entry(commit_ts).or_default().push(index);
             }
         }
-        self.phase = Phase::Sending { batch, commits };
+
+        Phase::Sending {
+            batch,
+            commits,
+            _reservation: reservation,
+        }
     }
 
-    async fn resubscribe(&mut self) -> Result<Option<Bytes>> {
+    async fn resubscribe(&mut self) -> Result<Phase> {
         self.watches.timer.sleep(RESUBSCRIBE_PAUSE).await;
 
         self.subscription = subscribe(&self.watches, &self.keyspace, &self.range).await?;
-        Ok(Some(events::progress(self.position)))
+        Ok(Phase::Reporting)
     }
 }

@@ -160,3 +160,38 @@ async fn time_below_the_gc_safe_point_is_gone() {
     }
     server.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn watchers_that_do_not_read_share_a_value_and_delay_no_other() {
+    const WATCHERS: u64 = 100;
+    const VALUE_BYTES: u64 = 4 << 20;
+
+    let (mut server, api) = start("").await;
+    let before = api.put("large", "").await;
+
+    let mut unread = Vec::new();
+    for _ in 0..WATCHERS {
+        unread.push(open(api, "key=large", None).await);
+    }
+    let idle_bytes = server.resident_bytes().unwrap();
+
+    // The shared feed wakes all its watchers at once.
+    let version = api.put("large", vec![b'v'; VALUE_BYTES as usize]).await;
+    assert_eq!(next_commit(&mut unread.pop().unwrap()).await.0, version);
+
+    let added_bytes = server.resident_bytes().unwrap().saturating_sub(idle_bytes);
+    assert!(added_bytes < WATCHERS * VALUE_BYTES / 3, "{added_bytes}");
+
+    // More of them than may catch up at once. They stay connected for 30 s.
+    for _ in 0..33 {
+        unread.push(open(api, "key=large", Some(before)).await);
+    }
+    let small_version = api.put("small", "").await;
+
+    let mut resumed = open(api, "key=small", Some(before)).await;
+    assert_eq!(next_commit(&mut resumed).await.0, small_version);
+    assert_eq!(next_commit(&mut unread[WATCHERS as usize]).await.0, version);
+
+    drop(unread);
+    server.stop().await.unwrap();
+}
