@@ -182,11 +182,15 @@ impl DiskLog {
         let mut purge = self.no_purge();
         self.check()?;
 
+        // Every rewrite below reads entries, and may move the blank.
         self.own_block(&mut purge)?;
         purge.may_have_moved_blank = true;
 
         if purge.may_have_lost_tombstones {
-            self.make_up_for_lost_tombstones(&purge)?;
+            match self.repeatable_removals(&purge) {
+                Some(removed) => self.repeat_removals(removed)?,
+                None => self.drop_removed_from_rewrite_queue()?,
+            }
             purge.may_have_lost_tombstones = false;
         }
 
@@ -201,22 +205,28 @@ impl DiskLog {
         purged
     }
 
-    /// Keeps the regions that a failed purge has forgotten from reappearing.
-    fn make_up_for_lost_tombstones(&self, purge: &Purge) -> Result<()> {
-        // A repeated removal would also delete the data of a region that has returned since.
-        let is_repeatable =
-            |removed: &&BTreeSet<u64>| !removed.iter().any(|region_id| self.is_used(*region_id));
+    /// Returns the regions that a failed purge may have forgotten. Returns `None` if they are
+    /// unknown, or if one has returned since, whose data another removal would delete.
+    fn repeatable_removals<'a>(&self, purge: &'a Purge) -> Option<&'a BTreeSet<u64>> {
+        let removed = purge.removed.as_ref()?;
+        let has_returned = removed.iter().any(|region_id| self.is_used(*region_id));
 
-        if let Some(removed) = purge.removed.as_ref().filter(is_repeatable) {
-            let mut batch = raft_engine::LogBatch::default();
-            for region_id in removed {
-                batch.add_command(*region_id, Command::Clean);
-            }
-            return self.commit(&mut batch, Durability::Buffered);
+        (!has_returned).then_some(removed)
+    }
+
+    fn repeat_removals(&self, removed: &BTreeSet<u64>) -> Result<()> {
+        let mut batch = raft_engine::LogBatch::default();
+        for region_id in removed {
+            batch.add_command(*region_id, Command::Clean);
         }
+        self.commit(&mut batch, Durability::Buffered)
+    }
 
-        // Only data in the rewrite queue can outlive its removal, because the append queue is
-        // deleted in order. A copy of that queue's live data needs more space, but no tombstone.
+    /// Makes tombstones unnecessary, at the price of a copy of the rewrite queue's live data.
+    ///
+    /// Only data in that queue can outlive its removal, because the append queue is deleted in
+    /// order. The removals are durable first: [`files`](super::files) syncs before each deletion.
+    fn drop_removed_from_rewrite_queue(&self) -> Result<()> {
         let manager = self.shared.engine.purge_manager();
         self.run_forced(|| manager.must_rewrite_rewrite_queue())
     }
