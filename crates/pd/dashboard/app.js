@@ -339,7 +339,7 @@ function renderLocks(overview) {
 /** @type {(overview: Overview) => void} */
 function renderGc(overview) {
   const { collector, "last-run": run, "safe-point-ms": safePointMs } = overview.gc;
-  const { who: kind, client: clientName } = collector;
+  const { "who": kind, client: clientName } = collector;
   const isPd = kind === "placement driver";
   const client = clientName ? `client ${clientName}` : "a client";
   const result = run && badge(run.result, GC_TONES[run.result] ?? "neutral");

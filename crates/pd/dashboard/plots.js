@@ -134,7 +134,7 @@ function renderPlot(id, overview, series, format, whenZero, ticksOf = valueTicks
 }
 
 /**
- * Returns the range of each series, for a reader who cannot see the plot.
+ * Returns the range of each series, for screen readers.
  * @type {(id: string, samples: Sample[], series: Series[],
  *   format: (value: number) => string) => string}
  */

@@ -4,7 +4,6 @@
 //! components of a node and their startup and shutdown order.
 
 mod admission;
-mod api_port;
 mod components;
 mod duplicate_store;
 mod embedded_pd;

@@ -32,6 +32,9 @@ const ROWS_MAX: usize = 20;
 const RANGE_SECONDS_DEFAULT: u64 = 30 * 60;
 /// The bits of a timestamp below its milliseconds.
 const LOGICAL_BITS: u32 = 18;
+/// Under API V2 a key begins with one of these, and three bytes of its keyspace's id.
+const RAW_MODE_BYTE: u8 = b'r';
+const TXN_MODE_BYTE: u8 = b'x';
 /// Longer keys are cut.
 const KEY_BYTES_MAX: usize = 64;
 /// Allows only the dashboard's own scripts and style sheet, should a key ever be taken for markup.
@@ -296,19 +299,24 @@ async fn region_of_key(http: &Http, lookup: KeyLookup) -> HttpResult<Value> {
     let mut key = hex::decode(&lookup.hex).map_err(|error| bad_request(format!("hex: {error}")))?;
     let cluster = &http.shared().cluster;
 
-    if !lookup.keyspace.is_empty() {
+    let has_keyspace = !lookup.keyspace.is_empty();
+    if has_keyspace {
         let id_of = |state: &PdState| Ok(state.keyspaces().by_name(&lookup.keyspace)?.get_id());
-        let mut prefix = cluster.read_bootstrapped(id_of)?.to_be_bytes();
+        let [_, id_bytes @ ..] = cluster.read_bootstrapped(id_of)?.to_be_bytes();
 
-        // The id has three bytes, after one for the kind of the key.
-        prefix[0] = if lookup.raw { b'r' } else { b'x' };
-        key.splice(..0, prefix);
+        let mode_byte = if lookup.raw {
+            RAW_MODE_BYTE
+        } else {
+            TXN_MODE_BYTE
+        };
+        key = [&[mode_byte][..], &id_bytes, &key].concat();
     }
 
     // Only raw keys outside keyspaces are region boundaries as they are.
-    if !lookup.raw || !lookup.keyspace.is_empty() {
-        let user_key = std::mem::take(&mut key);
-        codec::bytes::encode_bytes(&mut key, &user_key);
+    let is_transactional = !lookup.raw;
+    if is_transactional || has_keyspace {
+        let request_key = std::mem::take(&mut key);
+        codec::bytes::encode_bytes(&mut key, &request_key);
     }
 
     let row_of = |info: &RegionInfo| {

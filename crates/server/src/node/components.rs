@@ -9,10 +9,10 @@
 //! `server.graceful-shutdown-timeout` bounds the wait for the leader transfers and then the wait
 //! for requests.
 
+mod api_port;
 mod change_feeds;
 mod services;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -39,8 +39,8 @@ use security::{ClientCertificate, HttpVersions, Security};
 use service::SlowLog;
 use yatp::Pool;
 
+use self::api_port::ApiPort;
 use super::admission::{self, Admission};
-use super::api_port::ApiPort;
 use super::embedded_pd::EmbeddedPd;
 use super::first_region::wait_for_split;
 use super::pd_link::{PdLink, retry_until_pd_responds};
@@ -173,7 +173,7 @@ impl Components {
         self.register_log_changes(&config, log);
         let reserved = Reservation::new("server.addr", &config.server.addr)?;
         self.peer_port = PeerPort::reserve(&config.server)?;
-        let api = ApiPort::reserve(&self.state.config().config())?;
+        let api_port = ApiPort::reserve(&self.state.config().config())?;
         let mut addrs = Addrs {
             advertised: net::advertised(config.server.advertised(), reserved.addr()),
             listen: Some(reserved.addr()),
@@ -261,11 +261,7 @@ impl Components {
         self.state.set_identity(identity.clone());
         self.wait_for_regions(&regions, &mut identity, pd.as_ref())
             .await?;
-        if let Some(port) = api {
-            let config = self.state.config().config();
-            let opened = port.open(&config, &client, &addrs.pd, &self.security, &self.runtime);
-            self.api = Some(opened.await?);
-        }
+        self.open_api(api_port, &client, &addrs.pd).await?;
         self.enter_service(identity.store_id, client).await;
         self.state.serving.store(true, Ordering::Relaxed);
         Ok((addrs, identity))
@@ -273,10 +269,6 @@ impl Components {
 }
 
 impl Components {
-    pub(super) fn api_addr(&self) -> Option<SocketAddr> {
-        self.api.as_ref().map(ApiServer::addr)
-    }
-
     /// Registers the logger and the slow log for online configuration changes.
     fn register_log_changes(&self, config: &Config, log: Option<Arc<logger::Guard>>) {
         self.slow_log.set_threshold(config.slow_log_threshold.0);

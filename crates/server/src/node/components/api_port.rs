@@ -1,11 +1,12 @@
 //! Starts a node's HTTP API: its address, its limits, and its client of the cluster.
 
+use std::net::SocketAddr;
+
 use api_version::ApiVersion;
 use http_api::internal::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits};
 use pd_client::{PdClient as _, RpcClient};
-use runtime::Runtime;
-use security::Security;
 
+use super::Components;
 use crate::config::NodeConfig;
 use crate::net::Reservation;
 use crate::{Error, Result, sys};
@@ -28,21 +29,31 @@ impl ApiPort {
             addr => Ok(Some(ApiPort(Reservation::new(ADDR_KEY, addr)?))),
         }
     }
+}
 
-    pub(super) async fn open(
-        self,
-        config: &NodeConfig,
+impl Components {
+    pub(in crate::node) fn api_addr(&self) -> Option<SocketAddr> {
+        self.api.as_ref().map(ApiServer::addr)
+    }
+
+    /// Starts the HTTP API, if it has a port.
+    pub(super) async fn open_api(
+        &mut self,
+        port: Option<ApiPort>,
         pd: &RpcClient,
         own_endpoints: &[String],
-        security: &Security,
-        runtime: &Runtime,
-    ) -> Result<ApiServer> {
+    ) -> Result<()> {
+        let Some(ApiPort(reservation)) = port else {
+            return Ok(());
+        };
+        let config = &self.state.config().config();
+
         let options = ApiOptions {
-            addr: self.0.addr(),
+            addr: reservation.addr(),
             allowed_hosts: allowed_hosts(config),
             limits: limits(config, sys::open_file_limit()),
             threads: config.base.server.grpc_threads(),
-            security: security.clone(),
+            security: self.security.clone(),
         };
         let keyspaces = connect(config, &pd_urls(pd, own_endpoints)).await?;
 
@@ -55,11 +66,13 @@ impl ApiPort {
             }));
         }
 
-        ApiServer::start(options, keyspaces, runtime).map_err(|error| Error::Bind {
+        let started = ApiServer::start(options, keyspaces, &self.runtime);
+        self.api = Some(started.map_err(|error| Error::Bind {
             what: ADDR_KEY,
             addr: config.extra.api.addr.clone(),
             error,
-        })
+        })?);
+        Ok(())
     }
 }
 
