@@ -1,4 +1,4 @@
-{{- /* Renders nothing. Rejects values that would have no effect, or that contradict each other. */}}
+{{- /* Renders nothing. Rejects values that have no effect, or that contradict each other. */}}
 
 {{- /* A CronJob's name has at most 52 characters, and "-backup" takes 7. */}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" .Release.Name) }}
