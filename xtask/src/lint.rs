@@ -24,7 +24,7 @@ const JAVASCRIPT: &[&str] = &[
     "crates/http_api/examples/tour.mjs",
 ];
 
-const PYTHON: &[&str] = &["crates/http_api/examples/tour.py"];
+const PYTHON: &[&str] = &["crates/http_api/examples/tour.py", "scripts/deploy/check"];
 
 /// Where the program of a check comes from.
 #[derive(Clone, Copy)]
