@@ -127,6 +127,8 @@ async fn dashboard_is_read_only_and_loads_no_outside_url() {
         }
         // The SVG namespace is an identifier, which no browser fetches.
         let text = response.body.replace("http://www.w3.org/2000/svg", "");
+        // An import of types is a comment in a script.
+        let text = text.replace("/** @import {", "");
         for outside in ["://", "\"//", "url(", "@import"] {
             assert!(!text.contains(outside), "{path} contains {outside}");
         }
