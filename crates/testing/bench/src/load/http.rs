@@ -2,6 +2,8 @@
 //!
 //! The requests are built in advance, and of a response only its status and its length are parsed.
 //! So the load generator takes little of the CPU that it shares with the servers.
+//!
+//! A `runtime` must have a worker thread: a handle alone does not drive the sockets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

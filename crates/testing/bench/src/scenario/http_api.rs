@@ -73,7 +73,15 @@ fn requests(api: Api, kind: Kind, records: u64) -> Vec<Vec<u8>> {
 /// The connections go to all nodes in turn, as from a load balancer. Both sides read linearizably.
 pub(super) fn throughput(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let records = lab.settings.amount(RECORDS);
-    let runtime = lab.tokio.handle().clone();
+
+    // The lab's event loop has no thread, so it would not run the connections during a measurement.
+    let event_loop = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("bench-http")
+        .enable_io()
+        .build()
+        .context("failed to create the event loop")?;
+    let runtime = event_loop.handle();
 
     let cluster = lab.tokio.block_on(Cluster::start_with_api())?;
     let ours = Vec::from_iter(cluster.servers.iter().map(TikvServer::api_address));
