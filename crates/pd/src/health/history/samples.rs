@@ -164,8 +164,10 @@ fn traffic_of<'a>(
 fn quantile(buckets: &[(f64, f64)], fraction: f64) -> Option<f64> {
     let rank = Some(buckets.last()?.1 * fraction).filter(|rank| *rank > 0.0)?;
     let place = buckets.iter().position(|(_, count)| *count >= rank)?;
-    let (low, below) = place.checked_sub(1).map_or((0.0, 0.0), |it| buckets[it]);
+
+    let (low, below) = buckets[..place].last().copied().unwrap_or((0.0, 0.0));
     let (high, count) = buckets[place];
+
     Some(low + (high - low) * (rank - below) / (count - below))
 }
 
@@ -180,7 +182,8 @@ mod tests {
             writes: 0,
             latency: vec![(1.0, fast), (2.0, all)],
         };
-        let (before, after) = (traffic(10, 10, 10), traffic(110, 60, 110));
+        let before = traffic(10, 10, 10);
+        let after = traffic(110, 60, 110);
         let restarted = traffic(0, 0, 0);
         let counters = [(&before, &after), (&before, &after), (&after, &restarted)];
         let found = traffic_of(Duration::from_secs(4), counters.into_iter());
