@@ -1,4 +1,4 @@
-//! The tasks that release locks after their caller has returned or is gone.
+//! The tasks that go on after their caller has returned or is gone, such as the release of locks.
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use crate::{Client, Error, Result, Snapshot, Transaction, TransactionOptions};
 pub struct Gateway(pub Client);
 
 impl Gateway {
-    /// Reads a key at `ts`, which is not in the future. [`TimeStamp::max`] reads the latest value.
+    /// Reads a key at `ts`, which is not in the future.
     pub async fn get(&self, key: &[u8], ts: TimeStamp) -> Result<Option<Versioned>> {
         let snapshot = Snapshot::new(self.0.clone(), ts);
         snapshot.get_versioned(&self.request_key(key)).await
@@ -33,13 +33,18 @@ impl Gateway {
         Ok(pairs.collect())
     }
 
+    /// A transaction of a gateway begins and ends within one request of its caller.
+    pub(crate) fn transaction_options() -> TransactionOptions {
+        TransactionOptions::optimistic().ordered_by_start()
+    }
+
     /// Like [`Client::transact`]. Also returns the commit timestamp, unless `body` has written and
     /// locked nothing.
     pub async fn transact<T, E: From<Error>>(
         &self,
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
     ) -> Result<(T, Option<TimeStamp>), E> {
-        let options = TransactionOptions::optimistic();
+        let options = Gateway::transaction_options();
         self.0.transact_with_commit_ts(options, body).await
     }
 

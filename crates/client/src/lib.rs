@@ -8,6 +8,7 @@ mod client;
 mod config;
 mod error;
 mod gateway;
+mod group_commit;
 mod grpc;
 mod key_span;
 mod keyspace;
@@ -42,6 +43,7 @@ pub mod internal {
 
     pub use crate::client::over_transport;
     pub use crate::gateway::Gateway;
+    pub use crate::group_commit::GroupCommitter;
     pub use crate::grpc::call_unary;
     pub use crate::lock_collector::{Collected, LockCollector, LockOutcome, LockPage};
     pub use crate::lock_resolver::Remaining;

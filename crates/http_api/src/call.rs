@@ -40,6 +40,18 @@ impl Call {
         self.gateway().0.snapshot_at(ts).await?;
         Ok(Some(ts))
     }
+
+    /// Returns the timestamp that the parameter `at` names, or else a new one.
+    ///
+    /// The maximum timestamp would save the request to PD, but a read there does not raise the
+    /// store's `max_ts`. Suppose that put A ends, and a get then misses the slow put B. So B comes
+    /// after A. With a low `max_ts`, the store could still give B a lower timestamp than A has.
+    pub(crate) async fn read_timestamp(&self) -> Result<TimeStamp> {
+        match self.past_timestamp().await? {
+            Some(ts) => Ok(ts),
+            None => Ok(self.gateway().0.timestamp().await?),
+        }
+    }
 }
 
 /// Applies the access policy to the keys of one request.
@@ -63,6 +75,11 @@ impl Authorizer {
             route,
             gateway,
         }
+    }
+
+    /// Returns the names in the caller's certificate, and none without TLS.
+    pub(crate) fn caller_names(&self) -> &[String] {
+        self.caller.as_ref().map_or(&[], Caller::names)
     }
 
     /// Returns the name of the request for the audit log. It has no key.

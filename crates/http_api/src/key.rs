@@ -42,7 +42,7 @@ fn precondition_failed(version: Option<TimeStamp>) -> ApiError {
 
 pub(crate) async fn get(mut call: Call, key: Vec<u8>) -> Result<Response> {
     let preconditions = admit(&mut call, &key)?;
-    let ts = call.past_timestamp().await?.unwrap_or(TimeStamp::max());
+    let ts = call.read_timestamp().await?;
 
     let stored = call.gateway().get(&key, ts).await?;
     let stored = stored.ok_or_else(|| Code::KeyNotFound.because("the key has no value"))?;
@@ -87,10 +87,24 @@ fn committed(commit_ts: TimeStamp) -> Response {
 }
 
 /// Puts `value`, or deletes the key. Returns the commit timestamp.
-///
-/// The preconditions are judged at the transaction's snapshot. A later write of the key is a
-/// conflict, after which they are judged again.
 async fn write(
+    call: &Call,
+    preconditions: &Preconditions,
+    key: &[u8],
+    value: Option<&[u8]>,
+) -> Result<TimeStamp> {
+    if !preconditions.is_empty() {
+        return Box::pin(compare_and_swap(call, preconditions, key, value)).await;
+    }
+
+    let committer = &call.keyspace.group_committer;
+    let caller = call.authorizer.caller_names();
+    Ok(committer.write(caller, key, value).await?)
+}
+
+/// Judges the preconditions at the transaction's snapshot. A later write of the key is a conflict,
+/// after which they are judged again.
+async fn compare_and_swap(
     call: &Call,
     preconditions: &Preconditions,
     key: &[u8],
@@ -99,13 +113,11 @@ async fn write(
     let gateway = call.gateway();
 
     let attempt = async |transaction: &mut Transaction| {
-        if !preconditions.is_empty() {
-            let stored = gateway.get(key, transaction.start_timestamp()).await?;
-            let version = stored.as_ref().map(version_of).transpose()?;
+        let stored = gateway.get(key, transaction.start_timestamp()).await?;
+        let version = stored.as_ref().map(version_of).transpose()?;
 
-            if preconditions.judge(version) != Verdict::Holds {
-                return Err(precondition_failed(version));
-            }
+        if preconditions.judge(version) != Verdict::Holds {
+            return Err(precondition_failed(version));
         }
 
         match value {

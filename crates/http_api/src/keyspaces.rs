@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::internal::{Gateway, ToolClient};
+use client::internal::{Gateway, GroupCommitter, ToolClient};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use pd_client::PdClient as _;
@@ -31,6 +31,7 @@ pub enum KeyLayout {
 /// The keys that a request acts on.
 pub(crate) struct Keyspace {
     pub(crate) gateway: Gateway,
+    pub(crate) group_committer: GroupCommitter,
     pub(crate) feeds: SharedFeeds,
 }
 
@@ -81,8 +82,11 @@ impl Keyspaces {
         };
 
         let open = || {
+            let client = self.connection.in_keyspace(keyspace_id);
+
             Arc::new(Keyspace {
-                gateway: Gateway(self.connection.in_keyspace(keyspace_id)),
+                gateway: Gateway(client.clone()),
+                group_committer: GroupCommitter::new(client),
                 feeds: SharedFeeds::default(),
             })
         };

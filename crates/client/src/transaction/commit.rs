@@ -87,7 +87,7 @@ pub(super) struct Committer {
     pub(super) mutations: Vec<Mutation>,
     /// Set if the transaction holds a pessimistic lock on each key.
     pub(super) for_update_ts: Option<TimeStamp>,
-    pub(super) allows_one_phase_commit: bool,
+    pub(super) options: TransactionOptions,
     pub(super) uses_async_commit: bool,
     /// Unset only while a failure needs no rollback.
     pub(super) may_have_locks: AtomicBool,
@@ -113,7 +113,7 @@ impl Committer {
             primary,
             mutations: writes.into_iter().map(mutation).collect(),
             for_update_ts,
-            allows_one_phase_commit: options.allows_one_phase_commit,
+            options,
             uses_async_commit: options.allows_async_commit && fits_async_commit,
             may_have_locks: AtomicBool::new(for_update_ts.is_some()),
             may_be_committed: AtomicBool::new(false),

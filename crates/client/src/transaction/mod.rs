@@ -29,6 +29,8 @@ pub struct TransactionOptions {
     is_pessimistic: bool,
     allows_one_phase_commit: bool,
     allows_async_commit: bool,
+    is_ordered_by_start: bool,
+    gives_way_to_locks: bool,
 }
 
 impl Default for TransactionOptions {
@@ -45,6 +47,8 @@ impl TransactionOptions {
             is_pessimistic: false,
             allows_one_phase_commit: true,
             allows_async_commit: true,
+            is_ordered_by_start: false,
+            gives_way_to_locks: false,
         }
     }
 
@@ -69,6 +73,19 @@ impl TransactionOptions {
     #[must_use]
     pub fn without_async_commit(mut self) -> TransactionOptions {
         self.allows_async_commit = false;
+        self
+    }
+
+    /// Saves the commit a request to PD. Its timestamp is then above those of the transactions that
+    /// committed before the start, but not always above those that committed since.
+    pub(crate) fn ordered_by_start(mut self) -> TransactionOptions {
+        self.is_ordered_by_start = true;
+        self
+    }
+
+    /// Makes any lock that a prewrite meets a conflict, without resolving it or waiting for it.
+    pub(crate) fn giving_way_to_locks(mut self) -> TransactionOptions {
+        self.gives_way_to_locks = true;
         self
     }
 }

@@ -68,12 +68,15 @@ impl Prewritten {
 impl Committer {
     pub(super) async fn prewrite_all(&self) -> Result<Prewritten> {
         let batches = self.router().batches(&self.mutations).await?;
-        let tries_one_phase = self.allows_one_phase_commit && batches.len() == 1;
+        let tries_one_phase = self.options.allows_one_phase_commit && batches.len() == 1;
 
         // Stores choose the commit timestamp of 1PC and async commit. With a new timestamp as its
         // lower bound, it is above that of every transaction which has committed before this call.
+        // One that is ordered by its start needs that only for those before its start.
         let may_commit_in_prewrite = tries_one_phase || self.uses_async_commit;
-        let below_commit_ts = match may_commit_in_prewrite {
+        let needs_new_timestamp = may_commit_in_prewrite && !self.options.is_ordered_by_start;
+
+        let below_commit_ts = match needs_new_timestamp {
             true => self.router().timestamp().await?,
             false => self.for_update_ts.unwrap_or(self.primary.start_ts),
         };
@@ -204,8 +207,14 @@ impl Committer {
         attempts: &mut Attempts<'_>,
     ) -> Result<()> {
         let client = &self.primary.client;
-        let timed_out = client.resolver().timed_out_on(&locks[0]);
 
+        // A conflict names one key. The caller meets the other locks if it tries again.
+        if self.options.gives_way_to_locks {
+            let key = client.keyspace().user_key(locks[0].key.clone());
+            return Err(Error::Conflict { key });
+        }
+
+        let timed_out = client.resolver().timed_out_on(&locks[0]);
         for lock in client.resolver().resolve(locks, None).await?.alive {
             // Only a younger transaction waits for an older one, so prewrites cannot deadlock.
             let gives_way = match is_pessimistic(&lock) {

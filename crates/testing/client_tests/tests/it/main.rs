@@ -4,6 +4,7 @@
 
 mod commit;
 mod examples;
+mod group_commit;
 mod locks;
 mod model;
 mod raw;

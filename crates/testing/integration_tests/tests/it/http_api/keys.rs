@@ -2,10 +2,12 @@
 
 use client::Client;
 use futures::future::join_all;
-use integration_tests::{Cluster, request};
+use integration_tests::{Cluster, TikvServer, request};
+use kvproto::kvrpcpb::PrewriteRequest;
 use serde_json::{Value, json};
 
 use super::{Api, assert_fails, ctl, start, success, timestamp_of};
+use crate::wire::{Wire, put};
 
 const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
 
@@ -89,6 +91,52 @@ async fn server_retries_the_conflicts_of_one_key() {
         .max_by_key(|(_, version)| **version)
         .unwrap();
     assert_eq!(api.get("/v1/kv/hot").await.body, last.to_string());
+    server.stop().await.unwrap();
+}
+
+/// A slow put took its timestamp early. It must still commit above a put that has ended before a
+/// get missed it, or a snapshot would show the two puts in the other order.
+#[tokio::test]
+async fn put_that_a_get_has_missed_commits_above_all_earlier_writes() {
+    // The safe timestamp would raise the store's `max_ts` too.
+    let builder = TikvServer::builder().config("resolved-ts.enable = false");
+    let mut server = builder.one_region().with_api().start().await.unwrap();
+
+    let api = Api(server.api_address());
+    let client = Client::connect(&server.pd_endpoints()[0]).await.unwrap();
+    let wire = Wire::connect(&server).await;
+
+    let slow_start_ts = client.timestamp().await.unwrap().into_inner();
+
+    // This stands for a commit on another store, of which this store knows nothing.
+    client.timestamp().await.unwrap();
+    let earlier_commit_ts = client.timestamp().await.unwrap().into_inner();
+
+    assert_fails(&api.get("/v1/kv/slow").await, 404, "key_not_found");
+
+    let mut slow_put = PrewriteRequest::default();
+    slow_put.mut_mutations().push(put(b"slow", b"value"));
+    slow_put.set_primary_lock(b"slow".to_vec());
+    slow_put.set_start_version(slow_start_ts);
+    slow_put.set_try_one_pc(true);
+
+    let commit_ts = wire.call(slow_put).await.get_one_pc_commit_ts();
+    assert!(commit_ts > earlier_commit_ts, "{commit_ts}");
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn concurrent_puts_are_each_stored_with_their_version() {
+    let (mut server, api) = start("").await;
+    let keys = Vec::from_iter((0..200).map(|number| format!("key-{number}")));
+
+    let versions = join_all(keys.iter().map(|key| api.put(key, key))).await;
+
+    for (key, version) in keys.iter().zip(versions) {
+        let response = api.get(&format!("/v1/kv/{key}")).await;
+        assert_eq!(response.body, *key);
+        assert_eq!(response.header("etag"), format!("\"{version}\""));
+    }
     server.stop().await.unwrap();
 }
 
