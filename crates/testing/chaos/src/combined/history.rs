@@ -2,7 +2,7 @@
 //!
 //! Nothing here comes from a server's internals, or from comparing replicas with each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ pub(super) enum Content {
     /// A raw value with a TTL.
     Expiring(Value, Duration),
     Delete,
+    /// Only a lock, which keeps the value that the transaction has read until its commit.
+    Lock(Option<Value>),
     /// What a read of the key at `ts` would have returned during `read`. Flashbacks and restores
     /// write this.
     CopyOf {
@@ -133,6 +135,24 @@ impl History {
             .iter()
             .filter(|read| read.source == source)
             .count()
+    }
+
+    /// Returns how many of the writes of `operation` have committed at the timestamp of an earlier
+    /// one.
+    pub(super) fn shared_commits(&self, operation: Operation) -> usize {
+        let mut timestamps = BTreeSet::new();
+        let mut shared = 0;
+
+        for write in &self.writes {
+            if let Order::CommitTs(commit_ts) = &write.order
+                && write.operation == operation
+                && write.outcome == Outcome::Applied
+                && !timestamps.insert(commit_ts.start())
+            {
+                shared += 1;
+            }
+        }
+        shared
     }
 
     /// Returns the size of the values that the last read of each key has returned.

@@ -139,6 +139,13 @@ impl fmt::Display for Key {
 }
 
 impl Span {
+    pub(super) fn of(key: Key) -> Span {
+        Span {
+            table: key.table,
+            rows: key.row..key.row + 1,
+        }
+    }
+
     pub(super) fn first(&self) -> Key {
         self.table.key(self.rows.start)
     }

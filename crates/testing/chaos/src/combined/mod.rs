@@ -201,9 +201,10 @@ async fn run_seed(
     let marks = world.history.lock().reads_from(operations::WATCH_SOURCE);
     let restored_tables = world.history.lock().reads_from(operations::LOG_SOURCE);
     let http_reads = world.history.lock().reads_from(operations::HTTP_SOURCE);
+    let grouped_writes = world.history.lock().shared_commits(Operation::Http);
     run.log(&format!(
         "passed: {} values agree with the model, with {marks} marks of watches, {restored_tables} \
-         tables from logs and {http_reads} reads over HTTP",
+         tables from logs, and over HTTP {http_reads} reads and {grouped_writes} grouped writes",
         precision.checked,
     ));
     Ok(SeedReport {

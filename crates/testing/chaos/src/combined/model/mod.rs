@@ -16,7 +16,7 @@
 //! - A wipe or a flashback removes locks, so a transaction beside it may commit in part.
 //! - An unsafe recovery may lose the writes that the surviving replica had not received.
 //! - A version that is ingested below a delete marker or a flashback may or may not stay hidden.
-//! - A version that is ingested below a rollback record may be hidden by that record.
+//! - A version that is ingested below a rollback or lock record may be hidden by that record.
 //! - A range is undefined while it is being destroyed.
 
 #[cfg(test)]
@@ -32,7 +32,7 @@ use anyhow::{bail, ensure};
 use super::history::{
     Content, History, Interval, NEVER, Order, Outcome, Read, Time, Wipe, WipeKind, Write, WritePath,
 };
-use super::layout::{Key, Value};
+use super::layout::{Key, Span, Value};
 
 /// A store keeps expiry times in whole seconds, and API V2 derives them from a timestamp, which can
 /// be 5 s ahead of the clock after a PD failover.
@@ -98,9 +98,12 @@ pub(super) fn check(history: &History) -> anyhow::Result<Precision> {
         );
     }
 
+    check_versions_are_distinct(&models)?;
+    let locked_reads = locked_reads(history);
+
     let mut precision = Precision::default();
     let mut violations = Vec::new();
-    for read in &history.reads {
+    for read in history.reads.iter().chain(&locked_reads) {
         for (key, found) in read.span.keys().zip(&read.values) {
             let model = models.get(&key).unwrap_or(&unwritten);
             if model.is_undefined(read.interval) {
@@ -132,6 +135,57 @@ pub(super) fn check(history: &History) -> anyhow::Result<Precision> {
     )
 }
 
+/// Two transactions must not commit one key at one timestamp. The reads would not show that,
+/// because either value counts as right.
+fn check_versions_are_distinct(models: &BTreeMap<Key, KeyModel<'_>>) -> anyhow::Result<()> {
+    for (key, model) in models {
+        let mut timestamps = BTreeSet::new();
+
+        for version in &model.versions {
+            let commit_ts = version.position.start();
+            let has_known_commit = version.write.path == WritePath::Transaction
+                && version.outcome == Outcome::Applied
+                && commit_ts == version.position.end();
+
+            if has_known_commit && !timestamps.insert(commit_ts) {
+                bail!("two transactions have committed {key} at {commit_ts}");
+            }
+        }
+    }
+    Ok(())
+}
+
+fn flashbacks_of(history: &History) -> Vec<&Write> {
+    let is_flashback = |write: &&Write| write.path == WritePath::Flashback;
+    history.writes.iter().filter(is_flashback).collect()
+}
+
+/// Returns a read for each key that a committed transaction has only locked: just below the commit,
+/// the key must still have the value that the transaction has seen.
+fn locked_reads(history: &History) -> Vec<Read> {
+    let flashbacks = flashbacks_of(history);
+    let mut reads = Vec::new();
+
+    for write in &history.writes {
+        for (key, content) in &write.contents {
+            if let Content::Lock(value) = content
+                && let Order::CommitTs(commit_ts) = &write.order
+                && write.outcome == Outcome::Applied
+                && !is_disturbed(write, history, &flashbacks)
+            {
+                reads.push(Read {
+                    source: "a key that a transaction has locked".to_owned(),
+                    span: Span::of(*key),
+                    ts: commit_ts.start() - 1,
+                    interval: write.interval,
+                    values: vec![*value],
+                });
+            }
+        }
+    }
+    reads
+}
+
 fn build(history: &History) -> BTreeMap<Key, KeyModel<'_>> {
     let mut models = BTreeMap::<Key, KeyModel<'_>>::new();
     for wipe in &history.wipes {
@@ -140,8 +194,7 @@ fn build(history: &History) -> BTreeMap<Key, KeyModel<'_>> {
         }
     }
 
-    let is_flashback = |write: &&Write| write.path == WritePath::Flashback;
-    let flashbacks = Vec::from_iter(history.writes.iter().filter(is_flashback));
+    let flashbacks = flashbacks_of(history);
     for write in &history.writes {
         let outcome = match is_disturbed(write, history, &flashbacks) {
             true => Outcome::Undetermined,
@@ -185,6 +238,12 @@ fn is_disturbed(write: &Write, history: &History, flashbacks: &[&Write]) -> bool
 
 impl<'a> KeyModel<'a> {
     fn add(&mut self, write: &'a Write, content: Content, outcome: Outcome) {
+        // Like a rejected write, a lock leaves only a record without a value.
+        let outcome = match content {
+            Content::Lock(_) => Outcome::Rejected,
+            _ => outcome,
+        };
+
         let Interval { began, ended } = write.interval;
         let position = match &write.order {
             Order::CommitTs(range) => range.clone(),
@@ -340,7 +399,7 @@ impl Version<'_> {
     fn value(&self) -> Option<Value> {
         match self.content {
             Content::Put(value) | Content::Expiring(value, _) => Some(value),
-            Content::Delete | Content::CopyOf { .. } => None,
+            Content::Delete | Content::Lock(_) | Content::CopyOf { .. } => None,
         }
     }
 
@@ -371,6 +430,7 @@ impl Version<'_> {
         match self.content {
             Content::Put(value) => allowed.extend([Some(value)]),
             Content::Delete => allowed.extend([None]),
+            Content::Lock(_) => unreachable!("a lock is no version"),
             Content::CopyOf { .. } => allowed.extend(&self.copied),
             Content::Expiring(value, ttl) => {
                 let Interval { began, ended } = self.write.interval;

@@ -1,7 +1,7 @@
 //! Histories of one key, with the results that the model must accept and reject.
 
 use super::*;
-use crate::combined::layout::{KeyMode, Span, Table};
+use crate::combined::layout::{KeyMode, Table};
 use crate::combined::operations::Operation;
 
 const TABLE: Table = Table {
@@ -100,6 +100,32 @@ fn only_an_undetermined_write_has_two_results() {
 
     history.writes[1].outcome = Outcome::Undetermined;
     assert_eq!(history.accepted(5, 30), [1, 2]);
+}
+
+#[test]
+fn two_commits_of_a_key_have_different_timestamps() {
+    let mut history = History::default();
+    history.commit(1..=2, 10, put(1));
+    history.commit(1..=2, 10, put(2));
+
+    assert!(check(&history).is_err());
+}
+
+#[test]
+fn locked_key_keeps_its_value_until_the_commit() {
+    let mut history = History::default();
+    history.commit(1..=2, 10, put(1));
+    history.commit(3..=6, 30, Content::Lock(Some(value(1))));
+    assert_eq!(history.accepted(7, 40), [1]);
+
+    // This would be write skew.
+    history.commit(4..=5, 20, put(2));
+    history.reads.clear();
+    assert!(check(&history).is_err());
+
+    // A range deletion removes the lock.
+    history.delete_range(3..=3);
+    assert!(check(&history).is_ok());
 }
 
 #[test]

@@ -1,0 +1,61 @@
+//! Requests to the HTTP API of a random server, as through a load balancer.
+//!
+//! Each response names a timestamp. The model checks the values at that timestamp, and
+//! [`Exchange::check_real_time`] that it lies between the request and the response. Together that
+//! is linearizability.
+
+mod exchange;
+mod keys;
+mod ranges;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+
+use self::exchange::Exchange;
+use crate::combined::layout::KeyMode;
+use crate::combined::world::World;
+
+enum Request {
+    Gets,
+    Writes,
+    CompareAndSwap,
+    Transaction,
+    List,
+    Watch,
+}
+
+/// A watch takes seconds, and so is rare.
+const REQUEST_WEIGHTS: [(Request, u32); 6] = [
+    (Request::Gets, 8),
+    (Request::Writes, 6),
+    (Request::CompareAndSwap, 6),
+    (Request::Transaction, 7),
+    (Request::List, 4),
+    (Request::Watch, 1),
+];
+
+pub(super) async fn run(world: &World, rng: &mut StdRng) {
+    // The last release has no HTTP API.
+    if world.release.is_running() {
+        return;
+    }
+
+    let exchange = Exchange::begin(world).await;
+    let table = world.client.layout.random_table(KeyMode::Txn, rng);
+
+    let chosen = REQUEST_WEIGHTS.choose_weighted(rng, |(_, weight)| *weight);
+    let (request, _) = chosen.expect("the weights are positive");
+
+    match request {
+        Request::Gets => exchange.get_several(rng).await,
+        Request::Writes => exchange.write_at_once(table, rng).await,
+        Request::CompareAndSwap => exchange.compare_and_swap(table.random_key(rng), rng).await,
+        Request::Transaction => exchange.transact(table.random_key(rng), rng).await,
+        Request::List => {
+            exchange.list(&table.random_span(rng), None, rng).await;
+        }
+        Request::Watch => {
+            exchange.watch(&table.random_span(rng), rng).await;
+        }
+    }
+}

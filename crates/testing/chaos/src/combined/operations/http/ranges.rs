@@ -1,0 +1,136 @@
+//! Lists and watches of a span.
+
+use std::time::Duration;
+
+use integration_tests::EventStream;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use serde_json::Value as Json;
+use tokio::time::timeout;
+
+use super::exchange::{Exchange, Rows, bytes_of, json_of, timestamp_of};
+use crate::POLL_INTERVAL;
+use crate::combined::client::{BACKOFF, pause};
+use crate::combined::layout::{Key, Span};
+use crate::combined::operations::reads::parse_value;
+
+const PAGE_ITEMS_MAX: usize = 40;
+const WATCH_LENGTH_MAX: Duration = Duration::from_secs(6);
+/// A watch moves to another server at one event in this many.
+const EVENTS_PER_MOVE: u32 = 10;
+
+fn range_parameters(span: &Span) -> String {
+    format!("start={}&end={}%00", span.first(), span.last())
+}
+
+impl Exchange<'_> {
+    /// Applies an item of a page, or a change of a watch. Returns its key.
+    fn apply(&self, span: &Span, rows: &mut Rows, pair: &Json) -> Option<Key> {
+        let Some(key) = span.keys().find(|key| pair["key"] == key.to_string()) else {
+            let violation = format!("HTTP has returned {} for {span:?}", pair["key"]);
+            self.world.report_violation(violation);
+            return None;
+        };
+
+        match &pair["value"] {
+            Json::Null => rows.remove(&key),
+            data => rows.insert(key, parse_value(self.world, key, &bytes_of(data))?),
+        };
+        Some(key)
+    }
+
+    /// Reads a span in pages, each from another server. Returns `None` after a failure.
+    pub(super) async fn list(
+        &self,
+        span: &Span,
+        at: Option<u64>,
+        rng: &mut StdRng,
+    ) -> Option<Rows> {
+        let limit = rng.random_range(1..=PAGE_ITEMS_MAX);
+        let is_reverse: bool = rng.random();
+        let range = range_parameters(span);
+        let first_path = format!("/v1/kv?{range}&limit={limit}&reverse={is_reverse}");
+
+        let mut path = at.map_or(first_path.clone(), |ts| format!("{first_path}&at={ts}"));
+        let mut rows = Rows::new();
+        let mut keys = Vec::new();
+
+        let ts = loop {
+            let server = self.pick_server(rng).await;
+            let response = self.send(server, ("GET", &path), &[], b"").await.ok()?;
+
+            let page = json_of(&response);
+            for item in page["items"].as_array().expect("a page has items") {
+                keys.push(self.apply(span, &mut rows, item)?);
+            }
+
+            match page["next"].as_str() {
+                Some(cursor) => path = format!("{first_path}&cursor={cursor}"),
+                None => break timestamp_of(&page),
+            }
+        };
+
+        if is_reverse {
+            keys.reverse();
+        }
+        if !keys.is_sorted_by(|left, right| left < right) {
+            self.world
+                .report_violation(format!("{first_path} has returned {keys:?}"));
+        }
+        self.check_real_time(ts).await;
+        self.record_read(span, ts, &rows);
+        Some(rows)
+    }
+
+    /// Keeps a replica of a span, which goes into the history at each event. Returns `None` after a
+    /// failure.
+    pub(super) async fn watch(&self, span: &Span, rng: &mut StdRng) -> Option<()> {
+        let world = self.world;
+        let end = world.now() + WATCH_LENGTH_MAX.mul_f64(rng.random());
+        let path = format!("/v1/watch?{}", range_parameters(span));
+
+        let mut position = None;
+        let mut replica = None;
+
+        while world.now() < end && !world.is_stopping() {
+            let opened = EventStream::open(self.pick_server(rng).await, &path, position);
+            let Ok(Ok(mut stream)) = timeout(WATCH_LENGTH_MAX, opened).await else {
+                pause(BACKOFF).await;
+                continue;
+            };
+
+            while world.now() < end {
+                let event = match timeout(POLL_INTERVAL, stream.next_event()).await {
+                    Ok(Ok(Some(event))) => event,
+                    Ok(_) => break,
+                    Err(_) => continue,
+                };
+                let Some(ts) = event.id else {
+                    world
+                        .client
+                        .note_failure("an HTTP watch", event.data.to_string());
+                    return None;
+                };
+
+                if event.name == "changes" && Some(ts) <= position {
+                    world.report_violation(format!("an HTTP watch has gone back to {ts}"));
+                }
+                position = Some(ts);
+
+                let rows = match &mut replica {
+                    Some(rows) => rows,
+                    None => replica.insert(self.list(span, position, rng).await?),
+                };
+                for change in event.data["changes"].as_array().into_iter().flatten() {
+                    self.apply(span, rows, change)?;
+                }
+                self.record_read(span, ts, rows);
+
+                if rng.random_ratio(1, EVENTS_PER_MOVE) {
+                    break;
+                }
+            }
+        }
+        Some(())
+    }
+}
