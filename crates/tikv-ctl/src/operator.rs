@@ -5,6 +5,7 @@
 //! 1. A change that is already in effect needs no operator.
 //! 2. An operator that can never succeed is not created; the error explains why.
 //! 3. While the region has another operator, this one waits: a region has one operator at a time.
+//!    It also waits briefly after a rejection that the next heartbeat may make obsolete.
 //! 4. The region is then polled until the change is in effect, the operator fails, or the timeout
 //!    expires.
 //!
@@ -26,10 +27,20 @@ use crate::region_change::{Change, ChangeState};
 const PAUSE: Duration = Duration::from_millis(200);
 /// Interval between progress messages.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
-/// The region heartbeat may arrive this long after the operator has finished.
+/// The heartbeat that tells PD of a change may arrive this long after it.
 const GRACE: Duration = Duration::from_secs(5);
 /// Maximum number of regions fetched after a split.
 const PARTS_MAX: usize = 1000;
+
+/// The rejections that PD bases on its last heartbeats. They can outlast their cause: `status`
+/// probes the stores, and so finds a restarted one healthy before the other stores report it.
+const HEARTBEAT_REJECTIONS: [&str; 5] = [
+    "is unreachable",
+    "has no leader",
+    "no live quorum",
+    "conf change is in progress",
+    "has just changed",
+];
 
 /// Paces the polling and enforces the `--wait` timeout.
 struct Poller {
@@ -80,6 +91,8 @@ pub(crate) async fn run_operator(
 ) -> anyhow::Result<Output> {
     let pd_api = PdApi::connect(target)?;
     let mut poller = Poller::new(limit)?;
+    let mut first_rejected_at = None;
+
     let before = loop {
         let region = pd_api.region(region_id)?;
         let region = region.with_context(|| format!("region {region_id} not found"))?;
@@ -92,10 +105,20 @@ pub(crate) async fn run_operator(
         let Err(error) = pd_api.create_operator(&change.operator(region_id)) else {
             break region;
         };
-        // PD may have started an operator of its own since the check.
         let reason = error.to_string();
-        let may_pass = is_busy || reason.contains("has another operator");
-        if !may_pass || !poller.wait_for(&reason).await {
+
+        // PD may have started an operator of its own since the check.
+        let is_transient = if is_busy || reason.contains("has another operator") {
+            // The heartbeats that follow that operator need their own time.
+            first_rejected_at = None;
+            true
+        } else if rests_on_heartbeats(&reason) {
+            let now = poller.runtime.clock.now();
+            now - *first_rejected_at.get_or_insert(now) < GRACE
+        } else {
+            false
+        };
+        if !is_transient || !poller.wait_for(&reason).await {
             return Err(error);
         }
     };
@@ -128,6 +151,12 @@ pub(crate) async fn run_operator(
     }
 }
 
+fn rests_on_heartbeats(rejection: &str) -> bool {
+    HEARTBEAT_REJECTIONS
+        .iter()
+        .any(|words| rejection.contains(words))
+}
+
 fn poll(
     pd_api: &PdApi,
     change: &Change,
@@ -141,4 +170,77 @@ fn poll(
         _ => Vec::from_iter(pd_api.region(before.id)?),
     };
     Ok((operator, change.state(before, &now, names)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::executor::block_on;
+    use test_case::test_case;
+
+    use super::*;
+    use crate::pd_http::tests::{response, serve, target};
+
+    const NOT_LIVE: &str = "a region has no leader, or a replica that is not a live voter";
+
+    /// Merges a region through a mock PD, which rejects the first `rejections` operators. Returns
+    /// the result and the number of operators that were requested.
+    fn merge(reason: &'static str, rejections: usize) -> (anyhow::Result<Output>, usize) {
+        let requested = Arc::new(AtomicUsize::new(0));
+        let counter = requested.clone();
+
+        let address = serve(usize::MAX, move |request| {
+            if request.starts_with("POST") {
+                let is_rejected = counter.fetch_add(1, Ordering::Relaxed) < rejections;
+                return match is_rejected {
+                    true => response(400, "", reason),
+                    false => response(200, "", "\"The operator is created.\""),
+                };
+            }
+
+            let is_merged = counter.load(Ordering::Relaxed) > rejections;
+            match request.split(' ').nth(1).unwrap() {
+                "/pd/api/v1/region/id/7" if is_merged => response(200, "", "null"),
+                "/pd/api/v1/region/id/7" => response(200, "", r#"{ "id": 7 }"#),
+                "/pd/api/v1/stores" => response(200, "", "{}"),
+                _ => response(404, "", "not found"),
+            }
+        });
+
+        let pd = target(&[&address]);
+        let names = Boundaries::default();
+        let limit = Duration::from_secs(600);
+        let result = block_on(run_operator(&pd, 7, &Change::Merge(8), &names, limit));
+
+        (result, requested.load(Ordering::Relaxed))
+    }
+
+    #[test_case(NOT_LIVE; "a replica")]
+    #[test_case("store 4 is unreachable"; "a store")]
+    fn change_waits_until_pd_has_heard_of_a_return(reason: &'static str) {
+        let (result, requested) = merge(reason, 1);
+
+        assert_eq!(result.err().map(|error| error.to_string()), None);
+        assert_eq!(requested, 2);
+    }
+
+    #[test]
+    fn replica_that_stays_away_fails_the_change_long_before_the_limit() {
+        let polls_in_grace = GRACE.div_duration_f64(PAUSE) as usize;
+
+        let (result, _) = merge(NOT_LIVE, 2 * polls_in_grace);
+
+        let error = result.err().unwrap().to_string();
+        assert!(error.ends_with(NOT_LIVE), "{error}");
+    }
+
+    #[test]
+    fn other_rejection_fails_the_change_at_once() {
+        let (result, requested) = merge("the regions are not adjacent", 1);
+
+        assert!(result.is_err());
+        assert_eq!(requested, 1);
+    }
 }

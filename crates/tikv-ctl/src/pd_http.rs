@@ -153,7 +153,7 @@ pub(crate) fn addr_of(url: &str) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::{TcpListener, TcpStream};
     use std::sync::atomic::{AtomicBool, Ordering};
@@ -169,7 +169,7 @@ mod tests {
         reason = "a blocking mock server for one test"
     )]
     /// Starts a mock server that responds to `count` requests with the result of `respond`.
-    fn serve(count: usize, respond: impl Fn(&str) -> String + Send + 'static) -> String {
+    pub(crate) fn serve(count: usize, respond: impl Fn(&str) -> String + Send + 'static) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         std::thread::spawn(move || {
@@ -200,14 +200,14 @@ mod tests {
         }
     }
 
-    fn response(code: u16, head: &str, body: &str) -> String {
+    pub(crate) fn response(code: u16, head: &str, body: &str) -> String {
         let length = body.len();
         format!(
             "HTTP/1.1 {code} x\r\nConnection: close\r\nContent-Length: {length}\r\n{head}\r\n{body}"
         )
     }
 
-    fn target(addresses: &[&str]) -> Target {
+    pub(crate) fn target(addresses: &[&str]) -> Target {
         Flags::parse_from(["tikv-ctl", "--pd", &addresses.join(","), "status"]).target
     }
 
