@@ -2,10 +2,11 @@
 //! breaks is not sent again.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use integration_tests::{PdServer, TikvServer, get};
+use integration_tests::{PdServer, TikvServer, allocated_bytes, get};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
@@ -14,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::clients;
+use crate::failures::eventually;
 use crate::replicas::{FIRST_REGIONS, until, voters};
 
 const MIB: u64 = 1 << 20;
@@ -21,10 +23,19 @@ const MIB: u64 = 1 << 20;
 const DATA: u64 = 48 * MIB;
 /// The first connection that has forwarded this many bytes is closed.
 const BREAK_AT: u64 = 32 * MIB;
+/// The store cannot write the last of those bytes, because their chunk of 1 MiB is incomplete.
+const UNWRITTEN_MAX: u64 = 2 * MIB;
+
+/// The store behind the proxy.
+#[derive(Clone)]
+struct Store {
+    address: SocketAddr,
+    snapshot_dir: PathBuf,
+}
 
 /// A TCP proxy in front of a store.
 struct Proxy {
-    store: watch::Receiver<Option<SocketAddr>>,
+    store: watch::Receiver<Option<Store>>,
     /// Bytes forwarded to the store.
     brought: AtomicU64,
     has_broken: AtomicBool,
@@ -37,26 +48,37 @@ impl Proxy {
             let proxy = self.clone();
             tokio::spawn(async move {
                 let mut store = proxy.store.clone();
-                let address = store.wait_for(Option::is_some).await.unwrap().unwrap();
+                let store = store
+                    .wait_for(Option::is_some)
+                    .await
+                    .unwrap()
+                    .clone()
+                    .unwrap();
+
                 // It may be stopping.
-                if let Ok(store) = TcpStream::connect(address).await {
-                    proxy.join(client, store).await;
+                if let Ok(connection) = TcpStream::connect(store.address).await {
+                    proxy.join(client, connection, &store.snapshot_dir).await;
                 }
             });
         }
     }
 
     /// Forwards both directions until either side closes or this connection is broken on purpose.
-    async fn join(&self, mut client: TcpStream, mut store: TcpStream) {
+    async fn join(&self, mut client: TcpStream, mut store: TcpStream, snapshot_dir: &Path) {
         let (from_client, mut to_client) = client.split();
         let (mut from_store, to_store) = store.split();
         tokio::select! {
-            _ = self.bring(from_client, to_store) => {}
+            _ = self.bring(from_client, to_store, snapshot_dir) => {}
             _ = copy(&mut from_store, &mut to_client) => {}
         }
     }
 
-    async fn bring(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io::Result<()> {
+    async fn bring(
+        &self,
+        mut from: ReadHalf<'_>,
+        mut to: WriteHalf<'_>,
+        snapshot_dir: &Path,
+    ) -> std::io::Result<()> {
         let mut buffer = vec![0; 64 << 10];
         let mut brought = 0;
         loop {
@@ -64,8 +86,18 @@ impl Proxy {
             to.write_all(&buffer[..read]).await?;
             brought += read as u64;
             self.brought.fetch_add(read as u64, Ordering::SeqCst);
-            let breaks = brought >= BREAK_AT && !self.has_broken.swap(true, Ordering::SeqCst);
-            if read == 0 || breaks {
+            if read == 0 {
+                return Ok(());
+            }
+
+            if brought >= BREAK_AT && !self.has_broken.swap(true, Ordering::SeqCst) {
+                // gRPC drops what it has buffered for a broken connection. With a slow disk, that
+                // can be most of the data.
+                let is_written = || {
+                    let written = allocated_bytes(snapshot_dir);
+                    written.is_ok_and(|bytes| bytes >= BREAK_AT - UNWRITTEN_MAX)
+                };
+                eventually("the forwarded data on the disk", is_written).await;
                 return Ok(());
             }
         }
@@ -98,14 +130,21 @@ async fn a_snapshot_resumes_after_its_connection_breaks() {
     let behind = server().argument("--advertise-addr");
     let behind = behind.argument(address.to_string());
     let mut behind = behind.start().await.unwrap();
-    found.send(Some(behind.client_address())).unwrap();
+    let store = Store {
+        address: behind.client_address(),
+        snapshot_dir: behind.data_dir().join("moving"),
+    };
+    found.send(Some(store)).unwrap();
     let mut third = server().start().await.unwrap();
     let three = ("three replicas", FIRST_REGIONS);
     until(&endpoint, three, |region, _| voters(region) == 3).await;
 
     assert!(proxy.has_broken.load(Ordering::SeqCst), "nothing was large");
     let brought = proxy.brought.load(Ordering::SeqCst);
-    assert!(brought > DATA && brought < DATA + BREAK_AT / 2, "{brought}");
+    assert!(
+        brought > DATA && brought < DATA + 2 * UNWRITTEN_MAX,
+        "{brought}"
+    );
     let mut resumed = 0;
     for server in [&first, &third] {
         let metrics = get(server.status_address(), "/metrics").await.unwrap().body;
