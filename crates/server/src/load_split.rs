@@ -1,4 +1,4 @@
-//! The loop that lets the engine split the regions with many reads.
+//! The loop that lets the engine split the regions with many reads, and the thresholds for that.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -8,16 +8,46 @@ use raftkv::LoadThresholds;
 use runtime::{Runtime, Shutdown};
 
 use crate::node_engine::NodeEngine;
+use crate::saturation::StoreLoad;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The thresholds with which no region is split.
-pub(crate) const NEVER: LoadThresholds = LoadThresholds { reads: 0, bytes: 0 };
+const NEVER: LoadThresholds = LoadThresholds { reads: 0, bytes: 0 };
 
-/// Runs checks until `stop`. Each check calls `thresholds` once.
+/// A region is never split below this fraction of the configured reads, so a very high threshold
+/// still prevents splits.
+const THRESHOLD_DIVISOR_MAX: u64 = 10;
+
+/// A region with this multiple of the threshold is split into the most parts.
+const RATIO_FOR_MOST_PARTS: u64 = 4;
+
+/// Returns the thresholds that apply to a store. `dominant_rate` is the reads per second of the
+/// region that has most of its reads.
+pub(crate) fn thresholds_for(
+    load: StoreLoad,
+    configured: LoadThresholds,
+    dominant_rate: Option<u64>,
+) -> LoadThresholds {
+    let rate_min = configured.reads / THRESHOLD_DIVISOR_MAX;
+
+    match (load, dominant_rate) {
+        (StoreLoad::KeepsUp, _) => NEVER,
+        // Slow reads, such as scans over many old versions, fill the pool at a rate below the
+        // configured threshold.
+        (StoreLoad::QueuesReads, Some(rate)) if rate > rate_min => LoadThresholds {
+            reads: rate.div_ceil(RATIO_FOR_MOST_PARTS).min(configured.reads),
+            ..configured
+        },
+        (StoreLoad::QueuesReads | StoreLoad::LacksCpu, _) => configured,
+    }
+}
+
+/// Runs checks until `stop`. Each check calls `thresholds` once, with
+/// [`NodeEngine::dominant_read_rate`].
 pub(crate) fn start<N: NodeEngine>(
     regions: N,
-    mut thresholds: impl FnMut() -> LoadThresholds + Send + 'static,
+    mut thresholds: impl FnMut(Option<u64>) -> LoadThresholds + Send + 'static,
     runtime: &Runtime,
     stop: Shutdown,
 ) {
@@ -27,9 +57,32 @@ pub(crate) fn start<N: NodeEngine>(
         let checks = async {
             loop {
                 timer.sleep(INTERVAL).await;
-                regions.split_by_load(thresholds()).await;
+
+                let current = thresholds(regions.dominant_read_rate());
+                regions.split_by_load(current).await;
             }
         };
         select(stop.wait(), pin!(checks)).await;
     }));
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+
+    #[test_case(StoreLoad::KeepsUp, 3000, Some(9000) => 0; "a store that keeps up")]
+    #[test_case(StoreLoad::LacksCpu, 3000, Some(2000) => 3000; "busy with something else")]
+    #[test_case(StoreLoad::QueuesReads, 3000, Some(20_000) => 3000; "fast reads")]
+    #[test_case(StoreLoad::QueuesReads, 3000, Some(2000) => 500; "slow reads")]
+    #[test_case(StoreLoad::QueuesReads, 3000, Some(50) => 3000; "too few reads")]
+    #[test_case(StoreLoad::QueuesReads, 3000, None => 3000; "reads of several regions")]
+    #[test_case(StoreLoad::QueuesReads, 5, Some(1) => 1; "a low threshold stays on")]
+    #[test_case(StoreLoad::QueuesReads, 0, Some(2000) => 0; "a threshold that is off stays off")]
+    fn threshold_follows_the_store(load: StoreLoad, reads: u64, dominant_rate: Option<u64>) -> u64 {
+        let configured = LoadThresholds { reads, bytes: 0 };
+
+        thresholds_for(load, configured, dominant_rate).reads
+    }
 }

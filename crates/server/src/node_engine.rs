@@ -282,6 +282,11 @@ pub trait NodeEngine: Engine {
     /// See [`raftkv::RaftEngine::report_traffic`].
     fn report_traffic(&self, _stats: &mut pdpb::StoreStats) {}
 
+    /// See [`raftkv::RaftEngine::dominant_read_rate`].
+    fn dominant_read_rate(&self) -> Option<u64> {
+        None
+    }
+
     /// See [`raftkv::RaftEngine::split_by_load`].
     fn split_by_load(&self, _thresholds: LoadThresholds) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))

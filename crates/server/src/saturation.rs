@@ -25,6 +25,16 @@ const WINDOW: usize = 5;
 /// The prefix of the names of gRPC's polling threads. Its other threads have an underscore.
 const GRPC_THREAD_PREFIX: &str = "grpc-";
 
+/// What limits the reads of a store. It is saturated unless it keeps up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreLoad {
+    KeepsUp,
+    /// The cause may be other work than reads. With a CPU threshold of 0, an idle store has this.
+    LacksCpu,
+    /// The read pool is the bottleneck.
+    QueuesReads,
+}
+
 /// The CPU time that the process or one of its threads has used.
 struct CpuMeter {
     /// `None` for the process.
@@ -60,7 +70,7 @@ impl CpuMeter {
 struct RecentChecks(VecDeque<bool>);
 
 impl RecentChecks {
-    /// Adds a verdict, and returns whether the store is saturated.
+    /// Adds a verdict, and returns whether most of the recent ones have found the store short.
     fn record(&mut self, is_short: bool) -> bool {
         if self.0.len() == WINDOW {
             self.0.pop_front();
@@ -79,7 +89,8 @@ pub(crate) struct Saturation {
     cores: usize,
     meters: Vec<CpuMeter>,
     checked_at: Instant,
-    recent: RecentChecks,
+    shortages: RecentChecks,
+    queues: RecentChecks,
 }
 
 impl Saturation {
@@ -96,13 +107,14 @@ impl Saturation {
             read_pool,
             cores: sys::cpu_count(),
             meters,
-            recent: RecentChecks::default(),
+            shortages: RecentChecks::default(),
+            queues: RecentChecks::default(),
         }
     }
 
-    /// Returns whether the store is saturated. To be called about once a second. A thread or the
+    /// Returns the load of the store. To be called about once a second. A thread or the
     /// process is short of CPU from a share of `cpu_threshold` on.
-    pub(crate) fn check(&mut self, cpu_threshold: f64) -> bool {
+    pub(crate) fn check(&mut self, cpu_threshold: f64) -> StoreLoad {
         let now = self.clock.now();
         let elapsed = now.saturating_duration_since(self.checked_at);
         self.checked_at = now;
@@ -115,8 +127,16 @@ impl Saturation {
         let lacks_cpu = highest_share.is_none_or(|share| share >= cpu_threshold);
         let has_queue = self.read_pool.queued() >= self.read_pool.threads().max(1);
 
-        let is_saturated = self.recent.record(lacks_cpu || has_queue);
-        is_saturated || cpu_threshold == 0.0
+        let is_saturated = self.shortages.record(lacks_cpu || has_queue);
+        let queues_reads = self.queues.record(has_queue);
+
+        if queues_reads {
+            StoreLoad::QueuesReads
+        } else if is_saturated || cpu_threshold == 0.0 {
+            StoreLoad::LacksCpu
+        } else {
+            StoreLoad::KeepsUp
+        }
     }
 }
 
@@ -151,7 +171,7 @@ mod tests {
 
     /// Returns the verdict after a whole window of checks, an hour of virtual time apart. No real
     /// CPU time counts for much in that.
-    fn verdict(queued_reads: usize, cpu_threshold: f64) -> bool {
+    fn verdict(queued_reads: usize, cpu_threshold: f64) -> StoreLoad {
         let stepper = Stepper::new(1);
         let pool = yatp::Builder::new("read")
             .threads(2)
@@ -165,23 +185,23 @@ mod tests {
         let runtime = time.runtime();
         let mut saturation = Saturation::new(pool, runtime.clock.clone());
 
-        let mut is_saturated = false;
+        let mut load = StoreLoad::KeepsUp;
         for _ in 0..WINDOW {
             time.block_on(runtime.timer.sleep(HOUR));
-            is_saturated = saturation.check(cpu_threshold);
+            load = saturation.check(cpu_threshold);
         }
-        is_saturated
+        load
     }
 
     #[test]
     fn idle_store_is_saturated_only_with_a_threshold_of_zero() {
-        assert!(!verdict(1, 0.8));
-        assert!(verdict(0, 0.0));
+        assert_eq!(verdict(1, 0.8), StoreLoad::KeepsUp);
+        assert_eq!(verdict(0, 0.0), StoreLoad::LacksCpu);
     }
 
     #[test]
     fn queue_of_reads_saturates_a_store() {
-        assert!(verdict(2, 0.8));
+        assert_eq!(verdict(2, 0.8), StoreLoad::QueuesReads);
     }
 
     #[test]

@@ -73,7 +73,7 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
 
         // The CPU usage of the process says nothing about a store that shares it with others.
         let thresholds = config.split.thresholds();
-        crate::load_split::start(regions, move || thresholds, runtime, shutdown.clone());
+        crate::load_split::start(regions, move |_| thresholds, runtime, shutdown.clone());
 
         RegionWatch::new(self.storage, self.detector, self.pd, runtime, shutdown)
             .start(self.events);

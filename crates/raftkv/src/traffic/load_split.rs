@@ -22,6 +22,10 @@ const PARTS_MAX: usize = 8;
 /// At most one in this many reads may span a split key, because it becomes two requests.
 const CROSSING_MAX: usize = 10;
 
+/// A region with this share of its store's reads dominates it. The parts of a split stay below that
+/// once they are spread over a few stores, so they are not split again.
+const DOMINANT_SHARE: f64 = 0.8;
+
 /// The thresholds of load-based split. A threshold of 0 is never reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadThresholds {
@@ -74,6 +78,15 @@ impl Overload {
     }
 }
 
+/// Returns the reads per second of the region that dominates its store, if one does.
+pub(super) fn dominant_rate(reads_per_region: &[u64], elapsed: Duration) -> Option<u64> {
+    let store_reads = reads_per_region.iter().sum::<u64>() as f64;
+    let region_reads = *reads_per_region.iter().max()? as f64;
+
+    let is_dominant = region_reads >= store_reads * DOMINANT_SHARE;
+    (is_dominant && !elapsed.is_zero()).then(|| (region_reads / elapsed.as_secs_f64()) as u64)
+}
+
 fn split_keys(samples: &[Span], parts: usize) -> Vec<Key> {
     let (earlier, later) = samples.split_at(samples.len() / 2);
     let mut starts: Vec<&Key> = earlier.iter().map(|(first, _)| first).collect();
@@ -99,6 +112,13 @@ mod tests {
     use test_case::test_case;
 
     use super::*;
+
+    #[test_case(&[] => None; "no reads")]
+    #[test_case(&[100, 1800, 100] => Some(900); "one hot region")]
+    #[test_case(&[1200, 800] => None; "two uneven parts")]
+    fn region_with_most_reads_dominates(reads_per_region: &[u64]) -> Option<u64> {
+        dominant_rate(reads_per_region, Duration::from_secs(2))
+    }
 
     /// Sends `rate` reads a second with the keys that `span` gives for their number. The first
     /// split keys within 20 s must be near the expected ones.

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::{Clock, Instant};
 
 pub use self::load_split::LoadThresholds;
-use self::load_split::Overload;
+use self::load_split::{Overload, dominant_rate};
 pub(crate) use self::meter::Meter;
 use self::meter::{Flow, Listed};
 use crate::engine::RaftEngine;
@@ -46,6 +46,8 @@ pub(crate) struct Traffic {
     listed: Listed,
     tallies: Mutex<BTreeMap<u64, Tally>>,
     last_split_check: Mutex<Option<Instant>>,
+    /// See [`RaftEngine::dominant_read_rate`].
+    dominant_read_rate: Mutex<Option<u64>>,
 }
 
 impl Traffic {
@@ -139,6 +141,13 @@ impl<E: KvEngine> RaftEngine<E> {
         }
     }
 
+    /// Returns the reads per second of the region that had at least four fifths of the leaders'
+    /// reads between the last two calls of [`split_by_load`](Self::split_by_load), if any had.
+    #[must_use]
+    pub fn dominant_read_rate(&self) -> Option<u64> {
+        *self.inner.regions.traffic.dominant_read_rate.lock()
+    }
+
     /// Splits the regions whose reads have been above a threshold for 5 s, at keys that divide the
     /// reads evenly. Call it about once a second. A failed split is tried again after as long.
     pub fn split_by_load(
@@ -148,8 +157,12 @@ impl<E: KvEngine> RaftEngine<E> {
         let (regions, now) = (&self.inner.regions, self.inner.clock.now());
         let last = regions.traffic.last_split_check.lock().replace(now);
         let mut due = Vec::new();
+        let mut reads_per_region = Vec::new();
+
         for (region_id, tally) in collect(regions, &self.inner.clock).iter_mut() {
             let read = take(&mut tally.for_split).read;
+            reads_per_region.push(read.requests);
+
             let Some(last) = last else {
                 continue;
             };
@@ -161,6 +174,12 @@ impl<E: KvEngine> RaftEngine<E> {
                 .flatten();
             due.extend(view.map(|view| (view.context(), keys)));
         }
+
+        if let Some(last) = last {
+            let rate = dominant_rate(&reads_per_region, now - last);
+            *regions.traffic.dominant_read_rate.lock() = rate;
+        }
+
         let splits = due.into_iter().map(|(ctx, keys)| {
             let region_id = ctx.get_region_id();
             tracing::info!(

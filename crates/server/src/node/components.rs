@@ -664,13 +664,11 @@ impl Components {
         controller.subscribe(keys, move |config| *changed.lock() = settings_of(config));
 
         let mut saturation = Saturation::new(read_pool.clone(), self.runtime.clock.clone());
-        let thresholds = move || {
-            let (thresholds, cpu_threshold) = *settings.lock();
+        let thresholds = move |dominant_rate| {
+            let (configured, cpu_threshold) = *settings.lock();
+            let load = saturation.check(cpu_threshold);
 
-            match saturation.check(cpu_threshold) {
-                true => thresholds,
-                false => load_split::NEVER,
-            }
+            load_split::thresholds_for(load, configured, dominant_rate)
         };
 
         let shutdown = self.heartbeat_shutdown();

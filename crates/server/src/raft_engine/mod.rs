@@ -230,6 +230,10 @@ impl<E: KvEngine> NodeEngine for RaftEngine<E> {
         self.report_traffic(stats);
     }
 
+    fn dominant_read_rate(&self) -> Option<u64> {
+        self.dominant_read_rate()
+    }
+
     fn split_by_load(&self, thresholds: raftkv::LoadThresholds) -> BoxFuture<'static, ()> {
         Box::pin(self.split_by_load(thresholds))
     }
