@@ -43,13 +43,15 @@ const BESIDE_TIKV: [Selection; 8] = [
 ];
 
 #[rustfmt::skip]
-const OTHERS: [Selection; 9] = [
+const OTHERS: [Selection; 11] = [
     select("Lowest YCSB throughput ÷ TiKV", "ycsb-defaults", &["throughput ÷ TiKV"]),
     select("Highest YCSB p99 latency ÷ TiKV", "ycsb-defaults", &["p99 ÷ TiKV"]),
     select("Bytes written for TPC-C's load ÷ TiKV", "tpcc", &["to disk ÷ TiKV"]),
     select("CPU of a follower read ÷ a leader read", "replica-reads", &["follower read"]),
     select("CPU of three idle servers ÷ the last release", "idle-cpu", &[]),
     select("Latency of one get and one put ÷ the last release", "release", &["latency"]),
+    select("HTTP gets ÷ etcd's gateway", "http-api", &["gets", "÷ etcd"]),
+    select("HTTP puts ÷ etcd's gateway", "http-api", &["puts", "÷ etcd"]),
     select("Median failover after a kill", "failover", &["median", "killed"]),
     select("Recovery from a crash under write load", "crash-under-load", &[]),
     select("Memory of an idle server", "idle-server", &["memory"]),
