@@ -18,6 +18,11 @@ use crate::threads::Threads;
 /// The threads of a store that applies only large batches asynchronously.
 const FEW_THREADS: usize = 2;
 
+/// A thread writes its batches as soon as they have this size together. While the engine stalls,
+/// each of their bytes is in memory three times: in the decoded command, in the batch, and in the
+/// engine's copy of the batch.
+const UNWRITTEN_BYTES_MAX: usize = 2 << 20;
+
 /// The apply threads. Dropping this stops them after the rounds in progress.
 pub(crate) struct Appliers {
     router: Router<Applier>,
@@ -104,6 +109,20 @@ impl<E: KvEngine> Round<E> {
         }
     }
 
+    /// Writes the batch of each shard, and passes the results to its event loop.
+    fn write_batches(&mut self) {
+        for shard in 0..self.by_shard.len() {
+            let applying = self.by_shard.get_mut(shard);
+            let applying = applying.filter(|applying| !applying.is_empty());
+
+            match applying.map(Applying::finish) {
+                Some(Ok(applied)) => self.results.push(shard, Finished::Applied(applied)),
+                Some(Err(error)) => self.fail(&error),
+                None => {}
+            }
+        }
+    }
+
     fn fail(&mut self, error: &Error) {
         self.by_shard.clear();
         self.results.fail(error);
@@ -118,17 +137,16 @@ impl<E: KvEngine> Poller<Applier> for Round<E> {
                 self.fail(&error);
             }
         }
+
+        let unwritten_bytes: usize = self.by_shard.iter().map(Applying::unwritten_bytes).sum();
+        if unwritten_bytes >= UNWRITTEN_BYTES_MAX {
+            self.write_batches();
+        }
+
         Turn::Wait
     }
 
     fn end_round(&mut self, _appliers: &mut [Held<Applier>]) {
-        for shard in 0..self.by_shard.len() {
-            let applying = self.by_shard.get_mut(shard).filter(|it| !it.is_empty());
-            match applying.map(Applying::finish) {
-                Some(Ok(applied)) => self.results.push(shard, Finished::Applied(applied)),
-                Some(Err(error)) => self.fail(&error),
-                None => {}
-            }
-        }
+        self.write_batches();
     }
 }

@@ -12,10 +12,10 @@ use futures::future::{Either, FutureExt, Shared, ready};
 use futures::{Future, Stream};
 use kv::in_memory_locks::RegionStamp;
 use kv::region_check::{check_key, check_ranges};
-use kv::space::{Deleted, DestroyQueue, DiskGate};
+use kv::space::{DestroyQueue, DiskGate};
 use kv::{
-    Engine, Error, Modify, RegionBounds, RegionSnapshot, Result, SnapshotContext, Subscribed,
-    WriteData, WriteEvent, region_error,
+    Engine, Error, RegionBounds, RegionSnapshot, Result, SnapshotContext, Subscribed, WriteData,
+    WriteEvent, region_error,
 };
 use kvproto::kvrpcpb;
 use kvproto::metapb::Region;
@@ -37,7 +37,7 @@ use crate::inbox::Inbox;
 use crate::regions::{RegionView, Regions, stamp};
 use crate::resolved_ts::Resolver;
 use crate::split_check::{Halve, SplitConfig};
-use crate::write::{FreedRanges, WriteQuota, WriteReply, nothing_to_write, rejected, requests};
+use crate::write::{WriteQuota, WriteReply, nothing_to_write, rejected, requests};
 
 /// A [`kv::Engine`] whose regions are replicated with Raft.
 ///
@@ -408,10 +408,9 @@ impl<E: KvEngine> RaftEngine<E> {
         if let Some(view) = &view {
             view.record_write(&data.modifies, bytes);
         }
-        let freed = self.inner.freed(&data.modifies);
         let locks = view.and_then(|view| view.locks.write_begins(&data.modifies));
         let (reply, events) = WriteReply::new(subscribed, locks);
-        let mut reply = reply.holding(permit, freed, clock);
+        let mut reply = reply.holding(permit, clock);
         reply.needs_outcome = data.term.is_some();
         let command = WriteCommand {
             envelope: RequestContext {
@@ -491,18 +490,6 @@ impl<E: KvEngine> Inner<E> {
         // The bytes are written twice: to the Raft log and to the KV engine.
         self.disk.count(bytes.saturating_mul(2));
         Ok(())
-    }
-
-    /// Returns the ranges that a write deletes and that are worth compacting.
-    fn freed(&self, modifies: &[Modify]) -> Option<FreedRanges> {
-        let ranges = modifies.iter();
-        let ranges: Vec<_> = ranges
-            .filter_map(|modify| Deleted::by(&self.engine, modify))
-            .collect();
-        (!ranges.is_empty()).then(|| FreedRanges {
-            ranges,
-            destroy: self.destroy.clone(),
-        })
     }
 
     /// Takes a snapshot. Must be called from the peer's read callback, on the event loop's thread.

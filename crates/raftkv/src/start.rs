@@ -101,6 +101,7 @@ impl<E: KvEngine> RaftEngine<E> {
         let delete_all = delete_all(start.engine.clone(), regions.clone(), commands.clone());
         let (destroyer, destroy) =
             Destroyer::new(start.engine.clone(), delete_all, oneshot::channel().0);
+        meta.set_destroy_queue(destroy.clone());
         let (disks, made) = ((&start.engine, &start.log), start.snapshots.join("made"));
         let shared = Arc::new(Shared {
             workers: Workers::start(

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use kv::in_memory_locks::LocksInWrite;
-use kv::space::{Deleted, DestroyQueue};
 use kv::{Error, Modify, Subscribed, WriteEvent, region_error};
 use kvproto::raft_cmdpb::{CmdType, Request};
 use raftstore::{Done, Rejection, Reply};
@@ -58,18 +57,11 @@ impl Drop for WritePermit {
     }
 }
 
-/// Ranges that a write deletes, whose space is reclaimed afterwards.
-pub(crate) struct FreedRanges {
-    pub(crate) ranges: Vec<Deleted>,
-    pub(crate) destroy: Arc<DestroyQueue>,
-}
-
 /// The reply channel of a write.
 pub(crate) struct WriteReply {
     events: UnboundedSender<WriteEvent>,
     subscribed: Subscribed,
     locks: Option<LocksInWrite>,
-    freed: Option<FreedRanges>,
     /// See [`Reply::needs_outcome`].
     pub(crate) needs_outcome: bool,
     _permit: Option<WritePermit>,
@@ -105,7 +97,6 @@ impl WriteReply {
             events,
             subscribed,
             locks,
-            freed: None,
             needs_outcome: false,
             _permit: None,
             timing: None,
@@ -113,15 +104,9 @@ impl WriteReply {
         (reply, receiver)
     }
 
-    /// Attaches the write's permit and deleted ranges, which are released when it finishes.
-    pub(crate) fn holding(
-        self,
-        permit: WritePermit,
-        freed: Option<FreedRanges>,
-        clock: &Clock,
-    ) -> Self {
+    /// Attaches the write's permit, which is released when it finishes.
+    pub(crate) fn holding(self, permit: WritePermit, clock: &Clock) -> Self {
         WriteReply {
-            freed,
             _permit: Some(permit),
             timing: Some(Timing {
                 clock: clock.clone(),
@@ -162,9 +147,6 @@ impl Reply for WriteReply {
             self.proposed();
             self.committed();
             locks.into_iter().for_each(LocksInWrite::applied);
-            if let Some(FreedRanges { ranges, destroy }) = self.freed.take() {
-                ranges.into_iter().for_each(|range| destroy.deleted(range));
-            }
         } else {
             locks.into_iter().for_each(LocksInWrite::failed);
         }

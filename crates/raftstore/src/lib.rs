@@ -50,7 +50,7 @@ pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_dat
 /// Items that only the workspace needs. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::meta::{StalePeerCheck, StallReport};
+    pub use crate::meta::{SpaceMeasurement, StalePeerCheck, StallReport};
 
     /// What a store records about a data directory that was restored from an old copy.
     pub mod old_copy {

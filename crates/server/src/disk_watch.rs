@@ -228,6 +228,18 @@ impl<N: NodeEngine> DiskWatch<N> {
     }
 
     fn check(&self, last: &mut LastCheck) {
+        // Data moves from the backlog to the memtables, and from there to files. A check in the
+        // same order misses none that moves meanwhile.
+        let meta = self.regions.store_meta();
+        let measurement = meta
+            .as_ref()
+            .map(|meta| meta.begin_space_measurement())
+            .unwrap_or_default();
+
+        let engine = self.regions.kv_engine();
+        let stats = engine.stats();
+        let in_memory = stats.cfs.iter().map(|cf| cf.mem_table_bytes).sum();
+
         let mut space = match sys::disk_space(&self.data_dir) {
             Ok(space) => space,
             Err(error) => {
@@ -237,17 +249,12 @@ impl<N: NodeEngine> DiskWatch<N> {
             }
         };
 
-        let meta = self.regions.store_meta();
-        let for_backlog = meta.as_ref().map_or(0, |meta| meta.space_for_backlog());
-        space.available = space.available.saturating_sub(for_backlog);
+        space.available = space.available.saturating_sub(measurement.backlog_bytes);
 
-        let engine = self.regions.kv_engine();
         let used = match self.capacity {
             0 => 0,
             _ => engine.disk_usage().unwrap_or(0),
         };
-        let stats = engine.stats();
-        let in_memory = stats.cfs.iter().map(|cf| cf.mem_table_bytes).sum();
         let usage = DiskUsage::new(space, (self.capacity, used), in_memory);
 
         let mut marks = Watermarks::of_bytes(self.reserve, usage.capacity);
@@ -256,7 +263,7 @@ impl<N: NodeEngine> DiskWatch<N> {
             marks = marks.covering_compaction(self.reserve, || engine.disk_usage().unwrap_or(0));
         }
         if let Some(meta) = &meta {
-            meta.set_free_space(usage.on_disk, marks.reserve);
+            meta.set_free_space(measurement, usage.on_disk, marks.reserve);
         }
 
         if usage.wants_flush(marks) && stats.writes != last.flushed {

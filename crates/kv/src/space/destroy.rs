@@ -17,13 +17,15 @@
 //! readers may still see that data, so no SSTs are deleted: the range is compacted if it was large
 //! enough. The thread also flushes the memtables on request, when the disk is running out of space.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::{mem, slice};
 
+use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, KvEngine};
-use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use txn_types::Key;
 
@@ -40,9 +42,12 @@ const WAITING_MAX: usize = 256;
 /// The column families whose SSTs are deleted. Locks are few, so the range deletion suffices.
 const FILES_OF: [Cf; 2] = [Cf::Default, Cf::Write];
 
-/// Maximum number of deleted ranges that wait for compaction. Further ones are left to the engine's
-/// own compactions.
-const DELETED_MAX: usize = 256;
+/// No further range of unknown size is queued behind this many deleted ranges. It is left to the
+/// engine's own compactions. One request can delete a range in each column family of many regions.
+const UNMEASURED_MAX: usize = 4096;
+
+/// The same for a range that is known to be large. Small ones must not take all the places.
+const DELETED_MAX: usize = UNMEASURED_MAX + 256;
 
 /// A deleted range smaller than this is also left to the engine.
 const WORTH_BYTES: u64 = 4 << 20;
@@ -55,10 +60,18 @@ enum Task {
 }
 
 /// A range that was deleted, as engine keys.
+#[derive(Debug)]
 pub struct Deleted {
     cf: Cf,
-    lower: Vec<u8>,
-    upper: Vec<u8>,
+    range: EngineRange,
+    size: DeletedSize,
+}
+
+#[derive(Debug)]
+enum DeletedSize {
+    /// The range was measured before its deletion.
+    Large,
+    Unknown,
 }
 
 impl Deleted {
@@ -74,9 +87,43 @@ impl Deleted {
         size.is_ok_and(|bytes| bytes >= WORTH_BYTES)
             .then_some(Deleted {
                 cf: *cf,
-                lower,
-                upper,
+                range: lower..upper,
+                size: DeletedSize::Large,
             })
+    }
+
+    /// Returns a range that the destroyer will measure, for a thread that must not read files.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unmeasured(cf: Cf, range: EngineRange) -> Self {
+        Deleted {
+            cf,
+            range,
+            size: DeletedSize::Unknown,
+        }
+    }
+
+    fn covers(&self, other: &Deleted) -> bool {
+        self.cf == other.cf
+            && self.range.start <= other.range.start
+            && other.range.end <= self.range.end
+    }
+
+    fn compact_if_large(&self, engine: &impl KvEngine) -> engine_traits::Result<()> {
+        let EngineRange { start, end } = &self.range;
+
+        let is_large = match self.size {
+            DeletedSize::Large => true,
+            DeletedSize::Unknown => {
+                let estimate = engine.estimate_compaction(self.cf, start, end)?;
+                estimate.range_bytes >= WORTH_BYTES
+            }
+        };
+
+        if is_large {
+            engine.compact_range(self.cf, Some(start), Some(end))?;
+        }
+        Ok(())
     }
 }
 
@@ -93,7 +140,7 @@ pub struct DestroyQueue(Mutex<Waiting>);
 struct Waiting {
     /// `None` once it is closed.
     sender: Option<mpsc::Sender<Task>>,
-    deleted: Vec<Deleted>,
+    deleted: VecDeque<Deleted>,
     /// A flush was requested.
     flush: bool,
     /// The engine rejects writes because the disk is full. It flushes by itself when it resumes. An
@@ -113,12 +160,23 @@ impl Waiting {
 impl DestroyQueue {
     /// Queues a deleted range for compaction.
     pub fn deleted(&self, range: Deleted) {
+        let queued_max = match range.size {
+            DeletedSize::Large => DELETED_MAX,
+            DeletedSize::Unknown => UNMEASURED_MAX,
+        };
+
         let mut waiting = self.0.lock();
-        let is_first = waiting.deleted.is_empty();
-        if waiting.deleted.len() < DELETED_MAX {
-            waiting.deleted.push(range);
+        if waiting.deleted.len() >= queued_max {
+            return;
         }
-        if is_first {
+
+        // One compaction frees the space of all earlier deletions in its range.
+        if waiting.deleted.iter().any(|queued| queued.covers(&range)) {
+            return;
+        }
+
+        waiting.deleted.push_back(range);
+        if waiting.deleted.len() == 1 {
             waiting.wake();
         }
     }
@@ -141,8 +199,12 @@ impl DestroyQueue {
         self.0.lock().is_out_of_space = is_out_of_space;
     }
 
-    fn take_deleted(&self) -> Vec<Deleted> {
-        mem::take(&mut self.0.lock().deleted)
+    fn has_deleted(&self) -> bool {
+        !self.0.lock().deleted.is_empty()
+    }
+
+    fn take_deleted(&self) -> Option<Deleted> {
+        self.0.lock().deleted.pop_front()
     }
 
     /// Queues a range for destruction. The receiver completes when the range is empty and, unless
@@ -199,7 +261,7 @@ impl<E: KvEngine> Destroyer<E> {
         let (sender, tasks) = mpsc::channel(WAITING_MAX);
         let waiting = Arc::new(DestroyQueue(Mutex::new(Waiting {
             sender: Some(sender),
-            deleted: Vec::new(),
+            deleted: VecDeque::new(),
             flush: false,
             is_out_of_space: false,
         })));
@@ -216,7 +278,7 @@ impl<E: KvEngine> Destroyer<E> {
 
     /// Runs until the queue is closed, on a thread that may block.
     pub async fn run(mut self) {
-        while let Some(task) = self.tasks.next().await {
+        while let Some(task) = self.next_task().await {
             if let Task::Destroy(DestroyRequest {
                 start,
                 end,
@@ -231,22 +293,40 @@ impl<E: KvEngine> Destroyer<E> {
                 // The caller may have gone; the range is destroyed nevertheless.
                 drop(result_tx.send(result));
             }
-            if self.waiting.take_flush()
-                && !self.waiting.is_closed()
-                && let Err(error) = self.engine.flush(&Cf::ALL)
-            {
-                tracing::warn!(%error, "failed to flush memtables");
-            }
-            for Deleted { cf, lower, upper } in self.waiting.take_deleted() {
-                if self.waiting.is_closed() {
-                    break;
-                }
-                let compacted = self.engine.compact_range(cf, Some(&lower), Some(&upper));
-                if let Err(error) = compacted {
-                    // The engine will try again.
-                    tracing::warn!(%error, "failed to free the space of a deleted range");
-                }
-            }
+
+            self.flush_if_requested();
+
+            // One range at a time, so that requests and flushes wait for one compaction at most.
+            self.compact_next_deleted();
+        }
+    }
+
+    /// Waits only if no deleted range is left.
+    async fn next_task(&mut self) -> Option<Task> {
+        let task = self.tasks.next();
+
+        match self.waiting.has_deleted() {
+            true => task.now_or_never().unwrap_or(Some(Task::Maintenance)),
+            false => task.await,
+        }
+    }
+
+    fn flush_if_requested(&self) {
+        if self.waiting.take_flush()
+            && !self.waiting.is_closed()
+            && let Err(error) = self.engine.flush(&Cf::ALL)
+        {
+            tracing::warn!(%error, "failed to flush memtables");
+        }
+    }
+
+    fn compact_next_deleted(&self) {
+        if let Some(deleted) = self.waiting.take_deleted()
+            && !self.waiting.is_closed()
+            && let Err(error) = deleted.compact_if_large(&self.engine)
+        {
+            // The engine's own compactions will free the space.
+            tracing::warn!(%error, "failed to free the space of a deleted range");
         }
     }
 
@@ -281,5 +361,62 @@ fn half_done(error: Error) -> Error {
             region_error::undetermined_result(&format!("part of the range is destroyed: {error}"))
                 .into()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn queue() -> DestroyQueue {
+        DestroyQueue(Mutex::new(Waiting {
+            sender: None,
+            deleted: VecDeque::new(),
+            flush: false,
+            is_out_of_space: false,
+        }))
+    }
+
+    fn unmeasured(cf: Cf, start: usize, end: usize) -> Deleted {
+        let key = |number: usize| number.to_be_bytes().to_vec();
+
+        Deleted::unmeasured(cf, key(start)..key(end))
+    }
+
+    fn queued_count(queue: &DestroyQueue) -> usize {
+        queue.0.lock().deleted.len()
+    }
+
+    #[test]
+    fn range_is_not_queued_while_another_covers_it() {
+        let queue = queue();
+        queue.deleted(unmeasured(Cf::Default, 1, 5));
+        queue.deleted(unmeasured(Cf::Default, 1, 5));
+        queue.deleted(unmeasured(Cf::Default, 2, 3));
+        assert_eq!(queued_count(&queue), 1);
+
+        queue.deleted(unmeasured(Cf::Default, 4, 6));
+        queue.deleted(unmeasured(Cf::Write, 1, 5));
+        assert_eq!(queued_count(&queue), 3);
+
+        // The compaction that has begun may miss a later deletion.
+        queue.take_deleted().unwrap();
+        queue.deleted(unmeasured(Cf::Default, 1, 5));
+        assert_eq!(queued_count(&queue), 3);
+    }
+
+    #[test]
+    fn unmeasured_ranges_leave_places_for_large_ones() {
+        let queue = queue();
+        for start in 0..DELETED_MAX {
+            queue.deleted(unmeasured(Cf::Default, start, start + 1));
+        }
+        assert_eq!(queued_count(&queue), UNMEASURED_MAX);
+
+        queue.deleted(Deleted {
+            size: DeletedSize::Large,
+            ..unmeasured(Cf::Write, 0, 1)
+        });
+        assert_eq!(queued_count(&queue), UNMEASURED_MAX + 1);
     }
 }

@@ -74,6 +74,11 @@ impl<E: KvEngine> Applying<E> {
         self.regions.is_empty()
     }
 
+    /// Returns the size of the changes that [`finish`](Self::finish) has yet to write.
+    pub fn unwritten_bytes(&self) -> usize {
+        self.batch.byte_size()
+    }
+
     /// Applies a task to the shared batch, which [`finish`](Self::finish) writes. After an error
     /// the process must exit.
     pub fn add(&mut self, task: ApplyTask) -> Result<()> {

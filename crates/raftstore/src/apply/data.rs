@@ -2,6 +2,7 @@
 
 use engine_traits::{Cf, WriteBatch};
 use kv::region_error;
+use kv::space::Deleted;
 use kvproto_messages::errorpb;
 use kvproto_messages::metapb::Region;
 use kvproto_messages::raft_cmdpb::{CmdType, RaftCmdRequest, Request};
@@ -45,16 +46,18 @@ pub(super) fn unsupported(command: &RaftCmdRequest) -> Option<String> {
     })
 }
 
-/// Adds all of `requests` to the batch, or rejects them all.
+/// Adds all of `requests` to the batch, or rejects them all. Returns the ranges that they delete.
 pub(super) fn write(
     region: &Region,
     requests: &[Request],
     batch: &mut impl WriteBatch,
-) -> Result<(), Rejected> {
+) -> Result<Vec<Deleted>, Rejected> {
     // Check all requests first, so that nothing has to be rolled back.
     for request in requests {
         check(region, request)?;
     }
+
+    let mut deleted_ranges = Vec::new();
     let mut key = Vec::new();
     for request in requests {
         match request.get_cmd_type() {
@@ -71,14 +74,17 @@ pub(super) fn write(
             _ => {
                 let range = request.get_delete_range();
                 if !range.get_notify_only() {
-                    set_data_key(&mut key, range.get_start_key());
+                    let cf = cf_of(range.get_cf())?;
+                    let start = keys::data_key(range.get_start_key());
                     let end = keys::data_end_key(range.get_end_key());
-                    batch.delete_range(cf_of(range.get_cf())?, &key, &end);
+
+                    batch.delete_range(cf, &start, &end);
+                    deleted_ranges.push(Deleted::unmeasured(cf, start..end));
                 }
             }
         }
     }
-    Ok(())
+    Ok(deleted_ranges)
 }
 
 /// Checks that a request is a write to a data column family inside the region.

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use engine_traits::KvEngine;
 use fail::fail_point;
 use kv::region_error;
+use kv::space::Deleted;
 use kvproto_messages::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType};
 use kvproto_messages::errorpb;
 use kvproto_messages::metapb::{self, Region};
@@ -55,6 +56,8 @@ pub(crate) mod flags {
 pub(crate) enum Outcome {
     /// The entry changed data, or nothing at all.
     Done,
+    /// The entry changed data and deleted these ranges, which keep their space until a compaction.
+    RangesDeleted(Vec<Deleted>),
     /// The command was rejected and changed nothing.
     Rejected(Box<errorpb::Error>),
     /// A conf change was applied and must be passed to raft-rs.
@@ -381,7 +384,8 @@ impl Apply {
         }
         let written = data::write(self.region(), command.get_requests(), batch);
         Ok(match written {
-            Ok(()) => Outcome::Done,
+            Ok(deleted_ranges) if deleted_ranges.is_empty() => Outcome::Done,
+            Ok(deleted_ranges) => Outcome::RangesDeleted(deleted_ranges),
             Err(error) => Outcome::Rejected(error),
         })
     }

@@ -27,6 +27,7 @@ use std::sync::{Arc, OnceLock};
 
 use engine_traits::internal::CorruptFile;
 use fail::fail_point;
+use kv::space::{Deleted, DestroyQueue};
 use kvproto_messages::kvrpcpb::LockInfo;
 use kvproto_messages::metapb::{Region, Store};
 use kvproto_messages::pdpb::StoreStats;
@@ -39,9 +40,11 @@ use crate::observer::ApplyObserver;
 use crate::peer::mix;
 use crate::staged::StagedSsts;
 use backlog::Backlog;
-pub(crate) use backlog::BacklogCharge;
+pub(crate) use backlog::{BacklogCharge, BacklogSize};
 use disks::Disks;
 use free_space::FreeSpace;
+pub use free_space::SpaceMeasurement;
+pub(crate) use free_space::{COPIES_IN_ENGINE, COPIES_ON_DISK};
 pub use merges::MergeHook;
 pub(crate) use ranges::KeyRange;
 use ranges::RangeIndex;
@@ -87,6 +90,7 @@ pub struct StoreMeta {
     pub(crate) lock_checker: OnceLock<Arc<dyn ReadLockChecker>>,
     merge_hook: OnceLock<MergeHook>,
     staged_ssts: OnceLock<Arc<StagedSsts>>,
+    destroy_queue: OnceLock<Arc<DestroyQueue>>,
 }
 
 #[derive(Default)]
@@ -151,6 +155,7 @@ impl StoreMeta {
             lock_checker: OnceLock::new(),
             merge_hook: OnceLock::new(),
             staged_ssts: OnceLock::new(),
+            destroy_queue: OnceLock::new(),
         }
     }
 
@@ -207,6 +212,24 @@ impl StoreMeta {
     /// Returns the store's staged SSTs, if ingest is enabled.
     pub fn staged_ssts(&self) -> Option<&Arc<StagedSsts>> {
         self.staged_ssts.get()
+    }
+
+    /// Makes all replicas pass the ranges that their entries delete to `queue`, which frees the
+    /// space. Returns `false` if the store has a queue already.
+    #[doc(hidden)]
+    pub fn set_destroy_queue(&self, queue: Arc<DestroyQueue>) -> bool {
+        self.destroy_queue.set(queue).is_ok()
+    }
+
+    /// Queues ranges for compaction. The caller must have written their deletions to the engine.
+    pub(crate) fn reclaim_deleted(&self, ranges: Vec<Deleted>) {
+        let Some(queue) = self.destroy_queue.get() else {
+            return;
+        };
+
+        for range in ranges {
+            queue.deleted(range);
+        }
     }
 
     /// Adds the quarantined replicas and the snapshot counts to a store heartbeat.

@@ -1,4 +1,4 @@
-//! A peer's committed but unapplied entries, and the choice between inline and async apply.
+//! A peer's unapplied entries, and the choice between inline and async apply.
 //!
 //! By default the round applies them inline, and the peer never waits. With async apply they are
 //! submitted as a task instead ([`crate::apply::async_apply`]). The peer continues to take part in
@@ -9,17 +9,22 @@ use engine_traits::KvEngine;
 use kvproto_messages::eraftpb::Entry;
 
 use super::Facts;
+use super::log_writes::LogWrites;
 use super::membership::{ApplyProgress, ApplyWatch};
 use crate::Result;
 use crate::apply::{
     AppliedEntry, Apply, ApplyTask, Committed, IngestStall, is_ingest_entry, writes_data,
 };
 use crate::log::Position;
-use crate::meta::BacklogCharge;
+use crate::meta::{BacklogCharge, BacklogSize, COPIES_IN_ENGINE, COPIES_ON_DISK};
 
 /// The committed bytes that a follower may hold although its store's budget is used up. Every
 /// region must be able to advance.
 const GUARANTEED_BYTES: u64 = 64 << 10;
+
+/// The entries that are applied together end with the one that reaches this size. Apply holds
+/// several copies of them until the engine has them, and the store's budget counts only one.
+const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// The apply tasks that regions submit in one round.
 #[derive(Default)]
@@ -33,9 +38,11 @@ pub(crate) struct ApplyTasks {
     pub(crate) tasks: Vec<ApplyTask>,
 }
 
-/// The entries between their commit and the end of the round that has applied them.
+/// The entries between their append to the log and the end of the round that has applied them.
 #[derive(Default)]
 pub(super) struct Unapplied {
+    /// The size of the entries that are in the log, but that no `Ready` has had as committed yet.
+    logged_bytes: usize,
     /// The entries that are not yet applied or submitted.
     waiting: Committed,
     waiting_bytes: usize,
@@ -51,7 +58,35 @@ pub(super) struct Unapplied {
 }
 
 impl Unapplied {
-    pub(super) fn extend(&mut self, entries: Vec<Entry>) {
+    /// Counts the entries that a `Ready` is about to append to the log.
+    pub(super) fn count_appended(&mut self, facts: &Facts<'_>, entries: &[Entry]) {
+        // A new leader may overwrite the end of the log. If the overwritten entries stayed counted,
+        // a follower with little space could reject that leader's entries for good. Only the sum of
+        // the sizes is known, so the follower forgets all of it.
+        let replaces_entries = entries
+            .first()
+            .is_some_and(|first| first.index <= facts.appended_index);
+        if replaces_entries {
+            self.logged_bytes = 0;
+        }
+
+        self.logged_bytes += data_bytes(entries);
+    }
+
+    /// Forgets the entries of a log that a snapshot has replaced.
+    pub(super) fn forget_logged(&mut self) {
+        self.logged_bytes = 0;
+    }
+
+    /// Takes the committed entries of a `Ready`.
+    pub(super) fn committed(&mut self, entries: Vec<Entry>) {
+        // The entries that the log had at start-up were never counted.
+        self.logged_bytes = self.logged_bytes.saturating_sub(data_bytes(&entries));
+
+        self.extend(entries);
+    }
+
+    fn extend(&mut self, entries: Vec<Entry>) {
         self.waiting_bytes += data_bytes(&entries);
 
         match self.waiting.entries.is_empty() {
@@ -86,7 +121,11 @@ impl Unapplied {
 
     /// Returns whether entries wait, and nothing here keeps them from being applied.
     pub(super) fn can_apply(&self) -> bool {
-        self.has_waiting() && !self.is_applying() && self.ingest_stall.is_none()
+        self.has_waiting() && !self.is_applying() && !self.is_ingest_stalled()
+    }
+
+    pub(super) fn is_ingest_stalled(&self) -> bool {
+        self.ingest_stall.is_some()
     }
 
     /// Returns whether the peer must skip rounds until apply catches up: a snapshot is waiting to
@@ -96,24 +135,55 @@ impl Unapplied {
             && (facts.has_pending_snapshot || self.waiting_bytes as u64 >= bytes_max(facts))
     }
 
-    /// Charges a follower's backlog, with the `unstable_bytes` that no `Ready` has had yet, to the
-    /// budget of its store.
-    pub(super) fn charge_backlog(&mut self, facts: &Facts<'_>, unstable_bytes: usize) {
-        assert!(self.charge.is_none(), "the backlog is charged twice");
-        let bytes = unstable_bytes + self.waiting_bytes + self.task_bytes.unwrap_or(0);
+    /// Returns what the entries need, with the `unstable_bytes` that no `Ready` has had yet.
+    pub(super) fn size(&self, log_writes: &LogWrites, unstable_bytes: usize) -> BacklogSize {
+        let unstable_bytes = unstable_bytes as u64;
+        let committed_bytes = (self.waiting_bytes + self.task_bytes.unwrap_or(0)) as u64;
 
-        self.charge = facts.meta.map(|meta| meta.charge_backlog(bytes as u64));
+        // While a log write is in flight, the copy in the log may not be on the disk either.
+        let logged_copies_left = match log_writes.is_writing() {
+            true => COPIES_ON_DISK,
+            false => COPIES_IN_ENGINE,
+        };
+
+        BacklogSize {
+            memory_bytes: unstable_bytes + committed_bytes,
+            disk_bytes: unstable_bytes * COPIES_ON_DISK
+                + self.logged_bytes as u64 * logged_copies_left
+                + committed_bytes * COPIES_IN_ENGINE,
+        }
+    }
+
+    /// Replaces the peer's part of its store's backlog.
+    pub(super) fn charge_backlog(&mut self, facts: &Facts<'_>, size: BacklogSize) {
+        if let Some(meta) = facts.meta {
+            let charge = self
+                .charge
+                .get_or_insert_with(|| meta.empty_backlog_charge());
+            charge.resize(size);
+        }
     }
 
     pub(super) fn release_backlog(&mut self) {
         self.charge = None;
     }
 
+    /// Panics if the peer has applied its whole log but still counts entries in it. The store would
+    /// never get that space back.
+    pub(super) fn check_invariants(&self, facts: &Facts<'_>) {
+        assert!(
+            self.logged_bytes == 0 || facts.applied.index < facts.appended_index,
+            "region {} has applied its whole log, but counts {} bytes in it",
+            facts.region_id(),
+            self.logged_bytes
+        );
+    }
+
     pub(super) fn tick(&mut self, facts: &Facts<'_>) -> ApplyProgress {
         self.watch.tick(facts)
     }
 
-    /// Applies the waiting entries to `batch`, or submits them for async apply.
+    /// Applies the next waiting entries to `batch`, or submits them for async apply.
     pub(super) fn apply<E: KvEngine>(
         &mut self,
         apply: &mut Apply,
@@ -128,16 +198,20 @@ impl Unapplied {
         // An ingest waits for the disk several times, so it gets a task of its own.
         let is_ingest = async_tasks.min_bytes.is_some()
             && committed.entries.first().is_some_and(is_ingest_entry);
-        if is_ingest {
-            self.extend(committed.entries.split_off(1));
-        }
+        let batch_entries = match is_ingest {
+            true => 1,
+            false => entries_of_one_batch(&committed.entries),
+        };
+        self.extend(committed.entries.split_off(batch_entries));
 
-        let is_large_write = async_tasks.min_bytes.is_some_and(|least| bytes >= least)
-            && committed.entries.iter().all(writes_data);
-        let may_wait_for_flush =
-            async_tasks.takes_admin_commands && !committed.entries.iter().all(writes_data);
-        if async_tasks.takes_all || is_ingest || is_large_write || may_wait_for_flush {
-            // The entries that follow an ingest are waiting again.
+        // Closures, because finding the admin commands means reading every entry.
+        let has_only_data = || committed.entries.iter().all(writes_data);
+        let is_large_write =
+            || async_tasks.min_bytes.is_some_and(|least| bytes >= least) && has_only_data();
+        let may_wait_for_flush = || async_tasks.takes_admin_commands && !has_only_data();
+
+        if async_tasks.takes_all || is_ingest || is_large_write() || may_wait_for_flush() {
+            // The entries that follow the batch are waiting again.
             self.task_bytes = Some(bytes - self.waiting_bytes);
 
             let apply = apply.clone();
@@ -211,6 +285,21 @@ pub(super) fn bytes_max(facts: &Facts<'_>) -> u64 {
         }
         _ => region_limit,
     }
+}
+
+/// Returns how many of the first `entries` are applied together.
+fn entries_of_one_batch(entries: &[Entry]) -> usize {
+    let mut batch_bytes = 0;
+
+    for (position, entry) in entries.iter().enumerate() {
+        batch_bytes += entry.data.len();
+
+        if batch_bytes >= BATCH_BYTES_MAX {
+            return position + 1;
+        }
+    }
+
+    entries.len()
 }
 
 fn data_bytes(entries: &[Entry]) -> usize {

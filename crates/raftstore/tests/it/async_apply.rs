@@ -63,6 +63,28 @@ fn region_keeps_committing_during_async_apply() {
     assert_eq!(*third.lock(), Outcome::Done(Done::Written));
 }
 
+#[test]
+fn large_backlog_is_applied_in_several_tasks() {
+    let mut cluster = led_by_store_1();
+    cluster.put(1, 1, "first", "1");
+    deliver(&mut cluster);
+
+    // These are committed while the task of the first write is in flight.
+    let mebibyte = "v".repeat(1 << 20);
+    let outcomes = ["a", "b", "c", "d", "e"].map(|key| cluster.put(1, 1, key, &mebibyte));
+    deliver(&mut cluster);
+    applies(&mut cluster, 1);
+
+    for expected in [2, 4, 5] {
+        applies(&mut cluster, 1);
+
+        let written = outcomes
+            .iter()
+            .filter(|outcome| *outcome.lock() == Outcome::Done(Done::Written));
+        assert_eq!(written.count(), expected);
+    }
+}
+
 /// Otherwise readers on the leader's store could read a range that another store already serves.
 #[test]
 fn split_commit_is_withheld_until_earlier_writes_are_applied() {

@@ -10,6 +10,7 @@ mod elections;
 mod failover;
 mod faults;
 mod follower_reads;
+mod free_space;
 mod full_disk;
 mod growth;
 mod healing;

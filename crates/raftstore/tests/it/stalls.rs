@@ -10,7 +10,7 @@ use crate::ingest::cluster_with_missing_file;
 /// Enough for the leader to find a stuck follower, and for its store to confirm that.
 const REPORT_TICKS: u64 = 55;
 
-fn led_by_store_1() -> Cluster {
+pub(crate) fn led_by_store_1() -> Cluster {
     let mut cluster = Cluster::new(3, 3, Config::default(), 1);
     cluster.finish_upgrade();
     cluster.elect(1);
@@ -26,7 +26,7 @@ fn with_store_at_its_reserve(store_id: u64) -> Cluster {
     cluster
 }
 
-fn is_append_to_store_3(packet: &Packet) -> bool {
+pub(crate) fn is_append_to_store_3(packet: &Packet) -> bool {
     let kind = packet.message().get_message().get_msg_type();
     kind == MessageType::MsgAppend && packet.link() == (1, 3)
 }
@@ -105,7 +105,7 @@ fn follower_at_its_reserve_takes_none_of_the_large_appends_in_flight() {
     }
 
     let meta = cluster.store(3).meta().clone();
-    meta.set_free_space(8 << 20, 10 << 20);
+    meta.set_free_space(meta.begin_space_measurement(), 8 << 20, 10 << 20);
     meta.set_disk_status(kv::DiskStatus::AlmostFull);
     cluster.live(5);
 

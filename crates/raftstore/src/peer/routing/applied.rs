@@ -99,6 +99,11 @@ impl<L: RaftLog> Peer<L> {
 
         match outcome {
             Outcome::Done => {}
+            Outcome::RangesDeleted(ranges) => {
+                if let Some(meta) = self.group.facts().meta {
+                    meta.reclaim_deleted(ranges);
+                }
+            }
             Outcome::Rejected(error) => return Err(error),
             Outcome::ConfChange { change, removed } => {
                 self.outbox.notify_removed(&self.group.facts(), removed);

@@ -174,6 +174,10 @@ impl<L: RaftLog> Peer<L> {
     /// the peer has charged to `charged`, with the id of the store that they were sent to.
     pub(crate) fn check_invariants(&self, now: Instant, charged: impl FnMut(u64, u64)) {
         let facts = self.group.facts();
+
+        if !self.is_quarantined() && !self.has_given_up_log() {
+            self.unapplied.check_invariants(&facts);
+        }
         self.flow.charged(charged);
         self.lease.check_invariants(&facts, &self.proposals, now);
 

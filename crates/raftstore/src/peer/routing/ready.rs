@@ -68,7 +68,7 @@ impl<L: RaftLog> Peer<L> {
             self.proposals.committed(Position::from(entry));
         }
         if !self.has_given_up_log() {
-            self.unapplied.extend(committed);
+            self.unapplied.committed(committed);
         }
 
         self.log_writes
@@ -98,6 +98,7 @@ impl<L: RaftLog> Peer<L> {
 
         let entries = ready.take_entries();
         self.compaction.appended(&entries);
+        self.unapplied.count_appended(&self.group.facts(), &entries);
         self.group.append(ready, &entries);
 
         let facts = self.group.facts();
@@ -140,10 +141,15 @@ impl<L: RaftLog> Peer<L> {
 
     /// Returns whether a round can apply or submit entries.
     pub(crate) fn can_apply(&self) -> bool {
-        self.unapplied.can_apply()
-            && !self.is_quarantined()
-            && !self.merge_source.is_frozen()
-            && !self.merge_target.stops_apply()
+        self.unapplied.can_apply() && !self.is_apply_stopped()
+    }
+
+    /// Returns whether the peer would not apply an entry if it had one.
+    fn is_apply_stopped(&self) -> bool {
+        self.unapplied.is_ingest_stalled()
+            || self.is_quarantined()
+            || self.merge_source.is_frozen()
+            || self.merge_target.stops_apply()
     }
 
     /// Returns whether further entries would pile up in memory outside the store's budget.
@@ -151,15 +157,22 @@ impl<L: RaftLog> Peer<L> {
         self.is_apply_blocked() && !self.is_applying() && !self.can_apply()
     }
 
-    /// A peer whose apply has stopped is not charged, or it would stop all other regions too.
+    /// Charges the entries that a follower will apply to its store.
     pub(super) fn charge_backlog(&mut self) {
-        self.unapplied.release_backlog();
-
-        if !self.is_leader() && (self.is_applying() || self.can_apply()) {
-            let unstable_bytes = self.group.unstable_bytes();
-            self.unapplied
-                .charge_backlog(&self.group.facts(), unstable_bytes);
+        if self.is_leader() || self.is_quarantined() || self.has_given_up_log() {
+            self.unapplied.release_backlog();
+            return;
         }
+
+        let unstable_bytes = self.group.unstable_bytes();
+        let mut size = self.unapplied.size(&self.log_writes, unstable_bytes);
+
+        // A peer whose apply has stopped would use up the budget and stop all other regions too.
+        if self.is_apply_stopped() && !self.is_applying() {
+            size.memory_bytes = 0;
+        }
+
+        self.unapplied.charge_backlog(&self.group.facts(), size);
     }
 
     /// Applies the committed entries to `batch`, or submits them for async apply.

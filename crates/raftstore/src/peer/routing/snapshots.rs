@@ -134,6 +134,7 @@ impl<L: RaftLog> Peer<L> {
         self.merge_source = Default::default();
         self.merge_target = Default::default();
         self.unapplied.end_ingest_stall();
+        self.unapplied.forget_logged();
         if stops_stale_reads() {
             self.group.revoke_applied_index();
         }
@@ -159,6 +160,8 @@ impl<L: RaftLog> Peer<L> {
             ready_number: round.ready.number(),
             messages: self.wrap_all(round.ready.take_persisted_messages()),
         };
+        self.unapplied
+            .count_appended(&self.group.facts(), &round.entries);
         self.group.append(round.ready, &round.entries);
         self.persisted(persisted);
 

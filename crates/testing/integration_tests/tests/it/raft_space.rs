@@ -1,5 +1,5 @@
-//! The disk space of replication: rewrites of the Raft log, its size while a store is down, and
-//! followers that run out of space.
+//! The disk space of replication: rewrites of the Raft log, its size while a store is down, deleted
+//! ranges on followers, and followers that run out of space.
 
 use std::cell::Cell;
 use std::fs;
@@ -34,6 +34,14 @@ fn incompressible(bytes: usize) -> Vec<u8> {
 
 fn router(pd: &PdServer) -> Router {
     Router::new(&pd.address().to_string(), APIVersion::V1)
+}
+
+async fn delete_big_keys(pd: &PdServer) {
+    let mut deletion = RawDeleteRangeRequest::default();
+    deletion.set_start_key(b"big-".to_vec());
+    deletion.set_end_key(b"big.".to_vec());
+
+    assert_eq!(router(pd).call(b"big-", deletion).await.get_error(), "");
 }
 
 #[tokio::test]
@@ -149,18 +157,68 @@ async fn follower_keeps_free_space_under_writes_at_full_speed_and_recovers() {
     };
     join_all((0..8).map(fill)).await;
 
-    let mut delete = RawDeleteRangeRequest::default();
-    delete.set_start_key(b"big-".to_vec());
-    delete.set_end_key(b"big.".to_vec());
-    assert_eq!(router(&pd).call(b"big-", delete).await.get_error(), "");
+    delete_big_keys(&pd).await;
 
-    let used_bytes = || allocated_bytes(&servers[2].data_dir());
-    let is_half_empty = || used_bytes().is_ok_and(|bytes| bytes < (DISK_MIB << 20) / 2);
-    eventually("free space", is_half_empty).await;
+    // The follower may stop taking entries before its disk is half full, so only the size of the
+    // engine shows that it has freed anything.
+    let data_dir = servers[2].data_dir();
+    let has_free_space = || {
+        let log = servers[2].log();
+        assert!(!log.contains("Raft writes stalled"), "{log}");
+
+        allocated_bytes(&data_dir).is_ok_and(|bytes| bytes < (DISK_MIB << 20) / 2)
+            && allocated_bytes(&data_dir.join("db")).is_ok_and(|bytes| bytes < 8 << 20)
+    };
+    eventually("free space", has_free_space).await;
     until_consistent(&pd.address().to_string()).await;
 
     let log = servers[2].log();
     assert!(!log.contains("Raft writes stalled"), "{log}");
+}
+
+#[tokio::test]
+async fn every_replica_frees_the_space_of_a_deleted_range() {
+    const RANGE_BYTES: usize = 8 << 20;
+    const SST_VALUE_BYTES: usize = 16 << 10;
+    const BLOB_VALUE_BYTES: usize = 1 << 20;
+
+    // With its default limits the log keeps every entry that a follower lacks. A follower that got
+    // a snapshot instead would free the space for that reason.
+    let (pd, servers) = three_stores("").await;
+    let endpoints = [pd.address().to_string()];
+
+    let all_stores_have = |is_expected: fn(u64) -> bool| {
+        servers.iter().all(|server| {
+            let engine_bytes = allocated_bytes(&server.data_dir().join("db"));
+            engine_bytes.is_ok_and(is_expected)
+        })
+    };
+
+    for value_bytes in [SST_VALUE_BYTES, BLOB_VALUE_BYTES] {
+        let mut router = router(&pd);
+        for number in 0..RANGE_BYTES / value_bytes {
+            let key = format!("big-{number}");
+            router
+                .put(key.as_bytes(), &incompressible(value_bytes))
+                .await;
+        }
+
+        // A flush would drop the values that share a memtable with their deletion.
+        until_consistent(&endpoints[0]).await;
+        let compaction = ctl(&endpoints, "compact");
+        assert!(compaction.status.success(), "{}", text(&compaction));
+        eventually("the data on all stores", || {
+            all_stores_have(|bytes| bytes >= RANGE_BYTES as u64)
+        })
+        .await;
+
+        delete_big_keys(&pd).await;
+
+        eventually("free space on all stores", || {
+            all_stores_have(|bytes| bytes < RANGE_BYTES as u64 / 2)
+        })
+        .await;
+    }
 }
 
 #[tokio::test]
