@@ -213,6 +213,22 @@ impl Flags {
     }
 }
 
+/// Adds the flag that sets an address to the error of listening on it.
+pub(crate) fn name_flag_of_address(error: server::Error) -> anyhow::Error {
+    let server::Error::Bind { what: key, .. } = error else {
+        return error.into();
+    };
+
+    let flag = match key {
+        "server.addr" => "--addr",
+        "status-addr" => "--status-addr",
+        "api.addr" => "--api-addr",
+        "pd.embedded.addr" => "--pd-addr",
+        _ => return error.into(),
+    };
+    anyhow::anyhow!("{error}; choose another address with {flag}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -195,7 +195,7 @@ fn serve(
     if let Some(path) = config_file {
         builder = builder.config_file(path);
     }
-    let node = builder.start()?;
+    let node = builder.start().map_err(flags::name_flag_of_address)?;
     drop(starting);
     let addrs = node.addrs();
     tracing::info!(

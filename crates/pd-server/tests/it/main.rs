@@ -83,6 +83,7 @@ fn restart_after_sigterm_keeps_the_cluster_id() {
         let other = tempfile::tempdir().unwrap();
         let text = fails(&["-s", other.path().to_str().unwrap(), "--addr", &address]);
         assert!(text.contains("in use") && text.contains(&address), "{text}");
+        assert!(text.contains("--client-urls"), "{text}");
 
         // Use the shell builtin: a minimal machine has no `kill` binary.
         let kill = format!("kill -TERM {}", running.child.id());

@@ -380,7 +380,8 @@ impl<E: KvEngine> Running<E> {
     /// Opens the client port, unless it is open already.
     fn open_for_clients(&mut self) -> Result<()> {
         if self.port.is_none() {
-            self.port = Some(Port::open(&self.options.config, &self.runtime)?);
+            let flags = "--pd-addr (pd-server: --client-urls)";
+            self.port = Some(self.open_port(&self.options.config, flags)?);
         }
         Ok(())
     }
@@ -393,9 +394,21 @@ impl<E: KvEngine> Running<E> {
                 advertise_client_urls: self.options.config.peer_urls.clone(),
                 ..self.options.config.clone()
             };
-            self.peers = Some(Port::open(&config, &self.runtime)?);
+            let flags = "--pd-peer-addr (pd-server: --peer-urls)";
+            self.peers = Some(self.open_port(&config, flags)?);
         }
         Ok(())
+    }
+
+    /// A port may open long after the start, so its error names the `flags` itself.
+    fn open_port(&self, config: &PdConfig, flags: &str) -> Result<Port> {
+        Port::open(config, &self.runtime).map_err(|error| match error {
+            Error::Listen { address, detail } => Error::Listen {
+                address,
+                detail: format!("{detail}; choose another address with {flags}"),
+            },
+            error => error,
+        })
     }
 
     /// Closes both ports at once: while a former leader serves, it returns itself to clients that

@@ -2,6 +2,7 @@
 //! the encodings that editors produce.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -95,4 +96,30 @@ fn missing_configuration_file_is_reported() {
     assert!(!Path::new("/does/not/exist").exists());
     let (status, _, stderr) = run(&["--config", "/does/not/exist"]);
     assert!(status == 1 && stderr.contains("No such file"), "{stderr}");
+}
+
+#[test]
+fn port_in_use_is_reported_with_its_flag() {
+    const FLAGS: [&str; 4] = ["--addr", "--status-addr", "--api-addr", "--pd-addr"];
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = listener.local_addr().unwrap().to_string();
+
+    for taken_flag in FLAGS {
+        let directory = tempfile::tempdir().unwrap();
+        let mut args = vec!["--data-dir", directory.path().to_str().unwrap()];
+        for flag in FLAGS {
+            let address = if flag == taken_flag {
+                &taken
+            } else {
+                "127.0.0.1:0"
+            };
+            args.extend([flag, address]);
+        }
+
+        let (status, _, stderr) = run(&args);
+        assert_eq!(status, 1, "{stderr}");
+        assert!(stderr.contains(&format!("listen on {taken}")), "{stderr}");
+        assert!(stderr.contains(&format!("with {taken_flag}")), "{stderr}");
+    }
 }
