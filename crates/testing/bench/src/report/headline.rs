@@ -1,14 +1,17 @@
-//! The headline rows of a report, which the top-level README shows too. A row stands for one
+//! The headline rows of a report, and those of the top-level README. A row stands for one
 //! measurement or for a group of them.
 
 use std::fmt::Write as _;
 
 use super::table::goal;
 use super::{Report, format_value, with_unit};
-use crate::scenario::{Line, Target, Verdict};
+use crate::scenario::{Line, Verdict};
 use crate::sequential::Estimate;
 
 const PER_CPU_SECOND: &str = "per server CPU-second ÷ TiKV";
+
+/// The scenarios that compare the server with its last release.
+const BESIDE_LAST_RELEASE: [&str; 2] = ["idle-cpu", "release"];
 
 /// Selects the lines of `scenario` whose label contains all of `phrases`.
 struct Selection {
@@ -68,10 +71,10 @@ pub(super) struct Row {
     pub(super) label: &'static str,
     /// The geometric mean of the results.
     pub(super) mean: f64,
-    pub(super) lowest: f64,
-    pub(super) highest: f64,
+    lowest: f64,
+    highest: f64,
     /// They share their unit and their goal.
-    lines: Vec<Line>,
+    pub(super) lines: Vec<Line>,
 }
 
 impl Row {
@@ -92,10 +95,6 @@ impl Row {
             mean: Estimate::of(&values).value,
             lines,
         })
-    }
-
-    pub(super) fn target(&self) -> Option<Target> {
-        self.lines[0].target
     }
 
     fn result(&self) -> String {
@@ -145,6 +144,28 @@ pub(super) fn render(report: &Report) -> String {
     let with_rows = tables.iter().filter(|(_, rows)| !rows.is_empty());
     let texts: Vec<String> = with_rows.map(|(title, rows)| table(title, rows)).collect();
     texts.join("\n")
+}
+
+/// Returns the table for users: what the plot does not show, without our goals and releases.
+pub(super) fn render_front_page(report: &Report) -> String {
+    let mut text = "| Other measurements | Result | Interval |\n|---|---:|---:|\n".to_owned();
+
+    for row in rows(report, &OTHERS) {
+        if BESIDE_LAST_RELEASE.contains(&row.lines[0].scenario.as_str()) {
+            continue;
+        }
+
+        let interval = match row.lines.as_slice() {
+            [line] => line.interval(),
+            _ => None,
+        };
+        let interval = interval.map_or(String::new(), |(low, high)| {
+            format!("{} to {}", format_value(low), format_value(high))
+        });
+
+        let _ = writeln!(text, "| {} | {} | {interval} |", row.label, row.result());
+    }
+    text
 }
 
 fn table(title: &str, rows: &[Row]) -> String {

@@ -156,7 +156,12 @@ impl Report {
         markdown::render(self, notes)
     }
 
-    /// Returns the Markdown summary that the top-level README shows.
+    /// Returns the Markdown table that the top-level README shows.
+    pub fn front_page(&self) -> String {
+        headline::render_front_page(self)
+    }
+
+    /// Returns the Markdown summary with which the report begins.
     pub fn headline(&self) -> String {
         headline::render(self)
     }

@@ -10,12 +10,12 @@ use plotters::prelude::{
 
 use super::headline::{self, Row};
 use super::{Report, format_value};
-use crate::scenario::{Line, Run, Target, Verdict};
+use crate::scenario::{Line, Run, Verdict};
 
 const WIDTH: u32 = 960;
 const ROW: u32 = 26;
-/// A row with its label above its bar.
-const TALL_ROW: u32 = 44;
+/// The height of one workload's interval.
+const INTERVAL_ROW: u32 = 5;
 const MARGIN: u32 = 60;
 const CURVES: u32 = 360;
 const FONT: (&str, i32) = ("sans-serif", 13);
@@ -46,7 +46,7 @@ pub(super) fn render(report: &Report) -> Result<String> {
 }
 
 fn render_beside_tikv(rows: &[Row]) -> Result<String> {
-    let height = TALL_ROW * rows.len() as u32 + 2 * MARGIN;
+    let height = rows.iter().map(height_of).sum::<u32>() + 2 * MARGIN;
 
     let mut svg = String::new();
     {
@@ -58,59 +58,76 @@ fn render_beside_tikv(rows: &[Row]) -> Result<String> {
     Ok(svg)
 }
 
-/// Draws a bar for the mean of each row, a line for its range, and a mark for its goal.
+/// Returns the pixels for the label of a row and the intervals of its workloads.
+fn height_of(row: &Row) -> u32 {
+    ROW + INTERVAL_ROW * row.lines.len() as u32
+}
+
+/// Draws each workload as a dot on its confidence interval. The axis is logarithmic, so that half
+/// is as far from TiKV as double.
 fn draw_beside_tikv(area: &Area<'_>, rows: &[Row]) -> Result<()> {
-    const TIKV: f64 = 1.0;
-    const RIGHT_END_MIN: f64 = 2.5;
+    /// The logarithm of a ratio of 1.
+    const TIKV: f64 = 0.0;
 
-    let right_end = rows
-        .iter()
-        .map(|row| row.highest)
-        .fold(RIGHT_END_MIN, f64::max)
-        * 1.05;
-    let top = rows.len() as f64;
+    let workloads = rows.iter().flat_map(|row| &row.lines);
+    let positions = Vec::from_iter(workloads.filter_map(positions_of).flatten());
+    let left_end = positions.iter().copied().fold(-2.0, f64::min).floor();
+    let right_end = positions.iter().copied().fold(2.0, f64::max).ceil();
+    let top = f64::from(rows.iter().map(height_of).sum::<u32>());
 
-    let caption = "Operations per server CPU-second ÷ TiKV (bar: mean, line: range, red: goal)";
+    let caption = "Operations per server CPU-second ÷ TiKV: each workload with its confidence \
+                   interval, and geometric means";
     let mut chart = ChartBuilder::on(area)
         .caption(caption, TITLE)
-        .margin(12)
+        .margin(24)
         .x_label_area_size(30)
-        .build_cartesian_2d(0.0..right_end, 0.0..top)
+        .build_cartesian_2d(left_end..right_end, 0.0..top)
         .map_err(|error| failed(&error))?;
     chart
         .configure_mesh()
         .disable_mesh()
         .disable_y_axis()
-        .x_label_formatter(&|value| format!("{value:.1}×"))
+        .x_labels((right_end - left_end) as usize + 1)
+        .x_label_formatter(&|position| format!("{}×", position.exp2()))
         .label_style(FONT)
         .draw()
         .map_err(|error| failed(&error))?;
 
-    let mut lines = vec![PathElement::new([(TIKV, 0.0), (TIKV, top)], GREY.mix(0.4))];
+    let mut lines = vec![PathElement::new([(TIKV, 0.0), (TIKV, top)], GREY)];
+    let mut dots = Vec::new();
+    let mut level = top;
 
-    for (position, row) in rows.iter().enumerate() {
-        let bottom = top - 1.0 - position as f64;
-        let middle = bottom + 0.3;
-
-        let corners = [(0.0, middle - 0.2), (row.mean, middle + 0.2)];
-        let bar = Rectangle::new(corners, GOOD.mix(0.6).filled());
-        chart.draw_series([bar]).map_err(|error| failed(&error))?;
+    for row in rows {
+        let border = [(left_end, level), (right_end, level)];
+        lines.push(PathElement::new(border, GREY.mix(0.15)));
 
         let label = format!("{}: {}×", row.label, format_value(row.mean));
-        let text = EmptyElement::at((0.0, bottom + 0.85)) + Text::new(label, (2, 0), FONT);
+        let text = EmptyElement::at((left_end, level)) + Text::new(label, (0, 5), FONT);
         chart.draw_series([text]).map_err(|error| failed(&error))?;
 
-        let range = [(row.lowest, middle), (row.highest, middle)];
-        lines.push(PathElement::new(range, GREY.stroke_width(2)));
-
-        if let Some(Target::AtLeast(goal)) = row.target() {
-            let mark = [(goal, middle - 0.25), (goal, middle + 0.25)];
-            lines.push(PathElement::new(mark, BAD.stroke_width(2)));
+        level -= f64::from(ROW - INTERVAL_ROW);
+        for [low, result, high] in row.lines.iter().filter_map(positions_of) {
+            lines.push(PathElement::new([(low, level), (high, level)], GOOD));
+            dots.push(Circle::new((result, level), 2, GREY.filled()));
+            level -= f64::from(INTERVAL_ROW);
         }
+        level -= f64::from(INTERVAL_ROW);
     }
 
     chart.draw_series(lines).map_err(|error| failed(&error))?;
+    chart.draw_series(dots).map_err(|error| failed(&error))?;
     Ok(())
+}
+
+/// Returns the lower bound, the result and the upper bound of a workload on the logarithmic axis.
+fn positions_of(workload: &Line) -> Option<[f64; 3]> {
+    /// The interval of a single round has no bounds.
+    const RATIO_MAX: f64 = 64.0;
+
+    let result = workload.value?;
+    let (low, high) = workload.interval().unwrap_or((result, result));
+
+    Some([low, result, high].map(|ratio| ratio.clamp(1.0 / RATIO_MAX, RATIO_MAX).log2()))
 }
 
 fn render_goals(report: &Report) -> Result<String> {

@@ -247,22 +247,25 @@ fn headline_and_plot_sum_up_the_comparisons_with_tikv() {
     assert!(plot.contains("YCSB on 12 regions, raw: 2.00×"));
 }
 
-/// `BLESS=1` rewrites the text between the markers.
+/// `BLESS=1` rewrites the text between the markers, and the plot.
 #[test]
 fn readme_headline_matches_the_saved_report() {
     const BEGIN: &str = "<!-- bench:begin -->\n";
+    const PLOT: &str = "docs/bench/plot.svg";
     const END: &str = "<!-- bench:end -->";
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let read = |name: &str| fs::read_to_string(root.join(name)).unwrap();
     let report = Report::from_json(&read("docs/bench/latest.json")).unwrap();
-    let expected = format!("\n{}\n", report.headline());
+    let expected = format!("\n{}\n", report.front_page());
     let readme = read("README.md");
     let (before, rest) = readme.split_once(BEGIN).unwrap();
     let (actual, after) = rest.split_once(END).unwrap();
     if std::env::var_os("BLESS").is_some() {
         let readme = format!("{before}{BEGIN}{expected}{END}{after}");
         fs::write(root.join("README.md"), readme).unwrap();
+        fs::write(root.join(PLOT), report.plot().unwrap()).unwrap();
     } else {
+        assert!(read(PLOT) == report.plot().unwrap(), "{PLOT} is stale");
         assert_eq!(actual, expected, "run this test with BLESS=1");
     }
 }
