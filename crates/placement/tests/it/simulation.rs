@@ -10,6 +10,7 @@ use placement::{
 };
 use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use proptest::strategy::Just;
+use test_tools::tier;
 
 use crate::cluster::{Cluster, has_quorum};
 
@@ -301,8 +302,9 @@ fn check_balanced(world: &World, scenario: &Scenario) {
     }
 }
 
-// 256 clusters, unless `PROPTEST_CASES` says otherwise.
 proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(tier::sample(64, 256)))]
+
     #[test]
     fn clusters_end_replicated_balanced_and_idle(scenario in scenarios()) {
         let mut world = World::new(&scenario);
@@ -411,7 +413,7 @@ fn can_fill(slots: &[&Rule], stores: &[&Store]) -> bool {
 }
 
 proptest! {
-    #![proptest_config(proptest::test_runner::Config::with_cases(48))]
+    #![proptest_config(proptest::test_runner::Config::with_cases(tier::sample(16, 48)))]
 
     #[test]
     fn rules_that_can_be_met_are_met_and_hot_regions_come_to_rest(

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use raftstore::{Config, ConsistencyReport, Offload, members, states};
 use runtime::Rng;
 use test_tools::registers::Register;
+use test_tools::tier;
 
 use crate::cluster::requests::{Found, conf_change, split};
 use crate::cluster::{Cluster, Outcome, peer, show};
@@ -579,7 +580,7 @@ fn random_histories_with_faults() {
     };
     let seeds = match number("SEED") {
         Some(seed) => seed..=seed,
-        None => 1..=number("SEEDS").unwrap_or(100),
+        None => 1..=number("SEEDS").unwrap_or(tier::sample(25, 100)),
     };
     let mut finished = 0;
     for seed in seeds {

@@ -19,6 +19,7 @@ use runtime::Runtime;
 use security::Security;
 use server::config::Config;
 use server::{Node, NodeBuilder};
+use test_support::tier::time_limit;
 
 use crate::fixture::{client, config, get, http_get, put, stop};
 
@@ -36,7 +37,7 @@ fn quick(data_dir: &Path) -> Config {
 
 /// Retries until the attempt succeeds, as clients do.
 fn retried(runtime: &Runtime, what: &str, mut attempt: impl FnMut() -> bool) {
-    let end = runtime.clock.now() + TIMEOUT;
+    let end = runtime.clock.now() + time_limit(TIMEOUT);
     while !attempt() {
         assert!(runtime.clock.now() < end, "{what}");
         block_on(runtime.timer.sleep(Duration::from_millis(20)));
@@ -289,7 +290,7 @@ fn writes_in_flight_fail_as_unavailable_when_the_quorum_is_lost() {
         request.set_value(b"v".to_vec());
         request
     };
-    let long_timeout = || CallOption::default().timeout(TIMEOUT);
+    let long_timeout = || CallOption::default().timeout(time_limit(TIMEOUT));
     let unary = async {
         loop {
             let response = client.raw_put_async_opt(&request(b"a"), long_timeout());

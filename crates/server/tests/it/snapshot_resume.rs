@@ -18,6 +18,7 @@ use kvproto::raft_serverpb::{Done, SnapshotChunk};
 use kvproto::tikvpb::{Tikv, create_tikv};
 use runtime::Runtime;
 use server::SnapshotEnd;
+use test_support::tier::time_limit;
 
 use crate::fixture::MemEngines;
 use crate::transport::{Cluster, Member, TIMEOUT, register, snapshot};
@@ -110,7 +111,7 @@ impl Proxy {
     /// store that is slow to read, and drops what it has buffered when the connection breaks.
     async fn until_written(&self, forwarded: u64) {
         let Runtime { clock, timer, .. } = &self.runtime;
-        let deadline = clock.now() + TIMEOUT;
+        let deadline = clock.now() + time_limit(TIMEOUT);
 
         let lags = || bytes_below(&self.data_dir) + UNWRITTEN_BYTES_MAX < forwarded;
         while lags() && clock.now() < deadline {

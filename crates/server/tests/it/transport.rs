@@ -21,6 +21,7 @@ use server::config::Config;
 use server::{Node, NodeBuilder, RaftClient, RaftReports, SnapshotEnd};
 use service::{InboxFull, RaftInbox, SnapshotFiles, SnapshotInbox};
 use tempfile::TempDir;
+use test_support::tier::time_limit;
 
 use crate::fixture::{MemEngines, config, start, stop};
 use crate::regions::TestRegions;
@@ -247,7 +248,7 @@ fn unreachable_store_is_reported_and_found_at_its_new_address() {
             }
         }
     };
-    let arrived = block_on(runtime.timer.timeout(TIMEOUT, arrives));
+    let arrived = block_on(runtime.timer.timeout(time_limit(TIMEOUT), arrives));
     assert_eq!(arrived.ok(), Some(3));
     cluster.stop([from, to]);
     runtime.shutdown();

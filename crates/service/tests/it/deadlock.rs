@@ -14,6 +14,7 @@ use lock_manager::{
 use parking_lot::Mutex;
 use runtime::Runtime;
 use service::{DeadlockPeers, DeadlockService, FindLeader, OpenChannel};
+use test_support::tier::time_limit;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -88,7 +89,10 @@ impl Cluster {
 
     /// Waits for the next deadlock reported to a store.
     fn next(&self, store: &mut Store) -> Deadlock {
-        let next = self.runtime.timer.timeout(LIMIT, store.deadlocks.next());
+        let next = self
+            .runtime
+            .timer
+            .timeout(time_limit(LIMIT), store.deadlocks.next());
         block_on(next).unwrap().unwrap()
     }
 
@@ -110,7 +114,7 @@ impl Cluster {
                 self.runtime.timer.sleep(Duration::from_millis(5)).await;
             }
         };
-        block_on(self.runtime.timer.timeout(LIMIT, all)).unwrap();
+        block_on(self.runtime.timer.timeout(time_limit(LIMIT), all)).unwrap();
     }
 }
 

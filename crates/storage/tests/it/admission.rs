@@ -574,7 +574,7 @@ fn transactions(seed: u64, times: f64) -> f64 {
 
 #[test]
 fn transaction_goodput_stays_high_at_twice_the_capacity() {
-    for seed in 0..3 {
+    for seed in 0..test_tools::tier::sample(1, 3) {
         let peak = transactions(seed, 0.95);
         assert!(peak > 0.9, "seed {seed}: {peak}");
         for times in [1.5, 2.0, 4.0] {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::Value;
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::{ServerBuilder, TikvServer, get};
@@ -77,7 +78,10 @@ impl Cluster {
         wanted: impl Fn(&Value) -> Option<T>,
     ) -> anyhow::Result<T> {
         let pd = self.pd_endpoints()[0].parse()?;
-        let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(POLL_INTERVAL));
+        let (deadline, mut ticks) = (
+            Instant::now() + time_limit(TIMEOUT),
+            interval(POLL_INTERVAL),
+        );
         loop {
             ticks.tick().await;
             let output = get(pd, path).await.map(|response| response.body);

@@ -5,11 +5,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use test_tools::tier::time_limit;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use ureq::Agent;
 use ureq::http::Request;
 use ureq::tls::TlsConfig;
+
+/// The head of a request must fit, with the longest key.
+const BUFFER_BYTES: usize = 16 << 10;
 
 /// Timeout of a request, so that a server that never responds does not block a test.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +92,10 @@ pub(crate) async fn send(
 /// Returns a client that reports every response as the server has sent it.
 fn agent(tls: Option<&TlsConfig>) -> Agent {
     let mut config = Agent::config_builder()
-        .timeout_global(Some(TIMEOUT))
+        .timeout_global(Some(time_limit(TIMEOUT)))
+        // Each request has its own buffers, and a debug build clears them byte by byte.
+        .input_buffer_size(BUFFER_BYTES)
+        .output_buffer_size(BUFFER_BYTES)
         // The servers are local, whatever proxy the environment names.
         .proxy(None)
         // Tests check the responses of errors and redirects too.
@@ -134,9 +141,9 @@ pub async fn exchange(address: SocketAddr, bytes: &[u8]) -> anyhow::Result<Vec<u
         }
         response
     };
-    tokio::time::timeout(TIMEOUT, exchange)
+    tokio::time::timeout(time_limit(TIMEOUT), exchange)
         .await
-        .with_context(|| format!("{address} did not respond within {TIMEOUT:?}"))?
+        .with_context(|| format!("{address} did not respond in time"))?
 }
 
 async fn write_all(stream: &TcpStream, mut bytes: &[u8]) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
@@ -94,7 +95,7 @@ impl PdServer {
     /// Waits until the process exits on its own, and returns the end of its log. It must have
     /// failed.
     pub async fn failure(&mut self) -> anyhow::Result<String> {
-        let status = self.process.wait(STOP_TIMEOUT).await?;
+        let status = self.process.wait(time_limit(STOP_TIMEOUT)).await?;
         ensure!(!status.success(), "pd-server ended without an error");
         Ok(self.process.log_tail())
     }
@@ -102,7 +103,7 @@ impl PdServer {
     /// Sends SIGTERM, and expects a clean exit within seconds and no errors in the log.
     pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.process.terminate()?;
-        let status = self.process.wait(STOP_TIMEOUT).await?;
+        let status = self.process.wait(time_limit(STOP_TIMEOUT)).await?;
         ensure!(
             status.success(),
             "pd-server ended with {}",
@@ -168,11 +169,8 @@ async fn until_listening(process: &mut Process, address: SocketAddr) -> anyhow::
         if TcpStream::connect(address).await.is_ok() {
             return Ok(true);
         }
-        if Instant::now() >= process.started() + START_TIMEOUT {
-            bail!(
-                "pd-server does not listen after {START_TIMEOUT:?}:\n{}",
-                process.log_tail()
-            );
+        if Instant::now() >= process.started() + time_limit(START_TIMEOUT) {
+            bail!("pd-server does not listen in time:\n{}", process.log_tail());
         }
         ticks.tick().await;
     }

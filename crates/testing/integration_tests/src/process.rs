@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 /// How much of a log a failing test prints.
 const TAIL_LINES: usize = 60;
 /// Interval at which a process is polled.
-const POLL: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(20);
 
 /// A running or exited child process. Dropping it kills it.
 #[derive(Debug)]
@@ -228,6 +228,8 @@ pub(crate) fn ticks() -> tokio::time::Interval {
 
 #[cfg(test)]
 mod tests {
+    use test_tools::tier::time_limit;
+
     use super::*;
 
     fn shell(script: &str, log: &Path) -> Process {
@@ -243,7 +245,10 @@ mod tests {
             "echo '[INFO] fine'; echo '[ERROR] not fine' >&2; exit 3",
             &log,
         );
-        let status = process.wait(Duration::from_secs(10)).await.unwrap();
+        let status = process
+            .wait(time_limit(Duration::from_secs(10)))
+            .await
+            .unwrap();
         assert_eq!(describe(status), "exit code 3");
         assert_eq!(process.log_tail(), "[INFO] fine\n[ERROR] not fine");
         assert_eq!(process.complaints(), ["[ERROR] not fine"]);
@@ -257,7 +262,10 @@ mod tests {
         let error = process.wait(Duration::from_millis(20)).await.unwrap_err();
         assert!(error.to_string().contains("timed out"), "{error}");
         process.terminate().unwrap();
-        let status = process.wait(Duration::from_secs(10)).await.unwrap();
+        let status = process
+            .wait(time_limit(Duration::from_secs(10)))
+            .await
+            .unwrap();
         assert_eq!(describe(status), "signal 15");
         assert!(process.terminate().is_err());
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tokio::time::Instant;
 
 use crate::process::{self, Process};
@@ -318,7 +319,7 @@ impl TikvServer {
     pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.check_healthy()?;
         self.terminate()?;
-        let status = self.wait(STOP_TIMEOUT).await?;
+        let status = self.wait(time_limit(STOP_TIMEOUT)).await?;
         ensure!(
             status.success(),
             "tikv-server ended with {}",
@@ -472,8 +473,12 @@ pub(crate) async fn until_ready(
             // The server is not listening yet, or not ready.
             _ => {}
         }
-        if Instant::now() >= started + START_TIMEOUT {
-            bail!("not ready after {START_TIMEOUT:?}:\n{}", process.log_tail());
+        if Instant::now() >= started + time_limit(START_TIMEOUT) {
+            bail!(
+                "not ready after {:?}:\n{}",
+                started.elapsed(),
+                process.log_tail()
+            );
         }
         ticks.tick().await;
     }

@@ -9,4 +9,4 @@ pub mod spoil;
 pub mod streams;
 pub mod varint;
 
-pub use test_tools::{lists, log, registers, script, skip};
+pub use test_tools::{lists, log, registers, script, skip, tier};

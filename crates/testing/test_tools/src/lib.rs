@@ -9,3 +9,4 @@ pub mod object_server;
 pub mod registers;
 pub mod script;
 pub mod skip;
+pub mod tier;

@@ -552,8 +552,11 @@ async fn bytes_that_are_no_protobuf() {
             assert!(fitting.contains(&code), "{}, {what}: {error}", rpc.name);
         }
     }
-    let resident = scene.server.resident_bytes().unwrap();
-    assert!(resident < 200 << 20, "{} MiB are resident", resident >> 20);
+
+    if test_tools::tier::is_full() {
+        let resident = scene.server.resident_bytes().unwrap();
+        assert!(resident < 200 << 20, "{} MiB are resident", resident >> 20);
+    }
     scene.end().await;
 }
 

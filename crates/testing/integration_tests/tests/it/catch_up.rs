@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use integration_tests::{PdServer, SmallDisk, TikvServer, allocated_bytes, get, request};
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::clients;
@@ -55,7 +56,7 @@ async fn write(server: &TikvServer, round: usize) {
     let client = clients::raw(server).await;
     let value = |n: usize| format!("{round}-{n}").repeat(50);
     for n in 0..KEYS {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         // Retry until there is a new leader.
         while let Err(error) = client.put(format!("away-{n:04}"), value(n)).await {
             assert!(Instant::now() < deadline, "write {n}: {error}");
@@ -65,7 +66,7 @@ async fn write(server: &TikvServer, round: usize) {
 
 async fn check(server: &TikvServer, round: usize) {
     let client = clients::raw(server).await;
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let found = loop {
         match client
             .scan("away-".to_owned().."away.".to_owned(), 1000)
@@ -141,7 +142,7 @@ async fn overwrite(server: &TikvServer, mib: usize) {
     let mut value = vec![0; 256 << 10];
     rand::fill(&mut value[..]);
     for n in 0..mib * 4 {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         while let Err(error) = client.put(format!("big-{}", n % 8), value.clone()).await {
             assert!(Instant::now() < deadline, "write {n}: {error}");
         }
@@ -194,7 +195,7 @@ async fn fill(server: &TikvServer, count: usize, mut after_each: impl FnMut()) {
     for n in 0..count {
         let mut value = vec![0; 256 << 10];
         rand::fill(&mut value[..]);
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         while let Err(error) = client.put(format!("big-{n:04}"), value.clone()).await {
             assert!(Instant::now() < deadline, "write {n}: {error}");
         }
@@ -256,7 +257,7 @@ async fn few_snapshots_exist_at_once_and_none_outlasts_its_receiver() {
         server().start().await.unwrap(),
     ];
     let (mut ticks, mut most) = (interval(Duration::from_millis(20)), 0);
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     while most < 2 {
         assert!(Instant::now() < deadline, "no snapshots");
         ticks.tick().await;

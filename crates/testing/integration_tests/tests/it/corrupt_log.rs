@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use integration_tests::{PdServer, TikvServer, get};
 use kvproto::kvrpcpb::APIVersion;
+use test_tools::tier::time_limit;
 
 use crate::failures::eventually;
 use crate::replicas::{until, voters};
@@ -92,7 +93,7 @@ async fn panic_on_the_raft_thread_aborts_the_process() {
     corrupt_entry(&servers[2]);
     servers[0].restart().await.unwrap();
 
-    let status = servers[2].wait(TIMEOUT).await.unwrap();
+    let status = servers[2].wait(time_limit(TIMEOUT)).await.unwrap();
     assert_eq!(status.signal(), Some(SIGABRT), "{status}");
     let is_panic = |line: &str| line.contains("thread panicked") && line.contains("=raftstore");
     assert!(servers[2].log().lines().any(is_panic));

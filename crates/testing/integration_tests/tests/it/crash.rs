@@ -307,7 +307,7 @@ fn seed() -> u64 {
 
 #[test]
 fn nothing_is_lost_in_a_hundred_kills() {
-    let kills = environment("CRASH_KILLS").or_else(|| environment("CRASH_KILLS_STANDALONE"));
+    let kills = environment("CRASH_KILLS");
     let kills = kills.map_or(KILLS, |kills| kills.try_into().unwrap());
     let mut crashes = Crashes::start(seed());
     // On a busy machine the clients get less done per round, so more rounds may be needed. These

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use integration_tests::{PdServer, PollPauses, TikvServer, binaries, request};
 use serde_json::{Value, json};
+use test_tools::tier::time_limit;
 use tokio::time::Instant;
 
 use crate::pd_ctl::Admin;
@@ -57,7 +58,7 @@ impl Ctl {
 
     /// Polls the region of a key until a condition holds.
     async fn until(&self, key: &str, is_so: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         let mut pauses = PollPauses::start();
         loop {
             let region = self.region(key);

@@ -12,6 +12,7 @@ use integration_tests::{Cluster, Process, TikvServer, binaries, get, request};
 use kvproto::pdpb::{PdClient, UpdateServiceGCSafePointRequest};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -27,7 +28,7 @@ const CHROMIUM_FLAGS: &str = "--headless --no-sandbox --disable-gpu --disable-qu
 /// Polls the overview until `holds` is true for it.
 async fn overview_when(pd: SocketAddr, holds: impl Fn(&Value) -> bool) -> Value {
     let (deadline, mut ticks) = (
-        Instant::now() + TIMEOUT,
+        Instant::now() + time_limit(TIMEOUT),
         interval(Duration::from_millis(50)),
     );
     loop {
@@ -76,7 +77,7 @@ async fn render(chromium: &Path, pd: SocketAddr, fragment: &str) -> String {
     command.arg(format!("http://{pd}/dashboard#{fragment}"));
     let log = home.path().join("output.log");
     let mut browser = Process::spawn_command("chromium", command, &log).unwrap();
-    let status = browser.wait(TIMEOUT).await.unwrap();
+    let status = browser.wait(time_limit(TIMEOUT)).await.unwrap();
     assert!(status.success(), "{}", browser.log());
     browser.log()
 }
@@ -282,7 +283,11 @@ async fn history_survives_the_pd_leader_and_shows_its_outage() {
 
     cluster.servers[leader].kill().unwrap();
 
-    let is_in_history = |overview: &Value| overview["latest-sample"]["stores-up"] == 2;
+    // A concurrent check may take a sample after the end of the range whose events are shown.
+    let is_in_history = |overview: &Value| {
+        let sample = &overview["latest-sample"];
+        sample["stores-up"] == 2 && sample["unix-ms"].as_u64() <= overview["to-ms"].as_u64()
+    };
     let after = overview_when(survivor, is_in_history).await;
 
     let old_sample = saved_sample(&before).unwrap();

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use integration_tests::{PdServer, TikvServer, binaries, free_address};
 use serde_json::Value;
+use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::{Instant, interval};
 
@@ -73,7 +74,7 @@ impl Ctl {
     /// Polls the leaders until a condition holds.
     async fn until_leaders(&self, what: &str, is_so: impl Fn(&[(u64, u64)]) -> bool) {
         let (deadline, mut ticks) = (
-            Instant::now() + TIMEOUT,
+            Instant::now() + time_limit(TIMEOUT),
             interval(Duration::from_millis(100)),
         );
         loop {
@@ -111,7 +112,7 @@ fn key(number: usize) -> String {
 async fn write(client: RawClient, stop: Arc<AtomicBool>) -> usize {
     let mut count = 0;
     while !stop.load(Ordering::Relaxed) || count < KEYS_MIN {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         while let Err(error) = client.put(key(count), "v".repeat(1000)).await {
             assert!(Instant::now() < deadline, "write {count}: {error}");
         }
@@ -245,7 +246,7 @@ async fn a_pd_member_is_removed_by_name() {
             .collect()
     };
     // A member that has just joined may not be listed yet, or may not vote yet.
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     loop {
         let members = ctl.run(&["--json", "members"]).await.stdout;
         let members = serde_json::from_slice(&members).unwrap_or_else(|_| Value::Array(vec![]));

@@ -7,6 +7,7 @@ use integration_tests::{SmallDisk, TikvServer};
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{RawDeleteRequest, RawGetRequest, RawPutRequest, UnsafeDestroyRangeRequest};
 use test_case::test_case;
+use test_tools::tier::time_limit;
 use tokio::time::Instant;
 
 use crate::failures::{ctl, text};
@@ -64,7 +65,7 @@ impl Writer {
 
     /// Writes until a write is rejected because the disk is full.
     async fn until_rejected(&mut self) -> errorpb::Error {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         loop {
             match self.write().await {
                 Some(error) if error.has_disk_full() => return error,
@@ -78,7 +79,7 @@ impl Writer {
 
     /// Retries until a write is accepted.
     async fn until_accepted(&mut self) {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         let mut tries = tokio::time::interval(Duration::from_millis(100));
         while let Some(error) = self.write().await {
             assert!(
@@ -92,7 +93,7 @@ impl Writer {
 
     /// Deletes all keys one by one. A small disk may briefly be full during a compaction.
     async fn delete_all(&mut self) {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         let mut tries = tokio::time::interval(Duration::from_millis(100));
         for number in std::mem::take(&mut self.acknowledged) {
             loop {
@@ -300,7 +301,7 @@ async fn failed_wal_creation_ends_the_process_once_space_is_free() {
     let mut server = server.start_in(home).await.unwrap();
     let mut writer = Writer::new(&server, 256 << 10).await;
     disk.fill_with_files().unwrap();
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     while writer.write().await.is_none() {
         assert!(Instant::now() < deadline, "never rejected");
     }
@@ -309,7 +310,7 @@ async fn failed_wal_creation_ends_the_process_once_space_is_free() {
     disk.empty_of_files().unwrap();
     let put = |request: &mut RawPutRequest| request.set_value(b"once more".to_vec());
     writer.wire.try_with(put).await;
-    let ended = server.wait(TIMEOUT).await.unwrap();
+    let ended = server.wait(time_limit(TIMEOUT)).await.unwrap();
     assert!(!ended.success());
     assert!(server.log().contains("the disk has free space again"));
     server.restart().await.unwrap();

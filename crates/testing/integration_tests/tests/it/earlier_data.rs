@@ -256,13 +256,14 @@ async fn join(server: &TikvServer, count: usize) -> PdServer {
     let other = other.unwrap();
     let client = pd_client_at(&other.address().to_string());
     // A member resets its connections until it has joined, and may then still lag behind.
+    let limit = test_tools::tier::time_limit(std::time::Duration::from_secs(60));
     let begun = tokio::time::Instant::now();
     let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
     loop {
         let call = client.get_members_async(&GetMembersRequest::default());
         match call.unwrap().await {
             Ok(members) if members.get_members().len() == count => return other,
-            response => assert!(begun.elapsed().as_secs() < 60, "{response:?}"),
+            response => assert!(begun.elapsed() < limit, "{response:?}"),
         }
         ticks.tick().await;
     }

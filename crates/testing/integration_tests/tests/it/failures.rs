@@ -8,6 +8,7 @@ use integration_tests::{
 };
 use serde_json::Value;
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::Instant;
 
@@ -56,7 +57,7 @@ impl Cluster {
 
     /// Waits until `status` exits with `code`.
     async fn wait_for_status(&self, code: i32) {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         let mut pauses = PollPauses::start();
         loop {
             let output = self.ctl("status");
@@ -157,7 +158,7 @@ pub(crate) fn text(output: &Output) -> String {
 }
 
 pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut pauses = PollPauses::start();
     while !is_so() {
         assert!(Instant::now() < deadline, "not in time: {what}");

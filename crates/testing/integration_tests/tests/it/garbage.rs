@@ -6,6 +6,7 @@ use std::time::Duration;
 use integration_tests::{TikvServer, allocated_bytes, get, request};
 use kvproto::kvrpcpb::{APIVersion, GetRequest, MvccGetByKeyRequest, PrewriteRequest};
 use kvproto::pdpb::{AdvanceGCSafePointRequest, AdvanceTxnSafePointRequest, RequestHeader};
+use test_tools::tier::time_limit;
 use tikv_client::{ColumnFamily, TimestampExt, TransactionClient};
 use tokio::time::{Instant, interval};
 
@@ -46,7 +47,7 @@ fn value_of(version: usize) -> String {
 }
 
 async fn until_gone(wire: &Wire, key: &str, left: (usize, usize)) {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(200));
     loop {
         ticks.tick().await;
@@ -124,7 +125,7 @@ async fn gc_removes_old_versions_without_any_client() {
     assert!(output.unwrap().parse::<u64>().unwrap() > first);
 
     // The space is reclaimed: only the newest versions and the WAL remain.
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(200));
     loop {
         ticks.tick().await;
@@ -223,7 +224,7 @@ async fn a_keyspace_with_a_safe_point_of_its_own_is_collected_by_that_alone() {
         wire.response(&request).await.get_info().get_writes().len()
     };
     let until = async |keyspace: u32, left: usize| {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         let mut ticks = interval(Duration::from_millis(200));
         while stored(keyspace).await != left {
             ticks.tick().await;
@@ -265,7 +266,7 @@ async fn a_raw_value_in_the_lock_cf_is_logged_with_its_fix() {
     let pd = server.pd_endpoints()[0].parse().unwrap();
     let raw = clients::raw(&server).await.with_cf(ColumnFamily::Lock);
     raw.put("no lock".to_owned(), "v".to_owned()).await.unwrap();
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(200));
     let says = |word: &str| {
         server.log().lines().any(|line| {

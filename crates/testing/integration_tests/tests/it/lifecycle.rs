@@ -9,6 +9,7 @@ use std::time::Duration;
 use grpcio::{CallOption, ChannelBuilder, EnvBuilder};
 use integration_tests::{PdServer, Process, TikvServer, binaries, free_address, get};
 use kvproto::healthpb::{HealthCheckRequest, HealthCheckResponse_ServingStatus, HealthClient};
+use test_tools::tier::time_limit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -63,7 +64,7 @@ async fn clients_survive_a_restart() {
         Some(b"1".to_vec())
     );
     // The client opens its stream of timestamps again only when the old one is a second old.
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + time_limit(Duration::from_secs(20));
     let mut ticks = tokio::time::interval(Duration::from_millis(50));
     while let Err(error) = client.current_timestamp().await {
         assert!(Instant::now() < deadline, "{error:?}");

@@ -10,6 +10,7 @@ use kvproto::kvrpcpb::{
     PrewriteResponse,
 };
 use serde_json::Value;
+use test_tools::tier::time_limit;
 use tikv_client::{CheckLevel, TimestampExt, TransactionClient, TransactionOptions};
 use tokio::time::{Instant, interval};
 
@@ -46,7 +47,7 @@ async fn points(pd: SocketAddr) -> Points {
 }
 
 async fn until(pd: SocketAddr, what: &str, reached: impl Fn(Points) -> bool) -> Points {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(200));
     loop {
         ticks.tick().await;

@@ -69,7 +69,6 @@ mod replicas;
 mod router;
 mod rust_client;
 mod security;
-mod shared;
 mod shared_bank;
 mod slow_log;
 mod status;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use integration_tests::{Cluster, TikvServer};
 use serde_json::{Value, json};
+use test_tools::tier::time_limit;
 use tikv_client::Backoff;
 use tokio::time::{Instant, interval};
 
@@ -166,7 +167,7 @@ async fn merge_by_hand_needs_neighbours_in_one_keyspace() {
     assert!(cluster.servers.iter().all(|it| has_format(it, 2)));
     // PD rejects the request while it balances the leader of one of the regions.
     let (deadline, mut ticks) = (
-        Instant::now() + TIMEOUT,
+        Instant::now() + time_limit(TIMEOUT),
         interval(Duration::from_millis(100)),
     );
     while let Err(error) = admin.http(&merge(ids[2], ids[1])).await {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use integration_tests::{TikvServer, get, request};
 use serde_json::json;
+use test_tools::tier::time_limit;
 
 use crate::clients;
 use crate::failures::eventually;
@@ -84,7 +85,7 @@ async fn shorter_interval_advances_the_resolved_timestamp_at_once() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), passes_now)
+    tokio::time::timeout(time_limit(Duration::from_secs(60)), passes_now)
         .await
         .unwrap();
 }

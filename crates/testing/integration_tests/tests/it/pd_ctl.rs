@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use integration_tests::{ServerBuilder, TikvServer, request};
 use serde_json::{Value, json};
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 /// Elections within 1 to 2 s, and frequent heartbeats.
@@ -85,7 +86,7 @@ impl Admin {
         path: &str,
         is_so: impl Fn(&Value) -> bool,
     ) -> Value {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         let mut ticks = interval(Duration::from_millis(50));
         loop {
             ticks.tick().await;

@@ -8,6 +8,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, WriteFlags};
 use integration_tests::{PdServer, TikvServer, request};
 use kvproto::pdpb::{AllocIDRequest, GetMembersRequest, GetMembersResponse, PdClient, TsoRequest};
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::wire::pd_client_at;
@@ -48,7 +49,7 @@ impl Client {
         loop {
             match self.ask().await {
                 Ok(members) => return members,
-                Err(error) => assert!(begun.elapsed() < TIMEOUT, "{error}"),
+                Err(error) => assert!(begun.elapsed() < time_limit(TIMEOUT), "{error}"),
             }
         }
     }
@@ -89,7 +90,7 @@ impl Client {
         loop {
             match (self.timestamp().await, self.id().await) {
                 (Ok(ts), Ok(id)) => return (ts, id),
-                (ts, id) => assert!(begun.elapsed() < TIMEOUT, "{ts:?} {id:?}"),
+                (ts, id) => assert!(begun.elapsed() < time_limit(TIMEOUT), "{ts:?} {id:?}"),
             }
             ticks.tick().await;
         }
@@ -107,7 +108,7 @@ impl Client {
             if found == names && names.contains(&leader) {
                 return leader.to_owned();
             }
-            assert!(begun.elapsed() < TIMEOUT, "{known:?}");
+            assert!(begun.elapsed() < time_limit(TIMEOUT), "{known:?}");
             ticks.tick().await;
         }
     }
@@ -137,7 +138,10 @@ async fn one_becomes_three_and_any_of_them_may_die() {
         members.iter().filter(|it| it["is_voter"] == true).count() == 3
     };
     while !health().await.is_ok_and(|it| all_vote(&it.body)) {
-        assert!(begun.elapsed() < TIMEOUT, "the learners are not promoted");
+        assert!(
+            begun.elapsed() < time_limit(TIMEOUT),
+            "the learners are not promoted"
+        );
         ticks.tick().await;
     }
     for _ in 0..3 {

@@ -8,6 +8,7 @@ use grpcio::{ChannelBuilder, EnvBuilder};
 use integration_tests::{TikvServer, get};
 use kvproto::kvrpcpb::GetLockWaitInfoRequest;
 use kvproto::tikvpb::TikvClient;
+use test_tools::tier::time_limit;
 use tikv_client::{CheckLevel, Error, Transaction, TransactionClient, TransactionOptions};
 use tokio::time::Instant;
 
@@ -84,7 +85,7 @@ async fn until_a_request_waits(server: &TikvServer) {
     let environment = Arc::new(EnvBuilder::new().cq_count(1).build());
     let channel = ChannelBuilder::new(environment).connect(&server.client_address().to_string());
     let tikv = TikvClient::new(channel);
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + time_limit(Duration::from_secs(20));
     loop {
         let pending_call = tikv.get_lock_wait_info_async(&GetLockWaitInfoRequest::default());
         let response = pending_call.unwrap().await.unwrap();

@@ -10,6 +10,7 @@ use std::time::Duration;
 use integration_tests::{Process, binaries, ports_in_a_row};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tikv_client::TransactionClient;
 use tokio::time::{Instant, interval};
 
@@ -79,7 +80,10 @@ fn assert_documented(documented: &str, printed: &str) {
 
 /// Waits for the first line of the playground's output that satisfies `is_wanted`.
 pub(crate) async fn wait_for_line(playground: &mut Process, is_wanted: fn(&str) -> bool) -> String {
-    let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(POLL_INTERVAL));
+    let (deadline, mut ticks) = (
+        Instant::now() + time_limit(TIMEOUT),
+        interval(POLL_INTERVAL),
+    );
     loop {
         ticks.tick().await;
         let log = playground.log();
@@ -150,7 +154,7 @@ async fn readme_quick_start_prints_the_documented_output() {
 
     // Stop the cluster first, so that a failed assertion leaves no server running.
     playground.terminate().unwrap();
-    let ended = playground.wait(TIMEOUT).await.unwrap();
+    let ended = playground.wait(time_limit(TIMEOUT)).await.unwrap();
     assert!(ended.success(), "{}", playground.log());
 
     assert_documented(&with_ports(block("text"), first_port), &welcome);
@@ -227,7 +231,10 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
     let mut kill = Command::new("/bin/sh");
     kill.args(["-c", &format!("kill -9 {}", pids[0])]);
     assert!(kill.status().unwrap().success());
-    let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(POLL_INTERVAL));
+    let (deadline, mut ticks) = (
+        Instant::now() + time_limit(TIMEOUT),
+        interval(POLL_INTERVAL),
+    );
     // `tikv-client` fails while its cached leader is the dead server.
     while let Err(error) = put_and_get(&pds, "without one").await {
         assert!(Instant::now() < deadline, "no new leader: {error}");
@@ -239,7 +246,7 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
     }
 
     playground.terminate().unwrap();
-    let ended = playground.wait(TIMEOUT).await.unwrap();
+    let ended = playground.wait(time_limit(TIMEOUT)).await.unwrap();
     assert!(ended.success(), "{}", playground.log());
     assert_eq!(verdict(pd), (Some(5), "down".into()));
     assert!(!pids.iter().any(|pid| is_running(*pid)));
@@ -263,5 +270,6 @@ async fn playground_reports_a_port_in_use() {
         .unwrap();
     let stderr = String::from_utf8_lossy(&rejected.stderr);
     assert!(stderr.contains(&format!("{address} is in use")), "{stderr}");
+    assert!(stderr.contains("--first-port"), "{stderr}");
     assert!(!rejected.status.success());
 }

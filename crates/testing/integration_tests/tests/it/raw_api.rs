@@ -10,7 +10,6 @@ use kvproto::kvrpcpb::{ChecksumAlgorithm, RawChecksumRequest, RawScanRequest};
 use tikv_client::{ColumnFamily, Key, RawClient};
 
 use crate::clients::{self, owned, texts};
-use crate::shared::SharedServer;
 use crate::wire::{self, Wire};
 
 fn key(text: &str) -> Vec<u8> {
@@ -29,7 +28,7 @@ async fn put_all(client: &RawClient, pairs: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn put_get_and_delete() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::raw(&server).await;
     assert_eq!(client.get(key("put/k")).await.unwrap(), None);
     client.put(key("put/k"), key("1")).await.unwrap();
@@ -54,12 +53,12 @@ async fn put_get_and_delete() {
     let large = vec![7; 3 << 20];
     client.put(key("large"), large.clone()).await.unwrap();
     assert_eq!(client.get(key("large")).await.unwrap(), Some(large));
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn batches() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::raw(&server).await;
     // Several requests: the client splits a batch at 16 KiB.
     let pairs: Vec<(String, String)> = (0..2_000)
@@ -79,7 +78,7 @@ async fn batches() {
         .unwrap();
     let left = texts(client.batch_get(requested_keys).await.unwrap());
     assert_eq!(left, pairs[1_999..]);
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
@@ -168,7 +167,7 @@ async fn delete_range_takes_its_start_and_leaves_its_end() {
 
 #[tokio::test]
 async fn column_families_are_separate() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::raw(&server).await;
     let families = [
         ColumnFamily::Default,
@@ -199,12 +198,12 @@ async fn column_families_are_separate() {
         let found = client.with_cf(family).get(key("cf/k")).await.unwrap();
         assert_eq!(found.as_deref(), expected.map(str::as_bytes));
     }
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn compare_and_swap() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::raw(&server).await.with_atomic_for_cas();
     let swap = async |previous: Option<&str>, new: &str| {
         client
@@ -220,7 +219,7 @@ async fn compare_and_swap() {
     assert_eq!(client.get(key("cas/k")).await.unwrap(), Some(key("2")));
     client.delete(key("cas/k")).await.unwrap();
     assert_eq!(swap(None, "4").await, (None, true));
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -257,7 +256,7 @@ fn number_of(bytes: &[u8]) -> u64 {
 /// swap was sent decides whether it succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swap_sees_plain_writers() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let plain = clients::raw(&server).await;
     let atomic = plain.with_atomic_for_cas();
     for round in 0..50 {
@@ -276,12 +275,12 @@ async fn a_swap_sees_plain_writers() {
         assert_eq!(found, theirs, "swapped: {swapped}, previous: {previous:?}");
         assert_eq!(swapped, previous == Some(key("start")));
     }
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn ttl_is_rejected_in_v1() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::raw(&server).await;
     let error = client
         .put_with_ttl(key("ttl/k"), key("v"), 10)
@@ -297,7 +296,7 @@ async fn ttl_is_rejected_in_v1() {
         format!("{error:?}").contains("ttl is not enabled"),
         "{error:?}"
     );
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use integration_tests::{TikvServer, get};
 use kvproto::kvrpcpb::{RawPutRequest, RawScanRequest, UnsafeDestroyRangeRequest};
+use test_tools::tier::time_limit;
 use tikv_client::{Key, KvPair, RawClient};
 use tokio::time::{Instant, interval};
 
@@ -30,7 +31,7 @@ fn bytes(text: &str) -> Vec<u8> {
 }
 
 async fn until_gone(client: &RawClient, key: &str) {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(50));
     while client.get(bytes(key)).await.unwrap().is_some() {
         assert!(Instant::now() < deadline, "{key} does not expire");

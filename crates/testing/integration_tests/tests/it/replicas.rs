@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kvproto::metapb::{PeerRole, Region};
 use kvproto::pdpb::{GetAllStoresRequest, GetMembersRequest, PdClient, ScanRegionsRequest};
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::wire::pd_client_at;
@@ -46,7 +47,7 @@ pub(crate) async fn until(
     is_so: impl Fn(&Region, &str) -> bool,
 ) {
     let pd = pd_client_at(endpoint);
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(100));
     loop {
         // The PD leader may be changing.

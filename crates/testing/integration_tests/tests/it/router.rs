@@ -11,6 +11,7 @@ use kvproto::metapb::Region;
 use kvproto::pdpb::{GetMembersRequest, GetRegionRequest, GetStoreRequest, PdClient};
 use protobuf::Message as _;
 use test_support::bytes_rpc;
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::wire::{Outcome, Rpc, pd_client_at};
@@ -60,7 +61,10 @@ impl Router {
         // Only API V1 uses raw keys as region boundaries without encoding them.
         let is_plain = self.version != APIVersion::V2 && R::PATH.contains("/Raw");
         let key = if is_plain { key.to_vec() } else { encode(key) };
-        let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(RETRY_INTERVAL));
+        let (deadline, mut ticks) = (
+            Instant::now() + time_limit(TIMEOUT),
+            interval(RETRY_INTERVAL),
+        );
         loop {
             match self.attempt(&key, &mut request).await {
                 Ok(response) => return response,

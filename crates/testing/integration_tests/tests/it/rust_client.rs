@@ -9,6 +9,7 @@ use futures::TryStreamExt as _;
 use futures::future::{join, try_join_all};
 use integration_tests::{Cluster, TikvServer, free_address, get, request};
 use serde_json::json;
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::router::encode;
@@ -26,7 +27,7 @@ pub(crate) async fn split_at(pd: &str, keys: &[&str]) {
 }
 
 async fn until(goal: &str, mut is_reached: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(20));
 
     while !is_reached().await {

@@ -15,6 +15,7 @@ use integration_tests::{PdServer, TikvServer, Trust, binaries, get, request};
 use kvproto::kvrpcpb;
 use kvproto::tikvpb::TikvClient;
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tikv_client::{Config, RawClient, TransactionClient};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -202,7 +203,7 @@ async fn a_standalone_pd_uses_tls_too() {
         .unwrap();
     // PD also connects to the store's port, to scan for locks.
     let certified = site.certified();
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(200));
     loop {
         let path = "/pd/api/v1/gc/safepoint";
@@ -446,7 +447,7 @@ async fn rotation_under_load_fails_no_request() {
         "{complaints:?}"
     );
     server.terminate().unwrap();
-    assert!(server.wait(TIMEOUT).await.unwrap().success());
+    assert!(server.wait(time_limit(TIMEOUT)).await.unwrap().success());
 }
 
 #[tokio::test]

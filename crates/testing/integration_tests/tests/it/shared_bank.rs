@@ -10,6 +10,7 @@ use futures::TryStreamExt as _;
 use integration_tests::{Cluster, Process, binaries, go, request};
 use kvproto::kvrpcpb::{APIVersion, ScanLockRequest};
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::router::Router;
@@ -40,7 +41,7 @@ impl Teller {
         command.env("PD_ADDR", endpoints);
         let mut process = Process::spawn_command(self.name, command, log).unwrap();
 
-        let deadline = Instant::now() + ROUND_TIMEOUT;
+        let deadline = Instant::now() + time_limit(ROUND_TIMEOUT);
         let mut ticks = interval(Duration::from_millis(20));
         while process.log().matches("committed\n").count() < 5 {
             assert!(Instant::now() < deadline, "{}", process.log_tail());
@@ -126,7 +127,7 @@ async fn total_survives_killed_tellers_and_new_pd_leaders() {
         let rounds_max = ROUNDS_PER_KILL_MAX * kills_in_mid_commit();
         assert!(round < rounds_max, "too few kills have hit a commit");
 
-        let deadline = Instant::now() + ROUND_TIMEOUT;
+        let deadline = Instant::now() + time_limit(ROUND_TIMEOUT);
         let victim = round % tellers.len();
         let log = |name: &str| home.path().join(format!("{round}-{name}.log"));
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use integration_tests::{TikvServer, request};
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -95,7 +96,7 @@ async fn full_log_files_are_rotated_and_the_oldest_removed() {
     let load = async {
         // Continue until a rotated file has been replaced by the next.
         let mut first: Option<String> = None;
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + time_limit(TIMEOUT);
         loop {
             assert!(Instant::now() < deadline, "{:?}", names(logs.path()));
             let mut tasks = JoinSet::new();

@@ -1,10 +1,11 @@
-//! Runs the commands for a three-server cluster from the top-level README.
+//! Runs the commands for a three-server cluster from `docs/start/running.md`.
 
 use std::time::Duration;
 
 use integration_tests::{Process, binaries, free_address};
 use kvproto::pdpb::GetMembersRequest;
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::{Instant, interval};
 
@@ -12,7 +13,7 @@ use crate::clients;
 use crate::replicas::{FIRST_REGIONS, until, voters};
 use crate::wire::pd_client_at;
 
-const README: &str = include_str!("../../../../../README.md");
+const PAGE: &str = include_str!("../../../../../docs/start/running.md");
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -33,16 +34,16 @@ const ADDRESSES: [&str; 12] = [
 ];
 const FLAGS: [&str; 4] = ["--pd-addr", "--pd-peer-addr", "--addr", "--status-addr"];
 
-/// Returns the commands of the README block that starts the servers.
+/// Returns the commands of the block that starts the servers.
 fn commands() -> Vec<&'static str> {
-    let blocks = README.split("```sh\n").skip(1);
+    let blocks = PAGE.split("```sh\n").skip(1);
     let mut blocks = blocks.map(|rest| rest.split("```").next().unwrap());
     let block = blocks.find(|block| block.contains("--join")).unwrap();
     block.lines().collect()
 }
 
 #[tokio::test]
-async fn readme_commands_start_a_three_server_cluster() {
+async fn documented_commands_start_a_three_server_cluster() {
     let home = TempDir::with_prefix("tikv-three-").unwrap();
     let addresses = ADDRESSES.map(|_| free_address().to_string());
     let mut processes = Vec::new();
@@ -70,7 +71,7 @@ async fn readme_commands_start_a_three_server_cluster() {
     }
     assert_eq!(processes.len(), 3);
     let endpoint = &addresses[0];
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let mut ticks = interval(Duration::from_millis(100));
     let client = loop {
         ticks.tick().await;
@@ -87,7 +88,7 @@ async fn readme_commands_start_a_three_server_cluster() {
     let value = client.get("k".to_owned()).await.unwrap();
     assert_eq!(value.as_deref(), Some(&b"v"[..]));
     // Every PD member lists the same members. A server may hold replicas before it has joined PD.
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     for at in [0, 4, 8] {
         let pd = pd_client_at(&addresses[at]);
         loop {

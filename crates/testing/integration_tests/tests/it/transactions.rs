@@ -7,7 +7,6 @@ use tikv_client::{
 };
 
 use crate::clients::{self, begin, optimistic, read, timestamp, write};
-use crate::shared::SharedServer;
 
 fn text(bytes: impl Into<Vec<u8>>) -> String {
     String::from_utf8(bytes.into()).unwrap()
@@ -25,7 +24,7 @@ fn keys(keys: impl Iterator<Item = Key>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_commit_is_visible_to_later_transactions() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::transactional(&server).await;
     let mut early = begin(&client).await;
 
@@ -55,7 +54,7 @@ async fn a_commit_is_visible_to_later_transactions() {
     deleter.delete("visible/a".to_owned()).await.unwrap();
     deleter.commit().await.unwrap();
     assert_eq!(read(&client, "visible/a").await, None);
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
@@ -80,7 +79,7 @@ async fn a_rollback_leaves_nothing() {
 
 #[tokio::test]
 async fn the_second_writer_of_a_key_gets_a_conflict() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::transactional(&server).await;
     write(&client, &[("conflict/k", "0")]).await;
     let mut first = begin(&client).await;
@@ -106,7 +105,7 @@ async fn the_second_writer_of_a_key_gets_a_conflict() {
 
     assert_eq!(read(&client, "conflict/k").await.as_deref(), Some("1"));
     assert_eq!(read(&client, "of 2").await, None);
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 /// Start of the loser, start and commit of the winner.
@@ -201,7 +200,7 @@ async fn scans_go_in_both_directions_and_see_buffered_writes() {
 
 #[tokio::test]
 async fn batch_get_returns_what_exists() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::transactional(&server).await;
     // Longer than what a lock or write record holds itself.
     let long = "x".repeat(1_000);
@@ -225,12 +224,12 @@ async fn batch_get_returns_what_exists() {
         ]
     );
     reader.rollback().await.unwrap();
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn insert_rejects_a_key_that_exists() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::transactional(&server).await;
     let insert = async |key: &str| {
         let mut transaction = begin(&client).await;
@@ -252,7 +251,7 @@ async fn insert_rejects_a_key_that_exists() {
     deleter.commit().await.unwrap();
     insert("insert/k").await.unwrap();
     assert_eq!(read(&client, "insert/k").await.as_deref(), Some("inserted"));
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
@@ -343,7 +342,7 @@ fn server_commits() -> [TransactionOptions; 3] {
 
 #[tokio::test]
 async fn async_and_one_pc_commits_are_visible_to_later_transactions() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::transactional(&server).await;
     for (round, options) in server_commits().into_iter().enumerate() {
         let value = round.to_string();
@@ -374,12 +373,12 @@ async fn async_and_one_pc_commits_are_visible_to_later_transactions() {
         between.rollback().await.unwrap();
         early.rollback().await.unwrap();
     }
-    server.leave().await;
+    server.stop().await.unwrap();
 }
 
 #[tokio::test]
 async fn the_second_writer_gets_a_conflict_with_async_and_one_pc_commits() {
-    let server = SharedServer::join().await;
+    let mut server = TikvServer::start().await.unwrap();
     let client = clients::transactional(&server).await;
     for options in server_commits() {
         let mut first = client.begin_with_options(options.clone()).await.unwrap();
@@ -399,5 +398,5 @@ async fn the_second_writer_gets_a_conflict_with_async_and_one_pc_commits() {
         assert_eq!(conflict_commit_ts, commit_ts.version(), "{options:?}");
         second.rollback().await.unwrap();
     }
-    server.leave().await;
+    server.stop().await.unwrap();
 }

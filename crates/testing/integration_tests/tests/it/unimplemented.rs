@@ -100,10 +100,11 @@ async fn import_and_backup_rpcs_are_served_as_published() {
                 continue;
             };
 
-            let path = format!("/{service}/{name}").leak();
-            let response = wire.send_bytes(path, Vec::new()).await;
-            let is_missing =
-                response.is_err_and(|status| status.code() == RpcStatusCode::UNIMPLEMENTED);
+            let response = wire.probe(&format!("/{service}/{name}")).await;
+            let code = response.err().map(|status| status.code());
+            assert_ne!(code, Some(RpcStatusCode::DEADLINE_EXCEEDED), "{name}");
+
+            let is_missing = code == Some(RpcStatusCode::UNIMPLEMENTED);
             assert_eq!(is_missing, state != "live", "{name}");
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use futures::future::LocalBoxFuture;
 use grpcio::{
     CallOption, Channel, ChannelBuilder, Client, EnvBuilder, Marshaller, Method, MethodType,
@@ -14,6 +15,7 @@ use kvproto::kvrpcpb::{self, Context, KeyError, Mutation, Op, PrewriteRequest};
 use kvproto::pdpb::{GetMembersRequest, GetRegionRequest, PdClient};
 use protobuf::Message;
 use test_support::bytes_rpc;
+use test_tools::tier::time_limit;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Some tests send hundreds of megabytes.
@@ -451,6 +453,17 @@ impl Wire {
         )
     }
 
+    /// Sends an empty message to an RPC of any shape, and returns its first response, if it has
+    /// one. A unary call would not end while a second response is unread.
+    pub(crate) async fn probe(&self, path: &str) -> Result<Option<Vec<u8>>, RpcStatus> {
+        let method = bytes_rpc::method(MethodType::ServerStreaming, path);
+        let call = self
+            .client
+            .server_streaming(&method, &Vec::new(), options());
+
+        status(call.unwrap().try_next().await)
+    }
+
     /// Prewrites like a client that then dies.
     pub(crate) async fn prewrite(
         &self,
@@ -484,7 +497,9 @@ fn status<T>(result: grpcio::Result<T>) -> Result<T, RpcStatus> {
 }
 
 fn options() -> CallOption {
-    CallOption::default().timeout(TIMEOUT).wait_for_ready(true)
+    CallOption::default()
+        .timeout(time_limit(TIMEOUT))
+        .wait_for_ready(true)
 }
 
 pub(crate) fn channel(address: &str) -> Channel {

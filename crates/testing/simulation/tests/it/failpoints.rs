@@ -6,9 +6,18 @@ use std::panic;
 use std::sync::{Arc, Mutex};
 
 use simulation::{Scenario, first_failure_in};
+use test_support::tier;
 
 /// Maximum number of seeds to run per mutant.
 const SEEDS: u64 = 400;
+
+/// The mutants of the gate, which almost any seed detects.
+const GATE_MUTANTS: [&str; 4] = [
+    "pd_tso_bound_not_loaded",
+    "raftstore_log_unsynced",
+    "raftstore_reply_before_commit",
+    "raftstore_store_failure_ignored",
+];
 
 /// The fail point and the description of each mutant that [`Scenario::Faults`] detects.
 const FAULT_MUTANTS: [(&str, &str); 32] = [
@@ -306,7 +315,8 @@ fn simulation_detects_every_mutant() {
     };
     let mutants: Vec<_> = match std::env::var("BUG") {
         Ok(names) => names.split(',').map(mutant).collect(),
-        Err(_) => mutants().collect(),
+        Err(_) if tier::is_full() => mutants().collect(),
+        Err(_) => GATE_MUTANTS.map(mutant).into(),
     };
     // Keep only the first message of each mutant, out of the dozens of expected panics.
     let (hook, violation) = (panic::take_hook(), Arc::new(Mutex::new(None)));

@@ -11,14 +11,11 @@ use std::sync::Mutex;
 use std::thread;
 
 use simulation::{first_failure, play};
+use test_support::tier;
 
 /// A fifth of the time is spent in the allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-const SEEDS: u64 = 500;
-/// Number of seeds that are run twice.
-const TWICE: u64 = 12;
 
 /// Events that the seeds must reach: a fault that is never injected tests nothing.
 const REACHED: [&str; 55] = [
@@ -81,7 +78,8 @@ const REACHED: [&str; 55] = [
 
 #[test]
 fn clusters_survive_their_faults() {
-    let seeds = std::env::var("SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
+    let default = tier::sample(20, 500);
+    let seeds = std::env::var("SEEDS").map_or(default, |seeds| seeds.parse().unwrap());
     let reached = Mutex::new(BTreeSet::new());
     let failed = first_failure(1..=seeds, |_, report| {
         reached.lock().unwrap().extend(report.reached.into_keys());
@@ -99,7 +97,7 @@ fn clusters_survive_their_faults() {
 fn same_seed_gives_the_same_run() {
     let reports = Mutex::new(BTreeMap::new());
     let collect = |seed, report| drop(reports.lock().unwrap().insert(seed, report));
-    assert_eq!(first_failure(1..=TWICE, collect), None);
+    assert_eq!(first_failure(1..=tier::sample(2, 12), collect), None);
     for (seed, first) in reports.into_inner().unwrap() {
         // Use another thread, to show that thread-local randomness does not affect the run.
         let again = thread::scope(|scope| scope.spawn(|| play(seed)).join().unwrap());

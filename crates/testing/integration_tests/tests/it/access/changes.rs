@@ -11,6 +11,7 @@ use kvproto::pdpb::{GetMembersRequest, PdClient};
 use kvproto::tikvpb::TikvClient;
 use serde_json::json;
 use test_support::bytes_rpc;
+use test_tools::tier::time_limit;
 
 use super::site::{ROOT, Site, TIMEOUT};
 use crate::failures::eventually;
@@ -250,7 +251,7 @@ async fn revocation_ends_the_streams_to_pd() {
 
     site.run(ROOT, "access revoke ticdc");
     for (_, _, responses) in &mut streams {
-        let end = tokio::time::timeout(TIMEOUT, responses.next())
+        let end = tokio::time::timeout(time_limit(TIMEOUT), responses.next())
             .await
             .unwrap();
         assert!(matches!(end, Some(Err(_))), "{end:?}");

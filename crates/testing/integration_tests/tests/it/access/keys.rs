@@ -12,6 +12,7 @@ use protobuf::descriptor::FileDescriptorSet;
 use protobuf::{Message, RepeatedField};
 use test_support::sample::request_of;
 use test_support::varint::varint;
+use test_tools::tier::time_limit;
 use tokio::time::Instant;
 use txn_types::KeyRange;
 
@@ -466,7 +467,7 @@ async fn rejected_request_changes_nothing() {
     assert_eq!(read_all(), before);
 
     // Such a request does change a granted key, unless the epoch of the region has just changed.
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     while read_all() == before {
         assert!(Instant::now() < deadline, "the samples have no effect");
 

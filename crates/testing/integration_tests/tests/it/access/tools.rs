@@ -7,6 +7,7 @@ use client::{Error, KeySpan, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use integration_tests::{Process, binaries, ports_in_a_row};
 use serde_json::Value;
+use test_tools::tier::time_limit;
 use tikv_client::{RawClient, TransactionClient};
 
 use super::site::{ROOT, Site, TIMEOUT};
@@ -220,7 +221,9 @@ async fn revocation_ends_an_open_watch() {
             }
         }
     };
-    let error = tokio::time::timeout(TIMEOUT, until_error).await.unwrap();
+    let error = tokio::time::timeout(time_limit(TIMEOUT), until_error)
+        .await
+        .unwrap();
     assert!(error.to_string().contains(DENIED), "{error}");
 }
 
@@ -297,7 +300,13 @@ async fn tidb_starts_in_a_secure_playground() {
     }
 
     playground.terminate().unwrap();
-    assert!(playground.wait(TIMEOUT).await.unwrap().success());
+    assert!(
+        playground
+            .wait(time_limit(TIMEOUT))
+            .await
+            .unwrap()
+            .success()
+    );
 }
 
 #[tokio::test]
@@ -334,5 +343,11 @@ async fn secure_playground_has_tls_roles_and_encryption() {
     );
 
     playground.terminate().unwrap();
-    assert!(playground.wait(TIMEOUT).await.unwrap().success());
+    assert!(
+        playground
+            .wait(time_limit(TIMEOUT))
+            .await
+            .unwrap()
+            .success()
+    );
 }

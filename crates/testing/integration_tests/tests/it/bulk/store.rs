@@ -14,6 +14,7 @@ use kvproto::import_sstpb::{
 };
 use serde_json::Value;
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tikv_client::TransactionClient;
 use tokio::time::{interval, timeout};
 
@@ -40,7 +41,7 @@ pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
             ticks.tick().await;
         }
     };
-    timeout(TIMEOUT, poll).await.expect(what);
+    timeout(time_limit(TIMEOUT), poll).await.expect(what);
 }
 
 /// Sends the messages of a client stream, and returns its response or the text of its error.

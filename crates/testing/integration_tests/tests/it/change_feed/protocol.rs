@@ -124,7 +124,11 @@ async fn scanned_and_applied_rows_have_their_old_values() {
 #[tokio::test]
 async fn old_value_of_a_flashback_may_be_newer_than_its_start() {
     let store = Store::start("").await;
-    let version = commit(&store.client, &[("a", "1")]).await.into_inner();
+    commit(&store.client, &[("a", "1")]).await;
+
+    // The timestamp of a 1PC commit may equal PD's next one, and the version must be below
+    // `start_ts`.
+    let version = store.now().await;
     let start_ts = store.now().await;
     commit(&store.client, &[("a", "2")]).await;
     let checkpoint = store.now().await;

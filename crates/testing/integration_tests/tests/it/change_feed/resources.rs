@@ -6,6 +6,7 @@ use client::{Error, KeySpan, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use integration_tests::{PdServer, PollPauses, TikvServer, get, request};
 use serde_json::Value;
+use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
 use super::protocol::{ALL_KEYS, LONG_TTL_MS, Store};
@@ -35,7 +36,9 @@ async fn until_memory_returns(server: &TikvServer) {
             pauses.pause().await;
         }
     };
-    timeout(TIMEOUT, poll).await.expect("the quota comes back");
+    timeout(time_limit(TIMEOUT), poll)
+        .await
+        .expect("the quota comes back");
 }
 
 #[tokio::test]
@@ -169,7 +172,7 @@ async fn hibernated_regions_advance_without_a_raft_message() {
             }
         }
     };
-    assert!(timeout(TIMEOUT, until_quiet).await.unwrap() > 0);
+    assert!(timeout(time_limit(TIMEOUT), until_quiet).await.unwrap() > 0);
 }
 
 #[tokio::test]
@@ -203,7 +206,7 @@ async fn gc_passes_abandoned_transactions_beside_a_feed() {
             pauses.pause().await;
         }
     };
-    let error = timeout(TIMEOUT, resume).await.unwrap();
+    let error = timeout(time_limit(TIMEOUT), resume).await.unwrap();
     assert!(
         matches!(error, Error::Compacted { safe_point, .. } if safe_point.into_inner() > checkpoint),
         "{error}"
@@ -258,5 +261,8 @@ async fn gc_follows_a_watch_beside_a_dead_store_and_an_empty_store() {
         }
     };
 
-    assert_eq!(timeout(TIMEOUT, until_collected).await.unwrap(), 1);
+    assert_eq!(
+        timeout(time_limit(TIMEOUT), until_collected).await.unwrap(),
+        1
+    );
 }

@@ -11,6 +11,7 @@ use kvproto::cdcpb::{
     Event_Row, Event_oneof_event as Payload,
 };
 use kvproto::kvrpcpb::Context;
+use test_tools::tier::time_limit;
 use tokio::time::timeout;
 use txn_types::Key;
 
@@ -149,7 +150,7 @@ impl Stream {
             }
         };
 
-        let is_in_time = timeout(TIMEOUT, take_messages).await.is_ok();
+        let is_in_time = timeout(time_limit(TIMEOUT), take_messages).await.is_ok();
         let received = &self.received[&request_id];
         assert!(
             is_in_time,

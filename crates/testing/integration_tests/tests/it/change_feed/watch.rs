@@ -5,6 +5,7 @@ use std::time::Duration;
 use client::{Error, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use integration_tests::TikvServer;
+use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
 use super::protocol::{Store, delete_range};
@@ -20,7 +21,11 @@ async fn lines_until(watch: &mut Watch, ts: TimeStamp) -> Result<Vec<String>, Er
     let mut lines = Vec::new();
 
     while watch.position().is_none_or(|position| position < ts) {
-        let pairs: Vec<_> = match timeout(TIMEOUT, watch.next()).await.unwrap().unwrap()? {
+        let pairs: Vec<_> = match timeout(time_limit(TIMEOUT), watch.next())
+            .await
+            .unwrap()
+            .unwrap()?
+        {
             WatchEvent::Snapshot { pairs, .. } => pairs,
             WatchEvent::Changes { changes, .. } => changes
                 .into_iter()
@@ -176,7 +181,11 @@ async fn store_that_hangs_does_not_delay_the_reset_after_a_destroyed_range() {
     let destroy = move || ctl(&[endpoint], "unsafe-destroy-range a b --yes");
     let destruction = tokio::task::spawn_blocking(destroy);
 
-    let ended = timeout(TIMEOUT, lines_until(&mut watch, TimeStamp::max())).await;
+    let ended = timeout(
+        time_limit(TIMEOUT),
+        lines_until(&mut watch, TimeStamp::max()),
+    )
+    .await;
     servers[0].resume().unwrap();
     assert!(matches!(ended, Ok(Err(Error::Reset { .. }))), "{ended:?}");
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use integration_tests::{PdServer, TikvServer};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use test_tools::tier::time_limit;
 use tokio::time::{Instant, timeout};
 
 use super::{Model, Shared, check, environment, load, open_accounts, runtime, seed};
@@ -26,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// up before an election is over.
 async fn until_served(server: &TikvServer) {
     let client = clients::transactional(server).await;
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + time_limit(TIMEOUT);
     let now = client.current_timestamp().await.unwrap();
     while let Err(error) = client.scan_locks(&now, .., 1).await {
         assert!(Instant::now() < deadline, "no leader: {error}");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use integration_tests::{Cluster, Event, EventStream};
 use serde_json::{Value, json};
+use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
 use super::{Api, assert_fails, ctl, start, timestamp_of};
@@ -21,7 +22,7 @@ async fn open(api: Api, parameters: &str, last_event_id: Option<u64>) -> EventSt
 /// Returns the next event but `progress`, or `None` at the end of the stream.
 async fn next_news(stream: &mut EventStream) -> Option<Event> {
     loop {
-        let event = timeout(TIMEOUT, stream.next_event())
+        let event = timeout(time_limit(TIMEOUT), stream.next_event())
             .await
             .unwrap()
             .unwrap()?;
@@ -152,7 +153,7 @@ async fn time_below_the_gc_safe_point_is_gone() {
             pauses.pause().await;
         }
     };
-    timeout(TIMEOUT, is_gone).await.unwrap();
+    timeout(time_limit(TIMEOUT), is_gone).await.unwrap();
 
     for path in ["/v1/kv/k?at", "/v1/kv?at", "/v1/watch?after"] {
         let response = api.get(&format!("{path}={old_time}")).await;

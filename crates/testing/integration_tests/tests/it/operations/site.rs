@@ -9,6 +9,7 @@ use std::time::Duration;
 use integration_tests::{Process, binaries, free_address, request};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::runtime::Runtime;
 
@@ -97,7 +98,7 @@ impl Site {
         }
     }
 
-    /// Starts the first `count` machines as the README does, and writes the keys.
+    /// Starts the first `count` machines as the manual does, and writes the keys.
     pub(super) fn start_joined(&mut self, count: usize) {
         self.start(0, "");
         self.until_serving(0);
@@ -187,7 +188,7 @@ impl Site {
         let machine = &mut self.machines[number];
         let status = self
             .runtime
-            .block_on(machine.process().wait(Duration::from_secs(25)));
+            .block_on(machine.process().wait(time_limit(Duration::from_secs(25))));
         (
             status.unwrap().code(),
             machine.process.take().unwrap().log(),
