@@ -46,7 +46,7 @@ const BASELINES: [(&str, &str); 2] = [("etcd", "etcd-server"), ("redis-server", 
 /// Builds and measures.
 pub(crate) fn bench(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     if !plan.list && !plan.renew {
-        install_baselines();
+        install_baselines(machine);
     }
     let programs = match plan.optimized {
         true => optimize::build_programs(machine, &["tikv-ctl", "bench"])?,
@@ -112,7 +112,7 @@ fn arguments(plan: &Plan) -> Vec<String> {
 }
 
 /// Installs the baseline programs. If that fails, only the comparisons with them are skipped.
-fn install_baselines() {
+fn install_baselines(machine: &Machine) {
     let missing: Vec<&str> = BASELINES
         .iter()
         .filter(|(program, _)| find(program).is_none())
@@ -122,7 +122,7 @@ fn install_baselines() {
         return;
     }
     println!("bench: missing baseline programs: {}", missing.join(", "));
-    if let Err(error) = setup::install_packages(&missing) {
+    if let Err(error) = setup::install_packages(machine.repo(), &missing) {
         println!("bench: the comparisons with them are skipped: {error:#}");
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct Campaign {
     encrypted: bool,
     /// Use a release build.
     #[arg(long)]
-    release: bool,
+    pub(crate) release: bool,
 }
 
 /// Builds the programs and runs the campaign.

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process;
-use crate::setup::Machine;
+use crate::repo::Repo;
+use crate::setup::{Machine, resources};
 use crate::workspace::FEATURES_CRATE;
 
 /// The cargo profile of a build.
@@ -24,6 +25,14 @@ impl Profile {
             true => Profile::Release,
             false => Profile::Dev,
         }
+    }
+
+    /// Returns the directory of the programs.
+    pub(crate) fn directory(self, repo: &Repo) -> PathBuf {
+        repo.target_directory().join(match self {
+            Profile::Dev => "debug",
+            Profile::Release => "release",
+        })
     }
 }
 
@@ -49,6 +58,13 @@ pub(crate) fn packages(machine: &Machine, subcommand: &str, packages: &[&str]) -
 /// Returns a cargo command whose compilers use huge pages, which halves their time in the kernel.
 pub(crate) fn cargo(machine: &Machine) -> Command {
     let mut command = machine.cargo();
+
+    // Cargo starts a compiler for each core, whatever the memory.
+    let jobs = resources::jobs();
+    if jobs < process::cores() && std::env::var_os("CARGO_BUILD_JOBS").is_none() {
+        command.env("CARGO_BUILD_JOBS", jobs.to_string());
+    }
+
     if Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
         // The allocator of rustc is jemalloc.
         command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
@@ -62,11 +78,10 @@ pub(crate) fn programs(
     profile: Profile,
     programs: &[&str],
 ) -> anyhow::Result<PathBuf> {
-    let directory = match profile {
+    match profile {
         Profile::Dev => {
             let mut build = packages(machine, "build", programs);
             process::run(build.args(["--bins", "--examples"]))?;
-            "debug"
         }
         Profile::Release => {
             let mut build = cargo(machine);
@@ -75,9 +90,8 @@ pub(crate) fn programs(
                 build.args(["--package", program]);
             }
             process::run(&mut build)?;
-            "release"
         }
-    };
+    }
 
-    Ok(machine.target_directory().join(directory))
+    Ok(profile.directory(machine.repo()))
 }

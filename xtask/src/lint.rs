@@ -43,7 +43,14 @@ pub(crate) struct ScriptCheck {
     paths: &'static [&'static str],
 }
 
-pub(crate) const SCRIPT_CHECKS: [ScriptCheck; 4] = [
+pub(crate) const SCRIPT_CHECKS: [ScriptCheck; 5] = [
+    ScriptCheck {
+        program: "actionlint",
+        source: Source::CondaForge,
+        package: "actionlint=1.7.12",
+        flags: "-no-color",
+        paths: &[".github/workflows/ci.yml"],
+    },
     ScriptCheck {
         program: "tsc",
         source: Source::Npm,

@@ -33,6 +33,7 @@ mod workspace;
 
 use compile::Profile;
 use repo::Repo;
+use setup::{Build, Machine};
 
 /// The commands of this workspace.
 #[derive(Parser)]
@@ -63,9 +64,10 @@ enum Command {
         #[arg(last = true)]
         flags: Vec<String>,
     },
-    /// Build and run the tests: all of them, or those of some crates.
+    /// Build and run the tests that every change must pass, or with --full all tests.
     Test(test::Selection),
-    /// Install missing system packages, compile RocksDB once, and write .cargo/native.toml.
+    /// Install missing system packages, compile RocksDB for all profiles, and write
+    /// .cargo/native.toml.
     Setup,
     /// Check formatting, clippy, rustdoc and the dependencies.
     Lint,
@@ -98,7 +100,7 @@ enum Command {
     /// Make a Debian package and a tarball of the three programs.
     Dist(dist::Plan),
     /// Run every check of .ci/run: setup, tidy, promises --check, lint, codegen --check, test.
-    Ci,
+    Ci(ci::Checks),
 }
 
 fn main() -> ExitCode {
@@ -112,16 +114,21 @@ fn main() -> ExitCode {
 }
 
 fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
+    let for_programs = |profile| setup::setup(repo, Build::programs(profile));
+    let for_libraries = |profile| setup::setup(repo, Build::unmeasured(profile));
+
     match command {
         Command::Run { release, flags } => {
-            run::run(&setup::setup(repo)?, Profile::of(release), &flags)
+            let profile = Profile::of(release);
+            run::run(&for_programs(profile)?, profile, &flags)
         }
         Command::Playground { release, flags } => {
-            run::playground(&setup::setup(repo)?, Profile::of(release), &flags)
+            let profile = Profile::of(release);
+            run::playground(&for_programs(profile)?, profile, &flags)
         }
         Command::Test(selection) => test::test(repo, &selection),
-        Command::Setup => setup::setup(repo).map(drop),
-        Command::Lint => lint::lint(&setup::setup(repo)?, lint::Deny::IfInstalled),
+        Command::Setup => for_libraries(Profile::Release).map(drop),
+        Command::Lint => lint::lint(&for_libraries(Profile::Dev)?, lint::Deny::IfInstalled),
         Command::Tidy => tidy::tidy(repo),
         Command::Promises { check } => {
             let mode = if check {
@@ -137,15 +144,20 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
             } else {
                 codegen::Mode::Write
             };
-            codegen::codegen(&setup::setup(repo)?, mode)
+            codegen::codegen(&for_libraries(Profile::Dev)?, mode)
         }
         Command::Bless(selection) => test::bless(repo, &selection),
-        Command::Bench(plan) => bench::bench(&setup::setup(repo)?, &plan),
-        Command::Fuzz(fuzzing) => fuzz::fuzz(&setup::setup(repo)?, &fuzzing),
-        Command::Sim(seeds) => sim::sim(&setup::setup(repo)?, &seeds),
-        Command::Chaos(campaign) => chaos::chaos(&setup::setup(repo)?, &campaign),
-        Command::Optimize => optimize::optimize(&setup::setup(repo)?),
-        Command::Dist(plan) => dist::dist(&setup::setup(repo)?, &plan),
-        Command::Ci => ci::ci(repo),
+        Command::Bench(plan) => bench::bench(&for_programs(Profile::Release)?, &plan),
+        Command::Fuzz(fuzzing) => fuzz::fuzz(&for_libraries(Profile::Dev)?, &fuzzing),
+        Command::Sim(seeds) => sim::sim(&for_programs(Profile::of(seeds.release))?, &seeds),
+        Command::Chaos(campaign) => {
+            chaos::chaos(&for_programs(Profile::of(campaign.release))?, &campaign)
+        }
+        Command::Optimize => optimize::optimize(&for_programs(Profile::Release)?),
+        Command::Dist(plan) if plan.builds_programs() => {
+            dist::dist(&for_programs(Profile::Release)?, &plan)
+        }
+        Command::Dist(plan) => dist::dist(&Machine::unchanged(repo), &plan),
+        Command::Ci(checks) => ci::ci(repo, &checks),
     }
 }

@@ -1,6 +1,7 @@
 //! Runs child processes: prints each command first, and reports a failure in one line.
 
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{env, panic, thread};
@@ -19,6 +20,38 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
         bail!("`{shown}` failed: {status}");
     }
     Ok(())
+}
+
+/// Like [`run`], but appends the output to `log`. An error quotes the end of it.
+pub(crate) fn run_logged(command: &mut Command, log: &Path) -> anyhow::Result<()> {
+    const QUOTED_LINES: usize = 15;
+
+    if let Some(directory) = log.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    let file = File::options().create(true).append(true).open(log);
+    let file = file.with_context(|| format!("cannot open {}", log.display()))?;
+
+    let shown = show(command);
+    println!("$ {shown} >> {}", log.display());
+    let status = command
+        .stdin(Stdio::null())
+        .stdout(file.try_clone()?)
+        .stderr(file)
+        .status()
+        .with_context(|| format!("cannot start `{shown}`"))?;
+    if status.success() {
+        return Ok(());
+    }
+
+    let output = fs::read(log)?;
+    let output = String::from_utf8_lossy(&output);
+    let lines = Vec::from_iter(output.lines());
+    let end = lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n");
+    bail!(
+        "`{shown}` failed: {status}. {} ends with:\n{end}",
+        log.display()
+    )
 }
 
 /// Returns the standard output of `command`, or `None` if it cannot be started or fails. For
@@ -60,7 +93,7 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
 
 /// Formats `command` as a user would type it.
 pub(crate) fn show(command: &Command) -> String {
-    let program = std::path::Path::new(command.get_program())
+    let program = Path::new(command.get_program())
         .file_name()
         .unwrap_or(command.get_program())
         .to_string_lossy()
@@ -111,6 +144,21 @@ mod tests {
     use std::sync::Barrier;
 
     use super::*;
+
+    #[test]
+    fn logged_output_is_appended_and_quoted_after_a_failure() {
+        let log = env::temp_dir().join(format!("xtask-setup-{}", std::process::id()));
+        let shell = |script| run_logged(Command::new("sh").args(["-c", script]), &log);
+
+        shell("echo fetched").unwrap();
+        let error = shell("echo no such package >&2; exit 1").unwrap_err();
+        assert!(
+            error.to_string().ends_with(":\nfetched\nno such package"),
+            "{error}"
+        );
+
+        fs::remove_file(log).unwrap();
+    }
 
     #[test]
     fn parallel_work_overlaps_and_keeps_its_order() {

@@ -37,6 +37,11 @@ impl Repo {
         self.root.join(own)
     }
 
+    /// Returns the file for the output of downloads and installations.
+    pub(crate) fn setup_log(&self) -> PathBuf {
+        self.target_directory().join("setup.log")
+    }
+
     /// Returns a cargo command that runs at the root.
     pub(crate) fn cargo(&self) -> Command {
         self.command(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))

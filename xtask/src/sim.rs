@@ -19,7 +19,7 @@ pub(crate) struct Seeds {
     iterations: u64,
     /// Use a release build, which takes minutes to compile and runs several times as fast.
     #[arg(long)]
-    release: bool,
+    pub(crate) release: bool,
 }
 
 /// Builds the simulator and runs it.

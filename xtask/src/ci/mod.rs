@@ -1,20 +1,29 @@
 //! `cargo xtask ci`: what `.ci/run` runs. It writes nothing that git tracks.
 //!
-//! The cheap checks come first. `codegen --check` follows the build that the tests need anyway.
+//! The cheap checks come first. `codegen --check` builds a part of what the tests need anyway.
 
 pub(crate) mod tools;
 
 use anyhow::ensure;
+use clap::Args;
 
 use crate::repo::Repo;
 use crate::timings::{Timings, timed};
 use crate::{codegen, lint, process, promises, setup, test, tidy};
 
+/// The checks to run.
+#[derive(Args)]
+pub(crate) struct Checks {
+    /// Leave out the tests, for a pipeline that runs them in shards.
+    #[arg(long)]
+    no_tests: bool,
+}
+
 /// Runs every check, and prints the time of each, also after a failure.
-pub(crate) fn ci(repo: &Repo) -> anyhow::Result<()> {
+pub(crate) fn ci(repo: &Repo, checks: &Checks) -> anyhow::Result<()> {
     let before = git_status(repo)?;
     let mut timings = Timings::default();
-    let (result, total) = timed(|| steps(repo, &mut timings));
+    let (result, total) = timed(|| steps(repo, checks, &mut timings));
     timings.add("total", total);
     println!("{}", timings.table("time of each step"));
     result?;
@@ -25,18 +34,21 @@ pub(crate) fn ci(repo: &Repo) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn steps(repo: &Repo, timings: &mut Timings) -> anyhow::Result<()> {
-    let machine = timings.step("setup", || setup::setup(repo))?;
+fn steps(repo: &Repo, checks: &Checks, timings: &mut Timings) -> anyhow::Result<()> {
+    let machine = timings.step("setup", || setup::setup(repo, setup::Build::TESTS))?;
     timings.step("tidy", || tidy::tidy(repo))?;
     timings.step("promises --check", || {
         promises::promises(repo, promises::Mode::Check)
     })?;
     timings.step("tools", || tools::install_linters(&machine));
     timings.step("lint", || lint::lint(&machine, lint::Deny::Install))?;
-    timings.step("build", || test::build_all(&machine))?;
     timings.step("codegen --check", || {
         codegen::codegen(&machine, codegen::Mode::Check)
     })?;
+
+    if checks.no_tests {
+        return Ok(());
+    }
     timings.step("test", || test::test(repo, &test::Selection::all_in_ci()))
 }
 

@@ -11,6 +11,7 @@ use std::process::Command;
 use crate::lint::{SCRIPT_CHECKS, Source};
 use crate::process::{self, ask};
 use crate::setup::{self, Machine};
+use crate::test::Selection;
 
 /// The variables of programs that neither Debian nor conda-forge offers.
 const NEVER_INSTALLED: [&str; 9] = [
@@ -31,12 +32,13 @@ const FROM_CONDA: [(&str, &str, &str); 2] = [
     ("PROMETHEUS", "prometheus", "prometheus"),
 ];
 
-/// Programs from Debian: the name under which a test needs it, the program, and its package.
-const FROM_APT: [(&str, &str, &str); 4] = [
+/// A program from Debian: the name under which a test needs it, the program, and its package.
+type AptProgram = (&'static str, &'static str, &'static str);
+
+const FROM_APT: &[AptProgram] = &[("curl", "curl", "curl"), ("openssl", "openssl", "openssl")];
+const FROM_APT_FOR_FULL: &[AptProgram] = &[
     ("CHROMIUM", "chromium", "chromium"),
-    ("curl", "curl", "curl"),
     ("dpkg-shlibdeps", "dpkg-shlibdeps", "dpkg-dev"),
-    ("openssl", "openssl", "openssl"),
 ];
 
 /// What the tests get on this machine, and what they cannot get.
@@ -49,12 +51,18 @@ pub(crate) struct TestTools {
 }
 
 /// Installs the outside programs of the end-to-end tests. A failure shows as an unexpected skip.
-pub(crate) fn install_for_tests(machine: &Machine) -> TestTools {
+pub(crate) fn install_for_tests(machine: &Machine, selection: &Selection) -> TestTools {
     let mut tools = TestTools::default();
     tools.unavailable.extend(NEVER_INSTALLED);
 
-    install_from_conda(machine, &mut tools);
-    install_from_apt(&mut tools);
+    install_from_apt(machine, FROM_APT, &mut tools);
+    if selection.full {
+        install_from_apt(machine, FROM_APT_FOR_FULL, &mut tools);
+        install_from_conda(machine, &mut tools);
+    }
+    if let Some(chromium) = process::find_program("chromium") {
+        tools.variables.push(("CHROMIUM", chromium));
+    }
 
     for program in ["go", "node", "python3"] {
         if process::find_program(program).is_none() {
@@ -103,8 +111,8 @@ fn install_from_conda(machine: &Machine, tools: &mut TestTools) {
     }
 }
 
-fn install_from_apt(tools: &mut TestTools) {
-    let missing = FROM_APT.into_iter().filter(|(need, program, _)| {
+fn install_from_apt(machine: &Machine, programs: &[AptProgram], tools: &mut TestTools) {
+    let missing = programs.iter().copied().filter(|(need, program, _)| {
         env::var_os(need).is_none() && process::find_program(program).is_none()
     });
     let (needs, packages): (Vec<_>, Vec<_>) =
@@ -113,11 +121,7 @@ fn install_from_apt(tools: &mut TestTools) {
     if !setup::can_install() {
         tools.unavailable.extend(needs);
     } else if !packages.is_empty() {
-        report(setup::install_packages(&packages));
-    }
-
-    if let Some(chromium) = process::find_program("chromium") {
-        tools.variables.push(("CHROMIUM", chromium));
+        report(setup::install_packages(machine.repo(), &packages));
     }
 }
 

@@ -41,6 +41,13 @@ pub(crate) struct Plan {
     fast: bool,
 }
 
+impl Plan {
+    /// Returns whether the command compiles the programs.
+    pub(crate) fn builds_programs(&self) -> bool {
+        self.programs.is_none()
+    }
+}
+
 /// Builds both packages and prints their paths.
 pub(crate) fn dist(machine: &Machine, plan: &Plan) -> anyhow::Result<()> {
     let cargo_deb = tools(machine)?;
@@ -79,7 +86,7 @@ pub(crate) fn has_debian_tools() -> bool {
 pub(crate) fn tools(machine: &Machine) -> anyhow::Result<PathBuf> {
     if !has_debian_tools() {
         println!("dist: installing dpkg-dev, which determines the package's dependencies");
-        setup::install_packages(&["dpkg-dev"])?;
+        setup::install_packages(machine.repo(), &["dpkg-dev"])?;
     }
     machine.tool("cargo-deb", CARGO_DEB)
 }

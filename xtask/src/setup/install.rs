@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 use anyhow::bail;
 
 use super::plan::Missing;
-use crate::process::{ask, run};
+use crate::process::{ask, run_logged};
+use crate::repo::Repo;
 
 /// A package manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,17 +117,16 @@ pub(crate) fn can_install() -> bool {
 
 /// Fetches apt's package lists if that is possible: without them a bare machine cannot report which
 /// gRPC it would get. A failure is ignored here and shows in the installation.
-pub(super) fn refresh() {
+pub(super) fn refresh(repo: &Repo) {
     if Manager::detect() == Some(Manager::Apt)
         && let Some(mut update) = apt(&["update"])
     {
-        println!("setup: fetching the package lists");
-        let _ = run(&mut update);
+        let _ = run_logged(&mut update, &repo.setup_log());
     }
 }
 
 /// Installs `missing`, or fails with the command that the user has to run.
-pub(super) fn install(missing: &[Missing]) -> anyhow::Result<()> {
+pub(super) fn install(repo: &Repo, missing: &[Missing]) -> anyhow::Result<()> {
     let Some(manager) = Manager::detect() else {
         bail!(
             "install what is listed above, then run this again ({})",
@@ -137,7 +137,7 @@ pub(super) fn install(missing: &[Missing]) -> anyhow::Result<()> {
         let mut arguments = vec!["install", "-y", "--no-install-recommends"];
         arguments.extend(missing.iter().map(|part| manager.package(*part)));
         if let Some(mut command) = apt(&arguments) {
-            return run(&mut command);
+            return run_logged(&mut command, &repo.setup_log());
         }
         bail!("type `sudo {}`, then run this again", manager.line(missing));
     }
@@ -154,17 +154,17 @@ pub(super) fn install(missing: &[Missing]) -> anyhow::Result<()> {
 }
 
 /// Installs Debian packages that the build does not need, without starting their services.
-pub(crate) fn install_packages(packages: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn install_packages(repo: &Repo, packages: &[&str]) -> anyhow::Result<()> {
     let by_hand = format!("apt-get install {}", packages.join(" "));
     if Manager::detect() != Some(Manager::Apt) {
         bail!("on Debian `{by_hand}` installs them ({})", system());
     }
-    refresh();
+    refresh(repo);
     let mut arguments = vec!["install", "-y", "--no-install-recommends"];
     arguments.extend(packages);
     match apt(&arguments) {
         // At run level 1 the maintainers' scripts start no service.
-        Some(mut command) => run(command.env("RUNLEVEL", "1")),
+        Some(mut command) => run_logged(command.env("RUNLEVEL", "1"), &repo.setup_log()),
         None => bail!("`sudo {by_hand}` installs them"),
     }
 }

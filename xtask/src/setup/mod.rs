@@ -8,10 +8,12 @@
 //! Linking the distribution's gRPC costs seconds, and building it from the sources inside
 //! `grpcio-sys` 15 minutes. `plan` decides which one fits.
 
+mod build;
 mod install;
 mod native;
 mod plan;
 mod probe;
+pub(crate) mod resources;
 mod rocksdb;
 
 use std::env;
@@ -20,21 +22,23 @@ use std::path::PathBuf;
 use anyhow::bail;
 use cargo_metadata::MetadataCommand;
 
+use crate::compile::Profile;
 use crate::process;
 use crate::repo::Repo;
+pub(crate) use build::Build;
 pub(crate) use install::{can_install, install_packages, system};
 pub(crate) use native::{Machine, host};
 pub(crate) use plan::Needs;
 use plan::{Grpc, Missing};
 use probe::Found;
 
-/// Installs what is missing and returns the machine, ready to build everything.
-pub(crate) fn setup(repo: &Repo) -> anyhow::Result<Machine> {
-    setup_for(repo, Needs::ALL)
+/// Installs what is missing and returns the machine, ready for `build`.
+pub(crate) fn setup(repo: &Repo, build: Build) -> anyhow::Result<Machine> {
+    setup_for(repo, build, Needs::ALL)
 }
 
 /// Like [`setup`], for a build that links only some of the native libraries.
-pub(crate) fn setup_for(repo: &Repo, needs: Needs) -> anyhow::Result<Machine> {
+pub(crate) fn setup_for(repo: &Repo, build: Build, needs: Needs) -> anyhow::Result<Machine> {
     if needs.is_pure_rust() {
         return Ok(Machine::unchanged(repo));
     }
@@ -46,11 +50,13 @@ pub(crate) fn setup_for(repo: &Repo, needs: Needs) -> anyhow::Result<Machine> {
         );
     }
 
-    let found = install_missing(needs)?;
+    build.ensure_resources(repo)?;
+    download_crates(repo)?;
+    let found = install_missing(repo, needs)?;
     let grpc = plan::plan(&found, needs).grpc;
 
     let rocksdb = match needs.rocksdb {
-        true => build_rocksdb(repo)?,
+        true => build_rocksdb(repo, build.profile)?,
         false => native::rocksdb_directory(repo),
     };
     let machine = native::write(repo, grpc, &found, rocksdb.as_deref())?;
@@ -63,17 +69,29 @@ pub(crate) fn setup_for(repo: &Repo, needs: Needs) -> anyhow::Result<Machine> {
              because the system has none that fits"
         ),
     }
+    build.announce(repo);
     Ok(machine)
 }
 
+/// Downloads the missing crates. A build would print a line for each of several hundred.
+fn download_crates(repo: &Repo) -> anyhow::Result<()> {
+    let arguments = ["fetch", "--target", &host()?];
+
+    let has_all = process::ask(repo.cargo().args(arguments).arg("--frozen")).is_some();
+    if !has_all {
+        process::run_logged(repo.cargo().args(arguments), &repo.setup_log())?;
+    }
+    Ok(())
+}
+
 /// Returns the probe results of a machine that has all that `needs` requires.
-fn install_missing(needs: Needs) -> anyhow::Result<Found> {
+fn install_missing(repo: &Repo, needs: Needs) -> anyhow::Result<Found> {
     let found = Found::look();
     if plan::plan(&found, needs).missing.is_empty() {
         return Ok(found);
     }
 
-    install::refresh();
+    install::refresh(repo);
     let found = Found::look();
     let mut missing = plan::plan(&found, needs).missing;
 
@@ -82,7 +100,7 @@ fn install_missing(needs: Needs) -> anyhow::Result<Found> {
         missing.push(Missing::Ccache);
     }
     print_missing(&missing);
-    install::install(&missing)?;
+    install::install(repo, &missing)?;
 
     let found = Found::look();
     let missing = plan::plan(&found, needs).missing;
@@ -95,7 +113,7 @@ fn install_missing(needs: Needs) -> anyhow::Result<Found> {
 
 /// Compiles RocksDB unless the cache has it, and returns its directory. Returns `None` if cargo is
 /// to compile it.
-fn build_rocksdb(repo: &Repo) -> anyhow::Result<Option<PathBuf>> {
+fn build_rocksdb(repo: &Repo, profile: Profile) -> anyhow::Result<Option<PathBuf>> {
     if env::var("ROCKSDB_COMPILE").is_ok_and(|value| value == "1" || value == "true") {
         return Ok(None);
     }
@@ -107,7 +125,7 @@ fn build_rocksdb(repo: &Repo) -> anyhow::Result<Option<PathBuf>> {
         return Ok(None);
     };
     let directory = recipe.directory(&native::cache_directory(repo));
-    recipe.build(&directory)?;
+    recipe.build(&directory, profile)?;
     Ok(Some(directory))
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,7 +26,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Returns the machine as the last `setup` has left it, if there was one.
-    pub(super) fn unchanged(repo: &Repo) -> Machine {
+    pub(crate) fn unchanged(repo: &Repo) -> Machine {
         Machine {
             repo: repo.clone(),
             changes: BTreeMap::new(),
@@ -42,7 +43,7 @@ impl Machine {
     }
 
     /// Returns a command for `program` in the same environment, since it may start cargo itself.
-    pub(crate) fn command(&self, program: &str) -> Command {
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         self.configured(self.repo.command(program))
     }
 
@@ -107,12 +108,14 @@ type Environment = BTreeMap<String, String>;
 
 /// jemalloc's Makefile compiles each file three times, optimised and with `-g3`: to list its
 /// symbols, for a library that Rust does not link, and for the one that it does. These variables
-/// skip the second, and do not optimise the first.
+/// skip the second, and the listing of each file's headers (`CC_MM`). The first is not optimised,
+/// and ignores forced inlining, with which it would take ten times as long.
 const JEMALLOC: [(&str, &str); 2] = [
     ("EXTRA_CFLAGS", "-g0"),
     (
         "MAKEFLAGS",
-        "--eval=%.sym.o:CFLAGS+=-O0 STATIC_LIBS=lib/libjemalloc_pic.a",
+        "--eval=%.sym.o:CFLAGS+=-O0 --eval=%.sym.o:CFLAGS+=-Dalways_inline=unused CC_MM= \
+         STATIC_LIBS=lib/libjemalloc_pic.a",
     ),
 ];
 
@@ -126,7 +129,7 @@ fn read(repo: &Repo) -> Environment {
 
 /// Returns the directory into which an earlier `setup` has compiled RocksDB.
 pub(super) fn rocksdb_directory(repo: &Repo) -> Option<PathBuf> {
-    read(repo).remove("ROCKSDB_LIB_DIR").map(PathBuf::from)
+    read(repo).remove("TIKV_ROCKSDB_DIR").map(PathBuf::from)
 }
 
 /// Writes the file if it has changed, and returns the machine.
@@ -191,6 +194,12 @@ fn decide(grpc: Grpc, ccache: bool, host: &str) -> Environment {
 fn prebuilt(directory: Option<&Path>) -> Environment {
     let mut environment = Environment::new();
     if let Some(directory) = directory {
+        // For the build script of `engine_rocks`.
+        environment.insert(
+            "TIKV_ROCKSDB_DIR".to_owned(),
+            directory.display().to_string(),
+        );
+
         for library in ["ROCKSDB", "SNAPPY"] {
             environment.insert(
                 format!("{library}_LIB_DIR"),

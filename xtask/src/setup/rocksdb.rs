@@ -2,8 +2,11 @@
 //!
 //! The build script of `librocksdb-sys` compiles 343 files one by one, and again for every profile
 //! and feature set. This module compiles the same sources with the same defines into a cache that
-//! all clones and profiles share, and the build script then only links them.
+//! all clones share, and the build script then only links them.
 //!
+//! - Debug builds have a library of their own, which compiles in less than half of the time. Cargo
+//!   has one environment for all profiles, so `librocksdb-sys` gets an empty `librocksdb.a`, and
+//!   the build script of `engine_rocks` links the library for its profile.
 //! - Sources are compiled in unity batches, so the compiler parses the headers once per batch.
 //! - The cache directory is named after a hash of the recipe: version, compiler and flags.
 //! - A finished object file or archive gets its name by a rename, so an interrupted build resumes.
@@ -12,18 +15,34 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, bail, ensure};
 use cargo_metadata::Metadata;
 
+use super::resources;
+use crate::compile::Profile;
 use crate::process::{self, ask};
 
 /// Source files per batch. The compiler needs about 1.5 GiB for one batch.
 const BATCH_FILES: usize = 48;
 
-/// Memory to allow for each compiler that runs at the same time.
-const JOB_MEMORY_BYTES: u64 = 2 << 30;
+/// The same for a debug build. Headers and templates are a larger part of its time, so it has
+/// fewer batches, of about 2 GiB each.
+const DEBUG_BATCH_FILES: usize = 75;
+
+/// `-Og` compiles as fast as `-O0`, because it emits a third of the code. At that level GCC cannot
+/// inline what xxHash demands by default.
+const DEBUG_FLAGS: &[&str] = &["-Og", "-DXXH_NO_INLINE_HINTS=1"];
+
+/// Room for the objects, the archive and the temporary files of the compiler.
+const SPACE_BYTES: u64 = resources::GIB / 2;
+
+/// The names of the libraries. `crates/engine_rocks/build.rs` has those of RocksDB too.
+const RELEASE_LIBRARY: &str = "rocksdb_release";
+const DEBUG_LIBRARY: &str = "rocksdb_debug";
+const EMPTY_LIBRARY: &str = "rocksdb";
+const SNAPPY_LIBRARY: &str = "snappy";
 
 /// The features of `librocksdb-sys` that [`FLAGS`] implements, or that do not affect the C++ code.
 const KNOWN_FEATURES: [&str; 8] = [
@@ -194,16 +213,23 @@ impl Recipe {
         cache.join(format!("rocksdb-{}-{hash:016x}", self.version))
     }
 
-    /// Compiles `librocksdb.a` and `libsnappy.a` into `directory`, unless they are there.
-    pub(super) fn build(&self, directory: &Path) -> anyhow::Result<()> {
-        // The archive that is written last.
-        let is_built = || directory.join("librocksdb.a").is_file();
+    /// Compiles the libraries for `profile` into `directory`, unless they are there.
+    pub(super) fn build(&self, directory: &Path, profile: Profile) -> anyhow::Result<()> {
+        let (library, cpu_minutes) = match profile {
+            Profile::Dev => (DEBUG_LIBRARY, 3),
+            Profile::Release => (RELEASE_LIBRARY, 8),
+        };
+
+        // A debug build can link the release library too.
+        let exists = |library| archive(directory, library).is_file();
+        let is_built = || exists(library) || exists(RELEASE_LIBRARY);
         if is_built() {
             return Ok(());
         }
-        let objects = directory.join("objects");
-        fs::create_dir_all(&objects)
-            .with_context(|| format!("failed to create {}", objects.display()))?;
+
+        resources::ensure_space(directory, SPACE_BYTES, "XDG_CACHE_HOME")?;
+        fs::create_dir_all(directory)
+            .with_context(|| format!("failed to create {}", directory.display()))?;
         let lock = File::create(directory.join("lock"))?;
         if lock.try_lock().is_err() {
             println!("setup: waiting for another process that is compiling RocksDB");
@@ -212,37 +238,51 @@ impl Recipe {
         if is_built() {
             return Ok(());
         }
+
         println!(
-            "setup: compiling RocksDB into {}, once per machine (about 4 minutes on two cores)",
-            directory.display()
+            "setup: compiling RocksDB into {}, once per machine ({})",
+            directory.display(),
+            resources::estimate(cpu_minutes)
         );
-        self.compile_all(&objects)?;
-        for library in ["snappy", "rocksdb"] {
-            let members = self.batches.iter().enumerate();
-            let members = members.filter(|(_, batch)| batch.library == library);
-            let archive = objects.join(format!("lib{library}.a"));
-            let mut ar = Command::new("ar");
-            ar.arg("crs").arg(&archive);
-            process::read(ar.args(members.map(|(number, _)| object(&objects, number))))?;
-            File::open(&archive)?.sync_all()?;
-            fs::rename(&archive, directory.join(format!("lib{library}.a")))?;
+
+        // RocksDB comes last, because its archive marks the build as complete.
+        for library in [EMPTY_LIBRARY, SNAPPY_LIBRARY, library] {
+            if !exists(library) {
+                self.build_library(directory, library)?;
+            }
         }
-        Ok(fs::remove_dir_all(&objects)?)
+        Ok(())
     }
 
-    fn compile_all(&self, objects: &Path) -> anyhow::Result<()> {
-        let total = self.batches.len();
-        let compiled = Mutex::new(0);
-        let numbers: Vec<usize> = (0..total).collect();
-        let results = process::in_parallel(&numbers, jobs(), |number| {
-            self.compile(objects, *number)?;
-            if let Ok(mut compiled) = compiled.lock() {
-                *compiled += 1;
-                println!("setup: compiled batch {compiled} of {total}");
-            }
+    fn build_library(&self, directory: &Path, library: &str) -> anyhow::Result<()> {
+        let objects = directory.join(library);
+        fs::create_dir_all(&objects)?;
+
+        let mut numbers = Vec::from_iter(0..self.batches.len());
+        numbers.retain(|number| self.batches[*number].library == library);
+
+        let compiled = AtomicUsize::new(0);
+        let results = process::in_parallel(&numbers, resources::jobs(), |number| {
+            self.compile(&objects, *number)?;
+
+            let compiled = compiled.fetch_add(1, Ordering::Relaxed) + 1;
+            println!("setup: {library}: part {compiled} of {}", numbers.len());
             anyhow::Ok(())
         });
-        results.into_iter().collect()
+        results.into_iter().collect::<anyhow::Result<()>>()?;
+
+        // `ar` would add to what an interrupted run has left.
+        let partial = archive(&objects, library);
+        if partial.exists() {
+            fs::remove_file(&partial)?;
+        }
+
+        let members = numbers.iter().map(|number| object(&objects, *number));
+        process::read(Command::new("ar").arg("crs").arg(&partial).args(members))?;
+        File::open(&partial)?.sync_all()?;
+        fs::rename(&partial, archive(directory, library))?;
+
+        Ok(fs::remove_dir_all(&objects)?)
     }
 
     fn compile(&self, objects: &Path, number: usize) -> anyhow::Result<()> {
@@ -272,6 +312,10 @@ impl Recipe {
     }
 }
 
+fn archive(directory: &Path, library: &str) -> PathBuf {
+    directory.join(format!("lib{library}.a"))
+}
+
 fn object(objects: &Path, number: usize) -> PathBuf {
     objects.join(format!("batch-{number}.o"))
 }
@@ -283,24 +327,33 @@ fn batches(list: &str) -> Vec<Batch> {
         "util/build_version.cc" => "build_version.cc".to_owned(),
         _ => format!("rocksdb/{path}"),
     };
-    let rocksdb_batch = |paths: &[&str], flags| Batch {
-        library: "rocksdb",
+    let rocksdb_batch = |library, paths: &[&str], flags| Batch {
+        library,
         sources: paths.iter().map(from_root).collect(),
         flags,
     };
 
-    let (iterator_paths, other_paths): (Vec<&str>, Vec<&str>) = list
-        .split_whitespace()
-        .filter(|path| !OMITTED.iter().any(|omitted| path.starts_with(omitted)))
+    let mut needed = Vec::from_iter(list.split_whitespace());
+    needed.retain(|path| !OMITTED.iter().any(|omitted| path.starts_with(omitted)));
+
+    let (iterator_paths, other_paths): (Vec<&str>, Vec<&str>) = needed
+        .iter()
         .partition(|path| ITERATOR_SOURCES.contains(path));
 
-    let mut batches = vec![rocksdb_batch(&iterator_paths, ITERATOR_FLAGS)];
+    let mut batches = vec![rocksdb_batch(
+        RELEASE_LIBRARY,
+        &iterator_paths,
+        ITERATOR_FLAGS,
+    )];
     for paths in other_paths.chunks(BATCH_FILES) {
-        batches.push(rocksdb_batch(paths, &[]));
+        batches.push(rocksdb_batch(RELEASE_LIBRARY, paths, &[]));
+    }
+    for paths in needed.chunks(DEBUG_BATCH_FILES) {
+        batches.push(rocksdb_batch(DEBUG_LIBRARY, paths, DEBUG_FLAGS));
     }
     for name in ["snappy", "snappy-sinksource", "snappy-c"] {
         batches.push(Batch {
-            library: "snappy",
+            library: SNAPPY_LIBRARY,
             sources: vec![format!("snappy/{name}.cc")],
             flags: &[],
         });
@@ -321,21 +374,6 @@ fn crc32c_flags() -> &'static [&'static str] {
         return &["-march=armv8-a+crc+aes+crypto"];
     }
     &[]
-}
-
-/// Returns how many compilers to run at once: one per core, as far as the memory allows.
-fn jobs() -> usize {
-    let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let fit = available_bytes(&memory).map_or(u64::MAX, |bytes| bytes / JOB_MEMORY_BYTES);
-    process::cores().min(usize::try_from(fit).unwrap_or(usize::MAX))
-}
-
-fn available_bytes(meminfo: &str) -> Option<u64> {
-    let line = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemAvailable:"))?;
-    let kibibytes: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kibibytes << 10)
 }
 
 #[cfg(test)]
@@ -359,13 +397,22 @@ mod tests {
             .chain(["tools/a.cc db/db_iter.cc util/build_version.cc".into()])
             .collect();
         let batches = batches(&list);
-        let rocksdb = batches.iter().filter(|batch| batch.library == "rocksdb");
-        let sources: Vec<&String> = rocksdb.flat_map(|batch| &batch.sources).collect();
-        assert_eq!(sources.len(), 102);
         assert_eq!(batches[0].sources, ["rocksdb/db/db_iter.cc"]);
-        assert_eq!(sources[100], "rocksdb/db/99.cc");
-        assert_eq!(sources[101], "build_version.cc");
-        assert!(batches.iter().all(|it| it.sources.len() <= BATCH_FILES));
+
+        for (library, limit) in [
+            (RELEASE_LIBRARY, BATCH_FILES),
+            (DEBUG_LIBRARY, DEBUG_BATCH_FILES),
+        ] {
+            let mut sources = Vec::new();
+            for batch in batches.iter().filter(|batch| batch.library == library) {
+                assert!(batch.sources.len() <= limit);
+                sources.extend(batch.sources.iter().map(String::as_str));
+            }
+
+            assert_eq!(sources.len(), 102);
+            assert!(sources.contains(&"rocksdb/db/99.cc"));
+            assert_eq!(sources[101], "build_version.cc");
+        }
     }
 
     #[test]
@@ -396,22 +443,25 @@ mod tests {
         write("snappy/snappy-c.cc", "#error this test expects an error");
         let recipe = recipe(&root, "a.cc");
         let directory = recipe.directory(&root);
-        let error = recipe.build(&directory).unwrap_err().to_string();
-        assert!(error.contains("ROCKSDB_COMPILE=1"), "{error}");
-        assert!(!directory.join("librocksdb.a").exists());
+        let error = recipe.build(&directory, Profile::Dev).unwrap_err();
+        assert!(error.to_string().contains("ROCKSDB_COMPILE=1"), "{error}");
+        assert!(!archive(&directory, DEBUG_LIBRARY).exists());
 
         write("snappy/snappy-c.cc", "int d() { return 1; }");
-        write("rocksdb/a.cc", "#error compiled a second time");
-        recipe.build(&directory).unwrap();
-        assert!(directory.join("libsnappy.a").is_file());
-        recipe.build(&directory).unwrap();
-        fs::remove_dir_all(root).unwrap();
-    }
+        write("snappy/snappy.cc", "#error compiled a second time");
+        recipe.build(&directory, Profile::Dev).unwrap();
+        assert!(archive(&directory, SNAPPY_LIBRARY).is_file());
+        assert!(!archive(&directory, RELEASE_LIBRARY).exists());
 
-    #[test]
-    fn available_memory_is_read_from_meminfo() {
-        let meminfo = "MemTotal: 9 kB\nMemAvailable:    2048 kB\n";
-        assert_eq!(available_bytes(meminfo), Some(2 << 20));
-        assert_eq!(available_bytes(""), None);
+        recipe.build(&directory, Profile::Release).unwrap();
+        assert!(archive(&directory, RELEASE_LIBRARY).is_file());
+
+        // The release library serves both profiles.
+        write("rocksdb/a.cc", "#error compiled a second time");
+        fs::remove_file(archive(&directory, DEBUG_LIBRARY)).unwrap();
+        recipe.build(&directory, Profile::Dev).unwrap();
+        recipe.build(&directory, Profile::Release).unwrap();
+
+        fs::remove_dir_all(root).unwrap();
     }
 }

@@ -30,19 +30,30 @@ pub(super) struct Program {
     pub(super) executable: PathBuf,
 }
 
-/// Builds every target of the workspace.
-pub(crate) fn build_all(machine: &Machine) -> anyhow::Result<()> {
-    build(compile::workspace(machine, "build")).map(drop)
+impl Program {
+    /// Returns a name such as `storage unit` or `storage it`.
+    pub(super) fn name(&self) -> String {
+        let target = match self.kind {
+            Kind::Unit => "unit",
+            Kind::Binary => "main",
+            Kind::Integration | Kind::Example => &self.target,
+        };
+
+        format!("{} {target}", self.package)
+    }
+
+    pub(super) fn list_tests(&self) -> anyhow::Result<Vec<String>> {
+        let list = process::read(Command::new(&self.executable).arg("--list"))?;
+        let list = String::from_utf8_lossy(&list);
+
+        let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
+        Ok(names.map(str::to_owned).collect())
+    }
 }
 
 /// Builds every target of `crates`, and returns their test programs and examples.
 pub(super) fn build_crates(machine: &Machine, crates: &[&str]) -> anyhow::Result<Vec<Program>> {
-    println!("building the tests of {}", crates.join(", "));
-
-    build(compile::packages(machine, "build", crates))
-}
-
-fn build(mut command: Command) -> anyhow::Result<Vec<Program>> {
+    let mut command = compile::packages(machine, "build", crates);
     command.args(["--bins", "--tests", "--examples"]);
     command.arg("--message-format=json-render-diagnostics");
     let messages = process::read(&mut command).context("the build failed")?;

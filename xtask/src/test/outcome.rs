@@ -26,6 +26,9 @@ impl Skip {
     }
 }
 
+/// The beginning of the last line of libtest.
+const RESULT_LINE: &str = "test result: ";
+
 /// How much of a panic the summary repeats. The log of the program has all of it.
 const PANIC_LINES: usize = 4;
 const PANIC_LINE_CHARS: usize = 300;
@@ -68,6 +71,20 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
+    /// Returns the outcome of a program that did not reach its end.
+    pub(super) fn failure(reason: &str) -> Outcome {
+        Outcome {
+            failed: 1,
+            failures: vec![format!("== failed: {reason}\n")],
+            ..Outcome::default()
+        }
+    }
+
+    /// Returns whether libtest has reached its end in `output`.
+    pub(super) fn is_complete(output: &str) -> bool {
+        output.lines().any(|line| line.starts_with(RESULT_LINE))
+    }
+
     /// Reads the output of the program `job`.
     pub(super) fn parse(job: &str, output: &str, has_succeeded: bool) -> Outcome {
         let mut outcome = Outcome::default();
@@ -76,7 +93,7 @@ impl Outcome {
         for line in output.lines() {
             outcome.skips.extend(Skip::parse(job, line));
 
-            if let Some(counts) = line.strip_prefix("test result: ") {
+            if let Some(counts) = line.strip_prefix(RESULT_LINE) {
                 is_libtest = true;
                 outcome.not_failed += count_before(counts, " passed");
                 outcome.failed += count_before(counts, " failed");
@@ -105,8 +122,14 @@ impl Outcome {
         self.failed > 0
     }
 
-    pub(super) fn has_skips(&self) -> bool {
-        !self.skips.is_empty()
+    pub(super) fn verdict(&self) -> &'static str {
+        if self.has_failed() {
+            "FAILED"
+        } else if self.skips.len() >= self.not_failed {
+            "skipped"
+        } else {
+            "ok"
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {

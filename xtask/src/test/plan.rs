@@ -1,399 +1,317 @@
-//! Decides which test programs run, with which arguments, and which of them at the same time.
+//! Divides the selected tests into jobs, each of which is one process.
 
-use std::path::Path;
 use std::process::Command;
 
+use anyhow::ensure;
+
 use super::build::{Kind, Program};
-use super::selection::{END_TO_END, Part, Scope, Selection, WITH_SERVERS};
+use super::schedule::CORE;
+use super::selection::{END_TO_END, Scope, Selection};
+use super::tiers::{self, Tiers};
+use crate::compile;
 use crate::setup::Machine;
 use crate::workspace::Workspace;
-use crate::{compile, process};
 
-/// A fail point acts on every thread of a process, so the tests in modules of this name run one at
-/// a time, in a process of their own.
+/// A fail point acts on every thread of a process, also on those that an earlier test has left. So
+/// each test in a module of this name has a process of its own.
 const FAIL_POINT_TESTS: &str = "failpoints::";
 
 /// Examples that check their own results.
 const EXAMPLES: [&str; 3] = ["engine_alone", "embedded_transactions", "two_nodes"];
 
-/// Crates with many tests that mostly wait, and their threads for each core.
-const MOSTLY_WAITING: [(&str, usize); 4] = [(END_TO_END, 3), (CHAOS, 1), ("pd", 2), ("server", 2)];
-
-const SIMULATION: &str = "simulation";
-const CHAOS: &str = "chaos";
-
-/// Crates whose tests need much CPU time, and have no deadline in real time.
-const VIRTUAL_TIME: [&str; 6] = [
-    SIMULATION,
-    "client_tests",
-    "placement",
-    "raftstore",
-    "mvcc",
-    "engine_mem",
-];
-
-/// The mutants that run without `--full`: one or two per subsystem, which few seeds detect.
-const SAMPLE_MUTANTS: &str = "pd_tso_bound_not_loaded,raftstore_reply_before_commit,\
-    raftstore_conf_change_unsynced,raftstore_store_failure_ignored,raftstore_log_unsynced,\
-    storage_read_skips_max_ts";
-
 /// One process to run.
 pub(super) struct Job<'a> {
     what: What<'a>,
-    selection: &'a Selection,
-    /// The part of the program's tests that runs, if not all of them do.
-    part: Option<Part>,
+    /// The CPU that the job uses, where [`CORE`] is one core.
+    pub(super) weight: usize,
 }
 
 enum What<'a> {
-    /// An example, or the tests of a program that use no fail point.
-    Program(&'a Program),
-    FailPoints(&'a Program),
-    /// The doctests of these crates, which cargo runs itself.
-    Doctests(Vec<&'a str>),
+    /// These tests of a program, one after another.
+    Tests(&'a Program, Vec<String>),
+    Example(&'a Program),
+    /// The doctests of these crates that match a filter. Cargo runs them itself.
+    Doctests(Vec<&'a str>, Option<&'a str>),
 }
 
-/// Returns the jobs that run `programs`, which are those of `scope`.
-pub(super) fn jobs<'a>(
-    workspace: &Workspace,
-    programs: &'a [Program],
-    selection: &'a Selection,
-    scope: &Scope<'a>,
-) -> Vec<Job<'a>> {
-    let mut jobs = Vec::new();
-    let mut add = |what, part| {
-        jobs.push(Job {
-            what,
-            selection,
-            part,
-        });
-    };
+/// The jobs of a run, in the order in which they start.
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub(super) jobs: Vec<Job<'a>>,
+    /// The number of selected tests that only `--full` runs.
+    pub(super) left_for_full: usize,
+}
 
-    for program in programs {
+impl<'a> Plan<'a> {
+    /// Plans the tests of `programs`, which are those of `scope`.
+    pub(super) fn new(
+        workspace: &Workspace,
+        programs: &'a [Program],
+        tiers: &Tiers,
+        selection: &'a Selection,
+        scope: &Scope<'a>,
+    ) -> anyhow::Result<Plan<'a>> {
+        check_program_names(workspace, programs, tiers, scope)?;
+        let mut plan = Plan::default();
+
+        let mut documented = Vec::from_iter(scope.crates.iter().copied());
+        documented.retain(|name| {
+            workspace
+                .get(name)
+                .is_some_and(|member| member.has_doctests)
+        });
+        if !documented.is_empty() && !selection.quick {
+            plan.add(
+                What::Doctests(documented, selection.filter.as_deref()),
+                CORE,
+            );
+        }
+
+        for program in programs {
+            if program.kind != Kind::Example {
+                let tests = program.list_tests()?;
+                tiers.check(&program.name(), &tests)?;
+                plan.add_tests(program, tests, tiers, selection, scope);
+            } else if EXAMPLES.contains(&&*program.target) && selection.matches(&program.target) {
+                plan.add(What::Example(program), CORE);
+            }
+        }
+
+        plan.jobs.sort_by_key(Job::start_order);
+        Ok(plan)
+    }
+
+    fn add(&mut self, what: What<'a>, weight: usize) {
+        self.jobs.push(Job { what, weight });
+    }
+
+    fn add_tests(
+        &mut self,
+        program: &'a Program,
+        tests: Vec<String>,
+        tiers: &Tiers,
+        selection: &Selection,
+        scope: &Scope<'_>,
+    ) {
+        let name = program.name();
         let part = scope
             .end_to_end_part
             .filter(|_| program.package == END_TO_END);
 
-        let is_checked = EXAMPLES.contains(&program.target.as_str()) && selection.filter.is_none();
-        if program.kind != Kind::Example || is_checked {
-            add(What::Program(program), part);
+        let mut in_one_process = Vec::new();
+        for (position, test) in tests.into_iter().enumerate() {
+            if !selection.matches(&test) || part.is_some_and(|part| !part.has(position)) {
+                continue;
+            }
+
+            if !selection.full && !tiers.is_in_gate(&name, &test) {
+                self.left_for_full += 1;
+            } else if let Some(weight) = tiers.weight(&name, &test) {
+                self.add(What::Tests(program, vec![test]), weight);
+            } else if test.contains(FAIL_POINT_TESTS) {
+                self.add(What::Tests(program, vec![test]), CORE);
+            } else {
+                in_one_process.push(test);
+            }
         }
 
-        // With a filter, the job above runs the fail point tests too.
-        let are_mutants = program.package == SIMULATION;
-        let is_wanted = selection.filter.is_none() && !(selection.quick && are_mutants);
-        if program.kind == Kind::Integration && is_wanted {
-            add(What::FailPoints(program), part);
+        // Without any name, libtest would run all tests.
+        if !in_one_process.is_empty() {
+            self.add(What::Tests(program, in_one_process), CORE);
         }
     }
-
-    let has_doctests = |name: &&str| {
-        workspace
-            .get(name)
-            .is_some_and(|member| member.has_doctests)
-    };
-    let documented: Vec<&str> = scope.crates.iter().copied().filter(has_doctests).collect();
-    if !documented.is_empty() && !selection.quick {
-        add(What::Doctests(documented), None);
-    }
-    jobs
 }
 
-/// Jobs that start in order, and how many of them run at the same time.
-pub(super) struct Lane<'a> {
-    pub(super) jobs: Vec<Job<'a>>,
-    pub(super) width: usize,
-}
+/// Fails if `tiers` has rules for a program that does not exist.
+fn check_program_names(
+    workspace: &Workspace,
+    programs: &[Program],
+    tiers: &Tiers,
+    scope: &Scope<'_>,
+) -> anyhow::Result<()> {
+    for name in tiers.programs() {
+        let package = name.split(' ').next().unwrap_or(name);
+        let is_unselected = workspace.get(package).is_some() && !scope.crates.contains(package);
 
-/// Splits `jobs` into lanes that run at the same time.
-///
-/// The end-to-end and chaos tests spend most of their time waiting, so they share the cores with
-/// the other tests that have deadlines in real time. Wider lanes would make them miss those
-/// deadlines. The tests in virtual time have the lowest priority, and use the CPU time that is
-/// still idle.
-pub(super) fn lanes(jobs: Vec<Job<'_>>, cores: usize) -> Vec<Lane<'_>> {
-    let mut end_to_end = Vec::new();
-    let mut chaos = Vec::new();
-    let mut real_time = Vec::new();
-    let mut virtual_time = Vec::new();
-    for job in jobs {
-        match job.package() {
-            Some(END_TO_END) => end_to_end.push(job),
-            Some(CHAOS) => chaos.push(job),
-            Some(package) if VIRTUAL_TIME.contains(&package) => virtual_time.push(job),
-            _ => real_time.push(job),
-        }
+        ensure!(
+            is_unselected || programs.iter().any(|program| program.name() == name),
+            "{}: there is no test program `{name}`",
+            tiers::FILE
+        );
     }
-
-    let half_of_the_cores = cores.div_ceil(2);
-    let real_time_width = match end_to_end.is_empty() {
-        true => cores,
-        false => half_of_the_cores,
-    };
-
-    let lanes = [
-        (end_to_end, 1),
-        (chaos, 1),
-        (real_time, real_time_width),
-        (virtual_time, half_of_the_cores),
-    ];
-    lanes.map(|(jobs, width)| Lane { jobs, width }).into()
-}
-
-/// Returns the variables that reduce the campaigns among the tests of `package` to a sample.
-fn samples(selection: &Selection, package: &str) -> &'static [(&'static str, &'static str)] {
-    match package {
-        _ if selection.full => &[],
-        SIMULATION if selection.quick => &[("SEEDS", "20")],
-        SIMULATION => &[("SEEDS", "100"), ("BUG", SAMPLE_MUTANTS)],
-        "placement" => &[("PROPTEST_CASES", "64")],
-        END_TO_END => &[("CRASH_KILLS_STANDALONE", "30")],
-        _ => &[],
-    }
+    Ok(())
 }
 
 impl Job<'_> {
-    fn program(&self) -> Option<&Program> {
-        match self.what {
-            What::Program(program) | What::FailPoints(program) => Some(program),
-            What::Doctests(_) => None,
+    /// A job for several cores starts first, because later it would wait for many to end. Then come
+    /// the jobs that mostly wait, and the short unit tests fill the end of the run.
+    fn start_order(&self) -> (bool, usize, bool) {
+        let is_unit = matches!(self.what, What::Tests(program, _) if program.kind == Kind::Unit);
+
+        (self.weight <= CORE, self.weight, is_unit)
+    }
+
+    pub(super) fn program_name(&self) -> String {
+        match &self.what {
+            What::Tests(program, _) | What::Example(program) => program.name(),
+            What::Doctests(..) => "doctests".to_owned(),
         }
     }
 
-    fn package(&self) -> Option<&str> {
-        self.program().map(|program| program.package.as_str())
-    }
-
-    /// Returns the executable of this job, unless the job also runs other programs of the
-    /// workspace.
-    pub(super) fn only_executable(&self, programs: &[Program]) -> Option<&Path> {
-        let program = self.program()?;
-        let is_own_binary =
-            |other: &Program| other.package == program.package && other.kind == Kind::Binary;
-
-        let runs_others = WITH_SERVERS.contains(&program.package.as_str())
-            || (program.kind == Kind::Integration && programs.iter().any(is_own_binary));
-        (!runs_others).then_some(&program.executable)
-    }
-
+    /// Returns the name of the program, and that of the test if the job has only one.
     pub(super) fn name(&self) -> String {
-        match self.what {
-            What::Program(program) => match program.kind {
-                Kind::Unit => format!("{} unit", program.package),
-                Kind::Binary => format!("{} main", program.package),
-                _ => format!("{} {}", program.package, program.target),
-            },
-            What::FailPoints(program) => format!("{} failpoints", program.package),
-            What::Doctests(_) => "doctests".to_owned(),
+        match &self.what {
+            What::Tests(program, tests) if tests.len() == 1 => {
+                format!("{}: {}", program.name(), tests[0])
+            }
+            _ => self.program_name(),
         }
     }
 
-    /// Returns the arguments that make libtest select this job's tests.
-    fn filters(&self) -> Vec<&str> {
-        match (&self.what, self.selection.filter.as_deref()) {
-            (What::Program(program), _) if program.kind == Kind::Example => Vec::new(),
-            (_, Some(filter)) => vec![filter],
-            (What::Program(_), None) => vec!["--skip", FAIL_POINT_TESTS],
-            (What::FailPoints(_), None) => vec![FAIL_POINT_TESTS],
-            (What::Doctests(_), None) => Vec::new(),
-        }
+    pub(super) fn has_libtest(&self) -> bool {
+        matches!(self.what, What::Tests(..))
     }
 
-    /// Returns the number of tests that run at the same time, if it is not libtest's default.
-    fn threads(&self, cores: usize) -> Option<usize> {
-        // libtest cannot intersect two filters, and the user's may match fail point tests.
-        if matches!(self.what, What::FailPoints(_)) || self.selection.filter.is_some() {
-            return Some(1);
-        }
+    pub(super) fn command(&self, machine: &Machine) -> Command {
+        const SERIALLY: [&str; 2] = ["--test-threads", "1"];
 
-        let mut waiting = MOSTLY_WAITING.into_iter();
-        let (_, per_core) = waiting.find(|(package, _)| Some(*package) == self.package())?;
-        let is_users_choice = std::env::var_os("RUST_TEST_THREADS").is_some();
-        (!is_users_choice).then_some(per_core * cores)
-    }
+        let start = |program: &Program| {
+            let mut command = machine.command(&program.executable);
+            command.current_dir(&program.directory);
+            command
+        };
 
-    pub(super) fn command(&self, machine: &Machine) -> anyhow::Result<Command> {
-        let program = match &self.what {
-            What::Program(program) | What::FailPoints(program) => program,
-            What::Doctests(crates) => {
+        match &self.what {
+            What::Example(program) => start(program),
+            What::Tests(program, tests) => {
+                let mut command = start(program);
+                command.args(SERIALLY).arg("--exact").args(tests);
+                command
+            }
+            What::Doctests(crates, filter) => {
                 let mut command = compile::packages(machine, "test", crates);
-                command.args(["--quiet", "--doc", "--no-fail-fast", "--"]);
-                command.args(self.filters());
-                return Ok(command);
-            }
-        };
-
-        let can_wait = VIRTUAL_TIME.contains(&program.package.as_str());
-        let mut command = machine.command("nice");
-        command.args(["-n", if can_wait { "19" } else { "0" }]);
-        command.arg(&program.executable);
-        command.current_dir(&program.directory);
-
-        match self.part {
-            Some(part) => command.args(self.filters_for(part, program)?),
-            None => command.args(self.filters()),
-        };
-        if let Some(threads) = self.threads(process::cores()) {
-            command.env("RUST_TEST_THREADS", threads.to_string());
-        }
-
-        // The servers are up to date, so the tests that start them need not call cargo.
-        let binaries = machine.target_directory().join("debug");
-        command.env("TIKV_TEST_BINARIES", binaries);
-
-        for (name, value) in samples(self.selection, &program.package) {
-            // The user's own value wins.
-            if std::env::var_os(name).is_none() {
-                command.env(name, value);
+                command.args(["--doc", "--no-fail-fast", "--"]);
+                command.args(SERIALLY).args(filter);
+                command
             }
         }
-        Ok(command)
     }
-
-    /// Returns the arguments that select one part of this job's tests, by their names.
-    fn filters_for(&self, part: Part, program: &Program) -> anyhow::Result<Vec<String>> {
-        let mut list = Command::new(&program.executable);
-        let list = process::read(list.arg("--list").args(self.filters()))?;
-
-        Ok(exact_filters(&String::from_utf8_lossy(&list), part))
-    }
-}
-
-/// Returns the arguments that select `part` of the tests that libtest has listed.
-fn exact_filters(list: &str, part: Part) -> Vec<String> {
-    let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
-    let own_names = names
-        .enumerate()
-        .filter(|(position, _)| part.has(*position));
-
-    // Without any name libtest would run all tests. No test has the empty name.
-    let mut arguments = vec!["--exact".to_owned(), String::new()];
-    arguments.extend(own_names.map(|(_, name)| name.to_owned()));
-    arguments
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn programs() -> Vec<Program> {
-        let programs = [
-            ("storage", "storage", Kind::Unit),
-            ("storage", "it", Kind::Integration),
-            ("storage", "embedded_transactions", Kind::Example),
-            ("server", "config_sample", Kind::Example),
-            (END_TO_END, END_TO_END, Kind::Unit),
-            (SIMULATION, "it", Kind::Integration),
-        ];
+    const TESTS: [&str; 5] = ["cluster::grows", "crash", "failpoints::sync", "get", "put"];
+    const RULES: &str = r#"
+        ["integration_tests it"]
+        full = ["crash"]
+        weights = { "cluster::" = 40 }
+    "#;
 
-        let program = |(package, target, kind): (&str, &str, Kind)| Program {
-            package: package.to_owned(),
-            target: target.to_owned(),
-            kind,
+    fn program() -> Program {
+        Program {
+            package: END_TO_END.to_owned(),
+            target: "it".to_owned(),
+            kind: Kind::Integration,
             directory: Default::default(),
             executable: Default::default(),
-        };
-        programs.map(program).into()
+        }
     }
 
-    fn jobs<'a>(programs: &'a [Program], selection: &'a Selection) -> Vec<Job<'a>> {
-        super::jobs(&Workspace::of(&[]), programs, selection, &Scope::default())
-    }
+    /// Returns the weight and the tests of each job, and the number of tests left for `--full`.
+    fn planned(selection: &Selection, scope: &Scope<'_>) -> (Vec<String>, usize) {
+        let program = program();
+        let tiers = Tiers::parse(RULES).unwrap();
 
-    /// Returns each job with its filters, and its threads if it has only one.
-    fn planned(selection: &Selection) -> Vec<String> {
-        let describe = |job: &Job<'_>| {
-            let alone = if job.threads(2) == Some(1) {
-                " alone"
-            } else {
-                ""
-            };
-            format!("{}{alone}: {}", job.name(), job.filters().join(" "))
-        };
-
-        jobs(&programs(), selection).iter().map(describe).collect()
-    }
-
-    #[test]
-    fn everything_runs_by_default_and_fail_points_run_alone() {
-        assert_eq!(
-            planned(&Selection::default()),
-            [
-                "storage unit: --skip failpoints::",
-                "storage it: --skip failpoints::",
-                "storage failpoints alone: failpoints::",
-                "storage embedded_transactions: ",
-                "integration_tests unit: --skip failpoints::",
-                "simulation it: --skip failpoints::",
-                "simulation failpoints alone: failpoints::",
-            ]
+        let mut plan = Plan::default();
+        plan.add_tests(
+            &program,
+            TESTS.map(str::to_owned).into(),
+            &tiers,
+            selection,
+            scope,
         );
+
+        let describe = |job: &Job<'_>| match &job.what {
+            What::Tests(_, tests) => format!("{} {}", job.weight, tests.join(" ")),
+            _ => unreachable!("only tests were added"),
+        };
+        (plan.jobs.iter().map(describe).collect(), plan.left_for_full)
     }
 
     #[test]
-    fn quick_leaves_out_the_mutants() {
-        let quick = planned(&Selection {
-            quick: true,
-            ..Selection::default()
-        });
+    fn weighted_tests_and_fail_points_have_their_own_processes() {
+        let (jobs, left_for_full) = planned(&Selection::default(), &Scope::default());
 
-        let mut left_out = planned(&Selection::default());
-        left_out.retain(|job| !quick.contains(job));
-        assert_eq!(left_out, ["simulation failpoints alone: failpoints::"]);
+        assert_eq!(
+            jobs,
+            ["40 cluster::grows", "100 failpoints::sync", "100 get put"]
+        );
+        assert_eq!(left_for_full, 1);
     }
 
     #[test]
-    fn filter_runs_each_program_once_and_its_tests_alone() {
+    fn full_runs_every_test() {
         let selection = Selection {
-            filter: Some("latch".to_owned()),
+            full: true,
             ..Selection::default()
         };
+        let (jobs, left_for_full) = planned(&selection, &Scope::default());
 
         assert_eq!(
-            planned(&selection),
+            jobs,
             [
-                "storage unit alone: latch",
-                "storage it alone: latch",
-                "integration_tests unit alone: latch",
-                "simulation it alone: latch",
+                "40 cluster::grows",
+                "100 failpoints::sync",
+                "100 crash get put"
             ]
         );
+        assert_eq!(left_for_full, 0);
     }
 
     #[test]
-    fn lanes_widen_with_the_cores_and_without_the_end_to_end_tests() {
-        let selection = Selection::default();
-        let widths = |programs: &[Program], cores| -> Vec<usize> {
-            let lanes = lanes(jobs(programs, &selection), cores);
-            let used = lanes.iter().filter(|lane| !lane.jobs.is_empty());
-            used.map(|lane| lane.width).collect()
+    fn filter_selects_within_the_tier() {
+        let filtered = |filter: &str| {
+            let selection = Selection {
+                filter: Some(filter.to_owned()),
+                ..Selection::default()
+            };
+            planned(&selection, &Scope::default())
         };
 
-        let mut programs = programs();
-        assert_eq!(widths(&programs, 2), [1, 1, 1]);
-        assert_eq!(widths(&programs, 16), [1, 8, 8]);
-
-        programs.retain(|program| program.package != END_TO_END);
-        assert_eq!(widths(&programs, 2), [2, 1]);
-    }
-
-    #[test]
-    fn samples_apply_only_to_their_crate_and_not_with_full() {
-        let mut selection = Selection::default();
-        assert!(samples(&selection, SIMULATION).contains(&("SEEDS", "100")));
-        // Its random histories read the same variable.
-        assert!(samples(&selection, "raftstore").is_empty());
-
-        selection.full = true;
-        assert!(samples(&selection, SIMULATION).is_empty());
+        assert_eq!(filtered("ut"), (vec!["100 put".to_owned()], 0));
+        assert_eq!(filtered("crash"), (Vec::new(), 1));
     }
 
     #[test]
     fn part_of_a_program_names_its_tests_and_an_empty_part_selects_none() {
-        let list = "a: test\nb: test\nc: test\n\n3 tests, 0 benchmarks\n";
-        let filters = |part: &str| exact_filters(list, part.parse().unwrap());
+        let jobs_of = |part: &str| {
+            let scope = Scope {
+                end_to_end_part: part.parse().ok(),
+                ..Scope::default()
+            };
+            let (jobs, _) = planned(&Selection::default(), &scope);
+            jobs
+        };
 
-        assert_eq!(filters("1/2"), ["--exact", "", "a", "c"]);
-        assert_eq!(filters("4/4"), ["--exact", ""]);
+        assert_eq!(jobs_of("1/3"), ["40 cluster::grows", "100 get"]);
+        assert!(jobs_of("6/6").is_empty());
+    }
+
+    #[test]
+    fn rules_for_an_unknown_program_are_an_error() {
+        let workspace = Workspace::of(&[(END_TO_END, ""), ("kv", "")]);
+        let scope = Scope {
+            crates: [END_TO_END].into(),
+            ..Scope::default()
+        };
+        let is_accepted = |name: &str| {
+            let tiers = Tiers::parse(&format!("[\"{name}\"]")).unwrap();
+            check_program_names(&workspace, &[program()], &tiers, &scope).is_ok()
+        };
+
+        assert!(is_accepted("integration_tests it") && is_accepted("kv it"));
+        assert!(!is_accepted("integration_tests main") && !is_accepted("vk it"));
     }
 }

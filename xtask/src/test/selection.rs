@@ -1,7 +1,9 @@
 //! Turns the flags of `cargo xtask test` into the crates whose tests run.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -19,19 +21,19 @@ pub(super) const WITH_SERVERS: [&str; 4] = [END_TO_END, "chaos", "bench", "tidb_
 /// The programs that those tests start, each named like its crate.
 pub(super) const SERVERS: [&str; 3] = ["tikv-server", "pd-server", "tikv-ctl"];
 
-/// Roughly the seconds that the tests of a crate take, if that is more than [`USUAL_COST`]. Only
-/// the balance of the shards depends on it.
+/// Roughly the seconds that the gate takes to build and run the tests of a crate, if that is more
+/// than [`USUAL_COST`]. Only the balance of the shards depends on it.
 const COSTS: [(&str, usize); 6] = [
-    (END_TO_END, 400),
-    ("chaos", 150),
-    ("simulation", 120),
+    (END_TO_END, 300),
+    ("simulation", 170),
+    ("server", 80),
+    ("storage", 50),
     ("bench", 40),
-    ("server", 30),
-    ("placement", 20),
+    ("pd", 35),
 ];
-const USUAL_COST: usize = 3;
+const USUAL_COST: usize = 7;
 
-/// The tests to run; all of them by default.
+/// The tests to run; by default all that are in the gate.
 #[derive(Args, Default)]
 pub(crate) struct Selection {
     /// Run only tests whose name contains this text.
@@ -47,17 +49,20 @@ pub(crate) struct Selection {
     /// all of them.
     #[arg(long, value_name = "I/N")]
     pub(super) shard: Option<Part>,
-    /// Leave out the tests that start real servers, the mutants, the doctests and the test programs
-    /// that have not changed since they passed, and simulate 20 seeds.
+    /// Leave out the crates that start real servers, and the doctests.
     #[arg(long)]
     pub(super) quick: bool,
-    /// Run 500 seeds, all mutants, 100 kills and 256 scheduled clusters, not a sample of each.
+    /// Add random faults on real processes, resource bounds, long scenarios and outside programs,
+    /// and run each campaign in full.
     #[arg(long, conflicts_with = "quick")]
-    pub(super) full: bool,
+    pub(crate) full: bool,
     /// Install the optional programs that this machine can get, and fail if a test is skipped
     /// although it could run.
     #[arg(long)]
     pub(super) ci: bool,
+    /// Kill a test as hung after this many minutes [default: 10, or 60 with --full].
+    #[arg(long, value_name = "MINUTES")]
+    pub(super) timeout: Option<NonZeroU32>,
 }
 
 /// One of `count` parts.
@@ -112,6 +117,19 @@ impl Selection {
             ci: true,
             ..Selection::default()
         }
+    }
+
+    /// Returns the time after which a test counts as hung.
+    pub(super) fn limit(&self) -> Duration {
+        let default = if self.full { 60 } else { 10 };
+
+        Duration::from_mins(self.timeout.map_or(default, NonZeroU32::get).into())
+    }
+
+    pub(super) fn matches(&self, test: &str) -> bool {
+        self.filter
+            .as_ref()
+            .is_none_or(|filter| test.contains(filter))
     }
 
     pub(super) fn scope<'a>(

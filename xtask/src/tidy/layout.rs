@@ -9,10 +9,12 @@ use crate::tree::{TESTING, Tree};
 /// The allowed top-level entries, besides dot files.
 const TOP: &[&str] = &[
     "CHANGELOG.md",
+    "CONTRIBUTING.md",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",
     "README.md",
+    "SECURITY.md",
     "clippy.toml",
     "crates",
     "deny.toml",
@@ -63,6 +65,7 @@ pub(super) fn check(tree: &Tree, graph: &Graph) -> Vec<Finding> {
         }
         integration_tests(tree, directory, &mut findings);
         doctests(tree, directory, &mut findings);
+        unit_tests(tree, directory, &mut findings);
     }
     findings
 }
@@ -116,6 +119,30 @@ fn integration_tests(tree: &Tree, directory: &str, findings: &mut Vec<Finding>) 
                 path,
                 "tests of the public API go to tests/it/",
             ));
+        }
+    }
+}
+
+/// Reports a unit test that never runs. A target without any sets `test = false`, so that cargo
+/// does not compile it a second time.
+fn unit_tests(tree: &Tree, directory: &str, findings: &mut Vec<Finding>) {
+    let manifest = tree.get(&format!("{directory}/Cargo.toml"));
+    let Some(Ok(manifest)) = manifest.map(str::parse::<toml::Table>) else {
+        return;
+    };
+    let sources = format!("{directory}/src/");
+
+    for (path, text) in tree.rust() {
+        let target = match path.strip_prefix(&sources) {
+            Some("main.rs") => manifest.get("bin").and_then(|binaries| binaries.get(0)),
+            Some(_) => manifest.get("lib"),
+            None => continue,
+        };
+
+        let is_tested = target.and_then(|target| target.get("test")?.as_bool());
+        if is_tested == Some(false) && text.contains("#[cfg(test)]") {
+            let message = "has unit tests: remove `test = false` from the crate's manifest";
+            findings.push(Finding::new(path, message));
         }
     }
 }
@@ -241,5 +268,22 @@ mod tests {
         );
         let findings = check(&Tree::of(&[("crates/store/README.md", README)]), &graph);
         assert_eq!(findings.len(), 1);
+    }
+
+    #[test]
+    fn unit_test_of_an_untested_target_is_reported() {
+        let reported = |manifest, path| {
+            let files = [("crates/kv/Cargo.toml", manifest), (path, "#[cfg(test)]")];
+            let mut findings = Vec::new();
+            unit_tests(&Tree::of(&files), "crates/kv", &mut findings);
+            findings.len()
+        };
+
+        assert_eq!(reported("[lib]\ntest = false", "crates/kv/src/a.rs"), 1);
+        assert_eq!(
+            reported("[[bin]]\ntest = false", "crates/kv/src/main.rs"),
+            1
+        );
+        assert_eq!(reported("[[bin]]\ntest = false", "crates/kv/src/a.rs"), 0);
     }
 }
