@@ -78,10 +78,8 @@ impl Cluster {
         wanted: impl Fn(&Value) -> Option<T>,
     ) -> anyhow::Result<T> {
         let pd = self.pd_endpoints()[0].parse()?;
-        let (deadline, mut ticks) = (
-            Instant::now() + time_limit(TIMEOUT),
-            interval(POLL_INTERVAL),
-        );
+        let deadline = Instant::now() + time_limit(TIMEOUT);
+        let mut ticks = interval(POLL_INTERVAL);
         loop {
             ticks.tick().await;
             let output = get(pd, path).await.map(|response| response.body);

@@ -27,10 +27,8 @@ const CHROMIUM_FLAGS: &str = "--headless --no-sandbox --disable-gpu --disable-qu
 
 /// Polls the overview until `holds` is true for it.
 async fn overview_when(pd: SocketAddr, holds: impl Fn(&Value) -> bool) -> Value {
-    let (deadline, mut ticks) = (
-        Instant::now() + time_limit(TIMEOUT),
-        interval(Duration::from_millis(50)),
-    );
+    let deadline = Instant::now() + time_limit(TIMEOUT);
+    let mut ticks = interval(Duration::from_millis(50));
     loop {
         ticks.tick().await;
         let response = get(pd, OVERVIEW).await.unwrap();

@@ -73,10 +73,8 @@ impl Ctl {
 
     /// Polls the leaders until a condition holds.
     async fn until_leaders(&self, what: &str, is_so: impl Fn(&[(u64, u64)]) -> bool) {
-        let (deadline, mut ticks) = (
-            Instant::now() + time_limit(TIMEOUT),
-            interval(Duration::from_millis(100)),
-        );
+        let deadline = Instant::now() + time_limit(TIMEOUT);
+        let mut ticks = interval(Duration::from_millis(100));
         loop {
             let leaders = self.leaders().await;
             if is_so(&leaders) {

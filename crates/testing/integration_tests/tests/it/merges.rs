@@ -166,10 +166,8 @@ async fn merge_by_hand_needs_neighbours_in_one_keyspace() {
     }
     assert!(cluster.servers.iter().all(|it| has_format(it, 2)));
     // PD rejects the request while it balances the leader of one of the regions.
-    let (deadline, mut ticks) = (
-        Instant::now() + time_limit(TIMEOUT),
-        interval(Duration::from_millis(100)),
-    );
+    let deadline = Instant::now() + time_limit(TIMEOUT);
+    let mut ticks = interval(Duration::from_millis(100));
     while let Err(error) = admin.http(&merge(ids[2], ids[1])).await {
         assert!(Instant::now() < deadline, "{error}");
         ticks.tick().await;

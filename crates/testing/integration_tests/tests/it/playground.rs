@@ -80,10 +80,8 @@ fn assert_documented(documented: &str, printed: &str) {
 
 /// Waits for the first line of the playground's output that satisfies `is_wanted`.
 pub(crate) async fn wait_for_line(playground: &mut Process, is_wanted: fn(&str) -> bool) -> String {
-    let (deadline, mut ticks) = (
-        Instant::now() + time_limit(TIMEOUT),
-        interval(POLL_INTERVAL),
-    );
+    let deadline = Instant::now() + time_limit(TIMEOUT);
+    let mut ticks = interval(POLL_INTERVAL);
     loop {
         ticks.tick().await;
         let log = playground.log();
@@ -231,10 +229,8 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
     let mut kill = Command::new("/bin/sh");
     kill.args(["-c", &format!("kill -9 {}", pids[0])]);
     assert!(kill.status().unwrap().success());
-    let (deadline, mut ticks) = (
-        Instant::now() + time_limit(TIMEOUT),
-        interval(POLL_INTERVAL),
-    );
+    let deadline = Instant::now() + time_limit(TIMEOUT);
+    let mut ticks = interval(POLL_INTERVAL);
     // `tikv-client` fails while its cached leader is the dead server.
     while let Err(error) = put_and_get(&pds, "without one").await {
         assert!(Instant::now() < deadline, "no new leader: {error}");

@@ -61,10 +61,8 @@ impl Router {
         // Only API V1 uses raw keys as region boundaries without encoding them.
         let is_plain = self.version != APIVersion::V2 && R::PATH.contains("/Raw");
         let key = if is_plain { key.to_vec() } else { encode(key) };
-        let (deadline, mut ticks) = (
-            Instant::now() + time_limit(TIMEOUT),
-            interval(RETRY_INTERVAL),
-        );
+        let deadline = Instant::now() + time_limit(TIMEOUT);
+        let mut ticks = interval(RETRY_INTERVAL);
         loop {
             match self.attempt(&key, &mut request).await {
                 Ok(response) => return response,
