@@ -326,7 +326,13 @@ async fn bad_requests_get_their_errors() {
     stream.until_error(4).await;
     commit(&store.client, &[("k", "v")]).await;
 
+    // The rejection of a duplicate does not end the first subscription. So its rows must have
+    // arrived before, and its resolved timestamps go on.
     stream.subscribe(5, ALL_KEYS, checkpoint).await;
+    stream.until(5, |received| received.is_initialized).await;
+
+    let of_first = stream.received.remove(&5).unwrap();
     stream.subscribe(5, ALL_KEYS, checkpoint).await;
+    stream.received.insert(5, of_first);
     assert!(stream.until_error(5).await.has_duplicate_request());
 }
