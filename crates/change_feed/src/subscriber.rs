@@ -53,6 +53,9 @@ enum Round {
     Closed(Closed),
     /// Step 5 ends before this item.
     Draining(Closed, Sequence),
+    /// The consumer delivers the resolved timestamps. That may take longer than the interval, so
+    /// the interval begins afterwards. Otherwise the rounds would leave no time for other steps.
+    Delivering,
 }
 
 /// The progress of a read of the gap log, for subscriptions whose scans had ended before it began.
@@ -198,6 +201,10 @@ impl<E: KvEngine> Subscriber<E> {
 
     fn poll_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.poll_tasks(cx);
+
+        if matches!(self.round, Round::Delivering) {
+            self.round = self.next_round();
+        }
 
         let has_work = !self.events.is_empty()
             || !self.waiting.is_empty()
@@ -509,7 +516,10 @@ impl<E: KvEngine> Subscriber<E> {
             }
         }
 
-        self.round = self.next_round();
+        self.round = Round::Delivering;
+        fail_point!("change_feed_interval_includes_delivery", |_| {
+            self.round = self.next_round();
+        });
     }
 
     fn update_status(&self) {

@@ -45,6 +45,7 @@ mod replicas;
 mod rules;
 mod seeds;
 mod sizes;
+mod slow_consumer;
 mod slow_disks;
 mod sockets;
 mod stalled_split;

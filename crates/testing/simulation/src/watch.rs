@@ -24,7 +24,7 @@ use crate::application::Application;
 use crate::client::Client;
 use crate::pd_cluster::TsGuard;
 use crate::workloads::Workloads;
-use crate::{bank, faults, merges};
+use crate::{bank, faults, merges, slow_consumer};
 
 const FAULTS: Duration = Duration::from_secs(8);
 
@@ -83,6 +83,10 @@ pub(crate) async fn run(client: &Client) {
     });
     admin
         .in_time("a watch did not catch up", join_all(catch_up))
+        .await;
+
+    admin
+        .in_time("a consumer starved", slow_consumer::subscribe(cluster))
         .await;
 
     admin

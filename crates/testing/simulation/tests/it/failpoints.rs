@@ -214,7 +214,11 @@ const INGEST_MUTANTS: [(&str, &str); 2] = [
 ];
 
 /// One for each step of a round of resolved timestamps, and for the steps around it.
-const WATCH_MUTANTS: [(&str, &str); 8] = [
+const WATCH_MUTANTS: [(&str, &str); 9] = [
+    (
+        "change_feed_interval_includes_delivery",
+        "the rounds of a slow consumer starve its new subscriptions",
+    ),
     (
         "change_feed_ts_ahead_of_pd",
         "a round starts from a clock instead of a timestamp of PD",

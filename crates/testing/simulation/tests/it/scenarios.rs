@@ -83,6 +83,7 @@ fn watches_rebuild_their_ranges_under_faults() {
         "change delivered",
         "feed broken",
         "replica of a watch compared",
+        "slow consumer subscribed",
         "subscription congested",
         "subscription ended by a leader change",
         "subscription ended by a split or a merge",
