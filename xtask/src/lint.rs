@@ -7,8 +7,11 @@ use crate::compile;
 use crate::process::{ask, find_program, run};
 use crate::setup::Machine;
 
-/// The version of cargo-deny that CI installs.
+/// The version of cargo-deny that CI compiles.
 const CARGO_DENY: &str = "0.20.2";
+
+/// The package that saves CI that build, on a machine with `micromamba`.
+pub(crate) const CARGO_DENY_PACKAGE: &str = "cargo-deny=0.19.0";
 
 /// The binaries without a library of the same name, whose pages theirs would overwrite.
 const DOCUMENTED_BINARIES: [&str; 4] = ["tikv-server", "pd-server", "tikv-ctl", "xtask"];
@@ -123,7 +126,7 @@ pub(crate) fn lint(machine: &Machine, deny: Deny) -> anyhow::Result<()> {
         .args(["--no-deps", "--keep-going", "--lib", "--examples"])
         .args(DOCUMENTED_BINARIES.map(|name| format!("--bin={name}")))
         .env("RUSTDOCFLAGS", "--deny warnings"))?;
-    match (find_deny(&machine.tools_directory()), deny) {
+    match (find_deny(machine), deny) {
         (Some(program), _) => check_dependencies(machine, &program),
         (None, Deny::Install) => {
             check_dependencies(machine, &machine.tool("cargo-deny", CARGO_DENY)?)
@@ -181,9 +184,16 @@ fn check_dependencies(machine: &Machine, program: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn find_deny(tools: &Path) -> Option<PathBuf> {
-    let ours = tools.join("bin/cargo-deny");
-    [ours, PathBuf::from("cargo-deny")]
+/// Returns the directory into which CI installs [`CARGO_DENY_PACKAGE`].
+pub(crate) fn deny_prefix(machine: &Machine) -> PathBuf {
+    machine.tools_directory().join("cargo-deny")
+}
+
+pub(crate) fn find_deny(machine: &Machine) -> Option<PathBuf> {
+    let compiled = machine.tools_directory().join("bin/cargo-deny");
+    let packaged = deny_prefix(machine).join("bin/cargo-deny");
+
+    [compiled, packaged, PathBuf::from("cargo-deny")]
         .into_iter()
         .find(|program| ask(Command::new(program).arg("--version")).is_some())
 }

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::lint::{SCRIPT_CHECKS, Source};
+use crate::lint::{self, SCRIPT_CHECKS, Source};
 use crate::process::{self, ask};
 use crate::setup::{self, Machine};
 use crate::test::Selection;
@@ -98,11 +98,7 @@ fn install_from_conda(machine: &Machine, tools: &mut TestTools) {
                 continue;
             }
 
-            let mut create = Command::new("micromamba");
-            create.args(["create", "--quiet", "--yes", "--channel", "conda-forge"]);
-            report(process::run(
-                create.arg("--prefix").arg(&prefix).arg(package),
-            ));
+            install(Source::CondaForge, package, &prefix);
         }
 
         if path.is_file() {
@@ -125,21 +121,34 @@ fn install_from_apt(machine: &Machine, programs: &[AptProgram], tools: &mut Test
     }
 }
 
-/// Installs the checks of scripts, as far as the machine has npm and micromamba.
+/// Installs the programs that `lint` runs, as far as the machine has npm and micromamba.
 pub(super) fn install_linters(machine: &Machine) {
     for check in SCRIPT_CHECKS {
-        let (installer, arguments) = match check.source {
-            Source::Npm => ("npm", "install --silent --global"),
-            Source::CondaForge => ("micromamba", "create --quiet --yes --channel conda-forge"),
-        };
-
-        if check.find(machine).is_none() && process::find_program(installer).is_some() {
-            let mut install = Command::new(installer);
-            install.args(arguments.split(' '));
-            install.arg("--prefix").arg(check.prefix(machine));
-            report(process::run(install.arg(check.package)));
+        if check.find(machine).is_none() {
+            install(check.source, check.package, &check.prefix(machine));
         }
     }
+
+    if lint::find_deny(machine).is_none() {
+        let prefix = lint::deny_prefix(machine);
+        install(Source::CondaForge, lint::CARGO_DENY_PACKAGE, &prefix);
+    }
+}
+
+/// Does nothing on a machine without the installer of `source`.
+fn install(source: Source, package: &str, prefix: &Path) {
+    let (installer, arguments) = match source {
+        Source::Npm => ("npm", "install --silent --global"),
+        Source::CondaForge => ("micromamba", "create --quiet --yes --channel conda-forge"),
+    };
+    if process::find_program(installer).is_none() {
+        return;
+    }
+
+    let mut install = Command::new(installer);
+    install.args(arguments.split(' '));
+    install.arg("--prefix").arg(prefix).arg(package);
+    report(process::run(&mut install));
 }
 
 fn report(installation: anyhow::Result<()>) {
