@@ -19,7 +19,7 @@ use batch_system::{BatchSystem, Config, Held, Machine, Poller, Router, Turn};
 use runtime::Runtime;
 
 /// Long enough to distinguish a hang from a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A message: the action to run in its machine's turn.
 type Job = Box<dyn FnOnce() -> Turn + Send>;

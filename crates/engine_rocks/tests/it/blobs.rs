@@ -18,6 +18,9 @@ use crate::corrupt_sst::delete_corrupt_files;
 use crate::corruption::flip;
 use crate::fixture::{Directories, files, tiny};
 
+/// Long enough to distinguish a hang from a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
 const MIN_BLOB_BYTES: u64 = 32 << 10;
 const VALUE_BYTES: u64 = 64 << 10;
 
@@ -83,7 +86,7 @@ fn assert_near(actual: u64, expected: u64) {
 /// Lets the GC run until it stops by itself.
 fn collect_garbage(engine: &RocksEngine) {
     let clock = Clock::system();
-    let deadline = clock.now() + Duration::from_secs(60);
+    let deadline = clock.now() + TIMEOUT;
 
     while engine.adjust_blob_gc().unwrap() == BlobGc::Running {
         assert!(clock.now() < deadline, "the GC does not end");

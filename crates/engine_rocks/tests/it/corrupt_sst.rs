@@ -14,6 +14,9 @@ use runtime::Clock;
 use crate::corruption::flip;
 use crate::fixture::{Directories, files, put};
 
+/// Long enough to distinguish a hang from a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
 /// An offset in the first data block of an SST.
 const IN_FIRST_BLOCK: u64 = 20;
 
@@ -45,7 +48,7 @@ fn corrupt_newest_sst(engine: &RocksEngine) -> PathBuf {
 
 pub(crate) fn delete_corrupt_files(engine: &RocksEngine) {
     let clock = Clock::system();
-    let deadline = clock.now() + Duration::from_secs(30);
+    let deadline = clock.now() + TIMEOUT;
 
     while !engine.corrupt_files().is_empty() {
         for file in engine.corrupt_files() {

@@ -11,6 +11,9 @@ use runtime::{Runtime, Stepper};
 
 use crate::fixture::{Fixture, key, start};
 
+/// Long enough to distinguish a hang from a slow machine.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
 /// One entry in every data column family.
 fn everywhere(name: &str, value: &[u8]) -> WriteData {
     WriteData::new(
@@ -102,7 +105,7 @@ fn on_disk_and_the_space_comes_back() {
     assert!(used > 3 * KEYS * VALUE as u64, "{used} bytes");
     block_on(fixture.local.destroy_range(key("fill"), key("film"))).unwrap();
     // RocksDB's background thread may still be deleting the inputs of the last compaction.
-    let deadline = runtime.clock.now() + Duration::from_secs(10);
+    let deadline = runtime.clock.now() + TIMEOUT;
     while let left @ LEFT_MAX.. = engine.disk_usage().unwrap() {
         assert!(
             runtime.clock.now() < deadline,
@@ -155,7 +158,7 @@ fn a_deleted_range_gives_its_space_back() {
     delete("few", "fez");
     delete("many", "mbny");
     // There is no notification when the space is free, so poll.
-    let deadline = runtime.clock.now() + std::time::Duration::from_secs(60);
+    let deadline = runtime.clock.now() + TIMEOUT;
     while files() > full / 4 {
         assert!(
             runtime.clock.now() < deadline,

@@ -18,6 +18,7 @@ use raft_transport::{
 };
 use runtime::{ShutdownTrigger, shutdown_pair};
 use security::Security;
+use test_support::tier::time_limit;
 
 use crate::fixture::{CLUSTER, Fixture, STORE};
 use crate::snapshot;
@@ -243,7 +244,8 @@ fn messages_arrive_while_the_background_threads_are_busy() {
     // Blocks the only background thread until the message has arrived, or the test gives up.
     let (release, released) = std::sync::mpsc::channel();
     let spawner = &fixture.runtime.spawner;
-    let busy = spawner.spawn(async move { released.recv_timeout(Duration::from_secs(10)) });
+    let busy =
+        spawner.spawn(async move { released.recv_timeout(time_limit(Duration::from_secs(10))) });
     let mut message = RaftMessage::default();
     message.mut_to_peer().set_store_id(STORE);
     client.send(message.clone());

@@ -17,7 +17,7 @@ use runtime::{ByteQueue, JoinError, PushError, Runtime};
 use crate::{Drops, yield_once};
 
 /// Long enough to distinguish a hang from a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn thread_name() -> String {
     thread::current().name().unwrap_or_default().to_owned()

@@ -11,6 +11,7 @@ use grpcio::{
     ServiceBuilder, WriteFlags,
 };
 use security::Security;
+use test_tools::tier::time_limit;
 
 const BYTES: Marshaller<Vec<u8>> = Marshaller {
     ser: |bytes, slice| {
@@ -118,5 +119,5 @@ pub(crate) fn builder(env: &Arc<Environment>) -> ChannelBuilder {
 
 /// Sets a timeout, so that a call fails instead of hanging.
 fn options() -> CallOption {
-    CallOption::default().timeout(Duration::from_secs(20))
+    CallOption::default().timeout(time_limit(Duration::from_secs(20)))
 }

@@ -12,6 +12,7 @@ use kvproto::healthpb::{HealthCheckRequest, HealthClient};
 use kvproto::kvrpcpb::RawPutRequest;
 use online_config::{ReadableDuration, ReadableSize};
 use server::NodeBuilder;
+use test_support::tier::time_limit;
 
 use crate::fixture::{client, config, context, get, put, stop};
 
@@ -54,7 +55,7 @@ fn a_connection_whose_peer_is_silent_is_closed() {
     let node = NodeBuilder::new(config).start().unwrap();
     let mut silent = TcpStream::connect(node.addrs().listen.unwrap()).unwrap();
     silent
-        .set_read_timeout(Some(Duration::from_secs(30)))
+        .set_read_timeout(Some(time_limit(Duration::from_secs(30))))
         .unwrap();
     // Send the client preface and empty settings, then nothing, not even a ping ack.
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];

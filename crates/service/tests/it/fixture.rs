@@ -21,6 +21,7 @@ use runtime::Runtime;
 use service::{HealthService, InFlight, RaftInbox, Service, ServiceIdentity, SnapshotInbox};
 use storage::{CausalTs, Storage, TsoSource};
 use test_support::bytes_rpc;
+use test_support::tier::time_limit;
 use txn_types::TimeStamp;
 
 pub(crate) const CLUSTER: u64 = 7;
@@ -205,7 +206,10 @@ impl Fixture {
     /// Waits until no request is in progress.
     pub(crate) fn wait_for_none(&self) {
         let timer = &self.runtime.timer;
-        let idle = timer.timeout(Duration::from_secs(20), self.in_flight.wait_idle());
+        let idle = timer.timeout(
+            time_limit(Duration::from_secs(20)),
+            self.in_flight.wait_idle(),
+        );
         assert!(
             futures::executor::block_on(idle).is_ok(),
             "requests in progress"

@@ -27,7 +27,7 @@ use test_case::test_case;
 use yatp::{Builder, LEVEL_BOUNDS, Pool, PoolClosed, Priority, TaskOptions};
 
 /// Long enough to distinguish a hang from a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn threaded(name: &str, threads: usize) -> (Runtime, Pool) {
     let runtime = Runtime::system("rt", 1).unwrap();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use integration_tests::TikvServer;
+use test_tools::tier::time_limit;
 use tikv_client::{
     CheckLevel, Config, KvPair, RawClient, TimestampExt, Transaction, TransactionClient,
     TransactionOptions,
@@ -43,7 +44,7 @@ pub(crate) async fn transactional_in_keyspace(server: &TikvServer) -> Transactio
 
 /// Settings that suit a busy machine.
 pub(crate) fn config() -> Config {
-    Config::default().with_timeout(REQUEST_TIMEOUT)
+    Config::default().with_timeout(time_limit(REQUEST_TIMEOUT))
 }
 
 /// Options of an optimistic transaction that may be dropped without a panic, as in a test that

@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 use integration_tests::{TikvServer, binaries};
 use kvproto::kvrpcpb::{Op, PessimisticLockRequest, PrewriteRequest};
 use serde_json::{Value, json};
+use test_tools::tier::time_limit;
 
 /// The tool with the address of its cluster.
 struct Ctl {
@@ -328,7 +329,7 @@ async fn explain_key_checks_shared_locks_and_async_commit_secondaries() {
         prewrite.mut_secondaries().push(secondary.to_vec());
         let response = wire.call(prewrite).await;
         assert!(response.get_min_commit_ts() > start_ts, "{response:?}");
-        let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
+        let deadline = tokio::time::Instant::now() + time_limit(std::time::Duration::from_secs(20));
         let key = String::from_utf8(primary.to_vec()).unwrap();
         let reported = loop {
             let reported = ctl.json(&["explain-key", &key]);
@@ -380,7 +381,7 @@ async fn explain_key_lists_lock_waiters() {
         drop(waiter.lock_keys(["k".to_owned()]).await);
         waiter.rollback().await
     });
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
+    let deadline = tokio::time::Instant::now() + time_limit(std::time::Duration::from_secs(20));
     let reported = loop {
         let reported = ctl.json(&["explain-key", "k"]);
         if reported["waiters"][0]["start-ts"] == waits_as {

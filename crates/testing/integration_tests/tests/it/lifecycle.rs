@@ -111,7 +111,7 @@ async fn pd_can_run_as_a_separate_process() {
         assert!(!error.to_string().contains("ended"), "{error}");
     });
     server.terminate().unwrap();
-    assert!(server.wait(STOP).await.unwrap().success());
+    assert!(server.wait(time_limit(STOP)).await.unwrap().success());
     pd.stop().await.unwrap();
 }
 
@@ -144,7 +144,7 @@ async fn sigterm_stops_it_under_load_and_with_open_connections() {
         ticks.tick().await;
     }
     server.terminate().unwrap();
-    let status = server.wait(STOP).await.unwrap();
+    let status = server.wait(time_limit(STOP)).await.unwrap();
     assert!(status.success(), "{status}: {}", server.log_tail());
     load.abort_all();
 }
@@ -171,9 +171,11 @@ async fn a_server_that_waits_for_pd_can_be_stopped() {
     ];
     let (program, log) = (binaries::tikv_server().unwrap(), home.path().join("log"));
     let mut server = Process::spawn("a server", &program, &arguments, &log).unwrap();
-    let _connection = tokio::time::timeout(STOP, silent.accept()).await.unwrap();
+    let _connection = tokio::time::timeout(time_limit(STOP), silent.accept())
+        .await
+        .unwrap();
     server.terminate().unwrap();
-    assert!(server.wait(STOP).await.unwrap().success());
+    assert!(server.wait(time_limit(STOP)).await.unwrap().success());
     assert!(server.log().contains("before it was ready"));
 }
 
@@ -229,7 +231,7 @@ async fn status_and_health_are_served() {
 
     let environment = Arc::new(EnvBuilder::new().cq_count(1).build());
     let channel = ChannelBuilder::new(environment).connect(&server.client_address().to_string());
-    let options = CallOption::default().timeout(Duration::from_secs(10));
+    let options = CallOption::default().timeout(time_limit(Duration::from_secs(10)));
     let response = HealthClient::new(channel)
         .check_async_opt(&HealthCheckRequest::default(), options)
         .unwrap()

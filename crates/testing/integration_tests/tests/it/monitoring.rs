@@ -12,6 +12,7 @@ use std::time::Duration;
 use integration_tests::{Cluster, Process, TikvServer, free_address, get, request};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_tools::tier::time_limit;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, interval};
@@ -30,10 +31,9 @@ const SOON: Duration = Duration::from_secs(8);
 
 /// Polls until `check` succeeds, and fails with its last error after `timeout`.
 async fn until<E: Debug>(timeout: Duration, what: &str, check: impl AsyncFn() -> Result<(), E>) {
-    let (deadline, mut ticks) = (
-        Instant::now() + timeout,
-        interval(Duration::from_millis(250)),
-    );
+    let deadline = Instant::now() + time_limit(timeout);
+    let mut ticks = interval(Duration::from_millis(250));
+
     while let Err(error) = check().await {
         assert!(Instant::now() < deadline, "{what}: {error:#?}");
         ticks.tick().await;

@@ -55,7 +55,9 @@ impl Client {
     }
 
     async fn ask(&self) -> grpcio::Result<GetMembersResponse> {
-        let option = CallOption::default().timeout(TIMEOUT).wait_for_ready(true);
+        let option = CallOption::default()
+            .timeout(time_limit(TIMEOUT))
+            .wait_for_ready(true);
         let call = self
             .pd
             .get_members_async_opt(&GetMembersRequest::default(), option);

@@ -12,6 +12,7 @@ use kvproto::kvrpcpb::{
 };
 use kvproto::tikvpb::TikvClient;
 use serde_json::Value;
+use test_tools::tier::time_limit;
 
 use crate::clients;
 use crate::pd_ctl::Admin;
@@ -52,7 +53,7 @@ fn options(forward_to: Option<&str>) -> CallOption {
         headers.add_str("tikv-forwarded-host", address).unwrap();
     }
     CallOption::default()
-        .timeout(TIMEOUT)
+        .timeout(time_limit(TIMEOUT))
         .headers(headers.build())
 }
 

@@ -235,7 +235,7 @@ fn raw_get(server: SocketAddr, files: Option<[Vec<u8>; 3]>) -> Result<(), RpcSta
     let client = TikvClient::new(builder.connect(&server.to_string()));
     let mut request = kvrpcpb::RawGetRequest::default();
     request.set_key(b"k".to_vec());
-    match client.raw_get_opt(&request, CallOption::default().timeout(TIMEOUT)) {
+    match client.raw_get_opt(&request, CallOption::default().timeout(time_limit(TIMEOUT))) {
         Ok(_) => Ok(()),
         Err(grpcio::Error::RpcFailure(status) | grpcio::Error::RpcFinished(Some(status))) => {
             Err(status.code())

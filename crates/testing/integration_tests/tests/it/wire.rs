@@ -443,7 +443,7 @@ impl Wire {
         bytes: Vec<u8>,
     ) -> Result<Vec<u8>, RpcStatus> {
         let method = bytes_rpc::method(MethodType::Unary, path);
-        let options = options().timeout(BYTES_TIMEOUT);
+        let options = options().timeout(time_limit(BYTES_TIMEOUT));
 
         status(
             self.client

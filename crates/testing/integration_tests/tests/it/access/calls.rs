@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use test_tools::tier::time_limit;
 
 use super::site::{Outcome, ROOT, Route, Site, TIMEOUT, reference_table};
 
@@ -91,7 +92,11 @@ async fn check_rpc(route: &Route, caller: &str, path: &str, need: &str) -> bool 
     };
 
     let is_allowed = has_role(caller, need);
-    let timeout = if is_allowed { SILENCE } else { TIMEOUT };
+    let timeout = if is_allowed {
+        SILENCE
+    } else {
+        time_limit(TIMEOUT)
+    };
     let outcome = route.send(path, message, timeout).await;
 
     let is_expected = match &outcome {

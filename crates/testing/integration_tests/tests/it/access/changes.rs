@@ -41,7 +41,9 @@ fn has_log_line(server: &TikvServer, parts: &[&str]) -> bool {
 /// Asks one store, whether or not it leads the key's region.
 fn is_read_denied(site: &Site, server: usize, name: &str) -> bool {
     let store = TikvClient::new(site.channel(name, site.servers[server].client_address()));
-    let options = CallOption::default().wait_for_ready(true).timeout(TIMEOUT);
+    let options = CallOption::default()
+        .wait_for_ready(true)
+        .timeout(time_limit(TIMEOUT));
 
     let response = store.kv_get_opt(&GetRequest::default(), options).unwrap();
     response.get_error().abort.contains(DENIED)

@@ -378,7 +378,11 @@ async fn assert_verdicts(site: &Site, samples: Vec<Sample>, is_granted: bool) {
 
             for (name, message) in calls {
                 let outcome = route
-                    .send(&format!("/tikvpb.Tikv/{name}"), message, TIMEOUT)
+                    .send(
+                        &format!("/tikvpb.Tikv/{name}"),
+                        message,
+                        time_limit(TIMEOUT),
+                    )
                     .await;
                 let is_expected = match outcome {
                     Outcome::Admitted => is_granted,

@@ -16,6 +16,7 @@ use integration_tests::{ServerBuilder, TikvServer, Trust, binaries};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_support::bytes_rpc;
+use test_tools::tier::time_limit;
 
 use crate::failures::eventually;
 
@@ -211,7 +212,7 @@ impl Site {
         let [ca, cert, key] = self.files(name);
         client::Config::new(&self.pd_endpoints().join(","))
             .tls(ca, cert, key)
-            .timeout(TIMEOUT)
+            .timeout(time_limit(TIMEOUT))
     }
 
     pub(super) async fn client(&self, name: &str) -> client::Client {

@@ -281,6 +281,13 @@ async fn start_playground(home: &Path, tidb: Option<&Path>) -> (Process, Value) 
     (playground, serde_json::from_str(&cluster).unwrap())
 }
 
+async fn stop_playground(mut playground: Process) {
+    playground.terminate().unwrap();
+
+    let status = playground.wait(time_limit(TIMEOUT)).await.unwrap();
+    assert!(status.success(), "{status}");
+}
+
 /// TiDB is ready only after it has run the DDL of its system tables.
 #[tokio::test]
 async fn tidb_starts_in_a_secure_playground() {
@@ -289,7 +296,7 @@ async fn tidb_starts_in_a_secure_playground() {
     };
     let home = tempfile::tempdir().unwrap();
 
-    let (mut playground, cluster) = start_playground(home.path(), Some(&tidb)).await;
+    let (playground, cluster) = start_playground(home.path(), Some(&tidb)).await;
 
     for server in cluster["servers"].as_array().unwrap() {
         let log = std::fs::read_to_string(server["log"].as_str().unwrap()).unwrap();
@@ -299,21 +306,14 @@ async fn tidb_starts_in_a_secure_playground() {
         );
     }
 
-    playground.terminate().unwrap();
-    assert!(
-        playground
-            .wait(time_limit(TIMEOUT))
-            .await
-            .unwrap()
-            .success()
-    );
+    stop_playground(playground).await;
 }
 
 #[tokio::test]
 async fn secure_playground_has_tls_roles_and_encryption() {
     let home = tempfile::tempdir().unwrap();
     let program = binaries::tikv_ctl().unwrap();
-    let (mut playground, cluster) = start_playground(home.path(), None).await;
+    let (playground, cluster) = start_playground(home.path(), None).await;
 
     let run = |name: &str, words: &str| {
         let flags = format!("--ca-path ca.pem --cert-path {name}.pem --key-path {name}-key.pem");
@@ -342,12 +342,5 @@ async fn secure_playground_has_tls_roles_and_encryption() {
         "{encryption}"
     );
 
-    playground.terminate().unwrap();
-    assert!(
-        playground
-            .wait(time_limit(TIMEOUT))
-            .await
-            .unwrap()
-            .success()
-    );
+    stop_playground(playground).await;
 }
