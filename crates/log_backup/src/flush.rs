@@ -189,3 +189,38 @@ fn encode(
     objects.push((id.metadata_name(resolved_ts), encode_metadata(&metadata)));
     Ok(objects)
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_control::internal::log_task::TaskName;
+    use kvproto::brpb::StreamBackupTaskInfo;
+
+    use super::*;
+
+    #[test]
+    fn store_rejects_a_bare_mount_point_as_the_destination() {
+        let mount_point = tempfile::tempdir().unwrap();
+        let backend = external_storage::parse_url(mount_point.path().to_str().unwrap()).unwrap();
+        let storage = external_storage::open(&backend).unwrap();
+
+        let mut info = StreamBackupTaskInfo::default();
+        info.set_storage(backend);
+
+        let task_named = |name: &str| Task {
+            name: TaskName(name.to_owned()),
+            info: info.clone(),
+            ranges: Vec::new(),
+        };
+
+        let task = task_named(own_task::NAME);
+        let result = check_destination(&task, &*storage);
+        assert!(matches!(result, Err(Error::Damaged(_))), "{result:?}");
+
+        // BR writes no catalog, so the store cannot require one for a task of BR.
+        check_destination(&task_named("task-of-br"), &*storage).unwrap();
+
+        // The catalog reappears when the operator mounts the volume.
+        storage.write_all(own_task::CATALOG, b"{}").unwrap();
+        check_destination(&task, &*storage).unwrap();
+    }
+}

@@ -204,3 +204,58 @@ impl Shared {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use engine_mem::MemEngine;
+    use runtime::Stepper;
+
+    use super::*;
+    use crate::PdConfig;
+    use crate::instance::PdInstance;
+
+    const SILENT_ID: u64 = 1;
+    const LEADER_ID: u64 = 2;
+    const FOLLOWER_ID: u64 = 3;
+
+    fn member(member_id: u64) -> Member {
+        let mut member = Member::default();
+        member.set_member_id(member_id);
+        member
+    }
+
+    struct GroupWithSilentMember;
+
+    impl Group for GroupWithSilentMember {
+        fn members(&self) -> Result<Vec<Member>> {
+            Ok([SILENT_ID, LEADER_ID, FOLLOWER_ID].map(member).to_vec())
+        }
+
+        fn remove(&self, _member_id: u64) -> BoxFuture<'static, Result<()>> {
+            unreachable!("the test removes no member")
+        }
+
+        fn hand_over(&self, _member_id: Option<u64>) -> BoxFuture<'static, Result<()>> {
+            unreachable!("the test transfers no leadership")
+        }
+
+        fn is_silent(&self, member_id: u64) -> bool {
+            member_id == SILENT_ID
+        }
+    }
+
+    #[test]
+    fn leader_lists_a_silent_member_last_for_clients() {
+        let stepper = Stepper::new(1);
+        let config = PdConfig::default();
+        let pd = PdInstance::start(&config, MemEngine::new(), &stepper.runtime()).unwrap();
+
+        let group: Arc<dyn Group> = Arc::new(GroupWithSilentMember);
+        pd.service.set_member(member(LEADER_ID), Some(group));
+
+        let members = pd.service.shared.members_for_clients().unwrap();
+        assert_eq!(members, [LEADER_ID, FOLLOWER_ID, SILENT_ID].map(member));
+    }
+}

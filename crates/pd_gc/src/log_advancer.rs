@@ -468,3 +468,6 @@ async fn resolve_range(
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

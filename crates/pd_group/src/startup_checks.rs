@@ -81,3 +81,82 @@ pub(crate) async fn warn_if_other_cluster(
         );
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster_control::rpc;
+    use engine_mem::MemEngine;
+    use futures::executor::block_on;
+    use futures::future::{FutureExt as _, ready};
+    use grpcio::{Environment, ServerBuilder, ServerCredentials};
+    use kvproto::pdpb::Member;
+    use pd::meta_store::{MetaBatch, MetaStore as _};
+    use security::Security;
+
+    use super::*;
+    use crate::hello;
+
+    const ORIGINAL: Identity = Identity {
+        cluster_id: 7,
+        member_id: 1,
+    };
+    const OTHER_MEMBER: Identity = Identity {
+        cluster_id: 7,
+        member_id: 2,
+    };
+
+    /// Starts a server that responds to `Hello` as [`ORIGINAL`]. Returns it with its URL.
+    fn start_original(env: &Arc<Environment>) -> (grpcio::Server, String) {
+        let service = rpc::service(hello::PATH, |_request: Hello| {
+            let response = Hello {
+                cluster_id: ORIGINAL.cluster_id,
+                member_id: ORIGINAL.member_id,
+                ..Hello::default()
+            };
+            ready(Ok(response)).boxed()
+        });
+
+        let mut server = ServerBuilder::new(Arc::clone(env))
+            .register_service(service)
+            .build()
+            .unwrap();
+        let port = server
+            .add_listening_port("127.0.0.1:0", ServerCredentials::insecure())
+            .unwrap();
+        server.start();
+
+        (server, format!("http://127.0.0.1:{port}"))
+    }
+
+    fn record_member(engine: &MemEngine, identity: Identity, url: &str) {
+        let mut member = Member::default();
+        member.set_member_id(identity.member_id);
+        member.mut_client_urls().push(url.to_owned());
+
+        let mut batch = MetaBatch::default();
+        records::put(&mut batch, &member).unwrap();
+        records::store(engine).write(batch).unwrap();
+    }
+
+    #[test]
+    fn copy_of_a_running_member_is_rejected() {
+        let env = Arc::new(Environment::new(1));
+        let (_original, url) = start_original(&env);
+        let channels = Channels::new(&env, Security::disabled());
+
+        // A copy of the only member is a separate cluster.
+        let engine = MemEngine::new();
+        record_member(&engine, ORIGINAL, &url);
+        block_on(reject_copy(&engine, ORIGINAL, &channels)).unwrap();
+
+        // A member is no copy just because a different member now has its address.
+        record_member(&engine, OTHER_MEMBER, &url);
+        block_on(reject_copy(&engine, OTHER_MEMBER, &channels)).unwrap();
+
+        let result = block_on(reject_copy(&engine, ORIGINAL, &channels));
+        assert!(
+            matches!(&result, Err(Error::Refused(reason)) if reason.contains(&url)),
+            "{result:?}"
+        );
+    }
+}

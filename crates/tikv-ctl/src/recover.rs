@@ -404,3 +404,60 @@ fn describe(found: &Assessment) -> String {
     }
     lines.join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use runtime::Stepper;
+
+    use super::*;
+
+    const SURVIVING_STORE_ID: u64 = 1;
+    const FAILED_STORE_ID: u64 = 2;
+
+    /// Checks a plan that empties a key range and destroys the last copy of lost writes.
+    fn check_destructive_plan(args: &RecoverArgs) -> anyhow::Result<()> {
+        let plan = Assessment {
+            failed_stores: BTreeMap::from([(FAILED_STORE_ID, "store-2:1".to_owned())]),
+            surviving_stores: BTreeSet::from([SURVIVING_STORE_ID]),
+            lost_regions: 1,
+            corrupt_regions: 0,
+            empty_ranges: vec![("61".to_owned(), "62".to_owned())],
+            stores_with_lost_writes: BTreeSet::from([SURVIVING_STORE_ID]),
+        };
+        let survivors = Survivors {
+            cluster_id: 1,
+            pds: BTreeMap::new(),
+            stores: Vec::new(),
+        };
+
+        let runtime = Stepper::new(1).runtime();
+        Guide { args, runtime }.check_plan(&plan, &survivors)
+    }
+
+    #[test]
+    fn each_kind_of_data_loss_needs_its_own_flag() {
+        let all_flags = RecoverArgs {
+            stores: Vec::new(),
+            failed: Vec::new(),
+            allow_empty_ranges: true,
+            discard_lost_writes: true,
+            dry_run: false,
+            yes: true,
+        };
+        check_destructive_plan(&all_flags).unwrap();
+
+        let args = RecoverArgs {
+            allow_empty_ranges: false,
+            ..all_flags.clone()
+        };
+        let message = check_destructive_plan(&args).unwrap_err().to_string();
+        assert!(message.contains("--allow-empty-ranges"), "{message}");
+
+        let args = RecoverArgs {
+            discard_lost_writes: false,
+            ..all_flags
+        };
+        let message = check_destructive_plan(&args).unwrap_err().to_string();
+        assert!(message.contains("--discard-lost-writes"), "{message}");
+    }
+}

@@ -314,3 +314,62 @@ fn verify(storages: &Storages, location: &Location, monitor: &Monitor) -> Result
     }
     Ok(log.summary())
 }
+
+#[cfg(test)]
+mod tests {
+    use kvproto::brpb::Metadata;
+    use log_format::internal::encode_metadata;
+    use log_format::internal::objects::{ChainId, Checkpoint, CheckpointForm, FlushId};
+
+    use super::*;
+
+    const CLUSTER_ID: u64 = 7;
+    const STORE_ID: u32 = 4;
+    const START_TS: u64 = 10;
+    const RESOLVED_TS: u64 = 20;
+
+    /// The chain then looks complete. Only the checkpoint reveals that it had another flush.
+    #[test]
+    fn verification_fails_if_the_last_flush_is_lost_together_with_its_head() -> Result<()> {
+        let directory = tempfile::tempdir().unwrap();
+        let location = Location::new(directory.path().to_str().unwrap());
+        let monitor = Monitor::new();
+
+        let chain = ChainId {
+            began_at: TimeStamp::new(START_TS),
+            store: STORE_ID,
+        };
+        let first_flush = FlushId { chain, number: 1 };
+        let last_flush = FlushId { chain, number: 2 };
+
+        Storages::without_cluster(&monitor, |storages, _stop| {
+            let archive = Archive::open(storages, &location)?;
+            let storage = &*archive.storage;
+            Catalog::new(CLUSTER_ID, START_TS).write(&archive)?;
+
+            let metadata = encode_metadata(&Metadata::default());
+            for flush in [first_flush, last_flush] {
+                storage.write_all(&flush.metadata_name(RESOLVED_TS), &metadata)?;
+                flush.write_head(storage)?;
+            }
+
+            let checkpoint = Checkpoint {
+                ts: TimeStamp::new(RESOLVED_TS),
+                last_flushes: vec![last_flush],
+            };
+            checkpoint.write(storage, STORE_ID.into(), CheckpointForm::Checksummed)?;
+            assert_eq!(verify_log(&location, &monitor)?.flushes, 2);
+
+            // This is what remains if the store wrote its last flush to a bare mount point.
+            storage.delete(&last_flush.metadata_name(RESOLVED_TS))?;
+            first_flush.write_head(storage)?;
+
+            let result = verify_log(&location, &monitor);
+            assert!(
+                matches!(&result, Err(Error::Damaged(problem)) if problem.contains("flush 2")),
+                "{result:?}"
+            );
+            Ok(())
+        })
+    }
+}

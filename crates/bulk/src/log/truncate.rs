@@ -152,3 +152,6 @@ fn delete_flush(archive: &Archive, name: &str) -> Result<()> {
     }
     Ok(archive.storage.delete(name)?)
 }
+
+#[cfg(test)]
+mod tests;

@@ -416,3 +416,6 @@ async fn complete(shared: &Shared, steps: &mut Steps, reports: &Reports) -> Resu
     }
     Ok(details)
 }
+
+#[cfg(test)]
+mod tests;

@@ -13,6 +13,7 @@ mod coverage;
 mod edges;
 mod etcd;
 mod http;
+mod keyspace_ids;
 mod many_regions;
 mod port;
 mod rpc;

@@ -470,3 +470,6 @@ impl<E: KvEngine> Running<E> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

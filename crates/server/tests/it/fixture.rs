@@ -112,10 +112,15 @@ pub(crate) fn get(node: &Node, key: &[u8]) -> Option<Vec<u8>> {
 
 /// Sends a GET and returns the status line and the body.
 pub(crate) fn http_get(addr: SocketAddr, path: &str) -> (String, String) {
+    http_request(addr, "GET", path)
+}
+
+/// Sends a request without a body, and returns the status line and the body of the response.
+pub(crate) fn http_request(addr: SocketAddr, method: &str, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(addr).unwrap();
     write!(
         stream,
-        "GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n"
+        "{method} {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n"
     )
     .unwrap();
     let mut response = String::new();

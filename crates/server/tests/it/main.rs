@@ -5,6 +5,7 @@
     reason = "a fixture that fails is a test that fails"
 )]
 
+mod backups;
 mod fixture;
 mod grpc_limits;
 mod joining;

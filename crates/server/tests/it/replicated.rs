@@ -21,7 +21,7 @@ use server::config::Config;
 use server::{Node, NodeBuilder};
 use test_support::tier::time_limit;
 
-use crate::fixture::{client, config, get, http_get, put, stop};
+use crate::fixture::{client, config, context, get, http_get, http_request, put, stop};
 
 /// How long a test waits for an expected event.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,6 +55,34 @@ fn single_node_serves_at_once_and_after_a_restart() {
         assert_eq!(get(&node, b"k"), Some(b"v".to_vec()));
         stop(node);
     }
+}
+
+/// A removed store may still have a quorum of its old regions, as the only store has here. The
+/// cluster would never get the writes that it acknowledges to clients with a cached route.
+#[test]
+fn store_rejects_writes_after_pd_has_removed_it() {
+    let runtime = Runtime::system("test", 1).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(quick(dir.path())).unwrap();
+    put(&node, b"k", b"before");
+
+    let pd_address = node.addrs().pd[0].trim_start_matches("http://");
+    let path = format!("/pd/api/v1/store/{}?force=true", node.identity().store_id);
+    let (status_line, body) = http_request(pd_address.parse().unwrap(), "DELETE", &path);
+    assert!(status_line.contains("200"), "{status_line}: {body}");
+
+    let mut request = RawPutRequest::default();
+    request.set_context(context(&node));
+    request.set_key(b"k".to_vec());
+    request.set_value(b"after".to_vec());
+
+    // The store learns of its removal from the response to its next heartbeat.
+    retried(&runtime, "the removed store still accepts writes", || {
+        let response = client(&node).raw_put(&request).unwrap();
+        response.get_region_error().has_not_leader()
+    });
+
+    stop(node);
 }
 
 #[test]

@@ -131,3 +131,36 @@ fn lock_table_of_another_term_is_not_trusted() {
     assert!(region_error(other).has_stale_command());
     store.assert_idle();
 }
+
+/// A follower's lock table rejects every read, so the follower must read only persisted locks.
+#[test]
+fn follower_serves_the_flushed_values_of_a_pipelined_transaction() {
+    const START_TS: u64 = 10;
+
+    let store = Store::new(1);
+    let mut ctx = Store::<ApiV1>::context(NEAR);
+
+    let mut flush = kvrpcpb::FlushRequest::default();
+    flush.set_context(ctx.clone());
+    flush.set_start_ts(START_TS);
+    flush.set_primary_key(b"k".to_vec());
+    flush.set_generation(1);
+    flush.set_lock_ttl(3000);
+    flush.mut_mutations().push(mutation(Op::Put, b"k"));
+    store.call(command::<_, storage::Flush>(flush)).unwrap();
+
+    store.regions.memory_locks().step_down(RegionStamp {
+        term: 6,
+        version: 1,
+    });
+
+    ctx.set_replica_read(true);
+    let keys = vec![Key::from_raw(b"k")];
+    let read = store
+        .storage
+        .buffer_batch_get(ctx, keys, START_TS.into(), tracker());
+
+    let (key, entry) = store.run(read).unwrap().remove(0);
+    assert_eq!(key, b"k");
+    assert_eq!(entry.value, b"v");
+}

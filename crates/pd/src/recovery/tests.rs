@@ -1,0 +1,121 @@
+//! An unsafe recovery never counts a running store as failed. PD runs in virtual time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_control::{Call, Error as CallError, Replicas, Request, Response, StoreControl};
+use engine_mem::MemEngine;
+use futures::future::{join, ready};
+use kvproto::metapb::{Peer, Region, Store};
+use kvproto::pdpb::StoreStats;
+use runtime::Stepper;
+
+use crate::instance::PdInstance;
+use crate::{Error, PdConfig};
+
+const HEALTHY_STORE_ID: u64 = 1;
+const FAULTY_STORE_ID: u64 = 2;
+const REGION_ID: u64 = 3;
+const PEER_ID: u64 = 4;
+
+/// Fails each call to the faulty store with `error`. The healthy store reports no replicas.
+struct FakeStores {
+    error: CallError,
+}
+
+impl StoreControl for FakeStores {
+    fn call(&self, store: &Store, _request: Request, _timeout: Duration) -> Call<Response> {
+        let response = match store.get_id() {
+            FAULTY_STORE_ID => Err(self.error.clone()),
+            _ => Ok(Response::Replicas(Replicas::default())),
+        };
+
+        Box::pin(ready(response))
+    }
+}
+
+fn store(store_id: u64) -> Store {
+    let mut store = Store::default();
+    store.set_id(store_id);
+    store.set_address(format!("store-{store_id}:1"));
+    store.set_version("8.5.5".to_owned());
+    store
+}
+
+fn start_pd(stepper: &Stepper, engine: MemEngine) -> PdInstance {
+    let config = PdConfig {
+        separate_keyspaces: false,
+        ..PdConfig::default()
+    };
+
+    PdInstance::start(&config, engine, &stepper.runtime()).unwrap()
+}
+
+/// Registers both stores. The faulty one has the only replica of the only region.
+async fn bootstrap(pd: &PdInstance) {
+    let mut peer = Peer::default();
+    peer.set_id(PEER_ID);
+    peer.set_store_id(FAULTY_STORE_ID);
+
+    let mut region = Region::default();
+    region.set_id(REGION_ID);
+    region.mut_region_epoch().set_conf_ver(1);
+    region.mut_region_epoch().set_version(1);
+    region.mut_peers().push(peer);
+
+    pd.bootstrap(store(FAULTY_STORE_ID), region).await.unwrap();
+    pd.register_store(store(HEALTHY_STORE_ID)).await.unwrap();
+}
+
+#[test]
+fn store_that_responds_with_an_error_does_not_count_as_failed() {
+    let stepper = Stepper::new(1);
+    let pd = start_pd(&stepper, MemEngine::new());
+    stepper.block_on(bootstrap(&pd));
+
+    let error = CallError::Rejected("the disk is full".to_owned());
+    pd.set_store_control(Arc::new(FakeStores { error }));
+
+    let result = stepper.block_on(pd.assess_recovery(None));
+    assert!(
+        matches!(&result, Err(Error::Refused(reason)) if reason.contains("cannot report")),
+        "{result:?}"
+    );
+}
+
+/// PD persists few heartbeats, so after a restart the last heartbeat of every store looks overdue.
+#[test]
+fn restarted_pd_waits_for_the_next_heartbeat_of_an_unreachable_store() {
+    // PD counts a store as failed after `SILENCE_MIN`, which lies between these two.
+    const HEARTBEAT_DELAY: Duration = Duration::from_secs(5);
+    const PD_DOWNTIME: Duration = Duration::from_secs(60);
+
+    let mut stats = StoreStats::default();
+    stats.set_store_id(FAULTY_STORE_ID);
+
+    let stepper = Stepper::new(1);
+    let engine = MemEngine::new();
+    let pd = start_pd(&stepper, engine.clone());
+    stepper.block_on(bootstrap(&pd));
+    stepper.block_on(pd.store_heartbeat(stats.clone())).unwrap();
+
+    stepper.block_on(pd.stopped());
+    stepper.advance(PD_DOWNTIME);
+    let pd = start_pd(&stepper, engine);
+
+    // The partition is one-way: PD cannot call the store, but gets its heartbeats.
+    let error = CallError::Unreachable("timed out".to_owned());
+    pd.set_store_control(Arc::new(FakeStores { error }));
+
+    let runtime = stepper.runtime();
+    let heartbeat = async {
+        runtime.timer.sleep(HEARTBEAT_DELAY).await;
+        pd.store_heartbeat(stats).await.unwrap();
+    };
+
+    let (result, ()) = stepper.block_on(join(pd.assess_recovery(None), heartbeat));
+    assert!(
+        matches!(&result, Err(Error::Refused(reason)) if reason.contains("sends heartbeats")),
+        "{result:?}"
+    );
+}

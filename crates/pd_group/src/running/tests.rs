@@ -1,0 +1,89 @@
+//! An embedded member learns from a `Hello` that its data directory is an old copy.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cluster_control::Floors;
+use engine_mem::MemEngine;
+use runtime::Stepper;
+
+use super::Local;
+use crate::channels::Channels;
+use crate::directory::Identity;
+use crate::hello::Hello;
+use crate::roster::{Damage, Roster};
+use crate::server::Host;
+
+const CLUSTER_ID: u64 = 7;
+const STORE_ID: u64 = 4;
+
+const NO_MEMBER_ID: u64 = 0;
+const OWN_MEMBER_ID: u64 = 1;
+const OTHER_MEMBER_ID: u64 = 2;
+
+const GENERATION_ON_DISK: u64 = 5;
+const LATER_GENERATION: u64 = 6;
+
+#[derive(Default)]
+struct FakeHost {
+    /// The highest generation of this store that another server has reported.
+    reported_generation: AtomicU64,
+}
+
+impl Host for FakeHost {
+    fn identity(&self) -> Option<(u64, u64)> {
+        Some((CLUSTER_ID, STORE_ID))
+    }
+
+    fn floors(&self) -> Floors {
+        Floors::default()
+    }
+
+    fn pd_urls(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn record_generation(&self, store_id: u64, generation: u64) {
+        assert_eq!(store_id, STORE_ID);
+        self.reported_generation
+            .fetch_max(generation, Ordering::Relaxed);
+    }
+
+    fn is_old_copy(&self) -> bool {
+        self.reported_generation.load(Ordering::Relaxed) > GENERATION_ON_DISK
+    }
+}
+
+/// Returns the `Hello` of a server that knows this generation of the host's store.
+fn hello_from(member_id: u64, generation: u64) -> Hello {
+    Hello {
+        cluster_id: CLUSTER_ID,
+        member_id,
+        generations: BTreeMap::from([(STORE_ID, generation)]),
+        ..Hello::default()
+    }
+}
+
+#[test]
+fn member_detects_an_old_copy_when_another_member_knows_a_later_generation() {
+    let runtime = Stepper::new(1).runtime();
+    let host: Arc<dyn Host> = Arc::new(FakeHost::default());
+    let local = Local::new(&runtime, Channels::detached(), Some(host), Vec::new());
+
+    let identity = Identity {
+        cluster_id: CLUSTER_ID,
+        member_id: OWN_MEMBER_ID,
+    };
+    let roster = Roster::new(identity, MemEngine::new(), &local);
+
+    roster.respond(&hello_from(OTHER_MEMBER_ID, GENERATION_ON_DISK));
+    assert!(roster.damage.get().is_none());
+
+    // A server that is not a member has no metadata to replace the old copy with.
+    roster.respond(&hello_from(NO_MEMBER_ID, LATER_GENERATION));
+    assert!(roster.damage.get().is_none());
+
+    roster.respond(&hello_from(OTHER_MEMBER_ID, LATER_GENERATION));
+    assert!(matches!(roster.damage.get(), Some(Damage::OldCopy)));
+}
