@@ -8,6 +8,7 @@ use coprocessor::DAG;
 use kvproto_messages::coprocessor::Request;
 use protobuf::Message as _;
 use runtime::Rng;
+use test_tools::tier;
 use tipb::{DAGRequest, EncodeType, ExecType, SelectResponse};
 
 use crate::{Pair, job, run};
@@ -147,7 +148,8 @@ fn damage(bytes: &mut [u8], rng: &Rng) {
 
 #[test]
 fn damaged_plans_and_rows_cause_no_panic() {
-    let rounds = std::env::var("DAMAGE_ROUNDS").map_or(10, |count| count.parse().unwrap());
+    let default = tier::sample(3, 10);
+    let rounds = std::env::var("DAMAGE_ROUNDS").map_or(default, |count| count.parse().unwrap());
     let rng = Rng::from_seed(1);
     let mut accepted = 0;
 

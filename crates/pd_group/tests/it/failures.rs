@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use pd::{PdConfig, PdInstance};
 use runtime::Stepper;
 use simulation::members::Group;
+use test_tools::tier;
 
 const MEMBERS: [u64; 3] = [11, 12, 13];
-const SEEDS: u64 = 60;
 const LENGTH: Duration = Duration::from_secs(20);
 /// Timeout of a client's request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -137,9 +137,11 @@ fn run(seed: u64) -> usize {
 
 #[test]
 fn timestamps_increase_and_ids_are_unique_under_faults() {
-    let leaders: usize = (0..SEEDS).map(run).sum();
+    let seeds = tier::sample(20, 60);
+
+    let leaders: usize = (0..seeds).map(run).sum();
     assert!(
-        leaders as u64 > SEEDS * 3 / 2,
+        leaders as u64 > seeds * 3 / 2,
         "the leadership hardly moved: {leaders}"
     );
 }

@@ -3,6 +3,7 @@
 use std::thread;
 
 use raft_log_engine::{CachedLog, LogChange, MemoryLog, RaftLog, conformance};
+use test_tools::tier;
 
 use crate::fixture::{Homes, entries, write};
 
@@ -11,11 +12,11 @@ fn conforms() {
     // Capacity for all entries, for a few, and for none.
     for bytes_max in [1 << 30, 1000, 0] {
         let make = || CachedLog::new(MemoryLog::new(), bytes_max);
-        conformance::run_all(make, 200);
+        conformance::run_all(make, tier::sample(60, 200));
         let crash = |log: &CachedLog<MemoryLog>, seed| {
             CachedLog::new(log.log().crash_torn(seed), bytes_max)
         };
-        conformance::run_crash(make, crash, 100);
+        conformance::run_crash(make, crash, tier::sample(30, 100));
     }
 }
 
@@ -23,7 +24,7 @@ fn conforms() {
 fn conforms_on_disk() {
     let homes = Homes::new();
     let make = || CachedLog::new(homes.crashable(), 5000);
-    conformance::run_all(make, 30);
+    conformance::run_all(make, tier::sample(10, 30));
 }
 
 fn cached(bytes_max: u64) -> CachedLog<MemoryLog> {

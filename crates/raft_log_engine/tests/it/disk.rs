@@ -2,19 +2,24 @@
 
 use kvproto_core::eraftpb::Entry;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog, conformance};
+use test_tools::tier;
 
 use crate::fixture::{Crashable, Homes, entries, files, small, write};
 
 #[test]
 fn conforms() {
     let homes = Homes::new();
-    conformance::run_all(|| homes.crashable(), 60);
+    conformance::run_all(|| homes.crashable(), tier::sample(20, 60));
 }
 
 #[test]
 fn conforms_when_it_crashes() {
     let homes = Homes::new();
-    conformance::run_crash(|| homes.crashable(), Crashable::crash, 100);
+    conformance::run_crash(
+        || homes.crashable(),
+        Crashable::crash,
+        tier::sample(30, 100),
+    );
 }
 
 #[test]

@@ -24,6 +24,7 @@ use lock_manager::Detector;
 use runtime::Rng;
 use storage::txn::commands::{Flashback, PrepareFlashback};
 use storage::{AcquirePessimisticLock, Commit, Error, Prewrite, ScanOptions, Storage};
+use test_tools::tier;
 use txn_types::{Key, TimeStamp};
 
 use crate::harness::{World, tracker};
@@ -348,7 +349,7 @@ fn check_end(
 
 #[test]
 fn interrupted_flashback_completes_correctly() {
-    for seed in 0..SEEDS {
+    for seed in 0..tier::sample(SEEDS / 3, SEEDS) {
         run(seed);
     }
 }
@@ -419,7 +420,7 @@ fn flashback_commits_above_server_chosen_commit_timestamps() {
 /// Its client has given up, and the next flashback has begun.
 #[test]
 fn a_late_copy_of_an_older_flashback_does_not_disturb_the_next() {
-    for seed in 0..SEEDS {
+    for seed in 0..tier::sample(SEEDS / 3, SEEDS) {
         let rng = Rng::from_seed(seed);
         let outside = Outside {
             next_ts: AtomicU64::new(10),

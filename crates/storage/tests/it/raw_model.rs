@@ -15,6 +15,7 @@ use engine_traits::{Cf, KvEngine};
 use kvproto_core::kvrpcpb::{ChecksumAlgorithm, KeyRange};
 use runtime::Rng;
 use storage::{CasRequest, Checksum, Config, RawKvPair, RawScanRequest, Storage};
+use test_tools::tier;
 
 use crate::harness::{World, tracker};
 
@@ -328,14 +329,14 @@ fn agrees<K: KvEngine, F: KvFormat>(engine: K, seed: u64) {
 }
 
 fn agrees_in_memory<F: KvFormat>() {
-    for seed in 0..12 {
+    for seed in 0..tier::sample(4, 12) {
         agrees::<_, F>(MemEngine::new(), seed);
     }
 }
 
 fn agrees_on_disk<F: KvFormat>() {
     let dir = tempfile::tempdir().unwrap();
-    for seed in 0..2 {
+    for seed in 0..tier::sample(1, 2) {
         let path = dir.path().join(seed.to_string());
         let engine = RocksEngine::open(path, &engine_rocks::Config::default()).unwrap();
         agrees::<_, F>(engine, seed);

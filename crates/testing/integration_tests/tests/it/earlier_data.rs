@@ -20,6 +20,7 @@ use kvproto::pdpb::GetMembersRequest;
 use protobuf::Message as _;
 use serde_json::Value;
 use tempfile::TempDir;
+use test_tools::tier;
 
 use crate::clients;
 use crate::router::Router;
@@ -70,6 +71,7 @@ const NOTHING_IS_COLLECTED: &str =
     "[pd.embedded]\ngc-life-time = \"0s\"\n[pessimistic-txn]\nin-memory = false";
 
 /// A read request and its response.
+#[derive(Clone)]
 struct RecordedRead {
     rpc: String,
     /// The key that selects the region. It may be empty if there is only one region.
@@ -112,6 +114,14 @@ impl Manifest {
                 .iter()
                 .map(recorded)
                 .collect(),
+        }
+    }
+
+    fn with_every_nth_read(&self, step: usize) -> Manifest {
+        Manifest {
+            stores: self.stores.clone(),
+            reads: self.reads.iter().step_by(step).cloned().collect(),
+            ..*self
         }
     }
 
@@ -219,26 +229,30 @@ async fn assert_opens(format: &Format, home: TempDir, manifest: &Manifest) {
         .config(format.config)
         .config(NOTHING_IS_COLLECTED);
     let mut server = builder.start_in(home).await.unwrap();
-    let mut others = Vec::new();
-    for start in ["the first start", "other PD members joined", "a restart"] {
-        let mut router = Router::new(&server.pd_endpoints()[0], format.version);
-        let stage = format!("{} after {start}", format.name);
-        assert_reads(&mut router, manifest, &stage).await;
-        assert_same_cluster(&router, &server, manifest).await;
-        assert_eq!(stores(&server).await, manifest.stores);
-        match start {
-            "the first start" => others = vec![join(&server, 2).await, join(&server, 3).await],
-            "other PD members joined" => {
-                server.stop().await.unwrap();
-                server.restart().await.unwrap();
-            }
-            _ => server.stop().await.unwrap(),
-        }
-    }
+    assert_serves(&server, format, manifest, "the first start").await;
+
+    let repeated = manifest.with_every_nth_read(tier::sample(11, 1));
+    let others = [join(&server, 2).await, join(&server, 3).await];
+    assert_serves(&server, format, &repeated, "other PD members joined").await;
+
+    server.stop().await.unwrap();
+    server.restart().await.unwrap();
+    assert_serves(&server, format, &repeated, "a restart").await;
+
+    server.stop().await.unwrap();
 
     // A channel to another PD member must not keep the gRPC threads from stopping.
     assert!(!server.log().contains("timed out waiting for gRPC threads"));
     drop(others);
+}
+
+async fn assert_serves(server: &TikvServer, format: &Format, manifest: &Manifest, event: &str) {
+    let mut router = Router::new(&server.pd_endpoints()[0], format.version);
+    let stage = format!("{} after {event}", format.name);
+
+    assert_reads(&mut router, manifest, &stage).await;
+    assert_same_cluster(&router, server, manifest).await;
+    assert_eq!(stores(server).await, manifest.stores);
 }
 
 /// Starts a standalone PD member that joins the embedded one, which makes `count` members.
@@ -256,7 +270,7 @@ async fn join(server: &TikvServer, count: usize) -> PdServer {
     let other = other.unwrap();
     let client = pd_client_at(&other.address().to_string());
     // A member resets its connections until it has joined, and may then still lag behind.
-    let limit = test_tools::tier::time_limit(std::time::Duration::from_secs(60));
+    let limit = tier::time_limit(std::time::Duration::from_secs(60));
     let begun = tokio::time::Instant::now();
     let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
     loop {
