@@ -85,7 +85,7 @@ fn show(bytes: u64) -> String {
     format!("{:.1} GiB", bytes as f64 / GIB as f64)
 }
 
-fn free_bytes(directory: &Path) -> anyhow::Result<u64> {
+pub(crate) fn free_bytes(directory: &Path) -> anyhow::Result<u64> {
     let existing = directory.ancestors().find(|path| path.exists());
     let existing = existing.unwrap_or(directory);
 
@@ -110,7 +110,7 @@ fn parse_kibibytes(text: &str) -> Option<u64> {
 }
 
 /// Returns the available memory within the limits of this process's cgroups, if the system tells.
-fn available_memory() -> Option<u64> {
+pub(crate) fn available_memory() -> Option<u64> {
     available_memory_in(|path| fs::read_to_string(path).ok())
 }
 

@@ -6,12 +6,12 @@ mod outcome;
 mod plan;
 mod runner;
 mod schedule;
+mod scratch;
 mod selection;
 mod tiers;
 mod watchdog;
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::{Context, bail, ensure};
@@ -20,24 +20,18 @@ use crate::ci::tools::{self, TestTools};
 use crate::compile::{self, Profile};
 use crate::dist;
 use crate::repo::Repo;
-use crate::setup::resources::{self, GIB};
 use crate::setup::{self, Build, Machine, Needs};
 use crate::workspace::Workspace;
 use build::Program;
 use outcome::Outcome;
 use plan::Plan;
 use runner::Runner;
+use scratch::Scratch;
 pub(crate) use selection::Selection;
 use selection::{END_TO_END, SERVERS, Scope};
 use tiers::Tiers;
 
 const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
-
-/// Names another directory for the data of the tests.
-const SCRATCH_VARIABLE: &str = "TIKV_TEST_TMPDIR";
-
-/// PD places no replica on a store with less than 8 GiB free, and the tests write some data.
-const SCRATCH_BYTES: u64 = 10 * GIB;
 
 /// Builds and runs the tests.
 pub(crate) fn test(repo: &Repo, selection: &Selection) -> anyhow::Result<()> {
@@ -69,11 +63,12 @@ fn run(
     let tiers = fs::read_to_string(repo.root().join(tiers::FILE)).context(tiers::FILE)?;
     let tiers = Tiers::parse(&tiers).context(tiers::FILE)?;
 
-    let scratch = create_scratch_directory(repo)?;
+    let scratch = Scratch::create(repo, selection)?;
     let (machine, programs) = prepare(repo, &workspace, &scope, &scratch)?;
     let tools = prepare_tools(&machine, selection, &scope);
 
-    variables.push(("TMPDIR", scratch.into()));
+    println!("test: the data is in {}", scratch.directory.display());
+    variables.push(("TMPDIR", scratch.directory.clone().into()));
 
     // `test_tools::tier` reads it.
     let tier = if selection.full { "full" } else { "gate" };
@@ -82,6 +77,11 @@ fn run(
     // The gate always tries the same cases of a property, and `--full` new ones.
     if !selection.full && env::var_os(SEED_VARIABLE).is_none() {
         variables.push((SEED_VARIABLE, "1".into()));
+    }
+
+    // XorShift: in a debug build, proptest's default generator is slower than many properties.
+    if !selection.full {
+        variables.push(("PROPTEST_RNG_ALGORITHM", "xs".into()));
     }
 
     // The servers are up to date, so the tests that start them need not call cargo.
@@ -104,6 +104,7 @@ fn run(
     println!("{}", outcome.summary());
 
     ensure!(!outcome.has_failed(), "tests failed");
+    scratch.release()?;
 
     // Another shard may have the tests.
     if outcome.is_empty() && selection.shard.is_none() {
@@ -124,24 +125,12 @@ fn run(
     Ok(())
 }
 
-/// The directory is below the target directory by default, because `/tmp` is often a small tmpfs.
-fn create_scratch_directory(repo: &Repo) -> anyhow::Result<PathBuf> {
-    let directory = match env::var_os(SCRATCH_VARIABLE) {
-        Some(directory) => std::path::absolute(directory)?,
-        None => repo.target_directory().join("test-data"),
-    };
-
-    fs::create_dir_all(&directory)
-        .with_context(|| format!("failed to create {}", directory.display()))?;
-    Ok(directory)
-}
-
 /// Sets the machine up as far as `scope` needs it, and builds its tests.
 fn prepare(
     repo: &Repo,
     workspace: &Workspace,
     scope: &Scope<'_>,
-    scratch: &Path,
+    scratch: &Scratch,
 ) -> anyhow::Result<(Machine, Vec<Program>)> {
     let crates = Vec::from_iter(scope.crates.iter().copied());
 
@@ -158,19 +147,19 @@ fn prepare(
         return Ok((machine, programs));
     }
 
-    // The first check saves a user the wait for the build, which usually shares the disk.
-    let mut needed_bytes = SCRATCH_BYTES;
-    if scratch.starts_with(repo.target_directory()) {
-        needed_bytes += Build::TESTS.remaining_bytes(repo);
-    }
-    resources::ensure_space(scratch, needed_bytes, SCRATCH_VARIABLE)?;
+    // The first check saves a user the wait for the build, which may share the disk.
+    let build_bytes = match scratch.directory.starts_with(repo.target_directory()) {
+        true => Build::TESTS.remaining_bytes(repo),
+        false => 0,
+    };
+    scratch.ensure_space(build_bytes)?;
 
     let machine = setup::setup(repo, Build::TESTS)?;
     let programs = build::build_crates(&machine, &crates)?;
     if !SERVERS.iter().all(|server| crates.contains(server)) {
         compile::programs(&machine, Profile::Dev, &SERVERS)?;
     }
-    resources::ensure_space(scratch, SCRATCH_BYTES, SCRATCH_VARIABLE)?;
+    scratch.ensure_space(0)?;
 
     Ok((machine, programs))
 }

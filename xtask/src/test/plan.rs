@@ -16,9 +16,9 @@ use crate::workspace::Workspace;
 /// each test in a module of this name has a process of its own.
 const FAIL_POINT_TESTS: &str = "failpoints::";
 
-/// The crate whose doctests only `--full` runs. They instantiate whole nodes, and cargo compiles
-/// doctests again in every run.
-const SLOW_DOCTESTS: &str = "server";
+/// The crates whose doctests only `--full` runs. They instantiate a whole store or transaction
+/// layer, and cargo compiles doctests again in every run.
+const SLOW_DOCTESTS: [&str; 3] = ["raftkv", "server", "storage"];
 
 /// Examples that check their own results.
 const EXAMPLES: [&str; 3] = ["engine_alone", "embedded_transactions", "two_nodes"];
@@ -64,7 +64,7 @@ impl<'a> Plan<'a> {
                 .get(name)
                 .is_some_and(|member| member.has_doctests)
         });
-        documented.retain(|name| selection.full || *name != SLOW_DOCTESTS);
+        documented.retain(|name| selection.full || !SLOW_DOCTESTS.contains(name));
         if !documented.is_empty() && !selection.quick {
             plan.add(
                 What::Doctests(documented, selection.filter.as_deref()),
