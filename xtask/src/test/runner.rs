@@ -2,7 +2,9 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
+use std::process::ExitStatus;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -90,8 +92,7 @@ impl Runner<'_> {
                 let test = test.as_deref().unwrap_or("its start");
                 Outcome::failure(&format!("{program}: {test} hung for {:?}", self.limit))
             }
-            // A crash, or a call of `exit`, hides the remaining tests.
-            End::Exited(status) if job.has_libtest() && !Outcome::is_complete(&output) => {
+            End::Exited(status) if job.has_libtest() && has_crashed(status, &output) => {
                 let test = watchdog::last_started(&output).unwrap_or_default();
                 Outcome::failure(&format!("{program}: {test} ended the process ({status})"))
             }
@@ -102,5 +103,28 @@ impl Runner<'_> {
             println!("---- {} FAILED\n{output}", job.name());
         }
         Ok(outcome)
+    }
+}
+
+/// Returns whether something other than libtest has ended a test program. A call of `exit` hides
+/// the remaining tests, and a thread that outlives its test can crash after the result line.
+fn has_crashed(status: ExitStatus, output: &str) -> bool {
+    status.signal().is_some() || !Outcome::is_complete(output)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SIGSEGV: i32 = 11;
+
+    #[test]
+    fn early_exit_and_late_signal_are_crashes() {
+        let success = ExitStatus::default();
+        let complete = "test watch ... ok\ntest result: ok. 1 passed; 0 failed";
+
+        assert!(!has_crashed(success, complete));
+        assert!(has_crashed(success, "test watch ..."));
+        assert!(has_crashed(ExitStatus::from_raw(SIGSEGV), complete));
     }
 }
