@@ -30,6 +30,9 @@ pub(super) const LOAD_BATCH: u64 = 1000;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// All that differs from the default configuration.
 pub(super) const CONFIG: &str = "[pd.embedded]\ngc-life-time = \"1d\"";
+/// One client saturates a server under Valgrind, which would split its only region. With a
+/// threshold of 0, the server might also save the work of counting reads.
+const NEVER_HOT: &str = "[split]\nqps-threshold = 100_000_000";
 /// The value size of every other key in [`Tikv::write_version`]: too long for a short value.
 pub(super) const LONG_VALUE_BYTES: usize = 1024;
 
@@ -100,7 +103,11 @@ impl Tikv {
         env: &Arc<Environment>,
         builder: ServerBuilder,
     ) -> anyhow::Result<Tikv> {
-        let builder = builder.any_pd_peer_port().one_region().config(CONFIG);
+        let builder = builder
+            .any_pd_peer_port()
+            .one_region()
+            .config(CONFIG)
+            .config(NEVER_HOT);
         let mut tikv = Tikv::over(tokio.block_on(builder.start())?, env, true)?;
 
         tikv.keyspace.keys = LOAD_BATCH;
