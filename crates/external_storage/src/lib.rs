@@ -4,6 +4,7 @@
 mod backend;
 mod cipher;
 mod cloud;
+mod digest;
 mod environment;
 mod error;
 mod local;
@@ -15,8 +16,8 @@ mod url;
 
 pub use backend::{Policy, open};
 pub use cipher::{Cipher, IV_BYTES};
+pub use digest::{Sha256, sha256};
 pub use error::{Error, Result};
-pub use openssl::sha::{Sha256, sha256};
 pub use rate_limiter::RateLimiter;
 pub use storage::{CHUNK_BYTES, ExternalStorage, ObjectReader, ObjectWriter, read_chunk};
 pub use url::{describe, parse_url};

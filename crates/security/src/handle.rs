@@ -47,6 +47,11 @@ impl Security {
         if !config.is_enabled() {
             return Ok(Security::disabled());
         }
+
+        // If gRPC initialized OpenSSL, an exit handler would free its state while gRPC's threads
+        // still use it. The first initialization decides, and this one installs no handler.
+        openssl::init();
+
         let material = Material::new(config, Files::read(config)?, 1)?;
         log_loaded(config, &material);
 

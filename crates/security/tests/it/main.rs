@@ -7,6 +7,7 @@
 
 mod authority;
 mod echo;
+mod exit;
 mod files;
 mod grpc;
 mod http;

@@ -221,6 +221,9 @@ async fn a_standalone_pd_uses_tls_too() {
 
 /// Returns the result of one raw get over a channel with these certificates.
 fn raw_get(server: SocketAddr, files: Option<[Vec<u8>; 3]>) -> Result<(), RpcStatusCode> {
+    // As in `Security::new`: otherwise gRPC's threads can crash at exit.
+    openssl::init();
+
     let builder = ChannelBuilder::new(Arc::new(Environment::new(1)));
     let builder = match files {
         None => builder,

@@ -196,6 +196,9 @@ impl Site {
     }
 
     pub(super) fn channel(&self, name: &str, address: SocketAddr) -> Channel {
+        // As in `Security::new`: otherwise gRPC's threads can crash at exit.
+        openssl::init();
+
         let [ca, cert, key] = self.files(name).map(|path| fs::read(path).unwrap());
         let credentials = ChannelCredentialsBuilder::new()
             .root_cert(ca)
