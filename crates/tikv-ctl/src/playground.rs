@@ -10,9 +10,11 @@
 //!    them.
 
 mod secure;
+mod signals;
 mod tidb;
 
 use std::fs::File;
+use std::io::Write as _;
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -25,12 +27,10 @@ use anyhow::{Context as _, bail, ensure};
 use runtime::{Instant, Runtime};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use signal_hook::consts::{SIGINT, SIGTERM};
 use tempfile::TempDir;
 
 use self::secure::Secrets;
 use crate::flags::{PlaygroundArgs, Style, Target};
-use crate::print;
 use crate::status::{Request, Status};
 use crate::verdict;
 
@@ -92,7 +92,8 @@ impl PlaygroundArgs {
         let program = dir.join(name);
         ensure!(
             program.is_file(),
-            "{} not found; build it with `cargo build --release --package {name}`, or pass its directory with --programs",
+            "{} not found; pass its directory with --programs, or run \
+             `cargo xtask playground` in a clone",
             program.display()
         );
         Ok(program)
@@ -187,17 +188,14 @@ impl Drop for Playground {
     }
 }
 
-/// Starts a cluster and runs it until SIGINT or SIGTERM.
+/// Starts a cluster and runs it until a signal ends it.
 pub(crate) async fn run(
     args: &PlaygroundArgs,
     style: Style,
     target: &Target,
 ) -> anyhow::Result<()> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, stop.clone())
-            .context("failed to install signal handlers")?;
-    }
+    let stop = signals::stop_flag()?;
+
     let (dir, _removed) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
         None => {
@@ -245,10 +243,13 @@ pub(crate) async fn run(
         playground.add(tidb)?;
     }
     if playground.until_ready().await? {
-        match style.json {
-            true => print(&playground.document(args, &dir).to_string()),
-            false => print(&playground.welcome(args, &dir)),
-        }
+        let addresses = match style.json {
+            true => playground.document(args, &dir).to_string(),
+            false => playground.welcome(args, &dir),
+        };
+
+        // On a closed output, `crate::print` would exit and leave the servers running.
+        writeln!(std::io::stdout(), "{addresses}").context("failed to print the addresses")?;
         playground.watch().await?;
     }
     playground.end().await
@@ -563,7 +564,6 @@ impl Playground {
 
 /// Prints a message to stderr, separate from the command's output.
 fn notify(text: &str) {
-    use std::io::Write as _;
     // A failure to write to stderr cannot be reported.
     let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -5,10 +5,12 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use integration_tests::{Process, binaries, ports_in_a_row};
 use serde_json::Value;
+use signal_hook::consts::SIGHUP;
 use tempfile::TempDir;
 use test_tools::tier::time_limit;
 use tikv_client::TransactionClient;
@@ -251,6 +253,59 @@ async fn playground_survives_a_killed_server_and_cleans_up_on_exit() {
         !std::path::Path::new(data).exists(),
         "{data} is still there"
     );
+}
+
+/// Returns the command for a playground of one server, with its temporary data in `home`.
+fn small_playground(home: &TempDir, first_port: u16) -> Command {
+    let mut command = Command::new(binaries::tikv_ctl().unwrap());
+    command.args(playground_arguments(first_port));
+    command.args(["--servers", "1", "--json"]);
+    command.env("TMPDIR", home.path());
+    command
+}
+
+fn assert_nothing_is_left(home: &TempDir, first_port: u16) {
+    let pd = std::net::TcpStream::connect(("127.0.0.1", first_port));
+
+    assert!(pd.is_err(), "the server still runs");
+    assert_eq!(home.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn playground_cleans_up_when_its_terminal_closes() {
+    // Under `nohup`, the playground would inherit an ignored SIGHUP. It inherits no handler.
+    signal_hook::flag::register(SIGHUP, Arc::default()).unwrap();
+
+    let home = TempDir::with_prefix("tikv-playground-test-").unwrap();
+    let first_port = ports_in_a_row(PORTS);
+    let mut command = small_playground(&home, first_port);
+    let mut playground = command.stdout(Stdio::piped()).spawn().unwrap();
+
+    let mut lines = BufReader::new(playground.stdout.take().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().contains("data_dir"));
+
+    let mut kill = Command::new("/bin/sh");
+    kill.args(["-c", &format!("kill -HUP {}", playground.id())]);
+    assert!(kill.status().unwrap().success());
+
+    assert!(playground.wait().unwrap().success());
+    assert_nothing_is_left(&home, first_port);
+}
+
+#[test]
+fn playground_cleans_up_when_its_output_is_closed() {
+    let home = TempDir::with_prefix("tikv-playground-test-").unwrap();
+    let first_port = ports_in_a_row(PORTS);
+
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+
+    let mut command = small_playground(&home, first_port);
+    let output = command.stdout(writer).output().unwrap();
+
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("failed to print the addresses"), "{error}");
+    assert_nothing_is_left(&home, first_port);
 }
 
 #[tokio::test]
