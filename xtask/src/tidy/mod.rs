@@ -11,6 +11,7 @@ mod features;
 mod graph;
 mod layers;
 mod layout;
+mod modules;
 mod peer;
 mod properties;
 mod references;
@@ -86,6 +87,7 @@ fn check(
     findings.extend(properties::check(tree));
     findings.extend(peer::check(tree));
     findings.extend(layout::check(tree, graph));
+    findings.extend(modules::check(tree));
     findings.extend(sources::check(tree));
     findings.extend(sizes::check(tree, ratchet_before));
     findings.extend(documents::check(tree, graph));
