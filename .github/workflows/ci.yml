@@ -50,7 +50,10 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: gate-${{ matrix.shard }}-logs
-          path: target/test-logs
+          path: |
+            target/test-logs
+            target/test-data/**/*.log
+            /dev/shm/tikv-test-data-*/**/*.log
 
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -11,8 +11,9 @@ mod selection;
 mod tiers;
 mod watchdog;
 
+use std::env;
 use std::ffi::OsString;
-use std::{env, fs};
+use std::fs::{self, File};
 
 use anyhow::{Context, bail, ensure};
 
@@ -31,6 +32,7 @@ pub(crate) use selection::Selection;
 use selection::{END_TO_END, SERVERS, Scope};
 use tiers::Tiers;
 
+const BLESS_VARIABLE: &str = "BLESS";
 const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
 
 /// Builds and runs the tests.
@@ -42,7 +44,7 @@ pub(crate) fn test(repo: &Repo, selection: &Selection) -> anyhow::Result<()> {
 pub(crate) fn bless(repo: &Repo, selection: &Selection) -> anyhow::Result<()> {
     println!("bless: review the diff before you commit it");
 
-    run(repo, selection, vec![("BLESS", "1".into())])
+    run(repo, selection, vec![(BLESS_VARIABLE, "1".into())])
 }
 
 fn run(
@@ -63,6 +65,7 @@ fn run(
     let tiers = fs::read_to_string(repo.root().join(tiers::FILE)).context(tiers::FILE)?;
     let tiers = Tiers::parse(&tiers).context(tiers::FILE)?;
 
+    let _lock = exclude_other_runs(repo)?;
     let scratch = Scratch::create(repo, selection)?;
     let (machine, programs) = prepare(repo, &workspace, &scope, &scratch)?;
     let tools = prepare_tools(&machine, selection, &scope);
@@ -101,13 +104,19 @@ fn run(
     if plan.left_for_full > 0 {
         println!("{} more tests run only with --full", plan.left_for_full);
     }
+    if !plan.doctests_left_for_full.is_empty() {
+        let crates = plan.doctests_left_for_full.join(", ");
+        println!("the doctests of {crates} run only with --full");
+    }
     println!("{}", outcome.summary());
 
     ensure!(!outcome.has_failed(), "tests failed");
     scratch.release()?;
 
-    // Another shard may have the tests.
-    if outcome.is_empty() && selection.shard.is_none() {
+    let has_other_shards = selection.shard.is_some_and(|shard| !shard.is_whole());
+    if outcome.is_empty() && has_other_shards {
+        println!("this shard has none of the selected tests");
+    } else if outcome.is_empty() {
         ensure!(
             plan.left_for_full == 0,
             "no selected test is in the gate: add --full"
@@ -123,6 +132,23 @@ fn run(
         "tests were skipped without {unexpected:?}, which this machine should have"
     );
     Ok(())
+}
+
+/// Waits until no other run uses the target directory. Two runs would read each other's logs, and
+/// replace each other's servers. The returned file holds the lock.
+fn exclude_other_runs(repo: &Repo) -> anyhow::Result<File> {
+    let target = repo.target_directory();
+    let path = target.join("test.lock");
+    let failed = || format!("failed to lock {}", path.display());
+
+    fs::create_dir_all(&target).with_context(failed)?;
+    let lock = File::create(&path).with_context(failed)?;
+
+    if lock.try_lock().is_err() {
+        println!("test: waiting for another run in {}", target.display());
+        lock.lock().with_context(failed)?;
+    }
+    Ok(lock)
 }
 
 /// Sets the machine up as far as `scope` needs it, and builds its tests.

@@ -80,9 +80,11 @@ impl Outcome {
         }
     }
 
-    /// Returns whether libtest has reached its end in `output`.
-    pub(super) fn is_complete(output: &str) -> bool {
-        output.lines().any(|line| line.starts_with(RESULT_LINE))
+    /// Returns how many tests have passed or failed, if libtest has reached its end in `output`.
+    pub(super) fn finished_tests(output: &str) -> Option<usize> {
+        let counts = output.lines().rfind(|line| line.starts_with(RESULT_LINE))?;
+
+        Some(count_before(counts, " passed") + count_before(counts, " failed"))
     }
 
     /// Reads the output of the program `job`.

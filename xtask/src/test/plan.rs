@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use super::build::{Kind, Program};
 use super::schedule::CORE;
@@ -20,17 +20,21 @@ const FAIL_POINT_TESTS: &str = "failpoints::";
 /// layer, and cargo compiles doctests again in every run.
 const SLOW_DOCTESTS: [&str; 3] = ["raftkv", "server", "storage"];
 
-/// Examples that check their own results.
-const EXAMPLES: [&str; 3] = ["engine_alone", "embedded_transactions", "two_nodes"];
+/// The examples that check their own results, each with its crate.
+const EXAMPLES: [&str; 3] = [
+    "engine_rocks engine_alone",
+    "server two_nodes",
+    "storage embedded_transactions",
+];
 
 /// One process to run.
 pub(super) struct Job<'a> {
-    what: What<'a>,
+    work: Work<'a>,
     /// The CPU that the job uses, where [`CORE`] is one core.
     pub(super) weight: usize,
 }
 
-enum What<'a> {
+enum Work<'a> {
     /// These tests of a program, one after another.
     Tests(&'a Program, Vec<String>),
     Example(&'a Program),
@@ -44,6 +48,8 @@ pub(super) struct Plan<'a> {
     pub(super) jobs: Vec<Job<'a>>,
     /// The number of selected tests that only `--full` runs.
     pub(super) left_for_full: usize,
+    /// The selected crates whose doctests only `--full` runs.
+    pub(super) doctests_left_for_full: Vec<&'a str>,
 }
 
 impl<'a> Plan<'a> {
@@ -55,7 +61,9 @@ impl<'a> Plan<'a> {
         selection: &'a Selection,
         scope: &Scope<'a>,
     ) -> anyhow::Result<Plan<'a>> {
-        check_program_names(workspace, programs, tiers, scope)?;
+        check_program_names(workspace, programs, tiers.programs(), scope).context(tiers::FILE)?;
+        check_program_names(workspace, programs, EXAMPLES, scope).context(file!())?;
+
         let mut plan = Plan::default();
 
         let mut documented = Vec::from_iter(scope.crates.iter().copied());
@@ -64,10 +72,14 @@ impl<'a> Plan<'a> {
                 .get(name)
                 .is_some_and(|member| member.has_doctests)
         });
-        documented.retain(|name| selection.full || !SLOW_DOCTESTS.contains(name));
+        if !selection.full {
+            let slow = documented.extract_if(.., |name| SLOW_DOCTESTS.contains(name));
+            plan.doctests_left_for_full = slow.collect();
+        }
+
         if !documented.is_empty() && !selection.quick {
             plan.add(
-                What::Doctests(documented, selection.filter.as_deref()),
+                Work::Doctests(documented, selection.filter.as_deref()),
                 CORE,
             );
         }
@@ -77,8 +89,8 @@ impl<'a> Plan<'a> {
                 let tests = program.list_tests()?;
                 tiers.check(&program.name(), &tests)?;
                 plan.add_tests(program, tests, tiers, selection, scope);
-            } else if EXAMPLES.contains(&&*program.target) && selection.matches(&program.target) {
-                plan.add(What::Example(program), CORE);
+            } else if EXAMPLES.contains(&&*program.name()) && selection.matches(&program.target) {
+                plan.add(Work::Example(program), CORE);
             }
         }
 
@@ -86,8 +98,8 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    fn add(&mut self, what: What<'a>, weight: usize) {
-        self.jobs.push(Job { what, weight });
+    fn add(&mut self, work: Work<'a>, weight: usize) {
+        self.jobs.push(Job { work, weight });
     }
 
     fn add_tests(
@@ -112,9 +124,9 @@ impl<'a> Plan<'a> {
             if !selection.full && !tiers.is_in_gate(&name, &test) {
                 self.left_for_full += 1;
             } else if let Some(weight) = tiers.weight(&name, &test) {
-                self.add(What::Tests(program, vec![test]), weight);
+                self.add(Work::Tests(program, vec![test]), weight);
             } else if test.contains(FAIL_POINT_TESTS) {
-                self.add(What::Tests(program, vec![test]), CORE);
+                self.add(Work::Tests(program, vec![test]), CORE);
             } else {
                 in_one_process.push(test);
             }
@@ -122,26 +134,26 @@ impl<'a> Plan<'a> {
 
         // Without any name, libtest would run all tests.
         if !in_one_process.is_empty() {
-            self.add(What::Tests(program, in_one_process), CORE);
+            self.add(Work::Tests(program, in_one_process), CORE);
         }
     }
 }
 
-/// Fails if `tiers` has rules for a program that does not exist.
-fn check_program_names(
+/// Fails if one of `names` is a program that does not exist. It would silently lose its tests or
+/// its rules.
+fn check_program_names<'a>(
     workspace: &Workspace,
     programs: &[Program],
-    tiers: &Tiers,
+    names: impl IntoIterator<Item = &'a str>,
     scope: &Scope<'_>,
 ) -> anyhow::Result<()> {
-    for name in tiers.programs() {
+    for name in names {
         let package = name.split(' ').next().unwrap_or(name);
         let is_unselected = workspace.get(package).is_some() && !scope.crates.contains(package);
 
         ensure!(
             is_unselected || programs.iter().any(|program| program.name() == name),
-            "{}: there is no test program `{name}`",
-            tiers::FILE
+            "there is no test program `{name}`"
         );
     }
     Ok(())
@@ -150,31 +162,36 @@ fn check_program_names(
 impl Job<'_> {
     /// A job for several cores starts first, because later it would wait for many to end. Then come
     /// the jobs that mostly wait, and the short unit tests fill the end of the run.
-    fn start_order(&self) -> (bool, usize, bool) {
-        let is_unit = matches!(self.what, What::Tests(program, _) if program.kind == Kind::Unit);
+    fn start_order(&self) -> impl Ord + use<> {
+        let fits_one_core = self.weight <= CORE;
+        let is_unit = matches!(self.work, Work::Tests(program, _) if program.kind == Kind::Unit);
 
-        (self.weight <= CORE, self.weight, is_unit)
+        (fits_one_core, self.weight, is_unit)
     }
 
     pub(super) fn program_name(&self) -> String {
-        match &self.what {
-            What::Tests(program, _) | What::Example(program) => program.name(),
-            What::Doctests(..) => "doctests".to_owned(),
+        match &self.work {
+            Work::Tests(program, _) | Work::Example(program) => program.name(),
+            Work::Doctests(..) => "doctests".to_owned(),
         }
     }
 
     /// Returns the name of the program, and that of the test if the job has only one.
     pub(super) fn name(&self) -> String {
-        match &self.what {
-            What::Tests(program, tests) if tests.len() == 1 => {
+        match &self.work {
+            Work::Tests(program, tests) if tests.len() == 1 => {
                 format!("{}: {}", program.name(), tests[0])
             }
             _ => self.program_name(),
         }
     }
 
-    pub(super) fn has_libtest(&self) -> bool {
-        matches!(self.what, What::Tests(..))
+    /// Returns the number of tests that libtest is asked to run, if the job names them.
+    pub(super) fn test_count(&self) -> Option<usize> {
+        match &self.work {
+            Work::Tests(_, tests) => Some(tests.len()),
+            Work::Example(_) | Work::Doctests(..) => None,
+        }
     }
 
     pub(super) fn command(&self, machine: &Machine) -> Command {
@@ -186,14 +203,14 @@ impl Job<'_> {
             command
         };
 
-        match &self.what {
-            What::Example(program) => start(program),
-            What::Tests(program, tests) => {
+        match &self.work {
+            Work::Example(program) => start(program),
+            Work::Tests(program, tests) => {
                 let mut command = start(program);
                 command.args(SERIALLY).arg("--exact").args(tests);
                 command
             }
-            What::Doctests(crates, filter) => {
+            Work::Doctests(crates, filter) => {
                 let mut command = compile::packages(machine, "test", crates);
                 command.args(["--doc", "--no-fail-fast", "--"]);
                 command.args(SERIALLY).args(filter);
@@ -238,8 +255,8 @@ mod tests {
             scope,
         );
 
-        let describe = |job: &Job<'_>| match &job.what {
-            What::Tests(_, tests) => format!("{} {}", job.weight, tests.join(" ")),
+        let describe = |job: &Job<'_>| match &job.work {
+            Work::Tests(_, tests) => format!("{} {}", job.weight, tests.join(" ")),
             _ => unreachable!("only tests were added"),
         };
         (plan.jobs.iter().map(describe).collect(), plan.left_for_full)
@@ -311,10 +328,8 @@ mod tests {
             crates: [END_TO_END].into(),
             ..Scope::default()
         };
-        let is_accepted = |name: &str| {
-            let tiers = Tiers::parse(&format!("[\"{name}\"]")).unwrap();
-            check_program_names(&workspace, &[program()], &tiers, &scope).is_ok()
-        };
+        let is_accepted =
+            |name: &str| check_program_names(&workspace, &[program()], [name], &scope).is_ok();
 
         assert!(is_accepted("integration_tests it") && is_accepted("kv it"));
         assert!(!is_accepted("integration_tests main") && !is_accepted("vk it"));

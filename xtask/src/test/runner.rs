@@ -8,6 +8,7 @@ use std::process::ExitStatus;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use super::BLESS_VARIABLE;
 use super::outcome::Outcome;
 use super::plan::Job;
 use super::schedule::{self, CORE};
@@ -75,6 +76,9 @@ impl Runner<'_> {
 
     fn run(&self, job: &Job<'_>) -> anyhow::Result<Outcome> {
         let mut command = job.command(self.machine);
+
+        // With an inherited `BLESS`, every golden test would pass.
+        command.env_remove(BLESS_VARIABLE);
         command.envs(self.variables.iter().cloned());
 
         let log_name = job
@@ -92,11 +96,14 @@ impl Runner<'_> {
                 let test = test.as_deref().unwrap_or("its start");
                 Outcome::failure(&format!("{program}: {test} hung for {:?}", self.limit))
             }
-            End::Exited(status) if job.has_libtest() && has_crashed(status, &output) => {
-                let test = watchdog::last_started(&output).unwrap_or_default();
-                Outcome::failure(&format!("{program}: {test} ended the process ({status})"))
+            End::Exited(status) => {
+                let planned = job.test_count();
+
+                match planned.and_then(|planned| irregular_end(status, &output, planned)) {
+                    Some(reason) => Outcome::failure(&format!("{program}: {reason}")),
+                    None => Outcome::parse(&program, &output, status.success()),
+                }
             }
-            End::Exited(status) => Outcome::parse(&program, &output, status.success()),
         };
 
         if outcome.has_failed() {
@@ -106,10 +113,17 @@ impl Runner<'_> {
     }
 }
 
-/// Returns whether something other than libtest has ended a test program. A call of `exit` hides
-/// the remaining tests, and a thread that outlives its test can crash after the result line.
-fn has_crashed(status: ExitStatus, output: &str) -> bool {
-    status.signal().is_some() || !Outcome::is_complete(output)
+/// Returns why libtest's result in `output` does not stand for all `planned` tests, if it does not.
+fn irregular_end(status: ExitStatus, output: &str, planned: usize) -> Option<String> {
+    // A call of `exit` leaves no result line. A thread that outlives its test can crash after it.
+    match (Outcome::finished_tests(output), status.signal()) {
+        (Some(finished), None) if finished == planned => None,
+        (Some(finished), None) => Some(format!("{finished} of its {planned} tests have run")),
+        (None, _) | (_, Some(_)) => {
+            let test = watchdog::last_started(output).unwrap_or_default();
+            Some(format!("{test} ended the process ({status})"))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -117,14 +131,30 @@ mod tests {
     use super::*;
 
     const SIGSEGV: i32 = 11;
+    const ONE_PASSED: &str = "test watch ... ok\ntest result: ok. 1 passed; 0 failed; 1 ignored";
 
     #[test]
-    fn early_exit_and_late_signal_are_crashes() {
-        let success = ExitStatus::default();
-        let complete = "test watch ... ok\ntest result: ok. 1 passed; 0 failed";
+    fn early_exit_and_late_signal_name_their_test() {
+        let early_exit = irregular_end(ExitStatus::default(), "test watch ...", 1);
+        let late_signal = irregular_end(ExitStatus::from_raw(SIGSEGV), ONE_PASSED, 1);
 
-        assert!(!has_crashed(success, complete));
-        assert!(has_crashed(success, "test watch ..."));
-        assert!(has_crashed(ExitStatus::from_raw(SIGSEGV), complete));
+        assert!(
+            early_exit
+                .unwrap()
+                .starts_with("watch ended the process (exit")
+        );
+        assert!(
+            late_signal
+                .unwrap()
+                .starts_with("watch ended the process (signal")
+        );
+    }
+
+    #[test]
+    fn every_planned_test_must_run() {
+        let end_of = |planned| irregular_end(ExitStatus::default(), ONE_PASSED, planned);
+
+        assert_eq!(end_of(1), None);
+        assert_eq!(end_of(2).unwrap(), "1 of its 2 tests have run");
     }
 }

@@ -5,7 +5,7 @@
 //! a disk.
 
 use std::env;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -27,11 +27,11 @@ const OWNER_ONLY: u32 = 0o700;
 
 pub(super) struct Scratch {
     pub(super) directory: PathBuf,
-    /// Held while this run owns a directory in the tmpfs.
-    tmpfs_lock: Option<File>,
+    is_in_tmpfs: bool,
 }
 
 impl Scratch {
+    /// No other run may use the target directory of `repo` at the same time.
     pub(super) fn create(repo: &Repo, selection: &Selection) -> anyhow::Result<Scratch> {
         if let Some(directory) = env::var_os(VARIABLE) {
             return Scratch::at(std::path::absolute(directory)?);
@@ -55,16 +55,13 @@ impl Scratch {
 
         Ok(Scratch {
             directory,
-            tmpfs_lock: None,
+            is_in_tmpfs: false,
         })
     }
 
     /// Each target directory has one directory in the tmpfs, so a run frees what a failed or
-    /// interrupted one has left. Fails while another run uses it.
+    /// interrupted one has left.
     fn in_tmpfs(tmpfs: &Path, target: &Path) -> anyhow::Result<Scratch> {
-        let lock = File::create(target.join("test-data.lock"))?;
-        lock.try_lock()?;
-
         let mut hasher = DefaultHasher::new();
         target.hash(&mut hasher);
         let directory = tmpfs.join(format!("tikv-test-data-{:016x}", hasher.finish()));
@@ -77,7 +74,7 @@ impl Scratch {
 
         Ok(Scratch {
             directory,
-            tmpfs_lock: Some(lock),
+            is_in_tmpfs: true,
         })
     }
 
@@ -88,7 +85,7 @@ impl Scratch {
 
     /// Frees the memory of a directory in the tmpfs. Any other directory may have further users.
     pub(super) fn release(self) -> anyhow::Result<()> {
-        if self.tmpfs_lock.is_none() {
+        if !self.is_in_tmpfs {
             return Ok(());
         }
 
@@ -132,17 +129,17 @@ mod tests {
     }
 
     #[test]
-    fn run_removes_only_tmpfs_data_that_no_other_run_uses() {
+    fn run_removes_only_the_tmpfs_data_of_its_target_directory() {
         let root = env::temp_dir().join(format!("xtask-scratch-{}", std::process::id()));
         let on_disk = Scratch::at(root.clone()).unwrap();
 
         let failed_run = Scratch::in_tmpfs(&root, &root).unwrap();
-        let directory = failed_run.directory.clone();
+        let directory = failed_run.directory;
         let log = directory.join("server.log");
         fs::write(&log, "").unwrap();
 
-        assert!(Scratch::in_tmpfs(&root, &root).is_err());
-        failed_run.tmpfs_lock.unwrap().unlock().unwrap();
+        let other_clone = Scratch::in_tmpfs(&root, &root.join("other")).unwrap();
+        other_clone.release().unwrap();
         assert!(log.exists());
 
         let next_run = Scratch::in_tmpfs(&root, &root).unwrap();

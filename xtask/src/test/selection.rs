@@ -77,6 +77,10 @@ impl Part {
     pub(super) fn has(self, position: usize) -> bool {
         position % self.count == self.index
     }
+
+    pub(super) fn is_whole(self) -> bool {
+        self.count == 1
+    }
 }
 
 impl FromStr for Part {

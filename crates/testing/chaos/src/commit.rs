@@ -113,6 +113,7 @@ mod tests {
     use std::time::Duration;
 
     use integration_tests::{PdServer, TikvServer, get};
+    use test_support::tier::time_limit;
     use tikv_client::{CheckLevel, TransactionOptions};
     use tokio::runtime::Builder;
     use tokio::sync::Mutex;
@@ -132,7 +133,9 @@ mod tests {
         let address = pd.address().to_string();
         let server = TikvServer::builder().pd_endpoints(&address).start();
         let server = server.await.unwrap();
-        timeout(TIMEOUT, until_split(&pd)).await.unwrap();
+        timeout(time_limit(TIMEOUT), until_split(&pd))
+            .await
+            .unwrap();
         (pd, server)
     }
 
@@ -180,7 +183,7 @@ mod tests {
             ticks.tick().await;
             match read().await {
                 Ok(found) => return found,
-                Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
+                Err(error) => assert!(began.elapsed() < time_limit(TIMEOUT), "{error}"),
             }
         }
     }
@@ -245,7 +248,10 @@ mod tests {
         };
         let began = Instant::now();
         while main.block_on(is_primary_locked()) {
-            assert!(began.elapsed() < TIMEOUT, "the primary lock stays");
+            assert!(
+                began.elapsed() < time_limit(TIMEOUT),
+                "the primary lock stays"
+            );
             cleaning.block_on(async {
                 tokio::select! {
                     biased;
