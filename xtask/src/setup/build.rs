@@ -14,7 +14,12 @@ const HEADROOM_BYTES: u64 = GIB;
 #[derive(Clone, Copy)]
 pub(crate) struct Build {
     pub(super) profile: Profile,
-    what: &'static str,
+    cost: Option<Cost>,
+}
+
+#[derive(Clone, Copy)]
+struct Cost {
+    targets: &'static str,
     bytes: u64,
     cpu_minutes: u64,
 }
@@ -22,9 +27,11 @@ pub(crate) struct Build {
 impl Build {
     pub(crate) const TESTS: Build = Build {
         profile: Profile::Dev,
-        what: "the servers and the tests",
-        bytes: 11 * GIB / 2,
-        cpu_minutes: 20,
+        cost: Some(Cost {
+            targets: "the servers and the tests",
+            bytes: 11 * GIB / 2,
+            cpu_minutes: 20,
+        }),
     };
 
     pub(crate) fn programs(profile: Profile) -> Build {
@@ -35,9 +42,11 @@ impl Build {
 
         Build {
             profile,
-            what: "the programs",
-            bytes: 2 * GIB,
-            cpu_minutes,
+            cost: Some(Cost {
+                targets: "the programs",
+                bytes: 2 * GIB,
+                cpu_minutes,
+            }),
         }
     }
 
@@ -45,39 +54,55 @@ impl Build {
     pub(crate) fn unmeasured(profile: Profile) -> Build {
         Build {
             profile,
-            what: "",
-            bytes: 0,
-            cpu_minutes: 0,
+            cost: None,
         }
     }
 
-    /// Returns how much the target directory will still grow.
+    /// Returns how much the target directory will still grow, as far as that is known.
     pub(crate) fn remaining_bytes(self, repo: &Repo) -> u64 {
-        let written_bytes = resources::used_bytes(&self.profile.directory(repo));
+        let Some(cost) = self.cost else {
+            return 0;
+        };
 
-        self.bytes.saturating_sub(written_bytes)
+        let written_bytes = resources::used_bytes(&self.profile.directory(repo));
+        cost.bytes.saturating_sub(written_bytes)
     }
 
     /// Fails if the machine has too little memory or disk space for the rest of the build.
     pub(super) fn ensure_resources(self, repo: &Repo) -> anyhow::Result<()> {
-        resources::ensure_memory()?;
+        let remaining_bytes = self.remaining_bytes(repo);
 
-        let needed_bytes = self.remaining_bytes(repo) + HEADROOM_BYTES;
+        match resources::ensure_memory() {
+            // There may be nothing to compile, and the programs need less memory than a compiler.
+            Err(error) if self.is_mostly_done(remaining_bytes) => println!("warning: {error}"),
+            result => result?,
+        }
+
+        let needed_bytes = remaining_bytes + HEADROOM_BYTES;
         resources::ensure_space(&repo.target_directory(), needed_bytes, "CARGO_TARGET_DIR")
     }
 
     /// Tells the user how long the build will take, unless most of it is done.
     pub(super) fn announce(self, repo: &Repo) {
+        let Some(cost) = self.cost else {
+            return;
+        };
+
         let remaining_bytes = self.remaining_bytes(repo);
-        if remaining_bytes <= self.bytes / 4 {
+        if self.is_mostly_done(remaining_bytes) {
             return;
         }
 
-        let cpu_minutes = self.cpu_minutes * remaining_bytes / self.bytes;
+        let cpu_minutes = cost.cpu_minutes * remaining_bytes / cost.bytes;
         println!(
             "build: compiling {} ({}); if it is interrupted, the same command resumes it",
-            self.what,
+            cost.targets,
             resources::estimate(cpu_minutes as usize)
         );
+    }
+
+    fn is_mostly_done(self, remaining_bytes: u64) -> bool {
+        self.cost
+            .is_some_and(|cost| remaining_bytes <= cost.bytes / 4)
     }
 }
