@@ -50,8 +50,8 @@ enum Command {
         /// Use a release build.
         #[arg(long)]
         release: bool,
-        /// Flags for the server, after `--`.
-        #[arg(last = true)]
+        /// Flags for the server. `-- --help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
     },
     /// Set the machine up, build all programs and start a cluster of three servers, which ends with
@@ -60,9 +60,17 @@ enum Command {
         /// Use a release build.
         #[arg(long)]
         release: bool,
-        /// Flags for `tikv-ctl playground`, after `--`.
-        #[arg(last = true)]
+        /// Flags for `tikv-ctl playground`. `-- --help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
+    },
+    /// Build and run an example of any crate. It shares the build of the playground and the tests.
+    Example {
+        /// The name of the example, such as first_program.
+        name: String,
+        /// Arguments for the example.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
     },
     /// Build and run the tests that every change must pass, or with --full all tests.
     Test(test::Selection),
@@ -126,6 +134,9 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
             let profile = Profile::of(release);
             run::playground(&for_programs(profile)?, profile, &flags)
         }
+        Command::Example { name, arguments } => {
+            run::example(&for_libraries(Profile::Dev)?, &name, &arguments)
+        }
         Command::Test(selection) => test::test(repo, &selection),
         Command::Setup => for_libraries(Profile::Release).map(drop),
         Command::Lint => lint::lint(&for_libraries(Profile::Dev)?, lint::Deny::IfInstalled),
@@ -159,5 +170,26 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
         }
         Command::Dist(plan) => dist::dist(&Machine::unchanged(repo), &plan),
         Command::Ci(checks) => ci::ci(repo, &checks),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_of_the_playground_need_no_separator() {
+        for line in [
+            "xtask playground --release --first-port 31000",
+            "xtask playground --release -- --first-port 31000",
+        ] {
+            let arguments = Arguments::try_parse_from(line.split(' ')).unwrap();
+            let Command::Playground { release, flags } = arguments.command else {
+                panic!("`{line}` is another command");
+            };
+
+            assert!(release);
+            assert_eq!(flags, ["--first-port", "31000"]);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask run` and `playground`: a server, or a cluster, on this machine.
+//! `cargo xtask run`, `playground` and `example`: builds a program and becomes it.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -22,7 +22,7 @@ pub(crate) fn run(machine: &Machine, profile: Profile, flags: &[String]) -> anyh
     if !names_data_dir(flags) {
         let data = machine.target_directory().join("run-data");
         println!(
-            "data directory: {} (choose with `-- --data-dir PATH`)",
+            "data directory: {} (choose with --data-dir)",
             data.display()
         );
         server.arg("--data-dir").arg(data);
@@ -44,6 +44,17 @@ pub(crate) fn playground(
     let mut cluster = Command::new(programs.join("tikv-ctl"));
     cluster.arg("playground").args(flags);
     exec(cluster)
+}
+
+/// Builds the example `name` and replaces this process with it.
+pub(crate) fn example(machine: &Machine, name: &str, arguments: &[String]) -> anyhow::Result<()> {
+    // `cargo run` takes only one package, and would compile its dependencies with other features.
+    process::run(compile::workspace(machine, "build").args(["--example", name]))?;
+
+    let examples = Profile::Dev.directory(machine.repo()).join("examples");
+    let mut example = Command::new(examples.join(name));
+    example.args(arguments);
+    exec(example)
 }
 
 /// Returns whether the user chooses the data directory, by a flag or a config file.

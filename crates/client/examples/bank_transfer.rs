@@ -1,6 +1,6 @@
 //! Moves money between accounts from many tasks at once. No transfer is lost, and none overdraws.
 //!
-//! `cargo run --package client --example bank_transfer [PD_ADDRESS]`
+//! `cargo xtask example bank_transfer [PD_ADDRESS]`
 
 #![allow(clippy::print_stdout, reason = "the example prints its result")]
 

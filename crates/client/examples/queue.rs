@@ -1,6 +1,6 @@
 //! A first-in, first-out queue. Each job goes to exactly one of the competing workers.
 //!
-//! `cargo run --package client --example queue [PD_ADDRESS]`
+//! `cargo xtask example queue [PD_ADDRESS]`
 
 #![allow(clippy::print_stdout, reason = "the example prints its result")]
 

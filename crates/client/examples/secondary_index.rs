@@ -1,6 +1,6 @@
 //! Users by name, with an index by city. One transaction changes both, so they always agree.
 //!
-//! `cargo run --package client --example secondary_index [PD_ADDRESS]`
+//! `cargo xtask example secondary_index [PD_ADDRESS]`
 
 #![allow(clippy::print_stdout, reason = "the example prints its result")]
 

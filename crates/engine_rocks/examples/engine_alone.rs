@@ -1,6 +1,6 @@
 //! Uses the engine without a server: batches, snapshots, ranges, durability.
 //!
-//! `cargo run -p engine_rocks --example engine_alone`
+//! `cargo xtask example engine_alone`
 
 #![allow(clippy::print_stdout, reason = "an example prints its results")]
 

@@ -1,7 +1,7 @@
 //! Two independent nodes in one process, each with its own PD, data directory, port and status
 //! server. One stops while the other keeps serving, then restarts with its data.
 //!
-//! `cargo run -p server --example two_nodes`
+//! `cargo xtask example two_nodes`
 
 #![allow(clippy::print_stdout, reason = "the example prints its progress")]
 

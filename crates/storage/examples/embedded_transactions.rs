@@ -2,7 +2,7 @@
 //! or a network. Four tellers concurrently transfer money between accounts, and every reader sees
 //! the same total.
 //!
-//! `cargo run -p storage --example embedded_transactions`
+//! `cargo xtask example embedded_transactions`
 
 #![allow(clippy::print_stdout, reason = "the example prints its result")]
 

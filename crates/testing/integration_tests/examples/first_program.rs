@@ -16,8 +16,10 @@ async fn main() -> client::Result<()> {
         })
         .await?;
 
-    let alice = client.get("alice").await?;
-    println!("alice has {:?}", alice.map(String::from_utf8));
+    if let Some(balance) = client.get("alice").await? {
+        println!("alice has {}", String::from_utf8_lossy(&balance));
+    }
+
     client.close().await;
     Ok(())
 }

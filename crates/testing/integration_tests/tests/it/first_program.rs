@@ -66,10 +66,29 @@ async fn run(name: &'static str, server: &TikvServer) -> String {
 async fn example_programs_run() {
     let mut server = TikvServer::start().await.unwrap();
     let printed = run("first_program", &server).await;
-    assert_eq!(printed, "alice has Some(Ok(\"90\"))\n");
+    assert_eq!(printed, "alice has 90\n");
     for visit in 1..3 {
         let printed = run("pessimistic_program", &server).await;
         assert_eq!(printed, format!("visit number {visit}\n"));
     }
     server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn command_of_the_readme_builds_and_runs_the_program() {
+    let mut server = TikvServer::start().await.unwrap();
+    let name = README
+        .lines()
+        .find_map(|line| line.strip_prefix("cargo xtask example "))
+        .unwrap();
+
+    let output = binaries::xtask()
+        .unwrap()
+        .args(["example", name, &server.pd_endpoints()[0]])
+        .output()
+        .unwrap();
+    server.stop().await.unwrap();
+
+    assert!(output.status.success(), "{output:?}");
+    assert!(output.stdout.ends_with(b"alice has 90\n"), "{output:?}");
 }
