@@ -21,6 +21,7 @@ unsafe extern "C" {
 }
 
 /// Prints the response of a new server to `message`.
+#[expect(clippy::print_stdout, reason = "the parent process reads it")]
 fn echo_over_tls(message: &str) {
     let env = Arc::new(Environment::new(1));
     let authority = Authority::new("test authority");
@@ -33,8 +34,11 @@ fn echo_over_tls(message: &str) {
     println!("{}", String::from_utf8_lossy(&response));
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the exiting thread has no thread-local variables left, not even for an executor"
+)]
 extern "C" fn echo_during_exit() {
-    // The thread-local variables of the exiting thread are already destroyed.
     let caller = thread::spawn(|| echo_over_tls(LAST_MESSAGE));
 
     caller.join().unwrap();
