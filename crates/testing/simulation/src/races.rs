@@ -1,5 +1,5 @@
-//! Schedules for merges and replica reads that random faults rarely produce. Each runs on two new
-//! adjacent regions, which have three voters and a learner.
+//! Schedules for merges, replica reads and leases that random faults rarely produce. Each runs on
+//! two new adjacent regions, which have three voters and a learner.
 
 use std::time::Duration;
 
@@ -16,9 +16,13 @@ use crate::cluster::STORES;
 use crate::faults::APPLIERS;
 use crate::pd_cluster::Route;
 use crate::play;
+use crate::sizes::SMALL_APPLY_BACKLOG;
 use crate::transactions::{TxnOutcome, Writes};
 
 const TXN_VALUE: &[u8] = b"value";
+
+/// Long enough for a leader to fail its quorum check, and for the election that follows.
+const UNTIL_DEPOSED: Duration = Duration::from_secs(4);
 
 struct Pair<'a> {
     client: &'a Client,
@@ -29,7 +33,7 @@ struct Pair<'a> {
 pub(crate) async fn run(client: &Client) {
     let (cluster, admin) = (&client.cluster, Admin::new(&client.cluster));
     cluster.pd.halt_scheduling(true).await;
-    for number in 0..6 {
+    for number in 0..7 {
         let race = async {
             let pair = Pair::split_off(client, number).await;
             match number {
@@ -38,7 +42,8 @@ pub(crate) async fn run(client: &Client) {
                 2 => pair.learner_lags().await,
                 3 => pair.stores_restart_during_a_merge().await,
                 4 => pair.stale_read_during_a_restore().await,
-                _ => pair.stale_read_on_a_lagging_replica().await,
+                5 => pair.stale_read_on_a_lagging_replica().await,
+                _ => pair.leader_is_deposed_while_apply_is_stuck().await,
             }
         };
         admin.in_time("a race did not end", race).await;
@@ -103,6 +108,11 @@ impl Pair<'_> {
 
     async fn try_put(&self, half: usize, value: u8) -> bool {
         let pair = (self.keys[half].clone(), vec![value]);
+
+        self.try_put_pair(half, pair).await
+    }
+
+    async fn try_put_pair(&self, half: usize, pair: (Vec<u8>, Vec<u8>)) -> bool {
         let reply = self.client.send_to(self.route(half), |store, ctx| {
             store
                 .raw_put(ctx, String::new(), pair, 0, TrackerHandle::default())
@@ -216,6 +226,31 @@ impl Pair<'_> {
             join!(reads, stalled_writes);
         };
         join!(hang(follower.get_store_id(), 150), schedule);
+    }
+
+    /// A leader with a full apply backlog skips its rounds, and so sends no Raft heartbeats. Its
+    /// store keeps the support of the others, so the lease does not expire by itself.
+    /// [`leases`](crate::leases) and the store's invariants check that the leader ends it.
+    async fn leader_is_deposed_while_apply_is_stuck(&self) {
+        let leader_store = self.route(0).leader.get_store_id();
+        let hang = self
+            .client
+            .cluster
+            .hang(leader_store, APPLIERS, UNTIL_DEPOSED);
+
+        let stuck_write = self.try_put(0, 1);
+        let backlog = async {
+            // With the same key, this write would wait for the latch of the first.
+            let key = [&*self.keys[0], b"backlog"].concat();
+            let value = vec![2; SMALL_APPLY_BACKLOG as usize];
+
+            self.sleep(100).await;
+            self.try_put_pair(0, (key, value)).await
+        };
+        join!(hang, stuck_write, backlog);
+
+        // The region must serve again.
+        self.put(0, 3).await;
     }
 
     /// A store gets `CommitMerge` before its source knows that the last write is committed.

@@ -12,6 +12,9 @@ use server::COMPATIBLE_VERSION;
 /// The bytes in flight to a store, in clusters with small limits.
 const SMALL_WINDOW: u64 = 1_024;
 
+/// The committed bytes of a region that may wait for apply, in clusters with small limits.
+pub(crate) const SMALL_APPLY_BACKLOG: u64 = 2_048;
+
 /// The sizes that all stores of a cluster share.
 #[derive(Clone, Copy)]
 pub(crate) struct Sizes {
@@ -61,7 +64,7 @@ impl Sizes {
             config.log_max_entries = 200;
             config.message_max_bytes = 256;
             config.inflight_max_bytes = SMALL_WINDOW;
-            config.apply_max_bytes = 2_048;
+            config.apply_max_bytes = SMALL_APPLY_BACKLOG;
             config.snapshots_max = 1;
         }
         config

@@ -20,7 +20,7 @@ const GATE_MUTANTS: [&str; 4] = [
 ];
 
 /// The fail point and the description of each mutant that [`Scenario::Faults`] detects.
-const FAULT_MUTANTS: [(&str, &str); 32] = [
+const FAULT_MUTANTS: [(&str, &str); 31] = [
     (
         "liveness_support_counted_from_response",
         "a store counts liveness support from the response instead of from the request",
@@ -84,10 +84,6 @@ const FAULT_MUTANTS: [(&str, &str); 32] = [
     (
         "raftstore_election_without_backoff",
         "candidates on slow disks abort each other's elections",
-    ),
-    (
-        "raftstore_lease_ends_in_next_round",
-        "a leader that steps down while apply is stuck keeps its lease",
     ),
     (
         "raftstore_lease_from_election",
@@ -171,7 +167,11 @@ const REGION_MUTANTS: [(&str, &str); 4] = [
     ),
 ];
 
-const RACE_MUTANTS: [(&str, &str); 7] = [
+const RACE_MUTANTS: [(&str, &str); 8] = [
+    (
+        "raftstore_lease_ends_in_next_round",
+        "a leader that steps down while apply is stuck keeps its lease",
+    ),
     (
         "raftkv_safe_ts_ahead_of_apply",
         "a replica uses a safe timestamp before it has applied its index",
