@@ -14,6 +14,7 @@ mod watchdog;
 use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File};
+use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 
@@ -33,6 +34,7 @@ use selection::{END_TO_END, SERVERS, Scope};
 use tiers::Tiers;
 
 const BLESS_VARIABLE: &str = "BLESS";
+const LOCK_FILE: &str = "test.lock";
 const SEED_VARIABLE: &str = "PROPTEST_RNG_SEED";
 
 /// Builds and runs the tests.
@@ -65,7 +67,7 @@ fn run(
     let tiers = fs::read_to_string(repo.root().join(tiers::FILE)).context(tiers::FILE)?;
     let tiers = Tiers::parse(&tiers).context(tiers::FILE)?;
 
-    let _lock = exclude_other_runs(repo)?;
+    let _lock = exclude_other_runs(&repo.target_directory())?;
     let scratch = Scratch::create(repo, selection)?;
     let (machine, programs) = prepare(repo, &workspace, &scope, &scratch)?;
     let tools = prepare_tools(&machine, selection, &scope);
@@ -136,12 +138,11 @@ fn run(
 
 /// Waits until no other run uses the target directory. Two runs would read each other's logs, and
 /// replace each other's servers. The returned file holds the lock.
-fn exclude_other_runs(repo: &Repo) -> anyhow::Result<File> {
-    let target = repo.target_directory();
-    let path = target.join("test.lock");
+fn exclude_other_runs(target: &Path) -> anyhow::Result<File> {
+    let path = target.join(LOCK_FILE);
     let failed = || format!("failed to lock {}", path.display());
 
-    fs::create_dir_all(&target).with_context(failed)?;
+    fs::create_dir_all(target).with_context(failed)?;
     let lock = File::create(&path).with_context(failed)?;
 
     if lock.try_lock().is_err() {
@@ -207,4 +208,27 @@ fn prepare_tools(machine: &Machine, selection: &Selection, scope: &Scope<'_>) ->
         println!("the test of the packages will fail: {error:#}");
     }
     tools
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::TryLockError;
+    use std::process;
+
+    use super::*;
+
+    #[test]
+    fn run_excludes_others_until_it_ends() {
+        let target = env::temp_dir().join(format!("xtask-lock-{}", process::id()));
+
+        let first_run = exclude_other_runs(&target).unwrap();
+        let other = File::open(target.join(LOCK_FILE)).unwrap();
+        assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
+
+        drop(first_run);
+        let _second_run = exclude_other_runs(&target).unwrap();
+        assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
+
+        fs::remove_dir_all(target).unwrap();
+    }
 }
