@@ -32,7 +32,7 @@ use tempfile::TempDir;
 use self::secure::Secrets;
 use crate::flags::{PlaygroundArgs, Style, Target};
 use crate::status::{Request, Status};
-use crate::verdict;
+use crate::{print_notice, verdict};
 
 /// Interval at which the servers are polled.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -239,7 +239,7 @@ pub(crate) async fn run(
     if let Some(tidb) = tidb
         && playground.until_ready().await?
     {
-        notify("starting TiDB");
+        print_notice("starting TiDB");
         playground.add(tidb)?;
     }
     if playground.until_ready().await? {
@@ -509,7 +509,7 @@ impl Playground {
             for server in &mut self.servers {
                 if let Some(how) = server.has_ended(now)? {
                     let (name, delay) = (&server.plan.name, RESTART_DELAY.as_secs());
-                    notify(&format!(
+                    print_notice(&format!(
                         "{name} exited: {how}. Restarting it in {delay} s."
                     ));
                 }
@@ -520,7 +520,7 @@ impl Playground {
                     server.child = server.plan.spawn()?;
                     server.ended = None;
                     let (name, pid) = (&server.plan.name, server.child.id());
-                    notify(&format!("{name} restarted: pid {pid}"));
+                    print_notice(&format!("{name} restarted: pid {pid}"));
                 }
             }
             self.runtime.timer.sleep(PAUSE).await;
@@ -530,7 +530,7 @@ impl Playground {
 
     /// Stops each process before those that it depends on.
     async fn end(&mut self) -> anyhow::Result<()> {
-        notify("stopping");
+        print_notice("stopping");
         for role in [Role::Tidb, Role::Store, Role::StandalonePd] {
             let began = self.runtime.clock.now();
             let all = self.servers.iter_mut();
@@ -560,10 +560,4 @@ impl Playground {
         }
         Ok(())
     }
-}
-
-/// Prints a message to stderr, separate from the command's output.
-fn notify(text: &str) {
-    // A failure to write to stderr cannot be reported.
-    let _ = writeln!(std::io::stderr(), "{text}");
 }
