@@ -123,6 +123,16 @@ pub(crate) fn address(url: &str) -> &str {
     address.trim_end_matches('/')
 }
 
+/// Returns whether a call has ended without a decision of the other member. A member that changes
+/// its role shuts its gRPC server down, which cancels the calls that arrive at that moment.
+pub(crate) fn is_interrupted(error: &grpcio::Error) -> bool {
+    let grpcio::Error::RpcFailure(status) = error else {
+        return false;
+    };
+
+    [RpcStatusCode::CANCELLED, RpcStatusCode::UNAVAILABLE].contains(&status.code())
+}
+
 /// Returns the method descriptor for an RPC path.
 pub(crate) fn any_method(path: &'static str) -> AnyMethod {
     Method {

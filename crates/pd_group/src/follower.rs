@@ -320,7 +320,25 @@ fn unavailable(reason: String) -> RpcStatus {
 
 fn status_of(error: grpcio::Error) -> RpcStatus {
     match error {
+        // A member that changes its role cancels calls. A client would take that code for its own
+        // cancellation, and not try again.
+        grpcio::Error::RpcFailure(status) if status.code() == RpcStatusCode::CANCELLED => {
+            unavailable("not leader: the PD leader is changing".to_owned())
+        }
         grpcio::Error::RpcFailure(status) => status,
         other => unavailable(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use super::*;
+
+    #[test_case(RpcStatusCode::CANCELLED => RpcStatusCode::UNAVAILABLE; "change of role")]
+    #[test_case(RpcStatusCode::NOT_FOUND => RpcStatusCode::NOT_FOUND; "error of the leader")]
+    fn code_of_a_forwarded_call(from_leader: RpcStatusCode) -> RpcStatusCode {
+        status_of(grpcio::Error::RpcFailure(RpcStatus::new(from_leader))).code()
     }
 }

@@ -1,6 +1,7 @@
 //! Membership management on the PD leader: adding and removing members, and leader transfer.
 
 mod maintenance;
+mod removal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +10,7 @@ use cluster_control::extension::{Extension as _, MemberHost};
 use engine_traits::KvEngine;
 use futures::future::{BoxFuture, Either, FutureExt as _, select};
 use futures::lock::Mutex;
-use grpcio::{CallOption, RpcStatus, RpcStatusCode};
-use kvproto::etcdserverpb::{ClusterClient, MemberRemoveRequest};
+use grpcio::{RpcStatus, RpcStatusCode};
 use kvproto::pdpb::{GetMembersResponse, Member as Record};
 use pd::meta_store::MetaBatch;
 use pd::{Error, Group, MemberHealth, PdInstance, Result};
@@ -290,14 +290,10 @@ impl<E: KvEngine> Leader<E> {
         };
         let url = leader.get_client_urls().first().cloned();
         let channel = self.channels.to(&url.unwrap_or_default()).map_err(failed)?;
-        let mut request = MemberRemoveRequest::default();
-        request.set_ID(member_id);
-        // The new leader may not be serving yet.
-        let option = CallOption::default()
-            .timeout(TRANSFER_TIMEOUT)
-            .wait_for_ready(true);
-        let call = ClusterClient::new(channel).member_remove_async_opt(&request, option);
-        call.map_err(failed)?.await.map(drop).map_err(failed)
+
+        removal::request(channel, member_id, TRANSFER_TIMEOUT, &self.member.runtime)
+            .await
+            .map_err(failed)
     }
 }
 

@@ -1,0 +1,164 @@
+//! The request with which a former PD leader asks its successor to remove it from the group.
+//!
+//! The request arrives just as the successor replaces its handlers, so gRPC may cancel it.
+
+use std::time::Duration;
+
+use grpcio::{CallOption, Channel};
+use kvproto::etcdserverpb::{ClusterClient, MemberListRequest, MemberRemoveRequest};
+use runtime::Runtime;
+
+use super::POLL_INTERVAL;
+use crate::channels::is_interrupted;
+
+/// Asks the PD leader behind `channel` to remove a member. `timeout` limits each call, and the time
+/// in which an interrupted request is sent again.
+pub(super) async fn request(
+    channel: Channel,
+    member_id: u64,
+    timeout: Duration,
+    runtime: &Runtime,
+) -> grpcio::Result<()> {
+    let leader = ClusterClient::new(channel);
+    let deadline = runtime.clock.now() + timeout;
+
+    loop {
+        match attempt(&leader, member_id, timeout).await {
+            Err(error) if is_interrupted(&error) && runtime.clock.now() < deadline => {
+                runtime.timer.sleep(POLL_INTERVAL).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn attempt(leader: &ClusterClient, member_id: u64, timeout: Duration) -> grpcio::Result<()> {
+    let option = CallOption::default().timeout(timeout).wait_for_ready(true);
+
+    let mut request = MemberRemoveRequest::default();
+    request.set_ID(member_id);
+
+    let removal = leader.member_remove_async_opt(&request, option.clone())?;
+    let Err(error) = removal.await else {
+        return Ok(());
+    };
+
+    // This request or an earlier one may have taken effect without a response.
+    let listing = leader.member_list_async_opt(&MemberListRequest::default(), option)?;
+    let members = listing.await?.take_members();
+
+    if members.iter().any(|member| member.get_ID() == member_id) {
+        return Err(error);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::FutureExt as _;
+    use futures::executor::block_on;
+    use grpcio::{
+        Environment, RpcContext, RpcStatus, RpcStatusCode, ServerBuilder, ServerCredentials,
+        UnarySink,
+    };
+    use kvproto::etcdserverpb::{
+        Cluster, MemberListResponse, MemberRemoveResponse, create_cluster,
+    };
+    use parking_lot::Mutex;
+    use security::Security;
+    use test_case::test_case;
+
+    use super::*;
+    use crate::channels::Channels;
+
+    const MEMBER_ID: u64 = 7;
+    const TIMEOUT: Duration = Duration::from_secs(300);
+
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Membership {
+        Kept,
+        Removed,
+    }
+
+    /// A PD leader that fails the first removal.
+    #[derive(Clone)]
+    struct Successor {
+        failure: Arc<Mutex<Option<RpcStatusCode>>>,
+        after_failure: Membership,
+        membership: Arc<Mutex<Membership>>,
+    }
+
+    impl Cluster for Successor {
+        fn member_remove(
+            &mut self,
+            ctx: RpcContext<'_>,
+            request: MemberRemoveRequest,
+            sink: UnarySink<MemberRemoveResponse>,
+        ) {
+            let mut membership = self.membership.lock();
+
+            let response = if let Some(code) = self.failure.lock().take() {
+                *membership = self.after_failure;
+                sink.fail(RpcStatus::new(code))
+            } else if *membership == Membership::Kept && request.get_ID() == MEMBER_ID {
+                *membership = Membership::Removed;
+                sink.success(MemberRemoveResponse::default())
+            } else {
+                // PD's code for a member that it does not know.
+                sink.fail(RpcStatus::new(RpcStatusCode::UNKNOWN))
+            };
+
+            ctx.spawn(response.map(drop));
+        }
+
+        fn member_list(
+            &mut self,
+            ctx: RpcContext<'_>,
+            _: MemberListRequest,
+            sink: UnarySink<MemberListResponse>,
+        ) {
+            let mut response = MemberListResponse::default();
+            if *self.membership.lock() == Membership::Kept {
+                response.mut_members().push_default().set_ID(MEMBER_ID);
+            }
+
+            ctx.spawn(sink.success(response).map(drop));
+        }
+    }
+
+    #[test_case(RpcStatusCode::CANCELLED, Membership::Kept => Membership::Removed; "cancelled")]
+    #[test_case(RpcStatusCode::UNAVAILABLE, Membership::Kept => Membership::Removed; "no leader")]
+    #[test_case(RpcStatusCode::CANCELLED, Membership::Removed => Membership::Removed; "no reply")]
+    #[test_case(RpcStatusCode::UNKNOWN, Membership::Kept => Membership::Kept; "rejected")]
+    fn only_a_rejection_fails_the_removal(
+        failure: RpcStatusCode,
+        after_failure: Membership,
+    ) -> Membership {
+        let successor = Successor {
+            failure: Arc::new(Mutex::new(Some(failure))),
+            after_failure,
+            membership: Arc::new(Mutex::new(Membership::Kept)),
+        };
+
+        let env = Arc::new(Environment::new(1));
+        let mut server = ServerBuilder::new(Arc::clone(&env))
+            .register_service(create_cluster(successor.clone()))
+            .build()
+            .unwrap();
+        let port = server
+            .add_listening_port("127.0.0.1:0", ServerCredentials::insecure())
+            .unwrap();
+        server.start();
+
+        let runtime = Runtime::system("pd", 1).unwrap();
+        let channels = Channels::new(&env, Security::disabled());
+        let channel = channels.to(&format!("127.0.0.1:{port}")).unwrap();
+        let outcome = block_on(request(channel, MEMBER_ID, TIMEOUT, &runtime));
+
+        let membership = *successor.membership.lock();
+        assert_eq!(outcome.is_ok(), membership == Membership::Removed);
+        membership
+    }
+}
