@@ -166,6 +166,32 @@ impl ExternalStorage for Cloud {
         }
         Ok(bytes)
     }
+
+    /// Takes the size and the bytes from one response. A log backup keeps replacing its small
+    /// objects, so the size from an earlier request could cut a newer version short.
+    fn read_all(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let object = self.object(name)?;
+
+        match object.call("read", download_if_small) {
+            Ok(Some(bytes)) => Ok(Some(bytes)),
+            Ok(None) => self.read_range(name, 0..u64::MAX).map(Some),
+            Err(Error::NotFound(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns `None` if the object is too large for the time limit of one request.
+async fn download_if_small(
+    client: &dyn Client,
+    path: &Path,
+) -> object_store::Result<Option<Vec<u8>>> {
+    let response = client.get(path).await?;
+    if response.meta.size > PART_BYTES as u64 {
+        return Ok(None);
+    }
+
+    Ok(Some(response.bytes().await?.into()))
 }
 
 /// The target of requests.

@@ -26,6 +26,11 @@ fn assert_round_trips(storage: &dyn ExternalStorage) {
 
     for bytes in [Vec::new(), b"small".to_vec(), large_object()] {
         storage.write_all("1/a.sst", &bytes).unwrap();
+
+        let mut reader = storage.open("1/a.sst").unwrap();
+        let chunks = Vec::from_iter(std::iter::from_fn(|| reader.next_chunk().unwrap()));
+
+        assert!(chunks.concat() == bytes);
         assert!(storage.read_all("1/a.sst").unwrap() == Some(bytes));
     }
 }

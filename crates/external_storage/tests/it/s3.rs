@@ -40,13 +40,30 @@ fn every_kind_of_request_is_retried(failure: Response) {
 fn truncated_download_is_retried() {
     let server = ObjectServer::start();
     server.put("/bucket/p/name", b"whole");
-    let truncated = Response::new(206, "other").with_header("Content-Range", "bytes 0-4/5");
-    let mut failure = Some(truncated.truncated());
-    server.set_fault(move |request| failure.take_if(|_| request.method == "GET"));
+    let storage = storage(&url(&server, ""));
+    let truncate_next_download = |response: Response| {
+        let mut failure = Some(response.truncated());
+        server.set_fault(move |request| failure.take_if(|_| request.method == "GET"));
+    };
+
+    truncate_next_download(Response::new(200, "other"));
+    assert_eq!(storage.read_all("name"), Ok(Some(b"whole".to_vec())));
+
+    truncate_next_download(Response::new(206, "other").with_header("Content-Range", "bytes 0-4/5"));
+    let chunk = storage.open("name").unwrap().next_chunk();
+    assert_eq!(chunk, Ok(Some(b"whole".to_vec())));
+}
+
+#[test]
+fn small_object_that_is_replaced_during_a_read_is_not_cut_to_its_old_length() {
+    let server = ObjectServer::start();
+    server.put("/bucket/p/name", b"new and longer");
+    let mut before_replacement = Some(Response::new(200, "old"));
+    server.set_fault(move |_| before_replacement.take());
 
     let read = storage(&url(&server, "")).read_all("name");
 
-    assert_eq!(read, Ok(Some(b"whole".to_vec())));
+    assert_eq!(read, Ok(Some(b"old".to_vec())));
 }
 
 #[test]

@@ -90,7 +90,9 @@ impl Source {
     /// Returns the global checkpoint in PD.
     fn checkpoint(&self) -> TimeStamp {
         let output = ctl(&self.server.pd_endpoints(), "--json log status");
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let status: Value =
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output)));
+
         TimeStamp::new(
             status["task"]["checkpoint"]
                 .as_str()
