@@ -32,6 +32,8 @@ pub(crate) fn write(
     entries: &mut impl EngineIterator,
     max_bytes: u64,
 ) -> Result<()> {
+    unlink(path)?;
+
     let options = database.file_options(cf, database.cf_config(cf).block_size.0)?;
     let mut writer = SstFileWriter::create(&options);
     writer.open(path).map_err(|error| from_rocks(&error))?;
@@ -77,8 +79,21 @@ pub(crate) fn create(
     {
         options.set_compression_options(DEFAULT_WINDOW_BITS, level, 0, 0);
     }
+
+    unlink(path)?;
     let writer = OwnedFileWriter::open(options, path).map_err(|error| from_rocks(&error))?;
     Ok(Box::new(writer))
+}
+
+/// Frees `path` for a new file. An ingested file is a hard link to a live SST, which RocksDB's
+/// writer would overwrite.
+fn unlink(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(Error::Io(format!("{}: {error}", path.display())))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
 pub(crate) fn read(

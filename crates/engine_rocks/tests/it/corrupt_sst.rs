@@ -150,3 +150,24 @@ fn external_file_with_a_corrupt_block_is_not_ingested() {
     );
     assert_eq!(engine.corrupt_files(), []);
 }
+
+#[test]
+fn new_external_file_at_the_path_of_an_ingested_one_leaves_that_intact() {
+    let directories = Directories::new();
+    let engine = open(directories.fresh());
+    let paths = [directories.fresh()];
+
+    for key in [b"a", b"b"] {
+        let mut writer = engine
+            .create_file(Cf::Default, &paths[0], Compression::Lz4)
+            .unwrap();
+        writer.put(key, key).unwrap();
+        writer.finish().unwrap();
+
+        engine.ingest(Cf::Default, &paths).unwrap();
+    }
+
+    for key in [b"a", b"b"] {
+        assert_eq!(engine.get(Cf::Default, key).unwrap(), Some(key.to_vec()));
+    }
+}
