@@ -4,10 +4,11 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-const SOURCES: [&str; 3] = [
+const SOURCES: [&str; 4] = [
     "src/encrypted/file_system.cc",
     "src/blobs/hooks.cc",
     "src/newer_entries/filter.cc",
+    "src/verify/hooks.cc",
 ];
 
 fn main() {

@@ -19,7 +19,7 @@ use crate::batch::{CfIds, cf_id_of_probe};
 use crate::blobs::{self, BlobGcSwitch};
 use crate::config::{CfConfig, Config};
 use crate::corruption::CorruptFiles;
-use crate::directory::{self, FENCE};
+use crate::directory::FENCE;
 use crate::disk_full;
 use crate::disk_usage::DiskUsage;
 use crate::encrypted::DatabaseFiles;
@@ -27,13 +27,14 @@ use crate::error::{from_open, from_rocks, is_failed_wal_append};
 use crate::external;
 use crate::ffi::{self, Flush};
 use crate::filter::{FilterSource, Slot, SlotFactory};
-use crate::live_log::{self, LiveLog};
+use crate::live_log::LiveLog;
 use crate::lock_tombstones::LockTombstones;
 use crate::options::{BYTES_PER_SYNC, cf_options, db_options, for_wal_bypass, size, table_options};
 use crate::owned::{CfHandle, OpenDb};
 use crate::pressure::StallLimits;
 use crate::sst_index::SstIndexes;
 use crate::sst_totals::SstTotals;
+use crate::verify::{self, DirectoryLock};
 use crate::wal_bypass::{Mode, WalBypass};
 use crate::wal_recovery;
 
@@ -90,6 +91,8 @@ pub(crate) struct Database {
     /// `None` unless the database was opened with the fence, for replicated regions. Other data has
     /// no replica to be repaired from, so a corrupt SST stops all writes at its next compaction.
     pub(crate) corrupt_files: Option<Arc<CorruptFiles>>,
+    /// The last field, so that it is released after `db` has closed.
+    _lock: DirectoryLock,
 }
 
 impl Drop for Database {
@@ -132,15 +135,10 @@ impl Database {
             return Err(Error::InvalidArgument(problems.join("; ")));
         }
 
+        let lock = DirectoryLock::acquire(path)?;
         let files = DatabaseFiles::at(path);
-        wal_recovery::prepare_manifest(path, &files)?;
-        let is_fenced = directory::check(path, &files)?;
+        let verified = verify::before_open(path, &files, config)?;
 
-        let synced = live_log::read(path);
-        wal_recovery::prepare(path, &files, synced)?;
-        if let Some(synced) = synced {
-            live_log::check(path, &files, synced)?;
-        }
         wal_recovery::create_first_wal(path)?;
         files.remove_plain_info_logs(path);
 
@@ -160,6 +158,8 @@ impl Database {
             ffi::listen_to_flushes(&mut options, wal_bypass.last_flushed_sequence.clone());
         }
 
+        verify::track_manifest(&mut options, path, &files);
+        blobs::remove_files_of_failed_compactions(&mut options);
         files.apply_to(&mut options);
 
         let filters = Cf::ALL.map(|_| Slot::default());
@@ -174,7 +174,7 @@ impl Database {
                 }
                 Ok(ColumnFamilyDescriptor::new(cf.name(), options))
             });
-            let fence = (fence || is_fenced)
+            let fence = (fence || verified.is_fenced)
                 .then(|| Ok(ColumnFamilyDescriptor::new(FENCE, Options::default())));
             cfs.into_iter().chain(fence).collect::<Result<Vec<_>>>()
         };
@@ -219,9 +219,10 @@ impl Database {
             disk_full: Default::default(),
             range_latches: RangeLatches::default(),
             corrupt_files,
+            _lock: lock,
         };
 
-        blobs::check_files(&database)?;
+        blobs::remove_leftover_files(database.db(), &verified.leftover_blob_files)?;
         Ok(database)
     }
 

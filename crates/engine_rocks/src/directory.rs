@@ -2,16 +2,17 @@
 //! data.
 //!
 //! RocksDB would create its files next to any others, and would open any database given its column
-//! families. This check runs first and changes nothing.
+//! families. This check changes nothing.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use data_files::internal::DataFiles;
 use engine_traits::{Cf, Error, Result};
 use rocksdb::{DBWithThreadMode, IteratorMode, Options, SingleThreaded};
 
 use crate::encrypted::DatabaseFiles;
-use crate::error::from_open;
+use crate::error::{from_io, from_open};
 use crate::live_log;
 
 /// RocksDB's name of the file that names the valid manifest; it is written last at creation.
@@ -22,23 +23,23 @@ pub(crate) const CURRENT: &str = "CURRENT";
 pub(crate) const FENCE: &str = "Raft logs belong to it, which only a later version reads";
 
 /// Fails unless the directory is absent, empty, partly created by this engine, or a database of
-/// this engine. Returns whether it has the fence.
-pub(crate) fn check(path: &Path, files: &DatabaseFiles) -> Result<bool> {
+/// this engine. Returns the names of its column families.
+pub(crate) fn check(path: &Path, files: &DatabaseFiles) -> Result<Vec<String>> {
     let foreign = |detail: String| Error::ForeignDirectory {
         path: path.to_owned(),
         detail,
     };
     let entries = match std::fs::read_dir(path) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) if error.kind() == ErrorKind::NotADirectory => {
             return Err(foreign("it is not a directory".into()));
         }
-        Err(error) => return Err(io(path, &error)),
+        Err(error) => return Err(from_io(path, &error)),
     };
     let mut names = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(|error| io(path, &error))?;
+        let entry = entry.map_err(|error| from_io(path, &error))?;
         names.push(entry.file_name().to_string_lossy().into_owned());
     }
     names.sort();
@@ -52,7 +53,7 @@ pub(crate) fn check(path: &Path, files: &DatabaseFiles) -> Result<bool> {
         }
         return match names.iter().find(|name| !is_creation_file(name)) {
             Some(name) => Err(foreign(format!("it holds {name} and no database"))),
-            None => Ok(false),
+            None => Ok(Vec::new()),
         };
     }
     check_column_families(path, files)
@@ -63,7 +64,15 @@ pub(crate) fn has_database(path: &Path) -> bool {
     path.join(CURRENT).exists()
 }
 
-fn check_column_families(path: &Path, files: &DatabaseFiles) -> Result<bool> {
+/// Returns the manifest that [`CURRENT`] names, if that can be read and the manifest exists.
+pub(crate) fn current_manifest(path: &Path, files: &DataFiles) -> Option<PathBuf> {
+    let name = files.read(&path.join(CURRENT)).ok()?;
+    let manifest = path.join(String::from_utf8_lossy(&name).trim_end());
+
+    manifest.is_file().then_some(manifest)
+}
+
+fn check_column_families(path: &Path, files: &DatabaseFiles) -> Result<Vec<String>> {
     let foreign = |detail: String| Error::ForeignDirectory {
         path: path.to_owned(),
         detail,
@@ -82,14 +91,14 @@ fn check_column_families(path: &Path, files: &DatabaseFiles) -> Result<bool> {
             unknown.join(", ")
         )));
     }
-    let is_fenced = found.iter().any(|name| name == FENCE);
+
     let missing: Vec<&str> = Cf::ALL
         .map(Cf::name)
         .into_iter()
         .filter(|name| !found.iter().any(|f| f == name))
         .collect();
     if missing.is_empty() {
-        return Ok(is_fenced);
+        return Ok(found);
     }
     // Column families are created one after another, and data comes only after all of them.
     if has_data(path, files, &found)? {
@@ -98,7 +107,7 @@ fn check_column_families(path: &Path, files: &DatabaseFiles) -> Result<bool> {
             missing.join(", ")
         )));
     }
-    Ok(is_fenced)
+    Ok(found)
 }
 
 fn has_data(path: &Path, files: &DatabaseFiles, cfs: &[String]) -> Result<bool> {
@@ -138,8 +147,4 @@ fn is_creation_file(name: &str) -> bool {
             .iter()
             .any(|prefix| name.starts_with(prefix))
         || name.ends_with(".dbtmp")
-}
-
-fn io(path: &Path, error: &std::io::Error) -> Error {
-    Error::Io(format!("{}: {error}", path.display()))
 }

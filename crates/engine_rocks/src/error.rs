@@ -1,5 +1,6 @@
-//! Converts RocksDB errors to `engine_traits` errors.
+//! Converts RocksDB and I/O errors to `engine_traits` errors.
 
+use std::io;
 use std::path::Path;
 
 use engine_traits::Error;
@@ -22,6 +23,15 @@ pub(crate) fn from_message(text: String) -> Error {
         "Result incomplete" if text.contains("internal keys skipped") => Error::TooManySkipped,
         "Result incomplete" => Error::NotCached,
         _ => Error::Engine(text),
+    }
+}
+
+/// Converts the error of the engine's own access to a file or a directory.
+pub(crate) fn from_io(path: &Path, error: &io::Error) -> Error {
+    match error.kind() {
+        // The header of an encrypted file. The error names the file.
+        io::ErrorKind::InvalidData => Error::Corruption(error.to_string()),
+        _ => Error::Io(format!("{}: {error}", path.display())),
     }
 }
 

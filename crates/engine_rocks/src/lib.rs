@@ -24,10 +24,12 @@ mod options;
 mod owned;
 mod prefix;
 mod pressure;
+mod records;
 mod sst_index;
 mod sst_properties;
 mod sst_totals;
 mod thread_counters;
+mod verify;
 mod wal_bypass;
 mod wal_recovery;
 

@@ -9,9 +9,9 @@
 //! 2. Later synced writes update the length without syncing the marker. After a power loss the
 //!    length may thus be too small, but never too large. It is updated only if no other write
 //!    overlapped and the last one has succeeded, so it is always the end of a record.
-//! 3. When the engine opens, the recorded file must exist, or the manifest must show that all its
-//!    data is in SSTs. A process may therefore crash between creating a WAL file and recording it,
-//!    or never record one. [`wal_recovery`](crate::wal_recovery) checks the synced part.
+//! 3. When the engine opens, the recorded file must have that length, or the manifest must show
+//!    that all its data is in SSTs. A process may therefore crash between creating a WAL file and
+//!    recording it, or never record one. [`wal_recovery`](crate::wal_recovery) checks the records.
 //! 4. An engine that has opened has flushed everything to SSTs and starts a new WAL file, so the
 //!    marker is cleared.
 //! 5. If the marker is missing or empty, nothing is checked.
@@ -24,20 +24,26 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use engine_traits::{Cf, Error, Result};
+use data_files::internal::HEADER_BYTES;
+use engine_traits::{Error, Result};
 use parking_lot::Mutex;
-use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 
-use crate::database::Db;
-use crate::directory;
-use crate::encrypted::DatabaseFiles;
-use crate::error::from_open;
+use crate::error::from_io;
+use crate::wal_recovery::NO_WRITES_BYTES;
 
 /// The name of the marker file, in the directory of the WAL files.
 pub(crate) const MARKER: &str = "LIVE-LOG";
 
 /// The fixed length of the marker, so that an update needs no free space and is atomic.
 const MARKER_BYTES: usize = 32;
+
+/// The lengths of a plain or encrypted WAL file before its first write. A sync beside the creation
+/// of the file can record one of them, although it has synced only the previous file.
+const LENGTHS_WITHOUT_WRITES: [u64; 3] = [
+    NO_WRITES_BYTES,
+    HEADER_BYTES,
+    HEADER_BYTES + NO_WRITES_BYTES,
+];
 
 /// The content of the marker: older WAL files are synced completely, and this one up to `bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,32 +158,31 @@ pub(crate) fn read(directory: &Path) -> Option<Synced> {
     Synced::parse(&marker)
 }
 
-/// Fails if the WAL file that the marker names is missing and its data is not in SSTs. RocksDB may
-/// read the other WAL files for that, so they must have been prepared.
-pub(crate) fn check(directory: &Path, files: &DatabaseFiles, synced: Synced) -> Result<()> {
-    let name = name_of(synced.number);
-    if directory.join(&name).exists() || is_flushed(directory, files, synced.number)? {
+/// Fails if the WAL file that the marker names is missing or truncated. The data of the files
+/// before `oldest_needed` is in SSTs.
+pub(crate) fn check(directory: &Path, synced: Synced, oldest_needed: u64) -> Result<()> {
+    if synced.number < oldest_needed {
         return Ok(());
     }
 
+    let name = name_of(synced.number);
+    let path = directory.join(&name);
+    let needed_bytes = synced
+        .bytes
+        .filter(|bytes| !LENGTHS_WITHOUT_WRITES.contains(bytes));
+
+    let lost_part = match path.metadata() {
+        Ok(metadata) if metadata.len() >= needed_bytes.unwrap_or(0) => return Ok(()),
+        Ok(_) => "the end of the WAL file",
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "the WAL file",
+        Err(error) => return Err(from_io(&path, &error)),
+    };
+
     Err(Error::Corruption(format!(
-        "{}: the WAL file {name} is missing, and with it the last acknowledged writes. Restore it \
+        "{}: {lost_part} {name} is missing, and with it the last acknowledged writes. Restore it \
          from the source of this directory, or remove the file {MARKER} to continue without them",
         directory.display()
     )))
-}
-
-/// Returns whether the manifest shows that WAL file `number` is obsolete. Called only if the file
-/// is missing, because this reads the other WAL files.
-fn is_flushed(path: &Path, files: &DatabaseFiles, number: u64) -> Result<bool> {
-    let options = directory::read_only_options(files);
-    let cfs = Cf::ALL.map(Cf::name);
-    let db = Db::open_cf_for_read_only(&options, path, cfs, false)
-        .map_err(|error| from_open(path, &error))?;
-    let needed_from = db
-        .property_int_value(MIN_LOG_NUMBER_TO_KEEP)
-        .map_err(|error| from_open(path, &error))?;
-    Ok(needed_from.is_some_and(|needed_from| needed_from > number))
 }
 
 /// Returns the numbers of the WAL files, in ascending order.

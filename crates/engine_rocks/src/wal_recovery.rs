@@ -24,52 +24,28 @@
 //!
 //! The manifest has the same format, and RocksDB tolerates zeros at its end. In an encrypted
 //! manifest, [`prepare_manifest`] makes a lost record header read as zeros again.
-//!
-//! A WAL file is a sequence of 32 KiB blocks. A record never crosses a block; its header has a
-//! masked CRC32C of type and payload (4 bytes), the payload length (2) and the type (1).
 
 use std::fs;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use data_files::internal::{Content, File};
 use engine_traits::{Error, Result};
 
-use crate::directory::{self, CURRENT};
+use crate::directory;
 use crate::encrypted::DatabaseFiles;
+use crate::error::from_io;
 use crate::live_log::{self, MARKER, Synced};
+use crate::records::{BLOCK_BYTES, Defect, HEADER_BYTES, TYPE_OFFSET, first_defect};
 
-const BLOCK_BYTES: usize = 32 << 10;
-const HEADER_BYTES: usize = 7;
-/// The offset of the type in a header. The checksum covers the record from here on.
-const TYPE_OFFSET: usize = 6;
 /// A full record, its first, middle and last fragment, and the record about the previous WAL file.
 const WRITTEN_TYPES: [u8; 5] = [1, 2, 3, 4, 130];
 /// RocksDB knows no such type, and finds the length or the checksum of its record wrong.
 const POISON_TYPE: u8 = u8::MAX;
 /// The length of a WAL file without writes: a record with the number, the length and the last
 /// sequence number of its predecessor.
-const NO_WRITES_BYTES: u64 = HEADER_BYTES as u64 + 3 * 8;
-
-/// Why a record cannot be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Defect {
-    /// The file ends inside the record.
-    Incomplete,
-    /// The header consists of zeros.
-    Zeros,
-    /// The checksum or the length is wrong.
-    Corrupt,
-}
-
-fn io_error(path: &Path, error: &io::Error) -> Error {
-    match error.kind() {
-        // The header of an encrypted file. The error names the file.
-        io::ErrorKind::InvalidData => Error::Corruption(error.to_string()),
-        _ => Error::Io(format!("{}: {error}", path.display())),
-    }
-}
+pub(crate) const NO_WRITES_BYTES: u64 = HEADER_BYTES as u64 + 3 * 8;
 
 /// Checks the WAL files of `directory` before RocksDB opens it.
 pub(crate) fn prepare(
@@ -77,13 +53,12 @@ pub(crate) fn prepare(
     files: &DatabaseFiles,
     synced: Option<Synced>,
 ) -> Result<()> {
-    if !directory::has_database(directory) {
-        return Ok(());
-    }
-    let failed = |error: io::Error| io_error(directory, &error);
+    let numbers = live_log::wal_numbers(directory).map_err(|error| from_io(directory, &error))?;
 
-    for number in live_log::wal_numbers(directory).map_err(failed)? {
+    for number in numbers {
         let path = directory.join(live_log::name_of(number));
+        let failed = |error: io::Error| from_io(&path, &error);
+
         let mut file = match files.access.open(&path) {
             // Another process has the database open, which RocksDB will report.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -118,7 +93,7 @@ pub(crate) fn prepare(
 /// With `track_and_verify_wals` RocksDB demands a WAL file, but its own creation of a database may
 /// have been interrupted before the first one.
 pub(crate) fn create_first_wal(directory: &Path) -> Result<()> {
-    let failed = |error: io::Error| io_error(directory, &error);
+    let failed = |error: io::Error| from_io(directory, &error);
 
     if directory::has_database(directory)
         && live_log::wal_numbers(directory).map_err(failed)?.is_empty()
@@ -134,16 +109,12 @@ pub(crate) fn prepare_manifest(directory: &Path, files: &DatabaseFiles) -> Resul
         return Ok(());
     }
 
-    // RocksDB reports what is wrong with this file, or with the name in it.
-    let Ok(name) = files.access.read(&directory.join(CURRENT)) else {
+    // RocksDB reports what is wrong with `CURRENT`, or with the name in it.
+    let Some(path) = directory::current_manifest(directory, &files.access) else {
         return Ok(());
     };
-    let path = directory.join(String::from_utf8_lossy(&name).trim_end());
-    if !path.is_file() {
-        return Ok(());
-    }
 
-    restore_zero_headers(files, &path).map_err(|error| io_error(&path, &error))
+    restore_zero_headers(files, &path).map_err(|error| from_io(&path, &error))
 }
 
 fn restore_zero_headers(files: &DatabaseFiles, path: &Path) -> io::Result<()> {
@@ -233,58 +204,11 @@ fn has_no_write_after_a_defect(directory: &Path, files: &DatabaseFiles) -> io::R
 fn was_synced(synced: Synced, (number, offset): (u64, u64), defect: Defect, length: u64) -> bool {
     let is_before = (number, offset) < (synced.number, synced.bytes.unwrap_or(u64::MAX));
     match defect {
-        Defect::Zeros | Defect::Corrupt => is_before,
+        Defect::WrongLength | Defect::Zeros | Defect::Corrupt => is_before,
         // A write that failed on a full disk also leaves an incomplete record. But if all synced
         // bytes are there, one of them must be a corrupt length.
         Defect::Incomplete => {
             is_before && number == synced.number && synced.bytes.is_some_and(|it| it <= length)
         }
-    }
-}
-
-/// Returns the offset and the defect of the first record that cannot be read, from the block at
-/// `start` on.
-fn first_defect(file: &mut File, mut start: u64) -> io::Result<Option<(u64, Defect)>> {
-    let mut block = Vec::with_capacity(BLOCK_BYTES);
-    file.seek(SeekFrom::Start(start))?;
-
-    loop {
-        block.clear();
-        file.by_ref()
-            .take(BLOCK_BYTES as u64)
-            .read_to_end(&mut block)?;
-        let mut offset = 0;
-        // A rest that is too short for a header is padding.
-        while offset < block.len() && offset + HEADER_BYTES <= BLOCK_BYTES {
-            match record_bytes(&block[offset..], BLOCK_BYTES - offset) {
-                Ok(bytes) => offset += bytes,
-                Err(defect) => return Ok(Some((start + offset as u64, defect))),
-            }
-        }
-        if block.len() < BLOCK_BYTES {
-            return Ok(None);
-        }
-        start += BLOCK_BYTES as u64;
-    }
-}
-
-/// Verifies the record at the start of `bytes`, which may take `limit` bytes, and returns its size.
-fn record_bytes(bytes: &[u8], limit: usize) -> std::result::Result<usize, Defect> {
-    let header: &[u8; HEADER_BYTES] = bytes.first_chunk().ok_or(Defect::Incomplete)?;
-    let [a, b, c, d, low, high, kind] = *header;
-    let size = HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
-    if size == HEADER_BYTES && kind == 0 {
-        return Err(Defect::Zeros);
-    }
-    if size > limit {
-        return Err(Defect::Corrupt);
-    }
-    let checked = bytes.get(TYPE_OFFSET..size).ok_or(Defect::Incomplete)?;
-    let masked = crc32c::crc32c(checked)
-        .rotate_right(15)
-        .wrapping_add(0xa282_ead8);
-    match masked == u32::from_le_bytes([a, b, c, d]) {
-        true => Ok(size),
-        false => Err(Defect::Corrupt),
     }
 }

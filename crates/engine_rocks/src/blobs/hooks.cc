@@ -1,6 +1,7 @@
 // The calls and extension points of RocksDB that its C API lacks. Their logic is in hooks.rs.
 
 #include <cstdint>
+#include <cstdio>
 #include <memory>
 #include <string>
 #include <utility>
@@ -132,6 +133,29 @@ class ReadListener : public rocksdb::EventListener {
   void (*on_read_)(Bytes path);
 };
 
+// No output of a failed compaction enters the manifest. RocksDB deletes those that are complete,
+// which leaves the last blob file. A failed flush deletes all its files.
+class FailedCompactionListener : public rocksdb::EventListener {
+ public:
+  void OnSubcompactionBegin(const rocksdb::SubcompactionJobInfo&) override { last_path_.clear(); }
+
+  void OnBlobFileCreationStarted(const rocksdb::BlobFileCreationBriefInfo& file) override {
+    last_path_ = file.file_path;
+  }
+
+  // RocksDB calls this only after `OnSubcompactionBegin`.
+  void OnSubcompactionCompleted(const rocksdb::SubcompactionJobInfo& job) override {
+    if (!job.status.ok() && !last_path_.empty()) {
+      // After a failure, the next start removes the file.
+      std::remove(last_path_.c_str());
+    }
+  }
+
+ private:
+  // A subcompaction runs on one thread.
+  static inline thread_local std::string last_path_;
+};
+
 }  // namespace
 
 // The `rocksdb_options_t` of the C API has the `Options` as its only member.
@@ -149,6 +173,10 @@ void engine_rocks_hide_blobs_from_filter(rocksdb::Options* options) {
 
 void engine_rocks_listen_to_reads(rocksdb::Options* options, void (*on_read)(Bytes path)) {
   options->listeners.push_back(std::make_shared<ReadListener>(on_read));
+}
+
+void engine_rocks_remove_files_of_failed_compactions(rocksdb::Options* options) {
+  options->listeners.push_back(std::make_shared<FailedCompactionListener>());
 }
 
 // Likewise, a `rocksdb_t` has the pointer to the `DB` as its only member.

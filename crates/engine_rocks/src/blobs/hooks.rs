@@ -47,6 +47,8 @@ unsafe extern "C" {
         on_read: unsafe extern "C" fn(Bytes),
     );
 
+    fn engine_rocks_remove_files_of_failed_compactions(options: *mut rocksdb_options_t);
+
     fn engine_rocks_list_blob_files(
         db: *mut rocksdb_t,
         files: *mut c_void,
@@ -115,6 +117,12 @@ pub(super) fn hide_blobs_from_filter(options: &mut Options) {
     unsafe { engine_rocks_hide_blobs_from_filter(raw(options)) };
 }
 
+/// Makes a compaction that fails remove the blob file that it was writing.
+pub(crate) fn remove_files_of_failed_compactions(options: &mut Options) {
+    // SAFETY: the call has no precondition.
+    unsafe { engine_rocks_remove_files_of_failed_compactions(raw(options)) };
+}
+
 /// Makes a database record the reads for [`take_last_file_read`].
 pub(crate) fn listen_to_reads(options: &mut Options) {
     // SAFETY: the call has no precondition.
@@ -137,7 +145,7 @@ pub(super) fn take_last_file_read() -> Option<FileNumber> {
 }
 
 /// Returns the blob files that the manifest names now, each with its size in bytes.
-pub(super) fn live_files(db: &Db) -> BTreeMap<FileNumber, u64> {
+pub(crate) fn live_files(db: &Db) -> BTreeMap<FileNumber, u64> {
     let mut files = BTreeMap::new();
 
     // SAFETY: the pointer is used only while `db` is borrowed.

@@ -1,7 +1,7 @@
 //! Large values of the default column family, which a flush writes to blob files. The SSTs hold
 //! only a blob index for each, so compactions do not copy the values again.
 //!
-//! RocksDB leaves five things to its user:
+//! RocksDB leaves six things to its user:
 //!
 //! 1. The size of the blobs in a key range. Each SST records it ([`references`]).
 //! 2. When to collect garbage ([`gc`]).
@@ -9,12 +9,15 @@
 //!    compaction of it would read them all. So no filter sees a blob, and an engine that writes
 //!    blobs accepts no filter for this column family.
 //! 4. Which blob file is corrupt: the error names none, so it is the one that was last read.
-//! 5. To notice a lost blob file when it opens the database. It checks only its SSTs.
+//! 5. To notice a lost blob file when it opens the database. See [`verify`](crate::verify).
+//! 6. To delete a blob file that a crash or a failed compaction has left without its footer.
 
 mod gc;
 mod hooks;
 mod references;
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 
@@ -24,10 +27,11 @@ use rocksdb::properties::BACKGROUND_ERRORS;
 use rocksdb::{Cache, DBCompressionType, Options};
 
 pub(crate) use self::gc::BlobGcSwitch;
-pub(crate) use self::hooks::listen_to_reads;
+pub(crate) use self::hooks::{listen_to_reads, live_files, remove_files_of_failed_compactions};
 use self::references::{Blob, Span};
 pub(crate) use self::references::{BlobReferences, PROPERTY_NAME};
-use crate::database::Database;
+use crate::database::{Database, Db};
+use crate::error::from_io;
 use crate::{disk_full, ffi};
 
 /// The number in the name of a blob file.
@@ -85,24 +89,33 @@ pub(crate) fn corrupt_file(message: &str) -> Option<FileNumber> {
     hooks::take_last_file_read().filter(|_| is_about_blob)
 }
 
-/// Fails if a blob file that the manifest names is missing or truncated.
-pub(crate) fn check_files(database: &Database) -> Result<()> {
-    for (number, expected_bytes) in hooks::live_files(database.db()) {
-        let path = database.path().join(file_name(number));
+/// Returns the blob files that the manifest does not name. In a database that is open for writing,
+/// these include the outputs of running jobs.
+pub(crate) fn leftover_files(db: &Db) -> Result<BTreeSet<FileNumber>> {
+    let failed = |error| from_io(db.path(), &error);
+    let live = live_files(db);
 
-        let problem = match database.files.access.size(&path) {
-            Ok(bytes) if bytes >= expected_bytes => continue,
-            Ok(bytes) => format!("has only {bytes} of its {expected_bytes} bytes"),
-            Err(error) if error.kind() == ErrorKind::NotFound => "is missing".to_owned(),
-            Err(error) => return Err(Error::Io(format!("{}: {error}", path.display()))),
-        };
+    let mut leftovers = BTreeSet::new();
+    for entry in fs::read_dir(db.path()).map_err(failed)? {
+        let name = entry.map_err(failed)?.file_name();
+        let number = name.to_str().and_then(file_number);
 
-        // A compaction may have deleted the file since it was listed.
-        if hooks::live_files(database.db()).contains_key(&number) {
-            return Err(Error::Corruption(format!(
-                "{}: the blob file {problem}",
-                path.display()
-            )));
+        leftovers.extend(number.filter(|number| !live.contains_key(number)));
+    }
+    Ok(leftovers)
+}
+
+/// Removes the files that were leftovers before `db` was opened, and still are. RocksDB gives its
+/// new files higher numbers.
+pub(crate) fn remove_leftover_files(db: &Db, before_open: &BTreeSet<FileNumber>) -> Result<()> {
+    for number in leftover_files(db)?.intersection(before_open) {
+        let path = db.path().join(file_name(*number));
+
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(from_io(&path, &error));
+            }
+            Ok(()) | Err(_) => {}
         }
     }
     Ok(())

@@ -353,3 +353,33 @@ fn gc_that_meets_a_corrupt_blob_stops_and_writes_continue() {
     flush_rows(&engine, 300..310, large_value);
     assert_has_rows(&engine, 300..310);
 }
+
+#[test]
+fn open_removes_the_blob_file_that_a_killed_process_was_writing() {
+    let directories = Directories::new();
+    let path = directories.fresh();
+    flush_rows(&open(&path), 0..10, large_value);
+    let flushed = files(&path, ".blob");
+
+    let content = fs::read(&flushed[0]).unwrap();
+    fs::write(path.join("000900.blob"), &content[..content.len() / 2]).unwrap();
+    fs::write(path.join("000901.blob"), []).unwrap();
+
+    assert_has_rows(&open(&path), 0..10);
+    assert_eq!(files(&path, ".blob"), flushed);
+}
+
+#[test]
+fn failed_compaction_leaves_no_blob_file() {
+    let directories = Directories::new();
+    let engine = open(&directories.fresh());
+    flush_rows(&engine, 0..10, large_value);
+    let flushed = files(engine.path(), ".blob");
+
+    // The compaction has copied nine blobs when it meets this one.
+    flip(&flushed[0], flushed[0].metadata().unwrap().len() - 1_000);
+    engine.rewrite_blob_files().unwrap_err();
+
+    assert_eq!(files(engine.path(), ".blob"), flushed);
+    assert_has_rows(&engine, 0..9);
+}

@@ -56,6 +56,14 @@ fn torn_wal_loses_complete_writes_from_its_end() {
             .unwrap()
             .set_len(end)
             .unwrap();
+
+        // These writes were synced, so the operator must accept their loss.
+        if end < full {
+            let opened = RocksEngine::open(&path, &tiny()).map(drop);
+            assert!(matches!(opened, Err(Error::Corruption(_))), "{opened:?}");
+            std::fs::remove_file(path.join("LIVE-LOG")).unwrap();
+        }
+
         let engine = RocksEngine::open(&path, &tiny()).unwrap();
         let complete = lengths.iter().filter(|length| **length <= end).count();
         for n in 0..20_u8 {

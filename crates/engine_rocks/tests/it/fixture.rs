@@ -99,3 +99,13 @@ pub(crate) fn files(path: &Path, suffix: &str) -> Vec<PathBuf> {
     found.sort();
     found
 }
+
+/// Returns every file of a directory with its bytes.
+pub(crate) fn contents(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    let with_bytes = |file: PathBuf| {
+        let bytes = std::fs::read(&file).unwrap();
+        (file, bytes)
+    };
+
+    files(path, "").into_iter().map(with_bytes).collect()
+}

@@ -10,6 +10,7 @@ mod estimates;
 mod fixture;
 mod lock_tombstones;
 mod lost_log;
+mod manifest;
 mod newer_entries;
 mod only_cached;
 mod open;

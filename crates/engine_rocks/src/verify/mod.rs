@@ -1,0 +1,175 @@
+//! Verifies a directory before RocksDB opens it for writing.
+//!
+//! That open replaces the manifest and the WAL, and deletes every file that the manifest does not
+//! name. So all checks come first, and an operator can still put a damaged file back:
+//!
+//! 1. The manifest has all its synced records ([`manifest`]).
+//! 2. The directory holds a database of this engine, or nothing ([`directory`]).
+//! 3. The WAL files have all their synced records ([`wal_recovery`], [`live_log`]).
+//! 4. RocksDB opens the database read-only, and each live SST and blob file has its full length.
+//!
+//! Steps 1 and 3 mark torn records behind the synced ones. Nothing else is written.
+
+mod hooks;
+mod manifest;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::path::Path;
+
+use engine_traits::{Error, Result};
+use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
+use rocksdb::{DBRecoveryMode, Options};
+
+use crate::blobs::{self, FileNumber};
+use crate::config::Config;
+use crate::database::Db;
+use crate::directory::{self, FENCE};
+use crate::encrypted::DatabaseFiles;
+use crate::error::{from_io, from_open, from_rocks};
+use crate::{live_log, sst_index, wal_recovery};
+
+/// RocksDB reads this file only after it has begun to write.
+const IDENTITY: &str = "IDENTITY";
+
+/// Keeps other engines out of a directory. RocksDB takes its own lock too late for the checks,
+/// which would mistake the work of a running engine for damage.
+pub(crate) struct DirectoryLock(Option<File>);
+
+impl DirectoryLock {
+    /// Creates the directory if there is none.
+    pub(crate) fn acquire(path: &Path) -> Result<DirectoryLock> {
+        // The checks and RocksDB report what is wrong with the path.
+        let Ok(directory) = fs::create_dir_all(path).and_then(|()| File::open(path)) else {
+            return Ok(DirectoryLock(None));
+        };
+
+        match directory.try_lock() {
+            Ok(()) => Ok(DirectoryLock(Some(directory))),
+            Err(TryLockError::WouldBlock) => Err(Error::Locked {
+                path: path.to_owned(),
+                detail: "another engine has it open".to_owned(),
+            }),
+            // Some network file systems cannot lock a directory. RocksDB's lock still holds there.
+            Err(TryLockError::Error(_)) => Ok(DirectoryLock(None)),
+        }
+    }
+}
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process is between `fork` and `exec`.
+        if let Some(directory) = &self.0 {
+            let _ = directory.unlock();
+        }
+    }
+}
+
+/// What the checks have found in an intact directory.
+#[derive(Default)]
+pub(crate) struct Verified {
+    pub(crate) is_fenced: bool,
+    /// The blob files that the manifest does not name.
+    pub(crate) leftover_blob_files: BTreeSet<FileNumber>,
+}
+
+/// Runs all checks.
+pub(crate) fn before_open(path: &Path, files: &DatabaseFiles, config: &Config) -> Result<Verified> {
+    manifest::check(path, &files.access)?;
+    wal_recovery::prepare_manifest(path, files)?;
+
+    let cfs = directory::check(path, files)?;
+    if !directory::has_database(path) {
+        return Ok(Verified::default());
+    }
+
+    let identity = path.join(IDENTITY);
+    if identity.exists() {
+        let read = files.access.read(&identity);
+        read.map_err(|error| from_io(&identity, &error))?;
+    }
+
+    let synced_wal = live_log::read(path);
+    wal_recovery::prepare(path, files, synced_wal)?;
+
+    let db = open_without_wal(path, files, config, &cfs)?;
+    if let Some(synced_wal) = synced_wal {
+        let oldest_needed = db.property_int_value(MIN_LOG_NUMBER_TO_KEEP);
+        let oldest_needed = oldest_needed.map_err(|error| from_rocks(&error))?;
+
+        live_log::check(path, synced_wal, oldest_needed.unwrap_or(0))?;
+    }
+
+    if let Some(file) = incomplete_files(&db, files)?.first() {
+        return Err(Error::Corruption(format!(
+            "{}: the file {}. Restore it or replace this server",
+            path.join(&file.name).display(),
+            file.problem
+        )));
+    }
+
+    Ok(Verified {
+        is_fenced: cfs.iter().any(|name| name == FENCE),
+        leftover_blob_files: blobs::leftover_files(&db)?,
+    })
+}
+
+/// Makes a database record what the next verification needs to know of its manifest.
+pub(crate) fn track_manifest(options: &mut Options, path: &Path, files: &DatabaseFiles) {
+    hooks::listen_to_syncs(options, manifest::Tracker::new(path, &files.access));
+}
+
+/// Opens the state that the manifest describes. A replay of the WAL would double the time of a
+/// start after a crash.
+fn open_without_wal(
+    path: &Path,
+    files: &DatabaseFiles,
+    config: &Config,
+    cfs: &[String],
+) -> Result<Db> {
+    let mut options = directory::read_only_options(files);
+    options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
+    hooks::skip_wal_replay(&mut options);
+
+    // With these, RocksDB reads the same SSTs as when it opens for writing.
+    options.set_max_open_files(config.open_files());
+    options.set_skip_stats_update_on_db_open(true);
+
+    let fails_if_wal_exists = false;
+    Db::open_cf_for_read_only(&options, path, cfs, fails_if_wal_exists)
+        .map_err(|error| from_open(path, &error))
+}
+
+/// A live SST or blob file that is missing or truncated.
+pub(crate) struct IncompleteFile {
+    pub(crate) name: String,
+    problem: String,
+}
+
+/// Compares the live files with the manifest. RocksDB itself checks only the first few SSTs.
+///
+/// In a running database, the result may include a file that a compaction has just deleted.
+pub(crate) fn incomplete_files(db: &Db, files: &DatabaseFiles) -> Result<Vec<IncompleteFile>> {
+    let mut live_files = Vec::new();
+    for sst in db.live_files().map_err(|error| from_rocks(&error))? {
+        live_files.push((sst_index::file_name(&sst).to_owned(), sst.size as u64));
+    }
+    for (number, bytes) in blobs::live_files(db) {
+        live_files.push((blobs::file_name(number), bytes));
+    }
+
+    let mut incomplete = Vec::new();
+    for (name, expected_bytes) in live_files {
+        let path = db.path().join(&name);
+
+        let problem = match files.access.size(&path) {
+            Ok(bytes) if bytes >= expected_bytes => continue,
+            Ok(bytes) => format!("has only {bytes} of its {expected_bytes} bytes"),
+            Err(error) if error.kind() == ErrorKind::NotFound => "is missing".to_owned(),
+            Err(error) => return Err(from_io(&path, &error)),
+        };
+        incomplete.push(IncompleteFile { name, problem });
+    }
+    Ok(incomplete)
+}
