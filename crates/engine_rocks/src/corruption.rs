@@ -1,8 +1,8 @@
 //! Tracks the files in which a read or a compaction has found corruption, and deletes their SSTs.
 //!
-//! RocksDB names an SST only in the text of its error. An empty marker file beside the SST keeps
-//! the finding across a restart. The finding ends when the SST is no longer live: it was deleted,
-//! or a compaction could read it after all.
+//! A file that cannot be read counts as corrupt too ([`read_errors`]). An empty marker file beside
+//! the SST keeps the finding across a restart. The finding ends when the SST is no longer live: it
+//! was deleted, or a compaction could read it after all.
 //!
 //! A corrupt blob file gets a marker too. Every SST that points into it then counts as corrupt, and
 //! the finding ends with the last of them.
@@ -15,6 +15,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use data_files::internal::DataFiles;
 use engine_traits::internal::CorruptFile;
 use engine_traits::{Cf, Compression, Error, Result};
 use parking_lot::{Condvar, Mutex};
@@ -24,7 +25,7 @@ use crate::database::Database;
 use crate::error::from_rocks;
 use crate::options::{COMPRESSION, LAST_LEVEL};
 use crate::sst_index::{Sst, file_name};
-use crate::{blobs, external, ffi};
+use crate::{blobs, external, ffi, read_errors, verify};
 
 /// The marker of `000012.sst` is `000012.sst.corrupt`, a name that RocksDB ignores.
 const MARKER_SUFFIX: &str = ".corrupt";
@@ -41,13 +42,14 @@ const PLACEHOLDER_FILE: &str = "placeholder.tmp";
 /// The SSTs and blob files of one database that are known to be corrupt.
 pub(crate) struct CorruptFiles {
     directory: PathBuf,
+    files: DataFiles,
     names: Mutex<BTreeSet<String>>,
     compaction_completed: Condvar,
 }
 
 impl CorruptFiles {
     /// Loads the markers in `directory`, which need not exist.
-    pub(crate) fn load(directory: &Path) -> Self {
+    pub(crate) fn load(directory: &Path, files: &DataFiles) -> Self {
         let mut names = BTreeSet::new();
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let marker = entry.file_name();
@@ -58,6 +60,7 @@ impl CorruptFiles {
 
         CorruptFiles {
             directory: directory.to_owned(),
+            files: files.clone(),
             names: Mutex::new(names),
             compaction_completed: Condvar::new(),
         }
@@ -65,19 +68,32 @@ impl CorruptFiles {
 
     /// Records the file that `error` reports as corrupt. Returns whether there is one.
     pub(crate) fn record(&self, error: &Error) -> bool {
-        let Error::Corruption(message) = error else {
-            return false;
-        };
-        let blob_file = || blobs::corrupt_file(message).map(blobs::file_name);
-        let Some(name) = sst_named_in(message).or_else(blob_file) else {
+        let Some(name) = read_errors::damaged_file(&self.directory, &self.files, error) else {
             return false;
         };
 
-        if self.names.lock().insert(name.clone()) {
-            // Without a marker, the next read of the block finds the corruption again.
-            let _ = File::create(self.marker(&name));
-        }
+        self.insert(&name);
         true
+    }
+
+    /// Like [`CorruptFiles::record`], but also finds a truncated file that `error` does not name.
+    pub(crate) fn record_failed_read(&self, database: &Database, error: &Error) {
+        if self.record(error) || !matches!(error, Error::Corruption(_)) {
+            return;
+        }
+
+        // After an error, the next failed read searches again.
+        let incomplete = verify::incomplete_files(database.db(), &database.files);
+        for file in incomplete.unwrap_or_default() {
+            self.insert(&file.name);
+        }
+    }
+
+    fn insert(&self, name: &str) {
+        if self.names.lock().insert(name.to_owned()) {
+            // Without a marker, the next read of the block finds the corruption again.
+            let _ = File::create(self.marker(name));
+        }
     }
 
     pub(crate) fn notify_compaction_completed(&self) {
@@ -282,8 +298,6 @@ fn occupy_base_level(database: &Database, cf: Cf) -> Result<()> {
             break;
         }
 
-        // The leftover of a crash may be a hard link to a live SST, and must not be overwritten.
-        let _ = fs::remove_file(&path);
         let mut writer = external::create(database, cf, &path, Compression::default())?;
         writer.delete(PLACEHOLDER_KEY)?;
         writer.finish()?;
@@ -293,30 +307,4 @@ fn occupy_base_level(database: &Database, cf: Cf) -> Result<()> {
         ingested?;
     }
     Ok(())
-}
-
-/// Returns the SST of a database that an error message names, as in "block checksum mismatch ... in
-/// /data/db/000012.sst offset 0". External SSTs have other names.
-fn sst_named_in(message: &str) -> Option<String> {
-    let (path, rest) = message.rsplit_once(".sst")?;
-    let (_, number) = path.rsplit_once('/')?;
-
-    let has_other_extension = rest.starts_with('.');
-    let is_database_file = number.parse::<u64>().is_ok() && !has_other_extension;
-    is_database_file.then(|| format!("{number}.sst"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::sst_named_in;
-
-    #[test]
-    fn only_ssts_of_the_database_are_recognized() {
-        let named = |path| sst_named_in(&format!("block checksum mismatch in {path} offset 0"));
-
-        assert_eq!(named("/a.sst/db/000012.sst").unwrap(), "000012.sst");
-        assert_eq!(named("/import/7_1_1_1_write.sst"), None);
-        assert_eq!(named("/import/000012.sst.taken"), None);
-        assert_eq!(named("/db/000012.log"), None);
-    }
 }

@@ -146,7 +146,7 @@ impl Database {
         let cache = Cache::new_lru_cache(usize::try_from(cache_capacity).unwrap_or(usize::MAX));
         let mut options = db_options(config)?;
 
-        let corrupt_files = fence.then(|| Arc::new(CorruptFiles::load(path)));
+        let corrupt_files = fence.then(|| Arc::new(CorruptFiles::load(path, &files.access)));
         if let Some(corrupt_files) = &corrupt_files {
             ffi::listen_to_compactions(&mut options, corrupt_files.clone());
             blobs::listen_to_reads(&mut options);
@@ -255,7 +255,7 @@ impl Database {
 
     pub(crate) fn record_corruption(&self, error: &Error) {
         if let Some(corrupt_files) = &self.corrupt_files {
-            corrupt_files.record(error);
+            corrupt_files.record_failed_read(self, error);
         }
     }
 

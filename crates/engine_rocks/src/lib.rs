@@ -24,6 +24,7 @@ mod options;
 mod owned;
 mod prefix;
 mod pressure;
+mod read_errors;
 mod records;
 mod sst_index;
 mod sst_properties;

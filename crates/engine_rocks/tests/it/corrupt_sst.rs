@@ -151,6 +151,40 @@ fn external_file_with_a_corrupt_block_is_not_ingested() {
     assert_eq!(engine.corrupt_files(), []);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn compaction_that_meets_a_bad_sector_records_the_file_and_writes_continue() {
+    let directories = Directories::new();
+    let engine = open(directories.fresh());
+    flush_keys(&engine, &["m", "n"]);
+    let sst = files(engine.path(), ".sst").pop().unwrap();
+    let _bad_sector = crate::bad_sector::BadSector::lasting(&sst, IN_FIRST_BLOCK);
+
+    compact(&engine).unwrap_err();
+
+    let [file] = engine.corrupt_files().try_into().unwrap();
+    assert!(sst.ends_with(file.name));
+    put(&engine, b"z", b"written afterwards");
+
+    delete_corrupt_files(&engine);
+    compact(&engine).unwrap();
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn read_error_that_does_not_recur_records_no_file() {
+    let directories = Directories::new();
+    let engine = open(directories.fresh());
+    flush_keys(&engine, &["m", "n"]);
+    let sst = files(engine.path(), ".sst").pop().unwrap();
+    let _bad_sector = crate::bad_sector::BadSector::failing(&sst, IN_FIRST_BLOCK, 1);
+
+    assert!(matches!(engine.get(Cf::Default, b"m"), Err(Error::Io(_))));
+
+    assert_eq!(engine.corrupt_files(), []);
+    assert!(engine.get(Cf::Default, b"m").unwrap().is_some());
+}
+
 #[test]
 fn new_external_file_at_the_path_of_an_ingested_one_leaves_that_intact() {
     let directories = Directories::new();

@@ -23,7 +23,7 @@ const TYPE_OFFSET: u64 = 6;
 const RECYCLED_TYPE: u8 = 5;
 
 /// Encrypts all files below `root` until the result is dropped.
-fn encrypt(root: &Path) -> Registration {
+pub(crate) fn encrypt(root: &Path) -> Registration {
     let path = root.join("master.key");
     fs::write(&path, "a".repeat(64)).unwrap();
 

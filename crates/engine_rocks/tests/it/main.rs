@@ -2,9 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "test code")]
 
+#[cfg(target_os = "linux")]
+mod bad_sector;
 mod blobs;
 mod corrupt_sst;
 mod corruption;
+#[cfg(target_os = "linux")]
+mod damage_sweep;
 mod encrypted;
 mod estimates;
 mod fixture;
