@@ -18,6 +18,7 @@ use runtime::Timer;
 
 pub(crate) use self::maintenance::has_room;
 use crate::channels::Channels;
+use crate::directory::Identity;
 use crate::member::Member;
 use crate::registration::{check_cluster, permanent};
 use crate::removed::{GROUP_FULL, REMOVED};
@@ -291,7 +292,11 @@ impl<E: KvEngine> Leader<E> {
         let url = leader.get_client_urls().first().cloned();
         let channel = self.channels.to(&url.unwrap_or_default()).map_err(failed)?;
 
-        removal::request(channel, member_id, TRANSFER_TIMEOUT, &self.member.runtime)
+        let member = Identity {
+            member_id,
+            ..self.roster.identity
+        };
+        removal::request(channel, member, TRANSFER_TIMEOUT, &self.member.runtime)
             .await
             .map_err(failed)
     }

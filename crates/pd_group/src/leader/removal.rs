@@ -10,12 +10,13 @@ use runtime::Runtime;
 
 use super::POLL_INTERVAL;
 use crate::channels::is_interrupted;
+use crate::directory::Identity;
 
 /// Asks the PD leader behind `channel` to remove a member. `timeout` limits each call, and the time
 /// in which an interrupted request is sent again.
 pub(super) async fn request(
     channel: Channel,
-    member_id: u64,
+    member: Identity,
     timeout: Duration,
     runtime: &Runtime,
 ) -> grpcio::Result<()> {
@@ -23,7 +24,7 @@ pub(super) async fn request(
     let deadline = runtime.clock.now() + timeout;
 
     loop {
-        match attempt(&leader, member_id, timeout).await {
+        match attempt(&leader, member, timeout).await {
             Err(error) if is_interrupted(&error) && runtime.clock.now() < deadline => {
                 runtime.timer.sleep(POLL_INTERVAL).await;
             }
@@ -32,11 +33,15 @@ pub(super) async fn request(
     }
 }
 
-async fn attempt(leader: &ClusterClient, member_id: u64, timeout: Duration) -> grpcio::Result<()> {
+async fn attempt(
+    leader: &ClusterClient,
+    member: Identity,
+    timeout: Duration,
+) -> grpcio::Result<()> {
     let option = CallOption::default().timeout(timeout).wait_for_ready(true);
 
     let mut request = MemberRemoveRequest::default();
-    request.set_ID(member_id);
+    request.set_ID(member.member_id);
 
     let removal = leader.member_remove_async_opt(&request, option.clone())?;
     let Err(error) = removal.await else {
@@ -45,9 +50,13 @@ async fn attempt(leader: &ClusterClient, member_id: u64, timeout: Duration) -> g
 
     // This request or an earlier one may have taken effect without a response.
     let listing = leader.member_list_async_opt(&MemberListRequest::default(), option)?;
-    let members = listing.await?.take_members();
+    let listing = listing.await?;
 
-    if members.iter().any(|member| member.get_ID() == member_id) {
+    // A server of another cluster may have taken the address over. Its list proves nothing.
+    let is_foreign = listing.get_header().get_cluster_id() != member.cluster_id;
+    let mut members = listing.get_members().iter();
+
+    if is_foreign || members.any(|listed| listed.get_ID() == member.member_id) {
         return Err(error);
     }
     Ok(())
@@ -73,6 +82,7 @@ mod tests {
     use super::*;
     use crate::channels::Channels;
 
+    const CLUSTER_ID: u64 = 3;
     const MEMBER_ID: u64 = 7;
     const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -120,6 +130,7 @@ mod tests {
             sink: UnarySink<MemberListResponse>,
         ) {
             let mut response = MemberListResponse::default();
+            response.mut_header().set_cluster_id(CLUSTER_ID);
             if *self.membership.lock() == Membership::Kept {
                 response.mut_members().push_default().set_ID(MEMBER_ID);
             }
@@ -142,6 +153,26 @@ mod tests {
             membership: Arc::new(Mutex::new(Membership::Kept)),
         };
 
+        let outcome = request_from(CLUSTER_ID, &successor);
+
+        let membership = *successor.membership.lock();
+        assert_eq!(outcome.is_ok(), membership == Membership::Removed);
+        membership
+    }
+
+    #[test]
+    fn absence_from_another_cluster_is_no_removal() {
+        let successor = Successor {
+            failure: Arc::default(),
+            after_failure: Membership::Removed,
+            membership: Arc::new(Mutex::new(Membership::Removed)),
+        };
+
+        request_from(CLUSTER_ID, &successor).unwrap();
+        request_from(CLUSTER_ID + 1, &successor).unwrap_err();
+    }
+
+    fn request_from(cluster_id: u64, successor: &Successor) -> grpcio::Result<()> {
         let env = Arc::new(Environment::new(1));
         let mut server = ServerBuilder::new(Arc::clone(&env))
             .register_service(create_cluster(successor.clone()))
@@ -155,10 +186,11 @@ mod tests {
         let runtime = Runtime::system("pd", 1).unwrap();
         let channels = Channels::new(&env, Security::disabled());
         let channel = channels.to(&format!("127.0.0.1:{port}")).unwrap();
-        let outcome = block_on(request(channel, MEMBER_ID, TIMEOUT, &runtime));
 
-        let membership = *successor.membership.lock();
-        assert_eq!(outcome.is_ok(), membership == Membership::Removed);
-        membership
+        let member = Identity {
+            cluster_id,
+            member_id: MEMBER_ID,
+        };
+        block_on(request(channel, member, TIMEOUT, &runtime))
     }
 }
