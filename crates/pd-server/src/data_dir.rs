@@ -13,6 +13,8 @@ use runtime::Clock;
 pub(crate) const META: &str = "meta";
 /// The subdirectory of the member's Raft log and snapshots.
 pub(crate) const MEMBER: &str = "member";
+/// The subdirectories in which etcd keeps its data.
+const ETCD_DATA: [&str; 2] = ["member/snap", "member/wal"];
 
 /// The metadata contains user keys, so only this user may read it.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -26,6 +28,8 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Creates or opens the directory, and rewrites all of it as `config` says. PD's data is small.
     pub(crate) fn open(path: &Path, config: &encryption::Config) -> anyhow::Result<DataDir> {
+        reject_etcd_data(path)?;
+
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(DIRECTORY_MODE).create(path)?;
 
@@ -51,5 +55,42 @@ impl DataDir {
             _registration: registration,
             _lock: lock,
         })
+    }
+}
+
+/// A new cluster beside the data of TiKV's PD would look as if it had taken that data over.
+fn reject_etcd_data(path: &Path) -> anyhow::Result<()> {
+    // An earlier version has accepted the directory, and its metadata must still open.
+    if path.join(META).exists() {
+        return Ok(());
+    }
+
+    if let Some(subdir) = ETCD_DATA.iter().find(|subdir| path.join(subdir).exists()) {
+        bail!(
+            "it holds data of TiKV's PD or of etcd ({subdir}), which this server cannot read. \
+             Nothing was changed. Pass another --data-dir, and see docs/start/coming-from-tikv.md"
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn directory_of_etcd_is_rejected_unless_this_server_has_used_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DataDir::open(dir.path(), &encryption::Config::default()).map(drop);
+        fs::create_dir_all(dir.path().join("member/wal")).unwrap();
+
+        let reason = open().unwrap_err().to_string();
+        assert!(reason.contains("member/wal"), "{reason}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+
+        fs::create_dir(dir.path().join(META)).unwrap();
+        open().unwrap();
     }
 }

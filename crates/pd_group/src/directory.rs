@@ -9,7 +9,6 @@
 //! Both copies can exist during the conversion. `pd/cluster_id` decides which one is valid, and it
 //! changes in the same write that creates the region. The other copy is removed.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use engine_traits::{
@@ -107,14 +106,6 @@ pub(crate) fn wipe(engine: &impl KvEngine) -> Result<()> {
         batch.delete_range(cf, &[0], &[u8::MAX]);
     }
     Ok(engine.write(batch, &WriteOptions::SYNCED)?)
-}
-
-/// Removes the Raft log and the snapshots that an earlier membership has left in `dir`.
-pub(crate) fn remove_member_dir(dir: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(dir, &error)),
-        _ => Ok(()),
-    }
 }
 
 pub(crate) fn file_error(path: &Path, error: &std::io::Error) -> Error {

@@ -22,7 +22,7 @@ use runtime::Runtime;
 
 use crate::metadata::REGION;
 use crate::records::{self, OUTER};
-use crate::{directory, from_raft_error};
+use crate::{directory, from_raft_error, member_dir};
 
 /// Returns whether the engine has a member's complete copy of the metadata.
 pub(crate) fn has_replica(engine: &impl KvEngine) -> Result<bool> {
@@ -87,14 +87,14 @@ pub(crate) fn new_cluster(
         has_metadata,
         "forced a new PD cluster with this server as its only member"
     );
-    directory::remove_member_dir(dir)
+    member_dir::clear(dir)
 }
 
 /// Applies the entries after the applied index to the standalone copy.
 fn apply_log(engine: &impl KvEngine, dir: &Path) -> Result<()> {
     let failed = |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft log: {error}"));
     let config = raft_log_engine::Config {
-        dir: dir.join("log"),
+        dir: dir.join(member_dir::LOG),
         ..raft_log_engine::Config::default()
     };
     let log = DiskLog::open(&config).map_err(|error| failed(&error))?;

@@ -13,6 +13,7 @@ mod hello;
 mod leader;
 mod local_api;
 mod member;
+mod member_dir;
 mod members;
 mod metadata;
 mod reconcile;

@@ -90,7 +90,7 @@ impl DataDir {
 
     /// Returns the directory of the key-value engine.
     pub fn kv(&self) -> PathBuf {
-        self.path.join("db")
+        self.path.join(format_mark::KV)
     }
 
     /// Returns the directory of the embedded PD's metadata.

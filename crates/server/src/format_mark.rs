@@ -36,6 +36,10 @@ const KNOWN: u64 = WITH_ENCRYPTION;
 pub(crate) const RAFT: &str = "raft";
 /// The subdirectories in which this server and TiKV store Raft logs.
 const RAFT_LOGS: [&str; 2] = [RAFT, "raft-engine"];
+/// The subdirectory of the key-value engine, which every version creates.
+pub(crate) const KV: &str = "db";
+/// The subdirectories in which a server deletes the files that it does not need.
+const CLEANED: [&str; 3] = ["import", "moving", "snap"];
 
 /// The contents of the marker file. Later formats may add fields.
 #[derive(Serialize, Deserialize)]
@@ -82,12 +86,30 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
             ));
         }
     }
+
+    if format.is_none() && !directory.join(KV).exists() {
+        check_nothing_would_be_deleted(directory)?;
+    }
+
     if format.is_none()
         && let Err(error) = write(directory, &Mark::of(FIRST))
     {
         // A full disk must not prevent startup: a directory without a marker has this format
         // anyway.
         tracing::warn!(%error, "failed to write the format marker of the data directory");
+    }
+    Ok(())
+}
+
+/// Checks a directory that no server has used. A home directory, for example, may have a `snap`.
+fn check_nothing_would_be_deleted(directory: &Path) -> Result<(), String> {
+    for subdir in CLEANED {
+        if holds_files(&directory.join(subdir)).map_err(|error| format!("{subdir}: {error}"))? {
+            return Err(format!(
+                "the files in its subdirectory {subdir} are not from this server, which could \
+                 delete them. Move them away, or use another directory"
+            ));
+        }
     }
     Ok(())
 }
@@ -196,7 +218,10 @@ fn read(directory: &Path) -> Result<Option<Mark>, String> {
 
 fn holds_files(subdir: &Path) -> io::Result<bool> {
     match fs::read_dir(subdir) {
-        Ok(mut entries) => Ok(entries.next().is_some()),
+        // The root of an empty file system has this directory.
+        Ok(mut entries) => {
+            Ok(entries.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found")))
+        }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
@@ -246,6 +271,29 @@ mod tests {
         claim(dir.path()).unwrap();
         let kept = fs::read_to_string(dir.path().join(NAME)).unwrap();
         assert_eq!(kept, earlier);
+    }
+
+    #[test]
+    fn files_that_a_server_would_delete_are_accepted_only_in_its_own_directory() {
+        for subdir in CLEANED {
+            let dir = TempDir::new().unwrap();
+            fs::create_dir_all(dir.path().join(subdir).join("photos")).unwrap();
+
+            let reason = claim(dir.path()).unwrap_err();
+            assert!(reason.contains(subdir), "{reason}");
+            assert_eq!(files(dir.path()), [subdir]);
+
+            fs::create_dir(dir.path().join(KV)).unwrap();
+            claim(dir.path()).unwrap();
+        }
+    }
+
+    #[test]
+    fn subdirectory_may_be_an_empty_file_system() {
+        let dir = TempDir::new().unwrap();
+        fs::create_dir_all(dir.path().join("import/lost+found")).unwrap();
+
+        claim(dir.path()).unwrap();
     }
 
     #[test]

@@ -24,7 +24,7 @@ use crate::member::{self, ELECTION_TIMEOUT, Member, Start};
 use crate::removed::REMOVED;
 use crate::roster::{Damage, ReachabilityTracker, Responses, Roster};
 use crate::transport::NetworkTransport;
-use crate::{from_raft_error, local_api, registration};
+use crate::{from_raft_error, local_api, member_dir, registration};
 
 /// Limit on the bytes of queued messages from other members.
 const INBOX_BYTES_MAX: usize = 64 << 20;
@@ -187,8 +187,10 @@ impl<E: KvEngine> Running<E> {
 
     fn start_member(&self, roster: &Arc<Roster<E>>, shutdown: Shutdown) -> Result<Member<E>> {
         let dir = &self.options.folder;
-        let (log, snapshots) = (dir.join("log"), dir.join("snapshots"));
-        let own = dir.join("own-snapshots");
+        let log = dir.join(member_dir::LOG);
+        let snapshots = dir.join(member_dir::SNAPSHOTS);
+        let own = dir.join(member_dir::OWN_SNAPSHOTS);
+
         let failed =
             |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft group: {error}"));
         for dir in [&log, &snapshots, &own] {

@@ -33,7 +33,7 @@ use crate::removed::REMOVED;
 use crate::roster::Roster;
 use crate::server::{Host, NOT_A_MEMBER, Options, Startup};
 use crate::settings::OnlineSettings;
-use crate::{force, local_api, records, startup_checks};
+use crate::{force, local_api, member_dir, records, startup_checks};
 
 /// A disk is almost full with less than this free, and less than a fifth of its capacity.
 const FREE_BYTES_MIN: u64 = 160 << 20;
@@ -231,7 +231,7 @@ impl<E: KvEngine> Running<E> {
                 Exit::Rejected(reason) if self.local.is_embedded() => {
                     tracing::info!(reason, "continuing without a PD member");
                     directory::wipe(&engine)?;
-                    directory::remove_member_dir(&self.options.folder)?;
+                    member_dir::clear(&self.options.folder)?;
                     self.local.is_settled.send_replace(true);
                 }
                 Exit::Rejected(reason) => {

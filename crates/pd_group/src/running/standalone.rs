@@ -17,7 +17,7 @@ use crate::leader::{conflict, has_room};
 use crate::registration::{self, permanent};
 use crate::removed::REMOVED;
 use crate::roster::Roster;
-use crate::{local_api, records};
+use crate::{local_api, member_dir, records};
 
 impl<E: KvEngine> Running<E> {
     pub(super) async fn run_standalone(&mut self) -> Result<Exit> {
@@ -47,7 +47,7 @@ impl<E: KvEngine> Running<E> {
         drop(instance);
         if matches!(exit, Exit::NextRole) {
             roster.set_me(self.member_info(roster.identity.member_id)?);
-            directory::remove_member_dir(&self.options.folder)?;
+            member_dir::clear(&self.options.folder)?;
             directory::convert(&engine, &roster.me())?;
         }
         Ok(exit)

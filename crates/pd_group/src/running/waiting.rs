@@ -23,6 +23,7 @@ use crate::founding::{Decision, decide};
 use crate::hello::Hello;
 use crate::leader::conflict;
 use crate::local_api;
+use crate::member_dir;
 use crate::roster::Roster;
 
 /// The interval at which a server that is not a member asks for the members and the leader.
@@ -95,7 +96,7 @@ impl<E: KvEngine> Running<E> {
         self.open_for_clients()?;
         self.open_for_members()?;
         let member_id = self.runtime.rng.u64() | 1;
-        directory::remove_member_dir(&self.options.folder)?;
+        member_dir::clear(&self.options.folder)?;
         directory::claim(
             &self.options.engine,
             Identity {
