@@ -4,6 +4,7 @@
 
 mod backup;
 mod cluster;
+mod encrypted;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -63,6 +64,7 @@ const STANDALONE_ARCHIVES: [&str; 7] = [
 ];
 const FORMAT_2_CLUSTER: &str = "data-format-2/cluster.tar.gz";
 const FORMAT_3_CLUSTER: &str = "data-format-3/cluster.tar.gz";
+const FORMAT_4_ENCRYPTED: &str = "data-format-4/encrypted.tar.gz";
 const BACKUP_CHAIN: &str = "backups/encrypted-chain.tar.gz";
 
 /// Keeps old versions and abandoned locks whatever the current date is, and persists pessimistic
@@ -312,10 +314,12 @@ fn testdata_has_exactly_the_listed_archives() {
         .flat_map(children)
         .filter(|path| path.extension() == Some("gz".as_ref()))
         .collect();
-    let listed =
-        STANDALONE_ARCHIVES
-            .into_iter()
-            .chain([FORMAT_2_CLUSTER, FORMAT_3_CLUSTER, BACKUP_CHAIN]);
+    let listed = STANDALONE_ARCHIVES.into_iter().chain([
+        FORMAT_2_CLUSTER,
+        FORMAT_3_CLUSTER,
+        FORMAT_4_ENCRYPTED,
+        BACKUP_CHAIN,
+    ]);
     let listed: BTreeSet<PathBuf> = listed.map(|archive| testdata().join(archive)).collect();
     assert_eq!(found, listed);
 }
