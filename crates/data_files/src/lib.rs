@@ -1,6 +1,7 @@
 //! Crate root: the modules and what they export. It holds no logic of its own.
 #![doc = include_str!("../README.md")]
 
+mod directory;
 mod encryptor;
 mod file;
 mod registry;
@@ -8,6 +9,7 @@ mod registry;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::directory::{DirAccess, create_dir_durably};
     pub use crate::encryptor::{Content, Encryptor, HEADER_BYTES, Keystream, NewHeader};
     pub use crate::file::File;
     pub use crate::registry::{DataFiles, Registration, register};

@@ -1,11 +1,10 @@
 //! The data directory of a standalone PD: its lock, and its encryption at rest.
 
-use std::fs::{DirBuilder, File, TryLockError};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use anyhow::bail;
-use data_files::internal::Registration;
+use data_files::internal::{DirAccess, Registration, create_dir_durably};
 use encryption::internal::{Encryption, Layout};
 use runtime::Clock;
 
@@ -15,9 +14,6 @@ pub(crate) const META: &str = "meta";
 pub(crate) const MEMBER: &str = "member";
 /// The subdirectories in which etcd keeps its data.
 const ETCD_DATA: [&str; 2] = ["member/snap", "member/wal"];
-
-/// The metadata contains user keys, so only this user may read it.
-const DIRECTORY_MODE: u32 = 0o700;
 
 /// Keeps a data directory locked, and encrypted if it has data keys.
 pub(crate) struct DataDir {
@@ -30,8 +26,8 @@ impl DataDir {
     pub(crate) fn open(path: &Path, config: &encryption::Config) -> anyhow::Result<DataDir> {
         reject_etcd_data(path)?;
 
-        let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(DIRECTORY_MODE).create(path)?;
+        // The metadata contains user keys.
+        create_dir_durably(path, DirAccess::Owner)?;
 
         // The engines lock their own subdirectories, but only after the files have been rewritten.
         let lock = File::open(path)?;

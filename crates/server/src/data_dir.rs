@@ -5,15 +5,15 @@
 //! server's user; an existing directory keeps its mode, with a warning if other users can access
 //! it. A directory that only another version can read is rejected: see `format_mark`.
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+
+use data_files::internal::{DirAccess, create_dir_durably};
 
 use crate::{Error, Result, format_mark};
 
-/// Only the server's user may access the files.
-const DIRECTORY_MODE: u32 = 0o700;
 /// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
 
@@ -32,10 +32,7 @@ impl DataDir {
             path: path.to_owned(),
             reason,
         };
-        DirBuilder::new()
-            .recursive(true)
-            .mode(DIRECTORY_MODE)
-            .create(path)
+        create_dir_durably(path, DirAccess::Owner)
             .map_err(|error| rejected(format!("cannot create: {error}")))?;
         let path = path
             .canonicalize()

@@ -14,10 +14,11 @@ mod hooks;
 mod manifest;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::Path;
 
+use data_files::internal::{DirAccess, create_dir_durably};
 use engine_traits::{Error, Result};
 use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 use rocksdb::{DBRecoveryMode, Options};
@@ -41,7 +42,8 @@ impl DirectoryLock {
     /// Creates the directory if there is none.
     pub(crate) fn acquire(path: &Path) -> Result<DirectoryLock> {
         // The checks and RocksDB report what is wrong with the path.
-        let Ok(directory) = fs::create_dir_all(path).and_then(|()| File::open(path)) else {
+        let created = create_dir_durably(path, DirAccess::Umask);
+        let Ok(directory) = created.and_then(|()| File::open(path)) else {
             return Ok(DirectoryLock(None));
         };
 

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::internal::DataFiles;
+use data_files::internal::{DataFiles, DirAccess, create_dir_durably};
 use raft_engine::Engine;
 
 use super::files::Files;
@@ -74,7 +74,7 @@ impl Queue {
 /// Creates the directory, or validates it and truncates a torn tail. Returns its files and the
 /// synced position.
 pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
-    create(directory).map_err(|error| io_error(directory, &error))?;
+    create_dir_durably(directory, DirAccess::Umask).map_err(|error| io_error(directory, &error))?;
     // Held during the checks; raft-engine then takes the lock itself.
     let _lock = lock(directory)?;
     let has_format = check_format(directory)?;
@@ -141,21 +141,6 @@ fn io_error(path: &Path, error: &io::Error) -> Error {
 /// Makes the names in a directory durable.
 pub(super) fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
-}
-
-/// Creates a directory and its parents durably.
-fn create(directory: &Path) -> io::Result<()> {
-    if directory.is_dir() {
-        return Ok(());
-    }
-    let directory = std::path::absolute(directory)?;
-    let is_missing = |path: &&Path| !path.exists();
-    let missing: Vec<_> = directory.ancestors().take_while(is_missing).collect();
-    fs::create_dir_all(&directory)?;
-    missing
-        .into_iter()
-        .filter_map(Path::parent)
-        .try_for_each(sync)
 }
 
 fn lock(directory: &Path) -> Result<File> {

@@ -37,6 +37,8 @@ use crate::{Error, Result, states};
 const DESCRIPTION: &str = "message";
 /// The size of one write batch of locks, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
+/// A server keeps the files this far below its data directory, in `moving/received/REGION`.
+const DIRECTORY_DEPTH: usize = 3;
 
 /// The task that replaces a replica's data with a snapshot.
 #[derive(Clone, Debug)]
@@ -165,7 +167,10 @@ impl Restore {
         let written = DataFiles::at(&description).write(&description, &bytes);
         written.map_err(failed)?;
         engine.sync_file(&File::open(&description).map_err(failed)?)?;
-        for dir in self.dir.ancestors().take(2) {
+
+        // The old data is deleted next, so each directory that may be new must be durable by then.
+        let dir = std::path::absolute(&self.dir).map_err(failed)?;
+        for dir in dir.ancestors().take(DIRECTORY_DEPTH + 1) {
             engine.sync_file(&File::open(dir).map_err(failed)?)?;
         }
         Ok(())
