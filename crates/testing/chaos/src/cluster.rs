@@ -146,7 +146,7 @@ fn spawn(
     page_cache: &PageCache,
 ) -> anyhow::Result<Process> {
     let mut command = Command::new(program);
-    page_cache.track(command.args(arguments));
+    page_cache.track(command.args(arguments))?;
 
     // The last release lacks the flag.
     if let Some(api) = api

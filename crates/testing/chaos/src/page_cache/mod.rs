@@ -4,9 +4,10 @@
 //! preloaded shim (`shim.c`) that records each file's length and content at its last fsync. After
 //! the kill, [`PageCache::lose`] gives each file with unsynced writes one [`Loss`].
 //!
-//! Directory operations are outside the model: a creation, rename, removal or truncation counts as
-//! durable at once.
+//! A new file, link or directory may vanish too, until its parent is synced (`entries`). A removal,
+//! a truncation, and a rename from or to a durable name count as durable at once.
 
+mod entries;
 mod journal;
 
 use std::ffi::OsString;
@@ -69,8 +70,14 @@ impl PageCache {
     }
 
     /// Makes `command` run with the shim.
-    pub(crate) fn track(&self, command: &mut Command) {
+    pub(crate) fn track(&self, command: &mut Command) -> std::io::Result<()> {
+        // After a mere kill, the entries of the earlier process are still unsynced.
+        if !self.listings().exists() {
+            entries::record_all(&self.data, &self.listings())?;
+        }
+
         command.envs(self.environment());
+        Ok(())
     }
 
     /// Returns the environment variables that load the shim.
@@ -82,8 +89,13 @@ impl PageCache {
         ];
         if self.tracks_unsynced {
             variables.push(("POWER_LOSS_JOURNAL", self.journal.clone().into()));
+            variables.push(("POWER_LOSS_LISTINGS", self.listings().into()));
         }
         variables
+    }
+
+    fn listings(&self) -> PathBuf {
+        self.journal.with_file_name("synced-entries")
     }
 
     fn slow_flag(&self) -> PathBuf {
@@ -111,6 +123,10 @@ impl PageCache {
 
     /// Counts all files as durable. The process must have exited.
     pub(crate) fn forget(&self) -> std::io::Result<()> {
+        if self.listings().exists() {
+            fs::remove_dir_all(self.listings())?;
+        }
+
         File::create(&self.journal).map(drop)
     }
 
@@ -137,8 +153,29 @@ impl PageCache {
                     .with_context(|| format!("failed to rewrite {}", path.display()))?;
             }
         }
+
+        self.lose_entries(losses, rng)?;
         self.forget()?;
         Ok(lost)
+    }
+
+    fn lose_entries(&self, losses: &[Loss], rng: &mut StdRng) -> std::io::Result<()> {
+        // No process has run since the last loss.
+        if !self.tracks_unsynced || !self.listings().exists() {
+            return Ok(());
+        }
+
+        for path in entries::unsynced(&self.data, &self.listings())? {
+            let is_lost = losses[rng.random_range(0..losses.len())] == Loss::Everything;
+
+            // It may be gone with its parent.
+            if is_lost && path.is_dir() {
+                fs::remove_dir_all(path)?;
+            } else if is_lost && path.exists() {
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -240,7 +277,7 @@ mod tests {
                 put() { printf %s "$1" | dd of=f status=none conv=notrunc; }"#;
             let mut shell = Command::new("sh");
             shell.arg("-ec").arg(format!("{functions}\n{script}"));
-            self.cache.track(shell.current_dir(&data));
+            self.cache.track(shell.current_dir(&data)).unwrap();
             assert!(shell.status().unwrap().success());
             let mut rng = StdRng::seed_from_u64(seed);
             self.cache.lose_one_of(&[loss], &mut rng).unwrap();
@@ -263,6 +300,24 @@ mod tests {
             assert_eq!(String::from_utf8_lossy(&found), expected, "{script}");
         }
         assert_eq!(subject.after("add kept", Loss::Nothing, 0), b"kept");
+    }
+
+    #[test]
+    fn new_entry_survives_only_if_each_directory_above_it_is_synced() {
+        for (script, path, survives) in [
+            ("cp f g; sync g", "g", false),
+            ("cp f g; sync .", "g", true),
+            ("ln f g", "g", false),
+            ("cp f g; sync .; mv g h", "h", true),
+            ("mkdir d; cp f d/g; sync d/g d", "d", false),
+            ("mkdir d; cp f d/g; sync d/g .", "d/g", false),
+            ("mkdir d; cp f d/g; sync d .", "d/g", true),
+        ] {
+            let subject = Subject::new();
+            subject.after(script, Loss::Everything, 0);
+
+            assert_eq!(subject.cache.data.join(path).exists(), survives, "{script}");
+        }
     }
 
     #[test]

@@ -2,14 +2,18 @@
  *
  * The shim changes no result of any call. `journal.rs` defines the record format and reads it.
  * The environment variable POWER_LOSS_JOURNAL names the journal, which must exist.
+ * POWER_LOSS_LISTINGS names the directory for the listings that `entries.rs` reads.
  * While the file that SLOW_DISK_FLAG names exists, every sync takes 200 ms longer.
  * While the file that UNEVEN_DISK_FLAG names exists, some syncs and positioned writes are delayed.
  * While the file that STALLED_WAL_FLAG names exists, every write to RocksDB's WAL takes 1 s longer.
  */
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <fnmatch.h>
+#include <limits.h>
+#include <pthread.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -29,6 +33,7 @@ struct record {
 _Static_assert(sizeof(struct record) == 64, "journal.rs reads records of 64 bytes");
 
 static int journal = -1;
+static const char *listings;
 static const char *slow_flag;
 static const char *uneven_flag;
 static const char *stalled_wal_flag;
@@ -36,6 +41,7 @@ static const char *stalled_wal_flag;
 __attribute__((constructor)) static void open_journal(void) {
     const char *path = getenv("POWER_LOSS_JOURNAL");
     if (path && (journal = open(path, O_WRONLY | O_APPEND | O_CLOEXEC)) < 0) abort();
+    listings = getenv("POWER_LOSS_LISTINGS");
     slow_flag = getenv("SLOW_DISK_FLAG");
     uneven_flag = getenv("UNEVEN_DISK_FLAG");
     stalled_wal_flag = getenv("STALLED_WAL_FLAG");
@@ -115,12 +121,48 @@ static void before_write(int fd, off_t offset, size_t length) {
     errno = saved_errno;
 }
 
+static void write_listing(int directory_fd, const char *path) {
+    FILE *listing = fopen(path, "we");
+    DIR *directory = fdopendir(openat(directory_fd, ".", O_RDONLY | O_CLOEXEC));
+    if (!listing || !directory) abort();
+
+    for (struct dirent *entry = readdir(directory); entry; entry = readdir(directory)) {
+        if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
+            fprintf(listing, "%ju %s\n", (uintmax_t)entry->d_ino, entry->d_name);
+    }
+
+    closedir(directory);
+    if (fclose(listing) != 0) abort();
+}
+
+/* Makes the present entries of a directory its durable ones. */
+static void record_entries(int fd, const struct stat *directory) {
+    /* Without the lock, an older listing could replace a newer one. */
+    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
+
+    char staged[PATH_MAX];
+    char path[PATH_MAX];
+    snprintf(staged, sizeof staged, "%s/staged", listings);
+    snprintf(path, sizeof path, "%s/%ju-%ju", listings, (uintmax_t)directory->st_dev,
+             (uintmax_t)directory->st_ino);
+
+    pthread_mutex_lock(&lock);
+    write_listing(fd, staged);
+    if (rename(staged, path) != 0) abort();
+    pthread_mutex_unlock(&lock);
+}
+
 /* A sync covers only what was written before it began. */
 static int recorded_sync(long call, int fd) {
     struct stat file, records;
     int tracked = fstat(journal, &records) == 0 && is_tracked(fd, &file);
     if (slow_flag && access(slow_flag, F_OK) == 0) usleep(200000);
     delay_unevenly();
+
+    struct stat directory;
+    if (listings && fstat(fd, &directory) == 0 && S_ISDIR(directory.st_mode))
+        record_entries(fd, &directory);
+
     int result = syscall(call, fd);
     if (tracked && result == 0) append(SYNCED, &file, file.st_size, records.st_size, NULL);
     return result;
