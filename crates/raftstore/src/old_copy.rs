@@ -3,7 +3,8 @@
 //! *On the restored store*, any peer may have forgotten votes and acknowledged entries. That
 //! includes peers that were created after the copy, of which the store has no state at all. PD
 //! allocates peer ids in ascending order, so one bound covers both: the store quarantines every
-//! peer with a lower id, and the peers that replace them have higher ones.
+//! peer with a lower id, and the peers that replace them have higher ones. If a region has no
+//! quorum to replace them, an unsafe recovery fences them and applies their logs.
 //!
 //! *On another store*, a replica may find that its leader lacks committed entries, because an
 //! undetected copy has voted. That replica may have the last copy of acknowledged writes. It is

@@ -218,14 +218,17 @@ impl<'a> Layout<'a> {
         (self.keeping(State::Lost).count(), corrupt.count())
     }
 
-    /// Returns whether the recovery destroys a store's replica of a region without continuing from
-    /// it.
+    /// Returns whether the recovery may destroy a store's quarantined replica of a region without
+    /// continuing from it.
     pub(super) fn discards(&self, store_id: u64, region_id: u64) -> bool {
         let Some(candidate) = self.regions.get(&region_id) else {
             return false;
         };
-        let (best_store_id, _) = candidate.best;
-        let continues_from_it = best_store_id == store_id && self.kept.contains_key(&region_id);
+
+        // Any other replica may outrank it: one of an old copy is quarantined only until its fence.
+        let mut replicas = candidate.replicas.iter();
+        let has_rival = replicas.any(|(id, replica)| *id != store_id && has_data(replica));
+        let continues_from_it = !has_rival && self.kept.contains_key(&region_id);
 
         candidate.state == State::Lost && !continues_from_it
     }
@@ -386,6 +389,7 @@ mod tests {
     }
 
     #[test_case(&["1 7 - 1 123 9 Q", "2 7 - 1 123 8"] => true; "an intact replica survives")]
+    #[test_case(&["1 7 - 1 123 9 Q", "2 7 - 1 123 8 Q"] => true; "an old copy may survive")]
     #[test_case(&["1 7 - 1 134 9 Q"] => false; "it is the only replica")]
     #[test_case(&["1 7 - 1 134 9 Q", "2 9 - 5 2 6 L"] => true; "its region is superseded")]
     fn quarantined_replica_is_discarded(replicas: &[&str]) -> bool {

@@ -55,8 +55,9 @@ use engine_traits::KvEngine;
 use kvproto_messages::metapb;
 use kvproto_messages::raft_serverpb::{RaftLocalState, RegionLocalState};
 use raft_log_engine::RaftLog;
+use runtime::Instant;
 
-use crate::{Config, Result};
+use crate::{Config, Error, Result, old_copy};
 use compaction::Compaction;
 use consistency::Consistency;
 pub use consistency::{ConsistencyReply, ConsistencyReport};
@@ -147,7 +148,32 @@ impl<L: RaftLog> Peer<L> {
         engine: &impl KvEngine,
         state: RegionLocalState,
     ) -> Result<Self> {
-        RaftGroup::load(context, engine, state).map(Peer::new)
+        let peer = Peer::new(RaftGroup::load(context, engine, state)?);
+
+        if old_copy::is_distrusted(engine, peer.me().get_id())? {
+            return Err(Error::corrupt(peer.region().get_id(), old_copy::DISTRUSTED));
+        }
+        Ok(peer)
+    }
+
+    /// Loads a peer of an old copy for an unsafe recovery. It is fenced, so it applies its log, but
+    /// neither votes nor serves.
+    pub(crate) fn load_fenced(
+        context: StoreContext<L>,
+        engine: &impl KvEngine,
+        state: RegionLocalState,
+        now: Instant,
+    ) -> Result<Self> {
+        let mut peer = Peer::new(RaftGroup::load(context, engine, state)?);
+
+        // The data of this replica may be all that is left of its region.
+        if peer.group.has_committed_own_removal() {
+            let what = "its committed log removes the replica";
+            return Err(Error::corrupt(peer.region().get_id(), what));
+        }
+
+        peer.fence(now);
+        Ok(peer)
     }
 
     /// Creates an uninitialized peer, which a message from another peer has caused and which waits

@@ -16,7 +16,8 @@ use super::RaftGroup;
 pub struct ReplicaReport {
     /// The region as of the applied index. It has no peers if the replica has no data.
     pub region: Region,
-    /// The term and the index of the last log entry.
+    /// The term and the index of the last log entry. A quarantined peer reports term 0 and its
+    /// applied index.
     pub last_entry: (u64, u64),
     /// Whether the peer is a leader that serves.
     pub is_leader: bool,

@@ -125,7 +125,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let (region, region_id) = (&new.region, new.region_id());
         let own = members::on_store(region, self.context.store_id).map(|it| it.get_id());
         let before = self.peers.get(&region_id);
-        if before.is_some_and(|it| Some(it.me().get_id()) > own || it.is_quarantined()) {
+
+        // Only an unsafe recovery applies a split of an old copy, and it needs the data.
+        let is_old_copy = old_copy::is_distrusted(&self.engine, own.unwrap_or(u64::MAX))?;
+        let has_lost_state = before.is_some_and(|peer| peer.is_quarantined()) && !is_old_copy;
+        let has_successor = before.is_some_and(|peer| Some(peer.me().get_id()) > own);
+
+        if has_successor || has_lost_state {
             // The peer was removed and added again before the split was applied here, or it has
             // lost an earlier state. Its successor gets the data from a snapshot.
             let mut batch = self.engine.write_batch();

@@ -283,6 +283,12 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         MergeTask { region_id, step }: MergeTask,
         now: Instant,
     ) -> Result<()> {
+        // A recovery may fence a target before its source. Without the source, the target would
+        // give up the rest of its log.
+        if let Step::CatchUp(..) = step {
+            self.load_old_copy(region_id, now)?;
+        }
+
         let peer = self.peers.get_mut(&region_id);
         match (step, peer) {
             (Step::Commit(epoch, request), Some(peer)) if peer.is_leader() => {

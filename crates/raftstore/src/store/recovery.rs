@@ -11,12 +11,12 @@ use kvproto_messages::raft_serverpb::{PeerState, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::Store;
+use super::{Store, is_stand_in};
 use crate::meta::KeyRange;
 use crate::output::Event;
 use crate::peer::{Peer, ReplicaReport};
 use crate::tasks::unless_full;
-use crate::{Result, snapshot, states};
+use crate::{Error, Result, old_copy, snapshot, states};
 
 /// One step of an unsafe recovery.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,11 +54,62 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Returns the state of every peer, and whether the list may be incomplete because peers are
     /// being created, restored or destroyed.
     pub fn replica_reports(&self) -> (Vec<ReplicaReport>, bool) {
+        // The log that a fenced peer applies may have splits and merges.
+        let is_replaying = |peer: &Peer<L>| {
+            peer.is_fenced() && !peer.is_quarantined() && (peer.is_applying() || peer.has_work())
+        };
+
         let peers = self.peers.values();
         let is_changing = self.meta.has_reservations()
             || !self.lifecycle.stale_peers.is_empty()
-            || peers.clone().any(|peer| peer.is_restoring());
-        (peers.map(|it| it.replica_report()).collect(), is_changing)
+            || peers
+                .clone()
+                .any(|peer| peer.is_restoring() || is_replaying(peer));
+
+        (
+            peers.map(|peer| self.report_of(peer)).collect(),
+            is_changing,
+        )
+    }
+
+    fn report_of(&self, peer: &Peer<L>) -> ReplicaReport {
+        let mut report = peer.replica_report();
+
+        // A recovery gets only what a quarantined replica has applied. Applied entries are
+        // committed, so their indexes compare without a term.
+        if report.is_quarantined {
+            let state = states::apply_state(&self.engine, peer.region().get_id());
+            let state = state.ok().flatten().unwrap_or_default();
+
+            report.last_entry = (0, state.get_applied_index());
+        }
+        report
+    }
+
+    /// Replaces the stand-in for a replica of an old copy with the fenced replica itself.
+    ///
+    /// Such a replica must not vote, but its log is as valid as that of a lagging follower. After a
+    /// crash, only the log has the writes that the engine had not flushed.
+    pub(super) fn load_old_copy(&mut self, region_id: u64, now: Instant) -> Result<()> {
+        let peer = self.peers.get(&region_id);
+        let Some(stand_in) = peer.filter(|peer| is_stand_in(peer) && peer.is_initialized()) else {
+            return Ok(());
+        };
+        if !old_copy::is_distrusted(&self.engine, stand_in.me().get_id())? {
+            return Ok(());
+        }
+        let Some(state) = states::region_state(&self.engine, region_id)? else {
+            return Ok(());
+        };
+
+        match Peer::load_fenced(self.context.clone(), &self.engine, state, now) {
+            Ok(peer) => self.insert(peer),
+            Err(Error::Corrupt { what, .. }) => {
+                tracing::warn!(region_id, error = what, "log of an old copy is not applied");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Executes the steps of an unsafe recovery, and skips those that do not apply at the moment.
@@ -75,7 +126,13 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
                 continue;
             }
             match step {
-                RecoveryStep::Fence(_) => self.wake(region_id).map_or((), |it| it.fence(now)),
+                RecoveryStep::Fence(_) => {
+                    self.load_old_copy(region_id, now)?;
+
+                    if let Some(peer) = self.wake(region_id) {
+                        peer.fence(now);
+                    }
+                }
                 RecoveryStep::ApplyLog(_) => self.wake(region_id).map_or((), Peer::commit_log),
                 RecoveryStep::Destroy(_) => {
                     if self.peers.get(&region_id).is_some_and(|it| it.is_fenced()) {

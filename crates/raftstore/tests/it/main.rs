@@ -19,6 +19,7 @@ mod input;
 mod leases;
 mod membership;
 mod merge;
+mod old_copy_recovery;
 mod pipeline;
 mod restarts;
 mod scripts;

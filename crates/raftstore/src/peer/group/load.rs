@@ -37,9 +37,6 @@ impl<L: RaftLog> RaftGroup<L> {
         let me = members::on_store(region, context.store_id)
             .cloned()
             .ok_or_else(|| Error::corrupt(region_id, "the region has no peer on this store"))?;
-        if old_copy::is_distrusted(engine, me.get_id())? {
-            return Err(Error::corrupt(region_id, old_copy::DISTRUSTED));
-        }
 
         let apply_state = states::apply_state(engine, region_id)?
             .ok_or_else(|| Error::corrupt(region_id, "apply state is missing"))?;

@@ -273,6 +273,18 @@ impl<L: RaftLog> RaftGroup<L> {
         log.commit_to(index.min(log.persisted));
     }
 
+    /// Returns whether a committed entry that is not applied yet removes this peer.
+    pub(in crate::peer) fn has_committed_own_removal(&self) -> bool {
+        let mut unapplied = self.apply.applied().index + 1..=self.node.raft.raft_log.committed;
+
+        // The log reports an unreadable entry when the apply gets there, after the earlier ones.
+        let region_id = self.apply.region().get_id();
+        unapplied.any(|index| {
+            let entry = self.context.log.entry(region_id, index).ok().flatten();
+            entry.is_some_and(|entry| removes_peer(&entry, self.me.get_id()))
+        })
+    }
+
     /// Returns the index up to which an unsafe recovery applies the log. It stops before an
     /// unreadable entry, and before the removal of this peer, which would delete the data.
     pub(in crate::peer) fn last_recoverable_index(&self) -> u64 {
