@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine_traits::internal::{
-    BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
+    BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches, SpaceNeed,
     WalBypassState,
 };
 use engine_traits::{
@@ -426,8 +426,8 @@ impl KvEngine for RocksEngine {
         self.database.wal_bypass.as_ref()?.state(&self.database)
     }
 
-    fn adjust_blob_gc(&self) -> Result<BlobGc> {
-        self.database.blob_gc.adjust(&self.database)
+    fn adjust_blob_gc(&self, need: SpaceNeed) -> Result<BlobGc> {
+        self.database.blob_gc.adjust(&self.database, need)
     }
 
     fn rewrite_blob_files(&self) -> Result<()> {

@@ -185,9 +185,8 @@ pub(crate) fn compact_files(
     compacted
 }
 
-/// Compacts a whole column family, and relocates the blobs of all its blob files.
-pub(crate) fn compact_with_blobs(db: &Db, cf: &impl AsColumnFamilyRef) {
-    let all_files = 1.0;
+/// Compacts a whole column family, and relocates the blobs of this fraction of its oldest files.
+pub(crate) fn compact_with_blobs(db: &Db, cf: &impl AsColumnFamilyRef, age_cutoff: f64) {
     let unbounded = ptr::null();
 
     // SAFETY: the call has no precondition.
@@ -198,7 +197,7 @@ pub(crate) fn compact_with_blobs(db: &Db, cf: &impl AsColumnFamilyRef) {
     };
     // SAFETY: as above.
     unsafe {
-        sys::rocksdb_compactoptions_set_blob_garbage_collection_age_cutoff(options, all_files)
+        sys::rocksdb_compactoptions_set_blob_garbage_collection_age_cutoff(options, age_cutoff)
     };
     // SAFETY: as above.
     unsafe {

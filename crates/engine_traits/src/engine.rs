@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use crate::internal::{
     AllEntries, BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
-    WalBypassState,
+    SpaceNeed, WalBypassState,
 };
 use crate::{
     Cf, CompactionFilterFactory, Compression, EngineStats, EntryVisitor, Error, FileWriter,
@@ -396,12 +396,12 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// Starts or stops the garbage collection of blob files, depending on how much garbage they
     /// have. It may block. While the result is `Running`, the next call must follow soon.
     #[doc(hidden)]
-    fn adjust_blob_gc(&self) -> Result<BlobGc> {
+    fn adjust_blob_gc(&self, _need: SpaceNeed) -> Result<BlobGc> {
         Ok(BlobGc::Idle)
     }
 
     /// Rewrites all blob files without their garbage, and blocks meanwhile. If the disk has no room
-    /// for that, it changes nothing and returns `NoSpace`.
+    /// for a copy of the next file, it returns `NoSpace`.
     #[doc(hidden)]
     fn rewrite_blob_files(&self) -> Result<()> {
         Ok(())

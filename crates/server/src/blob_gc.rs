@@ -2,20 +2,28 @@
 
 use std::time::Duration;
 
-use engine_traits::KvEngine;
-use engine_traits::internal::BlobGc;
+use engine_traits::KvEngine as _;
+use engine_traits::internal::{BlobGc, SpaceNeed};
+use kv::DiskStatus;
 use runtime::{Elapsed, Shutdown, Timer};
+
+use crate::node_engine::NodeEngine;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A running GC keeps copying blobs until it is stopped, even if no garbage is left.
 const RUNNING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until `stop`, on a thread that may block.
-pub(crate) async fn run(engine: impl KvEngine, timer: Timer, stop: Shutdown) {
+pub(crate) async fn run(regions: impl NodeEngine, timer: Timer, stop: Shutdown) {
     let mut interval = IDLE_INTERVAL;
 
     while timer.timeout(interval, stop.wait()).await == Err(Elapsed) {
-        interval = match engine.adjust_blob_gc() {
+        let need = match regions.disk_status() {
+            DiskStatus::Normal => SpaceNeed::Normal,
+            _ => SpaceNeed::Urgent,
+        };
+
+        interval = match regions.kv_engine().adjust_blob_gc(need) {
             Ok(BlobGc::Idle) => IDLE_INTERVAL,
             Ok(BlobGc::Running) => RUNNING_INTERVAL,
             Err(error) => {

@@ -108,7 +108,7 @@ impl GarbageCollection {
         let engine = regions.kv_engine().clone();
         let (trigger, stop) = shutdown_pair();
 
-        let blob_gc = crate::blob_gc::run(engine.clone(), runtime.timer.clone(), stop.clone());
+        let blob_gc = crate::blob_gc::run(regions.clone(), runtime.timer.clone(), stop.clone());
         let blob_gc = runtime.spawner.spawn_dedicated("blob-gc", blob_gc);
 
         let running = if let Some(data) = data::<F>() {

@@ -6,15 +6,13 @@
 //!
 //! So the GC runs only from when a third of the column family is garbage until a fifth is. In the
 //! worst case it then copies four bytes for each byte that it frees. On a disk with less free space
-//! than garbage it starts earlier, and may copy more.
+//! than garbage it starts earlier, and may copy more. So it does while the store rejects writes.
 
-use std::fs;
-
-use engine_traits::internal::BlobGc;
-use engine_traits::{Cf, Error, Result};
+use engine_traits::internal::{BlobGc, SpaceNeed};
+use engine_traits::{Cf, Result};
 use parking_lot::Mutex;
 
-use super::{FILE_BYTES, FileNumber, file_count, file_number};
+use super::{age_cutoff_for, live_files, space_to_relocate};
 use crate::database::Database;
 use crate::disk_full;
 use crate::error::from_rocks;
@@ -47,13 +45,14 @@ pub(crate) struct BlobGcSwitch(Mutex<Setting>);
 
 impl BlobGcSwitch {
     /// Measures the garbage, and turns the GC on or off accordingly.
-    pub(crate) fn adjust(&self, database: &Database) -> Result<BlobGc> {
+    pub(crate) fn adjust(&self, database: &Database, need: SpaceNeed) -> Result<BlobGc> {
         let mut setting = self.0.lock();
 
-        let space = Space::measure(database)?;
+        let file_sizes: Vec<u64> = live_files(database.db()).into_values().collect();
+        let space = Space::measure(database, &file_sizes, need)?;
         let wanted = match space.and_then(|space| space.batch_bytes_after(*setting)) {
             Some(batch_bytes) => Setting::On {
-                age_cutoff: age_cutoff(&file_sizes(database)?, batch_bytes, file_count(database)),
+                age_cutoff: age_cutoff(&file_sizes, batch_bytes),
             },
             None => Setting::Off,
         };
@@ -97,32 +96,11 @@ fn apply(database: &Database, setting: Setting) -> Result<()> {
     changed.map_err(|error| from_rocks(&error))
 }
 
-/// Returns the size of each blob file in the directory, from the oldest to the newest.
-fn file_sizes(database: &Database) -> Result<Vec<u64>> {
-    let directory = database.path();
-    let entries = fs::read_dir(directory);
-    let entries =
-        entries.map_err(|error| Error::Io(format!("{}: {error}", directory.display())))?;
-
-    let mut files: Vec<(FileNumber, u64)> = Vec::new();
-    for entry in entries.flatten() {
-        // A file may be deleted between the listing and the `stat`.
-        if let Some(number) = entry.file_name().to_str().and_then(file_number)
-            && let Ok(metadata) = entry.metadata()
-        {
-            files.push((number, metadata.len()));
-        }
-    }
-
-    files.sort_unstable();
-    Ok(files.into_iter().map(|(_, bytes)| bytes).collect())
-}
-
-/// Returns the fraction of `file_count` that selects the oldest files up to `batch_bytes`, and at
+/// Returns the fraction of the files that selects the oldest files up to `batch_bytes`, and at
 /// least one. RocksDB counts files, which have very different sizes.
-fn age_cutoff(file_sizes: &[u64], batch_bytes: u64, file_count: u64) -> f64 {
+fn age_cutoff(file_sizes: &[u64], batch_bytes: u64) -> f64 {
     let mut total_bytes = 0;
-    let mut fitting_files: u32 = 0;
+    let mut fitting_files: u64 = 0;
     for size in file_sizes {
         total_bytes += size;
         if total_bytes > batch_bytes {
@@ -131,9 +109,7 @@ fn age_cutoff(file_sizes: &[u64], batch_bytes: u64, file_count: u64) -> f64 {
         fitting_files += 1;
     }
 
-    // RocksDB rounds down, so half a file more guards against a rounding error.
-    let files = f64::from(fitting_files.max(1)) + 0.5;
-    (files / file_count.max(1) as f64).min(1.0)
+    age_cutoff_for(fitting_files.max(1), file_sizes.len() as u64)
 }
 
 /// The space of the default column family, and of its disk.
@@ -143,12 +119,14 @@ struct Space {
     /// The bytes of the blobs that SSTs point to.
     live_bytes: u64,
     sst_bytes: u64,
+    largest_file_bytes: u64,
     free_bytes: u64,
+    need: SpaceNeed,
 }
 
 impl Space {
     /// Returns `None` if there is nothing to collect, or if the GC cannot run now.
-    fn measure(database: &Database) -> Result<Option<Space>> {
+    fn measure(database: &Database, file_sizes: &[u64], need: SpaceNeed) -> Result<Option<Space>> {
         // Read before the SSTs, so that a flush in between does not look like garbage.
         let file_bytes = database.live_blob_bytes(Cf::Default);
         if file_bytes <= GARBAGE_BYTES_MIN {
@@ -174,7 +152,9 @@ impl Space {
             file_bytes,
             live_bytes,
             sst_bytes: database.live_sst_bytes(Cf::Default),
+            largest_file_bytes: file_sizes.iter().copied().max().unwrap_or(0),
             free_bytes: disk_full::free_bytes(database.path()),
+            need,
         }))
     }
 
@@ -182,7 +162,11 @@ impl Space {
     fn batch_bytes_after(&self, current: Setting) -> Option<u64> {
         // The SSTs count as live data, because the GC may have to rewrite all of them.
         let data_bytes = self.live_bytes + self.sst_bytes;
-        let start_at = self.free_bytes.clamp(
+        let spare_bytes = match self.need {
+            SpaceNeed::Normal => self.free_bytes,
+            SpaceNeed::Urgent => 0,
+        };
+        let start_at = spare_bytes.clamp(
             data_bytes / LIVE_PER_GARBAGE_MAX,
             data_bytes / LIVE_PER_GARBAGE,
         );
@@ -197,12 +181,12 @@ impl Space {
         }
 
         // Even the smallest batch, one file, must not fill the disk.
-        let usable_bytes = self.free_bytes / FREE_SPACE_DIVISOR;
-        if usable_bytes < self.live_bytes.min(FILE_BYTES) {
+        if self.free_bytes < space_to_relocate(self.live_bytes.min(self.largest_file_bytes)) {
             return None;
         }
 
         // A batch is at least as large as the SSTs that may be rewritten for it.
+        let usable_bytes = self.free_bytes / FREE_SPACE_DIVISOR;
         Some(BATCH_BYTES.max(self.sst_bytes).min(usable_bytes))
     }
 }
@@ -212,6 +196,7 @@ mod tests {
     use test_case::test_case;
 
     use super::*;
+    use crate::blobs::FILE_BYTES;
 
     const GIB: u64 = 1 << 30;
     const RUNNING: Setting = Setting::On { age_cutoff: 1.0 };
@@ -222,7 +207,9 @@ mod tests {
             file_bytes: (100 + garbage_gib) * GIB,
             live_bytes: 100 * GIB,
             sst_bytes: 0,
+            largest_file_bytes: FILE_BYTES,
             free_bytes,
+            need: SpaceNeed::Normal,
         }
     }
 
@@ -239,9 +226,19 @@ mod tests {
     #[test_case(10, 8 * GIB => Some(GIB); "less free space than garbage")]
     #[test_case(10, GIB => Some(GIB / 4); "a smaller batch")]
     #[test_case(3, GIB => None; "too little to gain")]
+    #[test_case(10, 2 * FILE_BYTES => Some(FILE_BYTES / 2); "room for one file")]
     #[test_case(10, FILE_BYTES => None; "no room for a file")]
     fn starts_earlier_on_a_full_disk(garbage_gib: u64, free_bytes: u64) -> Option<u64> {
         space(garbage_gib, free_bytes).batch_bytes_after(Setting::Off)
+    }
+
+    #[test]
+    fn starts_earlier_on_a_large_disk_if_the_store_has_used_up_its_capacity() {
+        let space = Space {
+            need: SpaceNeed::Urgent,
+            ..space(10, 1_000 * GIB)
+        };
+        assert_eq!(space.batch_bytes_after(Setting::Off), Some(BATCH_BYTES));
     }
 
     #[test]
@@ -260,6 +257,6 @@ mod tests {
     fn cutoff_selects_the_oldest_files_that_fit(file_sizes: &[u64]) -> u64 {
         let file_count = file_sizes.len() as u64;
 
-        (age_cutoff(file_sizes, 250, file_count) * file_count as f64) as u64
+        (age_cutoff(file_sizes, 250) * file_count as f64) as u64
     }
 }

@@ -15,6 +15,7 @@
 mod gc;
 mod hooks;
 mod references;
+mod rewrite;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,17 +23,16 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 
 use engine_traits::internal::EngineRange;
-use engine_traits::{Cf, Error, Result};
-use rocksdb::properties::BACKGROUND_ERRORS;
+use engine_traits::{Cf, Result};
 use rocksdb::{Cache, DBCompressionType, Options};
 
 pub(crate) use self::gc::BlobGcSwitch;
 pub(crate) use self::hooks::{listen_to_reads, live_files, remove_files_of_failed_compactions};
 use self::references::{Blob, Span};
 pub(crate) use self::references::{BlobReferences, PROPERTY_NAME};
+pub(crate) use self::rewrite::rewrite_all;
 use crate::database::{Database, Db};
 use crate::error::from_io;
-use crate::{disk_full, ffi};
 
 /// The number in the name of a blob file.
 pub(crate) type FileNumber = u64;
@@ -197,35 +197,17 @@ fn original_size(database: &Database, blob: Blob) -> Option<u64> {
     codec::number::decode_var_u64(&mut prefix.as_slice()).ok()
 }
 
-/// Compacts the whole column family and moves every live blob, to a new file or into an SST. The
-/// disk must have room for two copies, because the old files are deleted last.
-pub(crate) fn rewrite_all(database: &Database) -> Result<()> {
-    const MIB: u64 = 1 << 20;
+/// Returns the free space that the relocation of one file needs: its copy, and some SSTs.
+fn space_to_relocate(file_bytes: u64) -> u64 {
+    file_bytes + file_bytes / 2
+}
 
-    let needed_bytes = 2 * file_bytes(database);
-    if needed_bytes == 0 {
-        return Ok(());
-    }
+/// Returns the fraction with which RocksDB selects the `oldest_count` oldest files.
+fn age_cutoff_for(oldest_count: u64, file_count: u64) -> f64 {
+    // RocksDB rounds down, so half a file more guards against a rounding error.
+    let files = oldest_count as f64 + 0.5;
 
-    let free_bytes = disk_full::free_bytes(database.path());
-    if free_bytes < needed_bytes {
-        return Err(Error::NoSpace(format!(
-            "the blob files were not rewritten: that needs {} MiB, but only {} MiB are free",
-            needed_bytes.div_ceil(MIB),
-            free_bytes / MIB
-        )));
-    }
-
-    // The call has no result, but RocksDB counts the compactions that fail.
-    let error_count = || database.property(Cf::Default, BACKGROUND_ERRORS);
-    let errors_before = error_count();
-    ffi::compact_with_blobs(database.db(), database.cf(Cf::Default));
-
-    if error_count() > errors_before {
-        let text = "failed to rewrite the blob files, see the RocksDB log";
-        return Err(Error::Engine(text.to_owned()));
-    }
-    Ok(())
+    (files / file_count.max(1) as f64).min(1.0)
 }
 
 /// Returns the parts of `[start, end)` that remain without the SSTs in it that point to blobs.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_rocks::{Config, RocksEngine};
-use engine_traits::internal::BlobGc;
+use engine_traits::internal::{BlobGc, SpaceNeed};
 use engine_traits::{
     Cf, CompactionFilter, EngineIterator as _, Error, IterOptions, Iterable as _, KvEngine as _,
     Peekable as _, ReadOptions, Verdict, WriteBatch as _, WriteOptions, conformance,
@@ -88,7 +88,7 @@ fn collect_garbage(engine: &RocksEngine) {
     let clock = Clock::system();
     let deadline = clock.now() + TIMEOUT;
 
-    while engine.adjust_blob_gc().unwrap() == BlobGc::Running {
+    while engine.adjust_blob_gc(SpaceNeed::Normal).unwrap() == BlobGc::Running {
         assert!(clock.now() < deadline, "the GC does not end");
         std::thread::yield_now();
     }
@@ -113,7 +113,10 @@ fn compactions_leave_blob_files_alone_and_an_engine_without_blobs_reads_them() {
     assert_eq!(flushed.len(), 2);
 
     compact(&engine);
-    assert_eq!(engine.adjust_blob_gc().unwrap(), BlobGc::Idle);
+    assert_eq!(
+        engine.adjust_blob_gc(SpaceNeed::Normal).unwrap(),
+        BlobGc::Idle
+    );
     assert_eq!(files(&path, ".blob"), flushed);
     drop(engine);
 
@@ -271,7 +274,10 @@ fn gc_frees_deleted_blobs_behind_an_older_file_without_garbage() {
 
     delete_rows(&engine, 350..400);
     compact(&engine);
-    assert_eq!(engine.adjust_blob_gc().unwrap(), BlobGc::Idle);
+    assert_eq!(
+        engine.adjust_blob_gc(SpaceNeed::Normal).unwrap(),
+        BlobGc::Idle
+    );
 
     delete_rows(&engine, 100..350);
     compact(&engine);

@@ -51,6 +51,15 @@ pub struct WalBypassState {
     pub bypassed_bytes: u64,
 }
 
+/// How much a store needs the space that garbage takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpaceNeed {
+    /// The store accepts writes.
+    Normal,
+    /// The store rejects writes: it is down to the reserve of its disk, or of its capacity.
+    Urgent,
+}
+
 /// Whether an engine is collecting the garbage of its blob files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlobGc {

@@ -1,6 +1,7 @@
 //! A disk fills up and is freed again: writes are rejected with a clear error, reads continue, no
 //! acknowledged write is lost, and service resumes automatically.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use integration_tests::{SmallDisk, TikvServer};
@@ -10,6 +11,7 @@ use test_case::test_case;
 use test_tools::tier::time_limit;
 use tokio::time::Instant;
 
+use crate::encryption;
 use crate::failures::{ctl, text};
 use crate::wire::{Outcome, Wire};
 
@@ -91,11 +93,18 @@ impl Writer {
         }
     }
 
-    /// Deletes all keys one by one. A small disk may briefly be full during a compaction.
     async fn delete_all(&mut self) {
+        self.delete_if(|_| true).await;
+    }
+
+    /// Deletes keys one by one. A small disk may briefly be full during a compaction.
+    async fn delete_if(&mut self, is_deleted: impl Fn(u32) -> bool) {
         let deadline = Instant::now() + time_limit(TIMEOUT);
         let mut tries = tokio::time::interval(Duration::from_millis(100));
-        for number in std::mem::take(&mut self.acknowledged) {
+        for number in self
+            .acknowledged
+            .extract_if(.., |number| is_deleted(*number))
+        {
             loop {
                 let delete = |request: &mut RawDeleteRequest| request.set_key(key(number));
                 match self.wire.try_with(delete).await {
@@ -109,15 +118,29 @@ impl Writer {
         }
     }
 
+    fn live_bytes(&self) -> u64 {
+        (self.acknowledged.len() * self.value.len()) as u64
+    }
+
     async fn check_acknowledged(&self) {
         for &number in &self.acknowledged {
             let mut request = RawGetRequest::default();
             request.set_key(key(number));
             let response = self.wire.call(request).await;
+            assert!(!response.has_region_error(), "{response:?}");
             assert!(!response.get_not_found(), "write {number} is lost");
             assert_eq!(response.get_value()[..4], number.to_be_bytes());
         }
     }
+}
+
+fn blob_files(server: &TikvServer) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(server.data_dir().join("db")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+
+    paths
+        .filter(|path| path.extension() == Some("blob".as_ref()))
+        .collect()
 }
 
 fn key(number: u32) -> Vec<u8> {
@@ -182,8 +205,6 @@ async fn a_store_that_has_used_up_its_capacity() {
     writer.check_acknowledged().await;
     // A request that frees space is accepted, and takes effect immediately.
     let mut request = UnsafeDestroyRangeRequest::default();
-    // The range is one of encoded keys, as transactions have them: these two hold the raw ones
-    // between them.
     request.set_start_key(b"disk".to_vec());
     request.set_end_key(b"e".to_vec());
     let response = writer.wire.call(request).await;
@@ -240,17 +261,107 @@ async fn a_small_disk_is_emptied_by_deletions() {
 }
 
 #[tokio::test]
-async fn compaction_without_room_for_the_blob_files_says_so() {
+async fn store_at_its_capacity_gets_a_quarter_of_its_blobs_back() {
+    let builder = TikvServer::builder().config("raftstore.capacity = '96MiB'");
+    let mut server = builder.one_region().start().await.unwrap();
+    let mut writer = Writer::new(&server, 256_000).await;
+    writer.until_rejected().await;
+    let written_bytes = writer.live_bytes();
+
+    writer.delete_if(|number| number % 4 == 0).await;
+
+    while writer.live_bytes() < written_bytes * 9 / 10 {
+        writer.until_accepted().await;
+    }
+    writer.check_acknowledged().await;
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn small_disk_gets_the_space_of_scattered_blobs_back() {
     let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
         return;
     };
-    let mut server = TikvServer::builder()
-        .one_region()
-        .start_in(home)
+    let builder = TikvServer::builder().one_region();
+    let mut server = builder.start_in(home).await.unwrap();
+    let mut writer = Writer::new(&server, 256_000).await;
+    writer.until_rejected().await;
+    let written_bytes = writer.live_bytes();
+
+    writer.delete_if(|number| number % 2 == 0).await;
+
+    while writer.live_bytes() < written_bytes * 3 / 4 {
+        writer.until_accepted().await;
+    }
+    writer.check_acknowledged().await;
+
+    server.stop().await.unwrap();
+    drop(server);
+    drop(disk);
+}
+
+#[tokio::test]
+async fn disk_that_is_70_percent_blobs_is_encrypted_by_a_rewrite() {
+    const DISK_MIB: u64 = 800;
+
+    let Some((disk, home)) = SmallDisk::mount(DISK_MIB).unwrap() else {
+        return;
+    };
+
+    // The default reserve of so small a disk is almost a third of it. The writer knows one region.
+    let config = "storage.reserve-space = '80MiB'\n\
+        coprocessor = { region-split-size = '1GiB', region-max-size = '2GiB' }";
+    let builder = TikvServer::builder().one_region().config(config);
+    let mut server = builder.start_in(home).await.unwrap();
+    let mut writer = Writer::new(&server, 500_000).await;
+    while writer.live_bytes() < (DISK_MIB << 20) * 7 / 10 {
+        writer.until_accepted().await;
+    }
+    server.stop().await.unwrap();
+
+    let keys = encryption::Site::with_master_key();
+    let plain_config = std::fs::read_to_string(server.config_file()).unwrap();
+    let config = format!("{plain_config}\n{}", keys.config("master.key"));
+    encryption::restart_with(&mut server, &config)
         .await
         .unwrap();
+    let plain_files = blob_files(&server);
+
+    let output = ctl(&server.pd_endpoints(), "encryption rewrite");
+
+    assert!(output.status.success(), "{}", text(&output));
+    assert!(!plain_files.is_empty() && !plain_files.iter().any(|file| file.exists()));
+    writer.wire = Wire::connect(&server).await;
+    writer.check_acknowledged().await;
+
+    server.stop().await.unwrap();
+    drop(server);
+    drop(disk);
+}
+
+#[tokio::test]
+async fn compaction_without_room_for_one_blob_file_says_so() {
+    let Some((disk, home)) = SmallDisk::mount(400).unwrap() else {
+        return;
+    };
+    let builder = TikvServer::builder().one_region();
+    let mut server = builder.start_in(home).await.unwrap();
     let mut writer = Writer::new(&server, 500_000).await;
-    writer.until_rejected().await;
+    while writer.live_bytes() < 60 << 20 {
+        writer.until_accepted().await;
+    }
+
+    // This leaves one blob file. The restart waits for the deletion of the others.
+    crate::corrupt_sst::compact(&server.pd_endpoints());
+    server.stop().await.unwrap();
+    server.restart().await.unwrap();
+    writer.wire = Wire::connect(&server).await;
+
+    // The space that stays free is enough for the SSTs, but not for a copy of that file.
+    let placeholder = server.data_dir().with_extension("placeholder");
+    std::fs::write(&placeholder, vec![0; 40 << 20]).unwrap();
+    disk.fill().unwrap();
+    std::fs::remove_file(placeholder).unwrap();
 
     let output = ctl(&server.pd_endpoints(), "compact");
 

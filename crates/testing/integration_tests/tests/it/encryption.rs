@@ -34,10 +34,10 @@ fn block(language: &str, words: &str) -> &'static str {
 }
 
 /// The directory in which the operator works, and keeps the master keys.
-struct Site(TempDir);
+pub(crate) struct Site(TempDir);
 
 impl Site {
-    fn with_master_key() -> Site {
+    pub(crate) fn with_master_key() -> Site {
         let site = Site(TempDir::with_prefix("tikv-keys-").unwrap());
 
         site.run_block("create-key master.key", "");
@@ -73,7 +73,7 @@ impl Site {
     }
 
     /// Returns the settings whose master key is `name`, with absolute paths.
-    fn config(&self, name: &str) -> String {
+    pub(crate) fn config(&self, name: &str) -> String {
         let settings = block(
             "toml",
             &format!("\nmaster-key = {{ type = \"file\", path = \"{name}\""),
@@ -147,7 +147,7 @@ async fn assert_has(server: &TikvServer, names: &[&str]) {
 }
 
 /// Starts a server that has ended, with these settings.
-async fn restart_with(server: &mut TikvServer, config: &str) -> anyhow::Result<()> {
+pub(crate) async fn restart_with(server: &mut TikvServer, config: &str) -> anyhow::Result<()> {
     fs::write(server.config_file(), config)?;
 
     server.restart().await
