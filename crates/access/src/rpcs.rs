@@ -44,6 +44,7 @@ const OWN_RPCS: &[(&str, Need)] = &[
     ("/cluster_control.Access/Exchange", Need::NODE),
     ("/cluster_control.Keyspaces/Create", Need::ADMIN),
     ("/cluster_control.Keyspaces/WithData", Need::NODE),
+    ("/cluster_control.Ranges/Count", Need::ADMIN),
     ("/cluster_control.Store/Call", Need::NODE),
     ("/pd_group.Members/Hello", Need::NODE),
     ("/pd_group.Members/Register", Need::NODE),

@@ -29,6 +29,7 @@ pub mod internal {
     pub mod gap_records;
     pub mod log_task;
     pub mod range_checkpoints;
+    pub mod range_count;
 
     pub use crate::digest::{Contents, Digest, DigestRequest, PartDigests};
     pub use crate::discard::DISCARD;

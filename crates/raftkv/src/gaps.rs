@@ -19,6 +19,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use kv::{Error, Modify, Result, Subscribed, WriteData, WriteEvent};
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::kvrpcpb::Context;
+use txn_types::internal::first_key_from;
 use txn_types::{Key, KeyRange};
 
 use crate::engine::RaftEngine;
@@ -76,6 +77,17 @@ fn declared_range(sst: &SSTMeta) -> KeyRange {
         range.end.push(0);
     }
     range
+}
+
+/// Returns the range of the encoded keys between two bounds, unless there can be none. A bound that
+/// is a raw key would make the gap overlap the range of a watch next to it.
+fn encoded_keys_between(start: &Key, end: &Key) -> Option<KeyRange> {
+    let user_keys = KeyRange {
+        start: first_key_from(start.as_encoded()),
+        end: first_key_from(end.as_encoded()),
+    };
+
+    (end.is_empty() || user_keys.start < user_keys.end).then(|| user_keys.encoded())
 }
 
 impl<E: KvEngine> RaftEngine<E> {
@@ -176,9 +188,9 @@ impl<E: KvEngine> RaftEngine<E> {
         end: Key,
     ) -> BoxFuture<'static, Result<()>> {
         let destroy = self.inner.destroy.clone();
-        let range = KeyRange::new(start.as_encoded(), end.as_encoded());
+        let announcer = self.inner.gap_announcer.get().cloned();
 
-        let Some(announcer) = self.inner.gap_announcer.get().cloned() else {
+        let Some((announcer, range)) = announcer.zip(encoded_keys_between(&start, &end)) else {
             let queued = destroy.push(start, end);
             return async move { queued?.await.unwrap_or(Err(Error::Closed)) }.boxed();
         };

@@ -36,6 +36,7 @@ mod online;
 mod pessimistic;
 mod process_usage;
 mod raft_engine;
+mod range_count;
 mod readiness;
 mod region_watch;
 mod rejected_steps;

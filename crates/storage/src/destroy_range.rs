@@ -7,13 +7,14 @@
 
 use std::future::Future;
 
-use api_version::{ApiVersion, KvFormat};
-use futures::future::{Either, ready};
+use api_version::KvFormat;
+use futures::future::{Either, ready, try_join_all};
 use kv::Engine;
 use lock_manager::LockManager;
 use txn_types::Key;
 
 use crate::limits::{check_range, invalid_range};
+use crate::stored_ranges::destroyed_ranges;
 use crate::{Result, Storage, metrics};
 
 const KIND: &str = "unsafe_destroy_range";
@@ -22,9 +23,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     /// Deletes all data in `[start, end)` on this store, bypassing Raft, and reclaims its disk
     /// space. The deletion continues if the future is dropped.
     ///
-    /// The bounds are user keys, and are encoded like transactional and API V2 keys. Raw data of
-    /// API V1 is not encoded, so it is deleted wherever its bytes fall within the encoded range.
-    /// Only an API V1TTL store, which encodes no keys, uses the bounds unchanged.
+    /// The bounds are user keys, for transactional and raw data alike. Under API V1 there is one
+    /// exception: a raw key that shares its first eight bytes with a bound, and has a ninth of
+    /// `0xF7` or more, may be compared with the encoded bound.
     ///
     /// # Errors
     ///
@@ -60,13 +61,15 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         if start == end {
             return Either::Left(ready(Ok(())));
         }
-        let encode = |key: Vec<u8>| match F::TAG {
-            ApiVersion::V1ttl => Key::from_encoded(key),
-            _ => Key::from_raw(&key),
-        };
+
         tracing::info!("destroying range");
-        let destroyed = self.engine.destroy_range(encode(start), encode(end));
-        Either::Right(async move { Ok(destroyed.await?) })
+        let ranges = destroyed_ranges(F::TAG, &start, &end).into_iter();
+        let destroyed = try_join_all(ranges.map(|range| {
+            self.engine
+                .destroy_range(Key::from_encoded(range.start), Key::from_encoded(range.end))
+        }));
+
+        Either::Right(async move { Ok(destroyed.await.map(drop)?) })
     }
 
     /// Requires both bounds: an empty one would destroy everything on that side.

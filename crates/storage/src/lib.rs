@@ -26,6 +26,7 @@ mod read_pool;
 mod reads;
 mod statistics;
 mod storage;
+mod stored_ranges;
 pub mod txn;
 
 pub use config::{ActionOnInvalidUpdate, Config, ConfigProblem, FlowControlConfig, MaxTsConfig};
@@ -54,6 +55,7 @@ pub use txn::commands::{
 pub mod internal {
     pub use crate::range_reads::read_ranges_in_turns;
     pub use crate::range_reads::turns::{Next, PlanCost, Thread, TurnConsumer};
+    pub use crate::stored_ranges::destroyed_ranges;
 }
 
 /// Makes the program on the manual's page about embedding a doctest.

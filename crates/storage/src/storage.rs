@@ -9,8 +9,9 @@ use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use api_version::{CommandKind, KvFormat};
+use api_version::{ApiVersion, CommandKind, KvFormat};
 use concurrency_manager::ConcurrencyManager;
+use engine_traits::Cf;
 use kv::{Engine, Modify, SnapshotContext};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
@@ -26,6 +27,7 @@ use crate::limits::{Limits, ReadBudget, check_key_range, invalid_range};
 use crate::memory::MemoryQuota;
 use crate::raw::CausalTs;
 use crate::read_pool::{ReadPool, ReadTicket};
+use crate::stored_ranges::transactional_ranges;
 use crate::txn::command::{Stamp, TxnCommand};
 use crate::txn::range_deletions::DELETE_RANGE;
 use crate::txn::scheduler::{Scheduler, SchedulerParts};
@@ -363,9 +365,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 let view = SnapshotContext::new(ctx);
                 return this.scheduler.snapshot(view, &deadline).await.map(drop);
             }
-            let modifies = engine_traits::Cf::DATA
-                .map(|cf| Modify::DeleteRange(cf, start.clone(), end.clone()))
-                .into();
+            let modifies = range_deletions(F::TAG, start, end);
             this.scheduler
                 .run_blind(DELETE_RANGE, ctx, (modifies, Stamp::None), &[], tracker)
                 .await
@@ -429,4 +429,26 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     pub(crate) fn read_budget(&self) -> ReadBudget {
         ReadBudget::new(&self.limits, &self.memory)
     }
+}
+
+/// Returns the deletions of a transactional range. The first has the range as it is.
+fn range_deletions(api_version: ApiVersion, start: Key, end: Key) -> Vec<Modify> {
+    let mut modifies = vec![
+        Modify::DeleteRange(Cf::Lock, start.clone(), end.clone()),
+        Modify::DeleteRange(Cf::Write, start.clone(), end.clone()),
+    ];
+
+    match (api_version, start.to_raw(), end.to_raw()) {
+        // The encoded range would include raw keys above its end.
+        (ApiVersion::V1, Ok(user_start), Ok(user_end)) => {
+            for range in transactional_ranges(&user_start, &user_end) {
+                let start = Key::from_encoded(range.start);
+                let end = Key::from_encoded(range.end);
+
+                modifies.push(Modify::DeleteRange(Cf::Default, start, end));
+            }
+        }
+        _ => modifies.push(Modify::DeleteRange(Cf::Default, start, end)),
+    }
+    modifies
 }

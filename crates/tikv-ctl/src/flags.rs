@@ -25,8 +25,8 @@ use clap_complete::Shell;
 use online_config::ReadableDuration;
 
 use self::cluster::{
-    CompactArgs, ConfigOp, DecommissionArgs, DrainArgs, LocksArgs, MembersOp, Place, RecoverArgs,
-    RegionsArgs, WaitArgs,
+    CompactArgs, ConfigOp, DecommissionArgs, DestroyRangeArgs, DrainArgs, LocksArgs, MembersOp,
+    Place, RecoverArgs, RegionsArgs, WaitArgs,
 };
 use self::data::{RawOp, TxnOp};
 
@@ -327,18 +327,9 @@ pub(crate) enum Command {
     /// The space is reclaimed immediately, except in blob files that have other values too. The
     /// data cannot be recovered. No client may read or write the range meanwhile.
     ///
-    /// The bounds are transactional keys. Raw keys of API V1 sort differently: those between the
-    /// bounds are mostly destroyed too, and so may be some just outside, such as END itself. Use
-    /// `raw delete-range` for raw keys.
-    UnsafeDestroyRange {
-        /// Start key (inclusive)
-        start: String,
-        /// End key (exclusive)
-        end: String,
-        /// Skip the confirmation prompt
-        #[arg(long)]
-        yes: bool,
-    },
+    /// The bounds apply to transactional and raw keys alike; with --keyspace, to transactional
+    /// ones. The command first reads the range and shows the number of keys on each store.
+    UnsafeDestroyRange(DestroyRangeArgs),
     /// Show or change the configuration of a running server
     #[command(subcommand)]
     Config(ConfigOp),

@@ -14,6 +14,7 @@ mod consistency;
 mod data;
 mod decimal;
 mod decommission;
+mod destroy_range;
 mod drain;
 mod encryption;
 mod escape;
@@ -272,10 +273,10 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             maintenance::compact(&cluster, target.keyspace.as_deref(), (range, args.cf)).await
         }
         Command::ConsistencyCheck { regions } => consistency::run(regions, style, &target).await,
-        Command::UnsafeDestroyRange { start, end, yes } => {
-            let range = (bytes(&start)?, bytes(&end)?);
+        Command::UnsafeDestroyRange(args) => {
+            let destruction = destroy_range::Destruction::parse(&args, bytes)?;
             let cluster = Cluster::connect(&target).await?;
-            maintenance::destroy(&cluster, target.keyspace.as_deref(), range, yes).await
+            destruction.run(&cluster, target.keyspace.as_deref()).await
         }
         Command::Encryption(op) => encryption::run(op, &target).await,
         Command::Config(op) => status(&target).await?.run_config(op),

@@ -1,23 +1,18 @@
-//! `tikv-ctl compact` and `tikv-ctl unsafe-destroy-range`, which reclaim disk space manually.
+//! `tikv-ctl compact`, which reclaims disk space manually, and the prompt of destructive commands.
 //!
-//! Both address stores rather than regions: each store gets its own request and runs it
-//! independently. Their duration depends on the amount of data, so `--timeout` does not apply. Must
-//! never: destroy data without the user's confirmation.
+//! A compaction addresses stores rather than regions: each store gets its own request. Its duration
+//! depends on the amount of data, so `--timeout` does not apply.
 
 use std::io::{BufRead, Write};
 use std::ops::Range;
 
 use anyhow::bail;
-use futures::future::join_all;
 use grpcio::CallOption;
 use kvproto::debugpb::{CompactRequest, DB, DebugClient};
-use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
 use kvproto::metapb::Store;
-use kvproto::tikvpb::TikvClient;
 use txn_types::Key;
 
 use crate::cluster::Cluster;
-use crate::escape::escape;
 use crate::key::prefix_end;
 use crate::output::Output;
 
@@ -103,84 +98,6 @@ pub(crate) async fn compact_store(
     Ok(())
 }
 
-/// Destroys the range on every store, after confirmation.
-pub(crate) async fn destroy(
-    cluster: &Cluster,
-    keyspace: Option<&str>,
-    (start, end): (Vec<u8>, Vec<u8>),
-    is_agreed: bool,
-) -> anyhow::Result<Output> {
-    if !is_agreed {
-        let mut input = std::io::stdin().lock();
-        confirm(&start, &end, &mut input, &mut std::io::stderr())?;
-    }
-    let range = KeyRange {
-        start,
-        end: Some(end),
-        raw: false,
-    };
-    let range = range.within(cluster, keyspace).await?;
-    let mut request = UnsafeDestroyRangeRequest::default();
-    request.set_start_key(range.start);
-    request.set_end_key(range.end.unwrap_or_default());
-
-    // The requests go out together. If the leader got its own late, it could meanwhile move to a
-    // store that has finished, and neither would tell a watch or a log backup of the gap.
-    let stores = cluster.stores().await?;
-    let destructions = stores
-        .iter()
-        .map(|store| destroy_on(cluster, store, &request));
-    let results = join_all(destructions).await;
-
-    let mut failures = Vec::new();
-    for (store, result) in stores.iter().zip(results) {
-        if let Err(error) = result {
-            failures.push(format!("store {}: {error}", store.get_id()));
-        }
-    }
-
-    if !failures.is_empty() {
-        bail!("{}", failures.join("\n"));
-    }
-    Ok(Output::done("destroyed"))
-}
-
-async fn destroy_on(
-    cluster: &Cluster,
-    store: &Store,
-    request: &UnsafeDestroyRangeRequest,
-) -> anyhow::Result<()> {
-    let client = TikvClient::new(cluster.channel(store));
-    let destruction = client.unsafe_destroy_range_async_opt(request, CallOption::default())?;
-    let response = destruction.await?;
-
-    if response.has_region_error() || !response.get_error().is_empty() {
-        let region_error = response.get_region_error().get_message();
-        bail!("{region_error}{}", response.get_error());
-    }
-    Ok(())
-}
-
-/// Prompts for confirmation, and fails unless the user types `yes`.
-fn confirm(
-    start: &[u8],
-    end: &[u8],
-    input: &mut impl BufRead,
-    output: &mut impl Write,
-) -> anyhow::Result<()> {
-    writeln!(
-        output,
-        "Everything from {} up to {} will be destroyed on every store, with all versions and locks, and cannot be \
-         recovered.",
-        escape(start),
-        escape(end)
-    )?;
-    if !is_confirmed(input, output)? {
-        bail!("nothing was destroyed; pass --yes to skip the confirmation");
-    }
-    Ok(())
-}
-
 /// Prompts for confirmation, and returns whether the user has typed `yes`.
 pub(crate) fn is_confirmed(
     input: &mut impl BufRead,
@@ -205,11 +122,8 @@ mod tests {
             ("y\n", false),
             ("no\n", false),
         ] {
-            let mut question = Vec::new();
-            let confirmed = confirm(b"a", b"b\x00", &mut reply.as_bytes(), &mut question);
-            assert_eq!(confirmed.is_ok(), agreed, "{reply:?}");
-            let question = String::from_utf8(question).unwrap();
-            assert!(question.contains("from a up to b\\000"), "{question}");
+            let confirmed = is_confirmed(&mut reply.as_bytes(), &mut Vec::new());
+            assert_eq!(confirmed.unwrap(), agreed, "{reply:?}");
         }
     }
 

@@ -74,6 +74,22 @@ pub(crate) enum MembersOp {
     },
 }
 
+/// The arguments of `unsafe-destroy-range`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct DestroyRangeArgs {
+    /// Start key (inclusive)
+    pub(crate) start: String,
+    /// End key (exclusive)
+    pub(crate) end: String,
+    /// Skip the count, for a range that is unreadable or a store that cannot count. Under API
+    /// V1, raw keys that share their first 8 bytes with END may then be destroyed too
+    #[arg(long)]
+    pub(crate) no_count: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
 /// The arguments of `compact`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub(crate) struct CompactArgs {

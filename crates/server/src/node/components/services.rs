@@ -33,7 +33,8 @@ use crate::resolved_ts::ResolvedTs;
 use crate::server::{Server, ServerOptions};
 use crate::storage_builder::StorageBuilder;
 use crate::{
-    Error, Result, access_control, debug, format_mark, net, pessimistic, resource_groups, sys,
+    Error, Result, access_control, debug, format_mark, net, pessimistic, range_count,
+    resource_groups, sys,
 };
 
 impl Components {
@@ -52,6 +53,7 @@ impl Components {
         let commands = self.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
         let detector = storage_builder.detector.clone();
         services.push(self.debug_service(config, &storage_builder));
+        services.push(self.range_count_service(config, &storage_builder.regions));
         services.push(self.access_policy_service(identity.cluster_id));
         let (runtime, background) = (self.runtime.clone(), self.background_limits());
         services.push(Box::new(move || diagnostics::service(&runtime)));
@@ -299,6 +301,21 @@ impl Components {
             drop(self.runtime.spawner.spawn(checks));
         }
         debug::service(checker, &self.runtime)
+    }
+
+    fn range_count_service(
+        &mut self,
+        config: &Config,
+        regions: &impl NodeEngine,
+    ) -> ServiceFactory {
+        let engine = regions.kv_engine().clone();
+        let api_version = config.storage.format();
+        let runtime = self.runtime.clone();
+        let stop = self.heartbeat_shutdown();
+
+        Box::new(move || {
+            range_count::service(engine.clone(), api_version, runtime.clone(), stop.clone())
+        })
     }
 
     /// Returns the service through which the PD leader sends the access policy.

@@ -422,3 +422,48 @@ async fn compact_and_destroy_range() {
     }
     server.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn destroy_range_counts_and_destroys_exactly_the_keys_within_its_bounds() {
+    let mut server = TikvServer::start().await.unwrap();
+    let ctl = Ctl::of(&server);
+    let keys = [
+        ("logs/2017/01", "v"),
+        ("logs/2018", "(not found)"),
+        ("logs/2019/12", "(not found)"),
+        ("logs/2020", "v"),
+        ("logs/2026/01", "v"),
+    ];
+    for (key, _) in keys {
+        ctl.says(&["raw", "put", key, "v"]);
+        ctl.says(&["txn", "put", key, "old"]);
+        ctl.says(&["txn", "put", key, "v"]);
+    }
+
+    let prompt = ctl.complains(&["unsafe-destroy-range", "logs/2018", "logs/2020"]);
+    let destroy = ["unsafe-destroy-range", "logs/2018", "logs/2020", "--yes"];
+    assert_eq!(ctl.says(&destroy), "destroyed");
+
+    for (key, left) in keys {
+        assert_eq!(ctl.says(&["raw", "get", key]), left, "{key}");
+        assert_eq!(ctl.says(&["txn", "get", key]), left, "{key}");
+    }
+    assert!(
+        prompt.contains("from logs/2018 up to logs/2020"),
+        "{prompt}"
+    );
+    assert!(
+        prompt.contains("2 transactional keys, 0 locks, 2 raw keys"),
+        "{prompt}"
+    );
+    assert_eq!(ctl.says(&destroy), "the range had no keys");
+
+    // Its ninth byte makes this key sort like an encoded one.
+    let binary_key = r"logs/202\370";
+    ctl.says(&["raw", "put", binary_key, "v"]);
+    let complaint = ctl.complains(&destroy);
+    assert!(complaint.contains(binary_key), "{complaint}");
+    assert_eq!(ctl.says(&["raw", "get", binary_key]), "v");
+
+    server.stop().await.unwrap();
+}

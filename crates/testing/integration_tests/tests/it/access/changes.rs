@@ -79,6 +79,11 @@ async fn the_documented_commands_work() {
     site.run("billing", "txn put bill/1 paid");
     site.fails("billing", "txn put other 2", DENIED);
     site.fails("billing", "unsafe-destroy-range bill/ bill0 --yes", DENIED);
+    site.fails(
+        "billing",
+        "unsafe-destroy-range bill/ bill0 --yes --no-count",
+        DENIED,
+    );
     site.fails("billing", "access grant billing admin", DENIED);
     assert_eq!(site.run(ROOT, "txn get other"), "1\n");
 

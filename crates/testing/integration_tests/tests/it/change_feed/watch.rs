@@ -178,7 +178,8 @@ async fn store_that_hangs_does_not_delay_the_reset_after_a_destroyed_range() {
     let commit_ts = commit(&client, &[("a", "1")]).await;
     assert_eq!(lines_until(&mut watch, commit_ts).await.unwrap(), ["a=1"]);
 
-    let destroy = move || ctl(&[endpoint], "unsafe-destroy-range a b --yes");
+    // A count would wait for the paused store, and destroy nothing meanwhile.
+    let destroy = move || ctl(&[endpoint], "unsafe-destroy-range a b --yes --no-count");
     let destruction = tokio::task::spawn_blocking(destroy);
 
     let ended = timeout(
