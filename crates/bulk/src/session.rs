@@ -220,7 +220,7 @@ impl<'a> Session<'a> {
         }
 
         let (store, _) = self.wait(self.pd().get_store(store_id))?;
-        let channel = self.client().dial(store.get_address());
+        let channel = self.client().dial(store_id, store.get_address());
 
         let mut channels = self.channels.lock();
         Ok(channels.entry(store_id).or_insert(channel).clone())

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use grpcio::{Channel, ChannelBuilder, Environment};
+use grpcio::{Channel, Environment};
 use kvproto::kvrpcpb::{Context, LockInfo, Op, ScanLockRequest};
 use kvproto::metapb::{Peer, Region};
-use pd_client::RpcClient;
+use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use security::Security;
+use security::internal::{Dial, Recipient};
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::grpc::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
@@ -130,16 +131,14 @@ impl ToolClient {
         grpc::keyspace_id(&self.pd, name).await
     }
 
-    /// Opens a new connection to a store or a PD member.
+    /// Opens a new connection to the store or the PD member with this id.
     #[must_use]
-    pub fn dial(&self, address: &str) -> Channel {
-        let builder = ChannelBuilder::new(self.env.clone())
-            .use_local_subchannel_pool(true)
-            .keepalive_time(KEEPALIVE_INTERVAL)
-            .keepalive_timeout(KEEPALIVE_TIMEOUT)
-            .max_receive_message_len(i32::MAX);
+    pub fn dial(&self, server_id: u64, address: &str) -> Channel {
+        let recipient = Recipient::server(self.pd.cluster_id(), server_id);
 
-        self.security.channel(builder, address)
+        Dial::new(self.env.clone(), recipient)
+            .keepalive(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)
+            .open(&self.security, address)
     }
 
     fn router(&self, form: KeyForm) -> &Router {

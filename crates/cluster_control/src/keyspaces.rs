@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvproto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use kvproto::metapb::Store;
 use protobuf::ProtobufEnum as _;
+use security::internal::Recipient;
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, GrpcControl, Result, rpc};
@@ -71,7 +72,10 @@ pub async fn keyspaces_with_data(
     timeout: Duration,
 ) -> Result<BTreeSet<u32>> {
     let stopping = || Error::Unreachable("the server is stopping".to_owned());
-    let channel = control.dial(store.get_address()).ok_or_else(stopping)?;
+    let recipient = Recipient::server(control.cluster_id, store.get_id());
+    let channel = control
+        .dial(recipient, store.get_address())
+        .ok_or_else(stopping)?;
 
     rpc::call(channel, KEYSPACES_WITH_DATA, &first_id, timeout).await
 }

@@ -7,6 +7,8 @@ pub mod extension;
 mod keyspaces;
 pub mod last_backup;
 mod probe;
+#[cfg(test)]
+mod recorded;
 mod recovery;
 pub mod rpc;
 pub mod settings;

@@ -5,10 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _, ready};
-use grpcio::{Channel, ChannelBuilder, Environment};
+use grpcio::{Channel, Environment};
 use kvproto::metapb::Store;
 use parking_lot::Mutex;
 use security::Security;
+use security::internal::{Dial, Recipient};
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Probe, ProbeRequest, Replicas, Result, Step, rpc};
@@ -80,7 +81,7 @@ pub trait StoreControl: Send + Sync {
 /// A request with its recipient. Addresses are reused, so the address does not identify a store.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct Envelope {
+pub(crate) struct Envelope {
     cluster_id: u64,
     store_id: u64,
     request: Request,
@@ -129,19 +130,15 @@ impl GrpcControl {
             return Some(channel.clone());
         }
 
-        let channel = self.dial(address)?;
+        // The envelope of each call names the store.
+        let channel = self.dial(Recipient::ANY, address)?;
         channels.insert(address.to_owned(), channel.clone());
         Some(channel)
     }
 
     /// Opens a new channel, unless the server is stopping.
-    pub(crate) fn dial(&self, address: &str) -> Option<Channel> {
-        let builder = ChannelBuilder::new(self.env.upgrade()?)
-            .use_local_subchannel_pool(true)
-            .max_receive_message_len(i32::MAX)
-            .max_send_message_len(i32::MAX);
-
-        Some(self.security.channel(builder, address))
+    pub(crate) fn dial(&self, recipient: Recipient, address: &str) -> Option<Channel> {
+        Some(Dial::new(self.env.upgrade()?, recipient).open(&self.security, address))
     }
 }
 

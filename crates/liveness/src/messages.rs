@@ -121,7 +121,12 @@ mod tests {
             generation: 1,
         };
         let (mut sent, mut received) = (heartbeat.to_bytes(), response.to_bytes());
-        assert_eq!((sent.len(), received.len()), (80, 16));
+
+        // Stores of other releases expect these numbers, in this order.
+        let recorded = [1, u64::MAX, 3, 2, 450_000_000, 2, 4, 9, 5, 8];
+        assert_eq!(sent, recorded.map(u64::to_be_bytes).concat());
+        assert_eq!(received, [7, 1].map(u64::to_be_bytes).concat());
+
         for missing in 1..=sent.len() {
             assert_eq!(Heartbeat::from_bytes(&sent[..sent.len() - missing]), None);
         }

@@ -12,11 +12,12 @@ use pd_core::resource_groups;
 use pd_core::state::PdState;
 use pd_gc::internal::LogAdvancer;
 use pd_gc::{GcWorker, LockResolver};
-use security::internal::Gate;
+use security::internal::{Gate, Recipient};
 
 use crate::instance::PdInstance;
 use crate::members::Group;
 use crate::port::Backend;
+use crate::recipient::guard_routes;
 use crate::{Error, PdConfig, Result, access_control, health, http};
 
 /// The new calls that gRPC can hand to a thread at once. Debian's gRPC visits every slot in each
@@ -88,6 +89,8 @@ impl Frontend {
                 .spawn(advancer.run(shared.stop.clone())),
         );
 
+        let recipient = Recipient::server(shared.cluster_id, member.get_member_id());
+
         // The member must be set before the first call is accepted.
         service.set_member(member, group);
         let control = GrpcControl::new(shared.cluster_id, config.security.clone(), &env);
@@ -107,7 +110,8 @@ impl Frontend {
             shared.gate.clone(),
             shared.runtime.clone(),
         );
-        let mut builder = grpc_server(&config, MESSAGE_BYTES_MAX, env)
+        let mut builder = recipient
+            .guard(grpc_server(&config, MESSAGE_BYTES_MAX, env))
             .register_service(pdpb::create_pd(service.clone()))
             .register_service(keyspacepb::create_keyspace(service.clone()))
             .register_service(service.keyspace_restore_service())
@@ -129,7 +133,9 @@ impl Frontend {
             address: config.client_urls.join(", "),
             detail: error.to_string(),
         })?;
-        Ok(Backend::new(grpc, http::router(service.clone(), config)))
+
+        let router = http::router(service.clone(), config);
+        Ok(Backend::new(grpc, guard_routes(router, recipient)))
     }
 }
 

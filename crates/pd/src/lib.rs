@@ -19,6 +19,7 @@ pub mod metrics;
 mod online;
 mod parts;
 mod port;
+mod recipient;
 mod recovery;
 pub mod rpc_table;
 mod server;
@@ -42,6 +43,7 @@ pub use service::Service;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::http::http_rules;
+    pub use crate::recipient::guard_routes;
 }
 
 /// Metadata changes: the effect of a request, as data.

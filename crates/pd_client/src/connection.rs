@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use grpcio::{CallOption, Channel, ChannelBuilder, Environment, RpcStatus, RpcStatusCode};
+use grpcio::{CallOption, Channel, Environment, RpcStatus, RpcStatusCode};
 use kvproto::{keyspacepb, meta_storagepb, pdpb, resource_manager};
 use parking_lot::Mutex;
 use runtime::{Shutdown, ShutdownTrigger, Timer, shutdown_pair};
 use security::Security;
+use security::internal::{Dial, Recipient, remember_host};
 
 use crate::config::dial_address;
 use crate::{Error, Result};
@@ -47,6 +48,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     fn new(generation: u64, channel: Channel, members: pdpb::GetMembersResponse) -> Connection {
+        remember_hosts(&members);
+
         Connection {
             generation,
             pd: pdpb::PdClient::new(channel.clone()),
@@ -79,7 +82,12 @@ impl Connection {
                 if response.get_header().get_cluster_id() == self.cluster_id()
                     && response.get_leader().get_member_id() == self.leader_id() =>
             {
-                *self.members.lock() = response;
+                let mut members = self.members.lock();
+                if members.get_members() != response.get_members() {
+                    remember_hosts(&response);
+                }
+
+                *members = response;
                 true
             }
             Ok(_) | Err(_) => false,
@@ -106,6 +114,15 @@ impl Connection {
             ))),
         }
     }
+}
+
+/// Resolves the names of all members, because DNS may fail together with the leader.
+fn remember_hosts(response: &pdpb::GetMembersResponse) {
+    let members = response.get_members().iter();
+    let urls = members.flat_map(pdpb::Member::get_client_urls);
+
+    urls.filter_map(|url| dial_address(url).ok())
+        .for_each(remember_host);
 }
 
 async fn get_members(
@@ -252,7 +269,7 @@ impl Connector {
         address: &str,
         cluster_id: Option<u64>,
     ) -> Result<std::result::Result<(Channel, pdpb::GetMembersResponse), String>> {
-        let channel = self.dial(address);
+        let channel = self.dial(address, cluster_id);
         let client = pdpb::PdClient::new(channel.clone());
         let members = match get_members(&client, self.timeout).await {
             Ok(members) => members,
@@ -272,17 +289,19 @@ impl Connector {
                 expected,
                 got,
             }),
-            _ => Ok(Ok((channel, members))),
+            Some(_) => Ok(Ok((channel, members))),
+            // gRPC reconnects by itself, perhaps to another cluster. So the channel must name one.
+            None => Ok(Ok((self.dial(address, Some(got)), members))),
         }
     }
 
-    fn dial(&self, address: &str) -> Channel {
-        let builder = ChannelBuilder::new(Arc::clone(&self.env))
-            .max_send_message_len(MESSAGE_BYTES_MAX)
-            .max_receive_message_len(MESSAGE_BYTES_MAX)
-            .keepalive_time(Duration::from_secs(10))
-            .keepalive_timeout(Duration::from_secs(3))
-            .use_local_subchannel_pool(true);
-        self.security.channel(builder, address)
+    fn dial(&self, address: &str, cluster_id: Option<u64>) -> Channel {
+        // Any member will do, because it forwards calls to the leader.
+        let recipient = cluster_id.map_or(Recipient::ANY, Recipient::in_cluster);
+
+        Dial::new(Arc::clone(&self.env), recipient)
+            .message_bytes_max(MESSAGE_BYTES_MAX)
+            .keepalive(Duration::from_secs(10), Duration::from_secs(3))
+            .open(&self.security, address)
     }
 }

@@ -15,6 +15,7 @@ use runtime::{Runtime, Shutdown, Timer};
 
 use crate::channels::Channels;
 use crate::registration::{RegisterError, register};
+use crate::removed::Rejection;
 use crate::roster::Roster;
 
 /// Interval between attempts to reach the other members.
@@ -69,8 +70,7 @@ pub(crate) struct Announcement<E: KvEngine> {
     pub(crate) runtime: Runtime,
 }
 
-/// The error is the reason for which the group rejects this member.
-type Outcome = Result<(), String>;
+type Outcome = Result<(), Rejection>;
 
 impl<E: KvEngine> Announcement<E> {
     /// Completes when the leader has registered this member. An existing member waits only for
@@ -110,7 +110,7 @@ impl<E: KvEngine> Announcement<E> {
         };
 
         if let Err(Err(reason)) = sender.send(outcome) {
-            tracing::warn!(reason, "PD group rejected this member");
+            tracing::warn!(%reason, "PD group rejected this member");
         }
         let rest = Box::pin(async { while attempts.next().await.is_some() {} });
         // A member that is down now learns the address from the metadata.

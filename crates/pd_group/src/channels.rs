@@ -1,18 +1,17 @@
-//! RPCs to other members by URL, with one channel per URL and messages passed as raw bytes.
+//! RPCs to other members by URL, with cached channels and messages passed as raw bytes.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use grpcio::{
-    CallOption, Channel, ChannelBuilder, Environment, Method, MethodType, RpcStatus, RpcStatusCode,
-};
+use grpcio::{CallOption, Channel, Environment, Method, MethodType, RpcStatus, RpcStatusCode};
 use kvproto::bounded;
 use kvproto::pdpb::{GetMembersRequest, GetMembersResponse, PdClient};
 use parking_lot::Mutex;
 use protobuf::Message;
 use raft_transport::BYTES;
 use security::Security;
+use security::internal::{Dial, Recipient};
 
 /// An RPC of any service, with opaque messages.
 pub(crate) type AnyMethod = Method<Vec<u8>, Vec<u8>>;
@@ -25,13 +24,13 @@ const GET_MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size limit of a PD message.
 const MESSAGE_BYTES_MAX: i32 = 128 << 20;
 
-/// A cache of gRPC channels to other members, by URL.
+/// A cache of gRPC channels to other members, by URL and recipient.
 pub(crate) struct Channels {
     /// A weak reference: stopping the gRPC threads waits until the environment has no other owner.
     env: Weak<Environment>,
     pub(crate) security: Security,
     /// `None` once the cache is closed.
-    open: Mutex<Option<HashMap<String, Channel>>>,
+    open: Mutex<Option<HashMap<(String, Recipient), Channel>>>,
 }
 
 impl Channels {
@@ -53,24 +52,24 @@ impl Channels {
         }
     }
 
-    /// Returns the channel to a URL. It connects on first use.
-    pub(crate) fn to(&self, url: &str) -> grpcio::Result<Channel> {
+    /// Returns the channel to `recipient` at a URL. It connects on first use.
+    pub(crate) fn to(&self, recipient: Recipient, url: &str) -> grpcio::Result<Channel> {
         let mut open = self.open.lock();
         let open = open.as_mut().ok_or(grpcio::Error::ShutdownFailed)?;
-        if let Some(channel) = open.get(url) {
+
+        let key = (url.to_owned(), recipient);
+        if let Some(channel) = open.get(&key) {
             return Ok(channel.clone());
         }
+
         let env = self.env.upgrade().ok_or(grpcio::Error::ShutdownFailed)?;
-        let builder = ChannelBuilder::new(env)
-            .use_local_subchannel_pool(true)
-            .initial_reconnect_backoff(RECONNECT_MIN)
-            .max_reconnect_backoff(RECONNECT_MAX)
-            .keepalive_time(Duration::from_secs(10))
-            .keepalive_timeout(Duration::from_secs(3))
-            .max_receive_message_len(MESSAGE_BYTES_MAX)
-            .max_send_message_len(MESSAGE_BYTES_MAX);
-        let channel = self.security.channel(builder, address(url));
-        open.insert(url.to_owned(), channel.clone());
+        let channel = Dial::new(env, recipient)
+            .reconnect_backoff(RECONNECT_MIN, RECONNECT_MAX)
+            .keepalive(Duration::from_secs(10), Duration::from_secs(3))
+            .message_bytes_max(MESSAGE_BYTES_MAX)
+            .open(&self.security, address(url));
+
+        open.insert(key, channel.clone());
         Ok(channel)
     }
 
@@ -92,10 +91,11 @@ impl Channels {
         response
     }
 
-    /// Drops a channel that has failed to connect: it would reject calls during its backoff.
+    /// Drops the channels to a URL. One that has failed to connect would reject calls during its
+    /// backoff, and one that has reached the wrong server would never resolve the name again.
     pub(crate) fn forget(&self, url: &str) {
         if let Some(open) = self.open.lock().as_mut() {
-            open.remove(url);
+            open.retain(|(open_url, _), _| open_url != url);
         }
     }
 
@@ -109,7 +109,7 @@ impl Channels {
         url: &str,
         option: CallOption,
     ) -> grpcio::Result<GetMembersResponse> {
-        let client = PdClient::new(self.to(url)?);
+        let client = PdClient::new(self.to(Recipient::ANY, url)?);
         let option = option.timeout(GET_MEMBERS_TIMEOUT);
         client
             .get_members_async_opt(&GetMembersRequest::default(), option)?

@@ -24,10 +24,13 @@ use grpcio::{
 };
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use pd::internal::guard_routes;
 use pd::{Backend, PdConfig, Result, rpc_table};
 use runtime::{Runtime, Timer};
 use security::Security;
-use security::internal::{CALLER_HEADER, Caller, Gate};
+use security::internal::{
+    CALLER_HEADER, Caller, Gate, RECIPIENT_HEADER, Recipient, fallback_addresses,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -59,6 +62,12 @@ static METHODS: LazyLock<Vec<AnyMethod>> = LazyLock::new(|| {
     all.map(any_method).collect()
 });
 
+/// The target of a forwarded call.
+struct Leader {
+    url: String,
+    recipient: Recipient,
+}
+
 /// Serves clients while this member is not the PD leader.
 pub(crate) struct Follower<E: KvEngine> {
     pub(crate) roster: Arc<Roster<E>>,
@@ -88,8 +97,10 @@ impl<E: KvEngine> Follower<E> {
 
         let cluster_id = this.roster.identity.cluster_id;
         let policies = access_policy::service(cluster_id, gate, runtime.clone());
-        let grpc =
-            pd::grpc_server(config, pd::MESSAGE_BYTES_MAX, env).register_service(service.build());
+        let recipient = this.roster.recipient(this.roster.identity.member_id);
+
+        let grpc = recipient.guard(pd::grpc_server(config, pd::MESSAGE_BYTES_MAX, env));
+        let grpc = grpc.register_service(service.build());
         let grpc = grpc.register_service(local_api::hello_service(&this.roster));
         let grpc = grpc.register_service(diagnostics::service(&runtime));
         let grpc = grpc.register_service(policies);
@@ -101,7 +112,7 @@ impl<E: KvEngine> Follower<E> {
         let router: Router = pd::local_routes()
             .merge(pd::profile_route(runtime))
             .fallback(forward);
-        Ok(Backend::new(grpc, router))
+        Ok(Backend::new(grpc, guard_routes(router, recipient)))
     }
 
     async fn handle(
@@ -127,7 +138,7 @@ impl<E: KvEngine> Follower<E> {
         sink: &mut DuplexSink<Vec<u8>>,
     ) -> std::result::Result<(), RpcStatus> {
         // Wait for a leader: most clients cannot use a response without one.
-        let leader = self.leader_url().await;
+        let leader = self.leader().await;
         if self.roster.member_urls().is_empty() {
             leader?;
         }
@@ -146,17 +157,22 @@ impl<E: KvEngine> Follower<E> {
     ) -> std::result::Result<(), RpcStatus> {
         let request = one_request(requests).await;
         self.roster.record_address(&request_of(&request)?);
-        let leader = self.leader_url().await?;
-        let response = registration::call(&self.channels, &leader, caller.as_ref(), request).await;
+        let leader = self.leader().await?;
+        let response =
+            registration::call(&self.channels, &leader.url, caller.as_ref(), request).await;
         send(sink, response.map_err(status_of)?).await
     }
 
-    async fn leader_url(&self) -> std::result::Result<String, RpcStatus> {
+    async fn leader(&self) -> std::result::Result<Leader, RpcStatus> {
         let waiting = async {
             loop {
-                let leader = self.roster.serving_leader().await;
-                if let Some(url) = leader.as_ref().and_then(|it| it.get_client_urls().first()) {
-                    return Some(url.clone());
+                if let Some(member) = self.roster.serving_leader().await
+                    && let Some(url) = member.get_client_urls().first()
+                {
+                    return Some(Leader {
+                        url: url.clone(),
+                        recipient: self.roster.recipient(member.get_member_id()),
+                    });
                 }
                 if self.roster.is_partitioned() {
                     return None;
@@ -164,9 +180,9 @@ impl<E: KvEngine> Follower<E> {
                 self.timer.sleep(POLL_INTERVAL).await;
             }
         };
-        let url = self.timer.timeout(ELECTION_MAX, Box::pin(waiting)).await;
-        let url = url.ok().flatten();
-        url.ok_or_else(|| unavailable(self.roster.why_no_leader()))
+        let leader = self.timer.timeout(ELECTION_MAX, Box::pin(waiting)).await;
+        let leader = leader.ok().flatten();
+        leader.ok_or_else(|| unavailable(self.roster.why_no_leader()))
     }
 
     async fn forward(
@@ -176,8 +192,9 @@ impl<E: KvEngine> Follower<E> {
         requests: &mut RequestStream<Vec<u8>>,
         sink: &mut DuplexSink<Vec<u8>>,
     ) -> std::result::Result<(), RpcStatus> {
-        let leader = self.leader_url().await?;
-        let client = Client::new(self.channels.to(&leader).map_err(status_of)?);
+        let leader = self.leader().await?;
+        let channel = self.channels.to(leader.recipient, &leader.url);
+        let client = Client::new(channel.map_err(status_of)?);
         let options = Caller::forwarding(caller.as_ref()).map_err(status_of)?;
         let call = client.duplex_streaming(method, options);
         let (mut upstream, mut responses) = call.map_err(status_of)?;
@@ -199,8 +216,17 @@ impl<E: KvEngine> Follower<E> {
             }
             let _ = upstream.close().await;
         });
+        let on_failure = |error: grpcio::Error| {
+            // A server that has taken over the address responds with this code too.
+            if let grpcio::Error::RpcFailure(status) = &error
+                && status.code() == RpcStatusCode::UNAVAILABLE
+            {
+                self.channels.forget(&leader.url);
+            }
+            status_of(error)
+        };
         let receiving = Box::pin(async {
-            while let Some(response) = responses.try_next().await.map_err(status_of)? {
+            while let Some(response) = responses.try_next().await.map_err(on_failure)? {
                 send(sink, response).await?;
             }
             Ok(())
@@ -216,7 +242,7 @@ impl<E: KvEngine> Follower<E> {
         if method.name == REMOVE {
             return forwarded.await;
         }
-        match select(forwarded, Box::pin(self.replaced(&leader))).await {
+        match select(forwarded, Box::pin(self.replaced(&leader.url))).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Err(unavailable(
                 "not leader: another PD member is now the leader".to_owned(),
@@ -237,17 +263,18 @@ impl<E: KvEngine> Follower<E> {
     }
 
     async fn forward_http(self: Arc<Self>, request: Request) -> Response {
-        let url = match self.leader_url().await {
-            Ok(url) => url,
+        let leader = match self.leader().await {
+            Ok(leader) => leader,
             Err(why) => return unavailable_response(why.message()),
         };
         if request.headers().contains_key(FORWARDED) {
             return unavailable_response("PD members disagree on the leader: retry the request");
         }
-        match send_to_member(&self.channels.security, &url, request).await {
+        match send_to_member(&self.channels.security, &leader, request).await {
             Ok(response) => response,
             Err(error) => unavailable_response(&format!(
-                "failed to forward to the PD leader at {url}: {error}"
+                "failed to forward to the PD leader at {}: {error}",
+                leader.url
             )),
         }
     }
@@ -265,12 +292,20 @@ fn unavailable_response(why: &str) -> Response {
 /// The leader sees only this server's certificate, so a header names the client.
 async fn send_to_member(
     security: &Security,
-    url: &str,
-    request: Request,
+    leader: &Leader,
+    mut request: Request,
 ) -> std::result::Result<Response, BoxError> {
-    let stream = TcpStream::connect(address(url)).await?;
+    let recipient = HeaderValue::try_from(leader.recipient.header_value())?;
+    request.headers_mut().insert(RECIPIENT_HEADER, recipient);
+
+    let address = address(&leader.url);
+    let stream = match fallback_addresses(address) {
+        Some(sockets) => TcpStream::connect(sockets.as_slice()).await?,
+        None => TcpStream::connect(address).await?,
+    };
+
     if security.is_enabled() {
-        let stream = security.connect_http(address(url), stream).await?;
+        let stream = security.connect_http(address, stream).await?;
         return exchange(stream, request).await;
     }
     exchange(stream, request).await

@@ -2,14 +2,15 @@
 //!
 //! Servers are named by their client URLs, and read each other's votes with `Hello`:
 //!
-//! 1. A server that reaches a majority of the list, all of it empty, votes for the lowest name.
-//!    The vote is on disk before any other server sees it.
+//! 1. A server that reaches the whole list, all of it empty, votes for the lowest name. The vote is
+//!    on disk before any other server sees it.
 //! 2. A vote moves only to a lower name: a candidate withdraws for a lower one, and a voter
 //!    follows only after its candidate has withdrawn.
 //! 3. A candidate with the votes of a majority founds the cluster, and never withdraws. So its
 //!    voters stay with it even while it is down, and no second majority can form.
 //!
-//! A wiped member of an existing cluster is no majority. It waits for the others, and joins them.
+//! A server that does not respond may have the data of a cluster. So wiped servers wait for it,
+//! even if they are a majority, and then join it.
 
 /// What an empty server does next.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub(crate) fn decide<'a>(
             .iter()
             .map(|(name, _)| *name)
             .min()
-            .filter(|_| is_majority(empty.len())),
+            .filter(|_| empty.len() == listed),
         Some(vote) if vote != me => vote_of(vote).filter(|theirs| *theirs < vote),
         Some(_) if is_majority(empty.iter().filter(|(_, it)| *it == Some(me)).count()) => {
             return Decision::Found;
@@ -84,6 +85,11 @@ mod tests {
             }
             assert_eq!(founders.len(), 1, "seed {seed}: {votes:?}");
         }
+    }
+
+    #[test]
+    fn wiped_majority_waits_for_the_silent_server() {
+        assert_eq!(decide("a", &[("a", None), ("b", None)], 3), Decision::Wait);
     }
 
     #[test]

@@ -9,9 +9,10 @@ use std::time::Duration;
 use cluster_control::extension::{Extension as _, MemberHost};
 use cluster_control::{Error, Result, rpc};
 use kvproto::pdpb::Member;
+use security::internal::Recipient;
 use serde::{Deserialize, Serialize};
 
-use crate::channels::Channels;
+use crate::channels::{Channels, address};
 
 pub(crate) const PATH: &str = "/pd_group.Members/Hello";
 /// A server that takes longer to respond counts as unreachable.
@@ -64,12 +65,60 @@ impl Hello {
         record
     }
 
+    fn advertises(&self, url: &str) -> bool {
+        let mut own_urls = self.client_urls.iter().chain(&self.peer_urls);
+
+        own_urls.any(|own_url| address(own_url) == address(url))
+    }
+
     /// Sends this description to the server at `url`, and returns that server's.
     pub(crate) async fn send(&self, channels: &Channels, url: &str) -> Result<Hello> {
-        let response = rpc::call(channels.to(url)?, PATH, self, TIMEOUT).await;
-        if let Err(Error::Unreachable(_)) = response {
+        let channel = channels.to(Recipient::ANY, url)?;
+        let response: Result<Hello> = rpc::call(channel, PATH, self, TIMEOUT).await;
+
+        // The name may have a new IP, and another server the old one.
+        let may_be_stale = match &response {
+            Ok(theirs) => theirs.cluster_id != self.cluster_id || !theirs.advertises(url),
+            Err(Error::Unreachable(_) | Error::Unimplemented) => true,
+            Err(_) => false,
+        };
+        if may_be_stale {
             channels.forget(url);
         }
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Servers of other releases send and expect these fields. A renamed one would be ignored.
+    #[test]
+    fn wire_form_is_the_recorded_one() {
+        let recorded = json!({
+            "nonce": 1,
+            "cluster-id": 7,
+            "member-id": 3,
+            "name": "pd",
+            "client-urls": ["http://127.0.0.1:2379"],
+            "peer-urls": ["http://127.0.0.1:2380"],
+            "store-id": 4,
+            "unix-ms": 1000,
+            "leads-in": 6,
+            "is-low-on-space": true,
+            "certificate-expires-at": 10,
+            "generations": {"4": 12},
+            "member-urls": ["http://127.0.0.1:2379"],
+            "vote": "http://127.0.0.1:2379",
+            "expects-member": true,
+            "is-removed": true,
+            "invites": true,
+        });
+
+        let hello: Hello = serde_json::from_value(recorded.clone()).unwrap();
+        assert_eq!(json!(hello), recorded);
     }
 }

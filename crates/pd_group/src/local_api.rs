@@ -143,6 +143,11 @@ async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Resu
         let text = "cannot restore a cluster into a PD group: start one pd-server alone, and let the others join afterwards";
         return Err(Error::Refused(text.to_owned()));
     }
+    if !has_metadata && floors.max(roster.local.floors()).tso_ms == 0 {
+        let text = "no server knows the cluster's newest timestamp, so commits could become \
+                    invisible: upgrade the stores and tikv-ctl, and run: tikv-ctl recover --stores";
+        return Err(Error::Refused(text.to_owned()));
+    }
     check_quorum_is_lost(roster).await?;
     // Rejects floors that are out of range, while nothing has changed yet.
     pd::restore::plan(&metadata, cluster_id, floors, 0)?;

@@ -11,9 +11,10 @@ use grpcio::{
     WriteFlags,
 };
 use kvproto::pdpb::{GetMembersResponse, Member};
-use security::internal::Caller;
+use security::internal::{Caller, Recipient};
 
 use crate::channels::{Channels, any_method, bytes_of, request_of};
+use crate::removed::Rejection;
 
 /// The path of the RPC.
 pub(crate) const REGISTER: &str = "/pd_group.Members/Register";
@@ -26,7 +27,7 @@ pub(crate) enum RegisterError {
     /// A retry may succeed.
     Retryable(String),
     /// The registration cannot succeed until an operator intervenes.
-    Permanent(String),
+    Permanent(Rejection),
 }
 
 impl From<grpcio::Error> for RegisterError {
@@ -35,7 +36,7 @@ impl From<grpcio::Error> for RegisterError {
             grpcio::Error::RpcFailure(status)
                 if status.code() == RpcStatusCode::FAILED_PRECONDITION =>
             {
-                RegisterError::Permanent(status.message().to_owned())
+                RegisterError::Permanent(Rejection::from_wire(status.message()))
             }
             error => RegisterError::Retryable(error.to_string()),
         }
@@ -83,7 +84,8 @@ pub(crate) async fn call(
     forwarded_for: Option<&Caller>,
     request: Vec<u8>,
 ) -> grpcio::Result<Vec<u8>> {
-    let client = Client::new(channels.to(url)?);
+    // The request names the cluster, and any member of it will do.
+    let client = Client::new(channels.to(Recipient::ANY, url)?);
     let option = Caller::forwarding(forwarded_for)?.timeout(JOIN_MAX);
     let (mut requests, mut responses) = client.duplex_streaming(&any_method(REGISTER), option)?;
     // If this fails, the response stream reports the error.

@@ -22,6 +22,7 @@ use pd::metrics::ROUND_TRIP_SECONDS;
 use raft_transport::{Addresses, InboxFull, NoAddress, RaftInbox, RaftReports, SnapshotEnd};
 use raftkv::{Inbox, PeerStatus, RaftEngine};
 use runtime::{Clock, Instant};
+use security::internal::Recipient;
 
 use crate::channels::address;
 use crate::contacts::Contacts;
@@ -106,6 +107,10 @@ impl<E: KvEngine> Roster<E> {
         &self.engine
     }
 
+    pub(crate) fn recipient(&self, member_id: u64) -> Recipient {
+        Recipient::server(self.identity.cluster_id, member_id)
+    }
+
     pub(crate) fn set_me(&self, me: Member) {
         *self.me.lock() = me;
     }
@@ -175,6 +180,11 @@ impl<E: KvEngine> Roster<E> {
             ours.invites = admits
                 .zip(theirs.store_id)
                 .is_some_and(|(admits, id)| admits(id));
+        } else if ours_id == 0 {
+            // This empty server must not found a cluster at an address that another one uses.
+            self.contacts
+                .lock()
+                .record_displaced(theirs.cluster_id, self.clock.now());
         } else if theirs.expects_member
             // The upper half of a cluster id is the second of its creation.
             && (1..=ours_id >> 32).contains(&(theirs.cluster_id >> 32))

@@ -86,8 +86,8 @@ pub trait Host: Send + Sync {
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Startup {
-    /// The URLs of the servers that form a new cluster, including this one. A majority of them
-    /// founds it, unless one of them belongs to a cluster already.
+    /// The URLs of the servers that form a new cluster, including this one. They found it once all
+    /// of them respond, unless one belongs to a cluster already.
     pub initial_cluster: Vec<String>,
     /// Whether to continue the cluster as its only member, after the quorum is lost for good.
     pub force_new_cluster: bool,

@@ -15,15 +15,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _, TryStreamExt as _};
 use grpcio::{
-    Channel, ChannelBuilder, Client, ClientDuplexReceiver, ClientDuplexSender, DuplexSink,
-    GrpcSlice, Marshaller, MessageReader, Method, MethodType, RequestStream, RpcContext, RpcStatus,
-    RpcStatusCode, Service, ServiceBuilder, WriteFlags,
+    Channel, Client, ClientDuplexReceiver, ClientDuplexSender, DuplexSink, GrpcSlice, Marshaller,
+    MessageReader, Method, MethodType, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
+    Service, ServiceBuilder, WriteFlags,
 };
 use liveness::{
     Heartbeat, HeartbeatError, HeartbeatResponse, Liveness, SUPPORT_DURATION_MAX, Transport,
 };
 use parking_lot::Mutex;
 use runtime::Clock;
+use security::internal::{Dial, Recipient};
 
 use crate::client::{Links, Outage, RaftClient, call_option};
 use crate::identity::{ServiceIdentity, TARGET_HEADER};
@@ -191,13 +192,13 @@ impl Transport for LivenessClient {
 async fn connect(links: &Links, store_id: u64) -> Option<Channel> {
     // If the address is unknown, the next heartbeat resolves it again.
     let address = links.addresses.address(store_id).await.ok()?;
-    let builder = ChannelBuilder::new(links.env.upgrade()?)
-        // The probe would measure the bandwidth with a ping for each heartbeat.
-        .http2_bdp_probe(false)
-        .use_local_subchannel_pool(true)
-        .initial_reconnect_backoff(RECONNECT_MAX)
-        .max_reconnect_backoff(RECONNECT_MAX);
-    Some(links.security.channel(builder, &address))
+
+    // The headers of each call name the cluster and the store.
+    let channel = Dial::new(links.env.upgrade()?, Recipient::ANY)
+        .without_bandwidth_probe()
+        .reconnect_backoff(RECONNECT_MAX, RECONNECT_MAX)
+        .open(&links.security, &address);
+    Some(channel)
 }
 
 /// Sends a heartbeat on the idle stream, or on a new one if that has ended.

@@ -4,6 +4,7 @@
 mod client_provider;
 mod clients;
 mod config;
+mod dial;
 mod error;
 mod files;
 mod gate;
@@ -29,6 +30,10 @@ pub use resolver::use_system_resolver;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::dial::{
+        Dial, RECIPIENT_HEADER, Recipient, WrongRecipient, becomes_ready, fallback_addresses,
+        remember_host,
+    };
     pub use crate::gate::{
         CALLER_HEADER, Caller, Gate, GateSettings, Identity, REJECTION_WORDS, Rejection, Tunnel,
     };

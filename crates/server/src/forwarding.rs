@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use grpcio::{Channel, ChannelBuilder, Environment, RpcStatus, RpcStatusCode};
+use grpcio::{Channel, Environment, RpcStatus, RpcStatusCode};
 use kvproto::metapb::StoreState;
 use parking_lot::Mutex;
 use pd_client::PdClient;
 use runtime::{Instant, Runtime};
 use security::Security;
+use security::internal::{Dial, Recipient};
 use service::ForwardTargets;
 
 use crate::config::ServerConfig;
@@ -20,6 +21,7 @@ use crate::config::ServerConfig;
 /// address.
 const LIST_AGE_MAX: Duration = Duration::from_secs(10);
 const PD_TIMEOUT: Duration = Duration::from_secs(1);
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct ClusterStores {
     pub(crate) own_address: String,
@@ -32,8 +34,9 @@ pub(crate) struct ClusterStores {
 
 #[derive(Default)]
 struct Listed {
-    /// The addresses of the stores, each with its channel once it is used.
-    channels: HashMap<String, Option<Channel>>,
+    store_ids: HashMap<String, u64>,
+    /// The channels that have been used since the last fetch, by address.
+    channels: HashMap<String, Channel>,
     fetched: Option<Instant>,
 }
 
@@ -45,14 +48,18 @@ impl ClusterStores {
         Arc::new(Targets(Arc::new((self, Mutex::default()))))
     }
 
-    fn connect(&self, address: &str) -> Option<Channel> {
-        let builder = ChannelBuilder::new(self.env.upgrade()?)
-            .keepalive_time(self.config.grpc_keepalive_time.0)
-            .keepalive_timeout(self.config.grpc_keepalive_timeout.0)
-            .max_reconnect_backoff(Duration::from_secs(1))
-            .max_receive_message_len(-1)
-            .max_send_message_len(-1);
-        Some(self.security.channel(builder, address))
+    fn connect(&self, store_id: u64, address: &str) -> Option<Channel> {
+        let config = &self.config;
+        let recipient = Recipient::server(self.pd.cluster_id(), store_id);
+
+        let channel = Dial::new(self.env.upgrade()?, recipient)
+            .keepalive(
+                config.grpc_keepalive_time.0,
+                config.grpc_keepalive_timeout.0,
+            )
+            .reconnect_backoff(RECONNECT_PAUSE, RECONNECT_PAUSE)
+            .open(&self.security, address);
+        Some(channel)
     }
 }
 
@@ -63,7 +70,7 @@ impl Targets {
         let now = stores.runtime.clock.now();
         let is_fresh = {
             let listed = listed.lock();
-            let age = match listed.channels.contains_key(address) {
+            let age = match listed.store_ids.contains_key(address) {
                 true => LIST_AGE_MAX,
                 false => LIST_AGE_MAX / 10,
             };
@@ -79,15 +86,16 @@ impl Targets {
         let all = all.await;
         let mut listed = listed.lock();
         listed.fetched = Some(stores.runtime.clock.now());
+
+        // A channel may be connected to a server that has taken over the IP. Open calls go on.
+        listed.channels.clear();
+
         if let Ok(Ok(all)) = all {
-            let mut before = std::mem::take(&mut listed.channels);
-            for mut store in all
+            listed.store_ids = all
                 .into_iter()
-                .filter(|it| it.get_state() != StoreState::Tombstone)
-            {
-                let channel = before.remove(store.get_address()).flatten();
-                listed.channels.insert(store.take_address(), channel);
-            }
+                .filter(|store| store.get_state() != StoreState::Tombstone)
+                .map(|mut store| (store.take_address(), store.get_id()))
+                .collect();
         }
     }
 
@@ -95,7 +103,7 @@ impl Targets {
         self.refresh(&address).await;
         let (stores, listed) = &*self.0;
         let mut listed = listed.lock();
-        let Some(channel) = listed.channels.get_mut(&address) else {
+        let Some(&store_id) = listed.store_ids.get(&address) else {
             let reason =
                 format!("cannot forward to {address:.100}: PD lists no store at that address");
             return Err(RpcStatus::with_message(
@@ -103,16 +111,20 @@ impl Targets {
                 reason,
             ));
         };
-        if channel.is_none() {
-            *channel = stores.connect(&address);
+        if let Some(channel) = listed.channels.get(&address) {
+            return Ok(channel.clone());
         }
+
         let stopping = || {
             RpcStatus::with_message(
                 RpcStatusCode::UNAVAILABLE,
                 "the server is stopping".to_owned(),
             )
         };
-        channel.clone().ok_or_else(stopping)
+        let channel = stores.connect(store_id, &address).ok_or_else(stopping)?;
+
+        listed.channels.insert(address, channel.clone());
+        Ok(channel)
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use api_version::KvFormat;
 use futures::FutureExt as _;
-use grpcio::{ChannelBuilder, Environment};
+use grpcio::Environment;
 use kv::in_memory_locks::LockTableLimits;
 use kvproto::deadlock::create_deadlock;
 use lock_manager::{Detector, DetectorLimits, Role};
@@ -16,6 +16,7 @@ use online_config::ReadableSize;
 use pd_client::PdClient;
 use runtime::Runtime;
 use security::Security;
+use security::internal::{Dial, Recipient};
 use service::{DeadlockPeers, DeadlockService, FindLeader, OpenChannel};
 use storage::Storage;
 
@@ -39,12 +40,13 @@ pub(crate) fn detector(
         max_graph_bytes: bytes(config.wait_memory_limit),
         max_queued: QUEUED_MAX,
     };
+    let recipient = Recipient::in_cluster(pd.cluster_id());
     let find_leader: FindLeader = Arc::new(move || {
         let pd = pd.clone();
         async move { first_region_leader(pd.as_ref()).await }.boxed()
     });
     let open_channel: OpenChannel =
-        Arc::new(move |address| security.channel(ChannelBuilder::new(env.clone()), address));
+        Arc::new(move |address| Dial::new(env.clone(), recipient).open(&security, address));
     let peers = Arc::new(DeadlockPeers::new(find_leader, open_channel));
     Detector::new(Role::Leader, limits, peers, runtime)
 }

@@ -13,6 +13,7 @@ use kv::Engine;
 use lock_manager::LockManager;
 use runtime::Runtime;
 use security::Security;
+use security::internal::Recipient;
 use service::{HealthService, InFlight, Service, ServiceIdentity, ServingStatus, SlowLog};
 use storage::Storage;
 
@@ -135,11 +136,12 @@ impl Server {
             .with_slow_log(slow_log)
             .with_message_bytes_max(builder::MESSAGE_BYTES_MAX);
         let in_flight = service.in_flight();
+        let identity = service.identity();
         let credentials = security.server_credentials();
         let factory = BuilderFactory::new(service, health.clone(), more, config, memory_quota)
             .with_security(security);
-        let mut grpc = factory
-            .create_builder(env)
+        let mut grpc = Recipient::server(identity.cluster_id, identity.store_id)
+            .guard(factory.create_builder(env))
             .build()
             .map_err(|error| Error::Grpc(error.to_string()))?;
         if let Err(error) = grpc.add_listening_port(addr.to_string(), credentials) {

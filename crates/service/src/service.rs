@@ -86,6 +86,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Clone for Service<E, L, F> {
 }
 
 impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
+    /// Returns the store that this service serves as.
+    #[doc(hidden)]
+    pub fn identity(&self) -> ServiceIdentity {
+        self.identity
+    }
+
     /// Creates a service that serves `storage` as the store `identity`.
     pub fn new(storage: Storage<E, L, F>, identity: ServiceIdentity, clock: Clock) -> Self {
         metrics::register();

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use grpcio::{CallOption, Channel, ChannelBuilder, EnvBuilder, Environment};
+use grpcio::{CallOption, Channel, EnvBuilder, Environment};
 use kvproto::kvrpcpb::{self, Context};
 use kvproto::metapb;
 use kvproto::tikvpb::TikvClient;
 use pd_client::{PdClient as _, RegionWithLeader, RpcClient};
 use runtime::Runtime;
 use security::Security;
+use security::internal::{Dial, Recipient};
 use txn_types::TimeStamp;
 
 use crate::flags::Target;
@@ -118,8 +119,9 @@ impl Cluster {
 
     /// Opens a gRPC channel to a store.
     pub(crate) fn channel(&self, store: &metapb::Store) -> Channel {
-        let builder = ChannelBuilder::new(self.env.clone()).max_receive_message_len(i32::MAX);
-        self.security.channel(builder, store.get_address())
+        let recipient = Recipient::server(self.pd.cluster_id(), store.get_id());
+
+        Dial::new(self.env.clone(), recipient).open(&self.security, store.get_address())
     }
 
     /// Returns a client for the store of a region's leader, and the request context for it.

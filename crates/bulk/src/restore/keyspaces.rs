@@ -96,7 +96,8 @@ fn create(session: &Session<'_>, keyspace: &KeyspaceDefinition) -> Attempt<u32> 
     let url = url.map_or("", String::as_str);
     let address = url.split_once("://").map_or(url, |(_, address)| address);
 
-    let channel = session.client().dial(address);
+    let leader_id = members.get_leader().get_member_id();
+    let channel = session.client().dial(leader_id, address);
     let call = async {
         let failure = |reason| format!("failed to create the keyspace {name}: {reason}");
 

@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::future::{BoxFuture, Shared};
 use futures::stream::BoxStream;
-use grpcio::{Channel, ChannelBuilder, ConnectivityState, Environment, RpcStatusCode};
+use grpcio::{Channel, Environment, RpcStatusCode};
 use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use kvproto::tikvpb::{
     BatchCommandsRequest_Request_oneof_cmd as BatchedRequest,
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use security::Security;
+use security::internal::{Dial, Recipient, becomes_ready};
 
 use super::batch_stream::BatchStream;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
@@ -38,7 +39,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// An attempt to connect, which all concurrent calls share, and later its result.
-type Dial = Shared<BoxFuture<'static, Result<Arc<Connection>, String>>>;
+type PendingConnection = Shared<BoxFuture<'static, Result<Arc<Connection>, String>>>;
 
 struct Connection {
     unary: TikvClient,
@@ -49,7 +50,7 @@ pub(super) struct GrpcStores {
     dialer: Arc<Dialer>,
     cluster_id: u64,
     /// By store id.
-    dials: Mutex<BTreeMap<u64, Dial>>,
+    dials: Mutex<BTreeMap<u64, PendingConnection>>,
 }
 
 impl GrpcStores {
@@ -147,7 +148,7 @@ pub(super) struct Dialer {
 impl Dialer {
     /// A dial is a task of its own. If it were left unpolled by callers that have given up, it
     /// could hold the lock of the search for the PD leader forever.
-    fn start(self: &Arc<Self>, store_id: u64) -> Dial {
+    fn start(self: &Arc<Self>, store_id: u64) -> PendingConnection {
         let task = self.runtime.spawner.spawn(self.clone().connect(store_id));
 
         let result = task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string())));
@@ -182,16 +183,13 @@ impl Dialer {
     async fn channel(&self, store_id: u64) -> Result<Channel, String> {
         let address = self.address_of(store_id).await?;
 
-        // A subchannel of its own does not inherit the reconnect backoff of an earlier connection.
-        let builder = ChannelBuilder::new(self.env.clone())
-            .max_send_message_len(-1)
-            .max_receive_message_len(-1)
-            .keepalive_time(KEEPALIVE_INTERVAL)
-            .keepalive_timeout(KEEPALIVE_TIMEOUT)
-            .use_local_subchannel_pool(true);
-        let channel = self.security.channel(builder, &address);
+        // Each request names its cluster and its store. A mismatch is then a definite rejection,
+        // whereas a failed stream would leave the outcome of a commit unknown.
+        let channel = Dial::new(self.env.clone(), Recipient::ANY)
+            .keepalive(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)
+            .open(&self.security, &address);
 
-        if !becomes_ready(&channel).await {
+        if !becomes_ready(&channel, CONNECT_TIMEOUT).await {
             return Err(format!("failed to connect to {address}"));
         }
         Ok(channel)
@@ -218,24 +216,6 @@ impl Dialer {
         let address = store.take_address();
         self.addresses.lock().insert(store_id, address.clone());
         Ok(address)
-    }
-}
-
-/// Unlike gRPC's own wait for a connection, this ends at the first failure.
-async fn becomes_ready(channel: &Channel) -> bool {
-    loop {
-        let try_to_connect = true;
-        let state = channel.check_connectivity_state(try_to_connect);
-
-        match state {
-            ConnectivityState::GRPC_CHANNEL_READY => return true,
-            ConnectivityState::GRPC_CHANNEL_IDLE | ConnectivityState::GRPC_CHANNEL_CONNECTING => {}
-            _ => return false,
-        }
-
-        if !channel.wait_for_state_change(state, CONNECT_TIMEOUT).await {
-            return false;
-        }
     }
 }
 

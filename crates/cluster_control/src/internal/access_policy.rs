@@ -9,7 +9,7 @@ use std::time::Duration;
 use access::internal::Policy;
 use futures::FutureExt as _;
 use runtime::Runtime;
-use security::internal::Gate;
+use security::internal::{Gate, Recipient};
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, GrpcControl, Result, rpc};
@@ -25,7 +25,7 @@ pub const CHECKS_ROLES: &str = "security.checks-roles";
 /// Addresses are reused, and clusters may share a CA, so the request names its cluster.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-struct Offer {
+pub(crate) struct Offer {
     cluster_id: u64,
     policy: Policy,
 }
@@ -118,7 +118,8 @@ pub async fn exchange(
     policy: Policy,
 ) -> Result<AccessReport> {
     let stopping = || Error::Unreachable("the server is stopping".to_owned());
-    let channel = control.dial(address).ok_or_else(stopping)?;
+    let recipient = Recipient::in_cluster(control.cluster_id);
+    let channel = control.dial(recipient, address).ok_or_else(stopping)?;
 
     let offer = Offer {
         cluster_id: control.cluster_id,

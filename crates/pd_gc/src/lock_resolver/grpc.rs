@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::internal::{CallError, PlacementDriver, Request, Response, Transport, call_unary};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
-use grpcio::{Channel, ChannelBuilder, Environment};
+use grpcio::{Channel, Environment};
 use kvproto::kvrpcpb::CommandPri;
 use kvproto::tikvpb::TikvClient;
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use pd_core::state::PdState;
 use pd_core::stores::is_removed;
 use pd_core::{Cluster, Oracle};
 use security::Security;
+use security::internal::{Dial, Recipient};
 use txn_types::TimeStamp;
 
 use super::Stores;
@@ -63,19 +64,29 @@ impl GrpcStores {
         {
             return Ok((address, channel.clone()));
         }
-        let builder = ChannelBuilder::new(Arc::clone(&self.env))
-            .max_receive_message_len(-1)
-            .max_send_message_len(-1)
-            .initial_reconnect_backoff(DIAL_PAUSE_MIN)
-            .max_reconnect_backoff(DIAL_PAUSE_MAX)
-            .use_local_subchannel_pool(true);
-        let channel = self.security.channel(builder, &address);
+
+        let channel = self.dial(store_id, &address)?;
         channels.insert(store_id, (address.clone(), channel.clone()));
         Ok((address, channel))
     }
 
+    /// Opens a channel for one stream. It is not cached, so it ends with the stream's failure.
     pub(crate) fn channel(&self, store_id: u64) -> Result<Channel, CallError> {
-        self.connect(store_id).map(|(_, channel)| channel)
+        let address = self.cluster.read(|state| address(state, store_id))?;
+
+        self.dial(store_id, &address)
+    }
+
+    fn dial(&self, store_id: u64, address: &str) -> Result<Channel, CallError> {
+        let cluster_id = self
+            .cluster
+            .read(|state| state.cluster().map(|cluster| cluster.get_id()))
+            .map_err(|error| CallError::NotSent(error.to_string()))?;
+        let recipient = Recipient::server(cluster_id, store_id);
+
+        Ok(Dial::new(Arc::clone(&self.env), recipient)
+            .reconnect_backoff(DIAL_PAUSE_MIN, DIAL_PAUSE_MAX)
+            .open(&self.security, address))
     }
 
     /// Returns the stores that are not removed.

@@ -290,7 +290,11 @@ impl<E: KvEngine> Leader<E> {
             Error::Refused(format!("request to the new PD leader failed: {error}"))
         };
         let url = leader.get_client_urls().first().cloned();
-        let channel = self.channels.to(&url.unwrap_or_default()).map_err(failed)?;
+        let recipient = self.roster.recipient(leader.get_member_id());
+        let channel = self
+            .channels
+            .to(recipient, &url.unwrap_or_default())
+            .map_err(failed)?;
 
         let member = Identity {
             member_id,

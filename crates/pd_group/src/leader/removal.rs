@@ -77,6 +77,7 @@ mod tests {
     };
     use parking_lot::Mutex;
     use security::Security;
+    use security::internal::Recipient;
     use test_case::test_case;
 
     use super::*;
@@ -185,7 +186,9 @@ mod tests {
 
         let runtime = Runtime::system("pd", 1).unwrap();
         let channels = Channels::new(&env, Security::disabled());
-        let channel = channels.to(&format!("127.0.0.1:{port}")).unwrap();
+        let channel = channels
+            .to(Recipient::ANY, &format!("127.0.0.1:{port}"))
+            .unwrap();
 
         let member = Identity {
             cluster_id,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_files::internal::{DirAccess, create_dir_durably};
 use engine_traits::KvEngine;
 use futures::future::{Either, FutureExt as _, pending, select};
 use pd::metrics::{HAS_LEADER, WAL_FSYNC_SECONDS};
@@ -21,7 +22,7 @@ use crate::announcement::Announcement;
 use crate::directory::{self, Identity};
 use crate::leader::Leader;
 use crate::member::{self, ELECTION_TIMEOUT, Member, Start};
-use crate::removed::REMOVED;
+use crate::removed::Rejection;
 use crate::roster::{Damage, ReachabilityTracker, Responses, Roster};
 use crate::transport::NetworkTransport;
 use crate::{from_raft_error, local_api, member_dir, registration};
@@ -46,7 +47,7 @@ impl<E: KvEngine> Running<E> {
         let engine = self.options.engine.clone();
         directory::remove_standalone_copy(&engine)?;
         if member::was_removed(&engine).map_err(from_raft_error)? {
-            return Ok(Exit::Rejected(REMOVED.to_owned()));
+            return Ok(Exit::Rejected(Rejection::Removed));
         }
         self.open_for_members()?;
         self.open_for_clients()?;
@@ -109,10 +110,10 @@ impl<E: KvEngine> Running<E> {
 
     /// Greets the others. Returns the reason why this member must leave the group, if there is one.
     /// An embedded server then discards its metadata, and joins as a new member.
-    async fn greet_and_check(&self, roster: &Roster<E>) -> Option<String> {
+    async fn greet_and_check(&self, roster: &Roster<E>) -> Option<Rejection> {
         let responses = roster.greet(&self.local.seeds()).await;
         if self.is_removed(roster, &responses) {
-            return Some(REMOVED.to_owned());
+            return Some(Rejection::Removed);
         }
 
         let another_leads = responses.values().flatten().any(|hello| {
@@ -120,7 +121,7 @@ impl<E: KvEngine> Running<E> {
                 && hello.member_id != roster.identity.member_id
                 && hello.leads_in.is_some()
         });
-        match roster.damage.get()? {
+        let reason = match roster.damage.get()? {
             Damage::OldCopy => Some("its data directory is an old copy".to_owned()),
             // Nothing can read the metadata of a quarantined member. Stopping for its sake would
             // keep the store from reporting the lost writes of its regions.
@@ -136,7 +137,8 @@ impl<E: KvEngine> Running<E> {
                 (self.options.config.on_fatal)(reason);
                 None
             }
-        }
+        };
+        reason.map(Rejection::Other)
     }
 
     /// Returns whether this member has committed metadata that the leader lacks. The reason of the
@@ -194,7 +196,7 @@ impl<E: KvEngine> Running<E> {
         let failed =
             |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft group: {error}"));
         for dir in [&log, &snapshots, &own] {
-            std::fs::create_dir_all(dir)
+            create_dir_durably(dir, DirAccess::Umask)
                 .map_err(|error| failed(&format!("{}: {error}", dir.display())))?;
         }
         let log = raft_log_engine::Config {

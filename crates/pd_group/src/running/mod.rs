@@ -29,7 +29,7 @@ use tokio::sync::{Notify, watch};
 use crate::channels::{Channels, address};
 use crate::directory::{self, Identity, file_error};
 use crate::follower::Follower;
-use crate::removed::REMOVED;
+use crate::removed::Rejection;
 use crate::roster::Roster;
 use crate::server::{Host, NOT_A_MEMBER, Options, Startup};
 use crate::settings::OnlineSettings;
@@ -141,8 +141,7 @@ enum Exit {
     Stop,
     /// The metadata has changed, and with it the role.
     NextRole,
-    /// The group has removed or rejected this member, for this reason.
-    Rejected(String),
+    Rejected(Rejection),
     Force(Force),
 }
 
@@ -229,14 +228,14 @@ impl<E: KvEngine> Running<E> {
                     let _ = done.send(());
                 }
                 Exit::Rejected(reason) if self.local.is_embedded() => {
-                    tracing::info!(reason, "continuing without a PD member");
+                    tracing::info!(%reason, "continuing without a PD member");
                     directory::wipe(&engine)?;
                     member_dir::clear(&self.options.folder)?;
                     self.local.is_settled.send_replace(true);
                 }
                 Exit::Rejected(reason) => {
                     // A server that never was a member may try again with other options.
-                    if !reason.contains(REMOVED) && !force::has_replica(&engine)? {
+                    if reason != Rejection::Removed && !force::has_replica(&engine)? {
                         directory::wipe(&engine)?;
                     }
                     return Err(Error::Refused(format!("{NOT_A_MEMBER}: {reason}")));
@@ -266,12 +265,10 @@ impl<E: KvEngine> Running<E> {
             );
             return Ok(());
         }
+
+        // Without metadata, only the data of all stores tells where the timestamps must continue.
         let member = identity.filter(|_| force::has_replica(engine) == Ok(true));
-        let host = self.local.host_cluster_id().map(|cluster_id| Identity {
-            cluster_id,
-            member_id: 0,
-        });
-        let identity = member.or(host).ok_or_else(|| {
+        let identity = member.ok_or_else(|| {
             let text = "force-new-cluster needs the data directory of a member; if no PD data is left, start a new PD without it and run: tikv-ctl recover";
             Error::Refused(text.to_owned())
         })?;

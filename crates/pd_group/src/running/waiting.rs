@@ -9,7 +9,7 @@ use std::time::Duration;
 use cluster_control::Error as CallError;
 use engine_traits::KvEngine;
 use futures::StreamExt as _;
-use futures::future::{join_all, select};
+use futures::future::{join, join_all, select};
 use futures::stream::FuturesUnordered;
 use kvproto::pdpb::GetMembersResponse;
 use pd::metrics::HAS_LEADER;
@@ -28,7 +28,7 @@ use crate::roster::Roster;
 
 /// The interval at which a server that is not a member asks for the members and the leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A majority of an initial cluster waits this long for the rest, which may have a cluster.
+/// Empty servers that all respond found their cluster within this time.
 const FOUNDING_GRACE: Duration = Duration::from_secs(3);
 /// The interval between the log lines that name the missing servers.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
@@ -211,7 +211,8 @@ impl<E: KvEngine> Running<E> {
                     return Ok(Search::Existing(Box::new(known)));
                 }
             } else if may_found
-                && self.take_part(&hello, &responses, clock.now() > began + FOUNDING_GRACE)?
+                && roster.displaced_cluster().is_none()
+                && self.take_part(&hello, &responses)?
             {
                 return Ok(Search::Found);
             }
@@ -239,10 +240,12 @@ impl<E: KvEngine> Running<E> {
                 let missing: Vec<_> = failures
                     .map(|(url, error)| format!("{url}: {error}"))
                     .collect();
-                let hint = if wanted == 0 {
-                    ""
-                } else {
-                    "if all PD data is lost, run: tikv-ctl recover"
+                let hint = match (wanted, roster.displaced_cluster()) {
+                    (0, None) => "a new cluster needs all servers of its initial list",
+                    (0, Some(_)) => {
+                        "servers of an existing cluster look for PD here; if its data is lost, run on them: tikv-ctl recover"
+                    }
+                    _ => "if all PD data is lost, run: tikv-ctl recover",
                 };
                 tracing::warn!(?missing, hint, "waiting for other PD servers");
             }
@@ -256,7 +259,6 @@ impl<E: KvEngine> Running<E> {
         &self,
         me: &Hello,
         responses: &BTreeMap<&String, cluster_control::Result<Hello>>,
-        is_overdue: bool,
     ) -> Result<bool> {
         let configured = BTreeSet::from_iter(&self.local.configured).into_iter();
         let (mut empty, mut missing) = (BTreeMap::new(), 0);
@@ -286,7 +288,7 @@ impl<E: KvEngine> Running<E> {
             .values()
             .filter_map(|it| Some((it.client_urls.first()?.as_str(), it.vote.as_deref())));
         match decide(name, &votes.collect::<Vec<_>>(), empty.len() + missing) {
-            Decision::Vote(vote) if missing == 0 || is_overdue => {
+            Decision::Vote(vote) => {
                 let path = self.file("vote");
                 let written = std::fs::File::create(&path).and_then(|mut file| {
                     file.write_all(vote.as_bytes())?;
@@ -344,7 +346,14 @@ impl<E: KvEngine> Running<E> {
             self.local
                 .is_settled
                 .send_if_modified(|it| may_join && !std::mem::replace(it, true));
-            let pause = self.runtime.timer.sleep(POLL_INTERVAL);
+
+            // If the members have lost their data, a greeting keeps them from founding a cluster.
+            let greeting = async {
+                if roster.leader().await.is_none() {
+                    roster.greet(&[]).await;
+                }
+            };
+            let pause = Box::pin(join(greeting, self.runtime.timer.sleep(POLL_INTERVAL)));
             self.unless_interrupted(async {
                 drop(select(pause, Box::pin(is_admitted.changed())).await)
             })

@@ -6,11 +6,12 @@ use std::thread;
 use std::time::Duration;
 
 use futures::future::{FutureExt as _, select};
-use grpcio::{CallOption, Channel, ChannelBuilder, ConnectivityState, Deadline, MetadataBuilder};
+use grpcio::{CallOption, Channel, MetadataBuilder};
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use runtime::{ByteQueue, Instant, PushError, Runtime};
+use security::internal::{Dial, Recipient, becomes_ready};
 
 use super::executor::StreamExecutor;
 use super::stream::{Stream, StreamError};
@@ -134,14 +135,14 @@ impl Target {
         let Some(env) = self.links.env.upgrade() else {
             return Err(StreamError::Broken("the node is stopping".to_owned()));
         };
+
+        // The headers of each call name the cluster, and each message its store.
         let settings = &self.links.settings;
-        let builder = ChannelBuilder::new(env)
-            .use_local_subchannel_pool(true)
-            .max_send_message_len(i32::MAX)
-            .keepalive_time(settings.keepalive_time)
-            .keepalive_timeout(settings.keepalive_timeout);
-        let channel = self.links.security.channel(builder, &address);
-        if is_connected(&channel).await {
+        let channel = Dial::new(env, Recipient::ANY)
+            .keepalive(settings.keepalive_time, settings.keepalive_timeout)
+            .open(&self.links.security, &address);
+
+        if becomes_ready(&channel, CONNECT_MAX).await {
             return Ok(channel);
         }
         Err(StreamError::Broken(format!(
@@ -213,23 +214,6 @@ fn is_due(last: &mut Option<Instant>, now: Instant) -> bool {
         *last = Some(now);
     }
     is_due
-}
-
-/// Waits until the channel is connected or its first attempt has failed.
-async fn is_connected(channel: &Channel) -> bool {
-    let deadline = Deadline::from(CONNECT_MAX);
-    loop {
-        let state = channel.check_connectivity_state(true);
-        match state {
-            ConnectivityState::GRPC_CHANNEL_READY => return true,
-            ConnectivityState::GRPC_CHANNEL_TRANSIENT_FAILURE
-            | ConnectivityState::GRPC_CHANNEL_SHUTDOWN => return false,
-            _ => {}
-        }
-        if !channel.wait_for_state_change(state, deadline).await {
-            return false;
-        }
-    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,11 @@ use grpcio::{
     ServiceBuilder, WriteFlags,
 };
 use security::Security;
+use security::internal::Recipient;
 use test_tools::tier::time_limit;
+
+/// The ids of every echo server.
+pub(crate) const RECIPIENT: Recipient = Recipient::server(7, 3);
 
 const BYTES: Marshaller<Vec<u8>> = Marshaller {
     ser: |bytes, slice| {
@@ -64,7 +68,7 @@ impl Echo {
             })
             .build();
         let builder = ServerBuilder::new(Arc::new(Environment::new(2))).register_service(service);
-        let mut server = security.guard(builder).build().unwrap();
+        let mut server = RECIPIENT.guard(security.guard(builder)).build().unwrap();
         let credentials = security.server_credentials();
         let port = server
             .add_listening_port("127.0.0.1:0", credentials)

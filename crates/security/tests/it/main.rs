@@ -6,6 +6,7 @@
 )]
 
 mod authority;
+mod dial;
 mod echo;
 mod exit;
 mod files;

@@ -20,8 +20,8 @@ pub struct PdConfig {
     /// fail. Use `pd.endpoints` instead for a server that must never run a PD member.
     pub join: Vec<String>,
     /// The servers that form a new cluster, each as `host:port` of its PD (for clients or for
-    /// members) or, as in PD, `NAME=URL`. Give every server the same list, at every start. A
-    /// majority of them founds the cluster; if it exists, an empty server joins it.
+    /// members) or, as in PD, `NAME=URL`. Give every server the same list, at every start. They
+    /// found the cluster once all of them run; if it exists, an empty server joins it.
     pub initial_cluster: Vec<String>,
     /// The embedded PD, which this server runs when `endpoints` is empty.
     pub embedded: EmbeddedPdConfig,

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use grpcio::{CallOption, ChannelBuilder, Environment};
+use grpcio::{CallOption, Environment};
 use kvproto::kvrpcpb::GetHealthFeedbackRequest;
 use kvproto::metapb::Store;
 use kvproto::tikvpb::TikvClient;
 use security::Security;
+use security::internal::{Dial, Recipient};
 
 /// The delay added to startup if the store's previous address drops packets.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,8 +23,9 @@ pub(super) async fn is_running_at(
     security: &Security,
     env: Arc<Environment>,
 ) -> bool {
-    let builder = ChannelBuilder::new(env).use_local_subchannel_pool(true);
-    let client = TikvClient::new(security.channel(builder, store.get_address()));
+    let recipient = Recipient::server(cluster_id, store.get_id());
+    let client = TikvClient::new(Dial::new(env, recipient).open(security, store.get_address()));
+
     let mut request = GetHealthFeedbackRequest::default();
     // Stores of other clusters reject the request.
     request.mut_context().set_cluster_id(cluster_id);

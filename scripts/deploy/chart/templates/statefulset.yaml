@@ -78,8 +78,7 @@ spec:
             - --config=/etc/tikv/tikv.toml
             # The root of the volume belongs to root, and may have lost+found.
             - --data-dir=/var/lib/tikv/data
-            # Always the first three servers. A longer list would restart every pod, and a majority
-            # of it could consist of empty servers, which would found a second cluster.
+            # Always the first three servers. A longer list would restart every pod.
             - --initial-cluster={{ include "tikv.pdAddresses" (dict "root" . "count" 3) }}
             - --addr=0.0.0.0:20160
             - --status-addr=0.0.0.0:20180

@@ -15,6 +15,7 @@ mod recovery;
 mod recovery_guards;
 mod restore_faults;
 mod restore_timestamps;
+mod reused_address;
 mod sick_server;
 mod site;
 mod status;

@@ -1,0 +1,115 @@
+//! A server of another cluster takes over the IP of the PD leader.
+
+use std::sync::{Arc, Mutex};
+
+use kvproto::etcdserverpb::{KvClient, PutRequest, RangeRequest};
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+
+use super::site::Site;
+use crate::wire::channel;
+
+const KEY: &[u8] = b"/election";
+
+/// A proxy that stands for a name in DNS: only new connections go to a new target.
+struct Name {
+    address: String,
+    target: Arc<Mutex<String>>,
+    connections: Arc<Mutex<JoinSet<()>>>,
+    runtime: Runtime,
+}
+
+impl Name {
+    fn of(target: &str) -> Name {
+        let runtime = Runtime::new().unwrap();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let name = Name {
+            address: listener.local_addr().unwrap().to_string(),
+            target: Arc::new(Mutex::new(target.to_owned())),
+            connections: Arc::default(),
+            runtime,
+        };
+
+        let target = name.target.clone();
+        let connections = name.connections.clone();
+        name.runtime.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let target = target.lock().unwrap().clone();
+                connections.lock().unwrap().spawn(relay(client, target));
+            }
+        });
+        name
+    }
+
+    fn point_to(&self, target: &str) {
+        target.clone_into(&mut self.target.lock().unwrap());
+    }
+
+    fn close_connections(&self) {
+        let mut connections = std::mem::take(&mut *self.connections.lock().unwrap());
+
+        self.runtime.block_on(connections.shutdown());
+    }
+}
+
+async fn relay(mut client: TcpStream, target: String) {
+    if let Ok(mut server) = TcpStream::connect(target).await {
+        // Either side may reset the connection.
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+    }
+}
+
+fn put(pd: &str) -> grpcio::Result<()> {
+    let mut request = PutRequest::default();
+    request.set_key(KEY.to_vec());
+
+    KvClient::new(channel(pd)).put(&request).map(drop)
+}
+
+fn has_key(pd: &str) -> bool {
+    let mut request = RangeRequest::default();
+    request.set_key(KEY.to_vec());
+
+    let response = KvClient::new(channel(pd)).range(&request).unwrap();
+    response.get_count() == 1
+}
+
+#[test]
+fn follower_forwards_nothing_to_another_cluster_and_finds_its_leader_again() {
+    let mut other = Site::new(0, 1);
+    other.start(0, "");
+    other.until_serving(0);
+    let other_pd = &other.machines[0].pd;
+
+    // The second member of two is a learner, so the first stays the leader.
+    let mut site = Site::new(0, 2);
+    let name = Name::of(&site.machines[0].pd);
+    site.start(0, &format!("--advertise-pd-addr {}", name.address));
+    site.until_serving(0);
+    site.start(1, &format!("--join {}", name.address));
+    site.until_serving(1);
+    let leader = &site.machines[0].pd;
+    let follower = &site.machines[1].pd;
+
+    name.point_to(other_pd);
+    name.close_connections();
+
+    site.until("the other cluster rejects a forwarded call", || {
+        let error = put(follower).unwrap_err();
+        error.to_string().contains("but the address belongs to")
+    });
+    assert!(!has_key(other_pd));
+
+    let change = json!({ "leader-schedule-limit": 77 }).to_string();
+    let (code, body) = site.http(follower, "POST /pd/api/v1/config", &change);
+    assert_eq!(code, 503, "{body}");
+
+    // The connections to the other cluster stay open.
+    name.point_to(leader);
+
+    site.until("the follower reaches its leader", || put(follower).is_ok());
+    assert!(has_key(leader));
+    assert!(!has_key(other_pd));
+}
