@@ -24,6 +24,7 @@ mod staged;
 pub mod states;
 mod store;
 mod tasks;
+mod unapplied_puts;
 
 pub use applied_index::SharedAppliedIndex;
 pub use apply::{Applied, ApplyTask, Applying};
@@ -51,6 +52,7 @@ pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_dat
 #[doc(hidden)]
 pub mod internal {
     pub use crate::meta::{SpaceMeasurement, StalePeerCheck, StallReport};
+    pub use crate::unapplied_puts::{PutVisitor, visit_unapplied_puts};
 
     /// What a store records about a data directory that was restored from an old copy.
     pub mod old_copy {

@@ -17,6 +17,8 @@
 //!
 //! Each write is synced before the next step: the store must never lose a region that PD knows.
 
+use std::path::Path;
+
 use api_version::ApiVersion;
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
@@ -25,7 +27,9 @@ use kv::LocalRegion;
 use kvproto::{metapb, raft_serverpb};
 use pd_client::PdClient;
 use protobuf::Message;
+use txn_types::KeyRange;
 
+use crate::raft_engine::visit_unapplied_puts;
 use crate::{Error, Result};
 
 /// Initial term and index of a new region's Raft log; earlier state comes from bootstrap.
@@ -233,22 +237,59 @@ fn adopt_format<E: KvEngine>(
     Ok(())
 }
 
-/// Returns a column family with data that the two API versions encode differently. TiDB keys are
-/// the same in V1 and V2. A V1TTL store holds only raw data, so any data prevents a switch to or
-/// from V1TTL.
+/// Rejects a change of the API version if the Raft log has writes that depend on it, and that the
+/// engine lacks after a crash. They would be applied after [`bootstrap`] has checked the engine.
+pub(crate) fn check_format_of_log(
+    engine: &impl KvEngine,
+    data_dir: &Path,
+    format: ApiVersion,
+) -> Result<()> {
+    let stored = read_ident(engine)?.map_or(format, |ident| ident.get_api_version().into());
+    if stored == format {
+        return Ok(());
+    }
+
+    let ranges = incompatible_ranges(stored, format);
+    let mut incompatible_cf = None;
+    visit_unapplied_puts(engine, data_dir, &mut |cf, key, _value| {
+        if ranges.iter().any(|range| range.contains(key)) {
+            incompatible_cf.get_or_insert(cf);
+        }
+    })?;
+
+    match incompatible_cf {
+        None => Ok(()),
+        Some(cf) => Err(Error::FormatMismatch {
+            stored,
+            configured: format,
+            cf: cf.name(),
+        }),
+    }
+}
+
+/// Returns the keys that two API versions encode differently. TiDB keys are the same in V1 and V2.
+/// A V1TTL store holds only raw data, so any data prevents a switch to or from V1TTL.
+fn incompatible_ranges(stored: ApiVersion, wanted: ApiVersion) -> Vec<KeyRange> {
+    if [stored, wanted].contains(&ApiVersion::V1ttl) {
+        return vec![KeyRange::new(b"", b"")];
+    }
+
+    // TiDB keys start with `m` or `t`, and encoding preserves the first byte.
+    vec![
+        KeyRange::new(b"", b"m"),
+        KeyRange::new(b"n", b"t"),
+        KeyRange::new(b"u", b""),
+    ]
+}
+
+/// Returns a column family with data that the two API versions encode differently.
 fn find_incompatible_cf<E: KvEngine>(
     engine: &E,
     stored: ApiVersion,
     wanted: ApiVersion,
 ) -> Result<Option<Cf>> {
-    // TiDB keys start with `m` or `t`, and encoding preserves the first byte.
-    let non_tidb: &[(&[u8], &[u8])] = &[(b"", b"m"), (b"n", b"t"), (b"u", b"")];
-    let ranges = match [stored, wanted].contains(&ApiVersion::V1ttl) {
-        true => &[(&b""[..], &b""[..])],
-        false => non_tidb,
-    };
     for cf in Cf::DATA {
-        for (start, end) in ranges {
+        for KeyRange { start, end } in &incompatible_ranges(stored, wanted) {
             let within = IterOptions::between(keys::data_key(start), keys::data_end_key(end));
             if engine.iter(cf, within)?.seek_to_first()? {
                 return Ok(Some(cf));

@@ -2,7 +2,7 @@
 //!
 //! With the addresses, a server finds PD after the servers on its command line have been replaced.
 //! With the floors, a PD that has lost all its data allocates no id or timestamp twice. The file is
-//! a hint: a server starts without it.
+//! a hint: a server starts without it, and a recovery also reads the data (`stored_timestamps`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -84,6 +84,10 @@ impl ClusterFile {
         current.floors = current.floors.max(floors);
     }
 
+    pub(crate) fn raise_tso(&self, tso_ms: u64) {
+        self.raise(Floors { id: 0, tso_ms });
+    }
+
     /// Updates the addresses of the members, and writes the file if it has changed.
     pub(crate) fn save(&self, pd: &RpcClient) {
         let members = pd.members().take_members().into_iter();
@@ -112,6 +116,11 @@ impl ClusterFile {
             {
                 let profiles = stores.iter().filter_map(StoreProfile::of);
                 self.current.lock().hosts = profiles.flat_map(|it| it.pd_urls).collect();
+
+                // TiKV's PD sends no probes with its floors.
+                if let Ok(now) = pd.get_tso(1).await {
+                    self.raise_tso(now.physical());
+                }
             }
             self.save(&pd);
             self.generations.save_reports();

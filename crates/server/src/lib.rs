@@ -45,11 +45,13 @@ mod resolved_ts;
 mod resource_groups;
 mod roles_reference;
 mod saturation;
+mod scrub;
 mod server;
 pub mod signal;
 mod stale_peers;
 mod status;
 mod storage_builder;
+mod stored_timestamps;
 mod sys;
 mod wiring;
 

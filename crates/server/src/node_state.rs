@@ -17,6 +17,7 @@ use crate::cluster_file::ClusterFile;
 use crate::data_encryption::DataEncryption;
 use crate::online::ConfigController;
 use crate::readiness::{Readiness, Standing};
+use crate::stored_timestamps::StoredTimestamps;
 
 /// A region's metadata, and a future for the Raft status of its local peer.
 pub(crate) type FoundRegion = (metapb::Region, BoxFuture<'static, Option<PeerStatus>>);
@@ -33,6 +34,7 @@ pub(crate) struct NodeState {
     /// Set while the node serves.
     pub(crate) standing: Mutex<Option<Arc<Readiness>>>,
     pub(crate) cluster_file: Arc<ClusterFile>,
+    pub(crate) stored_timestamps: StoredTimestamps,
     /// Set when the node starts to serve.
     pub(crate) background_limits: OnceLock<BackgroundLimits>,
     /// Set before the status server starts, if the data directory has data keys.
@@ -54,6 +56,7 @@ impl NodeState {
             regions: Mutex::default(),
             standing: Mutex::default(),
             cluster_file: Arc::new(cluster_file),
+            stored_timestamps: StoredTimestamps::default(),
             background_limits: OnceLock::new(),
             encryption: OnceLock::new(),
             engine: AtomicBool::default(),
@@ -101,6 +104,15 @@ impl NodeState {
         json!({"cluster-id": cluster_id, "store-id": store_id, "floors": self.cluster_file.floors()})
     }
 
+    /// Raises the timestamp floor above all stored data. It blocks on disk IO.
+    pub(crate) async fn raise_floor_from_data(&self) -> crate::Result<()> {
+        let known_ms = self.cluster_file.floors().tso_ms;
+        let floor_ms = self.stored_timestamps.floor_ms(known_ms).await?;
+
+        self.cluster_file.raise_tso(floor_ms);
+        Ok(())
+    }
+
     /// Returns each readiness condition, for `/ready`. With `is_local`, no other server is asked.
     pub(crate) async fn readiness(&self, is_local: bool) -> Vec<(&'static str, bool)> {
         let mut conditions = vec![
@@ -115,6 +127,7 @@ impl NodeState {
                 None => Standing::default(),
             };
             conditions.extend([
+                ("connected", standing.is_connected),
                 ("registered", standing.is_registered),
                 ("caught_up", standing.is_caught_up),
             ]);

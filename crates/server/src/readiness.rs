@@ -1,39 +1,50 @@
 //! The conditions of `/ready` that only other servers know: PD whether the store is still part of
 //! the cluster, and the region leaders whether its replicas have caught up.
+//!
+//! Silence proves nothing, so a server that gets no response is not ready. A single silent store is
+//! left out, because its failure must not take the others out of service.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_control::{GrpcControl, ProbeRequest, RegionGroup, StoreControl as _};
+use cluster_control::{
+    Error as CallError, GrpcControl, ProbeRequest, RegionGroup, StoreControl as _,
+};
 use futures::future::join_all;
 use futures::lock::Mutex;
-use kvproto::metapb::Store;
 use pd_client::PdClient;
 use runtime::{Instant, Runtime};
 
-/// A server that does not respond within this time is left out.
+/// A server that does not respond within this time is silent.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
 const CATCH_UP_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Standing {
+    /// PD responds. So does another store, unless this one is alone or leads regions.
+    pub(crate) is_connected: bool,
     /// PD does not list the store as removed.
     pub(crate) is_registered: bool,
-    /// No leader reports a voter on this store as down or lagging.
+    /// No leader reports a voter on this store as down or lagging. Until that first holds, no
+    /// region may wait for the replacement of a lost voter either.
     pub(crate) is_caught_up: bool,
 }
 
-/// A result, with the start of its check.
-type Checked = (Instant, Standing);
+#[derive(Default)]
+struct History {
+    /// The last result, with the start of its check.
+    last: Option<(Instant, Standing)>,
+    has_caught_up: bool,
+}
 
 pub(crate) struct Readiness {
     store_id: u64,
     pd: Arc<dyn PdClient>,
     control: GrpcControl,
     runtime: Runtime,
-    /// The last list of stores, and the last result.
-    last: Mutex<(Vec<Store>, Option<Checked>)>,
+    history: Mutex<History>,
 }
 
 impl Readiness {
@@ -48,55 +59,93 @@ impl Readiness {
             pd,
             control,
             runtime,
-            last: Mutex::default(),
+            history: Mutex::default(),
         }
     }
 
     /// Returns the result of a check that starts after this call. Concurrent calls share one.
     pub(crate) async fn check(&self) -> Standing {
         let requested_at = self.runtime.clock.now();
-        let (stores, last) = &mut *self.last.lock().await;
-        if let Some((_, standing)) = last.filter(|(began, _)| *began > requested_at) {
+
+        let mut history = self.history.lock().await;
+        if let Some((_, standing)) = history.last.filter(|(began, _)| *began > requested_at) {
             return standing;
         }
+
         let began = self.runtime.clock.now();
-        if let Ok(Ok(current)) = self
-            .runtime
-            .timer
-            .timeout(TIMEOUT, self.pd.get_all_stores(true))
-            .await
-        {
-            *stores = current;
+        let standing = self.ask_cluster(&history).await;
+
+        history.last = Some((began, standing));
+        history.has_caught_up |= standing.is_caught_up;
+        standing
+    }
+
+    async fn ask_cluster(&self, history: &History) -> Standing {
+        let listing = self.pd.get_all_stores(true);
+        let Ok(Ok(mut stores)) = self.runtime.timer.timeout(TIMEOUT, listing).await else {
+            return Standing::default();
+        };
+        stores.retain(|store| !pd::stores::is_gone(store));
+        let store_ids: BTreeSet<u64> = stores.iter().map(|store| store.get_id()).collect();
+
+        let is_registered = store_ids.contains(&self.store_id);
+        if is_registered && stores.len() == 1 {
+            return Standing {
+                is_connected: true,
+                is_registered,
+                is_caught_up: true,
+            };
         }
-        let present = stores.iter().filter(|it| !pd::stores::is_gone(it));
-        let (own, others): (Vec<_>, Vec<_>) = present.partition(|it| it.get_id() == self.store_id);
+
         let request = ProbeRequest {
             catch_up_ms: CATCH_UP_MS,
             ..ProbeRequest::default()
         };
-        let probes = join_all(
-            others
-                .iter()
-                .map(|it| self.control.probe(it, request.clone(), TIMEOUT)),
-        )
-        .await;
-        let misses = |group: &RegionGroup| {
-            let is_behind = group
-                .down
-                .iter()
-                .chain(&group.lagging)
-                .any(|id| *id == self.store_id);
-            is_behind && !group.learners.contains(&self.store_id)
+        let probes = stores
+            .iter()
+            .map(|store| self.control.probe(store, request.clone(), TIMEOUT));
+        let probes = join_all(probes).await;
+
+        let is_connected = stores
+            .iter()
+            .zip(&probes)
+            .any(|(store, probe)| match probe {
+                Ok(probe) => store.get_id() != self.store_id || !probe.groups.is_empty(),
+                // A TiKV store responds in this way.
+                Err(error) => *error == CallError::Unimplemented,
+            });
+
+        // The servers that were ready before a store was lost must stay in service meanwhile.
+        let waits_for_this_store = |group: &RegionGroup| {
+            self.lags_in(group)
+                || (!history.has_caught_up && self.may_replace_voter(group, &store_ids))
         };
-        let standing = Standing {
-            is_registered: !own.is_empty(),
-            is_caught_up: !probes
-                .iter()
-                .flatten()
-                .flat_map(|it| &it.groups)
-                .any(misses),
-        };
-        *last = Some((began, standing));
-        standing
+        let mut groups = probes.iter().flatten().flat_map(|probe| &probe.groups);
+
+        Standing {
+            is_connected,
+            is_registered,
+            is_caught_up: is_connected && !groups.any(waits_for_this_store),
+        }
+    }
+
+    fn lags_in(&self, group: &RegionGroup) -> bool {
+        let is_behind =
+            group.down.contains(&self.store_id) || group.lagging.contains(&self.store_id);
+
+        is_behind && !group.learners.contains(&self.store_id)
+    }
+
+    /// Returns whether the regions have a voter on a store that is gone, and none on this store.
+    fn may_replace_voter(&self, group: &RegionGroup, store_ids: &BTreeSet<u64>) -> bool {
+        let has_lost_voter = group.voter_stores().any(|id| !store_ids.contains(&id));
+
+        // In a joint state, the outgoing voters still need a quorum without this store.
+        let has_voter_here = group
+            .voters
+            .iter()
+            .all(|voters| voters.contains(&self.store_id));
+
+        has_lost_voter && !has_voter_here
     }
 }

@@ -31,6 +31,12 @@ const CONNECT_MAX: Duration = Duration::from_secs(60);
 /// A PD without data does not know which stores to expect, so it is given this long to hear of all.
 const REGISTRATION_MIN: Duration = Duration::from_secs(15);
 
+/// How long a store may take to find its highest timestamp. At worst it reads all write records.
+const SCAN_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// Timestamps that are further ahead of the clock are worth a line in the plan.
+const NOTABLE_LEAD: Duration = Duration::from_secs(60);
+
 const REMOVE: &str = "/pd/api/v1/admin/unsafe/remove-failed-stores";
 
 /// What a store knows without PD.
@@ -65,7 +71,8 @@ struct Survivors {
     cluster_id: u64,
     /// The PD servers by address, including an empty one that is to take the cluster over.
     pds: BTreeMap<String, PdSelf>,
-    stores: Vec<StoreSelf>,
+    /// By status address.
+    stores: BTreeMap<String, StoreSelf>,
 }
 
 impl Survivors {
@@ -120,13 +127,11 @@ impl Survivors {
         };
         let more = survey::pd_servers(target, &others, GRACE)?.into_iter();
         pds.extend(more.filter(|(_, it)| it.cluster_id == cluster_id));
-        let stores = stores
-            .into_values()
-            .filter(|it| it.cluster_id == cluster_id);
+        stores.retain(|_, store| store.cluster_id == cluster_id);
         Ok(Survivors {
             cluster_id,
             pds,
-            stores: stores.collect(),
+            stores,
         })
     }
 
@@ -145,11 +150,38 @@ impl Survivors {
             .filter(|it| it.cluster_id == self.cluster_id);
         let all = ours
             .map(|it| it.floors)
-            .chain(self.stores.iter().map(|it| it.floors));
+            .chain(self.stores.values().map(|it| it.floors));
         all.fold(Floors::default(), |max, it| Floors {
             id: max.id.max(it.id),
             tso_ms: max.tso_ms.max(it.tso_ms),
         })
+    }
+
+    /// Returns a physical time above all timestamps in the data of the stores.
+    fn scan_timestamps(&self, target: &Target) -> anyhow::Result<u64> {
+        let mut patient = target.clone();
+        patient.timeout.0 = patient.timeout.0.max(SCAN_MAX);
+
+        let mut floor_ms = 0;
+        for (address, store) in &self.stores {
+            let store_id = store.store_id;
+            print_notice(&format!(
+                "reading the newest timestamps of store {store_id}"
+            ));
+
+            let response = Status::new(&patient, address)?.send(&Request::Get, "/recovery?scan")?;
+            let body = response.map_err(|rejection| {
+                anyhow!(
+                    "store {store_id} cannot read its timestamps: {rejection}; stop it, and \
+                     recover from the other stores"
+                )
+            })?;
+
+            let scanned: StoreSelf = serde_json::from_str(&body)
+                .with_context(|| format!("failed to parse the response from {address}"))?;
+            floor_ms = floor_ms.max(scanned.floors.tso_ms);
+        }
+        Ok(floor_ms)
     }
 }
 
@@ -226,6 +258,24 @@ impl Guide<'_> {
             .iter()
             .max_by_key(|(_, it)| (it.has_metadata, it.log, it.cluster_id == cluster_id));
         let (addr, state) = best.context("no PD responds")?;
+        if !state.has_metadata && survivors.stores.is_empty() {
+            bail!(
+                "no server has PD's data, so only the stores know the newest timestamps: list the \
+                 status addresses of all that run in --stores"
+            );
+        }
+
+        let Floors { id, tso_ms } = survivors.floors();
+        let tso_ms = tso_ms.max(survivors.scan_timestamps(target)?);
+
+        let lead = Duration::from_millis(tso_ms.saturating_sub(self.runtime.clock.unix_millis()));
+        if lead > NOTABLE_LEAD {
+            print_notice(&format!(
+                "Timestamps will continue {} s ahead of this machine's clock, because the cluster has used such ones.",
+                lead.as_secs()
+            ));
+        }
+
         let loss = match state.has_metadata {
             true => "PD's last changes may be lost, if only the missing members had them.",
             false => {
@@ -240,7 +290,6 @@ impl Guide<'_> {
         if !self.confirm(&plan)? {
             return Ok(None);
         }
-        let Floors { id, tso_ms } = survivors.floors();
         let body = json!({"cluster-id": cluster_id, "floors": {"id": id, "tso-ms": tso_ms}});
         let mut patient = target.clone();
         patient.timeout.0 = patient.timeout.0.max(CONNECT_MAX);
@@ -260,7 +309,7 @@ impl Guide<'_> {
             let known = PdApi::connect(&target)
                 .and_then(|it| it.all_stores())
                 .unwrap_or_default();
-            let mut ids = survivors.stores.iter().map(|it| it.store_id);
+            let mut ids = survivors.stores.values().map(|it| it.store_id);
             let missing =
                 ids.find(|id| !known.contains_key(id) || report.unreachable_stores.contains(id));
             match missing {
@@ -280,7 +329,7 @@ impl Guide<'_> {
     /// Rejects a plan that gives up data which may still exist.
     fn check_plan(&self, plan: &Assessment, survivors: &Survivors) -> anyhow::Result<()> {
         // A starting server responds at its status address long before PD hears from it.
-        let mut running = survivors.stores.iter().map(|store| store.store_id);
+        let mut running = survivors.stores.values().map(|store| store.store_id);
         if let Some(store_id) = running.find(|id| plan.failed_stores.contains_key(id)) {
             bail!(
                 "store {store_id} is running, but does not respond to PD: see its log, wait until it has started or stop it, and try again"
@@ -392,7 +441,7 @@ fn describe(found: &Assessment) -> String {
     ];
     if found.corrupt_regions > 0 {
         lines.push(format!(
-            "{} of them have only a corrupt replica.",
+            "{} of them have only replicas that are corrupt or from an old copy. Writes after the newest copy, and those that only a corrupt log had, are lost too.",
             found.corrupt_regions
         ));
     }
@@ -427,7 +476,7 @@ mod tests {
         let survivors = Survivors {
             cluster_id: 1,
             pds: BTreeMap::new(),
-            stores: Vec::new(),
+            stores: BTreeMap::new(),
         };
 
         let runtime = Stepper::new(1).runtime();

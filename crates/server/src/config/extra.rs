@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use api_version::ApiVersion;
-use online_config::{OnlineConfig, ReadableSize};
+use online_config::{OnlineConfig, ReadableDuration, ReadableSize};
 use serde::{Deserialize, Serialize};
 
 use super::sections::within;
@@ -22,6 +22,9 @@ const STATUS_BODY_SIZE_MAX: ReadableSize = ReadableSize::mb(1);
 
 /// A smaller blob would save too little to pay for its blob index and its extra read.
 const BLOB_SIZE_MIN: ReadableSize = ReadableSize::kb(1);
+
+/// At this rate a pass over 100 GiB takes 19 days.
+const SCRUB_RATE_MIN: ReadableSize = ReadableSize::kb(64);
 
 /// The settings of a node beyond those of [`Config`](super::Config).
 ///
@@ -207,12 +210,20 @@ pub struct ExtraRocksdbConfig {
     /// That saves disk writes and CPU, but they are compressed less and their space is freed later.
     /// At least 1 KiB; 0 keeps new values in the SSTs. A store with TTLs or API V2 has no blobs.
     pub min_blob_size: ReadableSize,
+    /// The pause between two passes of the scrub, which reads all data to find damaged files that
+    /// no client reads. The first pass begins at most 10 minutes after the start. 0 turns it off.
+    pub scrub_interval: ReadableDuration,
+    /// The bytes of keys and values that the scrub reads in a second. At least 64 KiB. With the
+    /// default, a pass over 1 TiB takes three days.
+    pub scrub_bytes_per_sec: ReadableSize,
 }
 
 impl Default for ExtraRocksdbConfig {
     fn default() -> Self {
         ExtraRocksdbConfig {
             min_blob_size: ReadableSize::kb(32),
+            scrub_interval: ReadableDuration::hours(24),
+            scrub_bytes_per_sec: ReadableSize::mb(4),
         }
     }
 }
@@ -227,7 +238,16 @@ impl ExtraRocksdbConfig {
     }
 
     fn validate(&self, storage: &StorageConfig, problems: &mut Vec<Problem>) {
-        if self.min_blob_size.0 == 0 || *self == ExtraRocksdbConfig::default() {
+        if self.scrub_bytes_per_sec.0 < SCRUB_RATE_MIN.0 {
+            problems.push(Problem::new(
+                "rocksdb.scrub-bytes-per-sec",
+                &self.scrub_bytes_per_sec.to_string(),
+                "must be at least 64KiB; rocksdb.scrub-interval = \"0s\" turns the scrub off",
+            ));
+        }
+
+        let default_size = ExtraRocksdbConfig::default().min_blob_size;
+        if self.min_blob_size.0 == 0 || self.min_blob_size == default_size {
             return;
         }
 

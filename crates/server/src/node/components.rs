@@ -24,7 +24,7 @@ use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
-use futures::future::{OptionFuture, join, select};
+use futures::future::{OptionFuture, join, join_all, select};
 use http_api::internal::ApiServer;
 use kv::OnFatal;
 use kvproto::metapb::Store;
@@ -46,7 +46,7 @@ use super::first_region::wait_for_split;
 use super::pd_link::{PdLink, retry_until_pd_responds};
 use super::peer_port::PeerPort;
 use super::{Addrs, NodeBuilder};
-use crate::bootstrap::{Identity, bootstrap, highest_id, read_ident};
+use crate::bootstrap::{Identity, bootstrap, check_format_of_log, highest_id, read_ident};
 use crate::config::Config;
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
@@ -63,6 +63,7 @@ use crate::node_state::NodeState;
 use crate::process_usage::UsageMeter;
 use crate::readiness::Readiness;
 use crate::saturation::Saturation;
+use crate::scrub::Scrub;
 use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
@@ -87,8 +88,8 @@ pub(super) struct Components {
     status: Option<StatusServer>,
     api: Option<ApiServer>,
     pd_server: Option<pd_group::Server>,
-    /// The task that keeps the cluster file and the generation up to date.
-    cluster_file: Option<JoinHandle<()>>,
+    /// The tasks that end with the heartbeats, and must do so before the directory is unlocked.
+    directory_tasks: Vec<JoinHandle<()>>,
     pd_client: Option<RpcClient>,
     heartbeats: Option<(ShutdownTrigger, Shutdown)>,
     feed_reports: FeedReports,
@@ -126,7 +127,7 @@ impl Components {
             status: None,
             api: None,
             pd_server: None,
-            cluster_file: None,
+            directory_tasks: Vec::new(),
             pd_client: None,
             heartbeats: None,
             feed_reports: FeedReports::default(),
@@ -183,7 +184,7 @@ impl Components {
         self.start_status(&config, heap, &mut addrs)?;
         let engine = engines.open_kv(&self.data_dir.kv(), &config)?;
         self.resize_engine_on_change(&engines, &engine);
-        self.load_identity(&engine)?;
+        self.inspect_data(&config, &engine).await?;
         self.state.engine.store(true, Ordering::Relaxed);
         addrs.pd = self.start_pd(&config, &engines, on_fatal.clone()).await?;
         let client = self.connect_pd(&addrs.pd).await?;
@@ -212,6 +213,7 @@ impl Components {
             .peer_port
             .as_ref()
             .map_or(&self.threads, |it| &it.threads);
+        self.state.stored_timestamps.release_log().await;
         let regions = open(EngineContext {
             engine,
             identity: identity.clone(),
@@ -262,6 +264,7 @@ impl Components {
         self.wait_for_regions(&regions, &mut identity, pd.as_ref())
             .await?;
         self.open_api(api_port, &client, &addrs.pd).await?;
+        self.start_scrub(regions.kv_engine().clone());
         self.enter_service(identity.store_id, client).await;
         self.state.serving.store(true, Ordering::Relaxed);
         Ok((addrs, identity))
@@ -377,6 +380,18 @@ impl Components {
         addrs.status = Some(status.addr());
         self.status = Some(status);
         Ok(())
+    }
+
+    /// Checks the stored data against the configuration, and offers it to a recovery of PD.
+    async fn inspect_data(&self, config: &Config, engine: &impl KvEngine) -> Result<()> {
+        let data_dir = self.data_dir.path();
+        check_format_of_log(engine, data_dir, config.storage.format())?;
+
+        self.state
+            .stored_timestamps
+            .attach(engine.clone(), data_dir)
+            .await;
+        self.load_identity(engine)
     }
 
     /// Reads what the data directory knows of its cluster, if it belongs to one.
@@ -531,11 +546,12 @@ impl Components {
             file.keep_current(pd.clone(), timer),
         );
         let updates = select(Box::pin(updates), stop.wait()).map(drop);
-        self.cluster_file = Some(
-            self.runtime
-                .spawner
-                .spawn_dedicated("cluster-file", updates),
-        );
+        let task = self
+            .runtime
+            .spawner
+            .spawn_dedicated("cluster-file", updates);
+        self.directory_tasks.push(task);
+
         if let Some(server) = &self.pd_server
             && self
                 .runtime
@@ -567,6 +583,8 @@ impl Components {
         pd: &dyn PdClient,
     ) -> Result<ConcurrencyManager> {
         let now = pd.get_tso(1).await?;
+        self.state.cluster_file.raise_tso(now.physical());
+
         let max_ts = &config.storage.storage.max_ts;
         let action = max_ts.action_on_invalid_update.into();
         let concurrency = ConcurrencyManager::with_action(now, action);
@@ -706,6 +724,24 @@ impl Components {
         Ok(())
     }
 
+    fn start_scrub(&mut self, engine: impl KvEngine) {
+        let config = self.state.config().config().extra.rocksdb;
+        if config.scrub_interval.0.is_zero() {
+            return;
+        }
+
+        let scrub = Scrub {
+            engine,
+            interval: config.scrub_interval.0,
+            bytes_per_sec: config.scrub_bytes_per_sec.0,
+            runtime: self.runtime.clone(),
+        };
+        let passes = select(Box::pin(scrub.run()), self.heartbeat_shutdown().wait()).map(drop);
+
+        let task = self.runtime.spawner.spawn_dedicated("scrub", passes);
+        self.directory_tasks.push(task);
+    }
+
     /// Transfers the leaders. Clients are still served meanwhile, and find the new leaders at once.
     async fn transfer_leaders(&mut self) {
         let Some(transfer_leaders) = self.transfer_leaders.take() else {
@@ -750,6 +786,7 @@ impl Components {
             }
         }
         self.state.forget_regions();
+        self.state.stored_timestamps.release_engine().await;
         drop(self.heartbeats.take());
         drop(self.transport.take());
         if let Some(server) = self.server.take() {
@@ -764,9 +801,8 @@ impl Components {
         if let Some(pd_client) = self.pd_client.take() {
             pd_client.close();
         }
-        if let Some(updates) = self.cluster_file.take() {
-            // It must not write after the data directory is unlocked.
-            let _ = updates.await;
+        if !self.directory_tasks.is_empty() {
+            join_all(self.directory_tasks.drain(..)).await;
             self.state.cluster_file.generations.save_reports();
         }
         if let Some(pd_server) = self.pd_server.take() {

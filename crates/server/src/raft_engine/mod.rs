@@ -3,6 +3,7 @@
 
 mod transport;
 
+use std::path::Path;
 use std::sync::Arc;
 
 use engine_traits::{Cf, CompactionFilterFactory, KvEngine};
@@ -60,6 +61,32 @@ fn raft_log(error: raft_log_engine::Error) -> Error {
     Error::RaftLog(error.to_string())
 }
 
+fn raftstore_error(error: raftstore::Error) -> Error {
+    match error {
+        raftstore::Error::Engine(error) => error.into(),
+        raftstore::Error::Log(error) => raft_log(error),
+        raftstore::Error::Corrupt { .. } => Error::RaftLog(error.to_string()),
+    }
+}
+
+/// Visits the puts that only the Raft log of a data directory has. The log must not be open.
+pub(crate) fn visit_unapplied_puts(
+    engine: &impl KvEngine,
+    data_dir: &Path,
+    visit: &mut raftstore::internal::PutVisitor<'_>,
+) -> Result<()> {
+    let config = raft_log_engine::Config {
+        dir: data_dir.join(crate::format_mark::RAFT),
+        ..raft_log_engine::Config::default()
+    };
+    if !config.dir.exists() {
+        return Ok(());
+    }
+
+    let log = DiskLog::open(&config).map_err(raft_log)?;
+    raftstore::internal::visit_unapplied_puts(engine, &log, visit).map_err(raftstore_error)
+}
+
 /// Starts the store's regions with `log` as their Raft log storage.
 pub fn replicated_on<E: KvEngine, L: RaftLog>(
     context: EngineContext<E>,
@@ -98,11 +125,7 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
         on_fatal: context.on_fatal,
     };
     let started = RaftEngine::start_with(start, options, &context.runtime);
-    let engine = started.map_err(|error| match error {
-        raftstore::Error::Engine(error) => error.into(),
-        raftstore::Error::Log(error) => raft_log(error),
-        raftstore::Error::Corrupt { .. } => Error::RaftLog(error.to_string()),
-    })?;
+    let engine = started.map_err(raftstore_error)?;
 
     let backlog_budget = context.config.memory_plan().raft_backlog();
     engine.meta().set_backlog_budget(backlog_budget);

@@ -18,8 +18,39 @@ pub(super) async fn status(State(shared): Node) -> Response {
     json(StatusCode::OK, &shared.node.status())
 }
 
+#[derive(Deserialize)]
+struct RecoveryParameters {
+    /// If present, with any value, the timestamp floor also covers the stored data.
+    scan: Option<String>,
+}
+
 /// `/recovery`
-pub(super) async fn recovery(State(shared): Node) -> Response {
+pub(super) async fn recovery(State(shared): Node, uri: Uri) -> Response {
+    let parameters: RecoveryParameters = match parameters(&uri) {
+        Ok(parameters) => parameters,
+        Err(error_response) => return error_response,
+    };
+
+    if parameters.scan.is_some() {
+        let node = shared.node.clone();
+        let scan = async move { node.raise_floor_from_data().await };
+
+        match shared
+            .runtime
+            .spawner
+            .spawn_dedicated("tso-floor", scan)
+            .await
+        {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                return error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
+            }
+            Err(error) => {
+                return error_response(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
+            }
+        }
+    }
+
     json(StatusCode::OK, &shared.node.recovery())
 }
 

@@ -90,6 +90,23 @@ async fn corrupt_sst_of_a_leader_is_deleted_and_its_replicas_are_replaced() {
 }
 
 #[tokio::test]
+async fn scrub_heals_a_file_of_a_follower_that_nothing_else_reads() {
+    let config = format!("rocksdb.scrub-interval = '500ms'\n{CONFIG}");
+    let (pd, servers) = three_stores(&config).await;
+    let endpoint = pd.address().to_string();
+    write_rows(&servers[0]).await;
+    until_consistent(&endpoint).await;
+    compact(std::slice::from_ref(&endpoint));
+
+    let sst = corrupt_sst_of_rows(&servers[1]);
+    eventually("the deletion of the file", || !sst.exists()).await;
+
+    assert!(servers[1].log().contains("scrub cannot read a region"));
+    until_consistent(&endpoint).await;
+    assert_eq!(count_rows(&servers[0]).await.unwrap(), ROWS);
+}
+
+#[tokio::test]
 async fn corrupt_replica_stays_for_as_long_as_the_quorum_needs_it() {
     let (pd, mut servers) = three_stores(CONFIG).await;
     let endpoint = pd.address().to_string();

@@ -19,3 +19,4 @@ mod reused_address;
 mod sick_server;
 mod site;
 mod status;
+mod unapplied_log;

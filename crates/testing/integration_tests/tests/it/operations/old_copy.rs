@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::json;
 
 use super::site::Site;
+use super::unapplied_log::{lose_memtables, save_engine};
 
 /// Shortens the wait for the store heartbeats that report quarantined replicas.
 fn site(pds: usize) -> Site {
@@ -182,10 +183,14 @@ fn cluster_restored_from_copies_of_one_moment_serves() {
 fn stores_restored_without_their_pd_serve_after_a_recovery() {
     let mut site = site(1);
     site.start_separate();
-    site.until("all replicas have applied the write", || {
-        site.ctl("consistency-check").0 == 0
-    });
-    (1..=3).for_each(|number| site.kill(number));
+    (1..=3).for_each(|number| site.stop(number));
+    (1..=3).for_each(|number| save_engine(&site, number));
+
+    // Only the logs of the first two copies have the last write.
+    (1..=2).for_each(|number| site.restart(number));
+    site.write("2");
+    (1..=2).for_each(|number| site.kill(number));
+    (1..=2).for_each(|number| lose_memtables(&site, number));
     (1..=3).for_each(|number| take_copy(&site, number));
     (1..=3).for_each(|number| site.restart(number));
     (1..=3).for_each(|number| site.until_serving(number));
@@ -196,5 +201,6 @@ fn stores_restored_without_their_pd_serve_after_a_recovery() {
     site.until_status("corrupt replicas do not vote");
 
     site.run("recover --yes");
-    site.assert_values("1");
+    site.assert_values("2");
+    site.until_healthy();
 }

@@ -118,7 +118,7 @@ fn status_names_barriers_restores_and_drains_that_were_left_behind() {
 }
 
 #[test]
-fn wiped_majority_that_founds_a_new_cluster_is_down() {
+fn wiped_majority_founds_a_cluster_only_with_a_shorter_list_and_is_then_down() {
     let mut site = Site::new(0, 3);
     let flags = format!("--initial-cluster {}", site.pd_list(0..3));
     (0..3).for_each(|number| site.start(number, &flags));
@@ -129,6 +129,11 @@ fn wiped_majority_that_founds_a_new_cluster_is_down() {
     site.kill(2);
     (0..2).for_each(|number| site.wipe(number));
     (0..2).for_each(|number| site.restart(number));
+    (0..2).for_each(|number| site.until_logged(number, "needs all servers of its initial list"));
+
+    let shorter_list = format!("--initial-cluster {}", site.pd_list(0..2));
+    (0..2).for_each(|number| site.kill(number));
+    (0..2).for_each(|number| site.start(number, &shorter_list));
     (0..2).for_each(|number| site.until_serving(number));
     site.restart(2);
     site.until_logged(2, "may have the only copy");
@@ -142,4 +147,66 @@ fn wiped_majority_that_founds_a_new_cluster_is_down() {
     (0..2).for_each(|number| site.wipe(number));
     site.run("recover --yes");
     site.assert_values("1");
+}
+
+#[test]
+fn wiped_servers_found_no_cluster_while_a_store_of_the_old_one_looks_for_pd() {
+    let [member, store, new] = [0, 1, 2];
+    let mut site = Site::new(0, 3);
+    for machine in &mut site.machines {
+        machine.config = "pd.embedded.max-members = 1".to_owned();
+    }
+    site.start(member, "");
+    site.until_serving(member);
+    site.start(store, &format!("--join {}", site.machines[member].pd));
+    site.until_serving(store);
+
+    let warning = "servers of an existing cluster look for PD here";
+    let flags = format!("--initial-cluster {}", site.pd_list([member, new]));
+    site.wipe(member);
+    site.start(member, &flags);
+    site.until_logged(member, warning);
+
+    // All listed servers respond from here on, and are empty.
+    site.start(new, &flags);
+    site.until_logged(new, "waiting for other PD servers");
+    for number in [member, new] {
+        let (_, body) = site.http(&site.machines[number].pd, "GET /pd/api/v1/member/self", "");
+        assert!(body.contains("\"cluster-id\":0"), "{body}");
+    }
+}
+
+#[test]
+fn replacement_is_ready_only_with_all_its_voters_and_a_server_alone_is_not() {
+    let mut site = Site::new(0, 3);
+    site.start_joined(3);
+    site.split();
+    site.until_healthy();
+    let is_ready = |site: &Site, number: usize| {
+        let (code, _) = site.http(&site.machines[number].status, "GET /ready", "");
+        code == 200
+    };
+
+    // PD adds no replica for now.
+    site.api("POST /config", &json!({ "replica-schedule-limit": 0 }));
+    let destroyed = format!("decommission --destroyed {}", site.store_id(2));
+    site.wipe(2);
+    site.until("the store is destroyed", || site.ctl(&destroyed).0 == 0);
+    site.restart(2);
+    site.until_serving(2);
+    site.assert_values("1");
+
+    assert!(!is_ready(&site, 2));
+    site.until("an old server is ready", || is_ready(&site, 0));
+
+    site.api("POST /config", &json!({ "replica-schedule-limit": 64 }));
+    site.until("the replacement is ready", || is_ready(&site, 2));
+    site.until("PD has three members", || {
+        site.members("answers") == [0, 1, 2]
+    });
+    site.kill(1);
+    site.write("2");
+
+    site.kill(2);
+    site.until("the last server is not ready", || !is_ready(&site, 0));
 }
