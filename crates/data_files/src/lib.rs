@@ -5,6 +5,7 @@ mod directory;
 mod encryptor;
 mod file;
 mod registry;
+mod removal;
 
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
@@ -13,4 +14,8 @@ pub mod internal {
     pub use crate::encryptor::{Content, Encryptor, HEADER_BYTES, Keystream, NewHeader};
     pub use crate::file::File;
     pub use crate::registry::{DataFiles, Registration, register};
+    pub use crate::removal::{
+        INGEST_LINK_SUFFIX, Obsolete, SCRATCH_DATABASE_SUFFIX, UNFINISHED_COPY_SUFFIX,
+        remove_if_empty,
+    };
 }

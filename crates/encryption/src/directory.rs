@@ -5,10 +5,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use data_files::internal::{Obsolete, UNFINISHED_COPY_SUFFIX};
+
 use crate::error::{Error, Result};
 
-/// Ends the name of a file until it replaces another. No engine knows such a name.
-const STAGED_SUFFIX: &str = ".rewriting";
 /// The root of a file system has this directory, which only the superuser may read.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -95,11 +95,11 @@ pub(crate) fn open_unless_empty(path: &Path) -> Result<Option<fs::File>> {
 /// Replaces `path` with the file that `write` creates and syncs at the path that it gets.
 pub(crate) fn replace<T>(path: &Path, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     let mut staged = path.to_owned();
-    staged.as_mut_os_string().push(STAGED_SUFFIX);
+    staged.as_mut_os_string().push(UNFINISHED_COPY_SUFFIX);
 
     let written = write(&staged).inspect_err(|_| {
         // On a full disk this frees the space. If it fails, `remove_staged` does so later.
-        let _ = fs::remove_file(&staged);
+        let _ = Obsolete::UnfinishedCopy.remove(&staged);
     })?;
 
     fs::rename(&staged, path).map_err(Error::at(path))?;
@@ -110,8 +110,10 @@ pub(crate) fn replace<T>(path: &Path, write: impl FnOnce(&Path) -> Result<T>) ->
 /// Removes what [`replace`] has left below `directories` in a crash.
 pub(crate) fn remove_staged(directories: &[PathBuf]) -> Result<()> {
     for path in files_below(directories)? {
-        if path.to_string_lossy().ends_with(STAGED_SUFFIX) {
-            fs::remove_file(&path).map_err(Error::at(&path))?;
+        if path.to_string_lossy().ends_with(UNFINISHED_COPY_SUFFIX) {
+            Obsolete::UnfinishedCopy
+                .remove(&path)
+                .map_err(Error::at(&path))?;
         }
     }
     Ok(())

@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use data_files::internal::DataFiles;
+use data_files::internal::{DataFiles, Obsolete};
 use engine_traits::internal::CorruptFile;
 use engine_traits::{Cf, Compression, Error, Result};
 use parking_lot::{Condvar, Mutex};
@@ -154,7 +154,7 @@ impl CorruptFiles {
         for name in unmatched {
             self.names.lock().remove(&name);
             // A leftover marker is removed after the next start.
-            let _ = fs::remove_file(self.marker(&name));
+            let _ = Obsolete::CorruptionMarker.remove(&self.marker(&name));
         }
         Ok(files)
     }
@@ -303,7 +303,7 @@ fn occupy_base_level(database: &Database, cf: Cf) -> Result<()> {
         writer.finish()?;
 
         let ingested = external::ingest(database, cf, std::slice::from_ref(&path));
-        let _ = fs::remove_file(&path);
+        let _ = Obsolete::TempFile.remove(&path);
         ingested?;
     }
     Ok(())

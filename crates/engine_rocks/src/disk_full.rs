@@ -6,11 +6,12 @@
 //! disk is still full, reopening would fail too, so the error stays `NoSpace` and reads continue.
 //! Once there is free space, it becomes an ordinary I/O error.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use data_files::internal::Obsolete;
 use engine_traits::Error;
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};
@@ -89,7 +90,7 @@ fn has_free_space(directory: &Path) -> bool {
         file.sync_data()
     });
     // On a full disk the file may not exist.
-    let _ = fs::remove_file(path);
+    let _ = Obsolete::TempFile.remove(&path);
     written.is_ok()
 }
 

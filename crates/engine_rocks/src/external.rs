@@ -7,11 +7,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use data_files::internal::{INGEST_LINK_SUFFIX, Obsolete, SCRATCH_DATABASE_SUFFIX};
 use engine_traits::{Cf, Compression, EngineIterator, EntryVisitor, Error, FileWriter, Result};
 use rocksdb::{DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, Options, ReadOptions, SstFileWriter};
 
 use crate::database::{Database, Db};
-use crate::error::from_rocks;
+use crate::error::{from_io, from_rocks};
 use crate::ffi::{self, Verify};
 use crate::owned::{CfHandle, OwnedFileWriter};
 
@@ -88,12 +89,9 @@ pub(crate) fn create(
 /// Frees `path` for a new file. An ingested file is a hard link to a live SST, which RocksDB's
 /// writer would overwrite.
 fn unlink(path: &Path) -> Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(Error::Io(format!("{}: {error}", path.display())))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+    let removed = Obsolete::Overwritten.remove(path);
+
+    removed.map_err(|error| from_io(path, &error))
 }
 
 pub(crate) fn read(
@@ -138,9 +136,11 @@ fn in_scratch_database<T>(
     verify: Verify,
     read: impl FnOnce(&Db) -> std::result::Result<T, rocksdb::Error>,
 ) -> Result<T> {
-    let dir = with_suffix(&files[0], ".range");
+    let dir = with_suffix(&files[0], SCRATCH_DATABASE_SUFFIX);
     let failed = |error| Error::Io(format!("{}: {error}", dir.display()));
-    remove_dir_if_exists(&dir).map_err(failed)?;
+    Obsolete::ScratchDatabase
+        .remove_tree(&dir)
+        .map_err(failed)?;
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_disable_auto_compactions(true);
@@ -156,15 +156,10 @@ fn in_scratch_database<T>(
             }
             read(&db).map_err(|error| from_rocks(&error))
         });
-    remove_dir_if_exists(&dir).map_err(failed)?;
+    Obsolete::ScratchDatabase
+        .remove_tree(&dir)
+        .map_err(failed)?;
     result
-}
-
-fn remove_dir_if_exists(dir: &Path) -> std::io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 fn take(db: &Db, cf: &CfHandle<'_>, files: &[PathBuf], verify: Verify) -> Result<()> {
@@ -174,13 +169,11 @@ fn take(db: &Db, cf: &CfHandle<'_>, files: &[PathBuf], verify: Verify) -> Result
     // RocksDB moves or copies the files. Here it moves a hard link to each.
     let links: Vec<PathBuf> = files
         .iter()
-        .map(|path| with_suffix(path, ".taken"))
+        .map(|path| with_suffix(path, INGEST_LINK_SUFFIX))
         .collect();
     let linked = files.iter().zip(&links).try_for_each(|(path, link)| {
-        match fs::remove_file(link) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        Obsolete::IngestLink.remove(link)?;
+
         match fs::hard_link(path, link) {
             // The file system may not support hard links.
             Err(error) if error.kind() != ErrorKind::NotFound => fs::copy(path, link).map(drop),
@@ -202,7 +195,9 @@ fn take(db: &Db, cf: &CfHandle<'_>, files: &[PathBuf], verify: Verify) -> Result
             error => error,
         });
     // The links were moved, unless the ingestion failed.
-    links.iter().for_each(|link| drop(fs::remove_file(link)));
+    for link in &links {
+        let _ = Obsolete::IngestLink.remove(link);
+    }
     ingested
 }
 

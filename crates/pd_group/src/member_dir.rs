@@ -1,10 +1,10 @@
 //! The directory with a member's Raft log and snapshots.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
+use data_files::internal::{Obsolete, remove_if_empty};
 use pd::Result;
+use raft_log_engine::internal::remove_log;
 
 use crate::directory::file_error;
 
@@ -18,33 +18,40 @@ pub(crate) const OWN_SNAPSHOTS: &str = "own-snapshots";
 /// Removes what an earlier membership has left in `dir`. Anything else stays: etcd, and so TiKV's
 /// PD, keeps its data in a directory of the same name.
 pub(crate) fn clear(dir: &Path) -> Result<()> {
-    for name in [LOG, SNAPSHOTS, OWN_SNAPSHOTS] {
+    let log = dir.join(LOG);
+    remove_log(&log).map_err(|error| file_error(&log, &error))?;
+
+    for name in [SNAPSHOTS, OWN_SNAPSHOTS] {
         let subdir = dir.join(name);
 
-        match fs::remove_dir_all(&subdir) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(file_error(&subdir, &error));
-            }
-            Ok(()) | Err(_) => {}
-        }
+        let removed = Obsolete::Snapshot.remove_tree(&subdir);
+        removed.map_err(|error| file_error(&subdir, &error))?;
     }
 
-    // This fails unless the directory is empty.
-    let _ = fs::remove_dir(dir);
+    // An empty directory does no harm.
+    let _ = remove_if_empty(dir);
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
     fn only_the_files_of_a_member_are_removed() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("member");
-        for name in [LOG, SNAPSHOTS, OWN_SNAPSHOTS, "wal"] {
+        let files = [
+            (LOG, "FORMAT"),
+            (SNAPSHOTS, "0"),
+            (OWN_SNAPSHOTS, "0"),
+            ("wal", "file"),
+        ];
+        for (name, file) in files {
             fs::create_dir_all(dir.join(name)).unwrap();
-            fs::write(dir.join(name).join("file"), name).unwrap();
+            fs::write(dir.join(name).join(file), name).unwrap();
         }
 
         clear(&dir).unwrap();

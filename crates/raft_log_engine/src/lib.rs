@@ -21,3 +21,9 @@ pub use error::{Error, Result};
 pub use memory::MemoryLog;
 pub use raft_log::{Durability, RaftLog};
 pub use timed::TimedLog;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::disk::remove_log;
+}

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use data_files::internal::Obsolete;
 use engine_traits::{CfPressure, KvEngine};
 use futures::StreamExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
@@ -47,9 +48,7 @@ impl<E: KvEngine> Snapshots<E> {
         results: &Results<E>,
         threads: &Threads,
     ) -> Self {
-        if let Err(error) = std::fs::remove_dir_all(&dir)
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
+        if let Err(error) = Obsolete::Snapshot.remove_tree(&dir) {
             tracing::warn!(dir = %dir.display(), %error, "failed to remove old snapshots");
         }
         let make = |wanted| make_all(engine.clone(), wanted, results.clone());

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use data_files::internal::Obsolete;
 use engine_traits::{Cf, KvEngine};
 use kv::region_error;
 use kvproto_messages::import_sstpb::SSTMeta;
@@ -122,7 +123,7 @@ impl TempFile {
 impl Drop for TempFile {
     fn drop(&mut self) {
         // It may be staged by now, or may never have been created.
-        let _ = fs::remove_file(&self.0);
+        let _ = Obsolete::TempFile.remove(&self.0);
     }
 }
 
@@ -130,13 +131,19 @@ impl StagedSsts {
     /// Opens the directory, which is created with the first file, and deletes unfinished files.
     #[must_use]
     pub fn open(dir: PathBuf) -> Arc<StagedSsts> {
-        crate::snapshot::remove_unused(&dir.join(TEMP));
+        if let Err(error) = Obsolete::TempFile.remove_tree(&dir.join(TEMP)) {
+            tracing::warn!(dir = %dir.display(), %error, "failed to remove unfinished files");
+        }
+
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            // The engine links a file while it ingests it.
-            if entry.file_name().to_str().and_then(SstId::parse).is_none() {
-                let _ = fs::remove_file(entry.path());
+            let is_staged = entry.file_name().to_str().and_then(SstId::parse).is_some();
+
+            // The engine links a file while it ingests it. Any other file stays, and is reported.
+            if !is_staged && entry.path().is_file() {
+                let _ = Obsolete::IngestLink.remove(&entry.path());
             }
         }
+
         Arc::new(StagedSsts {
             dir,
             next_temp: AtomicU64::new(0),
@@ -231,9 +238,7 @@ impl StagedSsts {
     }
 
     pub(crate) fn remove(&self, id: &SstId) {
-        if let Err(error) = fs::remove_file(self.path(id))
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = Obsolete::StagedSst.remove(&self.path(id)) {
             tracing::warn!(file = %id, %error, "failed to remove a staged SST");
         }
     }

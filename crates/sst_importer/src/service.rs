@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cluster_control::internal::DISCARD;
 use cluster_control::transfer::{Frame, PUSH};
+use data_files::internal::Obsolete;
 use engine_traits::{Cf, KvEngine};
 use futures::FutureExt as _;
 use futures::SinkExt as _;
@@ -146,7 +147,7 @@ impl<E: KvEngine> Importer<E> {
     fn delete_staged(&self, files: &[pb::SSTMeta]) {
         for id in files.iter().flat_map(SstId::of) {
             // The periodic sweep deletes a file that stays.
-            let _ = std::fs::remove_file(self.0.parts.staged.path(&id));
+            let _ = Obsolete::StagedSst.remove(&self.0.parts.staged.path(&id));
         }
     }
 

@@ -190,7 +190,12 @@ fn count_code_lines<'a>(lines: impl Iterator<Item = &'a str>) -> usize {
 
 /// Returns the number of lines with code before the inline test module.
 pub(super) fn product_lines(code: &str) -> usize {
-    let lines: Vec<&str> = code.lines().collect();
+    count_code_lines(product_part(code).into_iter())
+}
+
+/// Returns the lines before the inline test module.
+pub(super) fn product_part(code: &str) -> Vec<&str> {
+    let mut lines: Vec<&str> = code.lines().collect();
     let tests = (0..lines.len()).find(|&at| {
         lines[at] == "#[cfg(test)]"
             && lines
@@ -198,7 +203,8 @@ pub(super) fn product_lines(code: &str) -> usize {
                 .is_some_and(|next| next.starts_with("mod ") && next.ends_with('{'))
     });
 
-    count_code_lines(lines[..tests.unwrap_or(lines.len())].iter().copied())
+    lines.truncate(tests.unwrap_or(lines.len()));
+    lines
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ mod modules;
 mod peer;
 mod properties;
 mod references;
+mod removals;
 mod sizes;
 mod sources;
 mod text;
@@ -89,6 +90,7 @@ fn check(
     findings.extend(layout::check(tree, graph));
     findings.extend(modules::check(tree));
     findings.extend(sources::check(tree));
+    findings.extend(removals::check(tree));
     findings.extend(sizes::check(tree, ratchet_before));
     findings.extend(documents::check(tree, graph));
     let files = text::files(tree);

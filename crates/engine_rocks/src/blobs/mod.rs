@@ -19,9 +19,9 @@ mod rewrite;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::FileExt as _;
 
+use data_files::internal::Obsolete;
 use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, Result};
 use rocksdb::{Cache, DBCompressionType, Options};
@@ -111,12 +111,8 @@ pub(crate) fn remove_leftover_files(db: &Db, before_open: &BTreeSet<FileNumber>)
     for number in leftover_files(db)?.intersection(before_open) {
         let path = db.path().join(file_name(*number));
 
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(from_io(&path, &error));
-            }
-            Ok(()) | Err(_) => {}
-        }
+        let removed = Obsolete::BlobFile.remove(&path);
+        removed.map_err(|error| from_io(&path, &error))?;
     }
     Ok(())
 }

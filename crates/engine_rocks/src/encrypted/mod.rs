@@ -8,7 +8,7 @@ mod hooks;
 use std::fs;
 use std::path::Path;
 
-use data_files::internal::DataFiles;
+use data_files::internal::{DataFiles, Obsolete};
 use rocksdb::{Env, LogLevel, Options};
 
 /// The name of RocksDB's info log, and the beginning of the names of its older ones.
@@ -53,7 +53,7 @@ impl DatabaseFiles {
             let name = entry.file_name();
             if name == INFO_LOG || name.to_string_lossy().starts_with(OLD_INFO_LOG) {
                 // If the directory is not writable, RocksDB reports it next.
-                let _ = fs::remove_file(entry.path());
+                let _ = Obsolete::InfoLog.remove(&entry.path());
             }
         }
     }

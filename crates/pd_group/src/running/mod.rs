@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cluster_control::Floors;
+use data_files::internal::Obsolete;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::future::{Either, FutureExt as _, select};
@@ -255,7 +256,7 @@ impl<E: KvEngine> Running<E> {
         let (marker, engine) = (self.file("forced"), &self.options.engine);
         if !self.startup.force_new_cluster {
             // It rarely exists.
-            let _ = std::fs::remove_file(marker);
+            let _ = Obsolete::MemberMarker.remove(&marker);
             return Ok(());
         }
         let identity = directory::identity(engine)?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::Error as CallError;
+use data_files::internal::Obsolete;
 use engine_traits::KvEngine;
 use futures::StreamExt as _;
 use futures::future::{join, join_all, select};
@@ -77,7 +78,7 @@ impl<E: KvEngine> Running<E> {
         };
         self.local.vote.lock().take();
         // It exists only if the server has taken part in a founding.
-        let _ = std::fs::remove_file(self.file("vote"));
+        let _ = Obsolete::MemberMarker.remove(&self.file("vote"));
         let cluster_id = known.get_header().get_cluster_id();
         let mut roster = self.serve_as(Identity {
             cluster_id,

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::internal::{DataFiles, DirAccess, create_dir_durably};
+use data_files::internal::{DataFiles, DirAccess, Obsolete, create_dir_durably};
 use raft_engine::Engine;
 
 use super::files::Files;
@@ -120,7 +120,9 @@ pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
         }
     }
     for path in &abandoned {
-        let removed = fs::remove_file(path).and_then(|()| sync(directory));
+        let removed = Obsolete::RaftLog
+            .remove(path)
+            .and_then(|()| sync(directory));
         removed.map_err(|error| io_error(path, &error))?;
     }
     for (path, known) in ends {
@@ -128,6 +130,15 @@ pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
     }
     let files = queues.into_iter().flatten().map(|(_, path)| path);
     Ok((files.filter(|it| !abandoned.contains(it)).collect(), synced))
+}
+
+/// Removes a closed log that its user has given up.
+///
+/// The record of the synced files goes first, and then the files from the oldest on. So the next
+/// start does not take what a crash has left for a damaged log.
+pub fn remove_log(directory: &Path) -> io::Result<()> {
+    Obsolete::RaftLog.remove(&directory.join(synced::NOTE))?;
+    Obsolete::RaftLog.remove_tree(directory)
 }
 
 fn io_error(path: &Path, error: &io::Error) -> Error {

@@ -35,6 +35,7 @@ use parking_lot::{Mutex, RwLock};
 use raft_engine::Engine;
 
 pub use self::config::Config;
+pub use self::directory::remove_log;
 use self::encode::{Indexed, STATE, STORE, encode};
 use self::files::{DiskState, Files};
 use self::purge::Purge;

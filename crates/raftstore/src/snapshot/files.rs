@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::internal::DataFiles;
+use data_files::internal::{DataFiles, Obsolete};
 
 /// The size of one read, in bytes.
 const BLOCK: usize = 256 << 10;
@@ -48,7 +48,7 @@ pub(super) struct OwnedDir(PathBuf);
 impl OwnedDir {
     /// Creates an empty directory, deleting any previous one.
     pub(super) fn create(path: PathBuf) -> io::Result<OwnedDir> {
-        remove(&path)?;
+        Obsolete::Snapshot.remove_tree(&path)?;
         fs::create_dir_all(&path)?;
         Ok(OwnedDir(path))
     }
@@ -60,19 +60,11 @@ impl OwnedDir {
 
 impl Drop for OwnedDir {
     fn drop(&mut self) {
-        if let Err(error) = remove(&self.0) {
+        if let Err(error) = Obsolete::Snapshot.remove_tree(&self.0) {
             // They remain until the next start.
             let dir = self.0.display();
             tracing::warn!(%dir, %error, "failed to remove snapshot files");
         }
-    }
-}
-
-/// Deletes a directory if it exists.
-pub(super) fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 

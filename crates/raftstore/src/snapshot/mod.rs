@@ -14,6 +14,7 @@ mod restore;
 
 use std::path::Path;
 
+use data_files::internal::Obsolete;
 use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, WriteBatch};
 use fail::fail_point;
@@ -65,7 +66,7 @@ pub(crate) fn check(data: &RaftSnapshotData, files: &SnapshotFiles) -> Result<()
 
 /// Deletes snapshot files that no region needs. Leftovers are harmless.
 pub(crate) fn remove_unused(dir: &Path) {
-    if let Err(error) = files::remove(dir) {
+    if let Err(error) = Obsolete::Snapshot.remove_tree(dir) {
         tracing::warn!(dir = %dir.display(), %error, "failed to remove unused files");
     }
 }

@@ -19,7 +19,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use codec::bytes::decode_compact_bytes;
-use data_files::internal::DataFiles;
+use data_files::internal::{DataFiles, Obsolete};
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
@@ -144,7 +144,7 @@ impl Restore {
     /// Step 1: verifies and persists the files.
     fn persist_files(&self, engine: &impl KvEngine) -> Result<()> {
         let failed = |error| io_error(&self.dir, error);
-        files::remove(&self.dir).map_err(failed)?;
+        Obsolete::Snapshot.remove_tree(&self.dir).map_err(failed)?;
         fs::create_dir_all(&self.dir).map_err(failed)?;
         let mut kept = Vec::new();
         for (number, path) in self.files.paths().iter().enumerate() {
@@ -329,7 +329,7 @@ fn finish(engine: &impl KvEngine, state: RegionLocalState, dir: &Path) -> Result
     super::forget_restore(region_id, &mut batch);
     engine.write(batch, &WriteOptions::SYNCED)?;
     // Leftovers are deleted at the next start.
-    let _ = files::remove(dir);
+    let _ = Obsolete::Snapshot.remove_tree(dir);
     Ok(())
 }
 

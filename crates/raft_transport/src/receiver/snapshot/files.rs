@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::vec;
 
 use crc32fast::Hasher;
-use data_files::internal::{DataFiles, File};
+use data_files::internal::{DataFiles, File, Obsolete};
 use kvproto::raft_serverpb::SnapshotCFFile;
 use rustix::fs::Advice;
 
@@ -39,12 +39,9 @@ impl SnapshotFiles {
 
 impl Drop for SnapshotFiles {
     fn drop(&mut self) {
-        match fs::remove_dir_all(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                let dir = self.dir.display();
-                tracing::warn!(%dir, %error, "failed to remove snapshot files, they remain until the next start");
-            }
-            _ => {}
+        if let Err(error) = Obsolete::Snapshot.remove_tree(&self.dir) {
+            let dir = self.dir.display();
+            tracing::warn!(%dir, %error, "failed to remove snapshot files, they remain until the next start");
         }
     }
 }

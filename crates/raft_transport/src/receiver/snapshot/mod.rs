@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use data_files::internal::Obsolete;
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
 use kvproto::bounded;
@@ -89,10 +90,8 @@ impl SnapshotReceiver {
         dir: PathBuf,
         runtime: Runtime,
     ) -> io::Result<Self> {
-        match std::fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        Obsolete::Snapshot.remove_tree(&dir)?;
+
         Ok(SnapshotReceiver {
             inbox,
             recipient: RecipientCheck::new(identity),

@@ -1,5 +1,5 @@
 //! Data directories that a server must not use: foreign and corrupt ones. The server names the
-//! directory and the problem, exits, and changes nothing.
+//! directory and the problem, exits, and changes nothing. A foreign file among its own stays too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -54,6 +54,38 @@ fn a_foreign_directory_is_rejected() {
     );
     assert_eq!(fs::read(engine.join("holiday.jpg")).unwrap(), b"not ours");
     assert_eq!(files(&engine).len(), 1);
+}
+
+#[tokio::test]
+async fn start_removes_its_own_leftovers_and_reports_other_files() {
+    let leftovers = ["import/temp/3", "moving/made/3/0_write", "snap/3/0"];
+    let foreign = [
+        "import/orders.csv",
+        "import/temp/orders.csv",
+        "moving/made/notes.txt",
+        "moving/received/notes.txt",
+        "snap/monday.tar",
+    ];
+
+    let mut server = TikvServer::start().await.unwrap();
+    server.stop().await.unwrap();
+    for name in leftovers.iter().chain(&foreign) {
+        let path = server.data_dir().join(name);
+
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, name).unwrap();
+    }
+
+    server.restart().await.unwrap();
+    server.stop().await.unwrap();
+
+    for name in foreign {
+        assert!(server.data_dir().join(name).exists(), "{name} is gone");
+        assert!(server.log().contains(name), "{name} is not reported");
+    }
+    for name in leftovers {
+        assert!(!server.data_dir().join(name).exists(), "{name} is left");
+    }
 }
 
 #[tokio::test]
