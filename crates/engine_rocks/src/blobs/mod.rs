@@ -40,7 +40,7 @@ pub(crate) type FileNumber = u64;
 /// The size at which a flush or a compaction starts the next blob file.
 const FILE_BYTES: u64 = 64 << 20;
 
-/// The blobs that one estimate reads to learn how well its range compresses.
+/// The blobs that one estimate reads to learn how well a size class of its range compresses.
 const SAMPLES_MAX: usize = 8;
 /// A compressed blob begins with its original size, as a varint of up to this many bytes.
 const SIZE_PREFIX_BYTES_MAX: usize = 5;
@@ -151,7 +151,17 @@ pub(crate) fn range_data_bytes(
     start: &[u8],
     end: &[u8],
 ) -> Result<u64> {
-    let spans = spans_in(database, cf, start, end)?;
+    let size_class = |span: &Span| span.last_blob.size_class();
+
+    let mut spans = spans_in(database, cf, start, end)?;
+    spans.sort_by_key(size_class);
+
+    let classes = spans.chunk_by(|left, right| size_class(left) == size_class(right));
+    Ok(classes.map(|spans| data_bytes(database, spans)).sum())
+}
+
+/// Estimates the bytes of similar blobs before compression, from a sample.
+fn data_bytes(database: &Database, spans: &[Span]) -> u64 {
     let group_len = spans.len().div_ceil(SAMPLES_MAX).max(1);
 
     let mut sampled_bytes = 0;
@@ -166,7 +176,7 @@ pub(crate) fn range_data_bytes(
 
     let bytes: u64 = spans.iter().map(|span| span.bytes).sum();
     let compression_ratio = sampled_data_bytes as f64 / sampled_bytes.max(1) as f64;
-    Ok((bytes as f64 * compression_ratio) as u64)
+    (bytes as f64 * compression_ratio) as u64
 }
 
 fn spans_in(database: &Database, cf: Cf, start: &[u8], end: &[u8]) -> Result<Vec<Span>> {

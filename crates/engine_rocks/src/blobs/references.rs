@@ -4,10 +4,13 @@
 //! and the files that the SST depends on. Its format, with varints for all numbers:
 //!
 //! - the number of blob files, and the number of each;
-//! - then spans of consecutive blobs until the end: the length and the bytes of the last key, the
-//!   bytes of all blobs, and the file, offset and bytes of the last blob.
+//! - then spans until the end: the length and the bytes of the last key, the bytes of all blobs,
+//!   and the file, offset and bytes of the last blob.
+//!
+//! Each run of consecutive blobs has a span for each size class. Otherwise a large blob would end
+//! most spans, and stand for small ones that have compressed a hundred times better.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
 
 use codec::number::{decode_var_u64, encode_var_u64};
@@ -22,7 +25,10 @@ const PLAIN_BLOB_INDEX: u8 = 1;
 /// The bytes that precede the key and the value of a blob in its file.
 const RECORD_HEADER_BYTES: u64 = 32;
 
-/// A span ends at this fraction of the bytes before it, so that a small SST is described finely.
+/// The stored sizes of the blobs in one size class differ by less than this factor.
+const SIZE_CLASS_FACTOR: u64 = 8;
+
+/// A run ends at this fraction of the bytes before it, so that a small SST is described finely.
 const SPAN_FRACTION: u64 = 64;
 const SPAN_BYTES_MAX: u64 = 4 << 20;
 /// Without this limit, a span of blobs that compress well could cover several regions.
@@ -39,6 +45,10 @@ pub(super) struct Blob {
 }
 
 impl Blob {
+    pub(super) fn size_class(self) -> u32 {
+        self.bytes.max(1).ilog(SIZE_CLASS_FACTOR)
+    }
+
     fn from_index(key: &[u8], blob_index: &[u8]) -> Option<Blob> {
         let mut fields = blob_index.strip_prefix(&[PLAIN_BLOB_INDEX])?;
 
@@ -56,7 +66,7 @@ impl Blob {
     }
 }
 
-/// Consecutive blobs of an SST. In an estimate, they all count for the last key.
+/// Nearby blobs of an SST. In an estimate, they all count for the last key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     last_key: Vec<u8>,
@@ -144,8 +154,9 @@ pub(super) struct Collector {
     encoded_spans: Vec<u8>,
     /// The bytes of the blobs in `encoded_spans`.
     closed_bytes: u64,
-    open_span: Option<Span>,
-    /// The number of blobs in `open_span`.
+    /// The spans of the current run, by size class.
+    open_spans: BTreeMap<u32, Span>,
+    /// The number of blobs in `open_spans`.
     open_blobs: u32,
     property: Vec<u8>,
 }
@@ -159,7 +170,7 @@ impl Collector {
         };
         self.files.insert(blob.file);
 
-        let span = self.open_span.get_or_insert(Span {
+        let span = self.open_spans.entry(blob.size_class()).or_insert(Span {
             last_key: Vec::new(),
             bytes: 0,
             last_blob: blob,
@@ -170,22 +181,26 @@ impl Collector {
         self.open_blobs += 1;
 
         let bytes_max = SPAN_BYTES_MAX.min(self.closed_bytes / SPAN_FRACTION);
-        if span.bytes >= bytes_max || self.open_blobs == SPAN_BLOBS_MAX {
-            self.close_span();
+        let open_bytes: u64 = self.open_spans.values().map(|span| span.bytes).sum();
+        if open_bytes >= bytes_max || self.open_blobs == SPAN_BLOBS_MAX {
+            self.close_run();
         }
     }
 
-    fn close_span(&mut self) {
-        if let Some(span) = self.open_span.take() {
+    fn close_run(&mut self) {
+        let mut spans = Vec::from_iter(std::mem::take(&mut self.open_spans).into_values());
+        spans.sort_by(|left, right| left.last_key.cmp(&right.last_key));
+
+        for span in spans {
             span.encode(&mut self.encoded_spans);
             self.closed_bytes += span.bytes;
-            self.open_blobs = 0;
         }
+        self.open_blobs = 0;
     }
 
     /// Returns the property, which is empty for an SST without blobs.
     pub(super) fn finish(&mut self) -> &[u8] {
-        self.close_span();
+        self.close_run();
         self.property.clear();
 
         if !self.files.is_empty() {

@@ -164,6 +164,21 @@ fn each_range_is_measured_with_its_own_blobs() {
 }
 
 #[test]
+fn few_values_that_do_not_compress_do_not_hide_the_others() {
+    const ROWS: u32 = 800;
+
+    let directories = Directories::new();
+    let engine = open(&directories.fresh());
+    flush_rows(&engine, 0..ROWS, |row| match row % 20 {
+        0 => large_value(row),
+        _ => vec![1; VALUE_BYTES as usize],
+    });
+
+    let size = engine.approximate_data_size(Cf::Default, &key(0), &key(ROWS));
+    assert_near(size.unwrap(), u64::from(ROWS) * VALUE_BYTES);
+}
+
+#[test]
 fn read_from_memory_does_not_touch_a_blob_file() {
     let directories = Directories::new();
     let engine = open(&directories.fresh());
