@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use runtime::Runtime;
 use serde::Deserialize;
 use serde_json::json;
@@ -46,6 +46,22 @@ struct StoreSelf {
     cluster_id: u64,
     store_id: u64,
     floors: Floors,
+    /// Whether the timestamp floor covers the stored data.
+    scanned: bool,
+}
+
+impl StoreSelf {
+    /// Returns the timestamp floor from the response to a scan.
+    fn scanned_floor_ms(&self) -> anyhow::Result<u64> {
+        let store_id = self.store_id;
+
+        ensure!(
+            self.scanned,
+            "store {store_id} runs a version that cannot read its timestamps: start it with this \
+             version of tikv-server, and try again"
+        );
+        Ok(self.floors.tso_ms)
+    }
 }
 
 #[derive(Deserialize)]
@@ -149,8 +165,8 @@ impl Survivors {
             .values()
             .filter(|it| it.cluster_id == self.cluster_id);
         let all = ours
-            .map(|it| it.floors)
-            .chain(self.stores.values().map(|it| it.floors));
+            .map(|server| server.floors)
+            .chain(self.stores.values().map(|server| server.floors));
         all.fold(Floors::default(), |max, it| Floors {
             id: max.id.max(it.id),
             tso_ms: max.tso_ms.max(it.tso_ms),
@@ -177,9 +193,17 @@ impl Survivors {
                 )
             })?;
 
-            let scanned: StoreSelf = serde_json::from_str(&body)
+            let report: StoreSelf = serde_json::from_str(&body)
                 .with_context(|| format!("failed to parse the response from {address}"))?;
-            floor_ms = floor_ms.max(scanned.floors.tso_ms);
+
+            // With PD's data, the scan only adds to the bound that PD has saved.
+            let has_pd_data = self.pds.values().any(|pd| pd.has_metadata);
+            let store_floor_ms = if has_pd_data {
+                report.floors.tso_ms
+            } else {
+                report.scanned_floor_ms()?
+            };
+            floor_ms = floor_ms.max(store_floor_ms);
         }
         Ok(floor_ms)
     }
@@ -309,7 +333,7 @@ impl Guide<'_> {
             let known = PdApi::connect(&target)
                 .and_then(|it| it.all_stores())
                 .unwrap_or_default();
-            let mut ids = survivors.stores.values().map(|it| it.store_id);
+            let mut ids = survivors.stores.values().map(|store| store.store_id);
             let missing =
                 ids.find(|id| !known.contains_key(id) || report.unreachable_stores.contains(id));
             match missing {
@@ -481,6 +505,18 @@ mod tests {
 
         let runtime = Stepper::new(1).runtime();
         Guide { args, runtime }.check_plan(&plan, &survivors)
+    }
+
+    #[test]
+    fn hint_of_an_earlier_version_does_not_count_as_a_scan() {
+        let floor_ms = |response| StoreSelf::deserialize(response).unwrap().scanned_floor_ms();
+        let mut response = json!({"store-id": 4, "floors": {"id": 9, "tso-ms": 7}});
+
+        let message = floor_ms(response.clone()).unwrap_err().to_string();
+        assert!(message.starts_with("store 4 runs a version"), "{message}");
+
+        response["scanned"] = true.into();
+        assert_eq!(floor_ms(response).unwrap(), 7);
     }
 
     #[test]

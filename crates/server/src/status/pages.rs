@@ -51,7 +51,11 @@ pub(super) async fn recovery(State(shared): Node, uri: Uri) -> Response {
         }
     }
 
-    json(StatusCode::OK, &shared.node.recovery())
+    // Earlier versions ignore the parameter, so the caller needs a confirmation.
+    let mut report = shared.node.recovery();
+    report["scanned"] = parameters.scan.is_some().into();
+
+    json(StatusCode::OK, &report)
 }
 
 #[derive(Deserialize)]
