@@ -10,11 +10,11 @@ use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::internal::{DataFiles, DirAccess, Obsolete, create_dir_durably};
+use data_files::internal::{Content, DataFiles, DirAccess, Obsolete, create_dir_durably};
 use raft_engine::Engine;
 
 use super::files::Files;
-use super::synced::{self, Place, Synced};
+use super::synced::{self, Synced};
 use super::tail;
 use crate::{Error, Result};
 
@@ -37,6 +37,8 @@ pub(super) const HEADER_BYTES: u64 = (HEADER_BYTES_MIN + ALIGNMENT.len()) as u64
 const ALIGNMENT: [u8; 8] = [0; 8];
 /// The latest format that raft-engine reads.
 const FILE_FORMAT_MAX: u64 = 2;
+/// The number of the first file of a new queue.
+const FIRST_FILE: u64 = 1;
 
 /// raft-engine has two sequences of files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,65 +73,144 @@ impl Queue {
     }
 }
 
+/// The last file of a queue, which may end with a torn write.
+pub(super) struct Tail {
+    pub(super) path: PathBuf,
+    /// The start of the first record that may not have been synced.
+    unsynced_offset: u64,
+}
+
+/// What the checks have found in an intact directory.
+pub(super) struct Listing {
+    has_format: bool,
+    pub(super) files: Vec<PathBuf>,
+    /// The number of the oldest file of each queue.
+    first_files: [u64; 2],
+    pub(super) tails: Vec<Tail>,
+    /// The files that a rotation on a full disk has left without a header.
+    abandoned: Vec<PathBuf>,
+}
+
 /// Creates the directory, or validates it and truncates a torn tail. Returns its files and the
 /// synced position.
 pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
-    create_dir_durably(directory, DirAccess::Umask).map_err(|error| io_error(directory, &error))?;
+    let failed = |error| io_error(directory, &error);
+    create_dir_durably(directory, DirAccess::Umask).map_err(failed)?;
+
     // Held during the checks; raft-engine then takes the lock itself.
     let _lock = lock(directory)?;
-    let has_format = check_format(directory)?;
-    let queues = list(directory)?;
-    if !has_format {
-        if let Some((_, path)) = queues.iter().flatten().next() {
-            let directory = directory.display();
-            let problem = format!("{directory} has {}, but no {FORMAT}", path.display());
-            return Err(Error::Corruption(problem));
-        }
-        write_format(directory).map_err(|error| io_error(directory, &error))?;
+    let mut synced = Synced::read(directory);
+    let listing = check(directory, &synced)?;
+
+    if !listing.has_format {
+        write_format(directory).map_err(failed)?;
     }
-    let synced = Synced::open(directory).map_err(|error| io_error(directory, &error))?;
-    let (mut ends, mut abandoned) = (Vec::new(), Vec::new());
-    for (queue, files) in Queue::ALL.into_iter().zip(&queues) {
-        let place = synced.place(queue);
-        check_sequence(directory, queue, files, place)?;
-        let files = match &files[..] {
-            // A rotation on a full disk leaves a file without a header, while writes continue in
-            // the previous file. That one may therefore have the torn tail.
-            [earlier @ .., (number, last)]
-                if !earlier.is_empty()
-                    && *number > place.file
-                    && check_header(last, true)? == 0 =>
-            {
-                abandoned.push(last.clone());
-                earlier
-            }
-            files => files,
-        };
-        for (at, (number, path)) in files.iter().enumerate() {
-            let is_last = at + 1 == files.len();
-            let header = check_header(path, is_last)?;
-            let known = if place.file == *number {
-                place.offset
-            } else {
-                0
-            };
-            check_length(path, known)?;
-            if is_last && header > 0 {
-                ends.push((path, known.max(header)));
-            }
-        }
-    }
-    for path in &abandoned {
+    synced
+        .open(directory, listing.first_files)
+        .map_err(failed)?;
+
+    for path in &listing.abandoned {
         let removed = Obsolete::RaftLog
             .remove(path)
             .and_then(|()| sync(directory));
         removed.map_err(|error| io_error(path, &error))?;
     }
-    for (path, known) in ends {
-        tail::settle(path, known).map_err(|error| io_error(path, &error))?;
+    for Tail {
+        path,
+        unsynced_offset,
+    } in &listing.tails
+    {
+        tail::settle(path, *unsynced_offset).map_err(|error| io_error(path, &error))?;
     }
-    let files = queues.into_iter().flatten().map(|(_, path)| path);
-    Ok((files.filter(|it| !abandoned.contains(it)).collect(), synced))
+    Ok((listing.files, synced))
+}
+
+/// Checks the format, the names, the headers and the lengths of the files. It writes nothing.
+pub(super) fn check(directory: &Path, synced: &Synced) -> Result<Listing> {
+    let has_format = check_format(directory)?;
+    let queues = list(directory)?;
+    if !has_format && let Some((_, path)) = queues.iter().flatten().next() {
+        let directory = directory.display();
+        let problem = format!("{directory} has {}, but no {FORMAT}", path.display());
+        return Err(Error::Corruption(problem));
+    }
+
+    let mut listing = Listing {
+        has_format,
+        files: Vec::new(),
+        first_files: [FIRST_FILE; 2],
+        tails: Vec::new(),
+        abandoned: Vec::new(),
+    };
+    for (queue, mut files) in Queue::ALL.into_iter().zip(queues) {
+        check_sequence(directory, queue, &files, synced)?;
+        if let Some((number, _)) = files.first() {
+            listing.first_files[queue as usize] = *number;
+        }
+
+        // After a failed rotation, writes continue in the previous file. That one may therefore
+        // have the torn tail.
+        let place = synced.place(queue);
+        if let [_, .., (number, last)] = &files[..]
+            && *number > place.file
+            && check_header(last, true)? == 0
+        {
+            listing.abandoned.push(last.clone());
+            files.pop();
+        }
+
+        for (index, (number, path)) in files.iter().enumerate() {
+            let is_last = index + 1 == files.len();
+            let header_bytes = check_header(path, is_last)?;
+
+            let synced_bytes = if place.file == *number {
+                place.offset
+            } else {
+                0
+            };
+            check_length(path, synced_bytes)?;
+
+            if is_last && header_bytes > 0 {
+                listing.tails.push(Tail {
+                    path: path.clone(),
+                    unsynced_offset: synced_bytes.max(header_bytes),
+                });
+            }
+            listing.files.push(path.clone());
+        }
+    }
+    Ok(listing)
+}
+
+/// Returns the next file of each queue that ends with a plain file, if new files are encrypted.
+pub(super) fn successors_of_plain_files(directory: &Path) -> Result<Vec<PathBuf>> {
+    let data_files = DataFiles::at(directory);
+    let Some(encryptor) = data_files.encryptor() else {
+        return Ok(Vec::new());
+    };
+
+    let mut successors = Vec::new();
+    for (queue, mut files) in Queue::ALL.into_iter().zip(list(directory)?) {
+        let Some((number, path)) = files.pop() else {
+            continue;
+        };
+        let failed = |error| io_error(&path, &error);
+
+        let file = data_files.open(&path).map_err(failed)?;
+        let is_plain = matches!(file.content(), Content::Plain);
+        if is_plain && encryptor.new_header().map_err(failed)?.is_some() {
+            successors.push(directory.join(queue.name(number + 1)));
+        }
+    }
+    Ok(successors)
+}
+
+/// Creates a log file without records.
+pub(super) fn create_file(path: &Path) -> io::Result<()> {
+    let mut file = DataFiles::at(path).create(path)?;
+
+    file.write_all(&[MAGIC, &FILE_FORMAT_MAX.to_be_bytes(), &ALIGNMENT].concat())?;
+    file.sync()
 }
 
 /// Removes a closed log that its user has given up.
@@ -141,7 +222,7 @@ pub fn remove_log(directory: &Path) -> io::Result<()> {
     Obsolete::RaftLog.remove_tree(directory)
 }
 
-fn io_error(path: &Path, error: &io::Error) -> Error {
+pub(super) fn io_error(path: &Path, error: &io::Error) -> Error {
     match error.kind() {
         // The header of an encrypted file. The error names the file.
         ErrorKind::InvalidData => Error::Corruption(error.to_string()),
@@ -154,7 +235,7 @@ pub(super) fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-fn lock(directory: &Path) -> Result<File> {
+pub(super) fn lock(directory: &Path) -> Result<File> {
     let mut options = OpenOptions::new();
     let options = options.create(true).write(true).truncate(false);
     let lock = options.open(directory.join(LOCK));
@@ -226,24 +307,30 @@ fn list(directory: &Path) -> Result<[Vec<(u64, PathBuf)>; 2]> {
     Ok(queues)
 }
 
-/// Fails if a file is missing between others, or the last file known to have synced data is
-/// missing.
+/// Fails if a file is missing between others, or at either end of the recorded ones.
 fn check_sequence(
     directory: &Path,
     queue: Queue,
     files: &[(u64, PathBuf)],
-    synced: Place,
+    synced: &Synced,
 ) -> Result<()> {
-    let gap = files.windows(2).find(|pair| pair[0].0 + 1 != pair[1].0);
-    let last = files.last().map_or(0, |(number, _)| *number);
-    let (missing, advice) = match gap {
-        Some(pair) => (pair[0].0 + 1, String::new()),
-        None if last < synced.file => {
+    let numbers: Vec<u64> = files.iter().map(|(number, _)| *number).collect();
+    let gap = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]);
+
+    let oldest = numbers.first().copied().unwrap_or(0);
+    let lost_first = synced.first_file(queue).filter(|first| *first < oldest);
+
+    let newest = numbers.last().copied().unwrap_or(0);
+    let lost_last = Some(synced.place(queue).file).filter(|last| newest < *last);
+
+    let (missing, advice) = match (gap, lost_last.or(lost_first)) {
+        (Some(pair), _) => (pair[0] + 1, String::new()),
+        (None, Some(lost)) => {
             let note = synced::NOTE;
             let advice = format!("; to continue without its entries, remove the file {note}");
-            (synced.file, advice)
+            (lost, advice)
         }
-        None => return Ok(()),
+        (None, None) => return Ok(()),
     };
     Err(Error::Corruption(format!(
         "{} is missing and contained acknowledged entries. Restore it from the source of this directory{advice}",

@@ -159,6 +159,15 @@ impl FileSystem for Files {
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         self.active().map_or(Ok(()), |file| file.sync())?;
         self.disk.check()?;
+
+        if let Some((queue, number)) = Queue::of(path.as_ref())
+            && let Err(error) = self.disk.synced.release(queue, number)
+        {
+            // raft-engine has forgotten the file, so the deletion of the next would leave a gap.
+            self.disk.fail(format!("a sync failed: {error}"));
+            return Err(error);
+        }
+
         self.plain.delete(&path)?;
         if let Some((Queue::Appended, _)) = Queue::of(path.as_ref()) {
             self.disk.deleted.fetch_add(1, Ordering::Relaxed);
@@ -200,6 +209,10 @@ impl Handle for File {
             let path = self.path.display();
             let problem = format!("{path} is corrupt at byte {offset}, within its synced data");
             return Err(io::Error::new(ErrorKind::InvalidData, problem));
+        }
+
+        if self.disk.synced.is_read_only() {
+            return Ok(());
         }
         self.inner.read().truncate(offset)
     }

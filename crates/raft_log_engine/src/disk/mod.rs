@@ -24,6 +24,7 @@ mod purge;
 mod size_limit;
 mod synced;
 mod tail;
+mod verify;
 
 use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
@@ -40,6 +41,7 @@ use self::encode::{Indexed, STATE, STORE, encode};
 use self::files::{DiskState, Files};
 use self::purge::Purge;
 use self::size_limit::SizeLimit;
+pub use self::verify::verify_log;
 use crate::batch::payload;
 use crate::span::first_missing;
 use crate::{Durability, Error, LogBatch, RaftLog, Result};

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use proptest::prelude::any;
 use proptest::test_runner::{Config as Cases, TestRunner};
+use raft_log_engine::internal::verify_log;
 use raft_log_engine::{Config, DiskLog, Error, LogChange, RaftLog};
 
 use crate::fixture::{Homes, entries, files, record_ends, small, write};
@@ -149,8 +150,10 @@ fn missing_data_is_reported() {
     };
     assert_named(&homes, |files| remove(&files[2]));
     assert_named(&homes, |files| remove(files.last().unwrap()));
-    // A missing first file leaves no gap in the sequence, but the region lacks its entries.
+    assert_named(&homes, |files| remove(&files[0]));
+    // Without the record of the first file, it still shows that the region lacks its entries.
     assert_named(&homes, |files| {
+        fs::write(files[0].with_file_name("SYNCED"), "").unwrap();
         remove(&files[0]);
         "region 1".to_owned()
     });
@@ -173,6 +176,23 @@ fn missing_data_is_reported() {
     assert!((10..19).contains(&last), "{last}");
 }
 
+/// No later record shows that the region has ever had entries.
+#[test]
+fn loss_of_the_only_file_of_a_region_is_reported() {
+    let homes = Homes::new();
+    let config = small(homes.next());
+    let log = DiskLog::open(&config).unwrap();
+    write(&log, 1, entries(1..2, 5000)).unwrap();
+    write(&log, 2, entries(1..2, 5000)).unwrap();
+    drop(log);
+
+    let first = files(&config.dir, "raftlog").remove(0);
+    fs::remove_file(&first).unwrap();
+
+    let message = open_error(&config).to_string();
+    assert!(message.contains(first.to_str().unwrap()), "{message}");
+}
+
 /// The disk was full when the next file should get its header. Writes continued in the old file,
 /// and a crash left its preallocated space or a torn record.
 #[test]
@@ -185,6 +205,10 @@ fn log_opens_after_a_failed_rotation_and_a_crash() {
         overwrite(last, *record_ends(last).last().unwrap(), &[tail; 100]);
         let name = format!("{:016}.raftlog", files.len() + 1);
         fs::write(config.dir.join(name), vec![0; next]).unwrap();
+
+        let before = contents(&config.dir);
+        verify_log(&config.dir).unwrap();
+        assert_eq!(contents(&config.dir), before);
 
         let log = DiskLog::open(&config).unwrap();
         assert_eq!(log.indexes(1), Some(1..=19));
@@ -256,7 +280,12 @@ fn a_wrong_byte_never_goes_unnoticed() {
             at,
             &[bytes[at] ^ change],
         );
-        if let Ok(log) = DiskLog::open(&config) {
+
+        let verified = verify_log(&config.dir);
+        let opened = DiskLog::open(&config);
+        assert_eq!(verified.is_ok(), opened.is_ok(), "{verified:?}");
+
+        if let Ok(log) = opened {
             assert_eq!(log.indexes(1), Some(1..=19));
             for expected in &expected {
                 match log.entry(1, expected.index) {

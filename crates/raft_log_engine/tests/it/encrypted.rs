@@ -1,12 +1,16 @@
 //! The log in an encrypted directory: no file shows an entry, and recovery works as on plain files.
 
-use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
 
-use data_files::internal::{HEADER_BYTES, Registration};
+use data_files::internal::{
+    Content, Encryptor, File, HEADER_BYTES, NewHeader, Registration, register,
+};
 use encryption::internal::{Encryption, Layout};
 use encryption::{MasterKeyConfig, Method};
+use raft_log_engine::internal::verify_log;
 use raft_log_engine::{Config, DiskLog, Error, RaftLog};
 use runtime::Clock;
 
@@ -16,6 +20,10 @@ const ENTRY_BYTES: usize = 1000;
 
 /// Encrypts all files below `root` until the result is dropped.
 fn encrypt(root: &Path) -> Registration {
+    keys(root).register(root).unwrap()
+}
+
+fn keys(root: &Path) -> Encryption {
     let path = root.join("master.key");
     fs::write(&path, "a".repeat(64)).unwrap();
 
@@ -23,8 +31,24 @@ fn encrypt(root: &Path) -> Registration {
     config.data_encryption_method = Method::Aes256Ctr;
     config.master_key = MasterKeyConfig::File { path };
 
-    let keys = Encryption::open(Layout::below(root, &[]), &config, Clock::system());
-    keys.unwrap().register(root).unwrap()
+    Encryption::open(Layout::below(root, &[]), &config, Clock::system()).unwrap()
+}
+
+/// Encrypts as on a disk that has no room for the copy of a file.
+struct OnFullDisk(Encryption);
+
+impl Encryptor for OnFullDisk {
+    fn new_header(&self) -> io::Result<Option<NewHeader>> {
+        self.0.new_header()
+    }
+
+    fn content_of(&self, file: &fs::File, path: &Path) -> io::Result<Content> {
+        self.0.content_of(file, path)
+    }
+
+    fn continue_file(&self, path: &Path, _size: u64) -> io::Result<File> {
+        Ok(self.0.open_file(path)?)
+    }
 }
 
 /// Opens the log and appends entries up to `last`, each of which repeats its index.
@@ -38,6 +62,8 @@ fn append_up_to(config: &Config, last: u64) {
 }
 
 fn assert_has_entries(config: &Config, last: u64) {
+    verify_log(&config.dir).unwrap();
+
     let log = DiskLog::open(config).unwrap();
     assert_eq!(log.indexes(1), Some(1..=last));
 
@@ -82,6 +108,20 @@ fn plain_log_is_continued_encrypted_and_survives_a_purge() {
     DiskLog::open(&config).unwrap().reclaim_all().unwrap();
     assert!(!is_visible(&config, 1));
     assert_has_entries(&config, 30);
+}
+
+#[test]
+fn plain_file_that_cannot_be_copied_gets_no_more_entries() {
+    let homes = Homes::new();
+    let config = small(homes.next());
+    append_up_to(&config, 1);
+
+    let _encrypted = register(homes.root(), Arc::new(OnFullDisk(keys(homes.root()))));
+    append_up_to(&config, 2);
+
+    assert!(is_visible(&config, 1));
+    assert!(!is_visible(&config, 2));
+    assert_has_entries(&config, 2);
 }
 
 #[test]

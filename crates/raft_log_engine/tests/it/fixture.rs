@@ -11,6 +11,7 @@ use kvproto_core::eraftpb::Entry;
 use kvproto_core::raft_serverpb::RaftLocalState;
 use online_config::ReadableSize;
 use parking_lot::Mutex;
+use raft_log_engine::internal::verify_log;
 use raft_log_engine::{Config, DiskLog, Durability, LogBatch, LogChange, RaftLog, Result};
 use tempfile::TempDir;
 
@@ -169,6 +170,8 @@ impl Crashable {
                 file.write_all_at(&vec![0; lost], at as u64).unwrap();
             }
         }
+
+        verify_log(&copy).unwrap();
         Crashable::open(copy, &self.homes)
     }
 }
