@@ -21,6 +21,8 @@ use crate::peer::OutgoingSnapshot;
 use crate::{Error, Result};
 use terms::Terms;
 
+const VERIFY_BATCH_BYTES: u64 = 1 << 20;
+
 /// Index and term of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Position {
@@ -94,9 +96,10 @@ impl<L: RaftLog> RegionLog<L> {
                 );
                 return Err(Error::corrupt(region_id, what));
             }
-            last => match log.entry(region_id, last)? {
-                Some(entry) => Position::from(&entry),
-                None => {
+            last => match log.entry(region_id, last) {
+                Err(error) => return Err(Error::corrupt(region_id, error)),
+                Ok(Some(entry)) => Position::from(&entry),
+                Ok(None) => {
                     let what = format!("last log entry {last} is missing");
                     return Err(Error::corrupt(region_id, what));
                 }
@@ -117,6 +120,23 @@ impl<L: RaftLog> RegionLog<L> {
             damage: RefCell::default(),
             snapshot: RefCell::default(),
         })
+    }
+
+    /// Checks that the entries after `applied` can be read. raft-rs panics if it cannot read an
+    /// entry that it must apply, and would do so again at every start.
+    pub(crate) fn verify_unapplied(&self, applied: u64) -> Result<()> {
+        let mut unread = applied + 1..self.last.index + 1;
+
+        while !unread.is_empty() {
+            let entries = self
+                .log
+                .entries(self.region_id, unread.clone(), VERIFY_BATCH_BYTES);
+            let entries = entries.map_err(|error| Error::corrupt(self.region_id, error))?;
+
+            assert!(!entries.is_empty(), "a log returns at least one entry");
+            unread.start += entries.len() as u64;
+        }
+        Ok(())
     }
 
     /// Takes the entries of a `Ready`, which are about to be written.

@@ -52,6 +52,8 @@ impl<L: RaftLog> RaftGroup<L> {
         let applied = apply_state.get_applied_index();
         let applied_term = raft::Storage::term(&log, applied)
             .map_err(|error| Error::corrupt(region_id, format!("entry {applied}: {error}")))?;
+        log.verify_unapplied(applied)?;
+
         let apply = Apply::new(context.store_id, state, apply_state, applied_term);
 
         RaftGroup::new(context, me, log, apply)
