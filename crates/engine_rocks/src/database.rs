@@ -137,7 +137,7 @@ impl Database {
 
         let lock = DirectoryLock::acquire(path)?;
         let files = DatabaseFiles::at(path);
-        let verified = verify::before_open(path, &files, config)?;
+        let verified = verify::before_open(path, &files, config, verify::StartData::StoreState)?;
 
         wal_recovery::create_first_wal(path)?;
         files.remove_plain_info_logs(path);

@@ -39,3 +39,9 @@ pub use config::{CfConfig, Config};
 pub use database::BlockCache;
 pub use engine::{RocksEngine, RocksSnapshot};
 pub use iterator::RocksIterator;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::verify::verify_database;
+}

@@ -34,6 +34,12 @@ pub use removed::others_if_removed;
 pub use server::{Host, MEMBERS, MEMBERS_MAX, NOT_A_MEMBER, Options, Server, Startup, members_at};
 pub use settings::OnlineSettings;
 
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::member_dir::verify_member_log;
+}
+
 /// Converts a raftstore error to a PD error.
 fn from_raft_error(error: raftstore::Error) -> pd::Error {
     pd::Error::Refused(format!("PD Raft group: {error}"))

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use data_files::internal::{Obsolete, remove_if_empty};
 use pd::Result;
-use raft_log_engine::internal::remove_log;
+use raft_log_engine::internal::{remove_log, verify_log};
 
 use crate::directory::file_error;
 
@@ -14,6 +14,11 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 /// The subdirectory of the snapshots that the replica generates or restores.
 pub(crate) const OWN_SNAPSHOTS: &str = "own-snapshots";
+
+/// Verifies the Raft log in the directory of a member that is not running, and changes nothing.
+pub fn verify_member_log(dir: &Path) -> raft_log_engine::Result<()> {
+    verify_log(&dir.join(LOG))
+}
 
 /// Removes what an earlier membership has left in `dir`. Anything else stays: etcd, and so TiKV's
 /// PD, keeps its data in a directory of the same name.

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use engine_rocks::RocksEngine;
+use engine_rocks::internal::verify_database;
 use engine_traits::KvEngine;
 
 use crate::Result;
@@ -22,6 +23,13 @@ pub trait Engines {
 
     /// Opens the engine of the embedded PD.
     fn open_pd(&self, path: &Path, config: &Config) -> Result<Self::Pd>;
+
+    /// Finds the damage for which the embedded PD would not start, and changes nothing. A node
+    /// calls this before it opens any engine. By default it checks nothing.
+    fn verify_pd(&self, path: &Path) -> Result<()> {
+        let _ = path;
+        Ok(())
+    }
 
     /// Unused: a node opens the engine of its embedded PD at startup, with [`Engines::open_pd`].
     fn opens_pd_later(&self) -> Option<OpenPd<Self::Pd>> {
@@ -64,6 +72,10 @@ impl Engines for FencedRocks {
         RocksEngines.open_pd(path, config)
     }
 
+    fn verify_pd(&self, path: &Path) -> Result<()> {
+        RocksEngines.verify_pd(path)
+    }
+
     fn resize_cache(&self, engine: &RocksEngine) -> Option<ResizeCache> {
         RocksEngines.resize_cache(engine)
     }
@@ -96,6 +108,10 @@ impl Engines for RocksEngines {
 
     fn open_pd(&self, path: &Path, _: &Config) -> Result<RocksEngine> {
         Ok(RocksEngine::open(path, &Config::pd_engine())?)
+    }
+
+    fn verify_pd(&self, path: &Path) -> Result<()> {
+        Ok(verify_database(path, &Config::pd_engine())?)
     }
 
     fn opens_pd_later(&self) -> Option<OpenPd<RocksEngine>> {

@@ -1,8 +1,8 @@
 //! The conditions of `/ready` that only other servers know: PD whether the store is still part of
 //! the cluster, and the region leaders whether its replicas have caught up.
 //!
-//! Silence proves nothing, so a server that gets no response is not ready. A single silent store is
-//! left out, because its failure must not take the others out of service.
+//! Silence proves nothing, so a server that gets no response is not ready. Silent stores are left
+//! out beside one that responds, because their failure must not take the others out of service.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,6 +7,7 @@
 //! 2. The directory holds a database of this engine, or nothing ([`directory`]).
 //! 3. The WAL files have all their synced records ([`wal_recovery`], [`live_log`]).
 //! 4. RocksDB opens the database read-only, and each live SST and blob file has its full length.
+//! 5. The data without which the owner cannot start is readable ([`StartData`]).
 //!
 //! Steps 1 and 3 mark torn records behind the synced ones. Nothing else is written.
 
@@ -19,7 +20,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use data_files::internal::{DirAccess, create_dir_durably};
-use engine_traits::{Error, Result};
+use engine_traits::{Cf, Error, Result};
 use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 use rocksdb::{DBRecoveryMode, Options};
 
@@ -33,6 +34,40 @@ use crate::{live_log, sst_index, wal_recovery};
 
 /// RocksDB reads this file only after it has begun to write.
 const IDENTITY: &str = "IDENTITY";
+
+/// The only key of the default column family that a store reads at its start.
+const STORE_IDENT_KEY: &[u8] = b"\x01\x01";
+
+/// What the owner of a database reads when it starts.
+#[derive(Clone, Copy)]
+pub(crate) enum StartData {
+    /// The identity of a store and the states of its regions. Damage in its other data heals later.
+    StoreState,
+    /// As PD does.
+    All,
+}
+
+impl StartData {
+    fn read(self, db: &Db) -> std::result::Result<(), rocksdb::Error> {
+        let cfs: &[Cf] = match self {
+            StartData::StoreState => &[Cf::Raft],
+            StartData::All => &Cf::ALL,
+        };
+
+        // An interrupted creation has only some column families.
+        for handle in cfs.iter().filter_map(|cf| db.cf_handle(cf.name())) {
+            let mut entries = db.raw_iterator_cf(&handle);
+
+            entries.seek_to_first();
+            while entries.valid() {
+                entries.next();
+            }
+            entries.status()?;
+        }
+
+        db.get(STORE_IDENT_KEY).map(drop)
+    }
+}
 
 /// Keeps other engines out of a directory. RocksDB takes its own lock too late for the checks,
 /// which would mistake the work of a running engine for damage.
@@ -77,7 +112,12 @@ pub(crate) struct Verified {
 }
 
 /// Runs all checks.
-pub(crate) fn before_open(path: &Path, files: &DatabaseFiles, config: &Config) -> Result<Verified> {
+pub(crate) fn before_open(
+    path: &Path,
+    files: &DatabaseFiles,
+    config: &Config,
+    start_data: StartData,
+) -> Result<Verified> {
     manifest::check(path, &files.access)?;
     wal_recovery::prepare_manifest(path, files)?;
 
@@ -111,10 +151,23 @@ pub(crate) fn before_open(path: &Path, files: &DatabaseFiles, config: &Config) -
         )));
     }
 
+    start_data.read(&db).map_err(|error| from_rocks(&error))?;
+
     Ok(Verified {
         is_fenced: cfs.iter().any(|name| name == FENCE),
         leftover_blob_files: blobs::leftover_files(&db)?,
     })
+}
+
+/// Verifies a small, closed database with all its data, if `path` exists. Unlike an open, this
+/// replaces and deletes no file.
+pub fn verify_database(path: &Path, config: &Config) -> Result<()> {
+    if !path.exists() {
+        return Ok(());
+    }
+
+    let _lock = DirectoryLock::acquire(path)?;
+    before_open(path, &DatabaseFiles::at(path), config, StartData::All).map(drop)
 }
 
 /// Makes a database record what the next verification needs to know of its manifest.

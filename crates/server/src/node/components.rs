@@ -12,14 +12,15 @@
 mod api_port;
 mod change_feeds;
 mod services;
+mod stored_data;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion, KvFormat};
+use cluster_control::GrpcControl;
 use cluster_control::extension::Extension as _;
-use cluster_control::{Floors, GrpcControl};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
@@ -46,11 +47,10 @@ use super::first_region::wait_for_split;
 use super::pd_link::{PdLink, retry_until_pd_responds};
 use super::peer_port::PeerPort;
 use super::{Addrs, NodeBuilder};
-use crate::bootstrap::{Identity, bootstrap, check_format_of_log, highest_id, read_ident};
+use crate::bootstrap::{Identity, bootstrap};
 use crate::config::Config;
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
-use crate::data_encryption::DataEncryption;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
 use crate::gc::{GarbageCollection, load_safe_point};
@@ -182,10 +182,7 @@ impl Components {
         };
         self.open_data_keys()?;
         self.start_status(&config, heap, &mut addrs)?;
-        let engine = engines.open_kv(&self.data_dir.kv(), &config)?;
-        self.resize_engine_on_change(&engines, &engine);
-        self.inspect_data(&config, &engine).await?;
-        self.state.engine.store(true, Ordering::Relaxed);
+        let engine = self.open_engine(&config, &engines).await?;
         addrs.pd = self.start_pd(&config, &engines, on_fatal.clone()).await?;
         let client = self.connect_pd(&addrs.pd).await?;
         let pd: Arc<dyn PdClient> = Arc::new(client.clone());
@@ -288,18 +285,6 @@ impl Components {
         }
     }
 
-    /// Must precede the opening of any engine, which would take encrypted bytes for a torn write.
-    fn open_data_keys(&mut self) -> Result<()> {
-        let config = self.state.config().config();
-        let opened = DataEncryption::open(&self.data_dir, &config, self.runtime.clock.clone())?;
-
-        if let Some((encryption, registration)) = opened {
-            self.state.encryption.get_or_init(|| encryption);
-            self.encrypted = Some(registration);
-        }
-        Ok(())
-    }
-
     /// Registers the engine's block cache and background jobs for online configuration changes.
     fn resize_engine_on_change<E: Engines>(&self, engines: &E, engine: &E::Kv) {
         let controller = self.state.config();
@@ -379,35 +364,6 @@ impl Components {
         addrs.advertised_status = net::advertised(config.server.advertised_status(), status.addr());
         addrs.status = Some(status.addr());
         self.status = Some(status);
-        Ok(())
-    }
-
-    /// Checks the stored data against the configuration, and offers it to a recovery of PD.
-    async fn inspect_data(&self, config: &Config, engine: &impl KvEngine) -> Result<()> {
-        let data_dir = self.data_dir.path();
-        check_format_of_log(engine, data_dir, config.storage.format())?;
-
-        self.state
-            .stored_timestamps
-            .attach(engine.clone(), data_dir)
-            .await;
-        self.load_identity(engine)
-    }
-
-    /// Reads what the data directory knows of its cluster, if it belongs to one.
-    fn load_identity(&self, engine: &impl KvEngine) -> Result<()> {
-        let (Some(ident), file) = (read_ident(engine)?, &self.state.cluster_file) else {
-            return Ok(());
-        };
-        file.set_identity(ident.get_cluster_id(), ident.get_store_id());
-        file.load();
-        file.generations.load()?;
-        if file.floors().id == 0 {
-            file.raise(Floors {
-                id: highest_id(engine)?.max(ident.get_store_id()),
-                tso_ms: 0,
-            });
-        }
         Ok(())
     }
 

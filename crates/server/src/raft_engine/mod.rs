@@ -57,7 +57,7 @@ fn log_sizes<E>(context: &EngineContext<E>) -> RaftEngineConfig {
     context.config.raft_engine.on_disk(capacity)
 }
 
-fn raft_log(error: raft_log_engine::Error) -> Error {
+pub(crate) fn raft_log(error: raft_log_engine::Error) -> Error {
     Error::RaftLog(error.to_string())
 }
 
