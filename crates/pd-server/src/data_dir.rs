@@ -1,4 +1,4 @@
-//! The data directory of a standalone PD: its lock, and its encryption at rest.
+//! The data directory of a standalone PD: its lock, its verification, and its encryption at rest.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -6,6 +6,8 @@ use std::path::Path;
 use anyhow::bail;
 use data_files::internal::{DirAccess, Registration, create_dir_durably};
 use encryption::internal::{Encryption, Layout};
+use engine_rocks::internal::verify_database;
+use pd_group::internal::verify_member_log;
 use runtime::Clock;
 
 /// The subdirectory of the metadata engine.
@@ -22,7 +24,7 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Creates or opens the directory, and rewrites all of it as `config` says. PD's data is small.
+    /// Creates or verifies the directory, and rewrites it as `config` says. PD's data is small.
     pub(crate) fn open(path: &Path, config: &encryption::Config) -> anyhow::Result<DataDir> {
         reject_etcd_data(path)?;
 
@@ -40,6 +42,10 @@ impl DataDir {
         let layout = Layout::below(path, &[META, MEMBER]);
         let keys = Encryption::open(layout, config, Clock::system())?;
         let registration = keys.register(path);
+
+        // A file with a damaged header can pass for a plain one, and must not be encrypted again.
+        verify_member_log(&path.join(MEMBER))?;
+        verify_database(&path.join(META), &crate::engine_config())?;
 
         if registration.is_some() {
             let rewritten_files = keys.rewrite_outdated(None)?;

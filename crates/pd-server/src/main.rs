@@ -6,7 +6,6 @@ mod data_dir;
 mod membership;
 mod settings;
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -114,7 +113,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     let _data_dir = DataDir::open(&settings.data_dir, &settings.encryption)
         .with_context(|| format!("data directory {}", settings.data_dir.display()))?;
     open_gate(&pd_config.security, &settings)?;
-    let engine = open_engine(&settings.data_dir)?;
+    let engine = RocksEngine::open(settings.data_dir.join(data_dir::META), &engine_config())?;
     let runtime = Runtime::system("pd", 1).context("cannot start threads")?;
     let options = pd_group::Options {
         config: pd_config,
@@ -150,17 +149,6 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         .flush(&[Cf::Default])
         .context("cannot flush the metadata")?;
     Ok(())
-}
-
-/// Opens the metadata, but changes no file unless it and the Raft log are intact.
-fn open_engine(dir: &Path) -> anyhow::Result<RocksEngine> {
-    let path = dir.join(data_dir::META);
-    let config = engine_config();
-
-    pd_group::internal::verify_member_log(&dir.join(data_dir::MEMBER))?;
-    engine_rocks::internal::verify_database(&path, &config)?;
-
-    Ok(RocksEngine::open(path, &config)?)
 }
 
 /// Loads the saved access policy. It must precede the opening of any port.

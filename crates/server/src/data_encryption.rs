@@ -4,8 +4,10 @@
 //!
 //! 1. The master key is checked. A wrong or missing one changes nothing.
 //! 2. The format of the directory is raised, so that no earlier version opens it.
-//! 3. The Raft logs, PD's data and staged SSTs are rewritten unless they have the current key.
-//! 4. The directory is registered with `data_files`, and only then does any engine open it.
+//! 3. The directory is registered with `data_files`, and the Raft logs and PD's data are verified.
+//!    A file with a damaged header can pass for a plain one, and must not be encrypted again.
+//! 4. Those and the staged SSTs are rewritten unless they have the current key. Only then does any
+//!    engine open the directory.
 //!
 //! The SSTs and blob files of the store are left to compactions.
 
@@ -67,10 +69,8 @@ impl DataEncryption {
         };
         format_mark::raise_for_encryption(path).map_err(rejected)?;
 
-        let rewritten_files = keys.rewrite_outdated(Some(&data_dir.kv()));
-        let rewritten_files = rewritten_files.map_err(failed)?;
         let method = settings.data_encryption_method.name();
-        tracing::info!(method, rewritten_files, "opened the data keys");
+        tracing::info!(method, "opened the data keys");
 
         if settings.is_enabled() && config.base.security.redact_mode() == logger::RedactMode::Off {
             tracing::warn!(
@@ -88,6 +88,18 @@ impl DataEncryption {
             rotation: Mutex::new(()),
         };
         Ok(Some((Arc::new(encryption), registration)))
+    }
+
+    /// Brings the small files under the current key. No engine may be open.
+    pub(crate) fn rewrite_outdated(&self, data_dir: &DataDir) -> Result<()> {
+        let rewritten = self.keys.rewrite_outdated(Some(&data_dir.kv()));
+        let rewritten_files = rewritten.map_err(|error| Error::DataDir {
+            path: data_dir.path().to_owned(),
+            reason: error.to_string(),
+        })?;
+
+        tracing::info!(rewritten_files, "checked the data key of each file");
+        Ok(())
     }
 
     /// Returns the last measurement.

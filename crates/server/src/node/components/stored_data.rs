@@ -40,6 +40,9 @@ impl Components {
         engines: &E,
     ) -> Result<E::Kv> {
         self.verify_files(config, engines)?;
+        if let Some(encryption) = self.state.encryption.get() {
+            encryption.rewrite_outdated(&self.data_dir)?;
+        }
 
         let engine = engines.open_kv(&self.data_dir.kv(), config)?;
         self.resize_engine_on_change(engines, &engine);
