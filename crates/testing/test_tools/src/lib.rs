@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+pub mod damage;
 pub mod lists;
 pub mod log;
 pub mod mysql;

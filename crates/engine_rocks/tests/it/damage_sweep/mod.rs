@@ -5,7 +5,6 @@
 //!
 //! The files come from a listing of the directory, so a new kind of file joins by itself.
 
-mod damage;
 mod used_database;
 
 use std::collections::BTreeMap;
@@ -17,10 +16,11 @@ use engine_traits::{
     Cf, EngineIterator as _, IterOptions, Iterable as _, KvEngine as _, Peekable as _,
 };
 use test_case::test_matrix;
+use test_tools::damage::{Damage, OffsetCounts, files_by_kind};
 use test_tools::tier;
 
-use self::damage::Damage;
 use self::used_database::{CFS, UsedDatabase, open};
+use crate::bad_sector::BadSector;
 use crate::encrypted::encrypt;
 use crate::fixture::{Directories, contents, copy_directory, files};
 
@@ -57,9 +57,16 @@ fn damage_is_rejected_or_reported(kind: Files, moment: Moment) {
     }
     drop(engine);
 
+    let counts = OffsetCounts {
+        flips: tier::sample(1, 60),
+        others: tier::sample(1, 5),
+    };
+
     let mut failures = Vec::new();
     for original in sample_of_each_kind(targets) {
-        for damage in Damage::all_of(&original, &used.older_copies) {
+        let older_copies = used.older_copies.iter().map(|copy| moved(&original, copy));
+
+        for damage in Damage::all_of(&original, &Vec::from_iter(older_copies), counts) {
             copy_directory(&used.path, &scratch);
             let file = moved(&original, &scratch);
 
@@ -80,26 +87,24 @@ fn moved(file: &Path, directory: &Path) -> PathBuf {
     directory.join(file.file_name().unwrap())
 }
 
-/// Returns the newest file of each kind, and in a full run also the oldest ones. Files are of one
-/// kind if their names differ only in digits.
+/// Returns the newest file of each kind, and in a full run also the oldest ones.
 fn sample_of_each_kind(sorted_files: Vec<PathBuf>) -> Vec<PathBuf> {
-    let mut kinds: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
-    for file in sorted_files {
-        let kind = file.to_string_lossy().replace(char::is_numeric, "");
-        kinds.entry(kind).or_default().push(file);
-    }
-
     let mut sample = Vec::new();
-    for mut files in kinds.into_values() {
+    for mut files in files_by_kind(sorted_files).into_values() {
         sample.extend(files.pop());
         sample.extend(files.into_iter().take(tier::sample(0, 2)));
     }
     sample
 }
 
+/// A bad sector lasts until the result is dropped.
+fn apply(damage: &Damage, file: &Path) -> Option<BadSector> {
+    Some(BadSector::lasting(file, damage.apply(file)?))
+}
+
 fn damage_and_open(used: &UsedDatabase, file: &Path, damage: &Damage) -> Result<(), String> {
     let directory = file.parent().unwrap();
-    let _bad_sector = damage.apply(file);
+    let _bad_sector = apply(damage, file);
     let before = contents(directory);
 
     match open(directory) {
@@ -111,7 +116,7 @@ fn damage_and_open(used: &UsedDatabase, file: &Path, damage: &Damage) -> Result<
 
 fn open_and_damage(used: &UsedDatabase, file: &Path, damage: &Damage) -> Result<(), String> {
     let engine = open(file.parent().unwrap()).unwrap();
-    let _bad_sector = damage.apply(file);
+    let _bad_sector = apply(damage, file);
 
     check_reads(used, &engine)
 }

@@ -1,7 +1,8 @@
-//! A Raft log entry that is damaged on disk while its store runs.
+//! A Raft log entry that is damaged on disk.
 //!
 //! A leader that reads it for a follower quarantines its replica. A peer that reads it to apply it
-//! makes raft-rs panic, and that must abort the process, so that the failure is noticed.
+//! makes raft-rs panic, and that must abort the process, so that the failure is noticed. A start
+//! reads the entries that it must apply beforehand, and quarantines the replica.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -13,6 +14,7 @@ use integration_tests::{PdServer, TikvServer, get};
 use kvproto::kvrpcpb::APIVersion;
 use test_tools::tier::time_limit;
 
+use crate::clients;
 use crate::failures::eventually;
 use crate::replicas::{until, voters};
 use crate::router::Router;
@@ -67,6 +69,35 @@ async fn one_region() -> (PdServer, Vec<TikvServer>) {
     let replicated = ("three replicas", 1);
     until(&endpoint, replicated, |region, _| voters(region) == 3).await;
     (pd, servers)
+}
+
+#[tokio::test]
+async fn start_quarantines_only_the_replica_with_a_corrupt_unapplied_entry() {
+    let mut server = TikvServer::start().await.unwrap();
+    server.stop().await.unwrap();
+    let before = server.copy_home().unwrap();
+    server.restart().await.unwrap();
+
+    // The log itself checks its last record, so another one follows.
+    let raw = clients::raw(&server).await;
+    raw.put("damaged".to_owned(), VALUE).await.unwrap();
+    raw.put("later".to_owned(), "value").await.unwrap();
+    server.kill().unwrap();
+
+    let data = server.data_dir().join("db");
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(before.path().join("data/db"), data).unwrap();
+    corrupt_entry(&server);
+
+    server.restart().await.unwrap();
+    eventually("a quarantine", || {
+        server.log().contains("region is corrupt")
+    })
+    .await;
+
+    // A new cluster has this key in its last region.
+    let mut router = Router::new(&server.pd_endpoints()[0], APIVersion::V1);
+    router.put(b"zebra", b"value").await;
 }
 
 #[tokio::test]

@@ -168,7 +168,11 @@ async fn a_directory_without_its_last_log() {
     let log = last("raft", "raftlog");
     let sound = fs::read(&log).unwrap();
     fs::remove_file(&log).unwrap();
+
+    let before = files(&server.data_dir());
     let said = start_error(&server.data_dir());
+    assert_eq!(files(&server.data_dir()), before);
+
     let name = log.file_name().unwrap().to_str().unwrap();
     assert!(said.contains(name), "{said}");
     fs::write(&log, sound).unwrap();

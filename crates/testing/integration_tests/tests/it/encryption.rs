@@ -98,7 +98,7 @@ impl Site {
 }
 
 /// Returns all files below `directory` but its lock, which has the id of the last process.
-fn image(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn image(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
 
     // A running server may delete any of them.

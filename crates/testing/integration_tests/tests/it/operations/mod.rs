@@ -6,6 +6,7 @@ mod backup_keyspaces;
 mod backup_locks;
 mod backup_storage;
 mod br;
+mod damage_sweep;
 mod deployment;
 mod import;
 mod membership;
