@@ -51,6 +51,13 @@ pub(crate) enum Role {
 }
 
 impl Role {
+    fn start_data(self) -> verify::StartData {
+        match self {
+            Role::Standalone => verify::StartData::Unknown,
+            Role::Replicated { .. } => verify::StartData::StoreState,
+        }
+    }
+
     fn min_blob_bytes(self) -> Option<u64> {
         match self {
             Role::Standalone => None,
@@ -137,7 +144,7 @@ impl Database {
 
         let lock = DirectoryLock::acquire(path)?;
         let files = DatabaseFiles::at(path);
-        let verified = verify::before_open(path, &files, config, verify::StartData::StoreState)?;
+        let verified = verify::before_open(path, &files, config, role.start_data())?;
 
         wal_recovery::create_first_wal(path)?;
         files.remove_plain_info_logs(path);

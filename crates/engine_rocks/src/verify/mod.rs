@@ -41,6 +41,8 @@ const STORE_IDENT_KEY: &[u8] = b"\x01\x01";
 /// What the owner of a database reads when it starts.
 #[derive(Clone, Copy)]
 pub(crate) enum StartData {
+    /// The owner may be any program.
+    Unknown,
     /// The identity of a store and the states of its regions. Damage in its other data heals later.
     StoreState,
     /// As PD does.
@@ -50,6 +52,7 @@ pub(crate) enum StartData {
 impl StartData {
     fn read(self, db: &Db) -> std::result::Result<(), rocksdb::Error> {
         let cfs: &[Cf] = match self {
+            StartData::Unknown => return Ok(()),
             StartData::StoreState => &[Cf::Raft],
             StartData::All => &Cf::ALL,
         };

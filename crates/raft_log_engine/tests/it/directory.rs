@@ -12,6 +12,9 @@ use raft_log_engine::{Config, DiskLog, Error, LogChange, RaftLog};
 
 use crate::fixture::{Homes, entries, files, record_ends, small, write};
 
+/// The length of `SYNCED` without the numbers of the oldest files.
+const EARLIER_RECORD_BYTES: usize = 36;
+
 fn open_error(config: &Config) -> Error {
     match DiskLog::open(config) {
         Ok(_) => panic!("it opened"),
@@ -151,9 +154,11 @@ fn missing_data_is_reported() {
     assert_named(&homes, |files| remove(&files[2]));
     assert_named(&homes, |files| remove(files.last().unwrap()));
     assert_named(&homes, |files| remove(&files[0]));
-    // Without the record of the first file, it still shows that the region lacks its entries.
+    // Earlier versions have not recorded the first file, but the region lacks its entries.
     assert_named(&homes, |files| {
-        fs::write(files[0].with_file_name("SYNCED"), "").unwrap();
+        let record = files[0].with_file_name("SYNCED");
+        fs::write(&record, &fs::read(&record).unwrap()[..EARLIER_RECORD_BYTES]).unwrap();
+
         remove(&files[0]);
         "region 1".to_owned()
     });

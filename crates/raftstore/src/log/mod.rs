@@ -21,8 +21,6 @@ use crate::peer::OutgoingSnapshot;
 use crate::{Error, Result};
 use terms::Terms;
 
-const VERIFY_BATCH_BYTES: u64 = 1 << 20;
-
 /// Index and term of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Position {
@@ -125,16 +123,13 @@ impl<L: RaftLog> RegionLog<L> {
     /// Checks that the entries after `applied` can be read. raft-rs panics if it cannot read an
     /// entry that it must apply, and would do so again at every start.
     pub(crate) fn verify_unapplied(&self, applied: u64) -> Result<()> {
-        let mut unread = applied + 1..self.last.index + 1;
-
-        while !unread.is_empty() {
-            let entries = self
-                .log
-                .entries(self.region_id, unread.clone(), VERIFY_BATCH_BYTES);
-            let entries = entries.map_err(|error| Error::corrupt(self.region_id, error))?;
-
-            assert!(!entries.is_empty(), "a log returns at least one entry");
-            unread.start += entries.len() as u64;
+        for index in applied + 1..=self.last.index {
+            let what = match self.log.entry(self.region_id, index) {
+                Ok(Some(_)) => continue,
+                Ok(None) => format!("log entry {index} is missing"),
+                Err(error) => error.to_string(),
+            };
+            return Err(Error::corrupt(self.region_id, what));
         }
         Ok(())
     }
