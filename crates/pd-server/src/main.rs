@@ -20,6 +20,7 @@ use security::Security;
 use security::internal::{Gate, GateSettings};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
+use stop_signals::internal::register_without_loss;
 
 use crate::data_dir::DataDir;
 use crate::settings::{Flags, Settings};
@@ -99,7 +100,8 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     let its_log = Arc::clone(&log);
     pd_config.on_log_level = Some(Arc::new(move |level| its_log.set_level(level)));
     // Registered before anything is opened, so that no signal is missed.
-    let signals = Signals::new([SIGINT, SIGTERM]).context("cannot handle signals")?;
+    let signals = register_without_loss(|| Signals::new([SIGINT, SIGTERM]))
+        .context("cannot handle signals")?;
     let (report, events) = mpsc::channel();
     let failed = report.clone();
     let abort = Arc::clone(&pd_config.on_fatal);

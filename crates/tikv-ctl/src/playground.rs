@@ -551,8 +551,9 @@ impl Playground {
                 };
                 if now - began >= STOP_MAX {
                     bail!(
-                        "{} did not stop in {STOP_MAX:?} and was killed",
-                        late.plan.name
+                        "{} did not stop in {STOP_MAX:?} and was killed. Its log ends with:\n{}",
+                        late.plan.name,
+                        late.last_lines()
                     );
                 }
                 self.runtime.timer.sleep(PAUSE).await;

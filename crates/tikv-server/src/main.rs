@@ -17,6 +17,7 @@ use clap::{CommandFactory as _, Parser as _};
 use server::config::{Loaded, NodeConfig};
 use server::signal::StopSignals;
 use server::{Error, NodeBuilder, signal};
+use stop_signals::internal::register_without_loss;
 
 use crate::flags::{Flags, InfoFormat};
 
@@ -154,7 +155,7 @@ fn read(path: &Path) -> anyhow::Result<Loaded<NodeConfig>> {
 fn watch_signals(
     started: Receiver<()>,
 ) -> std::io::Result<JoinHandle<std::io::Result<&'static str>>> {
-    let signals = StopSignals::register()?;
+    let signals = register_without_loss(StopSignals::register)?;
     thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {
