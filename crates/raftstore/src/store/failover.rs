@@ -50,8 +50,9 @@ struct PendingElection {
     /// For a peer behind a preferred one: its turn, counted from the withdrawal of a quorum. Stores
     /// notice a failure at different times, and none can win before that withdrawal.
     wait_after_quorum: Option<Duration>,
-    /// Until then the election timeout of such a peer does not make it campaign out of turn.
-    defers_until: Option<Instant>,
+    /// Until then the election timeout does not make the local peer campaign out of turn. Its timer
+    /// was expired when it lost its leader, so the next tick could.
+    defers_until: Instant,
     /// The time of the next check.
     next: Instant,
     backoff: Backoff,
@@ -102,10 +103,10 @@ impl Failover {
         }
     }
 
-    /// Returns whether the local peer still leaves the election to a peer on a preferred store.
+    /// Returns whether the local peer still leaves the election to another peer.
     pub(super) fn defers(&self, region_id: u64, now: Instant) -> bool {
         let election = self.pending_elections.get(&region_id);
-        election.is_some_and(|it| it.defers_until.is_some_and(|end| now < end))
+        election.is_some_and(|election| now < election.defers_until)
     }
 
     /// Records that a region was added to this store, or that its peers may have changed.
@@ -325,11 +326,16 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         let (rank, is_best) = rank(peer.region(), &preference, own, store_id);
         let wait = (TURN + network_time(peer.region(), &liveness)) * rank;
         let turn = if is_best { from + wait } else { from };
+        let defers_until = match is_best {
+            true => from,
+            false => from + RECHECK_INTERVAL + wait,
+        };
+
         let election = PendingElection {
             former_leader,
             turn,
             wait_after_quorum: (!is_best).then_some(wait),
-            defers_until: (!is_best).then_some(from + RECHECK_INTERVAL + wait),
+            defers_until,
             next: turn,
             backoff: Backoff::new(peer.term()),
         };

@@ -301,3 +301,39 @@ fn long_back_off_ends_when_a_store_returns() {
     env.steps(SOON / 2);
     assert!(env.cluster.leader(1).is_some());
 }
+
+/// The old leader releases its followers, which expires their election timers so that they can
+/// vote. A tick may come before the first message of the new leader.
+#[test]
+fn released_follower_does_not_campaign_against_the_transferee() {
+    const TRANSFEREE_PEER_ID: u64 = 12;
+
+    let config = Config::default();
+    let timeout_ticks_max = 2 * config.election_ticks;
+    let mut env = LivenessCluster::led_by_store_1(Cluster::new(3, 3, config, 1));
+
+    env.delay = Box::new(|message| {
+        let is_replication = matches!(
+            message.get_message().get_msg_type(),
+            MessageType::MsgAppend | MessageType::MsgHeartbeat
+        );
+
+        match is_replication && message.get_from_peer().get_id() == TRANSFEREE_PEER_ID {
+            true => STEP * 3,
+            false => Duration::ZERO,
+        }
+    });
+
+    let leader = env.cluster.store(1).wake(1).unwrap();
+    leader.transfer_leader(TRANSFEREE_PEER_ID).unwrap();
+    env.steps(1);
+    assert_eq!(env.cluster.leader(1), Some(2));
+
+    let now = env.cluster.now();
+    for _ in 0..timeout_ticks_max {
+        env.cluster.store(3).tick(now);
+    }
+
+    env.steps(SOON);
+    assert_eq!(env.cluster.leader(1), Some(2));
+}
