@@ -54,6 +54,8 @@ pub(super) struct Consistency(Option<Box<State>>);
 struct State {
     /// The index and context of an applied `ComputeHash`, until the store has started the task.
     requested: Option<(u64, Vec<u8>)>,
+    /// The index of the last `ComputeHash` that this peer has applied since it was created.
+    last_requested_index: u64,
     /// The index and the result of the last task.
     own: Option<(u64, Option<u32>)>,
     /// The index and the hash of the last `VerifyHash`.
@@ -146,7 +148,10 @@ impl Consistency {
 /// Each replica's side.
 impl Consistency {
     pub(super) fn request_hash(&mut self, index: u64, context: Vec<u8>) {
-        self.state().requested = Some((index, context));
+        let state = self.state();
+
+        state.requested = Some((index, context));
+        state.last_requested_index = index;
     }
 
     /// Returns the index and context for which the data in the engine must be hashed now.
@@ -180,11 +185,22 @@ impl Consistency {
         }
     }
 
-    /// Returns the notice with this replica's hash at `index`, if it has computed that.
-    pub(super) fn hash_notice(&self, index: u64) -> Option<Notice> {
-        let (hashed_index, hash) = self.0.as_ref()?.own?;
+    /// Returns the response to a request for this replica's hash at `index`, or `None` if the hash
+    /// is yet to come.
+    pub(super) fn hash_notice(&self, facts: &Facts<'_>, index: u64) -> Option<Notice> {
+        let state = self.0.as_ref();
 
-        (hashed_index == index).then_some(Notice::Hash(index, hash))
+        match state.filter(|state| state.last_requested_index == index) {
+            Some(state) => {
+                let (hashed_index, hash) = state.own?;
+
+                (hashed_index == index).then_some(Notice::Hash(index, hash))
+            }
+            // A snapshot or a restart has taken the replica past the entry. Without a response,
+            // the leader would wait until its time limit.
+            None if facts.applied.index >= index => Some(Notice::Hash(index, None)),
+            None => None,
+        }
     }
 
     pub(super) fn expect_hash(&mut self, index: u64, hash: u32) {

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use engine_traits::{Cf, KvEngine, WriteBatch, WriteOptions};
+use kvproto_messages::eraftpb::ConfChangeType;
+use kvproto_messages::raft_cmdpb::ChangePeerRequest;
 use parking_lot::Mutex;
 use raftstore::{Config, ConsistencyReport, Rejection};
 use test_case::test_case;
 
-use crate::cluster::Cluster;
+use crate::cluster::requests::conf_change;
+use crate::cluster::{Cluster, peer};
 use crate::healing::{damaged_regions, replace_replica};
 
 fn cluster() -> Cluster {
@@ -18,14 +21,23 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Checks region 1, with writes before and after the check in the same round.
-fn check(cluster: &mut Cluster) -> Result<ConsistencyReport, Rejection> {
+/// Where a check puts its result.
+type ResultSlot = Arc<Mutex<Option<Result<ConsistencyReport, Rejection>>>>;
+
+/// Starts a check of region 1, with writes before and after it in the same round.
+fn start_check(cluster: &mut Cluster) -> ResultSlot {
     let result = Arc::new(Mutex::new(None));
     let (slot, now) = (result.clone(), cluster.now());
     let reply = Box::new(move |report| *slot.lock() = Some(report));
     cluster.put(1, 1, "before", "1");
     cluster.store(1).check_consistency(1, b"", reply, now);
     cluster.put(1, 1, "after", "1");
+    result
+}
+
+fn check(cluster: &mut Cluster) -> Result<ConsistencyReport, Rejection> {
+    let result = start_check(cluster);
+
     cluster.live(60);
     result.lock().take().expect("the check has ended")
 }
@@ -82,5 +94,35 @@ fn mismatch_without_a_majority_quarantines_no_replica() {
     assert_eq!(report.majority, None);
     for store_id in [1, 2] {
         assert!(damaged_regions(&mut cluster, store_id).is_empty());
+    }
+}
+
+/// A new replica starts from a snapshot, so it never applies the entry that asks for its hash.
+#[test]
+fn check_does_not_wait_for_a_replica_that_is_added_meanwhile() {
+    let mut cluster = Cluster::new(4, 3, Config::default(), 1);
+    cluster.elect(1);
+    cluster.finish_upgrade();
+
+    // Store 3 keeps the check open until the learner is a member.
+    cluster.blocked_links.insert((3, 1));
+    let result = start_check(&mut cluster);
+    cluster.settle();
+
+    let mut change = ChangePeerRequest::default();
+    change.set_change_type(ConfChangeType::AddLearnerNode);
+    change.set_peer(peer(14, 4));
+    cluster.administer(1, 1, conf_change(vec![change]));
+    cluster.settle();
+
+    cluster.blocked_links.clear();
+    cluster.live(10);
+
+    let report = result.lock().take().expect("the check has ended").unwrap();
+    assert!(report.majority.is_some());
+
+    for (replica, hash) in report.hashes {
+        let is_new = replica.get_store_id() == 4;
+        assert_eq!(hash, report.majority.filter(|_| !is_new), "{replica:?}");
     }
 }

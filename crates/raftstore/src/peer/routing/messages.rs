@@ -122,7 +122,7 @@ impl<L: RaftLog> Peer<L> {
                 }
             }
             Notice::HashRequest(index) => {
-                if let Some(hash) = self.consistency.hash_notice(index) {
+                if let Some(hash) = self.consistency.hash_notice(&facts, index) {
                     self.outbox.notify(&facts, from, hash);
                 }
             }
