@@ -253,13 +253,7 @@ impl Database {
         self.config.cf(cf)
     }
 
-    /// Converts the error of a read, and records the file that it reports as corrupt.
-    pub(crate) fn read_error(&self, error: &rocksdb::Error) -> Error {
-        let error = from_rocks(error);
-        self.record_corruption(&error);
-        error
-    }
-
+    /// Records the file that the error of a read reports as corrupt.
     pub(crate) fn record_corruption(&self, error: &Error) {
         if let Some(corrupt_files) = &self.corrupt_files {
             corrupt_files.record_failed_read(self, error);

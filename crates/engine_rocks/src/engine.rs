@@ -25,8 +25,8 @@ use crate::estimate;
 use crate::external;
 use crate::iterator::RocksIterator;
 use crate::newer_entries::FilteredScan;
-use crate::owned::OwnedSnapshot;
 use crate::pressure;
+use crate::reads::{OwnedSnapshot, PinnedValue};
 
 /// An engine backed by RocksDB. Clones share the database, which closes when the last clone,
 /// snapshot and iterator is dropped.
@@ -127,36 +127,6 @@ pub struct RocksSnapshot {
     snapshot: Arc<OwnedSnapshot>,
 }
 
-fn get_with<R>(
-    database: &Database,
-    cf: Cf,
-    key: &[u8],
-    options: &rocksdb::ReadOptions,
-    f: impl FnOnce(&[u8]) -> R,
-) -> Result<Option<R>> {
-    let found = database
-        .db()
-        .get_pinned_cf_opt(database.cf(cf), key, options);
-    Ok(found
-        .map_err(|error| database.read_error(&error))?
-        .map(|value| f(&value)))
-}
-
-/// Returns the storage tier that a read may access.
-pub(crate) fn read_tier(only_cached: bool) -> rocksdb::ReadTier {
-    match only_cached {
-        true => rocksdb::ReadTier::BlockCache,
-        false => rocksdb::ReadTier::All,
-    }
-}
-
-fn read_options(opts: &ReadOptions) -> rocksdb::ReadOptions {
-    let mut options = rocksdb::ReadOptions::default();
-    options.fill_cache(opts.fill_cache);
-    options.set_read_tier(read_tier(opts.only_cached));
-    options
-}
-
 impl Peekable for RocksSnapshot {
     fn get_with<R>(
         &self,
@@ -165,9 +135,10 @@ impl Peekable for RocksSnapshot {
         opts: &ReadOptions,
         f: impl FnOnce(&[u8]) -> R,
     ) -> Result<Option<R>> {
-        let mut options = read_options(opts);
-        self.snapshot.apply_to(&mut options);
-        get_with(self.snapshot.database(), cf, key, &options, f)
+        let database = self.snapshot.database();
+        let found = PinnedValue::get(database, Some(&self.snapshot), cf, key, opts)?;
+
+        Ok(found.map(|value| f(value.bytes())))
     }
 }
 
@@ -202,7 +173,9 @@ impl Peekable for RocksEngine {
         opts: &ReadOptions,
         f: impl FnOnce(&[u8]) -> R,
     ) -> Result<Option<R>> {
-        get_with(&self.database, cf, key, &read_options(opts), f)
+        let found = PinnedValue::get(&self.database, None, cf, key, opts)?;
+
+        Ok(found.map(|value| f(value.bytes())))
     }
 }
 
@@ -282,21 +255,8 @@ impl KvEngine for RocksEngine {
         {
             return Ok(());
         }
-        let mut options = rocksdb::CompactOptions::default();
-        // Let other compactions run concurrently, and rewrite the bottommost level too.
-        options.set_exclusive_manual_compaction(false);
-        options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::ForceOptimized);
 
-        // The call has no result. RocksDB counts the errors of all column families in the default
-        // one.
-        let error_count = || {
-            self.database
-                .property(Cf::Default, properties::BACKGROUND_ERRORS)
-        };
-        let errors_before = error_count();
-        self.database
-            .db()
-            .compact_range_cf_opt(self.database.cf(cf), start, end, &options);
+        let compacted = blobs::compact_range(&self.database, cf, (start, end), None);
 
         let is_in_range = |file: &CorruptFile| {
             file.cf == cf
@@ -311,12 +271,10 @@ impl KvEngine for RocksEngine {
                 "failed to compact column family {cf}: {name} is corrupt"
             )));
         }
-        if error_count() > errors_before {
-            return Err(Error::Engine(format!(
-                "failed to compact column family {cf}, see the RocksDB log"
-            )));
-        }
-        Ok(())
+
+        compacted.map_err(|cause| {
+            Error::Engine(format!("failed to compact column family {cf}: {cause}"))
+        })
     }
 
     fn filter_compactions(&self, cf: Cf, factory: CompactionFilterFactory) -> Result<()> {

@@ -26,21 +26,16 @@ const INCLUDE_MEMTABLES: u8 = 1;
 /// The reason of a background error that a compaction has caused.
 const REASON_COMPACTION: u32 = 1;
 
-/// The policy of a manual compaction that relocates blobs even while their GC is off.
-const BLOB_GC_FORCE: c_int = 0;
-/// The bottommost level is rewritten too, except for the SSTs that this compaction has written.
-const BOTTOMMOST_FORCE_OPTIMIZED: u8 = 3;
-
 /// The index of the database's only data directory.
 const DATA_PATH_ID: i32 = 0;
 
-fn raw(db: &Db) -> *mut sys::rocksdb_t {
+pub(crate) fn raw(db: &Db) -> *mut sys::rocksdb_t {
     // SAFETY: the callers use the pointer only while they borrow `db`, and do not close it.
     unsafe { db.as_raw_ptr() }
 }
 
 /// Runs a call that reports its error through an out parameter.
-fn checked(call: impl FnOnce(*mut *mut c_char)) -> Result<()> {
+pub(crate) fn checked(call: impl FnOnce(*mut *mut c_char)) -> Result<()> {
     let mut message = ptr::null_mut();
     call(&raw mut message);
     if message.is_null() {
@@ -183,37 +178,6 @@ pub(crate) fn compact_files(
     // SAFETY: `options` is not used again.
     unsafe { sys::rocksdb_compaction_options_destroy(options) };
     compacted
-}
-
-/// Compacts a whole column family, and relocates the blobs of this fraction of its oldest files.
-pub(crate) fn compact_with_blobs(db: &Db, cf: &impl AsColumnFamilyRef, age_cutoff: f64) {
-    let unbounded = ptr::null();
-
-    // SAFETY: the call has no precondition.
-    let options = unsafe { sys::rocksdb_compactoptions_create() };
-    // SAFETY: `options` is valid until it is destroyed below.
-    unsafe {
-        sys::rocksdb_compactoptions_set_blob_garbage_collection_policy(options, BLOB_GC_FORCE)
-    };
-    // SAFETY: as above.
-    unsafe {
-        sys::rocksdb_compactoptions_set_blob_garbage_collection_age_cutoff(options, age_cutoff)
-    };
-    // SAFETY: as above.
-    unsafe {
-        sys::rocksdb_compactoptions_set_bottommost_level_compaction(
-            options,
-            BOTTOMMOST_FORCE_OPTIMIZED,
-        )
-    };
-
-    // SAFETY: a null key is not read.
-    unsafe {
-        sys::rocksdb_compact_range_cf_opt(raw(db), cf.inner(), options, unbounded, 0, unbounded, 0)
-    };
-
-    // SAFETY: `options` is not used again.
-    unsafe { sys::rocksdb_compactoptions_destroy(options) };
 }
 
 /// When a flush call returns.

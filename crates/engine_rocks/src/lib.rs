@@ -25,6 +25,7 @@ mod owned;
 mod prefix;
 mod pressure;
 mod read_errors;
+mod reads;
 mod records;
 mod sst_index;
 mod sst_properties;

@@ -2,6 +2,7 @@
 
 #include <cstdint>
 #include <cstdio>
+#include <cstring>
 #include <memory>
 #include <string>
 #include <utility>
@@ -187,6 +188,29 @@ void engine_rocks_list_blob_files(rocksdb::DB** db, void* files,
 
   for (const auto& file : default_cf.blob_files) {
     add(files, file.blob_file_number, file.blob_file_size);
+  }
+}
+
+// The C API drops the status of this call. Each of the three pointers after `cf` may be null.
+void engine_rocks_compact_range(rocksdb::DB** db, rocksdb::ColumnFamilyHandle** cf,
+                                const Bytes* start, const Bytes* end,
+                                const double* blob_age_cutoff, char** error) {
+  rocksdb::CompactRangeOptions options;
+  options.exclusive_manual_compaction = false;
+  options.bottommost_level_compaction = rocksdb::BottommostLevelCompaction::kForceOptimized;
+
+  if (blob_age_cutoff != nullptr) {
+    options.blob_garbage_collection_policy = rocksdb::BlobGarbageCollectionPolicy::kForce;
+    options.blob_garbage_collection_age_cutoff = *blob_age_cutoff;
+  }
+
+  Slice start_key = start ? Slice(start->data, start->len) : Slice();
+  Slice end_key = end ? Slice(end->data, end->len) : Slice();
+  Status status =
+      (*db)->CompactRange(options, *cf, start ? &start_key : nullptr, end ? &end_key : nullptr);
+
+  if (!status.ok()) {
+    *error = strdup(status.ToString().c_str());
   }
 }
 

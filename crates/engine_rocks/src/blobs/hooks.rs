@@ -6,12 +6,14 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{c_char, c_void};
 
-use librocksdb_sys::{rocksdb_options_t, rocksdb_t};
-use rocksdb::{AsRawPtr as _, Options};
+use engine_traits::{Cf, Result};
+use librocksdb_sys::{rocksdb_column_family_handle_t, rocksdb_options_t, rocksdb_t};
+use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, Options};
 
 use super::references::{Collector, PROPERTY_NAME};
 use super::{FileNumber, file_number};
-use crate::database::Db;
+use crate::database::{Database, Db};
+use crate::ffi;
 
 #[repr(C)]
 struct Bytes {
@@ -20,6 +22,13 @@ struct Bytes {
 }
 
 impl Bytes {
+    fn of(bytes: &[u8]) -> Bytes {
+        Bytes {
+            data: bytes.as_ptr(),
+            len: bytes.len(),
+        }
+    }
+
     /// # Safety
     /// The bytes must stay valid for as long as `self` is borrowed.
     unsafe fn as_slice(&self) -> &[u8] {
@@ -54,6 +63,15 @@ unsafe extern "C" {
         files: *mut c_void,
         add: unsafe extern "C" fn(*mut c_void, FileNumber, u64),
     );
+
+    fn engine_rocks_compact_range(
+        db: *mut rocksdb_t,
+        cf: *mut rocksdb_column_family_handle_t,
+        start: Option<&Bytes>,
+        end: Option<&Bytes>,
+        blob_age_cutoff: Option<&f64>,
+        error: *mut *mut c_char,
+    );
 }
 
 thread_local! {
@@ -63,6 +81,26 @@ thread_local! {
 fn raw(options: &mut Options) -> *mut rocksdb_options_t {
     // SAFETY: the callers use the pointer only while they borrow `options`.
     unsafe { options.as_raw_ptr() }
+}
+
+/// Compacts a range down to the last level, which it rewrites too, beside other compactions. With
+/// `blob_age_cutoff`, it relocates the blobs of that fraction of the oldest blob files.
+pub(crate) fn compact_range(
+    database: &Database,
+    cf: Cf,
+    (start, end): (Option<&[u8]>, Option<&[u8]>),
+    blob_age_cutoff: Option<f64>,
+) -> Result<()> {
+    let db = ffi::raw(database.db());
+    let cf = database.cf(cf).inner();
+    let start = start.map(Bytes::of);
+    let end = end.map(Bytes::of);
+    let cutoff = blob_age_cutoff.as_ref();
+
+    // SAFETY: the database and the bounds are borrowed during the call.
+    ffi::checked(|error| unsafe {
+        engine_rocks_compact_range(db, cf, start.as_ref(), end.as_ref(), cutoff, error);
+    })
 }
 
 /// Makes each new SST of a column family record its blobs in a table property.

@@ -27,7 +27,9 @@ use engine_traits::{Cf, Result};
 use rocksdb::{Cache, DBCompressionType, Options};
 
 pub(crate) use self::gc::BlobGcSwitch;
-pub(crate) use self::hooks::{listen_to_reads, live_files, remove_files_of_failed_compactions};
+pub(crate) use self::hooks::{
+    compact_range, listen_to_reads, live_files, remove_files_of_failed_compactions,
+};
 use self::references::{Blob, Span};
 pub(crate) use self::references::{BlobReferences, PROPERTY_NAME};
 pub(crate) use self::rewrite::rewrite_all;

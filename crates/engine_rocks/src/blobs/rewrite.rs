@@ -4,11 +4,10 @@
 //! RocksDB deletes those files at its end, which makes room for the next pass.
 
 use engine_traits::{Cf, Error, Result};
-use rocksdb::properties::BACKGROUND_ERRORS;
 
-use super::{age_cutoff_for, live_files};
+use super::{age_cutoff_for, compact_range, live_files};
 use crate::database::Database;
-use crate::{disk_full, ffi};
+use crate::disk_full;
 
 const MIB: u64 = 1 << 20;
 
@@ -76,17 +75,8 @@ fn batch_len(mut sizes: Vec<u64>, free_bytes: u64) -> Result<usize> {
 }
 
 fn relocate(database: &Database, age_cutoff: f64) -> Result<()> {
-    // The call has no result, but RocksDB counts the compactions that fail.
-    let error_count = || database.property(Cf::Default, BACKGROUND_ERRORS);
-    let errors_before = error_count();
-
-    ffi::compact_with_blobs(database.db(), database.cf(Cf::Default), age_cutoff);
-
-    if error_count() > errors_before {
-        let text = "failed to rewrite the blob files, see the RocksDB log";
-        return Err(Error::Engine(text.to_owned()));
-    }
-    Ok(())
+    compact_range(database, Cf::Default, (None, None), Some(age_cutoff))
+        .map_err(|cause| Error::Engine(format!("failed to rewrite the blob files: {cause}")))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use librocksdb_sys::{rocksdb_column_family_handle_t, rocksdb_options_t, rocksdb_
 use rocksdb::{AsColumnFamilyRef as _, AsRawPtr as _, Options};
 
 use crate::error::from_message;
-use crate::owned::OwnedSnapshot;
+use crate::reads::OwnedSnapshot;
 
 #[derive(Clone, Copy)]
 #[repr(C)]

@@ -404,3 +404,39 @@ fn failed_compaction_leaves_no_blob_file() {
     assert_eq!(files(engine.path(), ".blob"), flushed);
     assert_has_rows(&engine, 0..9);
 }
+
+/// A read of the blob would fail, because it is corrupt.
+#[test]
+fn key_only_iterator_reads_no_blob() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    flush_rows(&engine, 0..1, large_value);
+    flip(&files(dir.path(), "blob")[0], VALUE_BYTES / 2);
+
+    let options = IterOptions {
+        key_only: true,
+        ..IterOptions::default()
+    };
+    let mut keys = engine.snapshot().iter(Cf::Default, options).unwrap();
+
+    assert!(keys.seek_to_first().unwrap());
+    assert_eq!(keys.key(), key(0));
+    assert!(keys.seek_to_last().unwrap());
+    assert!(!keys.next().unwrap());
+
+    let mut pairs = engine.iter(Cf::Default, IterOptions::default()).unwrap();
+    assert!(matches!(pairs.seek_to_first(), Err(Error::Corruption(_))));
+}
+
+/// An encrypted database has no info log in which to look the cause up.
+#[test]
+fn failed_compaction_names_its_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(dir.path(), &Config::default()).unwrap();
+    flush_rows(&engine, 0..1, large_value);
+    flush_rows(&engine, 0..2, large_value);
+    flip(&files(dir.path(), "sst")[0], VALUE_BYTES / 2);
+
+    let error = engine.compact_range(Cf::Default, None, None).unwrap_err();
+    assert!(error.to_string().contains("checksum mismatch"), "{error}");
+}

@@ -73,8 +73,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             let mut sum = Checksum::default();
             for range in &ranges {
                 let start = Some(range.get_start_key());
-                let mut pairs = view.scan(start, bound(range), Direction::Forward)?;
-                while let Some((key, value)) = pairs.next(false).await? {
+                let key_only = false;
+                let mut pairs = view.scan(start, bound(range), Direction::Forward, key_only)?;
+                while let Some((key, value)) = pairs.next().await? {
                     sum.add(&key, &value);
                 }
             }

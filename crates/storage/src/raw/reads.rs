@@ -292,10 +292,10 @@ async fn collect<S: Snapshot, F: KvFormat>(
     if request.limit == 0 {
         return Ok(());
     }
-    let mut scanner = view.scan(lower, upper, request.direction())?;
+    let mut scanner = view.scan(lower, upper, request.direction(), request.key_only)?;
     let mut found = 0;
     while found < request.limit
-        && let Some((key, value)) = scanner.next(request.key_only).await?
+        && let Some((key, value)) = scanner.next().await?
     {
         budget.take(key.len() + value.len())?;
         pairs.push((key, value));

@@ -93,6 +93,7 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
         lower: Option<&[u8]>,
         upper: Option<&[u8]>,
         direction: Direction,
+        key_only: bool,
     ) -> Result<RawScanner<S::Iter, F>> {
         let upper = match (lower, upper) {
             // Engines want bounds in order.
@@ -104,6 +105,8 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
             lower: lower.map(bound),
             upper: upper.map(bound),
             fill_cache: self.fill_cache,
+            // With TTL, the stored value says whether the key has expired.
+            key_only: key_only && !F::IS_TTL_ENABLED,
             ..IterOptions::default()
         };
         let mut iter = self.snapshot.iter(self.cf, options)?;
@@ -114,6 +117,7 @@ impl<'s, S: Snapshot, F: KvFormat> RawView<'s, S, F> {
         Ok(RawScanner {
             iter,
             direction,
+            key_only,
             now_secs: self.now_secs,
             valid: valid.map_err(kv::Error::from)?,
             user: Vec::new(),
@@ -134,6 +138,7 @@ fn visible<F: KvFormat>(stored: &[u8], now_secs: u64) -> Result<Option<RawValue<
 pub(super) struct RawScanner<I, F> {
     iter: I,
     direction: Direction,
+    key_only: bool,
     now_secs: u64,
     /// Whether `iter` is on an entry of an unvisited key: its newest version in a forward scan, its
     /// oldest in a backward scan.
@@ -149,16 +154,16 @@ pub(super) struct RawScanner<I, F> {
 
 impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
     /// The next pair; its value is empty when only keys are wanted.
-    pub(super) async fn next(&mut self, key_only: bool) -> Result<Option<RawKvPair>> {
+    pub(super) async fn next(&mut self) -> Result<Option<RawKvPair>> {
         while self.valid {
             self.passed += 1;
             if self.passed.is_multiple_of(SCAN_YIELD_KEYS) {
                 yield_now().await;
             }
             let found = match (F::HAS_VERSIONS, self.direction) {
-                (false, _) => self.next_entry(key_only)?,
-                (true, Direction::Forward) => self.next_key(key_only)?,
-                (true, Direction::Backward) => self.previous_key(key_only)?,
+                (false, _) => self.next_entry()?,
+                (true, Direction::Forward) => self.next_key()?,
+                (true, Direction::Backward) => self.previous_key()?,
             };
             if found.is_some() {
                 return Ok(found);
@@ -168,8 +173,8 @@ impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
     }
 
     /// Without versions an entry is a key.
-    fn next_entry(&mut self, key_only: bool) -> Result<Option<RawKvPair>> {
-        let found = self.pair(self.iter.key(), self.iter.value(), key_only)?;
+    fn next_entry(&mut self) -> Result<Option<RawKvPair>> {
+        let found = self.pair(self.iter.key(), self.iter.value())?;
         match self.direction {
             Direction::Forward => self.step_forward()?,
             Direction::Backward => self.step_back()?,
@@ -177,8 +182,8 @@ impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
         Ok(found)
     }
 
-    fn next_key(&mut self, key_only: bool) -> Result<Option<RawKvPair>> {
-        let found = self.pair(self.iter.key(), self.iter.value(), key_only)?;
+    fn next_key(&mut self) -> Result<Option<RawKvPair>> {
+        let found = self.pair(self.iter.key(), self.iter.value())?;
         self.remember_user()?;
         for _ in 0..STEPS_MAX {
             self.step_forward()?;
@@ -191,14 +196,14 @@ impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
         Ok(found)
     }
 
-    fn previous_key(&mut self, key_only: bool) -> Result<Option<RawKvPair>> {
+    fn previous_key(&mut self) -> Result<Option<RawKvPair>> {
         self.remember_user()?;
         let key = self.iter.key().to_vec();
         for _ in 0..STEPS_MAX {
             self.remember_value();
             self.step_back()?;
             if !self.is_same_user() {
-                return self.pair(&key, &self.newest, key_only);
+                return self.pair(&key, &self.newest);
             }
         }
         // The newest version is further back. It is the first entry at or after the key without
@@ -209,7 +214,7 @@ impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
             .iter
             .seek_for_prev(&self.user)
             .map_err(kv::Error::from)?;
-        self.pair(&key, &self.newest, key_only)
+        self.pair(&key, &self.newest)
     }
 
     fn step_forward(&mut self) -> Result<()> {
@@ -241,12 +246,12 @@ impl<I: EngineIterator, F: KvFormat> RawScanner<I, F> {
     }
 
     /// A stored pair as the client knows it, unless it counts as absent.
-    fn pair(&self, key: &[u8], stored: &[u8], key_only: bool) -> Result<Option<RawKvPair>> {
+    fn pair(&self, key: &[u8], stored: &[u8]) -> Result<Option<RawKvPair>> {
         let Some(value) = visible::<F>(stored, self.now_secs)? else {
             return Ok(None);
         };
         let (key, _) = F::decode_raw_key(key)?;
-        let value = if key_only {
+        let value = if self.key_only {
             Vec::new()
         } else {
             value.user_value.to_vec()
