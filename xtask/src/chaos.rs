@@ -35,9 +35,9 @@ pub(crate) struct Campaign {
     /// Run all ways to change data at once against one model, each seed for --minutes.
     #[arg(long, conflicts_with_all = ["power_losses", "keep_majority", "operator", "merges"])]
     combined: bool,
-    /// With --combined, the number of seeds, from --seed on.
-    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "combined")]
-    seeds: u64,
+    /// With --combined, the number of seeds, from --seed on. By default 1, or one for each runbook.
+    #[arg(long, value_name = "COUNT", requires = "combined")]
+    seeds: Option<u64>,
     /// With --combined, the number of seeds that run at the same time.
     #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "combined")]
     jobs: usize,
@@ -47,6 +47,9 @@ pub(crate) struct Campaign {
     /// With --combined, give every seed encryption at rest, and not only the odd ones.
     #[arg(long, requires = "combined")]
     encrypted: bool,
+    /// With --combined, drill a runbook of the manual in each seed, instead of injecting faults.
+    #[arg(long, requires = "combined", conflicts_with_all = ["only_power_losses", "minutes"])]
+    runbooks: bool,
     /// Use a release build.
     #[arg(long)]
     pub(crate) release: bool,
@@ -69,10 +72,11 @@ pub(crate) fn chaos(machine: &Machine, campaign: &Campaign) -> anyhow::Result<()
     command.args(campaign.light_load.then_some("--light-load"));
     if campaign.combined {
         command.arg("--combined");
-        command.args(["--seeds", &campaign.seeds.to_string()]);
+        command.args(campaign.seeds.map(|seeds| format!("--seeds={seeds}")));
         command.args(["--jobs", &campaign.jobs.to_string()]);
         command.args(campaign.only_power_losses.then_some("--only-power-losses"));
         command.args(campaign.encrypted.then_some("--encrypted"));
+        command.args(campaign.runbooks.then_some("--runbooks"));
     }
     run(&mut command)
 }

@@ -297,10 +297,18 @@ impl Cluster {
 
     /// Restarts a server that has exited.
     pub(crate) fn restart(&mut self, number: usize) -> anyhow::Result<()> {
+        self.restart_with(number, &[])
+    }
+
+    /// Like [`Cluster::restart`], with more flags for this one start.
+    pub(crate) fn restart_with(&mut self, number: usize, flags: &[&str]) -> anyhow::Result<()> {
         let server = &mut self.servers[number];
+        let mut arguments = server.arguments.clone();
+        arguments.extend(flags.iter().copied().map(str::to_owned));
+
         server.process = spawn(
             &server.program,
-            &server.arguments,
+            &arguments,
             server.api,
             &server.home,
             &server.page_cache,

@@ -41,9 +41,9 @@ struct Arguments {
     /// Each seed runs on a new cluster for --minutes.
     #[arg(long, conflicts_with_all = ["power_losses", "keep_majority", "operator", "merges"])]
     combined: bool,
-    /// The number of seeds to run, from --seed on.
-    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "combined")]
-    seeds: u64,
+    /// The number of seeds to run, from --seed on. By default 1, or one for each runbook.
+    #[arg(long, value_name = "COUNT", requires = "combined")]
+    seeds: Option<u64>,
     /// The number of seeds that run at the same time.
     #[arg(long, value_name = "COUNT", default_value = "1", requires = "combined")]
     jobs: NonZeroUsize,
@@ -53,6 +53,9 @@ struct Arguments {
     /// Give every seed encryption at rest, and not only the odd ones.
     #[arg(long, requires = "combined")]
     encrypted: bool,
+    /// Instead of injecting faults, drill the runbooks of the manual, one in each seed.
+    #[arg(long, requires = "combined", conflicts_with = "only_power_losses")]
+    runbooks: bool,
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -69,6 +72,7 @@ fn main() -> anyhow::Result<ExitCode> {
         jobs,
         only_power_losses,
         encrypted,
+        runbooks,
     } = Arguments::parse();
     let plan = Plan {
         seed,
@@ -80,10 +84,18 @@ fn main() -> anyhow::Result<ExitCode> {
         length: plan.length,
         load: if light_load { Load::Light } else { Load::Full },
     };
+
+    let seeds = seeds.unwrap_or(if runbooks {
+        CombinedPlan::RUNBOOK_SEEDS
+    } else {
+        1
+    });
     let mut combined_plan = CombinedPlan::new(seed..seed.saturating_add(seeds), plan.length);
     combined_plan.jobs = jobs.get();
     combined_plan.has_only_power_losses = only_power_losses;
     combined_plan.is_always_encrypted = encrypted;
+    combined_plan.drills_runbooks = runbooks;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;

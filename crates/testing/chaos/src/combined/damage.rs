@@ -29,7 +29,7 @@ const LENGTH_MS: Range<u64> = 8_000..20_000;
 /// Long enough for the other stores' logs to reach their bound, and to stay there.
 const ABSENCE_MS: Range<u64> = 8_000..40_000;
 /// How long a store runs after it is ready, so that PD learns that its copy is old.
-const COPY_AGE: Duration = Duration::from_secs(3);
+pub(super) const COPY_AGE: Duration = Duration::from_secs(3);
 /// The free space of [`Damage::LowSpace`]: a few seconds of writes above the reserve.
 const LOW_SPACE_BYTES: u64 = RESERVE_BYTES + 4 * MIB;
 /// In an SST of this size, the first quarter is data blocks.
@@ -263,12 +263,12 @@ impl DamageInjector {
 }
 
 /// Returns the place of a server's copy, which is outside its disk.
-fn copy_of(server: &Server) -> PathBuf {
+pub(super) fn copy_of(server: &Server) -> PathBuf {
     server.home().join("old-copy")
 }
 
 /// Replaces `destination` by a copy of the files below `source`, and syncs them.
-fn copy_directory(source: &Path, destination: &Path) -> anyhow::Result<()> {
+pub(super) fn copy_directory(source: &Path, destination: &Path) -> anyhow::Result<()> {
     if destination.exists() {
         fs::remove_dir_all(destination)?;
     }
@@ -283,7 +283,11 @@ fn copy_directory(source: &Path, destination: &Path) -> anyhow::Result<()> {
 
 /// Flips a bit in a data block of an SST with user data, or in a blob file. Returns the file, if
 /// there is one.
-fn flip_a_bit(db: &Path, keys: &Encryption, rng: &mut StdRng) -> anyhow::Result<Option<PathBuf>> {
+pub(super) fn flip_a_bit(
+    db: &Path,
+    keys: &Encryption,
+    rng: &mut StdRng,
+) -> anyhow::Result<Option<PathBuf>> {
     let mut candidates = Vec::new();
     for entry in fs::read_dir(db)? {
         let path = entry?.path();

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use super::client::pause;
 use super::damage::Damage;
-use super::history::{Interval, NEVER};
+use super::history::{Interval, NEVER, Time};
 use super::operations::Operation;
 use super::{CATCH_UP_TIMEOUT, Run};
 use crate::POLL_INTERVAL;
 
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Run<'_> {
@@ -81,17 +81,7 @@ impl Run<'_> {
         let second = others.choose(&mut self.rng).context("one server only")?;
         let lost = [victim, second];
 
-        // `healthy` promises that the survivors have every write that was acknowledged before. The
-        // period opens first, so that no client misses it.
-        self.until_healthy().await?;
-        let began = self.world.now();
-        let period = Interval {
-            began,
-            ended: NEVER,
-        };
-        self.world.history.lock().recoveries.push(period);
-        self.until_healthy().await?;
-
+        let began = self.begin_loss_period().await?;
         for number in lost {
             self.cluster.servers[number].wipe()?;
             self.cluster.servers[number].program = binaries::tikv_server()?;
@@ -99,9 +89,7 @@ impl Run<'_> {
         self.log(&format!("servers {lost:?} are lost"));
 
         self.remove_lost_stores(lost).await?;
-        if let Some(period) = self.world.history.lock().recoveries.last_mut() {
-            period.ended = self.world.now();
-        }
+        self.end_loss_period();
         self.log("the recovery is complete");
 
         for number in lost {
@@ -111,6 +99,29 @@ impl Run<'_> {
         self.world
             .note_activity_everywhere(Operation::Recovery, began);
         Ok(())
+    }
+
+    /// Tells the model that the writes from now on may be lost, and returns that time.
+    pub(super) async fn begin_loss_period(&mut self) -> anyhow::Result<Time> {
+        // `healthy` promises that the survivors have every write that was acknowledged before. The
+        // period opens first, so that no client misses it.
+        self.until_healthy().await?;
+
+        let began = self.world.now();
+        let period = Interval {
+            began,
+            ended: NEVER,
+        };
+        self.world.history.lock().recoveries.push(period);
+
+        self.until_healthy().await?;
+        Ok(began)
+    }
+
+    pub(super) fn end_loss_period(&self) {
+        if let Some(period) = self.world.history.lock().recoveries.last_mut() {
+            period.ended = self.world.now();
+        }
     }
 
     /// Follows the runbook for a store that a corrupt SST keeps from starting. Returns `violation`

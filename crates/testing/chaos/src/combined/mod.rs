@@ -5,7 +5,8 @@
 //!
 //! 1. `profile` picks the operations, the faults and the settings, and a cluster starts.
 //! 2. The clients of `operations` run, and write what the cluster acknowledges into a `history`.
-//!    Faults are injected meanwhile, and `probe`, `usage` and `at_rest` watch the servers.
+//!    Faults are injected meanwhile, or `runbooks` are drilled. `probe`, `usage` and `at_rest`
+//!    watch the servers.
 //! 3. The faults end. Within two minutes every operation must complete, `status` must say
 //!    `healthy`, and every replica must serve reads.
 //! 4. All stores compact, collect garbage and restart. Each replica is read again.
@@ -26,6 +27,7 @@ mod profile;
 mod release;
 mod report;
 mod rpc;
+mod runbooks;
 mod usage;
 mod world;
 mod writers;
@@ -57,6 +59,7 @@ use operations::{Operation, compaction, regions};
 use profile::{GcWorker, Profile};
 pub use report::CombinedReport;
 use report::SeedReport;
+use runbooks::Runbook;
 use usage::Usage;
 use world::World;
 
@@ -90,9 +93,14 @@ pub struct CombinedPlan {
     pub has_only_power_losses: bool,
     /// Whether every seed has encryption at rest, and not only the odd ones.
     pub is_always_encrypted: bool,
+    /// Whether every seed drills a runbook instead of injecting faults. It ignores `length`.
+    pub drills_runbooks: bool,
 }
 
 impl CombinedPlan {
+    /// So many consecutive seeds drill every runbook.
+    pub const RUNBOOK_SEEDS: u64 = Runbook::ALL.len() as u64;
+
     /// Returns a plan that runs one seed at a time, and upgrades from the program that the
     /// environment variable `TIKV_RELEASED_SERVER` names.
     pub fn new(seeds: Range<u64>, length: Duration) -> CombinedPlan {
@@ -103,6 +111,7 @@ impl CombinedPlan {
             released_server: std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from),
             has_only_power_losses: false,
             is_always_encrypted: false,
+            drills_runbooks: false,
         }
     }
 }
@@ -230,6 +239,9 @@ impl<'a> Run<'a> {
         if plan.has_only_power_losses {
             profile = profile.with_only_power_losses();
         }
+        if plan.drills_runbooks {
+            profile = profile.with_drills_of(Runbook::of_seed(seed));
+        }
         profile.to_string().lines().for_each(log);
 
         let released_server = plan.released_server.as_ref();
@@ -336,6 +348,29 @@ impl<'a> Run<'a> {
         let began = Instant::now();
         self.within_timeout("the warm-up", pause(WARM_UP)).await?;
 
+        match self.world.profile.runbook {
+            Some(runbook) => self.drill(runbook).await?,
+            None => self.maintain_and_inject_faults(began, length).await?,
+        }
+
+        let healed = Instant::now();
+        self.world.stop();
+        self.within_timeout("the last operations", clients.join())
+            .await??;
+        self.until_all_replicas_are_read(healed).await?;
+        let catch_up = healed.elapsed();
+        self.log("all replicas have caught up");
+
+        self.collect_and_restart().await?;
+        Ok(catch_up)
+    }
+
+    /// Runs the upgrade and the recovery, if the seed has them, between its faults.
+    async fn maintain_and_inject_faults(
+        &mut self,
+        began: Instant,
+        length: Duration,
+    ) -> anyhow::Result<()> {
         // No fault precedes the upgrade, because a released server has known defects under faults.
         let mut recovery_time = None;
         let mut recovery_step = None;
@@ -353,18 +388,7 @@ impl<'a> Run<'a> {
             self.recover().await?;
         }
         self.inject_faults_until((began + length).max(Instant::now() + FAULT_TIME_MIN))
-            .await?;
-
-        let healed = Instant::now();
-        self.world.stop();
-        self.within_timeout("the last operations", clients.join())
-            .await??;
-        self.until_all_replicas_are_read(healed).await?;
-        let catch_up = healed.elapsed();
-        self.log("all replicas have caught up");
-
-        self.collect_and_restart().await?;
-        Ok(catch_up)
+            .await
     }
 
     /// Injects faults for a time, and then ends all of them.

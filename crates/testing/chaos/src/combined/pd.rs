@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::{SinkExt as _, TryStreamExt as _};
 use grpcio::{CallOption, Channel, WriteFlags};
+use kvproto::etcdserverpb::{DeleteRangeRequest, KvClient, PutRequest};
 use kvproto::metapb::{Peer, Region};
 use kvproto::pdpb::{
     GetAllStoresRequest, GetGCSafePointRequest, GetMembersRequest, PdClient, RequestHeader,
@@ -40,6 +41,8 @@ impl Route {
 /// A client that moves on to the next PD member after each failure.
 pub(super) struct Pd {
     members: Vec<(SocketAddr, PdClient)>,
+    /// The etcd API of each member.
+    etcd: Vec<KvClient>,
     current: AtomicUsize,
     /// 0 until a member has responded.
     cluster_id: AtomicU64,
@@ -58,8 +61,11 @@ impl Pd {
     pub(super) fn new(addresses: &[SocketAddr], connect: impl Fn(&str) -> Channel) -> Pd {
         let member =
             |address: &SocketAddr| (*address, PdClient::new(connect(&address.to_string())));
+        let etcd = |address: &SocketAddr| KvClient::new(connect(&address.to_string()));
+
         Pd {
             members: addresses.iter().map(member).collect(),
+            etcd: addresses.iter().map(etcd).collect(),
             current: AtomicUsize::new(0),
             cluster_id: AtomicU64::new(0),
         }
@@ -216,6 +222,25 @@ impl Pd {
             Ok(response.safe_point)
         })
         .await
+    }
+
+    /// Overwrites or deletes one of PD's stored documents, as `etcdctl` would.
+    pub(super) async fn set_document(&self, name: &str, text: Option<&str>) -> anyhow::Result<()> {
+        let etcd = &self.etcd[self.current.load(Ordering::Relaxed)];
+        let cluster_id = self.cluster_id.load(Ordering::Relaxed);
+        let key = format!("/pd/{cluster_id}/{name}").into_bytes();
+
+        if let Some(text) = text {
+            let mut request = PutRequest::default();
+            request.set_key(key);
+            request.set_value(text.into());
+            etcd.put_async_opt(&request, option())?.await?;
+        } else {
+            let mut request = DeleteRangeRequest::default();
+            request.set_key(key);
+            etcd.delete_range_async_opt(&request, option())?.await?;
+        }
+        Ok(())
     }
 
     /// Asks PD to start an operator. Returns whether it has.

@@ -10,6 +10,7 @@ use rand::seq::IndexedRandom as _;
 use super::damage::Damage;
 use super::layout::Api;
 use super::operations::Operation;
+use super::runbooks::Runbook;
 use crate::faults::Fault;
 
 const KIB: u64 = 1 << 10;
@@ -26,6 +27,18 @@ const SMALL_VALUE_BYTES: u64 = 4 * KIB;
 
 /// The writers that keep the data changing. Every seed has at least one for each key mode.
 const STEADY_WRITERS: [Operation; 2] = [Operation::TwoPhaseCommit, Operation::RawWrite];
+
+const NOT_BESIDE_DRILLS: [Operation; 6] = [
+    // They take servers or replicas away, which a drill counts on.
+    Operation::Recovery,
+    Operation::Upgrade,
+    Operation::MoveReplica,
+    // It makes replicas differ for a moment, which a consistency check takes for damage.
+    Operation::DestroyRange,
+    // They keep their state in PD, and a drill may lose PD's data.
+    Operation::BackupChain,
+    Operation::LogBackup,
+];
 
 /// The component that resolves old locks and advances the GC safe point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +89,8 @@ pub(super) struct Profile {
     /// How many servers may have one of `faults` at the same time.
     pub(super) faulty_max: usize,
     pub(super) damages: Vec<Damage>,
+    /// The runbook whose drills take the place of the faults.
+    pub(super) runbook: Option<Runbook>,
     pub(super) gc_worker: GcWorker,
     pub(super) value_bytes_max: usize,
     pub(super) purge_threshold_bytes: u64,
@@ -149,6 +164,7 @@ impl Profile {
             faults,
             faulty_max: one_of(&[1, 1, 2], rng),
             damages: subset(&Damage::ALL, 0.4, rng),
+            runbook: None,
             gc_worker: one_of(&[GcWorker::Client, GcWorker::Client, GcWorker::Pd], rng),
             value_bytes_max: value_bytes_max as usize,
             purge_threshold_bytes: match value_bytes_max > 64 * KIB {
@@ -185,6 +201,23 @@ impl Profile {
             purge_threshold_bytes: MIB,
             write_buffer_bytes: self.write_buffer_bytes.min(512 * KIB),
             min_blob_bytes: self.min_blob_bytes.min(KIB),
+            ..self
+        }
+    }
+
+    /// Replaces all faults by the drills of a runbook.
+    pub(super) fn with_drills_of(mut self, runbook: Runbook) -> Profile {
+        self.operations
+            .retain(|operation| !NOT_BESIDE_DRILLS.contains(operation));
+
+        Profile {
+            runbook: Some(runbook),
+            servers: runbook.servers(),
+            victim: self.victim % runbook.servers(),
+            faults: Vec::new(),
+            damages: Vec::new(),
+            // A recovery of PD may lose the barrier that holds PD's own worker back.
+            gc_worker: GcWorker::Client,
             ..self
         }
     }
