@@ -49,15 +49,18 @@ pub(crate) fn new_cluster(
     (cluster_id, floors): (u64, Floors),
     runtime: &Runtime,
 ) -> Result<()> {
+    let standalone = EngineMetaStore::new(engine.clone());
+
     let has_metadata = has_replica(engine)?;
     if has_metadata {
         directory::remove_standalone_copy(engine)?;
         directory::copy(engine, OUTER, b"")?;
         apply_log(engine, dir)?;
-    } else {
+    } else if !pd::restore::is_bootstrapped(&standalone)? {
+        // Otherwise this is the metadata that an earlier request has just recovered.
         directory::wipe(engine)?;
     }
-    let standalone = EngineMetaStore::new(engine.clone());
+
     let mut last = pd::restore::plan(&standalone, cluster_id, floors, runtime.clock.unix_millis())?;
     for (key, value) in standalone.scan(records::MEMBER)? {
         records::leave(&mut last, records::parse(&key, &value)?.get_member_id());

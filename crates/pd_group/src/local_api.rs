@@ -2,6 +2,7 @@
 //! and the request that forces a new cluster.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -151,6 +152,13 @@ async fn force_new_cluster<E: KvEngine>(roster: &Roster<E>, body: &[u8]) -> Resu
     check_quorum_is_lost(roster).await?;
     // Rejects floors that are out of range, while nothing has changed yet.
     pd::restore::plan(&metadata, cluster_id, floors, 0)?;
+
+    // The checks above say nothing about the PD that an earlier request is starting.
+    if roster.is_forced.swap(true, Ordering::SeqCst) {
+        let text = "an earlier request is making this server the only member; try again";
+        return Err(Error::Refused(text.to_owned()));
+    }
+
     let (done, result) = oneshot::channel();
     roster.local.request_force(Force {
         cluster_id,

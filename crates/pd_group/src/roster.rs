@@ -8,6 +8,7 @@
 //! member keeps greeting all addresses that it, or any other member, knows (`hello`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -65,6 +66,8 @@ pub(crate) struct Roster<E: KvEngine> {
     /// This server as it advertises itself.
     me: Mutex<Member>,
     pub(crate) damage: Arc<OnceLock<Damage>>,
+    /// Whether an operator has forced a new cluster, which ends the role that this roster is for.
+    pub(crate) is_forced: AtomicBool,
     pub(crate) local: Arc<Local>,
 }
 
@@ -89,6 +92,7 @@ impl<E: KvEngine> Roster<E> {
             identity,
             engine,
             region: OnceLock::new(),
+            is_forced: AtomicBool::new(false),
             seeds: Mutex::default(),
             announced: Mutex::default(),
             contacts: Arc::default(),
