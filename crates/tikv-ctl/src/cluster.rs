@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use grpcio::{CallOption, Channel, EnvBuilder, Environment};
 use kvproto::kvrpcpb::{self, Context};
 use kvproto::metapb;
@@ -13,10 +13,12 @@ use pd_client::{PdClient as _, RegionWithLeader, RpcClient};
 use runtime::Runtime;
 use security::Security;
 use security::internal::{Dial, Recipient};
+use serde_json::Value;
 use txn_types::TimeStamp;
 
 use crate::flags::Target;
 use crate::pd_http::why_no_leader;
+use crate::status::{Request, Status};
 
 /// Maximum number of attempts for a request that fails with a region error.
 pub(crate) const ATTEMPTS: usize = 3;
@@ -72,22 +74,47 @@ impl Cluster {
         found.with_context(|| format!("store {id}"))
     }
 
-    /// Returns the status address of the only store. Fails if there is none or more than one.
-    pub(crate) async fn only_status_address(&self) -> anyhow::Result<String> {
-        let stores = self.stores().await?;
-        let addresses: Vec<_> = stores
-            .iter()
-            .map(metapb::Store::get_status_address)
-            .filter(|address| !address.is_empty())
-            .collect();
-        match addresses[..] {
-            [address] => Ok(address.to_owned()),
+    /// Returns the status server of the only store. Fails if there is none or more than one.
+    pub(crate) async fn only_status_server(&self, target: &Target) -> anyhow::Result<Status> {
+        let mut stores = self.stores().await?;
+        stores.retain(|store| !store.get_status_address().is_empty());
+
+        let addresses = Vec::from_iter(stores.iter().map(metapb::Store::get_status_address));
+        match &stores[..] {
+            [store] => self.status_server(target, store),
             [] => bail!("no store advertises a status address; pass --status-addr"),
             _ => bail!(
                 "the cluster has several stores: choose one with --status-addr from {}",
                 addresses.join(", ")
             ),
         }
+    }
+
+    /// Returns the status server of a store. Fails if another server has taken its address over.
+    pub(crate) fn status_server(
+        &self,
+        target: &Target,
+        store: &metapb::Store,
+    ) -> anyhow::Result<Status> {
+        let address = store.get_status_address();
+        ensure!(
+            !address.is_empty(),
+            "it has no status server: set server.status-addr"
+        );
+
+        let server = Status::new(target, address)?;
+        let body = server.send(&Request::Get, "/status")?.unwrap_or_default();
+        let identity: Value = serde_json::from_str(&body).unwrap_or_default();
+
+        // TiKV does not say which store it is.
+        if let Some(store_id) = identity.get("store_id") {
+            ensure!(
+                *store_id == store.get_id() && identity["cluster_id"] == self.pd.cluster_id(),
+                "the server at {address} is not store {} of this cluster, or is still starting",
+                store.get_id()
+            );
+        }
+        Ok(server)
     }
 
     /// Returns the region that contains `key`, which is encoded like a region boundary.

@@ -97,12 +97,9 @@ async fn on_each_store(
     for store in cluster.stores().await? {
         let store_id = store.get_id();
         let outcome = async {
-            let address = store.get_status_address();
-            ensure!(
-                !address.is_empty(),
-                "it has no status server: set server.status-addr"
-            );
-            step(&cluster, &store, &Status::new(target, address)?).await
+            let server = cluster.status_server(target, &store)?;
+
+            step(&cluster, &store, &server).await
         };
 
         match outcome.await {

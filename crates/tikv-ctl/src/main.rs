@@ -330,14 +330,13 @@ async fn change(
 /// Returns a client for a store's status server. Its requests block, which is fine because nothing
 /// else runs meanwhile.
 async fn status(target: &Target) -> anyhow::Result<Status> {
-    let addr = match &target.status_addr {
-        Some(addr) => addr.clone(),
+    match &target.status_addr {
+        Some(addr) => Status::new(target, addr),
         None => {
             Cluster::connect(target)
                 .await?
-                .only_status_address()
-                .await?
+                .only_status_server(target)
+                .await
         }
-    };
-    Status::new(target, &addr)
+    }
 }

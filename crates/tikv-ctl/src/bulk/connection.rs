@@ -15,7 +15,7 @@ use crate::flags::{Style, Target};
 use crate::placement::rounded;
 use crate::print_notice;
 use crate::progress::{Progress, time_left, time_left_words};
-use crate::status::{Request, Status};
+use crate::status::Request;
 
 /// The terminal of a bulk command, and the cluster that its flags name.
 pub(super) struct Console {
@@ -90,14 +90,16 @@ impl Console {
         let cluster = block_on(Cluster::connect(&self.target))?;
         let stores = block_on(cluster.stores())?;
 
-        let mut versions = stores.iter().map(|store| self.api_version_of(store));
+        let mut versions = stores
+            .iter()
+            .map(|store| self.api_version_of(&cluster, store));
         versions
             .find_map(Result::ok)
             .context(bulk::Error::UnknownApiVersion)
     }
 
-    fn api_version_of(&self, store: &Store) -> anyhow::Result<ApiVersion> {
-        let status = Status::new(&self.target, store.get_status_address())?;
+    fn api_version_of(&self, cluster: &Cluster, store: &Store) -> anyhow::Result<ApiVersion> {
+        let status = cluster.status_server(&self.target, store)?;
         let text = status.send(&Request::Get, "/config")?;
         let config: Value =
             serde_json::from_str(&text.map_err(|rejection| anyhow!("{rejection}"))?)?;

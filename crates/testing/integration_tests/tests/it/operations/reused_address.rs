@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::site::Site;
+use super::site::{Site, ctl};
 use crate::wire::channel;
 
 const KEY: &[u8] = b"/election";
@@ -112,4 +112,23 @@ fn follower_forwards_nothing_to_another_cluster_and_finds_its_leader_again() {
     site.until("the follower reaches its leader", || put(follower).is_ok());
     assert!(has_key(leader));
     assert!(!has_key(other_pd));
+}
+
+#[test]
+fn ctl_does_not_take_another_server_for_a_store() {
+    let [pd, store, foreign] = [0, 1, 2];
+    let mut site = Site::new(1, 2);
+    site.start(pd, "");
+    site.start(store, &format!("--pd-endpoints {}", site.machines[pd].pd));
+    site.until_serving(store);
+    site.kill(store);
+
+    site.machines[foreign].status = site.machines[store].status.clone();
+    site.start(foreign, "");
+    site.until_serving(foreign);
+
+    for command in ["encryption status", "config show"] {
+        let (code, output) = ctl(&site.machines[pd].pd, command, "");
+        assert!(code == 1 && output.contains("is not store"), "{output}");
+    }
 }
