@@ -3,7 +3,7 @@
 use api_version::ApiVersion;
 use cluster_control::internal::range_count::{Bounds, PATH, RangeCount};
 use cluster_control::rpc;
-use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
+use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot};
 use futures::FutureExt as _;
 use runtime::{Runtime, Shutdown};
 use storage::internal::destroyed_ranges;
@@ -27,7 +27,7 @@ pub(crate) fn service<E: KvEngine>(
             count: RangeCount::default(),
         };
 
-        let scan = async move { counter.run(&engine) };
+        let scan = async move { counter.run(&engine.snapshot()) };
         let thread = runtime.spawner.spawn_dedicated("range-count", scan);
 
         async move { thread.await.map_err(|error| error.to_string())? }.boxed()
@@ -42,7 +42,7 @@ struct Counter {
 }
 
 impl Counter {
-    fn run(mut self, engine: &impl KvEngine) -> Result<RangeCount, String> {
+    fn run(mut self, snapshot: &impl Snapshot) -> Result<RangeCount, String> {
         let KeyRange { start, end } = &self.bounds;
         if start.is_empty() || end.is_empty() {
             return Err("both bounds must be given".to_owned());
@@ -50,7 +50,7 @@ impl Counter {
 
         for range in destroyed_ranges(self.api_version, start, end) {
             for cf in Cf::DATA {
-                self.scan(engine, cf, &range)
+                self.scan(snapshot, cf, &range)
                     .map_err(|error| error.to_string())?;
             }
         }
@@ -63,7 +63,7 @@ impl Counter {
 
     fn scan(
         &mut self,
-        engine: &impl KvEngine,
+        snapshot: &impl Snapshot,
         cf: Cf,
         range: &KeyRange,
     ) -> engine_traits::Result<()> {
@@ -72,7 +72,7 @@ impl Counter {
             key_only: true,
             ..IterOptions::between(keys::data_key(&range.start), keys::data_key(&range.end))
         };
-        let mut entries = engine.iter(cf, options)?;
+        let mut entries = snapshot.iter(cf, options)?;
         entries.seek_to_first()?;
 
         let mut last_user_key = None;
@@ -81,11 +81,15 @@ impl Counter {
 
             match self.decode(cf, stored_key) {
                 None => self.add_unencoded(stored_key),
-                Some(user_key) if last_user_key.as_ref() != Some(&user_key) => {
+                // An older version.
+                Some(user_key) if last_user_key.as_ref() == Some(&user_key) => {}
+                Some(user_key) if self.only_looks_encoded(snapshot, cf, &user_key)? => {
+                    self.add_unencoded(stored_key);
+                }
+                Some(user_key) => {
                     self.add_encoded(cf, &user_key);
                     last_user_key = Some(user_key);
                 }
-                Some(_older_version) => {}
             }
             entries.next()?;
         }
@@ -102,6 +106,26 @@ impl Counter {
 
         let user_key = Key::raw_from_encoded(encoded).ok()?;
         (Key::from_raw(&user_key).as_encoded() == encoded).then_some(user_key)
+    }
+
+    /// Under API V1, a raw key may have the form of a transaction's long value. Only the latter has
+    /// a write record or a lock.
+    fn only_looks_encoded(
+        &self,
+        snapshot: &impl Snapshot,
+        cf: Cf,
+        user_key: &[u8],
+    ) -> engine_traits::Result<bool> {
+        if (self.api_version, cf) != (ApiVersion::V1, Cf::Default) {
+            return Ok(false);
+        }
+
+        let key = keys::data_key(Key::from_raw(user_key).as_encoded());
+        let next_key = Key::from_raw(&[user_key, &[0]].concat());
+        let versions = IterOptions::between(key.clone(), keys::data_key(next_key.as_encoded()));
+
+        let has_write = snapshot.iter(Cf::Write, versions)?.seek_to_first()?;
+        Ok(!has_write && snapshot.get(Cf::Lock, &key)?.is_none())
     }
 
     fn add_unencoded(&mut self, raw_key: &[u8]) {

@@ -55,8 +55,12 @@ impl Destruction {
         let bounds = self.bounds(cluster, keyspace).await?;
         let stores = cluster.stores().await?;
 
+        let subject = match keyspace {
+            Some(name) => format!("The transactional keys of the keyspace {name}"),
+            None => "Everything, in any keyspace,".to_owned(),
+        };
         print_notice(&format!(
-            "Everything from {} up to {} will be destroyed on every store, with all versions and \
+            "{subject} from {} up to {} will be destroyed on every store, with all versions and \
              locks, and cannot be recovered.",
             escape(&self.start),
             escape(&self.end)

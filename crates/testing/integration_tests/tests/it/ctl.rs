@@ -465,5 +465,16 @@ async fn destroy_range_counts_and_destroys_exactly_the_keys_within_its_bounds() 
     assert!(complaint.contains(binary_key), "{complaint}");
     assert_eq!(ctl.says(&["raw", "get", binary_key]), "v");
 
+    // This one even has the form of a transaction's long value, which does not count.
+    let destroy_users = ["unsafe-destroy-range", "user00010", "user00012", "--yes"];
+    ctl.says(&["txn", "put", "user00010", &"long".repeat(100)]);
+    assert_eq!(ctl.says(&destroy_users), "destroyed");
+
+    let composite_key = r"user0001\3771\000\000\000\000\000\000\000\370AAAAAAAA";
+    ctl.says(&["raw", "put", composite_key, "v"]);
+    let complaint = ctl.complains(&destroy_users);
+    assert!(complaint.contains("AAAAAAAA"), "{complaint}");
+    assert_eq!(ctl.says(&["raw", "get", composite_key]), "v");
+
     server.stop().await.unwrap();
 }
