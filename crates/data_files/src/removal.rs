@@ -111,7 +111,7 @@ impl Obsolete {
             Obsolete::Overwritten => true,
             Obsolete::RaftLog => {
                 [".raftlog", ".rewrite"].into_iter().any(is_numbered)
-                    || is_one_of(&["FORMAT", "LOCK", "SYNCED"])
+                    || is_one_of(&["FORMAT", "LOCK", "OWNER", "SYNCED"])
             }
             Obsolete::ScratchDatabase => {
                 [".dbtmp", ".log", ".sst"].into_iter().any(is_numbered)

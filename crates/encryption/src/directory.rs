@@ -13,8 +13,8 @@ use crate::error::{Error, Result};
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// The files in which the engines keep only their versions, positions and options.
-const NAMES_WITHOUT_DATA: [&str; 7] = [
-    "CURRENT", "FORMAT", "IDENTITY", "LIVE-LOG", "LOG", "SYNCED", "vote",
+const NAMES_WITHOUT_DATA: [&str; 8] = [
+    "CURRENT", "FORMAT", "IDENTITY", "LIVE-LOG", "LOG", "OWNER", "SYNCED", "vote",
 ];
 /// The beginnings of such names.
 const PREFIXES_WITHOUT_DATA: [&str; 2] = ["LOG.old.", "OPTIONS-"];

@@ -7,7 +7,7 @@ use anyhow::bail;
 use data_files::internal::{DirAccess, Registration, create_dir_durably};
 use encryption::internal::{Encryption, Layout};
 use engine_rocks::internal::verify_database;
-use pd_group::internal::verify_member_log;
+use pd_group::internal::{check_metadata_exists, verify_member_log};
 use runtime::Clock;
 
 /// The subdirectory of the metadata engine.
@@ -16,6 +16,8 @@ pub(crate) const META: &str = "meta";
 pub(crate) const MEMBER: &str = "member";
 /// The subdirectories in which etcd keeps its data.
 const ETCD_DATA: [&str; 2] = ["member/snap", "member/wal"];
+/// A file of the PD that a `tikv-server` embeds.
+const EMBEDDED_PD_DATA: &str = "pd/CURRENT";
 
 /// Keeps a data directory locked, and encrypted if it has data keys.
 pub(crate) struct DataDir {
@@ -26,7 +28,8 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Creates or verifies the directory, and rewrites it as `config` says. PD's data is small.
     pub(crate) fn open(path: &Path, config: &encryption::Config) -> anyhow::Result<DataDir> {
-        reject_etcd_data(path)?;
+        reject_foreign_data(path)?;
+        check_metadata_exists(&path.join(MEMBER), &path.join(META)).map_err(anyhow::Error::msg)?;
 
         // The metadata contains user keys.
         create_dir_durably(path, DirAccess::Owner)?;
@@ -60,13 +63,19 @@ impl DataDir {
     }
 }
 
-/// A new cluster beside the data of TiKV's PD would look as if it had taken that data over.
-fn reject_etcd_data(path: &Path) -> anyhow::Result<()> {
+/// A new cluster beside the data of another PD would look as if it had taken that data over.
+fn reject_foreign_data(path: &Path) -> anyhow::Result<()> {
     // An earlier version has accepted the directory, and its metadata must still open.
     if path.join(META).exists() {
         return Ok(());
     }
 
+    if path.join(EMBEDDED_PD_DATA).exists() {
+        bail!(
+            "it belongs to a tikv-server with an embedded PD. Nothing was changed. Pass another \
+             --data-dir"
+        );
+    }
     if let Some(subdir) = ETCD_DATA.iter().find(|subdir| path.join(subdir).exists()) {
         bail!(
             "it holds data of TiKV's PD or of etcd ({subdir}), which this server cannot read. \

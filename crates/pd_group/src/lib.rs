@@ -37,7 +37,7 @@ pub use settings::OnlineSettings;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::member_dir::verify_member_log;
+    pub use crate::member_dir::{check_metadata_exists, verify_member_log};
 }
 
 /// Converts a raftstore error to a PD error.

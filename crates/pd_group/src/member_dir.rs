@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use data_files::internal::{Obsolete, remove_if_empty};
-use pd::Result;
-use raft_log_engine::internal::{remove_log, verify_log};
+use pd::{Error, Result};
+use raft_log_engine::internal::{LogOwner, remove_log, verify_log};
 
-use crate::directory::file_error;
+use crate::directory::{Identity, file_error};
 
 /// The subdirectory of the Raft log.
 pub(crate) const LOG: &str = "log";
@@ -18,6 +18,36 @@ pub(crate) const OWN_SNAPSHOTS: &str = "own-snapshots";
 /// Verifies the Raft log in the directory of a member that is not running, and changes nothing.
 pub fn verify_member_log(dir: &Path) -> raft_log_engine::Result<()> {
     verify_log(&dir.join(LOG))
+}
+
+/// Fails with a reason if `dir` has a Raft log, but the RocksDB of its metadata is missing. The
+/// server would count as new, and would remove the log.
+pub fn check_metadata_exists(dir: &Path, metadata: &Path) -> std::result::Result<(), String> {
+    let is_empty = metadata
+        .read_dir()
+        .map_or(!metadata.exists(), |mut entries| entries.next().is_none());
+    if !is_empty || !dir.join(LOG).exists() {
+        return Ok(());
+    }
+
+    Err(format!(
+        "PD's metadata in {} is missing, but its Raft log is there. Put the metadata back, or give \
+         the member up by removing {} too",
+        metadata.display(),
+        dir.display()
+    ))
+}
+
+pub(crate) fn log_owner(identity: Identity) -> LogOwner {
+    LogOwner {
+        cluster_id: identity.cluster_id,
+        server_id: identity.member_id,
+    }
+}
+
+/// Fails if `dir` has the Raft log, and so the votes, of another member.
+pub(crate) fn check_owner(dir: &Path, identity: Identity) -> Result<()> {
+    LogOwner::check(&dir.join(LOG), Some(log_owner(identity))).map_err(Error::Refused)
 }
 
 /// Removes what an earlier membership has left in `dir`. Anything else stays: etcd, and so TiKV's

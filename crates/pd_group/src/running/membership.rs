@@ -199,6 +199,8 @@ impl<E: KvEngine> Running<E> {
             create_dir_durably(dir, DirAccess::Umask)
                 .map_err(|error| failed(&format!("{}: {error}", dir.display())))?;
         }
+        member_dir::log_owner(roster.identity).record(&log);
+
         let log = raft_log_engine::Config {
             dir: log,
             ..raft_log_engine::Config::default()

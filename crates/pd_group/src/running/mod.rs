@@ -207,6 +207,7 @@ impl<E: KvEngine> Running<E> {
     async fn run_roles(&mut self) -> Result<()> {
         let engine = self.options.engine.clone();
         if let Some(identity) = directory::identity(&engine)? {
+            member_dir::check_owner(&self.options.folder, identity)?;
             startup_checks::reject_copy(&engine, identity, &self.local.channels).await?;
         }
         self.force_at_start().await?;

@@ -219,7 +219,11 @@ pub(super) fn create_file(path: &Path) -> io::Result<()> {
 /// start does not take what a crash has left for a damaged log.
 pub fn remove_log(directory: &Path) -> io::Result<()> {
     Obsolete::RaftLog.remove(&directory.join(synced::NOTE))?;
-    Obsolete::RaftLog.remove_tree(directory)
+    Obsolete::RaftLog.remove_tree(directory)?;
+
+    // After a power loss, the old log must not return beside the next identity of its user.
+    let changed = directory.ancestors().take(2).find(|dir| dir.is_dir());
+    changed.map_or(Ok(()), sync)
 }
 
 pub(super) fn io_error(path: &Path, error: &io::Error) -> Error {
