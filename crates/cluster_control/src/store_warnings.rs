@@ -6,6 +6,7 @@ use kvproto::pdpb::StoreStats;
 use protobuf::Message as _;
 use serde::{Deserialize, Serialize};
 
+use crate::Floors;
 use crate::internal::feeds::FeedStatus;
 
 /// A field that kvproto does not define. The one of [`crate::extension`] is taken in this message.
@@ -35,6 +36,9 @@ pub struct StoreWarnings {
     /// `None` if the store has not measured it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage: Option<ProcessUsage>,
+    /// How far PD's ids and timestamps have come, as far as the store has heard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub floors: Option<Floors>,
 }
 
 /// What a store's process has used since its previous heartbeat, and what it may use.

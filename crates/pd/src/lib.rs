@@ -16,6 +16,7 @@ mod listener;
 mod markers;
 mod members;
 pub mod metrics;
+mod old_copy;
 mod online;
 mod parts;
 mod port;

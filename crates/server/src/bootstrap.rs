@@ -17,6 +17,7 @@
 //!
 //! Each write is synced before the next step: the store must never lose a region that PD knows.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use api_version::ApiVersion;
@@ -237,9 +238,9 @@ fn adopt_format<E: KvEngine>(
     Ok(())
 }
 
-/// Rejects a change of the API version if the Raft log has writes that depend on it, and that the
-/// engine lacks after a crash. They would be applied after [`bootstrap`] has checked the engine.
-pub(crate) fn check_format_of_log(
+/// Rejects a change of the API version if stored data depends on it. After a crash, the Raft log
+/// has writes that the engine lacks. They would be applied after [`bootstrap`] has checked it.
+pub(crate) fn check_format(
     engine: &impl KvEngine,
     data_dir: &Path,
     format: ApiVersion,
@@ -250,7 +251,7 @@ pub(crate) fn check_format_of_log(
     }
 
     let ranges = incompatible_ranges(stored, format);
-    let mut incompatible_cf = None;
+    let mut incompatible_cf = find_incompatible_cf(engine, stored, format)?;
     visit_unapplied_puts(engine, data_dir, &mut |cf, key, _value| {
         if ranges.iter().any(|range| range.contains(key)) {
             incompatible_cf.get_or_insert(cf);
@@ -306,20 +307,46 @@ fn region_states() -> IterOptions {
     )
 }
 
+/// Visits the stored state of each region, also of the removed ones.
+fn visit_region_states(
+    engine: &impl KvEngine,
+    mut visit: impl FnMut(&raft_serverpb::RegionLocalState),
+) -> Result<()> {
+    let mut states = engine.iter(Cf::Raft, region_states())?;
+
+    states.seek_to_first()?;
+    while states.valid() {
+        // A corrupt state is reported when its region is opened.
+        visit(&Message::parse_from_bytes(states.value()).unwrap_or_default());
+        states.next()?;
+    }
+    Ok(())
+}
+
 /// Returns the highest region, peer or store id in the stored region states.
 pub(crate) fn highest_id<E: KvEngine>(engine: &E) -> Result<u64> {
-    let (mut iter, mut highest) = (engine.iter(Cf::Raft, region_states())?, 0);
-    let mut more = iter.seek_to_first()?;
-    while more {
-        // A corrupt state is reported when its region is opened.
-        let state =
-            raft_serverpb::RegionLocalState::parse_from_bytes(iter.value()).unwrap_or_default();
+    let mut highest = 0;
+
+    visit_region_states(engine, |state| {
         let peers = state.get_region().get_peers().iter();
-        let ids = peers.flat_map(|it| [it.get_id(), it.get_store_id()]);
+        let ids = peers.flat_map(|peer| [peer.get_id(), peer.get_store_id()]);
+
         highest = ids.fold(highest.max(state.get_region().get_id()), u64::max);
-        more = iter.next()?;
-    }
+    })?;
     Ok(highest)
+}
+
+/// Returns the stores that have a peer of one of this store's regions.
+pub(crate) fn peer_stores(engine: &impl KvEngine) -> Result<BTreeSet<u64>> {
+    let mut store_ids = BTreeSet::new();
+
+    visit_region_states(engine, |state| {
+        if state.get_state() != raft_serverpb::PeerState::Tombstone {
+            let peers = state.get_region().get_peers().iter();
+            store_ids.extend(peers.map(metapb::Peer::get_store_id));
+        }
+    })?;
+    Ok(store_ids)
 }
 
 /// Returns this store's region with the smallest start key, and its peer in that region.

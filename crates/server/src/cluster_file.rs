@@ -39,6 +39,45 @@ struct Contents {
     floors: Floors,
 }
 
+/// The file. PD follows a store's floors, so one flipped bit could move the TSO centuries ahead.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Stored {
+    #[serde(flatten)]
+    contents: Contents,
+    /// Earlier versions wrote none.
+    floors_checksum: Option<u32>,
+}
+
+impl Contents {
+    fn floors_checksum(&self) -> u32 {
+        let numbers = [self.floors.id, self.floors.tso_ms].map(u64::to_be_bytes);
+
+        crc32fast::hash(numbers.as_flattened())
+    }
+
+    fn encode(&self) -> String {
+        let stored = Stored {
+            contents: self.clone(),
+            floors_checksum: Some(self.floors_checksum()),
+        };
+        serde_json::to_string_pretty(&stored).unwrap_or_default()
+    }
+
+    fn decode(bytes: &[u8]) -> serde_json::Result<Contents> {
+        let Stored {
+            mut contents,
+            floors_checksum,
+        } = serde_json::from_slice(bytes)?;
+
+        if floors_checksum.is_some_and(|checksum| checksum != contents.floors_checksum()) {
+            tracing::warn!(file = NAME, "ignoring damaged floors");
+            contents.floors = Floors::default();
+        }
+        Ok(contents)
+    }
+}
+
 pub(crate) struct ClusterFile {
     dir: PathBuf,
     /// The cluster id and the store id, from the key-value engine.
@@ -65,7 +104,7 @@ impl ClusterFile {
         let Ok(bytes) = std::fs::read(self.dir.join(NAME)) else {
             return;
         };
-        match serde_json::from_slice::<Contents>(&bytes) {
+        match Contents::decode(&bytes) {
             Ok(contents) => {
                 (*self.current.lock(), *self.saved.lock()) = (contents.clone(), contents)
             }
@@ -100,8 +139,7 @@ impl ClusterFile {
         if compared == *saved {
             return;
         }
-        let text = serde_json::to_string_pretty(&current).unwrap_or_default();
-        match replace_file(&self.dir, NAME, &text) {
+        match replace_file(&self.dir, NAME, &current.encode()) {
             Ok(()) => *saved = current,
             // The disk watch reports a full disk.
             Err(error) => tracing::debug!(%error, file = NAME, "failed to write the PD addresses"),
@@ -158,5 +196,25 @@ impl pd_group::Host for ClusterFile {
         let current = self.current.lock();
         let others = current.hosts.difference(&current.members);
         current.members.iter().chain(others).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn floors_count_unless_their_checksum_differs() {
+        let floors_of = |text: &str| Contents::decode(text.as_bytes()).unwrap().floors;
+
+        let of_earlier_version = r#"{"floors": {"id": 9, "tso-ms": 1700000000000}}"#;
+        let contents = Contents::decode(of_earlier_version.as_bytes()).unwrap();
+        assert_eq!(contents.floors.id, 9);
+
+        let text = contents.encode();
+        assert_eq!(floors_of(&text), contents.floors);
+
+        let damaged = text.replace("1700000000000", "9700000000000");
+        assert_eq!(floors_of(&damaged), Floors::default());
     }
 }

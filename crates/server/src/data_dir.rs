@@ -11,11 +11,33 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use data_files::internal::{DirAccess, create_dir_durably};
+use pd_group::internal::check_metadata_exists;
 
+use crate::config::Config;
 use crate::{Error, Result, format_mark};
 
 /// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
+
+/// The subdirectories of the embedded PD.
+const PD: &str = "pd";
+const PD_MEMBER: &str = "pd-member";
+
+/// Fails if a node on RocksDB would create a database or a log in the place of a lost one.
+pub(crate) fn check_nothing_is_missing(config: &Config) -> Result<()> {
+    let path = &config.storage.data_dir;
+    let rejected = |reason| Error::DataDir {
+        path: path.clone(),
+        reason,
+    };
+
+    format_mark::check_subdirectories(path).map_err(rejected)?;
+
+    if config.pd.endpoints.is_empty() {
+        check_metadata_exists(&path.join(PD_MEMBER), &path.join(PD)).map_err(rejected)?;
+    }
+    Ok(())
+}
 
 /// A data directory that this server has locked.
 #[derive(Debug)]
@@ -92,12 +114,12 @@ impl DataDir {
 
     /// Returns the directory of the embedded PD's metadata.
     pub fn pd(&self) -> PathBuf {
-        self.path.join("pd")
+        self.path.join(PD)
     }
 
     /// Returns the directory of the embedded PD's state as a member of the PD group.
     pub fn pd_member(&self) -> PathBuf {
-        self.path.join("pd-member")
+        self.path.join(PD_MEMBER)
     }
 
     /// Returns the directory for snapshots being received. Its contents are obsolete after a

@@ -41,6 +41,16 @@ pub(crate) struct DataEncryption {
 }
 
 impl DataEncryption {
+    /// Returns whether this start turns encryption on in a directory that has plain data.
+    pub(crate) fn is_turned_on(data_dir: &DataDir, config: &NodeConfig) -> bool {
+        let path = data_dir.path();
+
+        config.extra.security.encryption.is_enabled()
+            && data_dir.kv().exists()
+            && !Layout::below(path, &SUBDIRECTORIES).key_file.exists()
+            && format_mark::allows_encryption(path) == Ok(false)
+    }
+
     /// Returns `None` if no file is encrypted and none will be. Otherwise the caller keeps the
     /// registration until it unlocks the directory.
     pub(crate) fn open(

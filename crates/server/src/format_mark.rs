@@ -16,6 +16,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
+use data_files::internal::{DirAccess, create_dir_durably};
 use parking_lot::Mutex;
 use raftstore::MergeHook;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,8 @@ pub(crate) const RAFT: &str = "raft";
 const RAFT_LOGS: [&str; 2] = [RAFT, "raft-engine"];
 /// The subdirectory of the key-value engine, which every version creates.
 pub(crate) const KV: &str = "db";
+/// The file that every RocksDB database has.
+const ROCKSDB_CURRENT: &str = "CURRENT";
 /// The subdirectories in which a server deletes the files that it does not need.
 const CLEANED: [&str; 3] = ["import", "moving", "snap"];
 
@@ -88,7 +91,7 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
     }
 
     if format.is_none() && !directory.join(KV).exists() {
-        check_nothing_would_be_deleted(directory)?;
+        check_is_not_foreign(directory)?;
     }
 
     if format.is_none()
@@ -102,7 +105,13 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
 }
 
 /// Checks a directory that no server has used. A home directory, for example, may have a `snap`.
-fn check_nothing_would_be_deleted(directory: &Path) -> Result<(), String> {
+fn check_is_not_foreign(directory: &Path) -> Result<(), String> {
+    if directory.join(ROCKSDB_CURRENT).exists() {
+        return Err(format!(
+            "it holds a RocksDB database. If that is the subdirectory {KV} of a server, pass its parent"
+        ));
+    }
+
     for subdir in CLEANED {
         if holds_files(&directory.join(subdir)).map_err(|error| format!("{subdir}: {error}"))? {
             return Err(format!(
@@ -114,8 +123,34 @@ fn check_nothing_would_be_deleted(directory: &Path) -> Result<(), String> {
     Ok(())
 }
 
+/// Fails with a reason if a replicated store has lost the directory of its database or of its log.
+pub(crate) fn check_subdirectories(directory: &Path) -> Result<(), String> {
+    // `claim` reports a marker that cannot be read.
+    if has_raft_logs(directory) != Ok(true) {
+        return Ok(());
+    }
+
+    if !holds_files(&directory.join(KV)).map_err(|error| format!("{KV}: {error}"))? {
+        return Err(format!(
+            "its database, the subdirectory {KV}, is missing or empty. Put it back, or replace \
+             this server: see docs/operate/failures.md"
+        ));
+    }
+    if !directory.join(RAFT).exists() {
+        return Err(format!(
+            "its Raft log, the subdirectory {RAFT}, is missing. Put it back. If it is lost, create \
+             it empty: the replicas of this store then count as corrupt"
+        ));
+    }
+    Ok(())
+}
+
 /// Upgrades the directory to the format with Raft logs.
 pub(crate) fn raise(directory: &Path) -> Result<(), String> {
+    // It comes first, so that the marker proves that it has existed.
+    create_dir_durably(&directory.join(RAFT), DirAccess::Umask)
+        .map_err(|error| format!("cannot create {RAFT}: {error}"))?;
+
     match read(directory)? {
         Some(mark) if mark.unreplicated => upgrade(directory, &Mark::of(mark.format), "Raft logs"),
         _ => raise_to(directory, WITH_RAFT, "Raft logs"),

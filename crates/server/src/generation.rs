@@ -116,8 +116,9 @@ impl Generations {
         engine: &impl KvEngine,
         pd: &RpcClient,
     ) -> Result<()> {
-        // The only store of a cluster has no other replica to contradict, or to heal from.
-        if has_other_stores(pd, store_id).await? {
+        // The only store of a cluster has no other replica to contradict, or to heal from. But a PD
+        // that was recovered without its data knows no other store yet.
+        if self.is_old_copy(store_id) || has_other_stores(pd, store_id).await? {
             self.record(store_id, generation_in_pd(pd, store_id).await?);
 
             if self.is_old_copy(store_id) {

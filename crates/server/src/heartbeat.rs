@@ -29,6 +29,7 @@ use tokio::sync::Notify;
 use txn_types::TimeStamp;
 
 use crate::clock_skew::ClockSkew;
+use crate::cluster_file::ClusterFile;
 use crate::config::RaftstoreConfig;
 use crate::data_encryption::DataEncryption;
 use crate::node_engine::NodeEngine;
@@ -127,6 +128,8 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) encryption: Option<Arc<DataEncryption>>,
     /// `None` if the process does more than run this store.
     pub(crate) usage: Option<UsageMeter>,
+    /// What the store remembers of PD, if it has a data directory.
+    pub(crate) cluster_file: Option<Arc<ClusterFile>>,
     /// Makes all leaders send a region heartbeat at once.
     pub(crate) resend_regions: Notify,
 }
@@ -287,6 +290,7 @@ impl<N: NodeEngine> Heartbeats<N> {
             is_gc_paused: self.is_gc_paused.load(Ordering::Relaxed),
             encryption: self.encryption.as_deref().map(DataEncryption::status),
             usage: self.usage.as_ref().and_then(UsageMeter::measure),
+            floors: self.cluster_file.as_deref().map(pd_group::Host::floors),
             certificate_expires_at: self.security.certificate_expires_at(),
             // If the engine cannot be read, the heartbeat still reports these regions as damaged.
             regions_with_lost_writes: lost_writes.unwrap_or_default(),

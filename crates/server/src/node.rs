@@ -188,6 +188,8 @@ impl NodeBuilder {
     /// Returns the errors of [`start_with`](Self::start_with), and [`Error::RaftLog`] if the Raft
     /// logs or the persisted region state cannot be loaded.
     pub fn start(self) -> Result<Node> {
+        crate::data_dir::check_nothing_is_missing(&self.config)?;
+
         let min_blob_bytes = self
             .extra_config
             .rocksdb

@@ -101,16 +101,30 @@ impl NodeState {
     /// Returns the body of `/recovery`, which is available while the server waits for PD.
     pub(crate) fn recovery(&self) -> Value {
         let (cluster_id, store_id) = self.cluster_file.identity().unwrap_or_default();
-        json!({"cluster-id": cluster_id, "store-id": store_id, "floors": self.cluster_file.floors()})
+
+        json!({
+            "cluster-id": cluster_id,
+            "store-id": store_id,
+            "floors": self.cluster_file.floors(),
+            "pd-urls": self.cluster_file.pd_urls(),
+            "scanned": false,
+        })
     }
 
-    /// Raises the timestamp floor above all stored data. It blocks on disk IO.
-    pub(crate) async fn raise_floor_from_data(&self) -> crate::Result<()> {
+    /// Like [`NodeState::recovery`], with a timestamp floor above all stored data. It blocks on
+    /// disk IO.
+    pub(crate) async fn recovery_after_scan(&self) -> crate::Result<Value> {
         let known_ms = self.cluster_file.floors().tso_ms;
-        let floor_ms = self.stored_timestamps.floor_ms(known_ms).await?;
+        let scanned = self.stored_timestamps.scan(known_ms).await?;
 
-        self.cluster_file.raise_tso(floor_ms);
-        Ok(())
+        // The store's own floor stays: a running PD would follow it to any timestamp of a client.
+        let mut report = self.recovery();
+        report["floors"]["tso-ms"] = scanned.floor_ms.into();
+        report["peer-stores"] = json!(scanned.peer_stores);
+
+        // Earlier versions ignore the request for a scan, so the caller needs a confirmation.
+        report["scanned"] = true.into();
+        Ok(report)
     }
 
     /// Returns each readiness condition, for `/ready`. With `is_local`, no other server is asked.

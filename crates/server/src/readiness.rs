@@ -16,6 +16,8 @@ use futures::lock::Mutex;
 use pd_client::PdClient;
 use runtime::{Instant, Runtime};
 
+use crate::node_engine::NodeEngine;
+
 /// A server that does not respond within this time is silent.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -28,7 +30,7 @@ pub(crate) struct Standing {
     /// PD does not list the store as removed.
     pub(crate) is_registered: bool,
     /// No leader reports a voter on this store as down or lagging. Until that first holds, no
-    /// region may wait for the replacement of a lost voter either.
+    /// region may wait for the replacement of a lost voter either. Not all replicas are corrupt.
     pub(crate) is_caught_up: bool,
 }
 
@@ -41,6 +43,7 @@ struct History {
 
 pub(crate) struct Readiness {
     store_id: u64,
+    has_only_corrupt_replicas: Box<dyn Fn() -> bool + Send + Sync>,
     pd: Arc<dyn PdClient>,
     control: GrpcControl,
     runtime: Runtime,
@@ -50,12 +53,14 @@ pub(crate) struct Readiness {
 impl Readiness {
     pub(crate) fn new(
         store_id: u64,
+        regions: impl NodeEngine,
         pd: Arc<dyn PdClient>,
         control: GrpcControl,
         runtime: Runtime,
     ) -> Readiness {
         Readiness {
             store_id,
+            has_only_corrupt_replicas: Box::new(move || has_only_corrupt_replicas(&regions)),
             pd,
             control,
             runtime,
@@ -73,7 +78,10 @@ impl Readiness {
         }
 
         let began = self.runtime.clock.now();
-        let standing = self.ask_cluster(&history).await;
+        let mut standing = self.ask_cluster(&history).await;
+
+        // No leader reports them if their regions have no other replicas.
+        standing.is_caught_up &= !(self.has_only_corrupt_replicas)();
 
         history.last = Some((began, standing));
         history.has_caught_up |= standing.is_caught_up;
@@ -148,4 +156,13 @@ impl Readiness {
 
         has_lost_voter && !has_voter_here
     }
+}
+
+fn has_only_corrupt_replicas(regions: &impl NodeEngine) -> bool {
+    let corrupt = regions
+        .store_meta()
+        .map_or(0, |meta| meta.corrupt_replica_count());
+
+    // A replica with a corrupt SST counts too, but may still lead and serve its other keys.
+    corrupt >= regions.region_count().max(1) && regions.led_regions().is_empty()
 }

@@ -3,6 +3,7 @@
 //! `cluster.json` has only what the store had heard from PD when it last wrote the file. A commit
 //! above the new PD's timestamps would be invisible, and would conflict with writes of its key.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use api_version::ApiVersion;
@@ -10,7 +11,7 @@ use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot as 
 use futures::lock::Mutex;
 use txn_types::{Key, Lock, TimeStamp, WriteRef};
 
-use crate::bootstrap::read_ident;
+use crate::bootstrap::{peer_stores, read_ident};
 use crate::raft_engine::visit_unapplied_puts;
 use crate::range_count::RAW_MODE;
 use crate::{Error, Result};
@@ -18,8 +19,16 @@ use crate::{Error, Result};
 /// The year 2200. A later timestamp is a client's mistake, and would leave PD none to allocate.
 const PLAUSIBLE_MS_MAX: u64 = 7_258_118_400_000;
 
+/// What a scan has found.
+pub(crate) struct Scanned {
+    /// A physical time above every stored timestamp. It is never 0, which means an unknown floor.
+    pub(crate) floor_ms: u64,
+    /// The stores that share regions with this one, and so may have later timestamps.
+    pub(crate) peer_stores: BTreeSet<u64>,
+}
+
 /// Takes the data directory if its Raft log may be opened, and a known floor in milliseconds.
-type Scan = Box<dyn Fn(Option<&Path>, u64) -> Result<u64> + Send>;
+type Scan = Box<dyn Fn(Option<&Path>, u64) -> Result<Scanned> + Send>;
 
 #[derive(Default)]
 struct Sources {
@@ -36,7 +45,12 @@ pub(crate) struct StoredTimestamps(Mutex<Sources>);
 
 impl StoredTimestamps {
     pub(crate) async fn attach(&self, engine: impl KvEngine, data_dir: &Path) {
-        let scan = move |data_dir: Option<&Path>, known_ms| scan(&engine, data_dir, known_ms);
+        let scan = move |data_dir: Option<&Path>, known_ms| {
+            Ok(Scanned {
+                floor_ms: scan(&engine, data_dir, known_ms)?,
+                peer_stores: peer_stores(&engine)?,
+            })
+        };
 
         *self.0.lock().await = Sources {
             scan: Some(Box::new(scan)),
@@ -52,9 +66,8 @@ impl StoredTimestamps {
         self.0.lock().await.scan = None;
     }
 
-    /// Returns a physical time that is at least `known_ms`, and above every stored timestamp. It is
-    /// never 0, which stands for an unknown floor. This blocks on disk IO.
-    pub(crate) async fn floor_ms(&self, known_ms: u64) -> Result<u64> {
+    /// The resulting floor is at least `known_ms`. This blocks on disk IO.
+    pub(crate) async fn scan(&self, known_ms: u64) -> Result<Scanned> {
         let sources = self.0.lock().await;
         let Some(scan) = &sources.scan else {
             let reason = "it is not open: wait until the server has started".to_owned();

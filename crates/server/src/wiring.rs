@@ -58,6 +58,7 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
             is_gc_paused: Arc::default(),
             encryption: None,
             usage: None,
+            cluster_file: None,
             security: security::Security::disabled(),
             resend_regions: Notify::new(),
         };

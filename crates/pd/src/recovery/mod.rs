@@ -188,6 +188,7 @@ pub(crate) async fn assess(shared: &Shared, failed: Option<BTreeSet<u64>>) -> Re
     for store_id in &silent {
         silence::confirm(shared, &known[store_id], requested_at).await?;
     }
+    silence::confirm_unregistered(shared, &unknown).await?;
 
     let address = |id: u64| known.get(&id).map_or("", Store::get_address).to_owned();
     let layout = Layout::new(&reports, &BTreeSet::new());
@@ -231,7 +232,10 @@ pub(crate) async fn start(
     let assessment = assess(shared, failed).await?;
     let (abort, aborted) = shutdown_pair();
     match &mut *shared.recovery.abort.lock() {
-        Some(_) => return Err(Error::Refused("an unsafe recovery is running".to_owned())),
+        Some(_) => {
+            let text = "an unsafe recovery is running; try again when it has ended";
+            return Err(Error::Refused(text.to_owned()));
+        }
         idle => *idle = Some(abort),
     }
     shared.scheduler.suspend();

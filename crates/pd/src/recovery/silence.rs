@@ -3,6 +3,7 @@
 //! A failed call does not prove that a store is lost. The store may be slow, or a firewall may
 //! block one direction, and it may have the last copy of a region.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvproto::metapb::Store;
@@ -48,6 +49,28 @@ pub(super) async fn confirm(shared: &Shared, store: &Store, read_at: Instant) ->
         // The monotonic clock ends the wait if the wall clock has jumped back.
         let silence = age.max(clock.now() - read_at);
         if silence >= SILENCE_MIN {
+            return Ok(());
+        }
+        shared.runtime.timer.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until running stores have had the time to register with this leader, and fails if one of
+/// `store_ids` does. A PD that has just been recovered without its data knows no store yet.
+pub(super) async fn confirm_unregistered(shared: &Shared, store_ids: &BTreeSet<u64>) -> Result<()> {
+    loop {
+        let registered = shared.cluster.read(|state| {
+            let mut store_ids = store_ids.iter();
+            store_ids.find(|store_id| state.stores().get(**store_id).is_some())
+        });
+        if let Some(store_id) = registered {
+            return Err(Error::Refused(format!(
+                "store {store_id} has only just registered; try again"
+            )));
+        }
+
+        let leading_for = shared.scheduler.now();
+        if store_ids.is_empty() || leading_for >= SILENCE_MIN {
             return Ok(());
         }
         shared.runtime.timer.sleep(POLL_INTERVAL).await;

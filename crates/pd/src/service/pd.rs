@@ -3,6 +3,7 @@
 use access::internal::Mode;
 use cluster_control::internal::access_policy::CHECKS_ROLES;
 use cluster_control::settings::settings_of;
+use cluster_control::store_warnings::StoreWarnings;
 use grpcio::{
     ClientStreamingSink, DuplexSink, RequestStream, RpcContext, ServerStreamingSink, UnarySink,
 };
@@ -383,9 +384,15 @@ impl Service {
         let unix_nanos = self.unix_nanos();
         let bytes = usize::try_from(stats.compute_size()).unwrap_or(usize::MAX);
         let contact = Contact::of(&stats);
+        let floors = StoreWarnings::of(&stats).floors;
+
         let plan = move |state: &PdState| Ok((state.plan_store_heartbeat(stats, unix_nanos)?, ()));
         self.shared.cluster.mutate_sized(bytes, plan).await?;
         self.shared.scheduler.on_store_heartbeat(store_id, contact);
+        if let Some(floors) = floors {
+            crate::old_copy::check_floors(&self.shared, store_id, floors).await;
+        }
+
         let (version, node_state) = self.shared.cluster.read(|state| {
             let store = state.stores().get(store_id);
             let node_state = store.map(|info| info.store.get_node_state());

@@ -262,6 +262,8 @@ async fn record(
             None => {}
         }
     }
+    crate::old_copy::check_region(shared, store_id, request.get_region()).await;
+
     // Only a region with a Raft term can be split.
     let can_split = shared.separate_keyspaces && request.get_term() > 0;
     let count = |status: &str| REGION_HEARTBEATS.with_label_values(&[status]).inc();

@@ -180,7 +180,7 @@ impl Components {
             listen: Some(reserved.addr()),
             ..Addrs::default()
         };
-        self.open_data_keys()?;
+        self.open_data_keys(&engines)?;
         self.start_status(&config, heap, &mut addrs)?;
         let engine = self.open_engine(&config, &engines).await?;
         addrs.pd = self.start_pd(&config, &engines, on_fatal.clone()).await?;
@@ -262,7 +262,7 @@ impl Components {
             .await?;
         self.open_api(api_port, &client, &addrs.pd).await?;
         self.start_scrub(regions.kv_engine().clone());
-        self.enter_service(identity.store_id, client).await;
+        self.enter_service(identity.store_id, client, regions).await;
         self.state.serving.store(true, Ordering::Relaxed);
         Ok((addrs, identity))
     }
@@ -492,7 +492,7 @@ impl Components {
     }
 
     /// The last steps of the startup, when nothing can reject the server any more.
-    async fn enter_service(&mut self, store_id: u64, pd: RpcClient) {
+    async fn enter_service(&mut self, store_id: u64, pd: RpcClient, regions: impl NodeEngine) {
         let file = Arc::clone(&self.state.cluster_file);
         file.save(&pd);
         let (stop, timer) = (self.heartbeat_shutdown(), self.runtime.timer.clone());
@@ -519,7 +519,13 @@ impl Components {
             tracing::warn!(limit = ?JOIN_MAX, "the embedded PD has not joined the group yet");
         }
         let control = GrpcControl::new(pd.cluster_id(), self.security.clone(), &self.threads.env());
-        let readiness = Readiness::new(store_id, Arc::new(pd), control, self.runtime.clone());
+        let readiness = Readiness::new(
+            store_id,
+            regions,
+            Arc::new(pd),
+            control,
+            self.runtime.clone(),
+        );
         *self.state.standing.lock() = Some(Arc::new(readiness));
     }
 
@@ -597,6 +603,7 @@ impl Components {
             feed_reports: self.feed_reports.clone(),
             is_gc_paused,
             encryption,
+            cluster_file: Some(Arc::clone(&self.state.cluster_file)),
             usage: Some(UsageMeter::start(self.runtime.clock.clone())),
             security: self.security.clone(),
             resend_regions: tokio::sync::Notify::new(),

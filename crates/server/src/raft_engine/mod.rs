@@ -12,6 +12,7 @@ use kv::DiskStatus;
 use kv::in_memory_locks::LockTableLimits;
 use kvproto::{metapb, pdpb};
 use liveness::Liveness;
+use raft_log_engine::internal::LogOwner;
 use raft_log_engine::{CachedLog, DiskLog, RaftLog, TimedLog};
 use raftkv::{Inbox, Options, PeerStatus, RaftEngine, SplitConfig, Start};
 use raftstore::{
@@ -40,6 +41,13 @@ pub fn replicated<E: KvEngine>(context: EngineContext<E>) -> Result<RaftEngine<E
         ..raft_log_engine::Config::default()
     };
     let log = DiskLog::open(&config).map_err(raft_log)?;
+
+    let owner = LogOwner {
+        cluster_id: context.identity.cluster_id,
+        server_id: context.identity.store_id,
+    };
+    owner.record(&config.dir);
+
     let log = TimedLog::new(
         log,
         context.runtime.clock.clone(),

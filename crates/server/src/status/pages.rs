@@ -31,31 +31,19 @@ pub(super) async fn recovery(State(shared): Node, uri: Uri) -> Response {
         Err(error_response) => return error_response,
     };
 
-    if parameters.scan.is_some() {
-        let node = shared.node.clone();
-        let scan = async move { node.raise_floor_from_data().await };
-
-        match shared
-            .runtime
-            .spawner
-            .spawn_dedicated("tso-floor", scan)
-            .await
-        {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                return error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
-            }
-            Err(error) => {
-                return error_response(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
-            }
-        }
+    if parameters.scan.is_none() {
+        return json(StatusCode::OK, &shared.node.recovery());
     }
 
-    // Earlier versions ignore the parameter, so the caller needs a confirmation.
-    let mut report = shared.node.recovery();
-    report["scanned"] = parameters.scan.is_some().into();
+    let node = shared.node.clone();
+    let scan = async move { node.recovery_after_scan().await };
+    let thread = shared.runtime.spawner.spawn_dedicated("tso-floor", scan);
 
-    json(StatusCode::OK, &report)
+    match thread.await {
+        Ok(Ok(report)) => json(StatusCode::OK, &report),
+        Ok(Err(error)) => error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        Err(error) => error_response(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+    }
 }
 
 #[derive(Deserialize)]

@@ -9,21 +9,30 @@ use cluster_control::Floors;
 use engine_traits::KvEngine;
 use pd_group::Host as _;
 use pd_group::internal::verify_member_log;
-use raft_log_engine::internal::verify_log;
+use raft_log_engine::internal::{LogOwner, verify_log};
 
 use super::Components;
-use crate::bootstrap::{check_format_of_log, highest_id, read_ident};
+use crate::bootstrap::{check_format, highest_id, read_ident};
 use crate::config::Config;
 use crate::data_encryption::DataEncryption;
 use crate::engines::Engines;
 use crate::generation::Generations;
 use crate::raft_engine::raft_log;
-use crate::{Result, format_mark};
+use crate::{Error, Result, format_mark};
 
 impl Components {
     /// Must precede the opening of any engine, which would take encrypted bytes for a torn write.
-    pub(super) fn open_data_keys(&mut self) -> Result<()> {
+    pub(super) fn open_data_keys(&mut self, engines: &impl Engines) -> Result<()> {
         let config = self.state.config().config();
+
+        // After a start with the configuration of another cluster, the data must not need its key.
+        if DataEncryption::is_turned_on(&self.data_dir, &config) {
+            self.verify_files(&config.base, engines)?;
+
+            let engine = engines.open_kv(&self.data_dir.kv(), &config.base)?;
+            self.check_data(&config.base, &engine)?;
+        }
+
         let opened = DataEncryption::open(&self.data_dir, &config, self.runtime.clock.clone())?;
 
         if let Some((encryption, registration)) = opened {
@@ -66,11 +75,29 @@ impl Components {
         Ok(())
     }
 
-    /// Checks the stored data against the configuration, and offers it to a recovery of PD.
-    async fn inspect_data(&self, config: &Config, engine: &impl KvEngine) -> Result<()> {
+    /// Checks the database against the Raft log beside it, and both against the configuration.
+    fn check_data(&self, config: &Config, engine: &impl KvEngine) -> Result<()> {
         let data_dir = self.data_dir.path();
-        check_format_of_log(engine, data_dir, config.storage.format())?;
 
+        let owner = read_ident(engine)?.map(|ident| LogOwner {
+            cluster_id: ident.get_cluster_id(),
+            server_id: ident.get_store_id(),
+        });
+        LogOwner::check(&data_dir.join(format_mark::RAFT), owner).map_err(|reason| {
+            Error::DataDir {
+                path: data_dir.to_owned(),
+                reason,
+            }
+        })?;
+
+        check_format(engine, data_dir, config.storage.format())
+    }
+
+    /// Checks the stored data, and offers it to a recovery of PD.
+    async fn inspect_data(&self, config: &Config, engine: &impl KvEngine) -> Result<()> {
+        self.check_data(config, engine)?;
+
+        let data_dir = self.data_dir.path();
         self.state
             .stored_timestamps
             .attach(engine.clone(), data_dir)

@@ -10,6 +10,7 @@ mod damage_sweep;
 mod deployment;
 mod import;
 mod membership;
+mod misplaced_data;
 mod missed_merge;
 mod old_copy;
 mod recovery;

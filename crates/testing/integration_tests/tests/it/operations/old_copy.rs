@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::json;
 
 use super::site::Site;
-use super::unapplied_log::{lose_memtables, save_engine};
+use super::unapplied_log::{LOGICAL_BITS, TEN_MINUTES_MS, lose_memtables, save_engine};
 
 /// Shortens the wait for the store heartbeats that report quarantined replicas.
 fn site(pds: usize) -> Site {
@@ -203,4 +203,35 @@ fn stores_restored_without_their_pd_serve_after_a_recovery() {
     site.run("recover --yes");
     site.assert_values("2");
     site.until_healthy();
+}
+
+#[test]
+fn restored_pd_repeats_no_id_and_no_timestamp() {
+    let pd = 0;
+    let mut site = site(1);
+    site.start_separate();
+
+    site.stop(pd);
+    take_copy(&site, pd);
+    site.restart(pd);
+    site.until_healthy();
+
+    let ahead = site.timestamp() + (TEN_MINUTES_MS << LOGICAL_BITS);
+    site.api("POST /admin/reset-ts", &json!({ "tso": ahead.to_string() }));
+    site.run("txn put account 7");
+
+    // No probe has told the stores of these ids.
+    site.run(&format!("split-region {} --raw k03", site.region_id("k00")));
+    let first_split_id = site.region_id("k00");
+
+    restore_copy(&mut site, pd);
+    site.restart(pd);
+    site.until("PD has heard from the stores", || {
+        site.timestamp() > ahead && site.json("region --raw k00")["id"] == first_split_id
+    });
+    assert_eq!(site.run("txn get account").trim(), "7");
+
+    site.run(&format!("split-region {} --raw k07", site.region_id("k09")));
+    assert!(site.region_id("k05") > first_split_id);
+    site.assert_values("1");
 }

@@ -9,8 +9,8 @@ use test_case::test_case;
 use super::site::Site;
 
 /// The bits of a timestamp below its physical part.
-const LOGICAL_BITS: u32 = 18;
-const TEN_MINUTES_MS: u64 = 600_000;
+pub(super) const LOGICAL_BITS: u32 = 18;
+pub(super) const TEN_MINUTES_MS: u64 = 600_000;
 
 /// Where a store has a write after its crash.
 #[derive(Clone, Copy, PartialEq)]
