@@ -1,11 +1,12 @@
 //! An unsafe recovery removes only stores that are lost, and a removed store serves no more.
 
-use integration_tests::{SmallDisk, free_address};
+use futures::future::join_all;
+use integration_tests::{SmallDisk, free_address, request};
 use kvproto::kvrpcpb::RawPutRequest;
 use kvproto::tikvpb::TikvClient;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::site::Site;
+use super::site::{Site, ctl};
 use crate::wire::channel;
 
 const FAST_HEARTBEATS: &str = "raftstore.pd-store-heartbeat-tick-interval = '500ms'";
@@ -171,4 +172,76 @@ fn removed_stores_acknowledge_no_writes() {
         site.until_logged(number, "store is tombstone");
     }
     assert!(!is_served());
+}
+
+/// Returns the command that restores a PD without data from these stores.
+fn recover_from(site: &Site, stores: &[usize]) -> String {
+    let addresses = stores
+        .iter()
+        .map(|number| site.machines[*number].status.as_str());
+
+    format!(
+        "recover --yes --stores {}",
+        Vec::from_iter(addresses).join(",")
+    )
+}
+
+#[test]
+fn pd_without_data_needs_every_store_to_be_listed() {
+    let mut site = Site::new(1, 3);
+    site.start_separate();
+
+    site.wipe(0);
+    site.restart(0);
+    site.until_logged(0, "PD server started");
+    assert_fails(&site, &recover_from(&site, &[1, 2]), "shares regions with");
+
+    site.run(&recover_from(&site, &[1, 2, 3]));
+    site.assert_values("1");
+}
+
+#[test]
+fn empty_pd_does_not_take_over_stores_whose_pd_leads() {
+    let [empty_pd, server] = [0, 1];
+    let mut site = Site::new(1, 1);
+    site.start(server, "");
+    site.until_serving(server);
+    site.write("1");
+
+    site.start(empty_pd, "");
+    site.until_logged(empty_pd, "PD server started");
+
+    let command = recover_from(&site, &[server]);
+    let (code, output) = ctl(&site.machines[empty_pd].pd, &command, "");
+    assert!(
+        code == 1 && output.contains("nothing to recover"),
+        "{output}"
+    );
+}
+
+/// An interrupted `tikv-ctl recover` leaves its request with PD, and the next run sends another.
+#[test]
+fn overlapping_recoveries_keep_the_metadata_of_pd() {
+    const REQUESTS: u32 = 8;
+    const SETTING: &str = "leader-schedule-limit";
+
+    let survivor = 2;
+    let mut site = Site::new(0, 3);
+    site.start_joined(3);
+    site.make_pd_leader(survivor);
+    site.api("POST /config", &json!({ SETTING: 77 }));
+    let cluster_id = site.api("GET /cluster", &().into())["id"].take();
+
+    (0..3).for_each(|number| site.kill(number));
+    site.restart(survivor);
+    site.until_logged(survivor, "waiting for other PD members");
+
+    let body = json!({"cluster-id": cluster_id, "floors": {}}).to_string();
+    let address = site.machines[survivor].pd.parse().unwrap();
+    let path = "/pd/api/v1/admin/unsafe/force-new-cluster";
+    let requests = (0..REQUESTS).map(|_| request(address, "POST", path, &[], body.as_bytes()));
+    site.runtime.block_on(join_all(requests));
+
+    site.until_serving(survivor);
+    assert_eq!(site.api("GET /config/schedule", &().into())[SETTING], 77);
 }

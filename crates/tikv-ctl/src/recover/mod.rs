@@ -1,6 +1,8 @@
 //! `tikv-ctl recover`: brings a cluster back after a quorum is lost for good, first PD and then the
 //! regions. Before each of the two steps it shows what may be lost, and asks.
 
+mod survivors;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,20 +12,18 @@ use runtime::Runtime;
 use serde::Deserialize;
 use serde_json::json;
 
+use self::survivors::Survivors;
 use crate::flags::cluster::RecoverArgs;
 use crate::flags::{Style, Target};
 use crate::maintenance::is_confirmed;
 use crate::output::Output;
 use crate::pd_api::PdApi;
-use crate::pd_http::{PdEndpoints, addr_of};
+use crate::pd_http::PdEndpoints;
 use crate::status::{Request, Status};
-use crate::survey::{self, Floors, PdSelf};
+use crate::survey::Floors;
 use crate::{print, print_notice, verdict};
 
 const PAUSE: Duration = Duration::from_millis(300);
-
-/// How long each server may take to respond, after the first has.
-const GRACE: Duration = Duration::from_secs(2);
 
 /// How long a running store may take to connect to the recovered PD.
 const CONNECT_MAX: Duration = Duration::from_secs(60);
@@ -31,38 +31,10 @@ const CONNECT_MAX: Duration = Duration::from_secs(60);
 /// A PD without data does not know which stores to expect, so it is given this long to hear of all.
 const REGISTRATION_MIN: Duration = Duration::from_secs(15);
 
-/// How long a store may take to find its highest timestamp. At worst it reads all write records.
-const SCAN_MAX: Duration = Duration::from_secs(60 * 60);
-
 /// Timestamps that are further ahead of the clock are worth a line in the plan.
 const NOTABLE_LEAD: Duration = Duration::from_secs(60);
 
 const REMOVE: &str = "/pd/api/v1/admin/unsafe/remove-failed-stores";
-
-/// What a store knows without PD.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "kebab-case")]
-struct StoreSelf {
-    cluster_id: u64,
-    store_id: u64,
-    floors: Floors,
-    /// Whether the timestamp floor covers the stored data.
-    scanned: bool,
-}
-
-impl StoreSelf {
-    /// Returns the timestamp floor from the response to a scan.
-    fn scanned_floor_ms(&self) -> anyhow::Result<u64> {
-        let store_id = self.store_id;
-
-        ensure!(
-            self.scanned,
-            "store {store_id} runs a version that cannot read its timestamps: start it with this \
-             version of tikv-server, and try again"
-        );
-        Ok(self.floors.tso_ms)
-    }
-}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -82,130 +54,24 @@ struct Stage {
     info: String,
 }
 
-/// The running servers of the cluster.
-struct Survivors {
-    cluster_id: u64,
-    /// The PD servers by address, including an empty one that is to take the cluster over.
-    pds: BTreeMap<String, PdSelf>,
-    /// By status address.
-    stores: BTreeMap<String, StoreSelf>,
+/// The state of the PD leader's last recovery.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress<'a> {
+    NotStarted,
+    Running,
+    Failed(&'a str),
+    Finished,
 }
 
-impl Survivors {
-    fn find(target: &Target, status_addresses: &[String]) -> anyhow::Result<Survivors> {
-        let mut pds = survey::pd_servers(target, &target.pd, GRACE)?;
-        if pds.is_empty() {
-            bail!(
-                "no PD responds at {}: start the surviving servers and list them in --pd; if no pd-server has survived, start an empty one",
-                target.pd.join(",")
-            );
+impl Progress<'_> {
+    /// PD's API has only these texts for it.
+    fn of(stages: &[Stage]) -> Progress<'_> {
+        match stages.last().map(|stage| stage.info.as_str()) {
+            Some(info) if info.starts_with("Unsafe recovery failed") => Progress::Failed(info),
+            Some(info) if info.starts_with("Unsafe recovery Finished") => Progress::Finished,
+            Some(info) if !info.starts_with("No on-going") => Progress::Running,
+            _ => Progress::NotStarted,
         }
-        let named = pds
-            .values()
-            .flat_map(|it| it.member_urls.iter().map(|url| addr_of(url).to_owned()));
-        let others: Vec<_> = BTreeSet::from_iter(named)
-            .into_iter()
-            .filter(|it| !pds.contains_key(it))
-            .collect();
-        let known = pds.values().flat_map(|it| it.status_addresses.iter());
-        let addresses = Vec::from_iter(BTreeSet::from_iter(known.chain(status_addresses).cloned()));
-        let mut stores: BTreeMap<_, StoreSelf> =
-            survey::get_all(target, &addresses, "/recovery", GRACE)?;
-        stores.retain(|_, it| it.cluster_id != 0);
-        if let Some(silent) = status_addresses
-            .iter()
-            .find(|it| !stores.contains_key(addr_of(it)))
-        {
-            bail!(
-                "no store with data responds at the status address {silent}: start it, or check --stores"
-            );
-        }
-        // An empty pd-server is its own leader, and has drawn an id that means nothing.
-        let is_empty = |it: &PdSelf| {
-            it.cluster_id == 0 || (it.has_leader && !it.has_metadata && it.member_urls.len() <= 1)
-        };
-        let listed = stores
-            .iter()
-            .filter(|(addr, _)| status_addresses.iter().any(|it| addr_of(it) == *addr));
-        let ids = pds
-            .values()
-            .filter(|it| !is_empty(it))
-            .map(|it| it.cluster_id);
-        let ids: Vec<_> = BTreeSet::from_iter(ids.chain(listed.map(|(_, it)| it.cluster_id)))
-            .into_iter()
-            .collect();
-        let cluster_id = match ids[..] {
-            [id] => id,
-            [] => bail!(
-                "this PD has no data; to restore it from the stores, list the status addresses of all of them in --stores"
-            ),
-            _ => bail!("the servers belong to different clusters, {ids:?}: list only those of one"),
-        };
-        let more = survey::pd_servers(target, &others, GRACE)?.into_iter();
-        pds.extend(more.filter(|(_, it)| it.cluster_id == cluster_id));
-        stores.retain(|_, store| store.cluster_id == cluster_id);
-        Ok(Survivors {
-            cluster_id,
-            pds,
-            stores,
-        })
-    }
-
-    fn leader(&self) -> Option<&String> {
-        let mut ours = self
-            .pds
-            .iter()
-            .filter(|(_, it)| it.cluster_id == self.cluster_id);
-        ours.find(|(_, it)| it.has_leader).map(|(addr, _)| addr)
-    }
-
-    fn floors(&self) -> Floors {
-        let ours = self
-            .pds
-            .values()
-            .filter(|it| it.cluster_id == self.cluster_id);
-        let all = ours
-            .map(|server| server.floors)
-            .chain(self.stores.values().map(|server| server.floors));
-        all.fold(Floors::default(), |max, it| Floors {
-            id: max.id.max(it.id),
-            tso_ms: max.tso_ms.max(it.tso_ms),
-        })
-    }
-
-    /// Returns a physical time above all timestamps in the data of the stores.
-    fn scan_timestamps(&self, target: &Target) -> anyhow::Result<u64> {
-        let mut patient = target.clone();
-        patient.timeout.0 = patient.timeout.0.max(SCAN_MAX);
-
-        let mut floor_ms = 0;
-        for (address, store) in &self.stores {
-            let store_id = store.store_id;
-            print_notice(&format!(
-                "reading the newest timestamps of store {store_id}"
-            ));
-
-            let response = Status::new(&patient, address)?.send(&Request::Get, "/recovery?scan")?;
-            let body = response.map_err(|rejection| {
-                anyhow!(
-                    "store {store_id} cannot read its timestamps: {rejection}; stop it, and \
-                     recover from the other stores"
-                )
-            })?;
-
-            let report: StoreSelf = serde_json::from_str(&body)
-                .with_context(|| format!("failed to parse the response from {address}"))?;
-
-            // With PD's data, the scan only adds to the bound that PD has saved.
-            let has_pd_data = self.pds.values().any(|pd| pd.has_metadata);
-            let store_floor_ms = if has_pd_data {
-                report.floors.tso_ms
-            } else {
-                report.scanned_floor_ms()?
-            };
-            floor_ms = floor_ms.max(store_floor_ms);
-        }
-        Ok(floor_ms)
     }
 }
 
@@ -227,15 +93,25 @@ pub(crate) async fn run(
     let leader = survivors.leader().cloned();
     let recovers_pd = leader.is_none();
     let pd = match leader {
+        // An interrupted run may have restored this PD just now.
+        Some(addr) if !args.stores.is_empty() => {
+            guide
+                .wait_for_stores(target, &addr, &survivors, Duration::ZERO)
+                .await?;
+            Some(addr)
+        }
         Some(addr) => Some(addr),
         None => guide.recover_pd(target, &survivors).await?,
     };
+
+    let mut has_resumed = false;
     let regions = match pd {
         Some(addr) => {
             let target = Target {
                 pd: vec![addr],
                 ..target.clone()
             };
+            has_resumed = guide.finish_running_recovery(&target).await?;
             guide.recover_regions(&target, &survivors).await?
         }
         None => None,
@@ -243,6 +119,7 @@ pub(crate) async fn run(
     let status = format!("{} status", target.call());
     let result = match (recovers_pd, regions) {
         (_, None) => "dry run: nothing was changed".to_owned(),
+        (_, Some(0)) if has_resumed => format!("the earlier recovery has finished; see {status}"),
         (false, Some(0)) => {
             bail!("nothing to recover: PD and all regions have a quorum; see {status}")
         }
@@ -290,7 +167,7 @@ impl Guide<'_> {
         }
 
         let Floors { id, tso_ms } = survivors.floors();
-        let tso_ms = tso_ms.max(survivors.scan_timestamps(target)?);
+        let tso_ms = tso_ms.max(survivors.scan_timestamps(target, &self.args.failed)?);
 
         let lead = Duration::from_millis(tso_ms.saturating_sub(self.runtime.clock.unix_millis()));
         if lead > NOTABLE_LEAD {
@@ -321,10 +198,37 @@ impl Guide<'_> {
             &Request::Post(Some(&body)),
             "/pd/api/v1/admin/unsafe/force-new-cluster",
         )?;
-        response.map_err(|rejection| anyhow!("{addr} rejected the recovery: {rejection}"))?;
+
+        // The request of an interrupted run may have come first.
+        if let Err(rejection) = response {
+            let survivors_now = Survivors::find(target, &self.args.stores)?;
+            ensure!(
+                survivors_now.leader().is_some(),
+                "{addr} rejected the recovery: {rejection}"
+            );
+        }
+
+        let wait_min = match state.has_metadata {
+            true => Duration::ZERO,
+            false => REGISTRATION_MIN,
+        };
+        self.wait_for_stores(target, addr, survivors, wait_min)
+            .await?;
+        Ok(Some(addr.clone()))
+    }
+
+    /// Waits until the running stores have connected to the PD at `addr`. While regions are
+    /// unavailable, it waits `wait_min` for further ones.
+    async fn wait_for_stores(
+        &self,
+        target: &Target,
+        addr: &str,
+        survivors: &Survivors,
+        wait_min: Duration,
+    ) -> anyhow::Result<()> {
         print_notice("PD has a leader; waiting for the stores to connect");
         let target = Target {
-            pd: vec![addr.clone()],
+            pd: vec![addr.to_owned()],
             ..target.clone()
         };
         let began = self.runtime.clock.now();
@@ -337,17 +241,14 @@ impl Guide<'_> {
             let missing =
                 ids.find(|id| !known.contains_key(id) || report.unreachable_stores.contains(id));
             match missing {
-                None if report.is_available() => break,
-                None if !known.is_empty() && (state.has_metadata || waited > REGISTRATION_MIN) => {
-                    break;
-                }
+                None if report.is_available() => return Ok(()),
+                None if !known.is_empty() && waited >= wait_min => return Ok(()),
                 _ if waited > CONNECT_MAX => bail!(
-                    "PD is recovered, but not all running stores have connected; see their logs, and run this command again"
+                    "PD has a leader, but not all running stores have connected; see their logs, and run this command again"
                 ),
                 _ => self.runtime.timer.sleep(PAUSE).await,
             }
         }
-        Ok(Some(addr.clone()))
     }
 
     /// Rejects a plan that gives up data which may still exist.
@@ -416,23 +317,49 @@ impl Guide<'_> {
             return Ok(None);
         }
         post(json!({"stores": Vec::from_iter(found.failed_stores.keys())}))?;
+
+        self.follow_recovery(&pd).await?;
+        Ok(Some(count))
+    }
+
+    /// PD goes on with the recovery of an interrupted run, and starts no second one meanwhile.
+    /// Returns whether there was one.
+    async fn finish_running_recovery(&self, target: &Target) -> anyhow::Result<bool> {
+        let pd = PdEndpoints::new(target)?;
+
+        let stages: Vec<Stage> = pd.read(&format!("{REMOVE}/show"))?;
+        if Progress::of(&stages) != Progress::Running {
+            return Ok(false);
+        }
+
+        print_notice("waiting for the recovery that is running");
+        self.follow_recovery(&pd).await.map(|()| true)
+    }
+
+    /// Prints the stages of the running recovery until it has finished.
+    async fn follow_recovery(&self, pd: &PdEndpoints) -> anyhow::Result<()> {
         let mut shown = 0;
+
         loop {
             let stages: Vec<Stage> = pd.read(&format!("{REMOVE}/show"))?;
-            for Stage { info } in stages.iter().skip(shown) {
-                if info.starts_with("Unsafe recovery failed") {
-                    bail!("{info}; run this command again");
-                }
-                print_notice(info);
-            }
-            shown = stages.len();
-            match stages.last().map_or("", |it| &it.info) {
-                info if info.starts_with("Unsafe recovery Finished") => return Ok(Some(count)),
-                info if info.starts_with("No on-going") => {
+            let progress = Progress::of(&stages);
+            match progress {
+                Progress::Failed(reason) => bail!("{reason}; run this command again"),
+                Progress::NotStarted => {
                     bail!("the PD leader has changed during the recovery; run this command again")
                 }
-                _ => self.runtime.timer.sleep(PAUSE).await,
+                Progress::Running | Progress::Finished => {}
             }
+
+            for stage in stages.iter().skip(shown) {
+                print_notice(&stage.info);
+            }
+            shown = stages.len();
+
+            if progress == Progress::Finished {
+                return Ok(());
+            }
+            self.runtime.timer.sleep(PAUSE).await;
         }
     }
 }
@@ -459,7 +386,7 @@ fn describe(found: &Assessment) -> String {
             Vec::from_iter(&found.surviving_stores)
         ),
         format!(
-            "{} regions have lost their quorum and will continue from their newest replica. Acknowledged writes that only the removed stores had are lost, and a transaction may be left in part.",
+            "{} regions have lost their quorum and will continue from their newest replica. Acknowledged writes that only the lost replicas had are lost, and a transaction may be left in part.",
             found.lost_regions
         ),
     ];
@@ -505,18 +432,6 @@ mod tests {
 
         let runtime = Stepper::new(1).runtime();
         Guide { args, runtime }.check_plan(&plan, &survivors)
-    }
-
-    #[test]
-    fn hint_of_an_earlier_version_does_not_count_as_a_scan() {
-        let floor_ms = |response| StoreSelf::deserialize(response).unwrap().scanned_floor_ms();
-        let mut response = json!({"store-id": 4, "floors": {"id": 9, "tso-ms": 7}});
-
-        let message = floor_ms(response.clone()).unwrap_err().to_string();
-        assert!(message.starts_with("store 4 runs a version"), "{message}");
-
-        response["scanned"] = true.into();
-        assert_eq!(floor_ms(response).unwrap(), 7);
     }
 
     #[test]
