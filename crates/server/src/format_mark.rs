@@ -355,7 +355,6 @@ mod tests {
         claim(dir.path()).unwrap();
         check_without_raft(dir.path()).unwrap();
         raise(dir.path()).unwrap();
-        fs::create_dir(dir.path().join(RAFT)).unwrap();
         fs::write(dir.path().join(RAFT).join("0000000000000001.raftlog"), "").unwrap();
         claim(dir.path()).unwrap();
         raise(dir.path()).unwrap();
@@ -381,7 +380,6 @@ mod tests {
         assert_eq!(allows_encryption(dir.path()), Ok(true));
         assert!(check_without_raft(dir.path()).is_err());
 
-        fs::create_dir(dir.path().join(RAFT)).unwrap();
         fs::write(dir.path().join(RAFT).join("0000000000000001.raftlog"), "").unwrap();
         claim(dir.path()).unwrap();
     }
