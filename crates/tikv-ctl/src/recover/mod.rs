@@ -289,7 +289,8 @@ impl Guide<'_> {
         patient.timeout.0 = patient.timeout.0.max(CONNECT_MAX);
         let pd = PdEndpoints::new(&patient)?;
         let post = |body| {
-            pd.send(&Request::Post(Some(&body)), REMOVE)?
+            pd.send(&Request::Post(Some(&body)), REMOVE)
+                .map_err(ask_to_repeat)?
                 .map_err(|it| anyhow!("PD rejected the recovery: {it}"))
         };
         let health = verdict::fetch(target);
@@ -327,7 +328,8 @@ impl Guide<'_> {
     async fn finish_running_recovery(&self, target: &Target) -> anyhow::Result<bool> {
         let pd = PdEndpoints::new(target)?;
 
-        let stages: Vec<Stage> = pd.read(&format!("{REMOVE}/show"))?;
+        // A change of the PD leader ends a recovery. The next step reports any other failure.
+        let stages: Vec<Stage> = pd.read(&format!("{REMOVE}/show")).unwrap_or_default();
         if Progress::of(&stages) != Progress::Running {
             return Ok(false);
         }
@@ -341,7 +343,7 @@ impl Guide<'_> {
         let mut shown = 0;
 
         loop {
-            let stages: Vec<Stage> = pd.read(&format!("{REMOVE}/show"))?;
+            let stages: Vec<Stage> = pd.read(&format!("{REMOVE}/show")).map_err(ask_to_repeat)?;
             let progress = Progress::of(&stages);
             match progress {
                 Progress::Failed(reason) => bail!("{reason}; run this command again"),
@@ -362,6 +364,11 @@ impl Guide<'_> {
             self.runtime.timer.sleep(PAUSE).await;
         }
     }
+}
+
+/// A recovered PD has no leader for a moment when its first member joins.
+fn ask_to_repeat(error: anyhow::Error) -> anyhow::Error {
+    error.context("PD is unavailable, run this command again")
 }
 
 fn describe(found: &Assessment) -> String {

@@ -104,12 +104,18 @@ impl Survivors {
         })
     }
 
+    /// Returns the address of a server that reaches a PD leader.
     pub(super) fn leader(&self) -> Option<&String> {
-        let mut ours = self
-            .pds
-            .iter()
-            .filter(|(_, it)| it.cluster_id == self.cluster_id);
-        ours.find(|(_, it)| it.has_leader).map(|(addr, _)| addr)
+        let mut witnesses = Vec::from_iter(&self.pds);
+        witnesses.retain(|(_, pd)| pd.cluster_id == self.cluster_id);
+
+        // The other servers only repeat what they have heard, which may be seconds old.
+        if witnesses.iter().any(|(_, pd)| pd.has_metadata) {
+            witnesses.retain(|(_, pd)| pd.has_metadata);
+        }
+
+        let mut witnesses = witnesses.into_iter();
+        witnesses.find_map(|(address, pd)| pd.has_leader.then_some(address))
     }
 
     pub(super) fn floors(&self) -> Floors {
