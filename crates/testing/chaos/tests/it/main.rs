@@ -1,5 +1,5 @@
-//! Samples of the campaigns: every fault, a few power losses, every operator step, and two minutes
-//! of the combined test.
+//! Samples of the campaigns: every fault, a few power losses, every operator step, two minutes of
+//! the combined test, and the drills of one runbook.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "these are tests")]
 
@@ -17,6 +17,9 @@ const LENGTH: Duration = Duration::from_secs(45);
 
 /// This seed and the next pick every operation of a client between them, under API V1 and V2.
 const COMBINED_SEED: u64 = 18;
+
+/// It drills the recovery after the loss of most servers.
+const RUNBOOK_SEED: u64 = 0;
 
 fn seed_or(default: u64) -> u64 {
     let parse = |seed: String| seed.parse().expect("CHAOS_SEED is a number");
@@ -63,6 +66,19 @@ async fn every_replica_agrees_with_the_model_of_all_operations() {
 
     assert!(report.has_passed());
     assert!(report.exact_checks() > 1_000 && report.overlapped_pairs() > 10);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn runbook_loses_only_what_its_commands_announce() {
+    let seed = seed_or(RUNBOOK_SEED);
+    let mut plan = CombinedPlan::new(seed..seed + 1, Duration::ZERO);
+    plan.drills_runbooks = true;
+
+    let report = run_combined(&plan, |line| println!("{line}")).await;
+    println!("{report}");
+
+    assert!(report.has_passed());
+    assert!(report.exact_checks() > 1_000);
 }
 
 #[test]
