@@ -307,8 +307,18 @@ impl Guide<'_> {
             true => json!({"auto-detect": true, "dry-run": true}),
             false => json!({"stores": self.args.failed, "dry-run": true}),
         };
+
+        // After an interrupted run, the stores may still be connecting to the recovered PD.
+        let mut running = survivors.stores.values().map(|store| store.store_id);
+        let assessment = match running.find(|store_id| health.unreachable_stores.contains(store_id))
+        {
+            None => post(wanted)?,
+            Some(store_id) => post(wanted)
+                .with_context(|| format!("if store {store_id} is still starting, try again"))?,
+        };
+
         let found: Assessment =
-            serde_json::from_str(&post(wanted)?).context("failed to parse the response from PD")?;
+            serde_json::from_str(&assessment).context("failed to parse the response from PD")?;
         let count = found.lost_regions + found.empty_ranges.len();
         if count == 0 {
             return Ok(Some(0));
