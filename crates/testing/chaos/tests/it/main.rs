@@ -18,8 +18,8 @@ const LENGTH: Duration = Duration::from_secs(45);
 /// This seed and the next pick every operation of a client between them, under API V1 and V2.
 const COMBINED_SEED: u64 = 18;
 
-/// It drills the recovery after the loss of most servers.
-const RUNBOOK_SEED: u64 = 0;
+/// It drills the replacement of a lost server, in less than a minute.
+const RUNBOOK_SEED: u64 = 6;
 
 fn seed_or(default: u64) -> u64 {
     let parse = |seed: String| seed.parse().expect("CHAOS_SEED is a number");
@@ -69,7 +69,7 @@ async fn every_replica_agrees_with_the_model_of_all_operations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn runbook_loses_only_what_its_commands_announce() {
+async fn drills_of_a_runbook_agree_with_the_model() {
     let seed = seed_or(RUNBOOK_SEED);
     let mut plan = CombinedPlan::new(seed..seed + 1, Duration::ZERO);
     plan.drills_runbooks = true;
