@@ -351,17 +351,19 @@ async fn compaction_without_room_for_one_blob_file_says_so() {
         writer.until_accepted().await;
     }
 
-    // This leaves one blob file. The restart waits for the deletion of the others.
+    // The first compaction also flushes, and the second leaves one blob file. The restart waits for
+    // the deletion of the others.
+    crate::corrupt_sst::compact(&server.pd_endpoints());
     crate::corrupt_sst::compact(&server.pd_endpoints());
     server.stop().await.unwrap();
     server.restart().await.unwrap();
     writer.wire = Wire::connect(&server).await;
 
-    // The space that stays free is enough for the SSTs, but not for a copy of that file.
-    let placeholder = server.data_dir().with_extension("placeholder");
-    std::fs::write(&placeholder, vec![0; 40 << 20]).unwrap();
-    disk.fill().unwrap();
-    std::fs::remove_file(placeholder).unwrap();
+    // The space that stays free is enough for the SSTs, but not for a copy of that file. The disk
+    // must not be full even for a moment: after a failed write, RocksDB rejects any compaction.
+    let space = rustix::fs::statvfs(server.data_dir()).unwrap();
+    let filler_bytes = usize::try_from(space.f_bavail * space.f_frsize).unwrap() - (10 << 20);
+    std::fs::write(server.data_dir().join("filler"), vec![0; filler_bytes]).unwrap();
 
     let output = ctl(&server.pd_endpoints(), "compact");
 
