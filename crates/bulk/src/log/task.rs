@@ -211,6 +211,8 @@ impl<'s, 'a> Task<'s, 'a> {
         let session = self.session;
         let stored = session.meta_get(&self.name.global_checkpoint())?;
 
+        // A store writes its error before the pause, so in this order no pause lacks its reason.
+        let is_paused = session.meta_get(&self.name.pause())?.is_some();
         let errors = session.meta_scan(&self.name.last_errors())?.into_iter();
         let errors =
             errors.filter_map(|(_, value)| StreamBackupError::parse_from_bytes(&value).ok());
@@ -223,7 +225,7 @@ impl<'s, 'a> Task<'s, 'a> {
             start_ts: self.info.start_ts.into(),
             checkpoint: log_task::decode_checkpoint(stored.as_deref(), self.info.start_ts),
             now: session.timestamp()?,
-            is_paused: session.meta_get(&self.name.pause())?.is_some(),
+            is_paused,
             errors: errors.map(describe).collect(),
         })
     }
