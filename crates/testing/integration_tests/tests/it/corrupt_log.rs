@@ -151,8 +151,10 @@ async fn leader_that_cannot_read_an_entry_for_a_follower_is_quarantined() {
 
     let reports = |server: &TikvServer| server.log().contains("region is corrupt");
     eventually("a quarantine", || servers.iter().any(reports)).await;
+
+    // Both keep running. Without `local`, a store whose only replica is corrupt is not ready.
     for server in &servers {
-        let ready = get(server.status_address(), "/ready").await.unwrap();
+        let ready = get(server.status_address(), "/ready?local").await.unwrap();
         assert_eq!(ready.status, 200);
     }
 }
