@@ -89,7 +89,7 @@ impl CorruptFiles {
         }
     }
 
-    fn insert(&self, name: &str) {
+    pub(crate) fn insert(&self, name: &str) {
         if self.names.lock().insert(name.to_owned()) {
             // Without a marker, the next read of the block finds the corruption again.
             let _ = File::create(self.marker(name));

@@ -32,7 +32,7 @@ use crate::reads::{OwnedSnapshot, PinnedValue};
 /// snapshot and iterator is dropped.
 #[derive(Clone)]
 pub struct RocksEngine {
-    database: Arc<Database>,
+    pub(crate) database: Arc<Database>,
 }
 
 impl RocksEngine {

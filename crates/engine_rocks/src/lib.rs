@@ -44,5 +44,5 @@ pub use iterator::RocksIterator;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::verify::verify_database;
+    pub use crate::verify::{LiveFile, verify_database};
 }

@@ -53,7 +53,8 @@ impl Drop for OwnedSnapshot {
     }
 }
 
-/// RocksDB's read options. They only point to their snapshot and to their bounds.
+/// RocksDB's read options. They only point to their snapshot and to the bytes of their bounds.
+/// Each read with them must therefore keep those alive, and in place.
 struct RawOptions(*mut sys::rocksdb_readoptions_t);
 
 impl RawOptions {

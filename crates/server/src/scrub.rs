@@ -6,8 +6,11 @@
 //! It goes region by region, and starts at a random one. So a server that restarts more often than
 //! a pass takes still gets to all its data, without storing a position.
 
+use std::any::Any;
 use std::time::Duration;
 
+use engine_rocks::RocksEngine;
+use engine_rocks::internal::LiveFile;
 use engine_traits::internal::EngineRange;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine};
 use kvproto::metapb::Region;
@@ -19,6 +22,9 @@ const FIRST_DELAY_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// An iterator keeps obsolete files on disk, so each reads only this much before a pause.
 const STEP_BYTES: u64 = 1 << 20;
+
+/// What the footer, the index and the filter of a file count against the rate.
+const METADATA_BYTES: u64 = 128 << 10;
 
 pub(crate) struct Scrub<E> {
     pub(crate) engine: E,
@@ -35,12 +41,38 @@ impl<E: KvEngine> Scrub<E> {
         timer.sleep(self.interval.min(FIRST_DELAY_MAX)).await;
 
         loop {
+            if let Err(error) = self.reopen_files().await {
+                tracing::warn!(%error, "scrub cannot list the files");
+            }
+
             match self.regions() {
                 Ok(regions) => self.pass(&regions).await,
                 Err(error) => tracing::warn!(%error, "scrub cannot list the regions"),
             }
             timer.sleep(self.interval).await;
         }
+    }
+
+    /// Finds the damage that no read meets, but that would fail the next start.
+    async fn reopen_files(&self) -> engine_traits::Result<()> {
+        // No other engine has files.
+        let Some(engine) = <dyn Any>::downcast_ref::<RocksEngine>(&self.engine) else {
+            return Ok(());
+        };
+
+        for file in LiveFile::all_of(engine)? {
+            if let Err(error) = file.reopen(engine) {
+                tracing::warn!(%error, "scrub cannot open a file");
+            }
+            self.pause_after(METADATA_BYTES).await;
+        }
+        Ok(())
+    }
+
+    async fn pause_after(&self, bytes: u64) {
+        let pause = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec as f64);
+
+        self.runtime.timer.sleep(pause).await;
     }
 
     fn regions(&self) -> raftstore::Result<Vec<Region>> {
@@ -85,8 +117,7 @@ impl<E: KvEngine> Scrub<E> {
                 let bytes = self.read_step(cf, &mut rest)?;
                 region_bytes += bytes;
 
-                let pause = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec as f64);
-                self.runtime.timer.sleep(pause).await;
+                self.pause_after(bytes).await;
             }
         }
         Ok(region_bytes)

@@ -1,9 +1,11 @@
 // The extension points of RocksDB that the verification of a directory needs.
 
+#include <cstring>
 #include <memory>
 
 #include <rocksdb/listener.h>
 #include <rocksdb/options.h>
+#include <rocksdb/sst_file_reader.h>
 #include <rocksdb/wal_filter.h>
 
 // These mirror the types of the same names in hooks.rs.
@@ -58,6 +60,15 @@ void engine_rocks_skip_wal_replay(rocksdb::Options* options) {
   // The options do not own their filter, so all share one that is never destroyed.
   static auto* filter = new StopReplay();
   options->wal_filter = filter;
+}
+
+// Like the C API, this sets `error` to a string that the caller frees.
+void engine_rocks_open_sst(const rocksdb::Options* options, const char* path, char** error) {
+  rocksdb::Status status = rocksdb::SstFileReader(*options).Open(path);
+
+  if (!status.ok()) {
+    *error = strdup(status.ToString().c_str());
+  }
 }
 
 }  // extern "C"

@@ -2,14 +2,16 @@
 
 #![allow(unsafe_code, reason = "calls C++; argued at each call")]
 
-use std::ffi::{CStr, OsStr, c_char};
+use std::ffi::{CStr, CString, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use engine_traits::{Error, Result};
 use librocksdb_sys::rocksdb_options_t;
 use rocksdb::{AsRawPtr as _, Options};
 
 use super::manifest::Tracker;
+use crate::ffi;
 
 #[repr(C)]
 struct TrackerCalls {
@@ -29,6 +31,12 @@ unsafe extern "C" {
     );
 
     fn engine_rocks_skip_wal_replay(options: *mut rocksdb_options_t);
+
+    fn engine_rocks_open_sst(
+        options: *const rocksdb_options_t,
+        path: *const c_char,
+        error: *mut *mut c_char,
+    );
 }
 
 /// Makes a database report each successful sync of a file to `tracker`.
@@ -59,4 +67,18 @@ pub(super) fn skip_wal_replay(options: &mut Options) {
     let raw_options = unsafe { options.as_raw_ptr() };
     // SAFETY: the call has no other precondition.
     unsafe { engine_rocks_skip_wal_replay(raw_options) };
+}
+
+/// Reads the footer, the properties and the index of an SST through a new descriptor.
+pub(super) fn open_sst(options: &Options, path: &Path) -> Result<()> {
+    let path = CString::new(path.as_os_str().as_bytes())
+        .map_err(|error| Error::InvalidArgument(error.to_string()))?;
+
+    // SAFETY: the pointer is used only while `options` is borrowed.
+    let raw_options = unsafe { options.as_raw_ptr() };
+
+    ffi::checked(|error| {
+        // SAFETY: the call keeps none of its arguments.
+        unsafe { engine_rocks_open_sst(raw_options, path.as_ptr(), error) };
+    })
 }

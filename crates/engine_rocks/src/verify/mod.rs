@@ -12,11 +12,11 @@
 //! Steps 1 and 3 mark torn records behind the synced ones. Nothing else is written.
 
 mod hooks;
+mod live_files;
 mod manifest;
 
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
-use std::io::ErrorKind;
 use std::path::Path;
 
 use data_files::internal::{DirAccess, create_dir_durably};
@@ -24,13 +24,15 @@ use engine_traits::{Cf, Error, Result};
 use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 use rocksdb::{DBRecoveryMode, Options};
 
+pub use self::live_files::LiveFile;
+pub(crate) use self::live_files::incomplete_files;
 use crate::blobs::{self, FileNumber};
 use crate::config::Config;
 use crate::database::Db;
 use crate::directory::{self, FENCE};
 use crate::encrypted::DatabaseFiles;
 use crate::error::{from_io, from_open, from_rocks};
-use crate::{live_log, sst_index, wal_recovery};
+use crate::{live_log, wal_recovery};
 
 /// RocksDB reads this file only after it has begun to write.
 const IDENTITY: &str = "IDENTITY";
@@ -138,7 +140,7 @@ pub(crate) fn before_open(
     let synced_wal = live_log::read(path);
     wal_recovery::prepare(path, files, synced_wal)?;
 
-    let db = open_without_wal(path, files, config, &cfs)?;
+    let db = open_without_wal(path, files, config, &cfs).map_err(with_remedy)?;
     if let Some(synced_wal) = synced_wal {
         let oldest_needed = db.property_int_value(MIN_LOG_NUMBER_TO_KEEP);
         let oldest_needed = oldest_needed.map_err(|error| from_rocks(&error))?;
@@ -154,12 +156,26 @@ pub(crate) fn before_open(
         )));
     }
 
-    start_data.read(&db).map_err(|error| from_rocks(&error))?;
+    start_data
+        .read(&db)
+        .map_err(|error| with_remedy(from_rocks(&error)))?;
 
     Ok(Verified {
         is_fenced: cfs.iter().any(|name| name == FENCE),
         leftover_blob_files: blobs::leftover_files(&db)?,
     })
+}
+
+fn with_remedy(error: Error) -> Error {
+    match error {
+        Error::Corruption(text) => {
+            let text = text.trim_end_matches('.');
+            Error::Corruption(format!(
+                "{text}. Restore the damaged file or replace this server"
+            ))
+        }
+        error => error,
+    }
 }
 
 /// Verifies a small, closed database with all its data, if `path` exists. Unlike an open, this
@@ -197,37 +213,4 @@ fn open_without_wal(
     let fails_if_wal_exists = false;
     Db::open_cf_for_read_only(&options, path, cfs, fails_if_wal_exists)
         .map_err(|error| from_open(path, &error))
-}
-
-/// A live SST or blob file that is missing or truncated.
-pub(crate) struct IncompleteFile {
-    pub(crate) name: String,
-    problem: String,
-}
-
-/// Compares the live files with the manifest. RocksDB itself checks only the first few SSTs.
-///
-/// In a running database, the result may include a file that a compaction has just deleted.
-pub(crate) fn incomplete_files(db: &Db, files: &DatabaseFiles) -> Result<Vec<IncompleteFile>> {
-    let mut live_files = Vec::new();
-    for sst in db.live_files().map_err(|error| from_rocks(&error))? {
-        live_files.push((sst_index::file_name(&sst).to_owned(), sst.size as u64));
-    }
-    for (number, bytes) in blobs::live_files(db) {
-        live_files.push((blobs::file_name(number), bytes));
-    }
-
-    let mut incomplete = Vec::new();
-    for (name, expected_bytes) in live_files {
-        let path = db.path().join(&name);
-
-        let problem = match files.access.size(&path) {
-            Ok(bytes) if bytes >= expected_bytes => continue,
-            Ok(bytes) => format!("has only {bytes} of its {expected_bytes} bytes"),
-            Err(error) if error.kind() == ErrorKind::NotFound => "is missing".to_owned(),
-            Err(error) => return Err(from_io(&path, &error)),
-        };
-        incomplete.push(IncompleteFile { name, problem });
-    }
-    Ok(incomplete)
 }

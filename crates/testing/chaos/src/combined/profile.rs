@@ -261,6 +261,7 @@ impl Profile {
                 "pd.embedded.separate-keyspaces = {}",
                 self.separates_keyspaces
             ),
+            "rocksdb.scrub-interval = '5s'".to_owned(),
             format!("rocksdb.min-blob-size = '{}B'", self.min_blob_bytes),
         ];
         for cf in ["defaultcf", "writecf", "lockcf"] {

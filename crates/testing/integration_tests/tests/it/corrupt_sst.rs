@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use integration_tests::TikvServer;
+use test_case::test_case;
 
 use crate::catch_up::{CONFIG, kill, three_stores};
 use crate::clients;
@@ -36,10 +37,14 @@ pub(crate) fn compact(pd: &[String]) {
     assert!(output.status.success(), "{}", text(&output));
 }
 
-fn corrupt_sst_of_rows(server: &TikvServer) -> PathBuf {
+fn sst_of_rows(server: &TikvServer) -> PathBuf {
     // The inputs of a compaction are deleted in the background. They are older than its output.
     let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 100 << 10);
-    let sst = ssts(server).into_iter().filter(is_large).max().unwrap();
+    ssts(server).into_iter().filter(is_large).max().unwrap()
+}
+
+fn corrupt_sst_of_rows(server: &TikvServer) -> PathBuf {
+    let sst = sst_of_rows(server);
     flip_bit(&sst);
     sst
 }
@@ -103,6 +108,41 @@ async fn scrub_heals_a_file_of_a_follower_that_nothing_else_reads() {
 
     assert!(servers[1].log().contains("scrub cannot read a region"));
     until_consistent(&endpoint).await;
+    assert_eq!(count_rows(&servers[0]).await.unwrap(), ROWS);
+}
+
+fn damage_footer(path: &Path) {
+    let file = File::options().write(true).open(path).unwrap();
+    let last_offset = file.metadata().unwrap().len() - 1;
+
+    file.write_all_at(&[0], last_offset).unwrap();
+}
+
+#[test_case(damage_footer; "a damaged footer")]
+#[test_case(|path| fs::remove_file(path).unwrap(); "a removed file")]
+#[tokio::test]
+async fn scrub_heals_an_open_file_that_would_fail_a_start(damage: fn(&Path)) {
+    let config = format!("rocksdb.scrub-interval = '500ms'\n{CONFIG}");
+    let (pd, mut servers) = three_stores(&config).await;
+    let endpoint = pd.address().to_string();
+    write_rows(&servers[0]).await;
+    until_consistent(&endpoint).await;
+    compact(std::slice::from_ref(&endpoint));
+
+    // The check makes each store open its new file.
+    until_consistent(&endpoint).await;
+    damage(&sst_of_rows(&servers[1]));
+    eventually("the deletion of the file", || {
+        servers[1].log().contains("corrupt SST is deleted")
+    })
+    .await;
+    until_consistent(&endpoint).await;
+
+    kill(&mut servers[1], &endpoint).await;
+    servers[1].restart().await.unwrap();
+    until_consistent(&endpoint).await;
+
+    assert!(!servers[2].log().contains("scrub cannot"));
     assert_eq!(count_rows(&servers[0]).await.unwrap(), ROWS);
 }
 
