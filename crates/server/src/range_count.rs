@@ -1,5 +1,7 @@
 //! Counts the keys of this store that an `UnsafeDestroyRange` would delete.
 
+use std::collections::BTreeSet;
+
 use api_version::ApiVersion;
 use cluster_control::internal::range_count::{Bounds, PATH, RangeCount};
 use cluster_control::rpc;
@@ -7,7 +9,7 @@ use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot};
 use futures::FutureExt as _;
 use runtime::{Runtime, Shutdown};
 use storage::internal::destroyed_ranges;
-use txn_types::{Key, KeyRange};
+use txn_types::{Key, KeyRange, Lock, TimeStamp, WriteRef};
 
 /// The first byte of a raw key under API V2.
 pub(crate) const RAW_MODE: u8 = b'r';
@@ -75,22 +77,32 @@ impl Counter {
         let mut entries = snapshot.iter(cf, options)?;
         entries.seek_to_first()?;
 
+        // Under API V1, a raw key may have the form of a transaction's long value.
+        let may_only_look_encoded = (self.api_version, cf) == (ApiVersion::V1, Cf::Default);
+
         let mut last_user_key = None;
+        let mut writers = BTreeSet::new();
+
         while entries.valid() && !self.stop.is_triggered() {
             let stored_key = &entries.key()[keys::DATA_MIN_KEY.len()..];
+            let user_key = self.decode(cf, stored_key);
+            let is_older_version = user_key == last_user_key;
 
-            match self.decode(cf, stored_key) {
+            match &user_key {
                 None => self.add_unencoded(stored_key),
-                // An older version.
-                Some(user_key) if last_user_key.as_ref() == Some(&user_key) => {}
-                Some(user_key) if self.only_looks_encoded(snapshot, cf, &user_key)? => {
-                    self.add_unencoded(stored_key);
+                Some(user_key) if may_only_look_encoded => {
+                    if !is_older_version {
+                        writers = start_timestamps(snapshot, user_key)?;
+                    }
+                    if !Key::decode_ts_from(stored_key).is_ok_and(|ts| writers.contains(&ts)) {
+                        self.add_unencoded(stored_key);
+                    }
                 }
-                Some(user_key) => {
-                    self.add_encoded(cf, &user_key);
-                    last_user_key = Some(user_key);
-                }
+                Some(_) if is_older_version => {}
+                Some(user_key) => self.add_encoded(cf, user_key),
             }
+
+            last_user_key = user_key.or(last_user_key);
             entries.next()?;
         }
         Ok(())
@@ -106,26 +118,6 @@ impl Counter {
 
         let user_key = Key::raw_from_encoded(encoded).ok()?;
         (Key::from_raw(&user_key).as_encoded() == encoded).then_some(user_key)
-    }
-
-    /// Under API V1, a raw key may have the form of a transaction's long value. Only the latter has
-    /// a write record or a lock.
-    fn only_looks_encoded(
-        &self,
-        snapshot: &impl Snapshot,
-        cf: Cf,
-        user_key: &[u8],
-    ) -> engine_traits::Result<bool> {
-        if (self.api_version, cf) != (ApiVersion::V1, Cf::Default) {
-            return Ok(false);
-        }
-
-        let key = keys::data_key(Key::from_raw(user_key).as_encoded());
-        let next_key = Key::from_raw(&[user_key, &[0]].concat());
-        let versions = IterOptions::between(key.clone(), keys::data_key(next_key.as_encoded()));
-
-        let has_write = snapshot.iter(Cf::Write, versions)?.seek_to_first()?;
-        Ok(!has_write && snapshot.get(Cf::Lock, &key)?.is_none())
     }
 
     fn add_unencoded(&mut self, raw_key: &[u8]) {
@@ -147,4 +139,31 @@ impl Counter {
             Cf::Default | Cf::Raft => {}
         }
     }
+}
+
+/// Returns the start timestamps of the transactions that have a lock or a write record on a key.
+fn start_timestamps(
+    snapshot: &impl Snapshot,
+    user_key: &[u8],
+) -> engine_traits::Result<BTreeSet<TimeStamp>> {
+    let key = keys::data_key(Key::from_raw(user_key).as_encoded());
+    let next_key = keys::data_key(Key::from_raw(&[user_key, &[0]].concat()).as_encoded());
+    let mut timestamps = BTreeSet::new();
+
+    // What does not parse is a raw value or a shared lock, and neither has a long value.
+    if let Some(value) = snapshot.get(Cf::Lock, &key)?
+        && let Ok(lock) = Lock::parse(&value)
+    {
+        timestamps.insert(lock.ts);
+    }
+
+    let mut records = snapshot.iter(Cf::Write, IterOptions::between(key, next_key))?;
+    records.seek_to_first()?;
+    while records.valid() {
+        if let Ok(record) = WriteRef::parse(records.value()) {
+            timestamps.insert(record.start_ts);
+        }
+        records.next()?;
+    }
+    Ok(timestamps)
 }

@@ -474,6 +474,11 @@ async fn destroy_range_counts_and_destroys_exactly_the_keys_within_its_bounds() 
     ctl.says(&["raw", "put", composite_key, "v"]);
     let complaint = ctl.complains(&destroy_users);
     assert!(complaint.contains("AAAAAAAA"), "{complaint}");
+
+    // Nor does a transaction on the key that it seems to encode own it.
+    ctl.says(&["txn", "put", "user00011", &"long".repeat(100)]);
+    let complaint = ctl.complains(&destroy_users);
+    assert!(complaint.contains("AAAAAAAA"), "{complaint}");
     assert_eq!(ctl.says(&["raw", "get", composite_key]), "v");
 
     server.stop().await.unwrap();
