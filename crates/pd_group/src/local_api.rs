@@ -63,22 +63,36 @@ fn metadata<E: KvEngine>(engine: &E) -> Result<EngineMetaStore<E>> {
 }
 
 async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
-    let metadata = metadata(roster.engine())?;
-    let stores = metadata.scan(b"store/")?.into_iter();
-    let stores = stores.filter_map(|(_, value)| Store::parse_from_bytes(&value).ok());
-    let stores =
-        stores.filter(|it| !pd::stores::is_gone(it) && !it.get_status_address().is_empty());
     let status = roster.status().await;
+    let has_leader = roster.is_serving() || roster.serving_leader().await.is_some();
+
+    let had_replica = force::has_replica(roster.engine())?;
+    let metadata = metadata(roster.engine())?;
+    let has_metadata = pd::restore::is_bootstrapped(&metadata)?;
+    let floors = pd::restore::stored_floors(&metadata)?.max(roster.local.floors());
+
+    let stores = metadata.scan(b"store/")?.into_iter();
+    let status_addresses: Vec<String> = stores
+        .filter_map(|(_, value)| Store::parse_from_bytes(&value).ok())
+        .filter(|store| !pd::stores::is_gone(store) && !store.get_status_address().is_empty())
+        .map(|mut store| store.take_status_address())
+        .collect();
+
+    // A new role moves the metadata to other keys, so the reads above may have missed it.
+    let is_changing_role = roster.is_forced.load(Ordering::SeqCst)
+        || force::has_replica(roster.engine())? != had_replica;
+
     Ok(json!({
         "cluster-id": roster.identity.cluster_id,
         "member-id": roster.identity.member_id,
         "name": roster.me().get_name(),
-        "has-leader": roster.is_serving() || roster.serving_leader().await.is_some(),
-        "has-metadata": pd::restore::is_bootstrapped(&metadata)?,
-        "log": status.map_or((0, 0), |it| (it.hard_state.commit, it.log.1)),
-        "floors": pd::restore::stored_floors(&metadata)?.max(roster.local.floors()),
+        "has-leader": has_leader,
+        "has-metadata": has_metadata,
+        "is-changing-role": is_changing_role,
+        "log": status.map_or((0, 0), |status| (status.hard_state.commit, status.log.1)),
+        "floors": floors,
         "member-urls": roster.member_urls(),
-        "status-addresses": stores.map(|mut it| it.take_status_address()).collect::<Vec<_>>(),
+        "status-addresses": status_addresses,
     }))
 }
 

@@ -23,6 +23,8 @@ pub(crate) struct PdSelf {
     pub(crate) member_id: Option<u64>,
     pub(crate) has_leader: bool,
     pub(crate) has_metadata: bool,
+    /// If so, the other fields may describe neither its old role nor its new one.
+    pub(crate) is_changing_role: bool,
     /// The commit index and the last index of its Raft log.
     pub(crate) log: (u64, u64),
     pub(crate) floors: Floors,

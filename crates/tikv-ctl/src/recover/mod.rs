@@ -104,6 +104,7 @@ pub(crate) async fn run(
         None => guide.recover_pd(target, &survivors).await?,
     };
 
+    let mut status = format!("{} status", target.call());
     let mut has_resumed = false;
     let regions = match pd {
         Some(addr) => {
@@ -111,12 +112,18 @@ pub(crate) async fn run(
                 pd: vec![addr],
                 ..target.clone()
             };
+
+            // `--pd` may name only an empty PD, beside the one that leads.
+            if !args.stores.is_empty() {
+                status = format!("{} status", target.call());
+            }
+
             has_resumed = guide.finish_running_recovery(&target).await?;
             guide.recover_regions(&target, &survivors).await?
         }
         None => None,
     };
-    let status = format!("{} status", target.call());
+
     let result = match (recovers_pd, regions) {
         (_, None) => "dry run: nothing was changed".to_owned(),
         (_, Some(0)) if has_resumed => format!("the earlier recovery has finished; see {status}"),

@@ -15,6 +15,10 @@ use crate::survey::{self, Floors, PdSelf};
 /// How long each server may take to respond, after the first has.
 const GRACE: Duration = Duration::from_secs(2);
 
+/// A PD server has 30 s to change its role.
+const ROLE_POLLS: usize = 150;
+const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// How long a store may take to find its highest timestamp. At worst it reads all write records.
 const SCAN_MAX: Duration = Duration::from_secs(60 * 60);
 
@@ -58,7 +62,7 @@ pub(super) struct Survivors {
 
 impl Survivors {
     pub(super) fn find(target: &Target, status_addresses: &[String]) -> anyhow::Result<Survivors> {
-        let mut pds = survey::pd_servers(target, &target.pd, GRACE)?;
+        let mut pds = settled_pds(target, &target.pd)?;
         if pds.is_empty() {
             bail!(
                 "no PD responds at {}: start the surviving servers and list them in --pd; if no pd-server has survived, start an empty one",
@@ -94,7 +98,7 @@ impl Survivors {
             .filter(|address| !pds.contains_key(address))
             .collect();
 
-        let responses = survey::pd_servers(target, &Vec::from_iter(unlisted), GRACE)?.into_iter();
+        let responses = settled_pds(target, &Vec::from_iter(unlisted))?.into_iter();
         pds.extend(responses.filter(|(_, pd)| pd.cluster_id == cluster_id));
 
         Ok(Survivors {
@@ -122,13 +126,13 @@ impl Survivors {
         let ours = self
             .pds
             .values()
-            .filter(|it| it.cluster_id == self.cluster_id);
+            .filter(|pd| pd.cluster_id == self.cluster_id);
         let all = ours
             .map(|server| server.floors)
             .chain(self.stores.values().map(|server| server.floors));
-        all.fold(Floors::default(), |max, it| Floors {
-            id: max.id.max(it.id),
-            tso_ms: max.tso_ms.max(it.tso_ms),
+        all.fold(Floors::default(), |highest, floors| Floors {
+            id: highest.id.max(floors.id),
+            tso_ms: highest.tso_ms.max(floors.tso_ms),
         })
     }
 
@@ -185,6 +189,21 @@ impl Survivors {
         );
         Ok(())
     }
+}
+
+/// Asks the PD servers until none is changing its role, as one is after an interrupted recovery.
+fn settled_pds(target: &Target, urls: &[String]) -> anyhow::Result<BTreeMap<String, PdSelf>> {
+    for _ in 0..ROLE_POLLS {
+        let pds = survey::pd_servers(target, urls, GRACE)?;
+        if !pds.values().any(|pd| pd.is_changing_role) {
+            return Ok(pds);
+        }
+
+        #[expect(clippy::disallowed_methods, reason = "the HTTP client blocks too")]
+        std::thread::sleep(ROLE_POLL_INTERVAL);
+    }
+
+    bail!("an earlier recovery of PD has not finished: see the servers' logs, and try again")
 }
 
 /// Returns the one cluster to which the PDs with data and the listed stores belong.
