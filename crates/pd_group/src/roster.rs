@@ -198,7 +198,7 @@ impl<E: KvEngine> Roster<E> {
                 cluster_id = ours_id,
                 older_cluster_id = theirs.cluster_id,
                 members = ?theirs.member_urls,
-                "an older cluster has a PD member at this address; if this server has lost its data, stop it, empty its data directory, and start it with --join and the address of another member"
+                "an older cluster has a PD member at this address; if this server has lost its data, stop it, and start it on a new data directory with --join and the address of another member"
             );
         }
         ours

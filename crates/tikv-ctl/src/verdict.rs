@@ -188,7 +188,7 @@ fn ask(target: &Target) -> anyhow::Result<Report> {
             "the PD addresses belong to different clusters: {}",
             each.join(", ")
         );
-        let next = "check --pd; if a server has founded a cluster on an empty disk, stop it, empty its data directory, and start it with --join and the address of another server";
+        let next = "check --pd; if a server has founded a cluster on an empty disk, stop it, and start it on a new data directory with --join and the address of another server";
         return Ok(Report::down(vec![problem], vec![next.to_owned()]));
     }
     let has_leader = servers.values().any(|it| it.has_leader);

@@ -219,7 +219,16 @@ fn member_name(health: &MemberHealth) -> String {
 
 fn check_identity(survey: &Survey, found: &mut Findings) {
     let ours = survey.cluster_id;
-    let remedy = "stop the server of the newer cluster, empty its data directory, and start it with --join and the address of another server";
+
+    // Either cluster may have the only copy of its data, so no step may discard a directory.
+    let remedy = |cluster_id: u64| {
+        format!(
+            "stop the server of cluster {cluster_id} at that address, and keep its data directory; \
+             give it another address, or if it has founded a cluster by mistake, start it on a \
+             new directory with --join and the address of another server"
+        )
+    };
+
     for member in &survey.members {
         if let Some(theirs) = member.other_cluster {
             let text = format!(
@@ -227,7 +236,7 @@ fn check_identity(survey: &Survey, found: &mut Findings) {
                 member_name(member)
             );
             found.problem(Condition::TWO_CLUSTERS, 1, text);
-            found.advise(remedy);
+            found.advise(remedy(theirs));
         }
     }
     if let Some(theirs) = survey.displaced_cluster {
@@ -235,7 +244,7 @@ fn check_identity(survey: &Survey, found: &mut Findings) {
             "this is cluster {ours}, but the older cluster {theirs} has a PD member at this address"
         );
         found.problem(Condition::TWO_CLUSTERS, 1, text);
-        found.advise(remedy);
+        found.advise(remedy(ours));
         found.advise(format!("keep the data directories of cluster {theirs}; if most of its servers were wiped, stop those, and follow docs/operate/recovery.md on the rest"));
     }
     if survey.stores.is_empty() {

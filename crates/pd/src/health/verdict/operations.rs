@@ -112,7 +112,11 @@ fn note_unfinished_work(survey: &Survey, found: &mut Findings) {
 }
 
 fn note_encryption(survey: &Survey, found: &mut Findings) {
-    let statuses = Vec::from_iter(survey.stores.values().map(|store| {
+    // A new leader knows nothing of a store until its first heartbeat.
+    let stores = survey.stores.values();
+    let reporting = stores.filter(|store| store.stats.get_store_id() != 0);
+
+    let statuses = Vec::from_iter(reporting.map(|store| {
         let status = StoreWarnings::of(&store.stats).encryption;
         (store.name(), status.unwrap_or_default())
     }));

@@ -132,3 +132,30 @@ fn ctl_does_not_take_another_server_for_a_store() {
         assert!(code == 1 && output.contains("is not store"), "{output}");
     }
 }
+
+#[test]
+fn status_names_the_other_cluster_and_spares_its_data() {
+    let [leader, member, foreign] = [0, 1, 2];
+    let mut site = Site::new(0, 3);
+
+    // The other cluster is the older one.
+    site.start(foreign, "");
+    site.until_serving(foreign);
+    let foreign_id = site.api("GET /member/self", &().into())["cluster-id"].take();
+    site.kill(foreign);
+
+    site.start(leader, "");
+    site.until_serving(leader);
+    site.start(member, &format!("--join {}", site.machines[leader].pd));
+    site.until_serving(member);
+    site.kill(member);
+
+    site.machines[foreign].pd = site.machines[member].pd.clone();
+    site.restart(foreign);
+
+    let advice = format!("stop the server of cluster {foreign_id} at that address, and keep its");
+    site.until(&advice, || {
+        let (_, status) = ctl(&site.machines[leader].pd, "status", "");
+        status.contains(&advice)
+    });
+}
