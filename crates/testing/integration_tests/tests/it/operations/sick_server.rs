@@ -1,10 +1,9 @@
 //! One server with a full disk, a wrong clock or no life at all does not stop the others.
 
-use std::process::Command;
-
 use integration_tests::SmallDisk;
 use serde_json::json;
 
+use super::preload::Library;
 use super::site::{Site, ctl};
 
 /// Adds two hours to the wall clock of the program. Shared libraries keep the true time, because
@@ -58,13 +57,9 @@ fn a_pd_leader_with_a_full_disk_steps_down() {
 
 #[test]
 fn a_clock_that_is_ahead_does_not_become_the_clusters() {
-    let (dir, mut site) = (tempfile::tempdir().unwrap(), Site::new(0, 3));
-    std::fs::write(dir.path().join("ahead.c"), CLOCK_AHEAD).unwrap();
-    let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "-o", "ahead.so", "ahead.c"]);
-    assert!(compiler.current_dir(&dir).status().unwrap().success());
-    let library = dir.path().join("ahead.so").display().to_string();
-    site.machines[2].environment = vec![("LD_PRELOAD", library)];
+    let library = Library::compile(CLOCK_AHEAD);
+    let mut site = Site::new(0, 3);
+    site.machines[2].environment = vec![library.variable()];
     site.start(0, "");
     site.until_serving(0);
     (1..3).for_each(|it| site.start(it, &format!("--join {}", site.machines[0].pd)));

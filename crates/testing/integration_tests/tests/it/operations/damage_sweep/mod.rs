@@ -14,7 +14,7 @@ use std::path::Path;
 use test_case::test_matrix;
 use test_tools::damage::Damage;
 
-use self::used_site::{DAMAGED, Files, Image, Reads, Start, UsedSite};
+use self::used_site::{DAMAGED, Files, Image, Reads, Start, UsedSite, Victim};
 use super::unapplied_log::{lose_memtables, save_engine};
 
 /// A file that is not the newest of its kind gets one in so many of its damages.
@@ -47,7 +47,7 @@ impl Outcomes {
 
 #[test_matrix([Files::Plain, Files::Encrypted])]
 fn single_server_rejects_or_reports_each_damage(files: Files) {
-    let mut used = UsedSite::start(1, files);
+    let mut used = UsedSite::start(Victim::OnlyServer, files);
 
     // Only the Raft log has the last round.
     used.site.kill(DAMAGED);
@@ -57,6 +57,19 @@ fn single_server_rejects_or_reports_each_damage(files: Files) {
     used.site.kill(DAMAGED);
     lose_memtables(&used.site, DAMAGED);
 
+    sweep_alone(used);
+}
+
+#[test_matrix([Files::Plain, Files::Encrypted])]
+fn pd_server_rejects_or_reports_each_damage(files: Files) {
+    let mut used = UsedSite::start(Victim::PdServer, files);
+    used.site.kill(DAMAGED);
+
+    sweep_alone(used);
+}
+
+/// Starts the killed server with each damage, always from the same files.
+fn sweep_alone(mut used: UsedSite) {
     let intact = Image::of(used.dir());
     let mut outcomes = Outcomes::default();
 
@@ -90,7 +103,7 @@ fn damage_alone(used: &mut UsedSite, file: &Path, damage: &Damage) -> Result<Sta
 
 #[test_matrix([Files::Plain, Files::Encrypted])]
 fn cluster_heals_each_damage_or_names_the_step(files: Files) {
-    let mut used = UsedSite::start(3, files);
+    let mut used = UsedSite::start(Victim::OneOfThreeServers, files);
     used.site.kill(DAMAGED);
 
     let mut outcomes = Outcomes::default();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use integration_tests::PollPauses;
@@ -15,6 +14,7 @@ use test_tools::damage::{Damage, OffsetCounts, files_by_kind};
 use tokio::time::Instant;
 
 use crate::encryption;
+use crate::operations::preload::{BAD_SECTOR, Library};
 use crate::operations::site::Site;
 use crate::replicas::FIRST_REGIONS;
 
@@ -50,6 +50,15 @@ pub(super) enum Files {
     Encrypted,
 }
 
+/// The program whose files are damaged, and its cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Victim {
+    OnlyServer,
+    OneOfThreeServers,
+    /// The only voter of a PD group, which has one store.
+    PdServer,
+}
+
 /// The right ways for a start on a damaged directory to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Start {
@@ -67,32 +76,43 @@ pub(super) enum Reads {
 
 pub(super) struct UsedSite {
     pub(super) site: Site,
+    victim: Victim,
     rounds: u64,
     /// The output of each of [`READS`] after the last round.
     answers: [String; 2],
     /// Keeps another file from getting the inode of the one with the bad sector.
     file_with_bad_sector: Option<File>,
+    bad_sector: Library,
     scratch: TempDir,
     _keys: encryption::Site,
 }
 
 impl UsedSite {
-    /// Starts servers with embedded PD. Their data is in SSTs, blob files, the WAL and the log.
-    pub(super) fn start(servers: usize, files: Files) -> UsedSite {
+    /// Starts a cluster whose data is in SSTs, blob files, the WAL and the log.
+    pub(super) fn start(victim: Victim, files: Files) -> UsedSite {
+        let mut site = match victim {
+            Victim::OnlyServer => Site::new(0, 1),
+            Victim::OneOfThreeServers => Site::new(0, 3),
+            Victim::PdServer => Site::new(2, 1),
+        };
+
         let keys = encryption::Site::with_master_key();
-        let mut site = Site::new(0, servers);
         for machine in &mut site.machines {
-            machine.config = match files {
-                Files::Plain => CONFIG.to_owned(),
-                Files::Encrypted => CONFIG.to_owned() + &keys.config("master.key"),
-            };
+            if !machine.is_pd {
+                machine.config += CONFIG;
+            }
+            if files == Files::Encrypted {
+                machine.config += &keys.config("master.key");
+            }
         }
 
-        if servers == 1 {
-            site.start(DAMAGED, "");
-            site.until_serving(DAMAGED);
-        } else {
-            site.start_joined(servers);
+        match victim {
+            Victim::OnlyServer => {
+                site.start(DAMAGED, "");
+                site.until_serving(DAMAGED);
+            }
+            Victim::OneOfThreeServers => site.start_joined(3),
+            Victim::PdServer => start_with_separate_pd(&mut site),
         }
         site.until("the first region is split", || {
             site.api("GET /regions", &().into())["count"] == FIRST_REGIONS
@@ -100,13 +120,14 @@ impl UsedSite {
 
         let mut used = UsedSite {
             site,
+            victim,
             rounds: 0,
             answers: Default::default(),
             file_with_bad_sector: None,
+            bad_sector: Library::compile(BAD_SECTOR),
             scratch: TempDir::with_prefix("tikv-sweep-").unwrap(),
             _keys: keys,
         };
-        used.compile_bad_sector();
 
         // The restart flushes both databases.
         used.write_round();
@@ -128,20 +149,6 @@ impl UsedSite {
         self.scratch.path().join("older")
     }
 
-    fn library(&self) -> PathBuf {
-        self.scratch.path().join("bad_sector.so")
-    }
-
-    fn compile_bad_sector(&self) {
-        let source = self.library().with_extension("c");
-        fs::write(&source, include_str!("bad_sector.c")).unwrap();
-
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", "-o"]);
-        compiler.arg(self.library()).arg(source);
-        assert!(compiler.status().unwrap().success());
-    }
-
     /// Copies the files of the running server, each as it is at some moment.
     pub(super) fn save_older_copy(&self) {
         Image::of(self.dir()).write_to(&self.older_copy());
@@ -152,12 +159,22 @@ impl UsedSite {
         self.site.machines[DAMAGED].environment.clear();
         self.site.restart(DAMAGED);
 
-        self.site.until_serving(DAMAGED);
+        self.site.until("the start", || self.is_serving());
 
-        // A single server is always at risk.
-        if self.site.machines.len() > 1 {
+        // A single store is always at risk.
+        if self.victim == Victim::OneOfThreeServers {
             self.site.until_healthy();
         }
+    }
+
+    fn is_serving(&self) -> bool {
+        let machine = &self.site.machines[DAMAGED];
+
+        let (code, _) = match machine.is_pd {
+            true => self.site.http(&machine.pd, "GET /pd/api/v1/config", ""),
+            false => self.site.http(&machine.status, "GET /ready?local", ""),
+        };
+        code == 200
     }
 
     /// Adds raw and transactional keys, and changes PD's metadata.
@@ -201,14 +218,14 @@ impl UsedSite {
                 return Ok(Some(Start::Rejected));
             }
 
-            let address = &used.site.machines[DAMAGED].status;
-            let (code, _) = used.site.http(address, "GET /ready?local", "");
-            Ok((code == 200).then_some(Start::Serving))
+            Ok(used.is_serving().then_some(Start::Serving))
         })?;
 
         if start == Start::Rejected {
             let (code, log) = self.site.exit(DAMAGED);
-            let error = log.lines().rfind(|line| line.contains("[ERROR]"));
+            let error = log
+                .lines()
+                .rfind(|line| line.contains("[ERROR]") || line.starts_with("pd-server: "));
 
             if code != Some(1) || error.is_none() {
                 return Err(format!("the server has crashed: {error:?}"));
@@ -229,7 +246,7 @@ impl UsedSite {
             let sector = format!("{} {} {offset}", metadata.dev(), metadata.ino());
 
             environment.push(("BAD_SECTOR", sector));
-            environment.push(("LD_PRELOAD", self.library().display().to_string()));
+            environment.push(self.bad_sector.variable());
         }
         self.site.machines[DAMAGED].environment = environment;
     }
@@ -282,6 +299,20 @@ impl UsedSite {
         let (_, status) = self.site.ctl("status");
         Err(format!("timed out waiting for {what}: {status}"))
     }
+}
+
+/// PD has a Raft log only once another member has joined. The second of two does not vote.
+fn start_with_separate_pd(site: &mut Site) {
+    let [learner, store] = [1, 2];
+    let pd = site.machines[DAMAGED].pd.clone();
+
+    site.start(DAMAGED, "");
+    site.start(learner, &format!("--join http://{pd}"));
+    site.until_logged(learner, "PD server started");
+    site.kill(learner);
+
+    site.start(store, &format!("--pd-endpoints {pd}"));
+    site.until_serving(store);
 }
 
 /// The content of each file below a directory, by its relative path. Lock files are left out.
