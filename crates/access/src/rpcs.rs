@@ -46,6 +46,7 @@ const OWN_RPCS: &[(&str, Need)] = &[
     ("/cluster_control.Keyspaces/WithData", Need::NODE),
     ("/cluster_control.Ranges/Count", Need::ADMIN),
     ("/cluster_control.Store/Call", Need::NODE),
+    ("/cluster_control.Store/Floors", Need::NODE),
     ("/pd_group.Members/Hello", Need::NODE),
     ("/pd_group.Members/Register", Need::NODE),
     ("/tikv_server.Liveness/Beat", Need::NODE),

@@ -7,10 +7,9 @@ use std::time::Duration;
 use kvproto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use kvproto::metapb::Store;
 use protobuf::ProtobufEnum as _;
-use security::internal::Recipient;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, GrpcControl, Result, rpc};
+use crate::{GrpcControl, Result, rpc};
 
 /// PD's RPC that takes a [`KeyspaceDefinition`], creates a keyspace like it, and returns a
 /// [`KeyspaceCreation`].
@@ -71,11 +70,7 @@ pub async fn keyspaces_with_data(
     first_id: u32,
     timeout: Duration,
 ) -> Result<BTreeSet<u32>> {
-    let stopping = || Error::Unreachable("the server is stopping".to_owned());
-    let recipient = Recipient::server(control.cluster_id, store.get_id());
-    let channel = control
-        .dial(recipient, store.get_address())
-        .ok_or_else(stopping)?;
+    let channel = control.dial_store(store)?;
 
     rpc::call(channel, KEYSPACES_WITH_DATA, &first_id, timeout).await
 }

@@ -28,6 +28,7 @@ pub use store::{Call, GrpcControl, Request, Response, StoreControl, service};
 pub mod internal {
     pub mod access_policy;
     pub mod feeds;
+    pub mod floors;
     pub mod gap_records;
     pub mod log_task;
     pub mod range_checkpoints;

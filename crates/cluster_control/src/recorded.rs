@@ -9,7 +9,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::Response;
 use crate::extension::{Extension, LeaderPreferences, MemberHost, StoreProfile, UnreachableStores};
 use crate::internal::access_policy::{AccessReport, Offer};
 use crate::internal::range_count::{Bounds, RangeCount};
@@ -19,6 +18,7 @@ use crate::internal::{
 };
 use crate::store::Envelope;
 use crate::store_warnings::StoreWarnings;
+use crate::{Floors, Response};
 
 const RECORDINGS: &str = include_str!("../testdata/messages.json");
 
@@ -57,6 +57,7 @@ fn assert_extension<T: Extension>(name: &str) {
 fn messages_of_private_rpcs_keep_their_form() {
     assert_message::<Envelope>("store-request");
     assert_message::<Response>("store-response");
+    assert_message::<Floors>("store-floors");
     assert_message::<Offer>("access-offer");
     assert_message::<AccessReport>("access-report");
     assert_message::<KeyspaceDefinition>("keyspace-definition");

@@ -136,6 +136,14 @@ impl GrpcControl {
         Some(channel)
     }
 
+    /// Opens a new channel to the client port of a store, whose calls any other server rejects.
+    pub(crate) fn dial_store(&self, store: &Store) -> Result<Channel> {
+        let recipient = Recipient::server(self.cluster_id, store.get_id());
+
+        self.dial(recipient, store.get_address())
+            .ok_or_else(|| Error::Unreachable("the server is stopping".to_owned()))
+    }
+
     /// Opens a new channel, unless the server is stopping.
     pub(crate) fn dial(&self, recipient: Recipient, address: &str) -> Option<Channel> {
         Some(Dial::new(self.env.upgrade()?, recipient).open(&self.security, address))

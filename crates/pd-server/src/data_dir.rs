@@ -16,8 +16,8 @@ pub(crate) const META: &str = "meta";
 pub(crate) const MEMBER: &str = "member";
 /// The subdirectories in which etcd keeps its data.
 const ETCD_DATA: [&str; 2] = ["member/snap", "member/wal"];
-/// A file of the PD that a `tikv-server` embeds.
-const EMBEDDED_PD_DATA: &str = "pd/CURRENT";
+/// A file of the PD that a `tikv-server` embeds, and one of a store's `db` itself.
+const TIKV_SERVER_DATA: [&str; 2] = ["pd/CURRENT", "CURRENT"];
 
 /// Keeps a data directory locked, and encrypted if it has data keys.
 pub(crate) struct DataDir {
@@ -70,11 +70,8 @@ fn reject_foreign_data(path: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    if path.join(EMBEDDED_PD_DATA).exists() {
-        bail!(
-            "it belongs to a tikv-server with an embedded PD. Nothing was changed. Pass another \
-             --data-dir"
-        );
+    if TIKV_SERVER_DATA.iter().any(|file| path.join(file).exists()) {
+        bail!("it belongs to a tikv-server. Nothing was changed. Pass another --data-dir");
     }
     if let Some(subdir) = ETCD_DATA.iter().find(|subdir| path.join(subdir).exists()) {
         bail!(

@@ -1,35 +1,71 @@
 //! Notices that PD's data is older than its cluster, and moves ids and timestamps ahead.
 //!
 //! A PD that is restored from a copy, or recovered without some stores, would allocate ids and
-//! timestamps a second time. The heartbeats of stores and regions show how far they have come.
+//! timestamps a second time. So it asks the running stores before it serves, and learns of the
+//! others from their heartbeats.
+
+use std::time::Duration;
 
 use cluster_control::Floors;
 use cluster_control::extension::{Extension as _, StoreProfile};
+use cluster_control::internal::floors::{self, TSO_LAG_MAX_MS};
+use futures::future::join_all;
 use kvproto::metapb::Region;
 use pd_core::Reset;
 use pd_core::recovery::ID_MARGIN;
 use pd_core::state::PdState;
+use pd_core::stores::is_gone;
 
-use crate::Result;
 use crate::service::Shared;
+use crate::{PdInstance, Result};
 
 /// The bits of a timestamp below its physical part.
 const LOGICAL_BITS: u32 = 18;
 
-/// A store hears of the TSO every 10 s, and saves what it has heard once a minute.
-const TSO_MARGIN_MS: u64 = 70_000;
+/// A store that hangs delays the start of PD by this much.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Continues above the floors of all stores that respond. The instance's frontend must be open.
+pub async fn catch_up_with_stores(instance: &PdInstance) {
+    let shared = &*instance.service.shared;
+    let control = shared.grpc_control.get().expect("the frontend is open");
+
+    let mut stores = instance.stores();
+    stores.retain(|store| !is_gone(store) && StoreProfile::of(store).is_some());
+
+    let calls = stores
+        .iter()
+        .map(|store| floors::of_store(control, store, STORE_TIMEOUT));
+    let responses = join_all(Vec::from_iter(calls)).await;
+
+    for (store, response) in stores.iter().zip(responses) {
+        if let Ok(floors) = response {
+            check_floors(shared, store.get_id(), floors).await;
+        }
+    }
+}
 
 /// Continues above the floors that a store has reported.
 pub(crate) async fn check_floors(shared: &Shared, store_id: u64, floors: Floors) {
     // The id floor is the next id of some earlier moment, which may still be unallocated.
     check_id(shared, store_id, floors.id.saturating_sub(1)).await;
 
-    if floors.tso_ms > shared.oracle.moment().ts >> LOGICAL_BITS {
-        let target_ms = floors.tso_ms.saturating_add(TSO_MARGIN_MS);
-        let target = target_ms.saturating_mul(1 << LOGICAL_BITS);
+    let move_to = |physical_ms: u64| {
+        let target = physical_ms.saturating_mul(1 << LOGICAL_BITS);
+        shared.oracle.reset(target, Reset::Larger)
+    };
 
-        let raised = shared.oracle.reset(target, Reset::Larger).await;
-        report(store_id, "timestamps", raised);
+    let tso_ms = shared.oracle.moment().ts >> LOGICAL_BITS;
+    match floors.tso_ms.saturating_sub(tso_ms) {
+        0 => {}
+        // A TSO that is ahead of the clock stands still, so the store has data of its current
+        // millisecond. That proves no old copy, but a copy would repeat the logical part. After a
+        // failure, the next heartbeat tries again.
+        1 => drop(move_to(floors.tso_ms).await),
+        _ => {
+            let raised = move_to(floors.tso_ms.saturating_add(TSO_LAG_MAX_MS)).await;
+            report(store_id, "timestamps", raised);
+        }
     }
 }
 

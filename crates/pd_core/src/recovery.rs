@@ -15,6 +15,7 @@ use crate::state::MAX_PEER_COUNT;
 use crate::tso::{BOUND_AHEAD_MS, PHYSICAL_MAX};
 
 /// The ids that are skipped.
+#[doc(hidden)]
 pub const ID_MARGIN: u64 = 100_000_000;
 /// The lost leader's bound was ahead of its clock, which may have been ahead of the others.
 const TSO_MARGIN_MS: u64 = 2 * BOUND_AHEAD_MS;

@@ -3,10 +3,14 @@
 use std::path::Path;
 
 use data_files::internal::{Obsolete, remove_if_empty};
+use engine_traits::KvEngine;
 use pd::{Error, Result};
 use raft_log_engine::internal::{LogOwner, remove_log, verify_log};
+use raftstore::states;
 
 use crate::directory::{Identity, file_error};
+use crate::from_raft_error;
+use crate::metadata::REGION;
 
 /// The subdirectory of the Raft log.
 pub(crate) const LOG: &str = "log";
@@ -14,6 +18,9 @@ pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 /// The subdirectory of the snapshots that the replica generates or restores.
 pub(crate) const OWN_SNAPSHOTS: &str = "own-snapshots";
+
+/// The file that every RocksDB database has.
+const ROCKSDB_CURRENT: &str = "CURRENT";
 
 /// Verifies the Raft log in the directory of a member that is not running, and changes nothing.
 pub fn verify_member_log(dir: &Path) -> raft_log_engine::Result<()> {
@@ -23,10 +30,7 @@ pub fn verify_member_log(dir: &Path) -> raft_log_engine::Result<()> {
 /// Fails with a reason if `dir` has a Raft log, but the RocksDB of its metadata is missing. The
 /// server would count as new, and would remove the log.
 pub fn check_metadata_exists(dir: &Path, metadata: &Path) -> std::result::Result<(), String> {
-    let is_empty = metadata
-        .read_dir()
-        .map_or(!metadata.exists(), |mut entries| entries.next().is_none());
-    if !is_empty || !dir.join(LOG).exists() {
+    if metadata.join(ROCKSDB_CURRENT).exists() || !dir.join(LOG).exists() {
         return Ok(());
     }
 
@@ -36,6 +40,23 @@ pub fn check_metadata_exists(dir: &Path, metadata: &Path) -> std::result::Result
         metadata.display(),
         dir.display()
     ))
+}
+
+/// Fails if the member has applied entries of a Raft log that `dir` lacks.
+pub(crate) fn check_log_exists(dir: &Path, engine: &impl KvEngine) -> Result<()> {
+    let state = states::apply_state(engine, REGION).map_err(from_raft_error)?;
+    let has_applied = state.is_some_and(|state| state.get_applied_index() > states::INIT_LOG_INDEX);
+
+    let log = dir.join(LOG);
+    if log.exists() || !has_applied {
+        return Ok(());
+    }
+
+    Err(Error::Refused(format!(
+        "PD's Raft log in {} is missing. Put it back, or remove this member and let it join again \
+         with an empty data directory",
+        log.display()
+    )))
 }
 
 pub(crate) fn log_owner(identity: Identity) -> LogOwner {

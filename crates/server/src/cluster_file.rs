@@ -13,13 +13,13 @@ use cluster_control::Floors;
 use cluster_control::extension::{Extension as _, StoreProfile};
 use parking_lot::Mutex;
 use pd_client::{PdClient as _, RpcClient};
-use runtime::Timer;
+use runtime::{Clock, Runtime, Timer};
 use serde::{Deserialize, Serialize};
 
 use crate::format_mark::replace_file;
 use crate::generation::Generations;
 
-const NAME: &str = "cluster.json";
+pub(crate) const NAME: &str = "cluster.json";
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -28,6 +28,9 @@ const STORES_EVERY: u64 = 10;
 
 /// The file is not rewritten for less progress of the TSO than this.
 const TSO_STEP_MS: u64 = 60_000;
+
+/// A start of PD moves the TSO ahead of the clock by less than this.
+const USUAL_LEAD_MAX_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -127,13 +130,39 @@ impl ClusterFile {
         self.raise(Floors { id: 0, tso_ms });
     }
 
+    /// Returns whether the TSO is so far ahead that a PD which starts at the clock would be behind.
+    pub(crate) fn is_tso_ahead(&self, clock: &Clock) -> bool {
+        self.current.lock().floors.tso_ms > clock.unix_millis() + USUAL_LEAD_MAX_MS
+    }
+
+    /// Takes the floors of PD's probe. After a jump of the TSO, it waits until they are durable.
+    pub(crate) async fn follow_pd(self: &Arc<Self>, floors: Floors, runtime: &Runtime) {
+        let earlier_ms = self.current.lock().floors.tso_ms;
+        self.raise(floors);
+
+        if floors.tso_ms > earlier_ms + USUAL_LEAD_MAX_MS && self.is_tso_ahead(&runtime.clock) {
+            let file = Arc::clone(self);
+            let write = async move { file.write_changes(0) };
+
+            // The thread fails only if the server is stopping.
+            let _ = runtime.spawner.spawn_dedicated("floors", write).await;
+        }
+    }
+
     /// Updates the addresses of the members, and writes the file if it has changed.
     pub(crate) fn save(&self, pd: &RpcClient) {
         let members = pd.members().take_members().into_iter();
         self.current.lock().members = members.flat_map(|mut it| it.take_client_urls()).collect();
-        let (current, mut saved) = (self.current.lock().clone(), self.saved.lock());
+
+        self.write_changes(TSO_STEP_MS);
+    }
+
+    fn write_changes(&self, tso_step_ms: u64) {
+        let mut saved = self.saved.lock();
+        let current = self.current.lock().clone();
+
         let mut compared = current.clone();
-        if current.floors.tso_ms < saved.floors.tso_ms + TSO_STEP_MS {
+        if current.floors.tso_ms < saved.floors.tso_ms + tso_step_ms {
             compared.floors.tso_ms = saved.floors.tso_ms;
         }
         if compared == *saved {

@@ -82,7 +82,7 @@ impl<N: NodeEngine> Control<N> {
 
     async fn probe(&self, request: ProbeRequest) -> Probe {
         if let Some((file, floors)) = self.cluster_file.as_ref().zip(request.floors) {
-            file.raise(floors);
+            file.follow_pd(floors, &self.runtime).await;
         }
         let timeout = Duration::from_millis(request.catch_up_ms).min(CATCH_UP_MAX);
         let (led, groups) = self.led_regions(timeout).await;

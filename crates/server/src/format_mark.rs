@@ -21,6 +21,8 @@ use parking_lot::Mutex;
 use raftstore::MergeHook;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_file;
+
 /// The name of the marker file.
 const NAME: &str = "FORMAT";
 /// The format of a directory without Raft logs.
@@ -41,6 +43,8 @@ const RAFT_LOGS: [&str; 2] = [RAFT, "raft-engine"];
 pub(crate) const KV: &str = "db";
 /// The file that every RocksDB database has.
 const ROCKSDB_CURRENT: &str = "CURRENT";
+/// What the directories of `pd-server` and of etcd have.
+const PD_DATA: [&str; 2] = ["meta/CURRENT", "member/wal"];
 /// The subdirectories in which a server deletes the files that it does not need.
 const CLEANED: [&str; 3] = ["import", "moving", "snap"];
 
@@ -85,12 +89,12 @@ pub(crate) fn claim(directory: &Path) -> Result<(), String> {
             }
             return Err(format!(
                 "it holds a Raft log (the subdirectory {subdir}) that is not from this server: writes that are only there \
-                 would be lost. Start the version that wrote it, or use another directory"
+                 would be lost. Restore the file {NAME} if it is lost, start the version that wrote the log, or use another directory"
             ));
         }
     }
 
-    if format.is_none() && !directory.join(KV).exists() {
+    if format.is_none() && !directory.join(KV).join(ROCKSDB_CURRENT).exists() {
         check_is_not_foreign(directory)?;
     }
 
@@ -109,6 +113,12 @@ fn check_is_not_foreign(directory: &Path) -> Result<(), String> {
     if directory.join(ROCKSDB_CURRENT).exists() {
         return Err(format!(
             "it holds a RocksDB database. If that is the subdirectory {KV} of a server, pass its parent"
+        ));
+    }
+
+    if let Some(name) = PD_DATA.iter().find(|name| directory.join(name).exists()) {
+        return Err(format!(
+            "it holds data of a PD or of etcd ({name}). Use another directory"
         ));
     }
 
@@ -136,10 +146,18 @@ pub(crate) fn check_subdirectories(directory: &Path) -> Result<(), String> {
              this server: see docs/operate/failures.md"
         ));
     }
-    if !directory.join(RAFT).exists() {
+
+    // A volume that is not mounted leaves an empty directory. So does a crash during the first
+    // start, but that is before the server writes its cluster file.
+    let log = directory.join(RAFT);
+    let is_empty = !holds_files(&log).map_err(|error| format!("{RAFT}: {error}"))?;
+    let has_served = directory.join(cluster_file::NAME).exists();
+
+    if !log.exists() || (is_empty && has_served) {
         return Err(format!(
-            "its Raft log, the subdirectory {RAFT}, is missing. Put it back. If it is lost, create \
-             it empty: the replicas of this store then count as corrupt"
+            "its Raft log, the subdirectory {RAFT}, is missing or empty. Mount it or put it back. \
+             To give up the recent writes that only the log has, create an empty file \
+             {RAFT}/OWNER: the replicas of this store then count as corrupt"
         ));
     }
     Ok(())
@@ -319,8 +337,24 @@ mod tests {
             assert_eq!(files(dir.path()), [subdir]);
 
             fs::create_dir(dir.path().join(KV)).unwrap();
+            claim(dir.path()).unwrap_err();
+
+            fs::write(dir.path().join(KV).join(ROCKSDB_CURRENT), "").unwrap();
             claim(dir.path()).unwrap();
         }
+    }
+
+    #[test]
+    fn log_may_be_empty_only_until_the_first_start_has_finished() {
+        let dir = TempDir::new().unwrap();
+        fs::create_dir(dir.path().join(KV)).unwrap();
+        fs::write(dir.path().join(KV).join(ROCKSDB_CURRENT), "").unwrap();
+
+        raise(dir.path()).unwrap();
+        check_subdirectories(dir.path()).unwrap();
+
+        fs::write(dir.path().join(cluster_file::NAME), "").unwrap();
+        check_subdirectories(dir.path()).unwrap_err();
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod deprecated;
 mod disk_watch;
 mod engines;
 mod error;
+mod floors;
 mod format_mark;
 mod forwarding;
 mod gc;

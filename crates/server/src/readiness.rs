@@ -29,8 +29,9 @@ pub(crate) struct Standing {
     pub(crate) is_connected: bool,
     /// PD does not list the store as removed.
     pub(crate) is_registered: bool,
-    /// No leader reports a voter on this store as down or lagging. Until that first holds, no
-    /// region may wait for the replacement of a lost voter either. Not all replicas are corrupt.
+    /// No leader reports a voter on this store as down or lagging. Until that first holds, some
+    /// leader must report, and no region may wait for the replacement of a lost voter either. Not
+    /// all replicas are corrupt.
     pub(crate) is_caught_up: bool,
 }
 
@@ -123,6 +124,12 @@ impl Readiness {
                 Err(error) => *error == CallError::Unimplemented,
             });
 
+        let has_leaders = probes.iter().any(|probe| match probe {
+            Ok(probe) => !probe.groups.is_empty(),
+            Err(error) => *error == CallError::Unimplemented,
+        });
+        let has_evidence = is_connected && (has_leaders || history.has_caught_up);
+
         // The servers that were ready before a store was lost must stay in service meanwhile.
         let waits_for_this_store = |group: &RegionGroup| {
             self.lags_in(group)
@@ -133,7 +140,7 @@ impl Readiness {
         Standing {
             is_connected,
             is_registered,
-            is_caught_up: is_connected && !groups.any(waits_for_this_store),
+            is_caught_up: has_evidence && !groups.any(waits_for_this_store),
         }
     }
 

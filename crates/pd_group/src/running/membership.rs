@@ -1,6 +1,7 @@
 //! A member of the group, leader or follower: its Raft peer, and the handlers for its role.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use data_files::internal::{DirAccess, create_dir_durably};
@@ -121,6 +122,10 @@ impl<E: KvEngine> Running<E> {
                 && hello.member_id != roster.identity.member_id
                 && hello.leads_in.is_some()
         });
+        if another_leads {
+            self.local.has_known_leader.store(true, Ordering::Relaxed);
+        }
+
         let reason = match roster.damage.get()? {
             Damage::OldCopy => Some("its data directory is an old copy".to_owned()),
             // Nothing can read the metadata of a quarantined member. Stopping for its sake would
@@ -365,7 +370,7 @@ impl<E: KvEngine> Running<E> {
             group: Some(Arc::new(leader.clone())),
             more: vec![join_requests, local_api::hello_service(roster)],
         };
-        self.install(frontend.open(instance, roster.me()).await?, roster);
+        self.install_leader(frontend, instance, roster).await?;
         let (admitting, instance) = (leader.clone(), Arc::downgrade(instance));
         let admits = move |store_id| {
             instance

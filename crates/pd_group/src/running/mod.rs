@@ -57,6 +57,8 @@ pub(crate) struct Local {
     /// The URLs of `join` and `initial-cluster`.
     configured: Vec<String>,
     is_low_on_space: AtomicBool,
+    /// Whether this process has been a leader, or has greeted one.
+    has_known_leader: AtomicBool,
     force: Mutex<Option<Force>>,
     forced: Notify,
     /// Whether the host lets this server become a member.
@@ -80,6 +82,7 @@ impl Local {
             host,
             configured,
             is_low_on_space: AtomicBool::new(false),
+            has_known_leader: AtomicBool::new(false),
             force: Mutex::default(),
             forced: Notify::new(),
             is_admitted: watch::Sender::new(false),
@@ -211,6 +214,12 @@ impl<E: KvEngine> Running<E> {
             startup_checks::reject_copy(&engine, identity, &self.local.channels).await?;
         }
         self.force_at_start().await?;
+
+        // An embedded member without its log joins again by itself.
+        if !self.local.is_embedded() {
+            member_dir::check_log_exists(&self.options.folder, &engine)?;
+        }
+
         loop {
             let exit = match directory::identity(&engine)? {
                 Some(identity) => self.run_as_member(identity).await?,
@@ -353,6 +362,24 @@ impl<E: KvEngine> Running<E> {
                 roster,
             );
         }
+        Ok(())
+    }
+
+    /// Serves `instance` on the client port.
+    async fn install_leader(
+        &self,
+        frontend: pd::Frontend,
+        instance: &PdInstance,
+        roster: &Arc<Roster<E>>,
+    ) -> Result<()> {
+        let handlers = frontend.open(instance, roster.me()).await?;
+
+        // Only a start can bring an old copy back, and a failover must not wait for any store.
+        if !self.local.has_known_leader.swap(true, Ordering::Relaxed) {
+            pd::internal::catch_up_with_stores(instance).await;
+        }
+
+        self.install(handlers, roster);
         Ok(())
     }
 

@@ -81,7 +81,7 @@ impl<E: KvEngine> Running<E> {
             group: Some(Arc::clone(&alone) as _),
             more: vec![alone.join_service(), local_api::hello_service(roster)],
         };
-        self.install(frontend.open(instance, roster.me()).await?, roster);
+        self.install_leader(frontend, instance, roster).await?;
         self.report_started(roster);
         self.local.is_settled.send_replace(true);
         loop {

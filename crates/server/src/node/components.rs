@@ -67,7 +67,7 @@ use crate::scrub::Scrub;
 use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, access_control, pessimistic};
+use crate::{Error, Result, access_control, floors, pessimistic};
 
 /// How long startup waits for the regions that need no other store.
 const OPEN_MAX: Duration = Duration::from_secs(10);
@@ -180,7 +180,7 @@ impl Components {
             listen: Some(reserved.addr()),
             ..Addrs::default()
         };
-        self.open_data_keys(&engines)?;
+        self.open_data_keys(&engines).await?;
         self.start_status(&config, heap, &mut addrs)?;
         let engine = self.open_engine(&config, &engines).await?;
         addrs.pd = self.start_pd(&config, &engines, on_fatal.clone()).await?;
@@ -210,6 +210,7 @@ impl Components {
             .peer_port
             .as_ref()
             .map_or(&self.threads, |it| &it.threads);
+        floors::cover_stored_timestamps(&self.state, &self.runtime.clock).await;
         self.state.stored_timestamps.release_log().await;
         let regions = open(EngineContext {
             engine,
@@ -399,9 +400,10 @@ impl Components {
         Ok(endpoints)
     }
 
-    async fn connect_pd(&mut self, endpoints: &[String]) -> Result<RpcClient> {
+    fn pd_link<'a>(&'a self, endpoints: &'a [String]) -> PdLink<'a> {
         let file = &self.state.cluster_file;
-        let link = PdLink {
+
+        PdLink {
             cluster_id: file.identity().map(|(cluster_id, _)| cluster_id),
             configured: endpoints,
             embedded_cluster_id: self.pd_server.as_ref().map(pd_group::Server::cluster_id),
@@ -409,8 +411,11 @@ impl Components {
             security: &self.security,
             env: self.threads.env(),
             runtime: &self.runtime,
-        };
-        let client = link.connect().await?;
+        }
+    }
+
+    async fn connect_pd(&mut self, endpoints: &[String]) -> Result<RpcClient> {
+        let client = self.pd_link(endpoints).connect().await?;
         self.pd_client = Some(client.clone());
         self.state.pd.store(true, Ordering::Relaxed);
         Ok(client)

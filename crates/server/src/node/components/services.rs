@@ -33,7 +33,7 @@ use crate::resolved_ts::ResolvedTs;
 use crate::server::{Server, ServerOptions};
 use crate::storage_builder::StorageBuilder;
 use crate::{
-    Error, Result, access_control, debug, format_mark, net, pessimistic, range_count,
+    Error, Result, access_control, debug, floors, format_mark, net, pessimistic, range_count,
     resource_groups, sys,
 };
 
@@ -54,6 +54,7 @@ impl Components {
         let detector = storage_builder.detector.clone();
         services.push(self.debug_service(config, &storage_builder));
         services.push(self.range_count_service(config, &storage_builder.regions));
+        services.push(self.floors_service(&storage_builder.regions));
         services.push(self.access_policy_service(identity.cluster_id));
         let (runtime, background) = (self.runtime.clone(), self.background_limits());
         services.push(Box::new(move || diagnostics::service(&runtime)));
@@ -316,6 +317,14 @@ impl Components {
         Box::new(move || {
             range_count::service(engine.clone(), api_version, runtime.clone(), stop.clone())
         })
+    }
+
+    fn floors_service(&self, regions: &impl NodeEngine) -> ServiceFactory {
+        let engine = regions.kv_engine().clone();
+        let node = Arc::clone(&self.state);
+        let runtime = self.runtime.clone();
+
+        Box::new(move || floors::service(engine.clone(), node.clone(), runtime.clone()))
     }
 
     /// Returns the service through which the PD leader sends the access policy.

@@ -1,4 +1,4 @@
-//! The steps of a start that read the data directory, before the node contacts its cluster.
+//! The steps of a start that read the data directory, before the node joins its cluster.
 //!
 //! Opening a database or a log replaces some of its files. So all are verified before the first is
 //! opened, and an operator can still put a damaged file back.
@@ -22,15 +22,12 @@ use crate::{Error, Result, format_mark};
 
 impl Components {
     /// Must precede the opening of any engine, which would take encrypted bytes for a torn write.
-    pub(super) fn open_data_keys(&mut self, engines: &impl Engines) -> Result<()> {
+    pub(super) async fn open_data_keys(&mut self, engines: &impl Engines) -> Result<()> {
         let config = self.state.config().config();
 
         // After a start with the configuration of another cluster, the data must not need its key.
         if DataEncryption::is_turned_on(&self.data_dir, &config) {
-            self.verify_files(&config.base, engines)?;
-
-            let engine = engines.open_kv(&self.data_dir.kv(), &config.base)?;
-            self.check_data(&config.base, &engine)?;
+            self.check_before_encryption(&config.base, engines).await?;
         }
 
         let opened = DataEncryption::open(&self.data_dir, &config, self.runtime.clock.clone())?;
@@ -38,6 +35,21 @@ impl Components {
         if let Some((encryption, registration)) = opened {
             self.state.encryption.get_or_init(|| encryption);
             self.encrypted = Some(registration);
+        }
+        Ok(())
+    }
+
+    /// Checks that the plain data suits the configuration, and belongs to its PD.
+    async fn check_before_encryption(&self, config: &Config, engines: &impl Engines) -> Result<()> {
+        self.verify_files(config, engines)?;
+
+        let engine = engines.open_kv(&self.data_dir.kv(), config)?;
+        self.check_data(config, &engine)?;
+        self.load_identity(&engine)?;
+
+        if !config.pd.endpoints.is_empty() {
+            tracing::info!("asking PD for its cluster id before turning encryption on");
+            self.pd_link(&config.pd.endpoints).connect().await?.close();
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ fn exchange(one: &Path, other: &Path) {
     fs::rename(aside, other).unwrap();
 }
 
-/// Starts machine 0 without a subdirectory, and then puts that back.
+/// Starts machine 0 without a subdirectory and with an empty volume there, and then puts it back.
 fn assert_rejected_without(site: &mut Site, subdirectory: &str, cause: &str) {
     let dir = site.machines[0].dir.clone();
     let aside = dir.with_extension("aside");
@@ -49,8 +49,12 @@ fn assert_rejected_without(site: &mut Site, subdirectory: &str, cause: &str) {
 
     let before = encryption::image(&dir);
     site.assert_rejected(0, "", cause);
+
+    fs::create_dir_all(dir.join(subdirectory).join("lost+found")).unwrap();
+    site.assert_rejected(0, "", cause);
     assert!(encryption::image(&dir) == before, "a file has changed");
 
+    fs::remove_dir_all(dir.join(subdirectory)).unwrap();
     fs::rename(aside, dir.join(subdirectory)).unwrap();
 }
 
@@ -68,6 +72,21 @@ fn store_without_a_subdirectory_changes_nothing(name: &str) {
 #[test]
 fn pd_member_without_its_metadata_keeps_its_log() {
     assert_rejected_without(&mut pd_members(), "meta", "but its Raft log is there");
+}
+
+#[test]
+fn pd_member_without_its_log_creates_no_other() {
+    let mut site = pd_members();
+    let member_dir = site.machines[0].dir.join("member");
+
+    // After a clean stop, the metadata shows that it has come from a log.
+    site.restart(0);
+    site.timestamp();
+    site.stop(0);
+
+    fs::remove_dir_all(&member_dir).unwrap();
+    site.assert_rejected(0, "", "member/log is missing");
+    assert!(!member_dir.exists());
 }
 
 #[test]
@@ -103,6 +122,13 @@ fn no_cluster_is_founded_inside_the_directory_of_a_server() {
     site.machines[0].is_pd = false;
     site.machines[0].dir = dir.join("db");
     site.assert_rejected(0, "", "it holds a RocksDB database");
+
+    site.machines[0].is_pd = true;
+    site.assert_rejected(0, "", "it belongs to a tikv-server");
+
+    let mut site = pd_members();
+    site.machines[0].is_pd = false;
+    site.assert_rejected(0, "", "it holds data of a PD");
 }
 
 #[test]
@@ -114,15 +140,44 @@ fn store_with_only_corrupt_replicas_is_not_ready() {
     site.assert_values("0");
     site.stop(0);
 
-    let log = site.machines[0].dir.join("raft");
+    restart_with_empty_log(&mut site, 0);
+    assert_not_caught_up(&site, 0);
+}
+
+#[test]
+fn intact_store_is_not_ready_while_no_region_has_had_a_leader() {
+    let stores = [1, 2, 3];
+    let [intact, damaged @ ..] = stores;
+
+    let mut site = Site::new(1, 3);
+    site.start_separate();
+    site.until_healthy();
+    for number in stores {
+        site.stop(number);
+    }
+
+    for number in damaged {
+        restart_with_empty_log(&mut site, number);
+    }
+    site.restart(intact);
+    site.until_serving(intact);
+
+    assert_not_caught_up(&site, intact);
+}
+
+fn restart_with_empty_log(site: &mut Site, number: usize) {
+    let log = site.machines[number].dir.join("raft");
     fs::remove_dir_all(&log).unwrap();
     fs::create_dir(&log).unwrap();
-    site.restart(0);
+    fs::write(log.join("OWNER"), "").unwrap();
 
-    let ready = |query| site.http(&site.machines[0].status, &format!("GET /ready?{query}"), "");
-    site.until("the server has started", || ready("local").0 == 200);
+    site.restart(number);
+    site.until_serving(number);
+}
 
-    let (code, conditions) = ready("verbose");
+fn assert_not_caught_up(site: &Site, number: usize) {
+    let (code, conditions) = site.http(&site.machines[number].status, "GET /ready?verbose", "");
+
     assert_eq!(code, 500, "{conditions}");
     assert!(conditions.contains(r#""caught_up":false"#), "{conditions}");
 }
@@ -137,5 +192,23 @@ fn rejected_configuration_encrypts_nothing() {
 
     site.machines[0].config.clear();
     site.restart(0);
+    site.assert_values("0");
+}
+
+#[test]
+fn start_with_the_pd_of_another_cluster_encrypts_nothing() {
+    let mut site = single_servers(2);
+    site.restart(1);
+    site.until_serving(1);
+
+    let keys = encryption::Site::with_master_key();
+    let foreign_pd = format!("--pd-endpoints {}", site.machines[1].pd);
+    site.machines[0].config = keys.config("master.key");
+    site.assert_rejected(0, &foreign_pd, "but PD belongs to cluster");
+    site.kill(1);
+
+    site.machines[0].config.clear();
+    site.start(0, "");
+    site.until_serving(0);
     site.assert_values("0");
 }

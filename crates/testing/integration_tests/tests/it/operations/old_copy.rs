@@ -3,7 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use integration_tests::free_address;
 use serde_json::json;
+use test_case::test_case;
 
 use super::site::Site;
 use super::unapplied_log::{LOGICAL_BITS, TEN_MINUTES_MS, lose_memtables, save_engine};
@@ -128,6 +130,29 @@ fn replica_with_writes_that_an_undetected_copy_has_lost_is_kept_and_reported() {
     site.assert_values("3");
 }
 
+/// The runbook "A region has lost writes".
+#[test]
+fn lost_writes_can_be_read_from_the_directory_that_was_set_aside() {
+    let [intact, restored, lagging] = [0, 1, 2];
+    let mut site = site(0);
+    site.start_joined(3);
+    let other_stores = [restored, lagging].map(|number| site.store_id(number).to_string());
+    lose_a_write(&mut site, intact, restored, lagging);
+
+    for number in [intact, restored, lagging] {
+        site.kill(number);
+    }
+    site.restart(intact);
+    site.until_logged(intact, "waiting for");
+
+    site.run(&format!(
+        "recover --yes --stores {} --failed {}",
+        site.machines[intact].status,
+        other_stores.join(",")
+    ));
+    site.assert_values("2");
+}
+
 #[test]
 fn server_whose_pd_member_has_lost_writes_keeps_running() {
     let [intact, restored, lagging] = [0, 1, 2];
@@ -205,6 +230,14 @@ fn stores_restored_without_their_pd_serve_after_a_recovery() {
     site.until_healthy();
 }
 
+/// Returns the timestamp at which PD continues.
+fn move_tso_ahead(site: &Site) -> u64 {
+    let ahead = site.timestamp() + (TEN_MINUTES_MS << LOGICAL_BITS);
+
+    site.api("POST /admin/reset-ts", &json!({ "tso": ahead.to_string() }));
+    ahead
+}
+
 #[test]
 fn restored_pd_repeats_no_id_and_no_timestamp() {
     let pd = 0;
@@ -216,8 +249,7 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     site.restart(pd);
     site.until_healthy();
 
-    let ahead = site.timestamp() + (TEN_MINUTES_MS << LOGICAL_BITS);
-    site.api("POST /admin/reset-ts", &json!({ "tso": ahead.to_string() }));
+    let ahead = move_tso_ahead(&site);
     site.run("txn put account 7");
 
     // No probe has told the stores of these ids.
@@ -225,7 +257,26 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     let first_split_id = site.region_id("k00");
 
     restore_copy(&mut site, pd);
+    take_copy(&site, pd);
+
+    // At an address that the stores do not know, PD gets no heartbeat.
+    let address = std::mem::replace(&mut site.machines[pd].pd, free_address().to_string());
     site.restart(pd);
+    assert!(site.timestamp() > ahead);
+
+    // Without running stores, it has only the heartbeats.
+    restore_copy(&mut site, pd);
+    site.machines[pd].pd = address;
+    let stores = 1..site.machines.len();
+    for store in stores.clone() {
+        site.machines[store].process().pause().unwrap();
+    }
+
+    site.restart(pd);
+    site.until_logged(pd, "PD server started");
+    for store in stores {
+        site.machines[store].process().resume().unwrap();
+    }
     site.until("PD has heard from the stores", || {
         site.timestamp() > ahead && site.json("region --raw k00")["id"] == first_split_id
     });
@@ -234,4 +285,45 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     site.run(&format!("split-region {} --raw k07", site.region_id("k09")));
     assert!(site.region_id("k05") > first_split_id);
     site.assert_values("1");
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TsoJump {
+    BeforeTheCopy,
+    AfterTheCopy,
+}
+
+#[test_case(TsoJump::BeforeTheCopy)]
+#[test_case(TsoJump::AfterTheCopy)]
+fn restored_pd_gets_ahead_of_the_last_commit_of_a_killed_store(jump: TsoJump) {
+    let [pd, store] = [0, 1];
+    let mut site = Site::new(1, 1);
+    site.start(pd, "");
+    site.start(store, &format!("--pd-endpoints {}", site.machines[pd].pd));
+    site.until_serving(store);
+
+    if jump == TsoJump::BeforeTheCopy {
+        move_tso_ahead(&site);
+    }
+    site.stop(pd);
+    take_copy(&site, pd);
+    site.restart(pd);
+    site.write("1");
+    if jump == TsoJump::AfterTheCopy {
+        move_tso_ahead(&site);
+    }
+
+    site.run("txn put account 7");
+    let commit_ms = site.timestamp() >> LOGICAL_BITS;
+    site.kill(store);
+
+    restore_copy(&mut site, pd);
+    site.restart(pd);
+    site.restart(store);
+    site.until("PD is ahead of the commit", || {
+        site.timestamp() >> LOGICAL_BITS > commit_ms
+    });
+
+    site.until_serving(store);
+    assert_eq!(site.run("txn get account").trim(), "7");
 }
