@@ -43,8 +43,8 @@ const RAFT_LOGS: [&str; 2] = [RAFT, "raft-engine"];
 pub(crate) const KV: &str = "db";
 /// The file that every RocksDB database has.
 const ROCKSDB_CURRENT: &str = "CURRENT";
-/// What the directories of `pd-server` and of etcd have.
-const PD_DATA: [&str; 2] = ["meta/CURRENT", "member/wal"];
+/// What a directory of etcd or of TiKV's PD has. Our `pd-server` may share one with a store.
+const ETCD_LOG: &str = "member/wal";
 /// The subdirectories in which a server deletes the files that it does not need.
 const CLEANED: [&str; 3] = ["import", "moving", "snap"];
 
@@ -116,9 +116,9 @@ fn check_is_not_foreign(directory: &Path) -> Result<(), String> {
         ));
     }
 
-    if let Some(name) = PD_DATA.iter().find(|name| directory.join(name).exists()) {
+    if directory.join(ETCD_LOG).exists() {
         return Err(format!(
-            "it holds data of a PD or of etcd ({name}). Use another directory"
+            "it holds data of TiKV's PD or of etcd ({ETCD_LOG}). Use another directory"
         ));
     }
 
@@ -342,6 +342,22 @@ mod tests {
             fs::write(dir.path().join(KV).join(ROCKSDB_CURRENT), "").unwrap();
             claim(dir.path()).unwrap();
         }
+    }
+
+    #[test]
+    fn directory_may_be_shared_with_pd_server_but_not_with_etcd() {
+        let of_pd_server = TempDir::new().unwrap();
+        fs::create_dir(of_pd_server.path().join("meta")).unwrap();
+        fs::write(of_pd_server.path().join("meta/CURRENT"), "").unwrap();
+
+        claim(of_pd_server.path()).unwrap();
+
+        let of_etcd = TempDir::new().unwrap();
+        fs::create_dir_all(of_etcd.path().join("member/wal")).unwrap();
+
+        let reason = claim(of_etcd.path()).unwrap_err();
+        assert!(reason.contains("etcd"), "{reason}");
+        assert_eq!(files(of_etcd.path()), ["member"]);
     }
 
     #[test]

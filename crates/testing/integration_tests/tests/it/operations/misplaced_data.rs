@@ -125,10 +125,6 @@ fn no_cluster_is_founded_inside_the_directory_of_a_server() {
 
     site.machines[0].is_pd = true;
     site.assert_rejected(0, "", "it belongs to a tikv-server");
-
-    let mut site = pd_members();
-    site.machines[0].is_pd = false;
-    site.assert_rejected(0, "", "it holds data of a PD");
 }
 
 #[test]
