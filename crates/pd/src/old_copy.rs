@@ -12,7 +12,7 @@ use cluster_control::internal::floors::{self, TSO_LAG_MAX_MS};
 use futures::future::join_all;
 use kvproto::metapb::Region;
 use pd_core::Reset;
-use pd_core::recovery::ID_MARGIN;
+use pd_core::internal::ID_MARGIN;
 use pd_core::state::PdState;
 use pd_core::stores::is_gone;
 
@@ -39,8 +39,16 @@ pub async fn catch_up_with_stores(instance: &PdInstance) {
     let responses = join_all(Vec::from_iter(calls)).await;
 
     for (store, response) in stores.iter().zip(responses) {
-        if let Ok(floors) = response {
-            check_floors(shared, store.get_id(), floors).await;
+        let store_id = store.get_id();
+
+        match response {
+            Ok(floors) => check_floors(shared, store_id, floors).await,
+            // That is usual while the whole cluster starts.
+            Err(error) => tracing::info!(
+                store_id,
+                %error,
+                "store has not reported its ids and timestamps: PD checks them at its first heartbeat"
+            ),
         }
     }
 }

@@ -23,3 +23,10 @@ pub mod version;
 
 pub use cluster::Cluster;
 pub use oracle::{Oracle, Reset};
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    /// The ids that PD skips when it continues from a stale copy of its data, or from none.
+    pub const ID_MARGIN: u64 = 100_000_000;
+}

@@ -9,14 +9,12 @@ use pd_meta::meta_store::{MetaBatch, MetaStore, number_value, parse_number};
 use pd_meta::{Error, Result};
 
 use crate::change::{CLUSTER, Change, ID_WINDOW};
+use crate::internal::ID_MARGIN;
 use crate::keyspaces::default_keyspace;
 use crate::oracle::BOUND_KEY;
 use crate::state::MAX_PEER_COUNT;
 use crate::tso::{BOUND_AHEAD_MS, PHYSICAL_MAX};
 
-/// The ids that are skipped.
-#[doc(hidden)]
-pub const ID_MARGIN: u64 = 100_000_000;
 /// The lost leader's bound was ahead of its clock, which may have been ahead of the others.
 const TSO_MARGIN_MS: u64 = 2 * BOUND_AHEAD_MS;
 

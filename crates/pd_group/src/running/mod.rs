@@ -375,8 +375,9 @@ impl<E: KvEngine> Running<E> {
         let handlers = frontend.open(instance, roster.me()).await?;
 
         // Only a start can bring an old copy back, and a failover must not wait for any store.
-        if !self.local.has_known_leader.swap(true, Ordering::Relaxed) {
+        if !self.local.has_known_leader.load(Ordering::Relaxed) {
             pd::internal::catch_up_with_stores(instance).await;
+            self.local.has_known_leader.store(true, Ordering::Relaxed);
         }
 
         self.install(handlers, roster);
