@@ -5,7 +5,6 @@ use std::process::Command;
 
 use integration_tests::free_address;
 use serde_json::json;
-use test_case::test_case;
 
 use super::site::Site;
 use super::unapplied_log::{LOGICAL_BITS, TEN_MINUTES_MS, lose_memtables, save_engine};
@@ -231,8 +230,8 @@ fn stores_restored_without_their_pd_serve_after_a_recovery() {
 }
 
 /// Returns the timestamp at which PD continues.
-fn move_tso_ahead(site: &Site) -> u64 {
-    let ahead = site.timestamp() + (TEN_MINUTES_MS << LOGICAL_BITS);
+fn move_tso_ahead(site: &Site, step_ms: u64) -> u64 {
+    let ahead = site.timestamp() + (step_ms << LOGICAL_BITS);
 
     site.api("POST /admin/reset-ts", &json!({ "tso": ahead.to_string() }));
     ahead
@@ -249,7 +248,7 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     site.restart(pd);
     site.until_healthy();
 
-    let ahead = move_tso_ahead(&site);
+    let ahead = move_tso_ahead(&site, TEN_MINUTES_MS);
     site.run("txn put account 7");
 
     // No probe has told the stores of these ids.
@@ -287,43 +286,74 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     site.assert_values("1");
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TsoJump {
-    BeforeTheCopy,
-    AfterTheCopy,
+const ONLY_PD: usize = 0;
+const ONLY_STORE: usize = 1;
+
+fn start_pd_and_store() -> Site {
+    let mut site = Site::new(1, 1);
+    site.start(ONLY_PD, "");
+
+    let flags = format!("--pd-endpoints {}", site.machines[ONLY_PD].pd);
+    site.start(ONLY_STORE, &flags);
+    site.until_serving(ONLY_STORE);
+    site
 }
 
-#[test_case(TsoJump::BeforeTheCopy)]
-#[test_case(TsoJump::AfterTheCopy)]
-fn restored_pd_gets_ahead_of_the_last_commit_of_a_killed_store(jump: TsoJump) {
-    let [pd, store] = [0, 1];
-    let mut site = Site::new(1, 1);
-    site.start(pd, "");
-    site.start(store, &format!("--pd-endpoints {}", site.machines[pd].pd));
-    site.until_serving(store);
+fn copy_pd(site: &mut Site) {
+    site.stop(ONLY_PD);
+    take_copy(site, ONLY_PD);
 
-    if jump == TsoJump::BeforeTheCopy {
-        move_tso_ahead(&site);
-    }
-    site.stop(pd);
-    take_copy(&site, pd);
-    site.restart(pd);
+    site.restart(ONLY_PD);
     site.write("1");
-    if jump == TsoJump::AfterTheCopy {
-        move_tso_ahead(&site);
-    }
+}
 
+/// Returns a timestamp after the commit.
+fn commit_and_kill_store(site: &mut Site) -> u64 {
     site.run("txn put account 7");
-    let commit_ms = site.timestamp() >> LOGICAL_BITS;
-    site.kill(store);
+    let after_commit = site.timestamp();
 
-    restore_copy(&mut site, pd);
-    site.restart(pd);
-    site.restart(store);
-    site.until("PD is ahead of the commit", || {
-        site.timestamp() >> LOGICAL_BITS > commit_ms
-    });
+    site.kill(ONLY_STORE);
+    after_commit
+}
 
-    site.until_serving(store);
+fn assert_restored_pd_passes(site: &mut Site, timestamp: u64) {
+    restore_copy(site, ONLY_PD);
+    site.restart(ONLY_PD);
+    assert!(site.timestamp() < timestamp);
+
+    site.restart(ONLY_STORE);
+    site.until("PD is ahead of the commit", || site.timestamp() > timestamp);
+
+    site.until_serving(ONLY_STORE);
     assert_eq!(site.run("txn get account").trim(), "7");
+}
+
+#[test]
+fn restored_pd_passes_a_commit_right_after_a_jump_of_the_tso() {
+    let mut site = start_pd_and_store();
+    copy_pd(&mut site);
+
+    move_tso_ahead(&site, TEN_MINUTES_MS);
+    let after_commit = commit_and_kill_store(&mut site);
+
+    assert_restored_pd_passes(&mut site, after_commit);
+}
+
+#[test]
+fn restored_pd_passes_a_commit_that_is_newer_than_the_saved_floor() {
+    /// A store saves its floor only after a minute of gradual progress.
+    const UNSAVED_PROGRESS_MS: u64 = 30_000;
+
+    let mut site = start_pd_and_store();
+    move_tso_ahead(&site, TEN_MINUTES_MS);
+
+    let floor_path = site.machines[ONLY_STORE].dir.join("cluster.json");
+    let saved_floor = fs::read(&floor_path).unwrap();
+    copy_pd(&mut site);
+
+    move_tso_ahead(&site, UNSAVED_PROGRESS_MS);
+    let after_commit = commit_and_kill_store(&mut site);
+    fs::write(floor_path, saved_floor).unwrap();
+
+    assert_restored_pd_passes(&mut site, after_commit);
 }
