@@ -28,6 +28,8 @@ pub(crate) struct Hello {
     pub(crate) cluster_id: u64,
     /// 0 if the server is not a member.
     pub(crate) member_id: u64,
+    /// Whether the server has a member id, but has not received the metadata yet.
+    pub(crate) is_joining: bool,
     pub(crate) name: String,
     pub(crate) client_urls: Vec<String>,
     pub(crate) peer_urls: Vec<String>,
@@ -102,6 +104,7 @@ mod tests {
             "nonce": 1,
             "cluster-id": 7,
             "member-id": 3,
+            "is-joining": true,
             "name": "pd",
             "client-urls": ["http://127.0.0.1:2379"],
             "peer-urls": ["http://127.0.0.1:2380"],

@@ -64,7 +64,7 @@ fn metadata<E: KvEngine>(engine: &E) -> Result<EngineMetaStore<E>> {
 
 async fn describe<E: KvEngine>(roster: &Roster<E>) -> Result<Value> {
     let status = roster.status().await;
-    let has_leader = roster.is_serving() || roster.serving_leader().await.is_some();
+    let has_leader = roster.has_live_leader().await;
 
     let had_replica = force::has_replica(roster.engine())?;
     let metadata = metadata(roster.engine())?;

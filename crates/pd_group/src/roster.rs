@@ -30,8 +30,8 @@ use crate::contacts::Contacts;
 use crate::directory::Identity;
 use crate::hello::Hello;
 use crate::metadata::REGION;
-use crate::records;
 use crate::running::Local;
+use crate::{member, records};
 
 /// The Raft peer responds within this time unless its disk hangs.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
@@ -141,12 +141,17 @@ impl<E: KvEngine> Roster<E> {
         self.contacts.lock().displaced(self.clock.now())
     }
 
+    fn is_joining(&self) -> bool {
+        self.identity.member_id != 0 && matches!(member::is_bootstrapped(&self.engine), Ok(false))
+    }
+
     pub(crate) fn hello(&self) -> Hello {
         let mut me = self.me();
         Hello {
             nonce: self.local.nonce,
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
+            is_joining: self.is_joining(),
             name: me.take_name(),
             client_urls: me.take_client_urls().into(),
             peer_urls: me.take_peer_urls().into(),
@@ -244,8 +249,10 @@ impl<E: KvEngine> Roster<E> {
             }
         }
 
-        // Only a member has metadata that can take the place of this one's.
-        if hello.member_id != 0 && host.is_old_copy() {
+        // This member discards its metadata, so the sender must have some to take its place.
+        let sender_has_metadata = hello.member_id != 0 && !hello.is_joining;
+
+        if sender_has_metadata && self.local.has_old_metadata() {
             self.damage.get_or_init(|| Damage::OldCopy);
         }
     }
@@ -439,6 +446,19 @@ impl<E: KvEngine> Roster<E> {
         let leader = self.leader().await?;
         let is_me = leader.get_member_id() == self.identity.member_id;
         (!is_me || self.is_serving()).then_some(leader)
+    }
+
+    /// Returns whether a leader serves. A member that cannot campaign keeps naming a lost one.
+    pub(crate) async fn has_live_leader(&self) -> bool {
+        if self.is_serving() {
+            return true;
+        }
+        let Some(leader) = self.serving_leader().await else {
+            return false;
+        };
+
+        // A server that is no member asks for the leader again and again.
+        self.identity.member_id == 0 || !self.is_silent(leader.get_member_id())
     }
 
     /// Returns whether another member has not been heard from lately.

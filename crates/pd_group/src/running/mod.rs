@@ -59,6 +59,8 @@ pub(crate) struct Local {
     is_low_on_space: AtomicBool,
     /// Whether this process has been a leader, or has greeted one.
     has_known_leader: AtomicBool,
+    /// Whether this process has forced a new cluster.
+    has_forced: AtomicBool,
     force: Mutex<Option<Force>>,
     forced: Notify,
     /// Whether the host lets this server become a member.
@@ -83,6 +85,7 @@ impl Local {
             configured,
             is_low_on_space: AtomicBool::new(false),
             has_known_leader: AtomicBool::new(false),
+            has_forced: AtomicBool::new(false),
             force: Mutex::default(),
             forced: Notify::new(),
             is_admitted: watch::Sender::new(false),
@@ -105,6 +108,14 @@ impl Local {
 
     fn host_cluster_id(&self) -> Option<u64> {
         Some(self.host.as_ref()?.identity()?.0)
+    }
+
+    /// Returns whether the metadata is that of an old copy. A recovery makes it the current one,
+    /// while the host counts as an old copy until it has reached the recovered PD.
+    pub(crate) fn has_old_metadata(&self) -> bool {
+        let is_old_copy = self.host.as_ref().is_some_and(|host| host.is_old_copy());
+
+        is_old_copy && !self.has_forced.load(Ordering::Relaxed)
     }
 
     pub(crate) fn floors(&self) -> Floors {
@@ -289,6 +300,8 @@ impl<E: KvEngine> Running<E> {
     }
 
     fn force(&self, cluster_id: u64, floors: Floors) -> Result<()> {
+        self.local.has_forced.store(true, Ordering::Relaxed);
+
         let known = (cluster_id, floors.max(self.local.floors()));
         force::new_cluster(
             &self.options.engine,

@@ -1,11 +1,14 @@
-//! An embedded member learns from a `Hello` that its data directory is an old copy.
+//! What an embedded member learns from a `Hello`: an old copy of its directory, and a live leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use cluster_control::Floors;
 use engine_mem::MemEngine;
+use futures::FutureExt as _;
+use kvproto::pdpb::GetMembersResponse;
 use runtime::Stepper;
 
 use super::Local;
@@ -65,17 +68,22 @@ fn hello_from(member_id: u64, generation: u64) -> Hello {
     }
 }
 
-#[test]
-fn member_detects_an_old_copy_when_another_member_knows_a_later_generation() {
-    let runtime = Stepper::new(1).runtime();
+/// Returns the roster of a member whose engine is empty.
+fn roster_of(member_id: u64, stepper: &Stepper) -> Arc<Roster<MemEngine>> {
+    let runtime = stepper.runtime();
     let host: Arc<dyn Host> = Arc::new(FakeHost::default());
     let local = Local::new(&runtime, Channels::detached(), Some(host), Vec::new());
 
     let identity = Identity {
         cluster_id: CLUSTER_ID,
-        member_id: OWN_MEMBER_ID,
+        member_id,
     };
-    let roster = Roster::new(identity, MemEngine::new(), &local);
+    Roster::new(identity, MemEngine::new(), &local)
+}
+
+#[test]
+fn member_detects_an_old_copy_when_another_member_knows_a_later_generation() {
+    let roster = roster_of(OWN_MEMBER_ID, &Stepper::new(1));
 
     roster.respond(&hello_from(OTHER_MEMBER_ID, GENERATION_ON_DISK));
     assert!(roster.damage.get().is_none());
@@ -86,4 +94,44 @@ fn member_detects_an_old_copy_when_another_member_knows_a_later_generation() {
 
     roster.respond(&hello_from(OTHER_MEMBER_ID, LATER_GENERATION));
     assert!(matches!(roster.damage.get(), Some(Damage::OldCopy)));
+}
+
+#[test]
+fn old_copy_is_not_discarded_for_a_member_that_is_still_joining() {
+    let stepper = Stepper::new(1);
+    let roster = roster_of(OWN_MEMBER_ID, &stepper);
+
+    let mut hello = roster_of(OTHER_MEMBER_ID, &stepper).hello();
+    hello.generations.insert(STORE_ID, LATER_GENERATION);
+    roster.respond(&hello);
+
+    assert!(roster.local.has_old_metadata());
+    assert!(roster.damage.get().is_none());
+}
+
+#[test]
+fn metadata_of_a_forced_cluster_is_no_old_copy() {
+    let roster = roster_of(OWN_MEMBER_ID, &Stepper::new(1));
+    roster.local.has_forced.store(true, Ordering::Relaxed);
+
+    roster.respond(&hello_from(OTHER_MEMBER_ID, LATER_GENERATION));
+
+    assert!(roster.damage.get().is_none());
+}
+
+#[test]
+fn joining_member_reports_no_leader_that_has_gone_silent() {
+    let stepper = Stepper::new(1);
+    let roster = roster_of(OWN_MEMBER_ID, &stepper);
+
+    let mut group = GetMembersResponse::default();
+    group.mut_leader().set_member_id(OTHER_MEMBER_ID);
+    group.set_members(vec![group.get_leader().clone()].into());
+    roster.set_told(Some(&group));
+
+    roster.respond(&hello_from(OTHER_MEMBER_ID, GENERATION_ON_DISK));
+    assert_eq!(roster.has_live_leader().now_or_never(), Some(true));
+
+    stepper.advance(Duration::from_secs(10));
+    assert_eq!(roster.has_live_leader().now_or_never(), Some(false));
 }
