@@ -124,8 +124,8 @@ pub(super) struct History {
     pub(super) wipes: Vec<Wipe>,
     pub(super) reads: Vec<Read>,
     pub(super) broken_reads: Vec<BrokenRead>,
-    /// The periods whose acknowledged writes an unsafe recovery may have lost. Each begins before
-    /// the last `status` that said that all replicas had caught up.
+    /// The periods whose acknowledged writes an unsafe recovery may have lost. The survivors have
+    /// all writes from before a period.
     pub(super) recoveries: Vec<Interval>,
 }
 

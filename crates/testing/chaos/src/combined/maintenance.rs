@@ -106,16 +106,22 @@ impl Run<'_> {
         // `healthy` promises that the survivors have every write that was acknowledged before. The
         // period opens first, so that no client misses it.
         self.until_healthy().await?;
+        let began = self.open_loss_period();
 
+        self.until_healthy().await?;
+        Ok(began)
+    }
+
+    /// Like [`Run::begin_loss_period`], for survivors that are a majority of each region.
+    pub(super) fn open_loss_period(&self) -> Time {
         let began = self.world.now();
         let period = Interval {
             began,
             ended: NEVER,
         };
-        self.world.history.lock().recoveries.push(period);
 
-        self.until_healthy().await?;
-        Ok(began)
+        self.world.history.lock().recoveries.push(period);
+        began
     }
 
     pub(super) fn end_loss_period(&self) {

@@ -76,7 +76,7 @@ impl Drill<'_, '_> {
     }
 
     pub(super) async fn restore_one_server(&mut self) -> anyhow::Result<()> {
-        self.take_copy(self.victim).await?;
+        self.take_copies(&[self.victim]).await?;
         self.restore_copies(&[self.victim]).await?;
         self.run.until_healthy().await?;
 

@@ -7,7 +7,7 @@ use integration_tests::get;
 use serde_json::Value;
 
 use super::commands::DOWN;
-use super::{Commands, Drill};
+use super::{Commands, Drill, Stop};
 use crate::combined::client::pause;
 use crate::combined::damage::{COPY_AGE, copy_directory, copy_of};
 
@@ -113,8 +113,8 @@ impl Drill<'_, '_> {
 
     pub(super) async fn restore_most_servers(&mut self) -> anyhow::Result<()> {
         let [first, second, _] = self.three_servers();
-        self.take_copy(first).await?;
-        self.take_copy(second).await?;
+        self.take_copies(&[first]).await?;
+        self.take_copies(&[second]).await?;
 
         self.run.begin_loss_period().await?;
         self.restore_copies(&[first, second]).await?;
@@ -122,13 +122,24 @@ impl Drill<'_, '_> {
         self.recover(LOST_REPLICAS_NOTICE).await
     }
 
-    /// The copy of a killed server has its last writes only in the Raft log.
     pub(super) async fn keep_only_copies(&mut self) -> anyhow::Result<()> {
         let [first, second, current] = self.three_servers();
-        self.take_copy(first).await?;
 
-        self.run.begin_loss_period().await?;
-        self.take_copy(second).await?;
+        match self.stop {
+            // Two snapshots of one moment have every acknowledged write, but the last ones only in
+            // a Raft log. So the model tolerates no loss right up to the kill.
+            Stop::Killed => {
+                self.until_clients_write().await?;
+                self.run.open_loss_period();
+                self.take_copies(&[first, second]).await?;
+            }
+            // The recovery must continue from the later copy.
+            Stop::Clean => {
+                self.take_copies(&[first]).await?;
+                self.run.begin_loss_period().await?;
+                self.take_copies(&[second]).await?;
+            }
+        }
         self.failed = Some((current, self.store_id(current)?));
 
         self.restore_copies(&[first, second]).await?;
@@ -160,14 +171,16 @@ impl Drill<'_, '_> {
         Ok(())
     }
 
-    /// Copies the directory of a server, and lets the server run until PD knows a later state.
-    pub(super) async fn take_copy(&mut self, number: usize) -> anyhow::Result<()> {
-        self.stop(&[number]).await?;
+    /// Copies the directories of servers, and lets the servers run until PD knows a later state.
+    pub(super) async fn take_copies(&mut self, numbers: &[usize]) -> anyhow::Result<()> {
+        self.stop(numbers).await?;
 
-        let server = self.server(number);
-        copy_directory(&server.data_directory(), &copy_of(server))?;
+        for &number in numbers {
+            let server = self.server(number);
+            copy_directory(&server.data_directory(), &copy_of(server))?;
+            self.run.cluster.restart(number)?;
+        }
 
-        self.run.cluster.restart(number)?;
         self.run.until_healthy().await?;
         pause(COPY_AGE).await;
         Ok(())
