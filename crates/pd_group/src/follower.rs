@@ -163,15 +163,21 @@ impl<E: KvEngine> Follower<E> {
         send(sink, response.map_err(status_of)?).await
     }
 
+    /// Waits for a leader that serves.
+    ///
+    /// A newly elected one still has a follower's handlers, whose connections it is about to close.
+    /// `tikv-client` would lose its new TSO stream, and does not reconnect twice within a second.
     async fn leader(&self) -> std::result::Result<Leader, RpcStatus> {
         let waiting = async {
             loop {
                 if let Some(member) = self.roster.serving_leader().await
                     && let Some(url) = member.get_client_urls().first()
+                    && let leader_id = member.get_member_id()
+                    && !self.roster.is_leader_starting(leader_id, url).await
                 {
                     return Some(Leader {
                         url: url.clone(),
-                        recipient: self.roster.recipient(member.get_member_id()),
+                        recipient: self.roster.recipient(leader_id),
                     });
                 }
                 if self.roster.is_partitioned() {

@@ -448,6 +448,31 @@ impl<E: KvEngine> Roster<E> {
         (!is_me || self.is_serving()).then_some(leader)
     }
 
+    /// Returns whether another member, which Raft has elected, responds at `url` that it does not
+    /// serve yet. One that has lately claimed to serve is not asked again.
+    pub(crate) async fn is_leader_starting(&self, leader_id: u64, url: &str) -> bool {
+        let claim = self.contacts.lock().leader(self.clock.now());
+        let has_claimed = claim.is_some_and(|(_, member_id)| member_id == leader_id);
+        if has_claimed || leader_id == self.identity.member_id {
+            return false;
+        }
+
+        // The request names no store, or the leader would invite it to become a member.
+        let request = Hello {
+            cluster_id: self.identity.cluster_id,
+            ..Hello::default()
+        };
+        let Ok(response) = request.send(&self.local.channels, url).await else {
+            return false;
+        };
+        if response.cluster_id != request.cluster_id || response.member_id != leader_id {
+            return false;
+        }
+
+        self.record(&response);
+        response.leads_in.is_none()
+    }
+
     /// Returns whether a leader serves. A member that cannot campaign keeps naming a lost one.
     pub(crate) async fn has_live_leader(&self) -> bool {
         if self.is_serving() {

@@ -3,7 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use integration_tests::{Cluster, PdServer, TikvServer};
+use futures::future::join_all;
+use integration_tests::{Cluster, PdServer, TikvServer, get};
 use serde_json::Value;
 use tikv_client::{CheckLevel, RawClient, TransactionClient, TransactionOptions};
 use tokio::sync::Notify;
@@ -56,6 +57,33 @@ async fn a_new_pd_leader_gets_store_heartbeats_at_once() {
     pd.kill().unwrap();
     pd.restart().await.unwrap();
     eventually("a store heartbeat to the new PD leader", has_reported).await;
+}
+
+#[tokio::test]
+async fn follower_forwards_nothing_to_an_elected_pd_leader_before_it_serves() {
+    const CLIENTS_PER_FOLLOWER: usize = 4;
+
+    let mut cluster = Cluster::start().await.unwrap();
+    let leader = cluster.pd_leader().await.unwrap();
+
+    let mut followers = cluster.pd_endpoints();
+    followers.remove(leader);
+    let addresses = Vec::from_iter(followers.iter().map(|endpoint| endpoint.parse().unwrap()));
+    let addresses = addresses.repeat(CLIENTS_PER_FOLLOWER);
+
+    let is_stopped = &Cell::new(false);
+    let requests = addresses.into_iter().map(|address| async move {
+        // A request that is forwarded to the stopping leader may fail, with another error.
+        while !is_stopped.get() {
+            let body = get(address, "/pd/api/v1/stores").await.unwrap().body;
+            assert!(!body.contains("disagree on the leader"), "{body}");
+        }
+    });
+    let stop = async {
+        cluster.servers[leader].stop().await.unwrap();
+        is_stopped.set(true);
+    };
+    tokio::join!(join_all(requests), stop);
 }
 
 #[tokio::test]
