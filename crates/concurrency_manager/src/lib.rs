@@ -6,22 +6,26 @@
 mod deprecated;
 #[cfg(test)]
 mod interleavings;
+#[doc(hidden)]
+pub mod internal;
 mod limit;
 mod lock_table;
 mod safe_point;
 mod sync;
+mod tso_view;
 
 pub use deprecated::*;
 pub use limit::LimitSource;
 pub use lock_table::MemoryLock;
 pub use safe_point::{BelowSafePoint, KeySpan, SafePoint, SafePoints};
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use limit::Oracle;
 use lock_table::LockTable;
 use sync::AtomicU64;
+use tso_view::TsoView;
 use txn_types::{Key, TimeStamp};
 
 /// A timestamp is larger than any that the placement driver (PD) can have allocated.
@@ -53,6 +57,7 @@ struct Shared {
     /// Zero: no limit known yet.
     limit: AtomicU64,
     oracle: Oracle,
+    tso_view: OnceLock<Arc<TsoView>>,
     action: InvalidMaxTsAction,
     locks: LockTable,
     safe_point: SafePoint,
@@ -65,6 +70,7 @@ struct Shared {
 pub struct LockGuard {
     shared: Arc<Shared>,
     key: Arc<Key>,
+    min_commit_ts: TimeStamp,
 }
 
 impl LockGuard {
@@ -117,6 +123,7 @@ impl ConcurrencyManager {
                 max_ts: AtomicU64::new(initial.into_inner()),
                 limit: AtomicU64::new(0),
                 oracle: Oracle::default(),
+                tso_view: OnceLock::new(),
                 action,
                 locks: LockTable::default(),
                 safe_point: SafePoint::default(),
@@ -148,34 +155,59 @@ impl ConcurrencyManager {
         ts: TimeStamp,
         source: &'static str,
     ) -> Result<(), InvalidMaxTsUpdate> {
-        if ts.is_max() {
-            return Ok(());
+        self.check(ts, self.limit_below(ts), source)?;
+        self.raise_max_ts(ts);
+        Ok(())
+    }
+
+    fn raise_max_ts(&self, ts: TimeStamp) {
+        if !ts.is_max() {
+            self.shared
+                .max_ts
+                .fetch_max(ts.into_inner(), Ordering::SeqCst);
         }
-        if let Some(limit) = self.limit_below(ts) {
-            match self.shared.action {
-                InvalidMaxTsAction::Error => {
-                    return Err(InvalidMaxTsUpdate {
-                        attempted: ts,
-                        limit,
-                        source_name: source,
-                    });
-                }
-                InvalidMaxTsAction::Log => tracing::warn!(
+    }
+
+    /// Takes the configured action if `ts` has exceeded a limit.
+    fn check(
+        &self,
+        ts: TimeStamp,
+        exceeded_limit: Option<TimeStamp>,
+        source: &'static str,
+    ) -> Result<(), InvalidMaxTsUpdate> {
+        let Some(limit) = exceeded_limit else {
+            return Ok(());
+        };
+
+        match self.shared.action {
+            InvalidMaxTsAction::Error => Err(InvalidMaxTsUpdate {
+                attempted: ts,
+                limit,
+                source_name: source,
+            }),
+            InvalidMaxTsAction::Log => {
+                tracing::warn!(
                     attempted = ts.into_inner(),
                     limit = limit.into_inner(),
                     source,
                     "max_ts raised above its limit"
-                ),
+                );
+                Ok(())
             }
         }
-        self.shared
-            .max_ts
-            .fetch_max(ts.into_inner(), Ordering::SeqCst);
-        Ok(())
     }
 
-    /// The limit, if `ts` lies above it.
+    /// Returns a limit above which `ts` lies.
     fn limit_below(&self, ts: TimeStamp) -> Option<TimeStamp> {
+        self.plausible_limit_below(ts)
+            .or_else(|| self.drift_limit_below(ts))
+    }
+
+    fn plausible_limit_below(&self, ts: TimeStamp) -> Option<TimeStamp> {
+        self.shared.tso_view.get()?.limit_below(ts)
+    }
+
+    fn drift_limit_below(&self, ts: TimeStamp) -> Option<TimeStamp> {
         let limit = TimeStamp::from(self.shared.limit.load(Ordering::SeqCst));
         (!ts.is_max() && !limit.is_zero() && ts > limit).then_some(limit)
     }
@@ -221,10 +253,17 @@ impl ConcurrencyManager {
         key: &Key,
         lock: impl FnOnce(TimeStamp) -> Option<MemoryLock>,
     ) -> Option<LockGuard> {
-        let published = self.shared.locks.publish(key, || lock(self.max_ts()))?;
+        let mut min_commit_ts = TimeStamp::zero();
+        let published = self.shared.locks.publish(key, || {
+            let memory_lock = lock(self.max_ts())?;
+            min_commit_ts = memory_lock.lock.min_commit_ts;
+            Some(memory_lock)
+        })?;
+
         Some(LockGuard {
             shared: Arc::clone(&self.shared),
             key: published,
+            min_commit_ts,
         })
     }
 

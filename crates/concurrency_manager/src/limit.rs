@@ -10,13 +10,13 @@
 //!    newer one, and then needs the next request, which starts after it arrived. So no caller waits
 //!    for more than two.
 //!
-//! Must never: wait with a lock held, or contact PD for a timestamp below the limit.
+//! Must never: wait with a lock held.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared};
+use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
 use txn_types::TimeStamp;
 
@@ -30,7 +30,8 @@ type LimitRequest = Shared<BoxFuture<'static, Option<TimeStamp>>>;
 #[derive(Default)]
 pub(crate) struct Oracle {
     ask: OnceLock<LimitSource>,
-    in_flight: Mutex<Option<LimitRequest>>,
+    /// A request ends with its last waiter. Otherwise it would keep its resources unpolled.
+    in_flight: Mutex<Option<WeakShared<BoxFuture<'static, Option<TimeStamp>>>>>,
 }
 
 impl fmt::Debug for Oracle {
@@ -68,11 +69,14 @@ impl Oracle {
     /// Returns the in-flight request or starts a new one, and whether it was already in flight.
     fn request(&self, ask: &LimitSource) -> (LimitRequest, bool) {
         let mut in_flight = self.in_flight.lock();
-        if let Some(request) = in_flight.as_ref().filter(|it| it.peek().is_none()) {
-            return (request.clone(), true);
+
+        let awaited = in_flight.as_ref().and_then(WeakShared::upgrade);
+        if let Some(request) = awaited.filter(|request| request.peek().is_none()) {
+            return (request, true);
         }
+
         let request = ask().shared();
-        *in_flight = Some(request.clone());
+        *in_flight = request.downgrade();
         (request, false)
     }
 }

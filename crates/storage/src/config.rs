@@ -50,12 +50,11 @@ impl From<ActionOnInvalidUpdate> for concurrency_manager::InvalidMaxTsAction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct MaxTsConfig {
-    /// Action on a timestamp that exceeds the latest TSO timestamp plus `max-drift`: `error` or
-    /// `log`. Use `log` only to keep serving a client with a broken clock while it is being
-    /// repaired.
+    /// Action on a timestamp that PD has not reached: `error` or `log`. Use `log` only to keep
+    /// serving a client with a broken clock while it is being repaired.
     pub action_on_invalid_update: ActionOnInvalidUpdate,
-    /// How far a client's timestamp may be ahead of PD's time. At least 20s. Before it rejects a
-    /// timestamp that is further ahead, the store fetches the current time from PD.
+    /// How far the timestamp of a follower read may be ahead of PD's time, as the leader knows it.
+    /// At least 20s. The timestamp of a client's own request may be 0.1 s ahead.
     pub max_drift: ReadableDuration,
 }
 

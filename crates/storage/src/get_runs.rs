@@ -332,6 +332,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let this = self.clone();
         let ticket = self.admit_read(R::KIND, read.ctx(), read.ts(), read.key_len());
         self.spawn_read(ticket, &read.tracker().clone(), async move {
+            this.check_stale_read(read.ctx(), read.ts()).await?;
             this.concurrency_manager.renew_limit_for(read.ts()).await;
             read.prepare(&this)?;
             let range = read.key().map(point_range);
@@ -381,6 +382,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         consumer: impl RunConsumer<R::Output>,
     ) {
         let clock = self.scheduler.clock();
+        for (ticket, read) in &mut run {
+            if let Err(error) = self.check_stale_read(read.ctx(), read.ts()).await {
+                *ticket = Err(error);
+            }
+        }
+
         // Refresh the limit once for the run. A get that still exceeds it is rejected individually.
         let newest = run
             .iter()

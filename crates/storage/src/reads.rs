@@ -16,6 +16,7 @@ use std::task::Poll;
 
 use api_version::{CommandKind, KvFormat};
 use concurrency_manager::KeySpan;
+use concurrency_manager::internal::check_ts;
 use kv::{Engine, MeteredRead, Snapshot as _, SnapshotContext};
 use kvproto_core::kvrpcpb::{Context, LockInfo};
 use lock_manager::LockManager;
@@ -234,6 +235,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         );
         self.spawn_read(ticket, &tracker.clone(), async move {
             this.check_read_keys(CommandKind::BatchGet, &ctx, &keys)?;
+            this.check_stale_read(&ctx, ts).await?;
             this.concurrency_manager.renew_limit_for(ts).await;
             let span = KeySpan::of_keys(&keys);
             this.begin_reading_at(span, ts, KIND)?;
@@ -358,6 +360,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let ticket = self.admit_scan(KIND, &ctx, ts, (0, keys));
         self.spawn_read(ticket, &tracker.clone(), async move {
             let (lower, upper) = this.scan_bounds(&ctx, start, end, options.reverse)?;
+            this.check_stale_read(&ctx, ts).await?;
             this.concurrency_manager.renew_limit_for(ts).await;
             let range = (lower.as_ref(), upper.as_ref());
             let span = KeySpan::of_range(range.0, range.1);
@@ -582,6 +585,21 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             start = next;
             yield_now().await;
         }
+    }
+
+    /// Gives a stale read from the future a follower's `DataIsNotReady`, which tells the client the
+    /// safe timestamp and needs no PD.
+    pub(crate) async fn check_stale_read(&self, ctx: &Context, ts: TimeStamp) -> Result<()> {
+        let has_no_fallback = ctx.get_stale_read() && !ctx.get_replica_read();
+
+        if has_no_fallback && check_ts(&self.concurrency_manager, ts, "stale read").is_err() {
+            let snapshot = Box::pin(self.engine.async_snapshot(SnapshotContext {
+                start_ts: ts,
+                ..SnapshotContext::new(ctx.clone())
+            }));
+            snapshot.await?;
+        }
+        Ok(())
     }
 
     /// Checks the safe point and raises `max_ts` before a read at `ts`. A caller that can wait has

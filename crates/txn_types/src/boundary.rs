@@ -1,6 +1,7 @@
-//! Converts a region boundary to a user key, also if the boundary is not an encoded key.
+//! Converts a region boundary to a user key, also if the boundary is not an encoded key, and
+//! combines the bounds of ranges.
 
-use crate::Key;
+use crate::{Key, KeyRange};
 
 /// An encoded key is a series of 8 bytes and a marker. The last group is padded with zeros.
 const GROUP_BYTES: usize = 8;
@@ -28,4 +29,27 @@ pub fn first_key_from(boundary: &[u8]) -> Vec<u8> {
         key.pop();
     }
     key
+}
+
+/// Returns the user keys between two such boundaries.
+#[must_use]
+pub fn user_keys_in(range: &KeyRange) -> KeyRange {
+    KeyRange {
+        start: first_key_from(&range.start),
+        end: first_key_from(&range.end),
+    }
+}
+
+/// Returns the smallest range that contains both.
+#[must_use]
+pub fn hull(left: KeyRange, right: KeyRange) -> KeyRange {
+    let is_unbounded = left.end.is_empty() || right.end.is_empty();
+
+    KeyRange {
+        start: left.start.min(right.start),
+        end: match is_unbounded {
+            true => Vec::new(),
+            false => left.end.max(right.end),
+        },
+    }
 }

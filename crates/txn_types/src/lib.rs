@@ -26,7 +26,11 @@ pub use write::{Protected, Write, WriteRef, WriteType};
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::boundary::first_key_from;
+    pub use crate::boundary::{first_key_from, hull, user_keys_in};
+
+    /// Stores cache the timestamps of raw writes. A write that begins this long after PD has
+    /// allocated a timestamp gets a higher one.
+    pub const RAW_TS_AGE_MAX: std::time::Duration = std::time::Duration::from_millis(25);
 }
 
 /// Bytes of one value.

@@ -179,6 +179,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let (lower, upper) = hull(&ranges);
         let span = KeySpan::of_range(lower.as_ref(), upper.as_ref());
 
+        self.check_stale_read(&ctx, ts).await?;
         self.concurrency_manager.renew_limit_for(ts).await;
         self.begin_reading_at(span, ts, KIND)?;
         self.check_memory_locks_of(&ctx, ts, &ranges, (lower.as_ref(), upper.as_ref()))?;

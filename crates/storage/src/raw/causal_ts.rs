@@ -22,10 +22,10 @@
 //! A change feed must know the timestamps that may still be written: those of writes in flight, and
 //! the rest of the batch. [`CausalTs::resolved`] stays below all of them.
 //!
-//! A batch is usable for [`USABLE_MAX`], to tolerate a brief PD outage. While in use, it is
-//! replaced in the background when it is older than [`RENEW_AFTER`] or half used. So timestamps
-//! stay close to the physical time, and the batch size follows the load. An idle store fetches
-//! nothing.
+//! A write uses only a batch that was requested less than [`USABLE_MAX`] before the write began. So
+//! any timestamp of PD lies below the writes that begin that much later. While in use, a batch is
+//! replaced in the background when it is older than [`RENEW_AFTER`] or half used, so its size
+//! follows the load. An idle store fetches nothing.
 //!
 //! Must never: return a timestamp that is not above every earlier one, or wait with a lock held.
 
@@ -55,13 +55,10 @@ const _: () = assert!(
 );
 
 /// Age at which a batch in use is replaced.
-const RENEW_AFTER: Duration = Duration::from_millis(100);
+const RENEW_AFTER: Duration = Duration::from_millis(10);
 
 /// Age at which a batch is no longer used.
-const USABLE_MAX: Duration = Duration::from_secs(3);
-
-/// A batch of this age has not been renewed, so the store has had no raw write for a while.
-const IDLE_AFTER: Duration = RENEW_AFTER.saturating_mul(2);
+const USABLE_MAX: Duration = txn_types::internal::RAW_TS_AGE_MAX;
 
 /// How long writes wait for a batch before they fail.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -147,9 +144,9 @@ impl State {
         Some(now.saturating_duration_since(self.since?))
     }
 
-    /// A timestamp of the batch, if it may be used.
-    fn take(&mut self, now: Instant) -> Option<TimeStamp> {
-        if self.age(now).is_none_or(|age| age >= USABLE_MAX) || self.left() == 0 {
+    /// A timestamp of the batch, if a write that began at this time may use it.
+    fn take(&mut self, began_at: Instant) -> Option<TimeStamp> {
+        if self.age(began_at).is_none_or(|age| age >= USABLE_MAX) || self.left() == 0 {
             return None;
         }
         self.next += 1;
@@ -233,8 +230,10 @@ impl CausalTs {
 
     /// Like [`next`](Self::next), for a write that keeps the result until it has been applied.
     pub(crate) async fn next_pending(&self) -> Result<PendingTs> {
+        let began_at = self.shared.runtime.clock.now();
+
         loop {
-            match self.take() {
+            match self.take(began_at) {
                 Ok(ts) => {
                     let shared = self.shared.clone();
                     return Ok(PendingTs { shared, ts });
@@ -260,9 +259,9 @@ impl CausalTs {
     pub fn resolved(&self, now: TimeStamp) -> TimeStamp {
         let mut state = self.shared.state.lock();
 
-        // The rest of an idle batch would hold the result back for seconds.
+        // The rest of an idle batch would hold the result back until the next write.
         let age = state.age(self.shared.runtime.clock.now());
-        if age.is_some_and(|age| age >= IDLE_AFTER) && state.refill == Refill::Idle {
+        if age.is_some_and(|age| age >= USABLE_MAX) && !state.refill.is_in_flight() {
             state.since = None;
         }
 
@@ -280,11 +279,29 @@ impl CausalTs {
         oldest.map_or(now, |oldest| oldest.prev().min(now))
     }
 
+    /// Waits until the writes that have a timestamp are applied. Later ones get timestamps above
+    /// all that PD had allocated before the call.
+    pub async fn settle(&self) {
+        self.flush();
+
+        let newest = self.shared.state.lock().pending.last().copied();
+        let is_pending = || {
+            let oldest = self.shared.state.lock().pending.first().copied();
+            oldest.is_some() && oldest <= newest
+        };
+        while is_pending() {
+            self.shared.runtime.timer.sleep(RENEW_AFTER).await;
+        }
+    }
+
     /// Returns a timestamp, or a receiver to await before trying again.
-    fn take(&self) -> std::result::Result<TimeStamp, oneshot::Receiver<Result<()>>> {
+    fn take(
+        &self,
+        began_at: Instant,
+    ) -> std::result::Result<TimeStamp, oneshot::Receiver<Result<()>>> {
         let now = self.shared.runtime.clock.now();
         let mut state = self.shared.state.lock();
-        let taken = state.take(now);
+        let taken = state.take(began_at);
         state.pending.extend(taken);
         let wants = state.wants(now);
         let result = taken.ok_or_else(|| {

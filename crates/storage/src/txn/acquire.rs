@@ -35,6 +35,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use concurrency_manager::KeySpan;
+use concurrency_manager::internal::check_ts;
 use engine_traits::Cf;
 use futures::StreamExt as _;
 use futures::future::{Either, select};
@@ -55,6 +56,7 @@ use super::command::WriteContext;
 use super::commands::{
     ACQUIRE_KIND as KIND, AcquirePessimisticLock, Granted, LockDecision, PessimisticLocked,
 };
+use super::confirmation::ts_before;
 use super::early_response::no_write_result;
 use super::inline_task::Place;
 use super::latch_guard::LatchGuard;
@@ -155,8 +157,17 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     async fn first_attempt(&self, mut attempt: Attempt, place: Place) {
         let mut waited = Duration::ZERO;
         let concurrency_manager = &self.shared.concurrency_manager;
-        let newest_ts = attempt.request.for_update_ts;
+
+        let request = &attempt.request;
+        let newest_ts = request
+            .start_ts
+            .max(request.for_update_ts)
+            .max(ts_before(request.min_commit_ts));
         concurrency_manager.renew_limit_for(newest_ts).await;
+        if let Err(error) = check_ts(concurrency_manager, newest_ts, KIND) {
+            return attempt.responder.send(Err(error.into()));
+        }
+
         loop {
             let keys = attempt.request.keys.iter();
             let keys = keys.map(|locked| locked.key.as_encoded());

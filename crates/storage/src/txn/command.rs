@@ -237,8 +237,8 @@ pub trait WriteCommand: Clone + Send + 'static {
         None
     }
 
-    /// Returns the newest timestamp in the request to which the command may raise `max_ts`.
-    /// `u64::MAX` does not count.
+    /// Returns the newest timestamp in the request that PD must have allocated. The command may
+    /// raise `max_ts` to it. `u64::MAX` does not count.
     fn newest_ts(&self) -> TimeStamp {
         self.begins().unwrap_or_default()
     }

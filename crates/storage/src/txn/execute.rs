@@ -17,6 +17,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use concurrency_manager::KeySpan;
+use concurrency_manager::internal::{TsOrigin, check_ts, confirm_ts};
+use futures::future::join;
 use kv::{Engine, Modify, Snapshot, SnapshotContext, WriteData};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
@@ -26,6 +28,7 @@ use tracker::TrackerHandle;
 use txn_types::Key;
 
 use super::command::{Stamp, WriteCommand, WriteContext, WriteResult};
+use super::confirmation::{Claim, Confirmation, Effect};
 use super::early_response::{Early, write_and_notify};
 use super::inline_task::Place;
 use super::latch::LatchSet;
@@ -63,11 +66,15 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
     ) -> Result<Option<C::Output>> {
         let (stamp, flashback) = (command.stamp(), command.flashback());
         let concurrency_manager = &self.shared.concurrency_manager;
-        concurrency_manager
-            .renew_limit_for(command.newest_ts())
-            .await;
+
+        let claim = Claim::of(&command);
+        concurrency_manager.renew_limit_for(claim.ts).await;
+        check_ts(concurrency_manager, claim.ts, C::KIND)?;
+
         let (mut guard, before_snapshot, (processed, term)) =
             self.begin(&env, command, &place).await?;
+
+        // The task would keep the space of a value that is moved only in parts.
         let WriteResult {
             mut modifies,
             output,
@@ -76,15 +83,28 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             committed,
             at_commit,
             memory_locks,
-        } = processed;
+        } = std::convert::identity(processed);
+
+        let effect = Effect::of(&memory_locks, &committed);
         guard.in_flight = InFlight::MemoryLocks(memory_locks);
         let mut output = Some(output);
         let awaited = self.awaited_locks(&modifies);
 
         if !modifies.is_empty() {
+            // The waits are boxed, to keep the task small.
+            let unconfirmed_ts = match claim.confirmation(effect, concurrency_manager) {
+                Confirmation::Needless => None,
+                Confirmation::BeforeWrite(ts, origin) => {
+                    Box::pin(confirm_ts(concurrency_manager, ts, origin)).await;
+                    None
+                }
+                Confirmation::BeforeResponse(ts) => Some(ts),
+            };
+
             self.stamp(stamp, &mut modifies, &mut guard).await?;
+
             // The block submits the write, so the admission ends before the wait for its result.
-            {
+            let write = {
                 let deletions = &self.shared.range_deletions;
                 let _admission = deletions.admit(env.generation, &modifies)?;
 
@@ -96,13 +116,21 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
                     deadline: env.deadline.at(),
                 };
                 let notify = || early.notify(&mut output);
-                let notify = at_commit.then_some(notify);
+                let notify = (at_commit && unconfirmed_ts.is_none()).then_some(notify);
                 let ctx = std::mem::take(&mut env.ctx);
                 let how = (&env.deadline, &env.tracker);
                 place.begin_to_write();
                 self.write(env.kind, ctx, data, how, (&mut guard, notify))
+            };
+
+            match unconfirmed_ts {
+                Some(ts) => {
+                    let confirmed = confirm_ts(concurrency_manager, ts, TsOrigin::Request);
+                    let (written, ()) = Box::pin(join(write, confirmed)).await;
+                    written?;
+                }
+                None => write.await?,
             }
-            .await?;
         }
         for (start_ts, commit_ts) in committed {
             self.shared.txn_status.insert(start_ts, commit_ts);

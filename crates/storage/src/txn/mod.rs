@@ -7,6 +7,7 @@ pub mod actions;
 mod admission;
 pub mod command;
 pub mod commands;
+mod confirmation;
 mod early_response;
 mod execute;
 mod inline_task;

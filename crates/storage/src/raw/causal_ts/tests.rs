@@ -126,20 +126,30 @@ fn an_old_batch_is_renewed_in_use_and_never_used_when_too_old() {
 }
 
 #[test]
-fn brief_pd_outage_blocks_no_write() {
-    let (stepper, oracle) = (Stepper::new(3), Oracle::default());
+fn write_lies_above_a_timestamp_that_pd_has_allocated_a_moment_before() {
+    let stepper = Stepper::new(3);
+    let oracle = Oracle::default();
     let provider = provider(&stepper, &oracle);
-    let mut last = take(&stepper, &provider).unwrap();
-    oracle.failing.store(true, Ordering::SeqCst);
-    for _ in 0..20 {
-        stepper.advance(RENEW_AFTER);
-        let ts = take(&stepper, &provider).unwrap();
-        assert!(ts > last);
-        last = ts;
-    }
-    oracle.failing.store(false, Ordering::SeqCst);
-    stepper.advance(USABLE_MAX);
-    assert!(take(&stepper, &provider).unwrap() > last);
+    take(&stepper, &provider).unwrap();
+
+    let position = oracle.last.fetch_add(1, Ordering::SeqCst) + 1;
+    stepper.advance(Duration::from_millis(25));
+    assert!(take(&stepper, &provider).unwrap() > position);
+}
+
+#[test]
+fn write_uses_its_batch_however_slow_pd_is() {
+    let stepper = Stepper::new(3);
+    let runtime = stepper.runtime();
+
+    let timer = runtime.timer.clone();
+    let source: TsoSource = Arc::new(move |count| {
+        let delay = timer.sleep(USABLE_MAX * 10);
+        delay.map(move |()| Ok(u64::from(count).into())).boxed()
+    });
+
+    let provider = CausalTs::new(source, &runtime);
+    assert_eq!(take(&stepper, &provider).unwrap(), 1);
 }
 
 #[test]
@@ -214,7 +224,7 @@ fn resolved_timestamp_stays_below_every_write_that_may_still_come() {
     assert_eq!(provider.resolved(now()), last_written);
 
     // An idle batch is given up instead.
-    stepper.advance(IDLE_AFTER);
+    stepper.advance(USABLE_MAX);
     let idle_at = now();
     assert_eq!(provider.resolved(idle_at), idle_at);
     assert!(take(&stepper, &provider).unwrap() > idle_at.into_inner());

@@ -3,14 +3,15 @@
 //!
 //! With async commit and 1PC the server computes the commit timestamp. It must be above every read
 //! so far, so it is derived from `max_ts` at the moment when the memory lock is published. If it
-//! exceeds the client's `max_commit_ts`, or an earlier attempt of the request has left an ordinary
-//! lock, the request falls back to 2PC. Keys that are already processed keep their locks, which
-//! satisfy 2PC as well.
+//! exceeds the client's `max_commit_ts` or may be ahead of PD, or an earlier attempt of the request
+//! has left an ordinary lock, the request falls back to 2PC. Keys that are already processed keep
+//! their locks, which satisfy 2PC as well.
 //!
 //! Shared locks require 2PC, because CheckSecondaryLocks would not find them.
 //!
 //! Must never: compute a timestamp before the lock is visible to readers.
 
+use concurrency_manager::internal::{TsOrigin, tso_view};
 use concurrency_manager::{ConcurrencyManager, LockGuard, MemoryLock};
 use mvcc::MvccTxn;
 use txn_types::{Key, Lock, SharedLocks, TimeStamp, Write, WriteType};
@@ -102,12 +103,23 @@ impl<'a> CommitMode<'a> {
         }
         let is_async = self.kind == CommitKind::Async;
         let latest = self.max_commit_ts;
+        let tso_view = tso_view(self.concurrency_manager);
+
         let guard = self.concurrency_manager.publish(key, |max_ts| {
-            let above = max_ts.max(lock.ts).max(for_update_ts).next();
-            let ts = above.max(lock.min_commit_ts);
+            let requested_ts = lock.ts.max(for_update_ts).next().max(lock.min_commit_ts);
+            let (ts, origin) = if max_ts < requested_ts {
+                (requested_ts, TsOrigin::Request)
+            } else {
+                (max_ts.next(), TsOrigin::MaxTs)
+            };
+
             if ts.is_max() || (!latest.is_zero() && ts > latest) {
                 return None;
             }
+            if tso_view.is_some_and(|view| !view.allows_commit_after(ts.prev(), origin)) {
+                return None;
+            }
+
             lock.min_commit_ts = ts;
             lock.use_async_commit = is_async;
             Some(MemoryLock::of(lock, !is_async))

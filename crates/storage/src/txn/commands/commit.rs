@@ -15,6 +15,7 @@ use super::txn_keys::TxnKeys;
 use crate::limits::check_ts;
 use crate::txn::actions::commit::commit_key;
 use crate::txn::command::{KeyedCommand, TxnTarget};
+use crate::txn::confirmation::ts_before;
 use crate::{Error, Result};
 
 /// The KvCommit command, which commits the prewritten keys of a transaction.
@@ -87,6 +88,10 @@ impl KeyedCommand for Commit {
 
     fn target(&self) -> TxnTarget<'_> {
         self.target.as_target()
+    }
+
+    fn newest_ts(&self) -> TimeStamp {
+        self.target.start_ts.max(ts_before(self.commit_ts))
     }
 
     fn decide<S: Snapshot>(

@@ -30,6 +30,7 @@ use std::future::Future;
 
 use api_version::{ApiVersion, CommandKind};
 use concurrency_manager::KeySpan;
+use concurrency_manager::internal::{TsOrigin, confirm_ts};
 use kv::{Engine, Snapshot, SnapshotContext, region_error};
 use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
@@ -321,6 +322,8 @@ impl<E: Engine, L: LockManager> Work<E, L> {
         let concurrency_manager = &self.scheduler.shared.concurrency_manager;
         concurrency_manager.renew_limit_for(commit_ts).await;
         concurrency_manager.update_max_ts(commit_ts, FLASHBACK)?;
+        confirm_ts(concurrency_manager, commit_ts, TsOrigin::Request).await;
+
         if let Progress::Prepared(first) = self.progress(commit_ts).await?
             && let Err(error) = self.write(first, commit_ts).await
         {

@@ -30,6 +30,7 @@ use crate::txn::actions::assertion::AssertionLevel;
 use crate::txn::actions::commit_mode::{CommitKind, CommitMode};
 use crate::txn::actions::prewrite::{KeyPrewrite, PrewriteProps, check_key, prewrite_key};
 use crate::txn::command::{WriteCommand, WriteContext, WriteResult};
+use crate::txn::confirmation::ts_before;
 
 /// Above this number of mutations, one probe of the whole range is cheaper than a check of each
 /// key.
@@ -133,6 +134,12 @@ impl WriteCommand for Prewrite {
 
     fn begins(&self) -> Option<TimeStamp> {
         Some(self.start_ts)
+    }
+
+    fn newest_ts(&self) -> TimeStamp {
+        self.start_ts
+            .max(self.for_update_ts)
+            .max(ts_before(self.min_commit_ts))
     }
 
     fn may_answer_at_commit(&self) -> bool {

@@ -18,6 +18,7 @@ use super::batch_rollback::rollback_unprotected;
 use crate::Result;
 use crate::txn::actions::commit::commit_key;
 use crate::txn::command::{WriteCommand, WriteContext, WriteResult};
+use crate::txn::confirmation::ts_before;
 
 /// Bytes of changes after which the rest is left to another round.
 const WRITE_SIZE_MAX: usize = 32 * 1024;
@@ -43,6 +44,11 @@ impl WriteCommand for ResolveLockBatch {
 
     fn keys(&self) -> Vec<&[u8]> {
         self.locks.iter().map(|(key, _)| key.as_encoded()).collect()
+    }
+
+    fn newest_ts(&self) -> TimeStamp {
+        let newest_commit_ts = self.status.values().copied().max();
+        ts_before(newest_commit_ts.unwrap_or_default())
     }
 
     fn process_write<S: Snapshot>(

@@ -12,6 +12,7 @@ use super::txn_keys::TxnKeys;
 use crate::Result;
 use crate::txn::actions::commit::commit_key;
 use crate::txn::command::{KeyedCommand, TxnTarget};
+use crate::txn::confirmation::ts_before;
 
 /// A resolve request for given keys.
 #[derive(Clone, Debug)]
@@ -28,6 +29,10 @@ impl KeyedCommand for ResolveLockLite {
 
     fn target(&self) -> TxnTarget<'_> {
         self.target.as_target()
+    }
+
+    fn newest_ts(&self) -> TimeStamp {
+        self.target.start_ts.max(ts_before(self.commit_ts))
     }
 
     fn decide<S: Snapshot>(
