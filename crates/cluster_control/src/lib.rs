@@ -33,6 +33,7 @@ pub mod internal {
     pub mod log_task;
     pub mod range_checkpoints;
     pub mod range_count;
+    pub mod tso_pauses;
 
     pub use crate::digest::{Contents, Digest, DigestRequest, PartDigests};
     pub use crate::discard::DISCARD;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::internal::tso_pauses::TsoPauses;
 use fail::fail_point;
 use futures::future::{Either, select};
 use futures::lock::Mutex as TaskMutex;
@@ -22,6 +23,11 @@ use crate::metrics::{TSO_EVENTS, TSO_TIMESTAMPS};
 use crate::tso::{self, Allocation, BoundWrite, TICK_MS, Timestamp, Tso};
 
 pub(crate) const BOUND_KEY: &[u8] = b"tso_bound";
+const PAUSES_KEY: &[u8] = b"tso_pauses";
+
+/// See [`first_timestamp`].
+const LOGICAL_PER_MS: u64 = 16;
+
 /// The number of attempts of a request, one tick apart.
 const TRIES: u32 = 10;
 /// A tick that is this late is logged.
@@ -47,6 +53,27 @@ fn saved_bound(store: &dyn MetaStore) -> Result<u64> {
     saved.map_or(Ok(0), |value| parse_number(BOUND_KEY, &value))
 }
 
+fn saved_pauses(store: &dyn MetaStore) -> Result<TsoPauses> {
+    let Some(saved) = store.get(PAUSES_KEY)? else {
+        return Ok(TsoPauses::default());
+    };
+
+    TsoPauses::decode(&saved).ok_or_else(|| corrupt(PAUSES_KEY, "it is no list".to_owned()))
+}
+
+/// Returns the timestamp above which a run begins, in the millisecond `physical`.
+///
+/// Until the clock reaches the saved bound, all runs from one copy of the disk begin in the same
+/// millisecond. A later one begins higher within it, so that the earlier ones fall into its pause.
+fn first_timestamp(physical: u64, now_ms: u64) -> Timestamp {
+    let logical = match physical.saturating_sub(now_ms) {
+        0 => 0,
+        lead_ms => tso::BOUND_AHEAD_MS.saturating_sub(lead_ms) * LOGICAL_PER_MS,
+    };
+
+    Timestamp { physical, logical }
+}
+
 /// The running TSO, with its persisted bound.
 #[doc(hidden)]
 pub struct Oracle {
@@ -58,6 +85,7 @@ pub struct Oracle {
     runtime: Runtime,
     /// The bound that the previous run had persisted, or 0.
     previous_bound: u64,
+    pauses: TsoPauses,
 }
 
 impl Oracle {
@@ -76,16 +104,35 @@ impl Oracle {
                 format!("{saved} ms is not a valid time"),
             ));
         }
+
+        let mut tso = Tso::new(saved);
+        let now_ms = runtime.clock.unix_millis();
+        let write = tso.start(now_ms);
+        let write = write.ok_or_else(|| corrupt(BOUND_KEY, format!("{saved} ms is too late")))?;
+
+        // No request reaches the TSO before the batch below is on disk.
+        tso.persisted(write);
+        let first = first_timestamp(tso.current().physical, now_ms);
+        tso.skip_to(first);
+
+        let mut pauses = saved_pauses(&*store)?;
+        let mut batch = MetaBatch::default();
+        batch.put(BOUND_KEY.to_vec(), number_value(write.bound));
+        if saved != 0 {
+            pauses.push(saved * tso::LOGICAL_END, first.to_u64());
+            batch.put(PAUSES_KEY.to_vec(), pauses.encode());
+        }
+        store.commit(batch).await?;
+        TSO_EVENTS.with_label_values(&["save"]).inc();
+
         let oracle = Arc::new(Oracle {
-            tso: Mutex::new(Tso::new(saved)),
+            tso: Mutex::new(tso),
             saving: TaskMutex::new(()),
             store,
             runtime: runtime.clone(),
             previous_bound: saved,
+            pauses,
         });
-        let first = oracle.tso.lock().start(runtime.clock.unix_millis());
-        let first = first.ok_or_else(|| corrupt(BOUND_KEY, format!("{saved} ms is too late")))?;
-        oracle.persist(first).await?;
         let ticking = Arc::clone(&oracle);
         let task = runtime.spawner.spawn_dedicated("pd-tso", async move {
             if let Err(error) = ticking.tick_until(stop).await {
@@ -118,7 +165,10 @@ impl Oracle {
             });
             let _saving = self.saving.lock().await;
             let now_ms = self.runtime.clock.unix_millis().max(least_ms);
-            let write = self.tso.lock().tick(now_ms);
+            let write = {
+                let mut tso = self.tso.lock();
+                tso.tick(now_ms).or_else(|| tso.plan_renewal(now_ms))
+            };
             let Some(write) = write else { continue };
             match self.persist(write).await {
                 // The bound on disk is at least the one in force: requests wait for the next tick.
@@ -193,7 +243,13 @@ impl Oracle {
         let askable = &counts[..zero.unwrap_or(counts.len())];
         let outcome = loop {
             let done = granted.len() - before;
-            let failure = self.tso.lock().allocate_each(&askable[done..], granted);
+            let now_ms = self.runtime.clock.unix_millis();
+            let failure = {
+                let mut tso = self.tso.lock();
+                tso.follow_clock(now_ms);
+                tso.allocate_paced(&askable[done..], granted)
+            };
+
             match failure {
                 None if zero.is_some() => {
                     let text = "tso count should be positive";
@@ -209,7 +265,9 @@ impl Oracle {
                 Some(Allocation::Exhausted) => {}
             }
             TSO_EVENTS.with_label_values(&["logical_overflow"]).inc();
-            tries -= 1;
+
+            let has_progressed = granted.len() - before > done;
+            tries = if has_progressed { TRIES } else { tries - 1 };
             if tries == 0 {
                 break Err(Error::Busy);
             }
@@ -268,11 +326,21 @@ impl Oracle {
         self.previous_bound
     }
 
+    /// Returns the pauses before this run.
+    pub fn pauses(&self) -> &TsoPauses {
+        &self.pauses
+    }
+
+    /// Returns the timestamp above which the next one is allocated.
+    pub fn latest(&self) -> u64 {
+        self.tso.lock().current().to_u64()
+    }
+
     /// Returns the current time by the TSO and by the system clock.
     pub fn moment(&self) -> Moment {
         let seconds = self.runtime.clock.unix_millis().div_ceil(1000);
         Moment {
-            ts: self.tso.lock().current().to_u64(),
+            ts: self.latest(),
             seconds: i64::try_from(seconds).unwrap_or(i64::MAX),
         }
     }
@@ -282,21 +350,55 @@ impl Oracle {
 mod tests {
     use engine_mem::MemEngine;
     use pd_meta::meta_store::EngineMetaStore;
-    use runtime::{Stepper, shutdown_pair};
+    use runtime::{ShutdownTrigger, Stepper, shutdown_pair};
 
     use super::*;
+
+    fn start(stepper: &Stepper, engine: &MemEngine) -> (Arc<Oracle>, ShutdownTrigger) {
+        let store = Arc::new(EngineMetaStore::new(engine.clone()));
+        let fatal: FatalHandler = Arc::new(|reason| panic!("{reason}"));
+        let (stop, stopped) = shutdown_pair();
+
+        let runtime = stepper.runtime();
+        let started = Oracle::start(store, fatal, &runtime, stopped);
+        (stepper.block_on(started).unwrap().0, stop)
+    }
+
+    #[test]
+    fn flood_of_large_counts_neither_outruns_the_clock_nor_delays_a_small_one() {
+        let stepper = Stepper::new(1);
+        let (oracle, _stop) = start(&stepper, &MemEngine::new());
+        let clock = stepper.runtime().clock;
+
+        for _ in 0..1000 {
+            let last = stepper.block_on(oracle.timestamps(262_143)).unwrap();
+            assert!(last.physical <= clock.unix_millis() + TICK_MS);
+
+            let before = clock.now();
+            stepper.block_on(oracle.timestamps(1)).unwrap();
+            assert_eq!(clock.now(), before);
+        }
+    }
+
+    #[test]
+    fn timestamp_has_the_millisecond_of_its_request() {
+        let stepper = Stepper::new(1);
+        let (oracle, _stop) = start(&stepper, &MemEngine::new());
+
+        for _ in 0..2000 {
+            stepper.advance(Duration::from_millis(7));
+
+            let ts = stepper.block_on(oracle.timestamps(1)).unwrap();
+            assert_eq!(ts.physical, stepper.runtime().clock.unix_millis());
+        }
+    }
 
     #[test]
     fn tso_advances_at_half_speed_while_the_clock_is_behind() {
         let (stepper, engine) = (Stepper::new(5), MemEngine::new());
         let slow_ticks = || TSO_EVENTS.with_label_values(&["system_time_slow"]).get();
         for begins_behind in [false, true] {
-            let store = Arc::new(EngineMetaStore::new(engine.clone()));
-            let fatal: FatalHandler = Arc::new(|reason| panic!("{reason}"));
-            let (stop, stopped) = shutdown_pair();
-            let runtime = stepper.runtime();
-            let started = Oracle::start(store, fatal, &runtime, stopped);
-            let (oracle, _) = stepper.block_on(started).unwrap();
+            let (oracle, stop) = start(&stepper, &engine);
             if !begins_behind {
                 stepper.advance(Duration::from_secs(1));
                 stepper.virtual_clock().jump_unix(-3_600_000_000_000);

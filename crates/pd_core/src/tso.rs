@@ -12,6 +12,9 @@
 //! 4. Only the tick moves the bound: it plans a [`BoundWrite`], the caller makes it durable without
 //!    holding the TSO's lock, and [`Tso::persisted`] applies it. Requests continue under the old
 //!    bound meanwhile.
+//!
+//! A request that exhausts the logical counter moves on to the next millisecond. TTLs and GC read
+//! timestamps as times, so `allocate_paced` keeps that slower than the clock.
 
 use fail::fail_point;
 use kvproto::pdpb;
@@ -32,6 +35,11 @@ const GUARD_MS: u64 = 1;
 /// Physical parts have 46 bits. A later clock is clamped to this value, which leaves space for
 /// bounds.
 pub(crate) const PHYSICAL_MAX: u64 = (1 << 46) - 1 - 2 * BOUND_AHEAD_MS;
+
+/// The milliseconds that requests may use up between two ticks. A TSO that is far ahead of the
+/// clock also advances by half of each tick, and the clock must still gain on it.
+const USED_MS_MAX: u32 = 20;
+const _: () = assert!((USED_MS_MAX as u64) < TICK_MS / 2 && USED_MS_MAX > LOGICAL_END.ilog2());
 
 /// The highest timestamp of an allocated range.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -99,6 +107,8 @@ pub struct Tso {
     logical: u64,
     /// The bound on disk.
     bound: u64,
+    /// The milliseconds that requests have used up since the last tick.
+    used_ms: u32,
 }
 
 impl Tso {
@@ -109,6 +119,7 @@ impl Tso {
             physical: 0,
             logical: 0,
             bound: saved_bound,
+            used_ms: 0,
         }
     }
 
@@ -126,6 +137,7 @@ impl Tso {
     /// Follows the clock. If the bound is too close, changes nothing and returns the bound to
     /// persist first.
     pub fn tick(&mut self, now_ms: u64) -> Option<BoundWrite> {
+        self.used_ms = 0;
         if self.physical == 0 {
             return self.start(now_ms);
         }
@@ -156,6 +168,30 @@ impl Tso {
                 next,
             })
         }
+    }
+
+    /// Leaves out the timestamps of the current millisecond up to `target`.
+    pub(crate) fn skip_to(&mut self, target: Timestamp) {
+        assert!(target.physical == self.physical && target.logical < LOGICAL_END);
+        self.logical = self.logical.max(target.logical);
+    }
+
+    /// Follows the clock between two ticks, as far as the bound allows. So a write that begins
+    /// after some time has a later timestamp.
+    pub(crate) fn follow_clock(&mut self, now_ms: u64) {
+        if self.physical != 0 && now_ms > self.physical && now_ms < self.bound - GUARD_MS {
+            self.advance(now_ms);
+        }
+    }
+
+    /// Returns the bound to persist if the clock is about to reach the current one.
+    pub(crate) fn plan_renewal(&self, now_ms: u64) -> Option<BoundWrite> {
+        let now_ms = now_ms.min(PHYSICAL_MAX);
+
+        (now_ms + 2 * TICK_MS >= self.bound).then_some(BoundWrite {
+            bound: now_ms + BOUND_AHEAD_MS,
+            next: self.physical,
+        })
     }
 
     /// Returns the bound to persist before timestamps continue above `target`, or `None` if the
@@ -200,6 +236,7 @@ impl Tso {
                 return Allocation::Exhausted;
             }
             self.advance(next);
+            self.used_ms += 1;
         }
         self.logical += count;
         assert!(self.physical < self.bound && self.logical < LOGICAL_END);
@@ -220,6 +257,24 @@ impl Tso {
             }
         }
         None
+    }
+
+    /// Like [`allocate_each`](Self::allocate_each), but uses up only some milliseconds in each
+    /// tick. A larger count gets fewer, so a flood of those leaves room for ordinary clients.
+    pub(crate) fn allocate_paced(
+        &mut self,
+        counts: &[u32],
+        granted: &mut Vec<Timestamp>,
+    ) -> Option<Allocation> {
+        counts.iter().find_map(|count| {
+            let wanted = u64::from(*count);
+            let needs_next_ms = wanted < LOGICAL_END && self.logical + wanted >= LOGICAL_END;
+
+            if needs_next_ms && self.used_ms + count.ilog2() >= USED_MS_MAX {
+                return Some(Allocation::Exhausted);
+            }
+            self.allocate_each(&[*count], granted)
+        })
     }
 
     /// Returns the highest timestamp allocated since the start.
