@@ -319,7 +319,12 @@ impl KvEngine for RocksEngine {
     }
 
     fn files_lie_within(&self, files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool> {
-        external::lie_within(&self.database, files, start, end)
+        let bounds = self.key_bounds_of_files(files)?;
+        Ok(bounds.is_none_or(|(first, last)| start <= first.as_slice() && last.as_slice() < end))
+    }
+
+    fn key_bounds_of_files(&self, files: &[PathBuf]) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+        external::key_bounds(&self.database, files)
     }
 
     fn approximate_size(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<u64> {

@@ -112,20 +112,24 @@ pub(crate) fn read(
     })
 }
 
-pub(crate) fn lie_within(
+pub(crate) fn key_bounds(
     database: &Database,
     files: &[PathBuf],
-    start: &[u8],
-    end: &[u8],
-) -> Result<bool> {
+) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
     if files.is_empty() {
-        return Ok(true);
+        return Ok(None);
     }
     let taken = in_scratch_database(database, files, Verify::BeforeIngest, Db::live_files)?;
-    Ok(taken.iter().all(|file| {
-        let (first, last) = (file.start_key.as_deref(), file.end_key.as_deref());
-        first.is_some_and(|first| start <= first) && last.is_some_and(|last| last < end)
-    }))
+
+    let first = taken
+        .iter()
+        .map(|file| file.start_key.clone().unwrap_or_default())
+        .min();
+    let last = taken
+        .into_iter()
+        .map(|file| file.end_key.unwrap_or_default())
+        .max();
+    Ok(first.zip(last))
 }
 
 /// The C API of RocksDB cannot read a single SST, so an empty temporary database ingests hard links

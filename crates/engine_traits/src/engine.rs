@@ -335,6 +335,29 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
         Ok(within)
     }
 
+    /// Returns the first and the last key of all `files`, or `None` if they have no entry. It also
+    /// verifies their checksums. The default uses [`KvEngine::read_file`], and so misses deletions.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if a file cannot be read; [`Error::Corruption`] if it is malformed.
+    fn key_bounds_of_files(&self, files: &[PathBuf]) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
+        let mut bounds: Option<(Vec<u8>, Vec<u8>)> = None;
+
+        for path in files {
+            self.read_file(path, b"", &mut |key, _| {
+                let (first, last) = bounds.get_or_insert_with(|| (key.to_vec(), key.to_vec()));
+
+                if key < first.as_slice() {
+                    key.clone_into(first);
+                } else if key > last.as_slice() {
+                    key.clone_into(last);
+                }
+                true
+            })?;
+        }
+        Ok(bounds)
+    }
+
     /// Makes a file outside the engine as durable as the engine's synced writes. An in-memory
     /// engine does not need to sync it.
     ///
