@@ -21,3 +21,10 @@ pub use receiver::{
 };
 pub use service::{RaftService, reject_stream};
 pub use store_liveness::{BYTES, liveness_service};
+
+/// What only the workspace uses.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::service::set_gate;
+    pub use crate::store_liveness::gated_liveness_service;
+}

@@ -13,6 +13,7 @@ use kvproto::raft_serverpb::{
 };
 use kvproto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchRaftMessage, Tikv};
 use runtime::Runtime;
+use security::internal::Gate;
 
 use crate::identity::ServiceIdentity;
 use crate::receiver::{RaftInbox, RaftReceiver, SnapshotInbox, SnapshotReceiver};
@@ -29,6 +30,12 @@ pub struct RaftService {
     identity: ServiceIdentity,
     messages: Option<Arc<RaftReceiver>>,
     snapshots: Option<Arc<SnapshotReceiver>>,
+    gate: Gate,
+}
+
+/// Makes `service` end the stream of a caller that loses the right to it.
+pub fn set_gate(service: &mut RaftService, gate: Gate) {
+    service.gate = gate;
 }
 
 impl RaftService {
@@ -39,6 +46,7 @@ impl RaftService {
             identity,
             messages: None,
             snapshots: None,
+            gate: Gate::default(),
         }
     }
 
@@ -86,7 +94,7 @@ impl Tikv for RaftService {
         sink: ClientStreamingSink<Done>,
     ) {
         match self.messages.clone() {
-            Some(receiver) => receiver.serve(&ctx, stream, sink),
+            Some(receiver) => receiver.serve(&ctx, self.gate.caller(&ctx), stream, sink),
             None => reject_stream(&ctx, stream, sink.fail(unimplemented())),
         }
     }
@@ -98,7 +106,7 @@ impl Tikv for RaftService {
         sink: ClientStreamingSink<Done>,
     ) {
         match self.messages.clone() {
-            Some(receiver) => receiver.serve_batches(&ctx, stream, sink),
+            Some(receiver) => receiver.serve_batches(&ctx, self.gate.caller(&ctx), stream, sink),
             None => reject_stream(&ctx, stream, sink.fail(unimplemented())),
         }
     }
@@ -110,7 +118,7 @@ impl Tikv for RaftService {
         sink: ClientStreamingSink<Done>,
     ) {
         match self.snapshots.clone() {
-            Some(receiver) => receiver.serve(&ctx, stream, sink),
+            Some(receiver) => receiver.serve(&ctx, self.gate.caller(&ctx), stream, sink),
             None => reject_stream(&ctx, stream, sink.fail(unimplemented())),
         }
     }

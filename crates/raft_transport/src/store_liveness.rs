@@ -24,11 +24,11 @@ use liveness::{
 };
 use parking_lot::Mutex;
 use runtime::Clock;
-use security::internal::{Dial, Recipient};
+use security::internal::{Dial, Gate, Recipient};
 
 use crate::client::{Links, Outage, RaftClient, call_option};
 use crate::identity::{ServiceIdentity, TARGET_HEADER};
-use crate::receiver::RecipientCheck;
+use crate::receiver::{RecipientCheck, unless_revoked};
 
 /// The reconnect backoff, which bounds the time to notice that a store is back.
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
@@ -63,6 +63,17 @@ pub fn liveness_service(
     identity: ServiceIdentity,
     clock: Clock,
 ) -> Service {
+    gated_liveness_service(liveness, identity, clock, Gate::default())
+}
+
+/// Like [`liveness_service`], but ends the stream of a caller that loses the right to it.
+#[must_use]
+pub fn gated_liveness_service(
+    liveness: Arc<Liveness>,
+    identity: ServiceIdentity,
+    clock: Clock,
+    gate: Gate,
+) -> Service {
     let recipient = Arc::new(RecipientCheck::new(identity));
     let handler = move |ctx: RpcContext<'_>,
                         mut heartbeats: RequestStream<Vec<u8>>,
@@ -70,7 +81,7 @@ pub fn liveness_service(
         let peer = ctx.peer();
         let admitted = recipient.check_stream(&peer, ctx.request_headers());
         let (recipient, liveness, clock) = (recipient.clone(), liveness.clone(), clock.clone());
-        ctx.spawn(async move {
+        ctx.spawn(unless_revoked(gate.caller(&ctx), async move {
             let responding = async {
                 admitted?;
                 while let Some(Ok(heartbeat)) = heartbeats.next().await {
@@ -90,7 +101,7 @@ pub fn liveness_service(
                 Ok(()) => sink.close().await,
                 Err(status) => sink.fail(status).await,
             };
-        });
+        }));
     };
     ServiceBuilder::new()
         .add_duplex_streaming_handler(&HEARTBEAT, handler)

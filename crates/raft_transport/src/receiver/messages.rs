@@ -17,8 +17,10 @@ use kvproto::raft_serverpb::{Done, RaftMessage};
 use kvproto::tikvpb::BatchRaftMessage;
 use protobuf::Message as _;
 use runtime::ByteQueue;
+use security::internal::Caller;
 
 use super::recipient::RecipientCheck;
+use super::unless_revoked;
 use crate::identity::ServiceIdentity;
 use crate::metrics;
 
@@ -73,26 +75,29 @@ impl RaftReceiver {
     pub(crate) fn serve(
         self: Arc<Self>,
         ctx: &RpcContext<'_>,
+        caller: Option<Caller>,
         stream: RequestStream<RaftMessage>,
         sink: ClientStreamingSink<Done>,
     ) {
-        self.spawn(ctx, stream.map_ok(|message| vec![message]), sink);
+        self.spawn(ctx, caller, stream.map_ok(|message| vec![message]), sink);
     }
 
     /// Serves a `BatchRaft` stream.
     pub(crate) fn serve_batches(
         self: Arc<Self>,
         ctx: &RpcContext<'_>,
+        caller: Option<Caller>,
         stream: RequestStream<BatchRaftMessage>,
         sink: ClientStreamingSink<Done>,
     ) {
         let batches = stream.map_ok(|mut batch| batch.take_msgs().into_vec());
-        self.spawn(ctx, batches, sink);
+        self.spawn(ctx, caller, batches, sink);
     }
 
     fn spawn(
         self: Arc<Self>,
         ctx: &RpcContext<'_>,
+        caller: Option<Caller>,
         mut batches: impl Stream<Item = grpcio::Result<Vec<RaftMessage>>> + Send + Unpin + 'static,
         sink: ClientStreamingSink<Done>,
     ) {
@@ -112,6 +117,8 @@ impl RaftReceiver {
             // cancellation instead of the status.
             drop(batches);
         };
+        let serving = unless_revoked(caller, serving);
+
         // A panic ends only this stream, not the thread, which serves other streams too.
         ctx.spawn(AssertUnwindSafe(serving).catch_unwind().map(drop));
     }

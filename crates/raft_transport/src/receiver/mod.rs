@@ -2,10 +2,12 @@
 
 mod messages;
 mod recipient;
+mod revocation;
 mod snapshot;
 
 pub(crate) use messages::RaftReceiver;
 pub use messages::{InboxFull, RaftInbox, queued_bytes};
 pub(crate) use recipient::RecipientCheck;
+pub(crate) use revocation::unless_revoked;
 pub(crate) use snapshot::SnapshotReceiver;
 pub use snapshot::{SnapshotFiles, SnapshotInbox, SnapshotPart, snapshot_time_max};

@@ -30,6 +30,7 @@ use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatu
 use kvproto::bounded;
 use kvproto::raft_serverpb::{Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
 use runtime::Runtime;
+use security::internal::Caller;
 
 pub use self::files::SnapshotFiles;
 use self::files::{Incoming, SHORT};
@@ -38,6 +39,7 @@ pub use self::resume::SnapshotPart;
 use self::slots::{Slot, Slots};
 use super::messages::InboxFull;
 use super::recipient::RecipientCheck;
+use super::unless_revoked;
 use crate::identity::ServiceIdentity;
 
 /// The minimum timeout of a transfer, whatever its size.
@@ -112,6 +114,7 @@ impl SnapshotReceiver {
     pub(crate) fn serve(
         self: Arc<Self>,
         ctx: &RpcContext<'_>,
+        caller: Option<Caller>,
         mut chunks: RequestStream<SnapshotChunk>,
         sink: ClientStreamingSink<Done>,
     ) {
@@ -152,7 +155,7 @@ impl SnapshotReceiver {
                 // cancellation instead of the status.
                 drop(chunks);
             };
-            drop(spawner.spawn_dedicated("snapshot", receiving));
+            drop(spawner.spawn_dedicated("snapshot", unless_revoked(caller, receiving)));
         };
         // A panic ends only this stream, not the thread, which serves other streams too.
         ctx.spawn(AssertUnwindSafe(serving).catch_unwind().map(drop));
