@@ -81,14 +81,18 @@ pub enum Error {
 
     /// A range deletion or an ingest has changed keys of a watch without leaving versions, or was
     /// about to. Start again with a snapshot.
-    #[error("keys from \"{}\" on were deleted or ingested as a range at {ts}", start.escape_ascii())]
+    #[error(
+        "keys from \"{}\" on were deleted or ingested as a range at {ts}, or the cluster was \
+         recovered or has returned to a copy of its disks",
+        start.escape_ascii()
+    )]
     #[non_exhaustive]
     Reset {
         /// The first key of the range. Only its part in one region is known.
         start: Vec<u8>,
         /// The first key after that part, if there is one.
         end: Option<Vec<u8>>,
-        /// When it began. A watch after this timestamp is not told of it, once it has finished.
+        /// When it ended. A watch after this timestamp is not told of it.
         ts: TimeStamp,
     },
 

@@ -2,11 +2,18 @@
 //! versions of values, and the keys as the access policy names them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::snapshot::Versioned;
-use crate::{Client, Error, Result, Snapshot, Transaction, TransactionOptions};
+use crate::{
+    Client, Error, KeySpan, Pair, Result, Snapshot, Transaction, TransactionOptions, Watch,
+    WatchOptions,
+};
+
+/// A read waits for a time that is at most this far ahead of PD. Clocks differ, and "now" is meant.
+const LEAD_MAX: Duration = Duration::from_millis(250);
 
 /// A client of the transactional keys of one keyspace. All keys are user keys, unless a method says
 /// otherwise.
@@ -46,6 +53,55 @@ impl Gateway {
     ) -> Result<(T, Option<TimeStamp>), E> {
         let options = Gateway::transaction_options();
         self.0.transact_with_commit_ts(options, body).await
+    }
+
+    /// Like [`Client::snapshot_at`], but waits for a time that PD is about to reach.
+    pub async fn snapshot_at(&self, ts: TimeStamp) -> Result<Snapshot> {
+        let now = self.0.timestamp().await?;
+        if ts <= now {
+            return Ok(Snapshot::new(self.0.clone(), ts));
+        }
+
+        // Two more milliseconds end the one that `ts` is in.
+        let lead = Duration::from_millis(ts.physical() - now.physical() + 2);
+        if lead <= LEAD_MAX {
+            self.runtime().timer.sleep(lead).await;
+        }
+        self.0.snapshot_at(ts).await
+    }
+
+    /// Returns the clock and the timer of the client.
+    #[must_use]
+    pub fn runtime(&self) -> &runtime::Runtime {
+        self.0.router().runtime()
+    }
+
+    /// Returns the pairs in bounded ranges of PD's etcd store.
+    pub async fn scan_metadata(&self, ranges: &[KeyRange]) -> Result<Vec<Pair>> {
+        let router = self.0.router();
+        let mut pairs = Vec::new();
+
+        for keys in ranges {
+            let request = || router.cluster().pd.scan_metadata(keys.clone());
+            pairs.extend(router.ask_pd(&mut router.attempts(), request).await?);
+        }
+        Ok(pairs)
+    }
+
+    /// Like [`Client::watch`], but reports a stall as soon as it has found a lock to blame.
+    pub async fn watch(&self, span: KeySpan, mut options: WatchOptions) -> Result<Watch> {
+        options.reports_locks_at_once = true;
+        self.0.watch(span, options).await
+    }
+
+    /// Returns the user keys in a range of request keys.
+    #[must_use]
+    pub fn user_range(&self, range: &KeyRange) -> Option<KeyRange> {
+        let keyspace = self.0.keyspace();
+        let within = range.intersection(&keyspace.whole_range())?;
+
+        let (start, end) = keyspace.user_bounds(&within.encoded());
+        Some(KeyRange::new(&start, &end.unwrap_or_default()))
     }
 
     /// Returns the GC safe point.

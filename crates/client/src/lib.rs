@@ -20,6 +20,7 @@ mod region_cache;
 mod router;
 mod scan;
 mod snapshot;
+mod time_spec;
 mod tool;
 mod transaction;
 mod transport;
@@ -45,13 +46,16 @@ pub mod internal {
     pub use crate::gateway::Gateway;
     pub use crate::group_commit::GroupCommitter;
     pub use crate::grpc::call_unary;
-    pub use crate::lock_collector::{Collected, LockCollector, LockOutcome, LockPage};
+    pub use crate::lock_collector::{
+        Collected, LockCollector, LockOutcome, LockPage, abort_transaction,
+    };
     pub use crate::lock_resolver::Remaining;
     pub use crate::message::{Request, Response};
     pub use crate::snapshot::Versioned;
+    pub use crate::time_spec::{InvalidTime, TimeSpec};
     pub use crate::tool::{KeyForm, Located, Resolution, ToolClient, resolve_lock};
     pub use crate::transport::{CallError, GcBarrier, PlacementDriver, Transport};
     pub use crate::watch::wire::{
-        FEATURES_HEADER, FeedFailure, MULTIPLEXING_FEATURE, WatchHeaders,
+        FEATURES_HEADER, FeedFailure, MULTIPLEXING_FEATURE, WatchHeaders, set_old_value,
     };
 }

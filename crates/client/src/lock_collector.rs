@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvproto::kvrpcpb::{KeyError, LockInfo, ScanLockRequest};
+use kvproto::kvrpcpb::{KeyError, LockInfo, Op, ScanLockRequest};
 use runtime::Runtime;
 use txn_types::{KeyRange, TimeStamp};
 
@@ -19,7 +19,7 @@ use crate::lock_resolver::{LockGroup, LockResolver, Outcome, Status, is_pessimis
 use crate::region_cache::RegionCache;
 use crate::router::{Cluster, Router, Sent};
 use crate::transport::{PlacementDriver, Transport};
-use crate::{Error, Result};
+use crate::{Client, Error, Result};
 
 /// How long a call is retried: enough for an election or a restart.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -155,6 +155,36 @@ impl LockCollector {
         concurrently(tasks).await
     }
 
+    /// The check of a pessimistic lock leaves no rollback record on the primary key, so a client
+    /// that is alive could still commit. That of a prewritten lock does.
+    async fn abort_group(&self, group: LockGroup) -> Result<Collected> {
+        let mut prewritten = group.lock.clone();
+        prewritten.set_lock_type(Op::Put);
+
+        let is_committed = match self.resolver.status_of(&prewritten, None).await {
+            Ok(status) => matches!(status, Status::Ended(Outcome::Committed(_))),
+            // The locks of a faulty client name each other, so no check would ever end them.
+            Err(Error::Rejected(reason))
+                if reason.contains("primary mismatch") && !is_pessimistic(&group.lock) =>
+            {
+                let start_ts = prewritten.lock_version.into();
+                self.resolver
+                    .release(start_ts, Outcome::RolledBack, &[prewritten.primary_lock])
+                    .await?;
+                false
+            }
+            // A pessimistic lock may name a key that is no longer the primary.
+            Err(Error::Rejected(_)) => false,
+            Err(error) => return Err(error),
+        };
+
+        let mut collected = self.resolve_group(group).await?;
+        if is_committed {
+            collected.outcome = LockOutcome::Committed;
+        }
+        Ok(collected)
+    }
+
     async fn resolve_group(&self, group: LockGroup) -> Result<Collected> {
         let outcome = match self.resolver.resolve_group(&group, None).await {
             Ok(Status::Alive | Status::Pushed) => LockOutcome::Alive,
@@ -174,6 +204,38 @@ impl LockCollector {
             lock_count: group.keys.len(),
             outcome,
         })
+    }
+}
+
+/// Ends a transaction whatever its TTL, and releases its locks in all keyspaces. One that has
+/// reached its commit point is committed.
+pub async fn abort_transaction(client: &Client, start_ts: TimeStamp) -> Result<Vec<Collected>> {
+    const PAGE_LOCKS: u32 = 1024;
+
+    let Cluster {
+        runtime,
+        pd,
+        stores,
+        ..
+    } = &**client.router().cluster();
+    let mut collector = LockCollector::new(runtime, pd.clone(), stores.clone(), PAGE_LOCKS);
+    collector.resolver = collector.resolver.with_age_max(Duration::ZERO);
+
+    let mut collected = Vec::new();
+    let mut start = Vec::new();
+    loop {
+        let page = collector.scan(&start, start_ts).await?;
+
+        for group in LockGroup::all_of(page.locks) {
+            if group.lock.lock_version == start_ts.into_inner() {
+                collected.push(collector.abort_group(group).await?);
+            }
+        }
+
+        start = page.next_page.unwrap_or(page.next_region);
+        if start.is_empty() {
+            return Ok(collected);
+        }
     }
 }
 

@@ -184,7 +184,11 @@ impl LockResolver {
         Ok(status)
     }
 
-    async fn status_of(&self, lock: &LockInfo, read_ts: Option<TimeStamp>) -> Result<Status> {
+    pub(crate) async fn status_of(
+        &self,
+        lock: &LockInfo,
+        read_ts: Option<TimeStamp>,
+    ) -> Result<Status> {
         if let Some((primary, outcome)) = self.outcomes.lock().get(&lock.lock_version)
             && *primary == lock.primary_lock
         {
@@ -312,7 +316,12 @@ impl LockResolver {
     ///
     /// If one lock is gone, the store leaves the others of its request alone. So callers read or
     /// scan again, and meet those.
-    async fn release(&self, start_ts: TimeStamp, outcome: Outcome, keys: &[Vec<u8>]) -> Result<()> {
+    pub(crate) async fn release(
+        &self,
+        start_ts: TimeStamp,
+        outcome: Outcome,
+        keys: &[Vec<u8>],
+    ) -> Result<()> {
         let request = |keys: &[Vec<u8>]| {
             let mut request = ResolveLockRequest::default();
             request.set_start_version(start_ts.into_inner());

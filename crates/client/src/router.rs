@@ -103,7 +103,7 @@ impl Router {
         self.ask_pd(&mut self.attempts(), request).await
     }
 
-    async fn ask_pd<'a, T>(
+    pub(crate) async fn ask_pd<'a, T>(
         &self,
         attempts: &mut Attempts<'_>,
         request: impl Fn() -> BoxFuture<'a, Result<T, CallError>>,

@@ -9,8 +9,9 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
 use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use pd_client::RegionWithLeader;
-use txn_types::TimeStamp;
+use txn_types::{KeyRange, TimeStamp};
 
+use crate::Pair;
 use crate::message::{Request, Response};
 use crate::watch::wire::WatchHeaders;
 
@@ -59,6 +60,12 @@ pub trait PlacementDriver: Send + Sync + 'static {
     /// Only a watch needs this.
     fn set_gc_barrier(&self, _: &GcBarrier) -> BoxFuture<'_, Result<Option<TimeStamp>, CallError>> {
         ready(Err(no_watches())).boxed()
+    }
+
+    /// Returns the pairs of a bounded range of PD's etcd store. Only a gateway needs this.
+    fn scan_metadata(&self, _: KeyRange) -> BoxFuture<'_, Result<Vec<Pair>, CallError>> {
+        let reason = "this transport reaches no metadata".to_owned();
+        ready(Err(CallError::Rejected(reason))).boxed()
     }
 }
 

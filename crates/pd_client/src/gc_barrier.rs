@@ -111,3 +111,20 @@ pub async fn delete_gc_barrier(client: &RpcClient, scope: GcScope, id: &str) -> 
         result => result,
     }
 }
+
+/// Returns the GC state of each keyspace, with its barriers.
+pub async fn gc_states_with_barriers(client: &RpcClient) -> Result<Vec<pdpb::GCState>> {
+    let mut request = pdpb::GetAllKeyspacesGCStatesRequest::default();
+    request.set_header(client.inner.header());
+
+    let send = |to: &Connection, options| {
+        to.pd
+            .get_all_keyspaces_gc_states_async_opt(&request, options)
+    };
+    let call = client
+        .inner
+        .call("GetAllKeyspacesGCStates", send, |response| {
+            response.get_header()
+        });
+    Ok(call.await?.gc_states.into_vec())
+}

@@ -27,6 +27,8 @@ pub use rpc_client::RpcClient;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::bulk::{all_keyspaces, global_config_names};
-    pub use crate::gc_barrier::{GcScope, delete_gc_barrier, set_gc_barrier};
+    pub use crate::gc_barrier::{
+        GcScope, delete_gc_barrier, gc_states_with_barriers, set_gc_barrier,
+    };
     pub use crate::meta_storage::{meta_delete, meta_get, meta_put, meta_scan};
 }

@@ -3,13 +3,13 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::keyspacepb::KeyspaceState;
-use pd_client::internal::{GcScope, delete_gc_barrier, set_gc_barrier};
+use pd_client::internal::{GcScope, delete_gc_barrier, meta_scan, set_gc_barrier};
 use pd_client::{PdClient as _, RegionWithLeader, RpcClient};
 use runtime::Runtime;
-use txn_types::TimeStamp;
+use txn_types::{KeyRange, TimeStamp};
 
 use crate::transport::{CallError, GcBarrier, PlacementDriver};
-use crate::{Error, Result};
+use crate::{Error, Pair, Result};
 
 /// The id of the GC state that applies to all keys without one of their own.
 const COMMON_GC_SCOPE: u32 = u32::MAX;
@@ -100,6 +100,13 @@ impl PlacementDriver for GrpcPd {
     fn gc_safe_point(&self, keyspace: Option<u32>) -> BoxFuture<'_, Result<TimeStamp, CallError>> {
         let safe_point = self.safe_point_of(keyspace);
         safe_point.map(|result| result.map_err(call_error)).boxed()
+    }
+
+    fn scan_metadata(&self, keys: KeyRange) -> BoxFuture<'_, Result<Vec<Pair>, CallError>> {
+        let client = self.client.clone();
+
+        let pairs = self.detached(async move { meta_scan(&client, keys).await }.boxed());
+        pairs.map(|result| result.map_err(call_error)).boxed()
     }
 
     fn set_gc_barrier(

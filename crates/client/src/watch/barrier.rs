@@ -69,6 +69,17 @@ impl WatchBarrier {
         self.send(self.barrier.clone());
     }
 
+    /// Ends the hold if no later watch could resume from it after `error`.
+    pub(super) fn end_after(&mut self, error: &Error) {
+        match error {
+            Error::Reset { .. } | Error::Compacted { .. } => self.is_held = false,
+            Error::Rejected(reason) if reason.starts_with(security::internal::REJECTION_WORDS) => {
+                self.is_held = false;
+            }
+            _ => {}
+        }
+    }
+
     /// A failure is harmless: the stores check the safe point for each subscription.
     fn send(&self, barrier: GcBarrier) {
         let pd = self.client.router().cluster().pd.clone();

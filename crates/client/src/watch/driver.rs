@@ -1,9 +1,8 @@
 //! Starts a watch, and turns the changes that its feed collects into events.
 //!
-//! Changes wait in a buffer that is ordered by commit timestamp and key, which also drops those
-//! that a new subscription repeats. When the frontier moves, all up to it are handed out.
+//! Changes wait in a buffer. When the frontier moves, all up to it are handed out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -14,12 +13,12 @@ use runtime::{Instant, Runtime, Sleep};
 use txn_types::{KeyRange, TimeStamp};
 
 use super::barrier::WatchBarrier;
+use super::buffer::Buffer;
 use super::feed::Feed;
-use super::matcher::bytes_of_change;
 use super::options::{Delivery, Start};
 use super::stall::{Finding, Suspect, check_leader, check_locks};
 use super::wire::WatchHeaders;
-use super::{Change, Stall, Watch, WatchEvent, WatchOptions};
+use super::{Stall, Watch, WatchEvent, WatchOptions};
 use crate::key_span::successor;
 use crate::keyspace::KeyMode;
 use crate::{Client, Error, KeySpan, Pairs, Result, Scan, Snapshot};
@@ -135,6 +134,7 @@ pub(super) async fn start(
         headers: WatchHeaders {
             name: format!("watch-{name}"),
             wants_old_values: options.wants_previous,
+            until: None,
         },
     };
 
@@ -150,7 +150,8 @@ pub(super) async fn start(
     let driver = Driver::new(subject, options, barrier, start_ts, span);
 
     let events = stream::try_unfold(driver, async |mut driver| {
-        let event = driver.next_event().await?;
+        let event = driver.next_event().await;
+        let event = event.inspect_err(|error| driver.barrier.end_after(error))?;
         Ok(Some((event, driver)))
     });
     Ok(Watch {
@@ -189,8 +190,9 @@ struct Driver {
     /// When a stall may next be reported.
     report_at: Instant,
     examination: Examination,
-    buffer: BTreeMap<(TimeStamp, Vec<u8>), Change>,
-    buffer_bytes: usize,
+    buffer: Buffer,
+    /// The position at which the feed has subscribed.
+    slice_start: TimeStamp,
     ready: VecDeque<WatchEvent>,
 }
 
@@ -216,8 +218,8 @@ impl Driver {
             advanced_at: now,
             report_at: now + STALL_REPORT_INTERVAL,
             examination: Examination::Idle(runtime.timer.sleep(EXAMINE_INTERVAL)),
-            buffer: BTreeMap::new(),
-            buffer_bytes: 0,
+            buffer: Buffer::default(),
+            slice_start: position,
             ready: VecDeque::new(),
             subject,
             options,
@@ -300,14 +302,11 @@ impl Driver {
 
         for (commit_ts, mut change) in self.feed.take_committed() {
             change.key = keyspace.user_key(change.key);
-            self.buffer_bytes += bytes_of_change(&change);
-
-            if let Some(repeated) = self.buffer.insert((commit_ts, change.key.clone()), change) {
-                self.buffer_bytes -= bytes_of_change(&repeated);
-            }
+            self.buffer.insert(commit_ts, change);
         }
 
-        let frontier = self.feed.frontier();
+        let slice_end = self.buffer.slice_end.unwrap_or(TimeStamp::max());
+        let frontier = self.feed.frontier().min(slice_end);
         let has_advanced = frontier > self.position;
         if has_advanced && matches!(self.phase, Phase::Confirming) {
             self.phase = Phase::Following;
@@ -325,30 +324,39 @@ impl Driver {
             self.note_progress();
         }
 
-        let limit_bytes = self.options.buffer_bytes;
-        match self.buffer_bytes + self.feed.unmatched_bytes() > limit_bytes {
-            // What is complete is delivered first.
-            true if self.ready.is_empty() => Err(Error::Backlog { limit_bytes }),
-            _ => Ok(()),
+        if self.position == slice_end {
+            self.begin_next_slice();
         }
+
+        let limit_bytes = self.options.buffer_bytes;
+        let room_bytes = limit_bytes.checked_sub(self.feed.unmatched_bytes());
+        let fits = room_bytes.is_some_and(|bytes| self.buffer.shrink_to(bytes));
+
+        // What is complete is delivered first.
+        if !fits && self.ready.is_empty() {
+            return Err(Error::Backlog { limit_bytes });
+        }
+        Ok(())
+    }
+
+    /// Asks the stores for twice as much time as the last slice had, unless that is all there is.
+    fn begin_next_slice(&mut self) {
+        let length_ms = self.position.physical() - self.slice_start.physical() + 1;
+
+        // Like a time of day, this timestamp counts for no position of another history.
+        let end = TimeStamp::compose(self.position.physical() + 2 * length_ms, 0);
+        let end = (end < self.feed.frontier()).then_some(end);
+
+        self.slice_start = self.position;
+        self.buffer.slice_end = end;
+        self.subject.headers.until = end;
+        self.feed = self.subject.feed_from(self.position);
     }
 
     fn release_up_to(&mut self, ts: TimeStamp) {
-        while let Some(first) = self.buffer.first_entry()
-            && first.key().0 <= ts
-        {
-            let ((ts, _), change) = first.remove_entry();
-            self.buffer_bytes -= bytes_of_change(&change);
-
-            match self.ready.back_mut() {
-                Some(WatchEvent::Changes { commit_ts, changes }) if *commit_ts == ts => {
-                    changes.push(change);
-                }
-                _ => self.ready.push_back(WatchEvent::Changes {
-                    commit_ts: ts,
-                    changes: vec![change],
-                }),
-            }
+        while let Some((commit_ts, changes)) = self.buffer.pop_up_to(ts) {
+            self.ready
+                .push_back(WatchEvent::Changes { commit_ts, changes });
         }
     }
 
@@ -437,7 +445,8 @@ impl Driver {
             }
         }
 
-        if runtime.clock.now() >= self.report_at {
+        let is_urgent = self.options.reports_locks_at_once && stall.lock.is_some();
+        if is_urgent || runtime.clock.now() >= self.report_at {
             self.report_at = runtime.clock.now() + STALL_REPORT_INTERVAL;
             self.ready.push_back(WatchEvent::Stalled(stall));
         }

@@ -10,6 +10,7 @@ use kvproto::cdcpb::{Event_LogType as LogType, Event_Row, Event_Row_OpType as Op
 use txn_types::TimeStamp;
 
 use super::Change;
+use super::wire::has_old_value;
 use crate::{Error, Result};
 
 /// The memory of a buffered row or change besides its key and values.
@@ -115,11 +116,12 @@ impl Matcher {
     fn change_of(&self, row: Event_Row) -> Option<Committed> {
         let commit_ts = TimeStamp::new(row.commit_ts);
         let is_put = row.get_op_type() == OpType::PUT;
+        let has_previous = has_old_value(&row);
 
         let change = Change {
             key: row.key,
             value: is_put.then_some(row.value),
-            previous: Some(row.old_value).filter(|value| !value.is_empty()),
+            previous: has_previous.then_some(row.old_value),
             start_ts: row.start_ts.into(),
             expires_at: Some(row.expire_ts_unix_secs).filter(|seconds| *seconds > 0),
         };

@@ -4,6 +4,7 @@
 //! subscription, and `driver` puts the changes in order.
 
 mod barrier;
+mod buffer;
 mod driver;
 mod feed;
 mod matcher;
@@ -63,8 +64,8 @@ pub struct Change {
     pub key: Vec<u8>,
     /// The new value, or `None` if the key was deleted.
     pub value: Option<Vec<u8>>,
-    /// The value before the change, with [`WatchOptions::with_previous`]. It is `None` both if
-    /// there was none and if it was empty.
+    /// The value before the change, with [`WatchOptions::with_previous`]. It is `None` if there was
+    /// none. TiKV also reports an empty value as none.
     pub previous: Option<Vec<u8>>,
     /// The start timestamp of the transaction.
     pub start_ts: TimeStamp,

@@ -39,6 +39,8 @@ pub struct WatchOptions {
     pub(super) start: Start,
     pub(super) delivery: Delivery,
     pub(super) wants_previous: bool,
+    /// For a gateway, whose watch is wider than those of its callers.
+    pub(crate) reports_locks_at_once: bool,
     /// The name of the watch, and how long it keeps its history after it has ended.
     pub(super) hold: Option<(String, Duration)>,
     pub(super) buffer_bytes: usize,
@@ -50,6 +52,7 @@ impl WatchOptions {
             start,
             delivery: Delivery::Ordered,
             wants_previous: false,
+            reports_locks_at_once: false,
             hold: None,
             buffer_bytes: BUFFER_BYTES_DEFAULT,
         }
@@ -101,8 +104,9 @@ impl WatchOptions {
         self
     }
 
-    /// Limits the memory for changes that cannot be delivered yet. The default is 256 MiB. Beyond
-    /// the limit the watch ends with [`Error::Backlog`].
+    /// Limits the memory for changes that cannot be delivered yet. The default is 256 MiB. A watch
+    /// that is further behind catches up in slices of time. It ends with [`Error::Backlog`] only if
+    /// one commit and the open transactions exceed the limit.
     #[must_use]
     pub fn buffer_bytes(mut self, bytes: usize) -> WatchOptions {
         self.buffer_bytes = bytes;

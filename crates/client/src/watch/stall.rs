@@ -53,11 +53,20 @@ pub(super) async fn check_locks(client: &Client, suspect: &Suspect) -> Result<Fi
     }
 
     let remaining = client.resolver().resolve(locks, None).await?;
-    let oldest = remaining
-        .alive
-        .into_iter()
-        .min_by_key(|lock| lock.lock_version);
-    Ok(oldest.map_or(Finding::LocksResolved, |lock| {
-        Finding::Locked(Box::new(lock))
-    }))
+    let alive = remaining.alive.into_iter();
+    if let Some(oldest) = alive.min_by_key(|lock| lock.lock_version) {
+        return Ok(Finding::Locked(Box::new(oldest)));
+    }
+
+    // A client that has left one transaction has often left many.
+    let now = client.timestamp().await?;
+    let later_locks = blocking_locks(client.router(), &suspect.range, now).await?;
+    let has_expired = |lock: &LockInfo| {
+        let started_ms = TimeStamp::new(lock.lock_version).physical();
+        now.physical().saturating_sub(started_ms) > lock.lock_ttl
+    };
+
+    let expired = later_locks.into_iter().filter(has_expired).collect();
+    client.resolver().resolve(expired, None).await?;
+    Ok(Finding::LocksResolved)
 }

@@ -16,6 +16,7 @@ pub const MULTIPLEXING_FEATURE: &str = "stream-multiplexing";
 /// The value of a header with this suffix may be any bytes.
 const NAME_HEADER: &str = "watch-name-bin";
 const OLD_VALUES_HEADER: &str = "watch-old-values";
+const UNTIL_HEADER: &str = "watch-until";
 
 /// A store keeps this many characters of a name.
 const NAME_CHARS_MAX: usize = 64;
@@ -25,6 +26,22 @@ const SAFE_POINT_FIELD: u32 = 20_161;
 const GAP_TS_FIELD: u32 = 20_162;
 const GAP_START_FIELD: u32 = 20_163;
 const GAP_END_FIELD: u32 = 20_164;
+/// In a row.
+const EMPTY_OLD_VALUE_FIELD: u32 = 20_160;
+
+/// Sets the old value of a row. kvproto cannot tell an empty one from none.
+pub fn set_old_value(row: &mut cdcpb::Event_Row, value: Option<Vec<u8>>) {
+    if value.as_ref().is_some_and(Vec::is_empty) {
+        row.mut_unknown_fields()
+            .add_varint(EMPTY_OLD_VALUE_FIELD, 1);
+    }
+    row.set_old_value(value.unwrap_or_default());
+}
+
+pub(super) fn has_old_value(row: &cdcpb::Event_Row) -> bool {
+    let fields = row.get_unknown_fields();
+    !row.old_value.is_empty() || fields.get(EMPTY_OLD_VALUE_FIELD).is_some()
+}
 
 /// What a watch says when it opens a stream.
 #[derive(Clone, Debug)]
@@ -33,6 +50,8 @@ pub struct WatchHeaders {
     pub name: String,
     /// Whether the store must read the old value of each change.
     pub wants_old_values: bool,
+    /// The watch ignores the commits above this timestamp, so a store need not send them.
+    pub until: Option<TimeStamp>,
 }
 
 impl WatchHeaders {
@@ -40,11 +59,13 @@ impl WatchHeaders {
     pub fn parse<'a>(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> Option<WatchHeaders> {
         let mut name = None;
         let mut wants_old_values = false;
+        let mut until = None;
 
         for (header, value) in headers {
             match header {
                 NAME_HEADER => name = Some(String::from_utf8_lossy(value)),
                 OLD_VALUES_HEADER => wants_old_values = true,
+                UNTIL_HEADER => until = String::from_utf8_lossy(value).parse().ok(),
                 _ => {}
             }
         }
@@ -54,6 +75,7 @@ impl WatchHeaders {
         Some(WatchHeaders {
             name: printable.take(NAME_CHARS_MAX).collect(),
             wants_old_values,
+            until: until.map(TimeStamp::new),
         })
     }
 
@@ -64,6 +86,9 @@ impl WatchHeaders {
         metadata.add_bytes(NAME_HEADER, self.name.as_bytes())?;
         if self.wants_old_values {
             metadata.add_str(OLD_VALUES_HEADER, "1")?;
+        }
+        if let Some(until) = self.until {
+            metadata.add_str(UNTIL_HEADER, &until.to_string())?;
         }
         Ok(metadata.build())
     }
@@ -81,7 +106,7 @@ pub enum FeedFailure {
     Gap {
         /// The encoded keys that it has changed.
         range: KeyRange,
-        /// When it began.
+        /// When it ended.
         ts: TimeStamp,
     },
 }

@@ -45,6 +45,7 @@ pub(crate) async fn subscribe(cluster: &Cluster) {
         version: route.region.get_region_epoch().get_version(),
         range,
         checkpoint: cluster.pd.timestamp().await,
+        until: txn_types::TimeStamp::max(),
         kinds: KeyKinds::Transactional,
     };
     let name = "slow consumer".to_owned();
