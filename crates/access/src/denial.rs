@@ -47,6 +47,17 @@ pub enum Denial {
         days_max: i64,
     },
 
+    /// A caller would keep too much in PD.
+    #[error("needs the role admin for more than {count_max} {what} of up to {bytes_max} bytes")]
+    Quota {
+        /// The kind of records.
+        what: &'static str,
+        /// The limit on their number.
+        count_max: usize,
+        /// The limit on the size of each.
+        bytes_max: usize,
+    },
+
     /// The stores would write wherever the caller tells them to.
     #[error("needs the role admin while backup.allowed-storage of a store is empty or unknown")]
     Storage,

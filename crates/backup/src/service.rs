@@ -10,6 +10,7 @@ use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
 use external_storage::Policy;
 use external_storage::internal::Opener;
+use futures::future::BoxFuture;
 use futures::future::select;
 use grpcio::{RpcContext, ServerStreamingSink, Service, ServiceBuilder};
 use kvproto::brpb::{Backup, BackupRequest, BackupResponse, create_backup};
@@ -55,7 +56,10 @@ pub struct BackupService<E: KvEngine> {
     threads: Arc<Slots>,
     background: Option<BackgroundLimits>,
     gate: Gate,
+    before_raw_scan: Option<BeforeRawScan>,
 }
+
+type BeforeRawScan = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 impl<E: KvEngine> BackupService<E> {
     /// Creates a service, which starts no thread until it is called.
@@ -66,6 +70,7 @@ impl<E: KvEngine> BackupService<E> {
             parts: Arc::new(parts),
             background: None,
             gate: Gate::default(),
+            before_raw_scan: None,
         }
     }
 
@@ -89,6 +94,17 @@ impl<E: KvEngine> BackupService<E> {
     #[must_use]
     pub fn with_gate(mut self, gate: Gate) -> Self {
         self.gate = gate;
+        self
+    }
+
+    /// Awaits `hook` before each request for raw keys. Under API V2, it should wait for the raw
+    /// writes that already have a timestamp.
+    #[must_use]
+    pub fn with_before_raw_scan(
+        mut self,
+        hook: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Self {
+        self.before_raw_scan = Some(Arc::new(hook));
         self
     }
 
@@ -125,6 +141,12 @@ impl<E: KvEngine> BackupService<E> {
         let revoked = Caller::revoked(caller.as_ref());
         let this = self.clone();
         ctx.spawn(async move {
+            if let Some(hook) = &this.before_raw_scan
+                && request.get_is_raw_kv()
+            {
+                hook().await;
+            }
+
             let _slot = this.threads.acquire().await;
             let throttle = this
                 .background

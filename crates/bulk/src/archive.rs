@@ -2,11 +2,15 @@
 //!
 //! `backupmeta` is written last, so a storage without it holds no backup.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use external_storage::{Cipher, ExternalStorage, IV_BYTES, Sha256, sha256};
-use kvproto::brpb::{BackupMeta, CipherInfo, File, StorageBackend};
+use kvproto::brpb::{
+    BackupMeta, CipherInfo, File, StorageBackend, StorageBackend_oneof_backend as Backend,
+    StreamBackupTaskInfo,
+};
 use kvproto::encryptionpb::EncryptionMethod;
 use log_format::internal::own_task;
 use protobuf::Message as _;
@@ -24,15 +28,22 @@ const META_HASH: &str = "backupmeta.sha256";
 /// Where a backup is, and its key if it is encrypted.
 #[derive(Clone)]
 pub struct Location {
-    url: String,
+    place: Place,
     key: Option<Vec<u8>>,
+}
+
+#[derive(Clone)]
+enum Place {
+    Url(String),
+    /// As the stores know it, with the credentials with which a log was started.
+    Resolved(Box<StorageBackend>),
 }
 
 impl Location {
     /// Names a directory of this machine, or an object store by a URL in BR's syntax.
     pub fn new(url: impl Into<String>) -> Location {
         Location {
-            url: url.into(),
+            place: Place::Url(url.into()),
             key: None,
         }
     }
@@ -44,17 +55,45 @@ impl Location {
         self
     }
 
-    /// Returns a directory within this location, with the same options and key.
-    pub(crate) fn child(&self, path: &str) -> Location {
-        let (base, options) = match self.url.split_once('?') {
-            Some((base, options)) if self.url.contains("://") => (base, format!("?{options}")),
-            _ => (self.url.as_str(), String::new()),
-        };
+    /// Returns the destination of a log's task.
+    pub(crate) fn of_task(info: &StreamBackupTaskInfo) -> Location {
+        let key = &info
+            .get_security_config()
+            .get_plaintext_data_key()
+            .cipher_key;
 
         Location {
-            url: format!("{}/{path}{options}", base.trim_end_matches('/')),
-            key: self.key.clone(),
+            place: Place::Resolved(Box::new(info.get_storage().clone())),
+            key: (!key.is_empty()).then(|| key.clone()),
         }
+    }
+
+    /// Returns a directory within this location, with the same options and key.
+    pub(crate) fn child(&self, path: &str) -> Location {
+        let append = |parent: &mut String| match parent.as_str() {
+            "" => path.clone_into(parent),
+            _ => *parent = format!("{}/{path}", parent.trim_end_matches('/')),
+        };
+
+        let mut child = self.clone();
+        match &mut child.place {
+            Place::Url(url) => {
+                let options_at = url.find('?').filter(|_| url.contains("://"));
+                let options = url.split_off(options_at.unwrap_or(url.len()));
+
+                append(url);
+                url.push_str(&options);
+            }
+            Place::Resolved(storage) => match &mut storage.backend {
+                Some(Backend::local(config)) => append(&mut config.path),
+                Some(Backend::s3(config)) => append(&mut config.prefix),
+                Some(Backend::gcs(config)) => append(&mut config.prefix),
+                Some(Backend::azure_blob_storage(config)) => append(&mut config.prefix),
+                // No other backend can be opened.
+                _ => {}
+            },
+        }
+        child
     }
 
     /// Returns the same place, as a process with another working directory must name it.
@@ -67,13 +106,18 @@ impl Location {
 
         let failed = |error| Error::Storage(format!("failed to find {}: {error}", path.display()));
         Ok(Location {
-            url: path.canonicalize().map_err(failed)?.display().to_string(),
+            place: Place::Url(path.canonicalize().map_err(failed)?.display().to_string()),
             key: self.key.clone(),
         })
     }
 
     fn backend(&self) -> Result<StorageBackend> {
-        external_storage::parse_url(&self.url).map_err(|error| Error::Invalid(error.to_string()))
+        match &self.place {
+            Place::Url(url) => {
+                external_storage::parse_url(url).map_err(|error| Error::Invalid(error.to_string()))
+            }
+            Place::Resolved(backend) => Ok((**backend).clone()),
+        }
     }
 
     fn cipher(&self) -> Result<CipherInfo> {
@@ -117,6 +161,7 @@ impl fmt::Debug for Location {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct Archive {
     /// The location, without credentials.
     pub(crate) name: String,
@@ -131,22 +176,17 @@ pub(crate) struct Archive {
 impl Archive {
     pub(crate) fn open(storages: &Storages, location: &Location) -> Result<Archive> {
         let cipher = location.cipher()?;
-        let backend = storages.required.resolve(&location.backend()?)?;
+        let mut backend = location.backend()?;
+        if let Place::Url(_) = location.place {
+            backend = storages.required.resolve(&backend)?;
+        }
 
         Ok(Archive {
+            name: external_storage::describe(&backend),
+            storage: storages.required.open(&backend)?,
+            optional_storage: storages.optional.open(&backend)?,
             cipher,
-            ..Archive::of_backend(storages, &backend)?
-        })
-    }
-
-    /// Opens a storage as the stores know it, without a key.
-    pub(crate) fn of_backend(storages: &Storages, backend: &StorageBackend) -> Result<Archive> {
-        Ok(Archive {
-            name: external_storage::describe(backend),
-            storage: storages.required.open(backend)?,
-            optional_storage: storages.optional.open(backend)?,
-            cipher: CipherInfo::default(),
-            backend: backend.clone(),
+            backend,
         })
     }
 
@@ -256,12 +296,25 @@ impl Archive {
 
     /// Reads a file, and fails with [`Error::Damaged`] unless it has its size and its hash.
     pub(crate) fn check_file(&self, file: &File) -> Result<()> {
+        self.read_chunks(file, |_| {})
+    }
+
+    /// Like [`check_file`](Self::check_file), and returns the decrypted file.
+    pub(crate) fn read_file(&self, file: &File) -> Result<Vec<u8>> {
+        let mut stored = Vec::new();
+        self.read_chunks(file, |chunk| stored.extend_from_slice(chunk))?;
+
+        Ok(Cipher::new(&self.cipher, file.get_cipher_iv())?.apply(stored)?)
+    }
+
+    fn read_chunks(&self, file: &File, mut take: impl FnMut(&[u8])) -> Result<()> {
         let name = file.get_name();
         let mut object = self.storage.open(name).map_err(read_error)?;
 
         let mut hash = Sha256::new();
         let mut size = 0;
         while let Some(chunk) = object.next_chunk().map_err(read_error)? {
+            take(&chunk);
             hash.update(&chunk);
             size += chunk.len() as u64;
         }
@@ -278,14 +331,6 @@ impl Archive {
         Ok(())
     }
 
-    /// Deletes a backup that has these files.
-    pub(crate) fn delete_backup<'a>(&self, files: impl Iterator<Item = &'a File>) -> Result<()> {
-        for name in files.map(File::get_name).chain([META, META_HASH]) {
-            self.storage.delete(name)?;
-        }
-        Ok(())
-    }
-
     /// Deletes files that no metadata will list. One that stays only takes space.
     pub(crate) fn delete_unlisted<'a>(&self, files: impl IntoIterator<Item = &'a File>) {
         for file in files {
@@ -293,6 +338,33 @@ impl Archive {
                 return;
             }
         }
+    }
+}
+
+/// Finds out whether objects exist, with one request for each directory.
+pub(crate) struct Listings<'a> {
+    archive: &'a Archive,
+    by_directory: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Listings<'_> {
+    pub(crate) fn new(archive: &Archive) -> Listings<'_> {
+        Listings {
+            archive,
+            by_directory: BTreeMap::new(),
+        }
+    }
+
+    /// The object must have been written before the first call.
+    pub(crate) fn contains(&mut self, path: &str) -> Result<bool> {
+        let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
+
+        if !self.by_directory.contains_key(directory) {
+            let names = self.archive.storage.list(directory)?;
+            self.by_directory
+                .insert(directory.to_owned(), names.into_iter().collect());
+        }
+        Ok(self.by_directory[directory].contains(name))
     }
 }
 

@@ -4,6 +4,7 @@
 mod archive;
 mod backup;
 mod barrier;
+mod changes;
 mod check;
 mod cluster;
 mod error;
@@ -19,8 +20,10 @@ mod range_set;
 mod restore;
 mod scan;
 mod session;
+mod sst;
 mod stored;
 mod totals;
+mod undo;
 mod workers;
 
 pub use api_version::ApiVersion;
@@ -32,8 +35,8 @@ pub use error::{Error, Result};
 pub use import::{Import, ImportOptions, ImportSummary};
 pub use keys::KeyKind;
 pub use log::{
-    LogGap, LogOptions, LogSummary, LogTaskStatus, Truncation, Window, describe_log, truncate_log,
-    verify_log,
+    LogComparison, LogGap, LogOptions, LogSummary, LogTaskStatus, Truncation, Window, describe_log,
+    truncate_log, verify_log,
 };
 pub use monitor::{Event, Monitor, Progress};
 pub use restore::{PointRestore, PointRestoreSummary, Restore, RestoreOptions, RestoreSummary};
@@ -45,5 +48,8 @@ pub use txn_types::{KeyRange, TimeStamp};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::error::is_denied;
+    pub use crate::export::{export_at, require_no_gap};
     pub use crate::import::{AscendingImport, Order, ReadAgain, Visit};
+    pub use crate::log::schedule::tend_log;
+    pub use crate::undo::{Undo, UndoCounts, UndoOptions};
 }

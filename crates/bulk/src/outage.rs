@@ -59,6 +59,7 @@ pub(crate) struct Storages {
     /// For checkpoints and cleanup. Its requests are sent after a stop too.
     pub(crate) optional: Opener,
     pub(crate) warnings: Warnings,
+    pub(crate) runtime: Runtime,
 }
 
 impl Storages {
@@ -89,6 +90,7 @@ impl Storages {
             optional: required.with_retry(Retry::new(runtime, OPTIONAL_RETRY_TIME)),
             required,
             warnings,
+            runtime: runtime.clone(),
         }
     }
 

@@ -37,6 +37,12 @@ pub(crate) fn cut(range: &KeyRange, keys: &[Vec<u8>]) -> Vec<KeyRange> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RangeSet(Vec<KeyRange>);
 
+/// Returns the index of the item whose range has `key`. The items are in key order, and disjoint.
+pub(crate) fn index_of<T>(items: &[T], range_of: fn(&T) -> &KeyRange, key: &[u8]) -> Option<usize> {
+    let index = items.partition_point(|item| !range_of(item).ends_after(key));
+    range_of(items.get(index)?).contains(key).then_some(index)
+}
+
 impl FromIterator<KeyRange> for RangeSet {
     fn from_iter<I: IntoIterator<Item = KeyRange>>(ranges: I) -> RangeSet {
         let mut ranges: Vec<KeyRange> = ranges.into_iter().collect();
@@ -80,6 +86,10 @@ impl RangeSet {
 
         gaps.push(KeyRange::new(start, &range.end));
         gaps
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        index_of(&self.0, |range| range, key).is_some()
     }
 
     /// Returns the keys that are not in `other`.

@@ -15,6 +15,7 @@ use grpcio::Channel;
 use parking_lot::Mutex;
 use pd_client::{PdClient as _, RpcClient};
 use runtime::{Instant, Runtime};
+use txn_types::internal::RAW_TS_AGE_MAX;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::error::{Attempt, Failure};
@@ -162,6 +163,14 @@ impl<'a> Session<'a> {
 
     pub(crate) fn timestamp(&self) -> Result<TimeStamp> {
         self.retry(|| self.wait(self.pd().get_tso(1)))
+    }
+
+    /// Returns a timestamp below all writes that begin afterwards, raw ones too.
+    pub(crate) fn position(&self) -> Result<TimeStamp> {
+        let ts = self.timestamp()?;
+
+        self.sleep(RAW_TS_AGE_MAX);
+        Ok(ts)
     }
 
     pub(crate) fn all_keyspaces(&self) -> Result<Vec<KeyspaceDefinition>> {

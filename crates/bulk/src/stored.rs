@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvproto::brpb::{BackupMeta, File};
 use txn_types::{KeyRange, TimeStamp};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, Listings};
 use crate::manifest::{Manifest, Section, main_kind_of};
 use crate::monitor::Stop;
 use crate::outage::Storages;
@@ -27,6 +27,9 @@ pub struct BackupSummary {
     pub kinds: BTreeMap<KeyKind, Totals>,
     /// What all its files hold.
     pub totals: Totals,
+    /// The digest of all pairs of its source, unless the stores have computed none. Unlike the
+    /// checksum, it does not cancel out for regular keys.
+    pub digest: Option<u64>,
     /// The number of files.
     pub files: usize,
     /// Their size.
@@ -53,11 +56,13 @@ pub fn verify(location: &Location, monitor: &Monitor) -> Result<BackupSummary> {
 }
 
 /// The files of one key range: one for each column family.
+#[derive(Clone)]
 pub(crate) struct FileGroup {
     pub(crate) range: KeyRange,
     pub(crate) files: Vec<File>,
 }
 
+#[derive(Clone)]
 pub(crate) struct StoredBackup {
     pub(crate) archive: Archive,
     pub(crate) meta: BackupMeta,
@@ -126,6 +131,19 @@ impl StoredBackup {
             .flat_map(|group| &group.files)
     }
 
+    /// Fails if a file is missing. It reads none.
+    pub(crate) fn check_listing(&self) -> Result<()> {
+        let mut listings = Listings::new(&self.archive);
+
+        for file in self.files() {
+            if !listings.contains(file.get_name())? {
+                let name = self.name();
+                return Err(Error::Damaged(format!("{name}: {} is missing", file.name)));
+            }
+        }
+        Ok(())
+    }
+
     fn verify(&self, stop: &Stop) -> Result<BackupSummary> {
         let mut problems = Vec::new();
 
@@ -168,7 +186,16 @@ impl StoredBackup {
             None => 0,
         };
 
+        let mut segments = manifest
+            .sections
+            .iter()
+            .flat_map(|section| &section.segments);
+        let digest = segments.try_fold(0_u64, |sum, segment| {
+            Some(sum.wrapping_add(segment.contents.as_ref()?.total().hash))
+        });
+
         BackupSummary {
+            digest,
             name: self.name().to_owned(),
             since,
             at: self.meta.get_end_version().into(),

@@ -36,7 +36,7 @@ pub(crate) fn of_gap(gap: Gap) -> cdcpb::Error {
     let reason = format!("a range was deleted or ingested at {}", gap.ts);
     let failure = FeedFailure::Gap {
         range: gap.range,
-        ts: gap.ts,
+        ts: gap.end.unwrap_or(gap.ts),
     };
 
     failure.attached_to(compatibility(reason))

@@ -230,7 +230,7 @@ impl RowFilter {
 
         // Only a flashback names its primary by the encoded key.
         row.old_version = Some(match lock.primary == key {
-            true => OldVersion::BeforeFlashback(lock.ts),
+            true => OldVersion::BeforeCommit(lock.ts),
             false => OldVersion::At(lock.ts.max(lock.for_update_ts)),
         });
 

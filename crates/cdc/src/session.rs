@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use change_feed::internal::{
-    End, Event, Gaps, Hub, KeyKinds, OldValues, Request, Subscriber, SubscriptionId,
+    End, Event, Gaps, Hub, KeyKinds, OldValues, OldVersion, Request, Subscriber, SubscriptionId,
 };
-use client::internal::WatchHeaders;
+use client::internal::{WatchHeaders, set_old_value};
 use cluster_control::internal::feeds::FeedKind;
 use engine_traits::KvEngine;
 use kvproto::cdcpb::{self, ChangeDataEvent, ChangeDataRequest, ChangeDataRequest_KvAPI as KvApi};
@@ -179,12 +179,14 @@ impl<E: KvEngine> Session<E> {
         };
         let range = user_key_range(request).encoded();
         let checkpoint = TimeStamp::new(request.get_checkpoint_ts());
+        let until = self.options.watch.as_ref().and_then(|watch| watch.until);
 
         let id = self.subscriber.subscribe(Request {
             region_id: name.region_id,
             version: request.get_region_epoch().get_version(),
             range: range.clone(),
             checkpoint,
+            until: until.unwrap_or(TimeStamp::max()),
             kinds,
         });
         let registered = Registered {
@@ -245,7 +247,10 @@ impl<E: KvEngine> Session<E> {
             };
 
             let rows = match event {
-                Event::Started { .. } => continue,
+                Event::Started { .. }
+                | Event::ReadStarted(_)
+                | Event::Read(_)
+                | Event::ReadDone(_) => continue,
                 Event::Scanned(chunk) => registered.filter.rows_of_scan(chunk),
                 Event::Applied(command) => registered.filter.rows_of_command(&command),
                 Event::Initialized => Ok(vec![Row::initialized()]),
@@ -371,9 +376,15 @@ impl<E: KvEngine> Session<E> {
     ) -> Result<(), End> {
         let watch = self.options.watch.as_ref();
         let is_wanted = watch.is_none_or(|watch| watch.wants_old_values);
-        let Some(version) = row.old_version.filter(|_| is_wanted) else {
+        let Some(mut version) = row.old_version.filter(|_| is_wanted) else {
             return Ok(());
         };
+
+        // A pessimistic transaction checks no conflict on a key that it has not locked. TiDB has
+        // none there, so TiCDC is spared this slower read.
+        if watch.is_some() && row.message.get_field_type() == cdcpb::Event_LogType::PREWRITE {
+            version = OldVersion::BeforeCommit(row.message.start_ts.into());
+        }
 
         let reader = match readers.entry(id) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -382,7 +393,7 @@ impl<E: KvEngine> Session<E> {
         let key = Key::from_raw(&row.message.key);
         let old_value = reader.read(&key, version, complete_until)?;
 
-        row.message.set_old_value(old_value.unwrap_or_default());
+        set_old_value(&mut row.message, old_value);
         Ok(())
     }
 

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
+use cluster_control::internal::gap_records::Gap;
 use concurrency_manager::BelowSafePoint;
 use engine_traits::Cf;
 use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest};
 use raftkv::internal::Unobservable;
 use txn_types::{KeyRange, Lock, TimeStamp, Write};
-
-use crate::gap_log::Gap;
 
 /// The flag in a command's header that marks a commit without earlier locks.
 const ONE_PC_FLAG: u64 = 1;
@@ -41,8 +40,10 @@ impl KeyKinds {
 /// Whether a consumer wants to know of range deletions and ingests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gaps {
-    /// It gets [`Event::Gap`].
+    /// It gets [`Event::Gap`] at the end of each, and must then unsubscribe.
     Reported,
+    /// It gets [`Event::Gap`] at the start and at the end of each, and then a copy of the range.
+    Copied,
     /// It learns of them in another way, as TiCDC does from DDL jobs.
     Ignored,
 }
@@ -58,8 +59,32 @@ pub struct Request {
     pub range: KeyRange,
     /// The scan finds the commits above this timestamp.
     pub checkpoint: TimeStamp,
+    /// The scan leaves out those above this one, because the consumer unsubscribes there.
+    pub until: TimeStamp,
     /// The kinds of keys to follow.
     pub kinds: KeyKinds,
+}
+
+/// Why a whole range is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadPurpose {
+    /// A gap has changed it. The read has the version of each key at `from`, and all later ones.
+    Copy,
+    /// The consumer has asked. The read has only the version at `from`.
+    Digest,
+}
+
+/// A read of all keys in a range.
+#[derive(Clone, Debug)]
+pub struct RangeRead {
+    /// Why it takes place.
+    pub purpose: ReadPurpose,
+    /// The encoded keys.
+    pub range: KeyRange,
+    /// The earliest time for which it shows the range.
+    pub from: TimeStamp,
+    /// No commit up to here is applied after it.
+    pub until: TimeStamp,
 }
 
 /// What has happened to a subscription.
@@ -84,6 +109,12 @@ pub enum Event {
         /// The changes up to this timestamp are complete nevertheless.
         complete_until: TimeStamp,
     },
+    /// A read begins. If the subscriber's last one is not done, it never will be.
+    ReadStarted(RangeRead),
+    /// A part of that read.
+    Read(Vec<Scanned>),
+    /// The read is complete. Its `from` may have risen.
+    ReadDone(RangeRead),
     /// No commit at or below this timestamp follows. It never decreases.
     Resolved(TimeStamp),
     /// The last event.

@@ -1,72 +1,235 @@
 //! The cluster's record of range deletions and ingests, for consumers that were away.
 //!
-//! A gap may be deleted once GC has passed it, because no consumer can resume from there.
+//! Any store may close, merge or delete a record at any time. It writes the new record before it
+//! deletes the old ones, so stores need no lock, and no scan misses a gap.
 
-use cluster_control::internal::gap_records;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_control::internal::gap_records::{self, Gap};
+use cluster_control::internal::tso_pauses::{self, TsoPauses};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use pd_client::RpcClient;
 use pd_client::internal::{meta_delete, meta_put, meta_scan};
+use pd_client::{PdClient, Result, RpcClient};
+use txn_types::internal::hull;
 use txn_types::{KeyRange, TimeStamp};
 
-/// A change to a range that leaves no versions behind: a range deletion or an ingest.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gap {
-    /// The encoded keys.
-    pub range: KeyRange,
-    /// It takes effect after this timestamp, and before any resolved timestamp passes it.
-    pub ts: TimeStamp,
+/// Beyond this many records, stores merge them down to half as many.
+const RECORDS_MAX: usize = 512;
+/// They first merge within the prefixes that have this many.
+const CROWD_RECORDS: usize = 64;
+/// The store of a gap that is open for this long has probably crashed. If not, it records its own
+/// end later.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// A key and its value.
+type Pair = (Vec<u8>, Vec<u8>);
+
+/// Keeps the records of gaps durably, for all stores of a cluster.
+pub trait GapStore: Send + Sync {
+    /// Sets the value of a key.
+    fn put(&self, key: Vec<u8>, value: Vec<u8>) -> BoxFuture<'_, Result<()>>;
+
+    /// Returns the pairs of a bounded range.
+    fn scan(&self, keys: KeyRange) -> BoxFuture<'_, Result<Vec<Pair>>>;
+
+    /// Deletes a key, if it exists.
+    fn delete(&self, key: Vec<u8>) -> BoxFuture<'_, Result<()>>;
 }
 
-impl Gap {
-    /// Returns the part of the gap in `range`.
-    pub(crate) fn within(&self, range: &KeyRange) -> Option<Gap> {
-        let range = self.range.intersection(range)?;
-        Some(Gap { range, ts: self.ts })
+impl GapStore for RpcClient {
+    fn put(&self, key: Vec<u8>, value: Vec<u8>) -> BoxFuture<'_, Result<()>> {
+        async move { meta_put(self, &key, value).await }.boxed()
+    }
+
+    fn scan(&self, keys: KeyRange) -> BoxFuture<'_, Result<Vec<Pair>>> {
+        meta_scan(self, keys).boxed()
+    }
+
+    fn delete(&self, key: Vec<u8>) -> BoxFuture<'_, Result<()>> {
+        async move { meta_delete(self, &key).await }.boxed()
     }
 }
 
-/// Keeps gaps durably, for all stores of a cluster.
-pub trait GapLog: Send + Sync {
-    /// Adds a gap. No two have the same timestamp.
-    fn record(&self, gap: Gap) -> BoxFuture<'_, pd_client::Result<()>>;
-
-    /// Returns the gaps above a timestamp.
-    fn list_after(&self, ts: TimeStamp) -> BoxFuture<'_, pd_client::Result<Vec<Gap>>>;
-
-    /// Deletes the gaps below a timestamp.
-    fn delete_before(&self, ts: TimeStamp) -> BoxFuture<'_, pd_client::Result<()>>;
+struct Record {
+    key: Vec<u8>,
+    gap: Gap,
 }
 
-/// The gap log of a real cluster.
-pub struct PdGapLog(pub RpcClient);
+pub(crate) struct GapLog {
+    pub(crate) store: Arc<dyn GapStore>,
+    pub(crate) pd: Arc<dyn PdClient>,
+}
 
-impl GapLog for PdGapLog {
-    fn record(&self, gap: Gap) -> BoxFuture<'_, pd_client::Result<()>> {
-        let (key, value) = gap_records::encode(gap.ts, gap.range);
-
-        async move { meta_put(&self.0, &key, value).await }.boxed()
+impl GapLog {
+    pub(crate) async fn open(&self, gap: &Gap) -> Result<()> {
+        self.store.put(gap.key(), gap.value()).await
     }
 
-    fn list_after(&self, ts: TimeStamp) -> BoxFuture<'_, pd_client::Result<Vec<Gap>>> {
-        async move {
-            let pairs = meta_scan(&self.0, gap_records::after(ts)).await?;
+    /// Gives an open gap its end.
+    pub(crate) async fn close(&self, open: &Gap) -> Result<Gap> {
+        let ended = Gap {
+            end: Some(self.pd.get_tso(1).await?),
+            ..open.clone()
+        };
 
-            let records = pairs
-                .iter()
-                .filter_map(|(key, value)| gap_records::decode(key, value));
-            Ok(records.map(|(ts, range)| Gap { range, ts }).collect())
+        // After a failure the open record stays, and the next store that finds it tries again.
+        if self.store.put(ended.key(), ended.value()).await.is_ok() {
+            let _ = self.store.delete(open.key()).await;
         }
-        .boxed()
+        Ok(ended)
     }
 
-    fn delete_before(&self, ts: TimeStamp) -> BoxFuture<'_, pd_client::Result<()>> {
-        async move {
-            for (key, _) in meta_scan(&self.0, gap_records::before(ts)).await? {
-                meta_delete(&self.0, &key).await?;
+    /// Returns the gaps that are open, or have ended above `ts`.
+    pub(crate) async fn after(&self, ts: TimeStamp) -> Result<Vec<Gap>> {
+        let records = self.records_after(ts).await?;
+        Ok(records.into_iter().map(|record| record.gap).collect())
+    }
+
+    async fn records_after(&self, ts: TimeStamp) -> Result<Vec<Record>> {
+        let pairs = self.store.scan(gap_records::after(ts)).await?;
+
+        let records = pairs.into_iter().filter_map(|(key, value)| {
+            let gap = Gap::decode(&key, &value)?;
+            Some(Record { key, gap })
+        });
+        Ok(records.collect())
+    }
+
+    /// Returns none if PD does not record them.
+    pub(crate) async fn tso_pauses(&self) -> Result<TsoPauses> {
+        let keys = KeyRange::with_prefix(tso_pauses::KEY);
+        let pairs = self.store.scan(keys).await?;
+
+        let pauses = pairs
+            .first()
+            .and_then(|(_, value)| TsoPauses::decode(value));
+        Ok(pauses.unwrap_or_default())
+    }
+
+    /// Deletes the gaps below the GC safe point, from where no consumer can resume. Closes the
+    /// abandoned ones, and merges the others if they are too many.
+    pub(crate) async fn tidy(&self, safe_point: TimeStamp) -> Result<()> {
+        let records = self.records_after(TimeStamp::zero()).await?;
+        if records.is_empty() {
+            return Ok(());
+        }
+        let now = self.pd.get_tso(1).await?;
+
+        let mut kept = Vec::new();
+        for record in records {
+            let age_ms = now.physical().saturating_sub(record.gap.ts.physical());
+
+            match record.gap.end {
+                Some(end) if end < safe_point => self.store.delete(record.key).await?,
+                Some(_) => kept.push(record),
+                None if Duration::from_millis(age_ms) > OPEN_TIME_MAX => {
+                    self.close(&record.gap).await?;
+                }
+                None => {}
             }
-            Ok(())
         }
-        .boxed()
+        if kept.len() <= RECORDS_MAX {
+            return Ok(());
+        }
+
+        for (number, group) in groups_of(kept, RECORDS_MAX / 2).into_iter().enumerate() {
+            if group.len() > 1 {
+                self.merge(group, &format!("{now}-{number}")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn merge(&self, group: Vec<Record>, id: &str) -> Result<()> {
+        let gaps = group.iter().map(|record| record.gap.clone());
+        let merged = gaps.reduce(|left, right| Gap {
+            ts: left.ts.max(right.ts),
+            end: left.end.max(right.end),
+            range: hull(left.range, right.range),
+        });
+        let merged = merged.expect("a group has records");
+
+        self.store
+            .put(merged.merged_key(id), merged.value())
+            .await?;
+
+        let deletions = group
+            .into_iter()
+            .map(|record| self.store.delete(record.key));
+        let results = futures::future::join_all(Vec::from_iter(deletions)).await;
+        results.into_iter().collect()
+    }
+}
+
+/// Returns the length of the prefix that all keys of two ranges share, and those between them.
+fn closeness(left: &KeyRange, right: &KeyRange) -> usize {
+    if left == right {
+        return usize::MAX;
+    }
+
+    let KeyRange { start, end } = hull(left.clone(), right.clone());
+    let bytes = start.iter().zip(&end);
+    bytes.take_while(|(first, last)| first == last).count()
+}
+
+/// Joins the closest neighbours until `count` groups are left. A tenant's keys share a prefix, so a
+/// flood of its gaps merges within its own keys.
+fn groups_of(mut records: Vec<Record>, count: usize) -> Vec<Vec<Record>> {
+    records.sort_by(|left, right| left.gap.range.start.cmp(&right.gap.range.start));
+
+    let pairs = records.windows(2);
+    let to_next =
+        Vec::from_iter(pairs.map(|pair| closeness(&pair[0].gap.range, &pair[1].gap.range)));
+
+    // Two tenants with one gap each may share a longer prefix than the gaps of a flood. So a pair
+    // ranks by the longest prefix that it shares with a crowd.
+    let mut to_crowd = vec![0; to_next.len()];
+    for (first, crowd) in to_next.windows(CROWD_RECORDS).enumerate() {
+        let shared = crowd.iter().copied().min().unwrap_or(0);
+
+        for longest in &mut to_crowd[first..first + CROWD_RECORDS] {
+            *longest = shared.max(*longest);
+        }
+    }
+
+    let mut indexes = Vec::from_iter(1..records.len());
+    indexes.sort_by_key(|index| Reverse((to_crowd[index - 1], to_next[index - 1])));
+    indexes.truncate(records.len().saturating_sub(count));
+    let joins_previous = BTreeSet::from_iter(indexes);
+
+    let mut groups: Vec<Vec<Record>> = Vec::new();
+    for (index, record) in records.into_iter().enumerate() {
+        match groups.last_mut() {
+            Some(group) if joins_previous.contains(&index) => group.push(record),
+            _ => groups.push(vec![record]),
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flood_of_one_tenant_merges_within_its_prefix() {
+        let record_of = |prefix: String| Record {
+            gap: Gap {
+                range: KeyRange::with_prefix(prefix.as_bytes()).encoded(),
+                ts: 1.into(),
+                end: Some(2.into()),
+            },
+            key: prefix.into_bytes(),
+        };
+
+        let flood = (0..1000).map(|number| format!("b/{number}/"));
+        let prefixes = flood.chain(["a/", "tenant/a/", "tenant/c/"].map(str::to_owned));
+
+        let groups = groups_of(prefixes.map(record_of).collect(), 4);
+        assert_eq!(Vec::from_iter(groups.iter().map(Vec::len)), [1, 1000, 1, 1]);
     }
 }

@@ -1,92 +1,149 @@
-//! Tells consumers of a range deletion or an ingest, before it takes effect.
+//! Tells consumers of a range deletion or an ingest, at its start and at its end.
 //!
-//! 1. The gap is registered as in flight. Until it has finished, no overlapping subscription of
-//!    this store gets a resolved timestamp.
-//! 2. It gets a timestamp from PD, which is therefore above all resolved timestamps of its range.
-//! 3. It is written to the gap log, and pushed to the consumers of this store.
+//! 1. The gap is registered as in flight, and gets its start from PD. Until step 6, the resolved
+//!    timestamps of the overlapping subscriptions of this store stay below that.
+//! 2. The log backup gets a moment to record all earlier commits, which the gap may destroy.
+//! 3. The gap is written to the gap log as open, and pushed to the consumers of this store.
 //! 4. The store executes it.
+//! 5. It gets its end from PD, and the gap log records that.
+//! 6. It is pushed again, and is no longer in flight.
 //!
-//! A subscription that has started by step 3 gets the push. One that starts before the end of step
-//! 4 finds the gap in flight. A later one reads the gap log from its checkpoint on.
+//! A subscription that has started by step 3 gets both pushes. One that starts before step 6 finds
+//! the gap in flight. A later one reads the gaps that have ended after its checkpoint.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api_version::ApiVersion;
+use cluster_control::internal::gap_records::{Gap, whole_keys};
+use cluster_control::internal::tso_pauses::TsoPauses;
 use concurrency_manager::SafePoint;
 use engine_traits::Cf;
 use fail::fail_point;
-use futures::FutureExt as _;
+use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use kv::region_error;
 use parking_lot::Mutex;
-use pd_client::PdClient;
 use raftkv::internal::{Announcement, GapAnnouncer};
-use runtime::{Instant, Runtime};
+use runtime::{Instant, Runtime, Timer};
 use txn_types::{KeyRange, TimeStamp};
 
-use crate::gap_log::{Gap, GapLog};
+use crate::gap_log::GapLog;
 use crate::inbox::Inbox;
 
-/// A range deletion or an ingest is rejected if PD takes longer.
+/// A range deletion or an ingest is rejected if PD takes longer to record its start. Its response
+/// waits as long for the record of its end.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a failed read of the gap log.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// A store deletes the gaps that GC has passed at most this often.
-const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+/// The limit of step 2.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The pause before PD is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A subscription waits this long for another store to close a gap, and then closes it itself.
+const FOREIGN_GAP_WAIT: Duration = Duration::from_secs(1);
+
+/// A store tidies the gap log at this interval, and after this many gaps of its own.
+const TIDY_INTERVAL: Duration = Duration::from_secs(60);
+const GAPS_PER_TIDYING: u64 = 64;
+
+/// Asks the log backup to record the commits that a gap is about to destroy.
+pub struct CatchUp {
+    /// The encoded keys.
+    pub range: KeyRange,
+    /// The checkpoint to reach there.
+    pub ts: TimeStamp,
+    /// The gap goes ahead when this is dropped.
+    pub done: oneshot::Sender<()>,
+}
+
+/// What PD knows of the time since some checkpoints.
+#[derive(Default)]
+pub(crate) struct Recorded {
+    /// All of them have an end.
+    pub(crate) gaps: Vec<Gap>,
+    pub(crate) tso_pauses: TsoPauses,
+}
 
 struct InFlight {
-    range: KeyRange,
-    /// `None` before step 3.
-    ts: Option<TimeStamp>,
+    /// Its start is zero until PD has responded.
+    gap: Gap,
+    /// Whether step 3 is over.
+    is_pushed: bool,
 }
 
 #[derive(Default)]
 struct State {
     in_flight: BTreeMap<u64, InFlight>,
-    next_id: u64,
+    last_id: u64,
     inboxes: Vec<Weak<Inbox>>,
-    pruned_at: Option<Instant>,
+    catch_ups: Option<mpsc::UnboundedSender<CatchUp>>,
+}
+
+impl State {
+    fn entry(&mut self, id: u64) -> &mut InFlight {
+        let entry = self.in_flight.get_mut(&id);
+        entry.expect("only its own task removes a gap")
+    }
+
+    fn push(&self, gap: &Gap) {
+        for inbox in self.inboxes.iter().filter_map(Weak::upgrade) {
+            inbox.push_gap(gap.clone());
+        }
+    }
 }
 
 /// The gaps of one store.
 pub(crate) struct StoreGaps {
-    log: Arc<dyn GapLog>,
-    pd: Arc<dyn PdClient>,
-    safe_point: SafePoint,
+    log: Arc<GapLog>,
     api_version: ApiVersion,
     runtime: Runtime,
     state: Mutex<State>,
+    tidy_requests: Mutex<mpsc::Sender<()>>,
 }
 
-/// Ends step 4 when it is dropped.
-struct Registration {
-    gaps: Arc<StoreGaps>,
-    id: u64,
-}
+/// Runs until the sender of `requests` is dropped.
+async fn tidy_regularly(
+    log: Arc<GapLog>,
+    safe_point: SafePoint,
+    timer: Timer,
+    mut requests: mpsc::Receiver<()>,
+) {
+    while !matches!(
+        timer.timeout(TIDY_INTERVAL, requests.next()).await,
+        Ok(None)
+    ) {
+        let lowest = {
+            let points = safe_point.points();
+            let of_keyspaces = points.own().map(|(_, safe_point)| safe_point);
+            of_keyspaces.fold(points.common(), TimeStamp::min)
+        };
 
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.gaps.state.lock().in_flight.remove(&self.id);
+        // The heartbeats log it if PD is unavailable.
+        let _ = log.tidy(lowest).await;
     }
 }
 
 impl StoreGaps {
     pub(crate) fn new(
-        log: Arc<dyn GapLog>,
-        pd: Arc<dyn PdClient>,
+        log: GapLog,
         safe_point: SafePoint,
         api_version: ApiVersion,
         runtime: Runtime,
     ) -> StoreGaps {
+        let log = Arc::new(log);
+        let (tidy_requests, requests) = mpsc::channel(0);
+
+        let tidy = tidy_regularly(log.clone(), safe_point, runtime.timer.clone(), requests);
+        drop(runtime.spawner.spawn(tidy));
+
         StoreGaps {
             log,
-            pd,
-            safe_point,
             api_version,
             runtime,
             state: Mutex::default(),
+            tidy_requests: Mutex::new(tidy_requests),
         }
     }
 
@@ -98,86 +155,160 @@ impl StoreGaps {
         state.inboxes.push(Arc::downgrade(inbox));
     }
 
-    /// Returns the ranges whose resolved timestamps must not advance.
-    pub(crate) fn held_ranges(&self) -> Vec<KeyRange> {
-        let state = self.state.lock();
-        let in_flight = state.in_flight.values();
-        in_flight.map(|gap| gap.range.clone()).collect()
+    pub(crate) fn send_catch_ups_to(&self, sender: mpsc::UnboundedSender<CatchUp>) {
+        self.state.lock().catch_ups = Some(sender);
     }
 
-    /// Returns the gaps that have been pushed, and may not have taken effect yet.
+    /// Returns the gaps below whose starts the resolved timestamps must stay.
+    pub(crate) fn in_flight(&self) -> Vec<Gap> {
+        let state = self.state.lock();
+        let entries = state.in_flight.values();
+        entries.map(|entry| entry.gap.clone()).collect()
+    }
+
+    /// Returns the gaps between their two pushes.
     pub(crate) fn unfinished(&self) -> Vec<Gap> {
         let state = self.state.lock();
 
-        let pushed = state.in_flight.values().filter_map(|gap| {
-            let range = gap.range.clone();
-            gap.ts.map(|ts| Gap { range, ts })
-        });
-        pushed.collect()
+        let pushed = state.in_flight.values().filter(|entry| entry.is_pushed);
+        pushed.map(|entry| entry.gap.clone()).collect()
     }
 
-    /// Reads the gap log above `ts`, and retries until that succeeds.
-    pub(crate) async fn recorded_after(&self, ts: TimeStamp) -> Vec<Gap> {
-        fail_point!("change_feed_gap_log_ignored", |_| Vec::new());
+    /// Reads the gaps in `ranges` that have not ended by `ts`, and retries until that succeeds.
+    pub(crate) async fn recorded_after(&self, ts: TimeStamp, ranges: &[KeyRange]) -> Recorded {
+        fail_point!("change_feed_gap_log_ignored", |_| Recorded::default());
 
+        let close_at = self.runtime.clock.now() + FOREIGN_GAP_WAIT;
         loop {
-            match self.log.list_after(ts).await {
-                Ok(gaps) => return gaps,
-                // The heartbeats log it if PD is unavailable.
-                Err(_) => self.runtime.timer.sleep(RETRY_PAUSE).await,
+            // The heartbeats log it if PD is unavailable.
+            if let Ok(Some(recorded)) = self.try_read(ts, ranges, close_at).await {
+                return recorded;
+            }
+            self.runtime.timer.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns `None` while it waits for the end of another store's gap.
+    async fn try_read(
+        &self,
+        ts: TimeStamp,
+        ranges: &[KeyRange],
+        close_at: Instant,
+    ) -> pd_client::Result<Option<Recorded>> {
+        let recorded = self.log.after(ts).await?;
+        let own_starts = BTreeSet::from_iter(self.in_flight().into_iter().map(|gap| gap.ts));
+
+        let mut gaps = Vec::new();
+        for gap in recorded {
+            let is_wanted = ranges.iter().any(|range| gap.within(range).is_some());
+            if !is_wanted || own_starts.contains(&gap.ts) {
+                continue;
+            }
+
+            // This store leads the range now, so no earlier leader's write can still take effect.
+            match gap.end {
+                Some(_) => gaps.push(gap),
+                None if self.runtime.clock.now() < close_at => return Ok(None),
+                None => gaps.push(self.log.close(&gap).await?),
             }
         }
+
+        let tso_pauses = self.log.tso_pauses().await?;
+        Ok(Some(Recorded { gaps, tso_pauses }))
     }
 
-    /// Step 1.
-    fn register(self: &Arc<Self>, range: KeyRange) -> Registration {
-        let mut state = self.state.lock();
-        let id = state.next_id;
+    fn register(&self, range: KeyRange) -> u64 {
+        let gap = Gap {
+            range,
+            ts: TimeStamp::zero(),
+            end: None,
+        };
+        let entry = InFlight {
+            gap,
+            is_pushed: false,
+        };
 
-        state.next_id += 1;
-        state.in_flight.insert(id, InFlight { range, ts: None });
-        Registration {
-            gaps: self.clone(),
-            id,
-        }
+        let mut state = self.state.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        state.in_flight.insert(id, entry);
+        id
     }
 
-    /// Steps 2 and 3.
-    async fn publish(&self, id: u64, range: KeyRange) -> pd_client::Result<()> {
-        let ts = self.pd.get_tso(1).await?;
-        let gap = Gap { range, ts };
-        self.log.record(gap.clone()).await?;
+    /// Steps 1 to 3, after the registration.
+    async fn begin(&self, id: u64) -> pd_client::Result<Gap> {
+        let ts = self.log.pd.get_tso(1).await?;
+        let (done, caught_up) = oneshot::channel();
+
+        let gap = {
+            let mut state = self.state.lock();
+            state.entry(id).gap.ts = ts;
+            let gap = state.entry(id).gap.clone();
+
+            // Without a running log the request is dropped, which ends the wait.
+            let request = CatchUp {
+                range: gap.range.clone(),
+                ts: ts.prev(),
+                done,
+            };
+            if let Some(sender) = &state.catch_ups {
+                let _ = sender.unbounded_send(request);
+            }
+            gap
+        };
+
+        // If the log is too slow, it reports the times that it cannot restore.
+        let timer = &self.runtime.timer;
+        let _ = timer.timeout(CATCH_UP_TIME_MAX, caught_up).await;
+
+        self.log.open(&gap).await?;
 
         let mut state = self.state.lock();
-        if let Some(in_flight) = state.in_flight.get_mut(&id) {
-            in_flight.ts = Some(ts);
-        }
-        for inbox in state.inboxes.iter().filter_map(Weak::upgrade) {
-            inbox.push_gap(gap.clone());
-        }
-        Ok(())
+        state.entry(id).is_pushed = true;
+        state.push(&gap);
+        Ok(gap)
     }
 
-    fn prune_if_due(&self) {
-        let now = self.runtime.clock.now();
+    /// Steps 5 and 6.
+    async fn end(&self, id: u64, open: &Gap) {
+        let ended = loop {
+            match self.log.close(open).await {
+                Ok(ended) => break ended,
+                Err(pd_client::Error::Closed) => return,
+                Err(_) => self.runtime.timer.sleep(RETRY_PAUSE).await,
+            }
+        };
+
         let mut state = self.state.lock();
-        if state
-            .pruned_at
-            .is_some_and(|last| now < last + PRUNE_INTERVAL)
-        {
-            return;
+        state.push(&ended);
+        state.in_flight.remove(&id);
+    }
+
+    /// Runs all steps but the fourth, which lasts from `begun` until `executed`.
+    async fn run(
+        self: Arc<Self>,
+        range: KeyRange,
+        begun: oneshot::Sender<pd_client::Result<()>>,
+        executed: oneshot::Receiver<()>,
+    ) {
+        let id = self.register(range);
+        if id.is_multiple_of(GAPS_PER_TIDYING) {
+            // A full channel has a request already.
+            let _ = self.tidy_requests.lock().try_send(());
         }
-        state.pruned_at = Some(now);
-        drop(state);
 
-        let points = self.safe_point.points();
-        let of_keyspaces = points.own().map(|(_, safe_point)| safe_point);
-        let lowest = of_keyspaces.fold(points.common(), TimeStamp::min);
-
-        // After a failure the next announcement deletes these gaps.
-        let log = self.log.clone();
-        let prune = async move { drop(log.delete_before(lowest).await) };
-        drop(self.runtime.spawner.spawn(prune));
+        // The caller may have timed out.
+        match self.begin(id).await {
+            Ok(gap) => {
+                let _ = begun.send(Ok(()));
+                let _ = executed.await;
+                self.end(id, &gap).await;
+            }
+            Err(error) => {
+                self.state.lock().in_flight.remove(&id);
+                let _ = begun.send(Err(error));
+            }
+        }
     }
 }
 
@@ -189,25 +320,27 @@ impl GapAnnouncer for StoreGaps {
     }
 
     fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, kv::Result<Announcement>> {
-        let registration = self.register(range.clone());
+        let runtime = self.runtime.clone();
+        let (begun_sender, begun) = oneshot::channel();
+        let (executing, executed) = oneshot::channel();
 
-        // A call to PD must not be dropped halfway, so it has a task of its own.
-        let gaps = self.clone();
-        let id = registration.id;
-        let publish = async move { gaps.publish(id, range).await };
-        let published = self.runtime.spawner.spawn(publish);
+        // A call to PD must not be dropped halfway, so the steps have a task of their own.
+        let range = whole_keys(&range).encoded();
+        let task = runtime
+            .spawner
+            .spawn(self.run(range, begun_sender, executed));
+
+        let timer = runtime.timer.clone();
+        let announcement = async move {
+            drop(executing);
+
+            // The write has its result, whether or not PD responds.
+            let _ = timer.timeout(ANNOUNCE_TIMEOUT, task).await;
+        };
 
         async move {
-            let failure = match self
-                .runtime
-                .timer
-                .timeout(ANNOUNCE_TIMEOUT, published)
-                .await
-            {
-                Ok(Ok(Ok(()))) => {
-                    self.prune_if_due();
-                    return Ok(Box::new(registration) as Announcement);
-                }
+            let failure = match runtime.timer.timeout(ANNOUNCE_TIMEOUT, begun).await {
+                Ok(Ok(Ok(()))) => return Ok(announcement.boxed()),
                 Ok(Ok(Err(error))) => error.to_string(),
                 Ok(Err(_)) => return Err(kv::Error::Closed),
                 Err(_) => "it does not respond".to_owned(),

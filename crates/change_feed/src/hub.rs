@@ -7,17 +7,18 @@ use api_version::ApiVersion;
 use cluster_control::internal::feeds::{FeedKind, FeedStatus};
 use concurrency_manager::ConcurrencyManager;
 use engine_traits::KvEngine;
+use futures::channel::mpsc::UnboundedSender;
 use parking_lot::Mutex;
 use pd_client::PdClient;
 use raftkv::RaftEngine;
 use raftkv::internal::set_gap_announcer;
 use runtime::{Instant, JoinHandle, Runtime};
 use storage::CausalTs;
-use txn_types::TimeStamp;
+use txn_types::{KeyRange, TimeStamp};
 
 use crate::event::Gaps;
-use crate::gap_log::{Gap, GapLog};
-use crate::gaps::StoreGaps;
+use crate::gap_log::{GapLog, GapStore};
+use crate::gaps::{CatchUp, Recorded, StoreGaps};
 use crate::inbox::Inbox;
 use crate::memory::{Account, Quota};
 use crate::metrics;
@@ -37,7 +38,7 @@ pub struct HubParts<E: KvEngine> {
     /// Allocates timestamps.
     pub pd: Arc<dyn PdClient>,
     /// Records range deletions and ingests.
-    pub gap_log: Arc<dyn GapLog>,
+    pub gap_store: Arc<dyn GapStore>,
     /// Timers and background tasks.
     pub runtime: Runtime,
 }
@@ -72,9 +73,12 @@ pub struct Hub<E: KvEngine>(Arc<Shared<E>>);
 impl<E: KvEngine> Hub<E> {
     /// Creates the hub of a store. From now on, the store records its range deletions and ingests.
     pub fn new(parts: HubParts<E>, limits: Limits) -> Self {
+        let gap_log = GapLog {
+            store: parts.gap_store.clone(),
+            pd: parts.pd.clone(),
+        };
         let gaps = Arc::new(StoreGaps::new(
-            parts.gap_log.clone(),
-            parts.pd.clone(),
+            gap_log,
             parts.concurrency.safe_point().clone(),
             parts.api_version,
             parts.runtime.clone(),
@@ -135,10 +139,15 @@ impl<E: KvEngine> Hub<E> {
         drop(consumers);
 
         let inbox = Arc::new(Inbox::new(account));
-        if gaps == Gaps::Reported {
+        if gaps != Gaps::Ignored {
             self.0.gaps.report_to(&inbox);
         }
         Subscriber::new(self.clone(), inbox, status, gaps, linger)
+    }
+
+    /// Makes each further gap wait briefly for the receiver, in place of any earlier one.
+    pub fn send_catch_ups_to(&self, sender: UnboundedSender<CatchUp>) {
+        self.0.gaps.send_catch_ups_to(sender);
     }
 
     /// Returns the consumers that have subscriptions, the slowest first, and updates the metrics.
@@ -191,10 +200,14 @@ impl<E: KvEngine> Hub<E> {
         parts.runtime.spawner.spawn(close)
     }
 
-    pub(crate) fn read_gap_log(&self, after: TimeStamp) -> JoinHandle<Vec<Gap>> {
+    pub(crate) fn read_gap_log(
+        &self,
+        after: TimeStamp,
+        ranges: Vec<KeyRange>,
+    ) -> JoinHandle<Recorded> {
         let gaps = self.0.gaps.clone();
 
-        let read = async move { gaps.recorded_after(after).await };
+        let read = async move { gaps.recorded_after(after, &ranges).await };
         self.parts().runtime.spawner.spawn(read)
     }
 

@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use cluster_control::internal::gap_records::Gap;
 use kvproto::raft_cmdpb::{RaftCmdRequest, Request};
 use parking_lot::Mutex;
 use raftkv::internal::{RegionListener, Unobservable};
 use txn_types::KeyRange;
 
 use crate::event::{SubscriptionId, deletes_locks_in, puts_and_deletes};
-use crate::gap_log::Gap;
 use crate::memory::{Account, Charge, QuotaExceeded};
 
 /// The memory of a request in a command besides its key and value.
@@ -97,6 +97,12 @@ impl Inbox {
     pub(crate) fn has_items(&self) -> bool {
         let queue = self.queue.lock();
         queue.has_overflowed || !queue.items.is_empty()
+    }
+
+    /// Returns whether a gap may be among the items that were not taken.
+    pub(crate) fn has_gaps(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.has_overflowed || queue.items.iter().any(|item| matches!(item, Item::Gap(_)))
     }
 
     /// Waits for an item or an overflow.

@@ -2,17 +2,23 @@
 //!
 //! It follows the lock column family alone: a put of such a lock tracks its key, and any other put
 //! or a delete untracks it. So it needs no knowledge of how a transaction ends.
+//!
+//! When memory gets short, a large transaction keeps only the range of its locks. The subscription
+//! then looks in the engine whether any of them is left.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use txn_types::{Lock, LockType, LockValue, TimeStamp};
+use txn_types::internal::hull;
+use txn_types::{KeyRange, Lock, LockType, LockValue, TimeStamp};
 
 use crate::event::End;
 use crate::memory::{Account, Charge};
 
 /// The memory of a tracked lock besides its key, with the spare capacity of the map.
 const LOCK_OVERHEAD_BYTES: usize = 96;
+/// A transaction with this many locks counts as large.
+const LARGE_TXN_LOCKS: usize = 256;
 /// A larger map is freed when it becomes empty.
 const IDLE_CAPACITY_MAX: usize = 1024;
 
@@ -26,6 +32,10 @@ pub(crate) fn writing_lock(value: &[u8]) -> Result<Option<Lock>, End> {
     Ok(matches!(lock.lock_type, LockType::Put | LockType::Delete).then_some(lock))
 }
 
+fn range_of(key: &[u8]) -> KeyRange {
+    KeyRange::new(key, &[key, &[0]].concat())
+}
+
 /// The locks of one transaction.
 struct TxnLocks {
     count: usize,
@@ -36,6 +46,8 @@ struct TxnLocks {
 pub(crate) struct LockTracker {
     start_ts_by_key: HashMap<Arc<[u8]>, TimeStamp>,
     transactions: BTreeMap<TimeStamp, TxnLocks>,
+    /// The transactions whose single locks are not tracked. Each range has all their locks.
+    large: BTreeMap<TimeStamp, KeyRange>,
     charge: Charge,
 }
 
@@ -44,6 +56,7 @@ impl LockTracker {
         LockTracker {
             start_ts_by_key: HashMap::new(),
             transactions: BTreeMap::new(),
+            large: BTreeMap::new(),
             charge: Charge::empty(account),
         }
     }
@@ -51,6 +64,11 @@ impl LockTracker {
     /// Records that `key` is locked by a transaction, in place of any earlier lock.
     pub(crate) fn track(&mut self, key: &[u8], start_ts: TimeStamp) -> Result<(), End> {
         self.untrack(key);
+
+        if let Some(range) = self.large.get_mut(&start_ts) {
+            *range = hull(std::mem::take(range), range_of(key));
+            return Ok(());
+        }
 
         let charged = self.charge.grow(key.len() + LOCK_OVERHEAD_BYTES);
         charged.map_err(|_| End::Congested)?;
@@ -65,7 +83,32 @@ impl LockTracker {
             });
         transaction.count += 1;
         self.start_ts_by_key.insert(key, start_ts);
+
+        // The other half of the memory is for the queued commands.
+        if transaction.count >= LARGE_TXN_LOCKS && self.charge.is_account_half_used() {
+            self.keep_only_range(start_ts);
+        }
         Ok(())
+    }
+
+    fn keep_only_range(&mut self, start_ts: TimeStamp) {
+        let locks = self.start_ts_by_key.iter();
+        let own_locks = locks.filter(|(_, owner)| **owner == start_ts);
+        let keys = Vec::from_iter(own_locks.map(|(key, _)| key.clone()));
+
+        let range = keys.iter().map(|key| range_of(key)).reduce(hull);
+        self.large.extend(range.map(|range| (start_ts, range)));
+
+        for key in keys {
+            self.untrack(&key);
+        }
+        self.start_ts_by_key.shrink_to_fit();
+    }
+
+    /// Returns the oldest large transaction, with a range that the caller may narrow.
+    pub(crate) fn oldest_large(&mut self) -> Option<(TimeStamp, &mut KeyRange)> {
+        let (start_ts, range) = self.large.iter_mut().next()?;
+        Some((*start_ts, range))
     }
 
     pub(crate) fn untrack(&mut self, key: &[u8]) {
@@ -86,10 +129,25 @@ impl LockTracker {
         }
     }
 
+    /// Returns the start timestamp of the oldest transaction that may have a lock in `range`.
+    pub(crate) fn oldest_within(&self, range: &KeyRange) -> Option<TimeStamp> {
+        let small = self.start_ts_by_key.iter();
+        let small = small.filter_map(|(key, start_ts)| range.contains(key).then_some(*start_ts));
+
+        let large = self.large.iter();
+        let large =
+            large.filter_map(|(start_ts, keys)| keys.intersection(range).and(Some(*start_ts)));
+        small.chain(large).min()
+    }
+
     /// Returns the start timestamp of the oldest transaction, and a key that it has locked.
     pub(crate) fn oldest(&self) -> Option<(TimeStamp, &[u8])> {
-        let (start_ts, transaction) = self.transactions.first_key_value()?;
-        Some((*start_ts, &transaction.first_key))
+        let small = self.transactions.first_key_value();
+        let small = small.map(|(start_ts, transaction)| (*start_ts, &*transaction.first_key));
+
+        let large = self.large.first_key_value();
+        let large = large.map(|(start_ts, range)| (*start_ts, range.start.as_slice()));
+        small.into_iter().chain(large).min()
     }
 }
 

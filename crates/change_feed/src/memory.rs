@@ -85,6 +85,10 @@ impl Charge {
         self.bytes
     }
 
+    pub(crate) fn is_account_half_used(&self) -> bool {
+        !self.account.admits(self.account.used_bytes())
+    }
+
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), QuotaExceeded> {
         let account = &self.account;
         if !account.admits(bytes) {

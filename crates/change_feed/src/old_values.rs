@@ -15,9 +15,9 @@ use crate::event::End;
 pub enum OldVersion {
     /// The one that a read at this timestamp finds.
     At(TimeStamp),
-    /// The last one before the commit of the flashback with this start timestamp. A flashback has
-    /// no write conflicts, so that version may be newer than its start.
-    BeforeFlashback(TimeStamp),
+    /// The last one before the commit of the transaction with this start timestamp. That version
+    /// may be newer than its start where it checks no write conflicts, as in a flashback.
+    BeforeCommit(TimeStamp),
 }
 
 /// A reader for the region of one subscription. It holds a snapshot, so it should be short-lived.
@@ -37,10 +37,10 @@ impl<S: engine_traits::Snapshot> OldValues<S> {
         version: OldVersion,
         complete_until: TimeStamp,
     ) -> Result<Option<Vec<u8>>, End> {
-        let (OldVersion::At(ts) | OldVersion::BeforeFlashback(ts)) = version;
+        let (OldVersion::At(ts) | OldVersion::BeforeCommit(ts)) = version;
         let read_ts = match version {
             OldVersion::At(_) => ts,
-            OldVersion::BeforeFlashback(_) => self.before_commit(key, ts)?,
+            OldVersion::BeforeCommit(_) => self.before_commit(key, ts)?,
         };
 
         let view = ReadView {

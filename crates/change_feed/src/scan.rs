@@ -1,25 +1,87 @@
 //! The incremental scan of a subscription's snapshot: its locks, then its commits above the
 //! checkpoint, then its raw versions above the checkpoint. It proceeds in small chunks.
+//!
+//! The read of a whole range is the same scan without the locks, and with each key's version at the
+//! checkpoint.
 
 use std::collections::VecDeque;
 
 use engine_traits::internal::{EngineRange, NewerEntries};
 use engine_traits::{Cf, ReadOptions, Snapshot};
-use txn_types::{Key, KeyRange, LockType, TimeStamp, Write, WriteType};
+use txn_types::{Key, KeyRange, LastChange, LockType, TimeStamp, Write, WriteType};
 
-use crate::event::{End, KeyKinds, Scanned};
+use crate::event::{End, KeyKinds, RangeRead, ReadPurpose, Request, Scanned};
 use crate::lock_tracker::writing_lock;
 
 /// A chunk ends after this many bytes of results, or this many entries read.
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_ENTRIES: usize = 4096;
 
+/// From this distance on, a client's read follows the last-change pointer of a record.
+const POINTER_DISTANCE_MIN: u64 = 8;
+
 /// The first byte of each raw key under API V2.
 const RAW_PREFIX: &[u8] = b"r";
 
+/// Selects among the versions of each key, which come from the newest to the oldest.
+struct Versions {
+    checkpoint: TimeStamp,
+    until: TimeStamp,
+    /// `None` if no version up to the checkpoint is wanted. Otherwise the last key that has had
+    /// one.
+    completed_key: Option<Vec<u8>>,
+    /// The one version of that key that is still wanted, because a pointer names it.
+    pointer_target: Option<TimeStamp>,
+}
+
+impl Versions {
+    fn wants(&self, key: &[u8], ts: TimeStamp) -> bool {
+        if ts > self.checkpoint {
+            return ts <= self.until;
+        }
+        self.completed_key
+            .as_ref()
+            .is_some_and(|last| last != key || self.pointer_target == Some(ts))
+    }
+
+    /// Notes that a wanted version was a put or a deletion.
+    fn found(&mut self, key: &[u8], ts: TimeStamp) {
+        if let Some(last) = self
+            .completed_key
+            .as_mut()
+            .filter(|_| ts <= self.checkpoint)
+        {
+            key.clone_into(last);
+            self.pointer_target = None;
+        }
+    }
+
+    /// Notes that a wanted version was a lock or a rollback. Its pointer hides the versions that
+    /// were ingested below it from clients and from a base, and so from copies and digests too.
+    fn follow_pointer(&mut self, key: &[u8], record_ts: TimeStamp, pointer: LastChange) {
+        let target = match pointer {
+            _ if record_ts > self.checkpoint => return,
+            LastChange::NotExist => None,
+            LastChange::Exist { ts, versions } if versions >= POINTER_DISTANCE_MIN => Some(ts),
+            LastChange::Exist { .. } | LastChange::Unknown => return,
+        };
+
+        self.found(key, record_ts);
+        self.pointer_target = target;
+    }
+
+    /// Returns the timestamp up to which no version is wanted.
+    fn floor(&self) -> u64 {
+        match self.completed_key {
+            Some(_) => 0,
+            None => self.checkpoint.into_inner(),
+        }
+    }
+}
+
 pub(crate) struct IncrementalScan<S> {
     snapshot: S,
-    checkpoint: TimeStamp,
+    versions: Versions,
     /// The column families that remain, each with its range. The first is being read.
     parts: VecDeque<(Cf, EngineRange)>,
     /// The iterator of the first part, once it is needed.
@@ -37,12 +99,34 @@ pub(crate) fn raw_part(range: &KeyRange) -> Option<KeyRange> {
 
 impl<S: Snapshot> IncrementalScan<S> {
     /// `range` is `None` if the subscription has no key in its region.
-    pub(crate) fn new(
-        snapshot: S,
-        range: Option<&KeyRange>,
-        kinds: KeyKinds,
-        checkpoint: TimeStamp,
-    ) -> Self {
+    pub(crate) fn of_request(snapshot: S, range: Option<&KeyRange>, request: &Request) -> Self {
+        let versions = Versions {
+            checkpoint: request.checkpoint,
+            until: request.until,
+            completed_key: None,
+            pointer_target: None,
+        };
+
+        IncrementalScan::new(snapshot, range, request.kinds, versions)
+    }
+
+    pub(crate) fn of_read(snapshot: S, read: &RangeRead, kinds: KeyKinds) -> Self {
+        let versions = Versions {
+            checkpoint: read.from,
+            until: match read.purpose {
+                ReadPurpose::Copy => TimeStamp::max(),
+                ReadPurpose::Digest => read.from,
+            },
+            completed_key: Some(Vec::new()),
+            pointer_target: None,
+        };
+
+        let mut scan = IncrementalScan::new(snapshot, Some(&read.range), kinds, versions);
+        scan.parts.retain(|(cf, _)| *cf != Cf::Lock);
+        scan
+    }
+
+    fn new(snapshot: S, range: Option<&KeyRange>, kinds: KeyKinds, versions: Versions) -> Self {
         let mut parts = VecDeque::new();
 
         if let Some(range) = range.filter(|_| kinds.has_transactional()) {
@@ -55,7 +139,7 @@ impl<S: Snapshot> IncrementalScan<S> {
 
         IncrementalScan {
             snapshot,
-            checkpoint,
+            versions,
             parts,
             entries: None,
         }
@@ -83,7 +167,7 @@ impl<S: Snapshot> IncrementalScan<S> {
                 Some(entries) => entries,
                 // No SST of the lock column family is skipped: its keys have no timestamps.
                 unopened => {
-                    let ts = self.checkpoint.into_inner();
+                    let ts = self.versions.floor();
                     let entries = self.snapshot.newer_entries(*cf, range.clone(), ts);
                     unopened.insert(entries.map_err(End::unreadable)?)
                 }
@@ -97,8 +181,8 @@ impl<S: Snapshot> IncrementalScan<S> {
             let key = keys::origin_key(data_key).map_err(End::unreadable)?;
             let scanned = match cf {
                 Cf::Lock => scanned_lock(&self.snapshot, key, value)?,
-                Cf::Write => scanned_commit(&self.snapshot, key, value, self.checkpoint)?,
-                _ => scanned_raw(key, value, self.checkpoint)?,
+                Cf::Write => scanned_commit(&self.snapshot, key, value, &mut self.versions)?,
+                _ => scanned_raw(key, value, &mut self.versions)?,
             };
             if let Some(scanned) = scanned {
                 bytes += key.len() + value.len() + long_value_bytes(&scanned);
@@ -107,6 +191,24 @@ impl<S: Snapshot> IncrementalScan<S> {
         }
         Ok(chunk)
     }
+}
+
+/// Returns the first key in `range` that a transaction has locked for a new version.
+pub(crate) fn first_lock_of(
+    snapshot: &impl Snapshot,
+    range: &KeyRange,
+    start_ts: TimeStamp,
+) -> Result<Option<Vec<u8>>, End> {
+    let entries = snapshot.newer_entries(Cf::Lock, engine_range(range), 0);
+    let mut entries = entries.map_err(End::unreadable)?;
+
+    while let Some((data_key, value)) = entries.next_entry().map_err(End::unreadable)? {
+        if writing_lock(value)?.is_some_and(|lock| lock.ts == start_ts) {
+            let key = keys::origin_key(data_key).map_err(End::unreadable)?;
+            return Ok(Some(key.to_vec()));
+        }
+    }
+    Ok(None)
 }
 
 fn long_value_bytes(scanned: &Scanned) -> usize {
@@ -142,18 +244,29 @@ fn scanned_commit(
     snapshot: &impl Snapshot,
     versioned_key: &[u8],
     value: &[u8],
-    checkpoint: TimeStamp,
+    versions: &mut Versions,
 ) -> Result<Option<Scanned>, End> {
     let (key, commit_ts) = Key::split_on_ts_for(versioned_key).map_err(End::unreadable)?;
-    if commit_ts <= checkpoint {
+    if !versions.wants(key, commit_ts) {
         return Ok(None);
     }
 
     let write = Write::parse(value).map_err(End::unreadable)?;
+    if !write.write_type.is_data() {
+        versions.follow_pointer(key, commit_ts, write.last_change);
+        return Ok(None);
+    }
+    versions.found(key, commit_ts);
+
+    // The fence names a newer version, which GC has removed before this one.
+    let is_obsolete = |fence: TimeStamp| !fence.is_zero() && fence <= versions.checkpoint;
+    if write.gc_fence.is_some_and(is_obsolete) {
+        return Ok(None);
+    }
+
     let long_value = match (write.write_type, &write.short_value) {
         (WriteType::Put, None) => Some(read_long_value(snapshot, key, write.start_ts)?),
-        (WriteType::Put | WriteType::Delete, _) => None,
-        (WriteType::Lock | WriteType::Rollback, _) => return Ok(None),
+        _ => None,
     };
     Ok(Some(Scanned::Commit {
         key: key.to_vec(),
@@ -166,11 +279,15 @@ fn scanned_commit(
 fn scanned_raw(
     versioned_key: &[u8],
     stored: &[u8],
-    checkpoint: TimeStamp,
+    versions: &mut Versions,
 ) -> Result<Option<Scanned>, End> {
     let (key, ts) = Key::split_on_ts_for(versioned_key).map_err(End::unreadable)?;
+    if !versions.wants(key, ts) {
+        return Ok(None);
+    }
+    versions.found(key, ts);
 
-    Ok((ts > checkpoint).then(|| Scanned::Raw {
+    Ok(Some(Scanned::Raw {
         key: key.to_vec(),
         ts,
         stored: stored.to_vec(),
@@ -192,4 +309,62 @@ fn read_long_value(
     let value = snapshot.get_with(Cf::Default, &data_key, &options, <[u8]>::to_vec);
     let missing = || End::Unreadable(format!("a value of the transaction {start_ts} is missing"));
     value.map_err(End::unreadable)?.ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_mem::MemEngine;
+    use engine_traits::{KvEngine as _, WriteBatch as _, WriteOptions};
+
+    use super::*;
+
+    /// The key has puts at 10 and 20, and a rollback with this pointer at 30.
+    fn versions_in_digest(pointer: LastChange) -> Vec<u64> {
+        let put = Write::new(WriteType::Put, 1.into(), Some(b"v".to_vec()));
+        let mut rollback = Write::new(WriteType::Rollback, 30.into(), None);
+        rollback.last_change = pointer;
+
+        let engine = MemEngine::new();
+        let mut batch = engine.write_batch();
+        for (ts, record) in [(10, &put), (20, &put), (30, &rollback)] {
+            let key = Key::from_raw(b"k").append_ts(ts.into());
+            batch.put(
+                Cf::Write,
+                &keys::data_key(key.as_encoded()),
+                &record.to_bytes(),
+            );
+        }
+        engine.write(batch, &WriteOptions::SYNCED).unwrap();
+
+        let read = RangeRead {
+            purpose: ReadPurpose::Digest,
+            range: KeyRange::default(),
+            from: 40.into(),
+            until: 40.into(),
+        };
+        let mut scan = IncrementalScan::of_read(engine.snapshot(), &read, KeyKinds::Transactional);
+
+        let commit_ts_of = |found| match found {
+            Scanned::Commit { commit_ts, .. } => Some(commit_ts.into_inner()),
+            _ => None,
+        };
+        scan.next_chunk()
+            .unwrap()
+            .into_iter()
+            .filter_map(commit_ts_of)
+            .collect()
+    }
+
+    #[test]
+    fn digest_has_the_version_that_a_client_reads() {
+        let to_first_put = |versions| LastChange::Exist {
+            ts: 10.into(),
+            versions,
+        };
+
+        assert_eq!(versions_in_digest(LastChange::Unknown), [20]);
+        assert_eq!(versions_in_digest(to_first_put(7)), [20]);
+        assert_eq!(versions_in_digest(to_first_put(8)), [10]);
+        assert!(versions_in_digest(LastChange::NotExist).is_empty());
+    }
 }

@@ -3,6 +3,8 @@
 //! Nothing happens between two steps except that the inbox fills. So a consumer that is blocked
 //! delays no other, and its scans wait for it. Each step does a bounded amount of work.
 
+mod range_reads;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -10,16 +12,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cluster_control::internal::feeds::{FeedStatus, HoldingLock};
+use cluster_control::internal::gap_records::Gap;
 use engine_traits::KvEngine;
 use fail::fail_point;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use raftkv::internal::{Unobservable, confirm_leader, observe, read_observed};
 use runtime::{Instant, JoinHandle, Sleep};
-use txn_types::Key;
+use txn_types::{Key, KeyRange, TimeStamp};
 
-use crate::event::{End, Event, Gaps, KeyKinds, Request, SubscriptionId};
-use crate::gap_log::Gap;
+use self::range_reads::Reading;
+use crate::event::{End, Event, Gaps, KeyKinds, ReadPurpose, Request, SubscriptionId};
+use crate::gaps::Recorded;
 use crate::hub::Hub;
 use crate::inbox::{Inbox, Item, Listener, Sequence};
 use crate::old_values::OldValues;
@@ -39,6 +43,9 @@ const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// an interval of [`ROUND_INTERVAL_MAX`].
 const ROUND_INTERVAL_PER_SUBSCRIPTION: Duration = Duration::from_micros(100);
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// The interval while a range deletion or an ingest waits for the consumer.
+const HURRIED_ROUND_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The events of a step, in order.
 type Events = Vec<(SubscriptionId, Event)>;
@@ -61,8 +68,8 @@ enum Round {
 /// The progress of a read of the gap log, for subscriptions whose scans had ended before it began.
 enum GapCheck {
     Idle,
-    Reading(Vec<SubscriptionId>, JoinHandle<Vec<Gap>>),
-    Read(Vec<SubscriptionId>, Vec<Gap>),
+    Reading(Vec<SubscriptionId>, JoinHandle<Recorded>),
+    Read(Vec<SubscriptionId>, Recorded),
 }
 
 /// The subscriptions of one consumer. Dropping it ends them all.
@@ -82,7 +89,9 @@ pub struct Subscriber<E: KvEngine> {
     /// Those that need the next read of the gap log.
     unchecked: Vec<SubscriptionId>,
     gap_check: GapCheck,
+    reading: Option<Reading<E::Snapshot>>,
     round: Round,
+    is_hurried: bool,
     /// The sequence of the next item of the inbox.
     taken: Sequence,
     /// How long commands gather in the inbox after a step, so that one step handles many.
@@ -125,7 +134,9 @@ impl<E: KvEngine> Subscriber<E> {
             scanning: VecDeque::new(),
             unchecked: Vec::new(),
             gap_check: GapCheck::Idle,
+            reading: None,
             round: Round::Idle(now),
+            is_hurried: false,
             taken: 0,
             linger,
             lingers_until: now,
@@ -157,10 +168,19 @@ impl<E: KvEngine> Subscriber<E> {
         self.deferred.retain(|(_, other, _)| *other != id);
         self.started.remove(&id);
         self.scanning.retain(|other| *other != id);
+        self.reading.take_if(|reading| reading.id == id);
 
         if self.started.is_empty() {
             self.update_status();
         }
+    }
+
+    /// Makes the rounds follow each other closely, or at their usual interval again.
+    pub fn set_hurried(&mut self, is_hurried: bool) {
+        if is_hurried && !self.is_hurried && matches!(self.round, Round::Idle(_)) {
+            self.round = Round::Idle(self.hub.now());
+        }
+        self.is_hurried = is_hurried;
     }
 
     /// Returns a reader for the old values of a subscription.
@@ -209,6 +229,7 @@ impl<E: KvEngine> Subscriber<E> {
         let has_work = !self.events.is_empty()
             || !self.waiting.is_empty()
             || !self.scanning.is_empty()
+            || self.reading.is_some()
             || matches!(self.round, Round::Closed(_) | Round::Draining(..))
             || matches!(self.gap_check, GapCheck::Read(..));
         if has_work {
@@ -270,6 +291,7 @@ impl<E: KvEngine> Subscriber<E> {
         self.take_items();
         self.start_subscription();
         self.continue_scan();
+        self.continue_read();
         self.check_gaps();
         self.finish_round();
         self.begin_round_if_due();
@@ -302,10 +324,19 @@ impl<E: KvEngine> Subscriber<E> {
 
     fn handle_item(&mut self, sequence: Sequence, item: Item) {
         match item {
-            Item::Applied(id, applied) => {
+            Item::Applied(id, mut applied) => {
                 let Some(subscription) = self.started.get_mut(&id) else {
                     return;
                 };
+
+                if self.gaps == Gaps::Copied
+                    && let Some(gap) = subscription.replace_backdated(&mut applied)
+                {
+                    self.events.push((id, gap));
+                    self.reading.take_if(|reading| {
+                        reading.id == id && reading.read.purpose == ReadPurpose::Digest
+                    });
+                }
 
                 let mut emit = |event| self.events.push((id, event));
                 if let Err(end) = subscription.handle_applied(applied, &mut emit) {
@@ -320,10 +351,15 @@ impl<E: KvEngine> Subscriber<E> {
                 }
             }
             Item::Gap(gap) => {
-                for (id, subscription) in &self.started {
-                    let event = subscription.gap_event(&gap);
-                    let event = event.filter(|_| subscription.first_item <= sequence);
-                    self.events.extend(event.map(|event| (*id, event)));
+                self.reading.take_if(|Reading { read, .. }| {
+                    read.purpose == ReadPurpose::Digest && gap.within(&read.range).is_some()
+                });
+
+                for (id, subscription) in &mut self.started {
+                    if subscription.first_item <= sequence && subscription.overlaps(&gap.range) {
+                        let event = subscription.handle_gap(&gap, self.gaps);
+                        self.events.extend(event.map(|event| (*id, event)));
+                    }
                 }
             }
         }
@@ -368,10 +404,7 @@ impl<E: KvEngine> Subscriber<E> {
 
         // Both precede the snapshot. A gap that neither covers has finished before it.
         let first_item = self.inbox.end();
-        let unfinished_gaps = match self.gaps {
-            Gaps::Reported => self.hub.gaps().unfinished(),
-            Gaps::Ignored => Vec::new(),
-        };
+        let unfinished_gaps = self.hub.gaps().unfinished();
 
         let listener = Box::new(Listener {
             id,
@@ -380,13 +413,14 @@ impl<E: KvEngine> Subscriber<E> {
         });
         let observed = observe(&parts.engine, request.region_id, request.version, listener);
         let observed = observed.map_err(End::Region)?;
-        let subscription = Subscription::new(request, observed, first_item, self.inbox.account());
+        let mut subscription =
+            Subscription::new(request, observed, first_item, self.inbox.account());
 
         let term = subscription.observation.term();
         self.events.push((id, Event::Started { term }));
 
         for gap in &unfinished_gaps {
-            let event = subscription.gap_event(gap);
+            let event = subscription.handle_gap(gap, self.gaps);
             self.events.extend(event.map(|event| (id, event)));
         }
         self.started.insert(id, subscription);
@@ -407,7 +441,7 @@ impl<E: KvEngine> Subscriber<E> {
         match (is_complete, self.gaps) {
             (Err(end), _) => self.end(id, end),
             (Ok(false), _) => self.scanning.push_back(id),
-            (Ok(true), Gaps::Reported) => {
+            (Ok(true), Gaps::Reported | Gaps::Copied) => {
                 subscription.phase = Phase::CheckingGaps;
                 self.unchecked.push(id);
             }
@@ -430,25 +464,41 @@ impl<E: KvEngine> Subscriber<E> {
 
         let ids = std::mem::take(&mut self.unchecked);
         let subscriptions = ids.iter().filter_map(|id| self.started.get(id));
-        if let Some(oldest) = subscriptions
-            .map(|subscription| subscription.checkpoint)
-            .min()
-        {
-            self.gap_check = GapCheck::Reading(ids, self.hub.read_gap_log(oldest));
+        let ranges = subscriptions
+            .clone()
+            .filter_map(|subscription| subscription.range.clone());
+        let checkpoints = subscriptions.map(|subscription| subscription.checkpoint);
+
+        if let Some(oldest) = checkpoints.min() {
+            let read = self.hub.read_gap_log(oldest, ranges.collect());
+            self.gap_check = GapCheck::Reading(ids, read);
         }
     }
 
-    fn initialize(&mut self, ids: &[SubscriptionId], recorded: &[Gap]) {
+    fn initialize(&mut self, ids: &[SubscriptionId], recorded: &Recorded) {
         for id in ids {
             let Some(subscription) = self.started.get_mut(id) else {
                 continue;
             };
+            let checkpoint = subscription.checkpoint;
 
-            let missed = recorded
-                .iter()
-                .filter(|gap| gap.ts > subscription.checkpoint);
-            for event in missed.filter_map(|gap| subscription.gap_event(gap)) {
-                self.events.push((*id, event));
+            // Any key may differ from what a watch has seen in another history. The checkpoint of
+            // the log is in PD, and so goes back with the cluster.
+            let resumed_at = recorded.tso_pauses.end_of_foreign(checkpoint);
+            let resumed_at = resumed_at.filter(|_| self.gaps == Gaps::Reported);
+            let other_history = resumed_at.map(|ts| Gap {
+                range: KeyRange::default(),
+                ts,
+                end: Some(ts),
+            });
+
+            let gaps = other_history.iter().chain(&recorded.gaps);
+            for gap in gaps.filter(|gap| gap.end > Some(checkpoint)) {
+                let event = subscription.handle_gap(gap, self.gaps);
+                self.events.extend(event.map(|event| (*id, event)));
+            }
+            if subscription.is_spoiled {
+                continue;
             }
 
             subscription.phase = Phase::Live;
@@ -457,7 +507,10 @@ impl<E: KvEngine> Subscriber<E> {
     }
 
     fn next_round(&self) -> Round {
-        let interval_min = self.hub.limits().round_interval;
+        let interval_min = match self.is_hurried {
+            true => HURRIED_ROUND_INTERVAL,
+            false => self.hub.limits().round_interval,
+        };
         let count = u32::try_from(self.started.len()).unwrap_or(u32::MAX);
 
         let interval = interval_min + ROUND_INTERVAL_PER_SUBSCRIPTION * count;
@@ -480,17 +533,28 @@ impl<E: KvEngine> Subscriber<E> {
         };
 
         let engine = &self.hub.parts().engine;
-        let held_ranges = match self.gaps {
-            Gaps::Reported => self.hub.gaps().held_ranges(),
+        let gaps_in_flight = match self.gaps {
+            Gaps::Reported | Gaps::Copied => self.hub.gaps().in_flight(),
             Gaps::Ignored => Vec::new(),
         };
 
-        for subscription in self.started.values_mut() {
-            let is_held = held_ranges.iter().any(|range| subscription.overlaps(range));
+        let mut ended = Vec::new();
+        for (id, subscription) in &mut self.started {
+            let gaps = gaps_in_flight.iter();
+            let overlapping = gaps.filter(|gap| subscription.overlaps(&gap.range));
+            let first_start = overlapping.fold(TimeStamp::max(), |first, gap| first.min(gap.ts));
 
-            subscription.is_confirmed = subscription.is_live()
-                && !is_held
+            let is_confirmed = subscription.is_live()
+                && !first_start.is_zero()
                 && (confirm_leader(engine, &mut subscription.observation) || assumes_lease());
+            subscription.confirmed_until = is_confirmed.then(|| first_start.prev());
+
+            if is_confirmed && let Err(end) = subscription.check_large_txn(engine) {
+                ended.push((*id, end));
+            }
+        }
+        for (id, end) in ended {
+            self.end(id, end);
         }
 
         self.round = Round::Draining(closed, self.inbox.end());
@@ -510,11 +574,11 @@ impl<E: KvEngine> Subscriber<E> {
 
     fn resolve_all(&mut self, closed: Closed) {
         for (id, subscription) in &mut self.started {
-            if std::mem::take(&mut subscription.is_confirmed) {
-                let event = Event::Resolved(subscription.resolve(closed));
-                self.events.push((*id, event));
+            if let Some(ts) = subscription.resolve(closed) {
+                self.events.push((*id, Event::Resolved(ts)));
             }
         }
+        self.start_due_copy();
 
         self.round = Round::Delivering;
         fail_point!("change_feed_interval_includes_delivery", |_| {

@@ -2,19 +2,25 @@
 
 use std::sync::Arc;
 
+use cluster_control::internal::gap_records::Gap;
 use concurrency_manager::{KeySpan, SafePoint};
-use engine_traits::{Cf, Snapshot};
+use engine_traits::{Cf, KvEngine, Snapshot};
 use fail::fail_point;
-use raftkv::internal::{Observation, Observed};
+use raftkv::RaftEngine;
+use raftkv::internal::{Observation, Observed, Unobservable, checked_snapshot};
+use txn_types::internal::user_keys_in;
 use txn_types::{Key, KeyRange, TimeStamp};
 
-use crate::event::{End, Event, KeyKinds, Request, Scanned, puts_and_deletes};
-use crate::gap_log::Gap;
+use crate::backdated;
+use crate::event::{
+    End, Event, Gaps, KeyKinds, RangeRead, ReadPurpose, Request, Scanned, puts_and_deletes,
+};
 use crate::inbox::{AppliedItem, Sequence};
 use crate::lock_tracker::{LockTracker, writing_lock};
 use crate::memory::Account;
 use crate::round::Closed;
-use crate::scan::{IncrementalScan, raw_part};
+use crate::scan::{IncrementalScan, first_lock_of, raw_part};
+use crate::uncopied::Uncopied;
 
 pub(crate) enum Phase<S> {
     Scanning(Box<IncrementalScan<S>>),
@@ -28,8 +34,8 @@ pub(crate) struct Subscription<S> {
     pub(crate) observation: Observation,
     pub(crate) phase: Phase<S>,
     /// The keys of the request that are in the region, if there are any.
-    range: Option<KeyRange>,
-    kinds: KeyKinds,
+    pub(crate) range: Option<KeyRange>,
+    pub(crate) kinds: KeyKinds,
     /// Whether it follows any raw key.
     has_raw_keys: bool,
     pub(crate) checkpoint: TimeStamp,
@@ -42,8 +48,14 @@ pub(crate) struct Subscription<S> {
     tracker: LockTracker,
     /// Zero before the first round.
     resolved_ts: TimeStamp,
-    /// Whether step 4 of the current round has succeeded.
-    pub(crate) is_confirmed: bool,
+    /// What that would be without locks.
+    closed_ts: TimeStamp,
+    /// How far the current round may take it, if step 4 has succeeded.
+    pub(crate) confirmed_until: Option<TimeStamp>,
+    /// Whether a gap has begun that will reset its consumer. It only waits to report the end: the
+    /// records that `Apply` writes meanwhile would look like commits without a prewrite.
+    pub(crate) is_spoiled: bool,
+    pub(crate) uncopied: Uncopied,
 }
 
 impl<S: Snapshot> Subscription<S> {
@@ -60,7 +72,7 @@ impl<S: Snapshot> Subscription<S> {
         let Request {
             kinds, checkpoint, ..
         } = *request;
-        let scan = IncrementalScan::new(observed.snapshot, range.as_ref(), kinds, checkpoint);
+        let scan = IncrementalScan::of_request(observed.snapshot, range.as_ref(), request);
 
         Subscription {
             region_id: request.region_id,
@@ -75,7 +87,10 @@ impl<S: Snapshot> Subscription<S> {
             held_back: Vec::new(),
             tracker: LockTracker::new(account),
             resolved_ts: TimeStamp::zero(),
-            is_confirmed: false,
+            closed_ts: TimeStamp::zero(),
+            confirmed_until: None,
+            is_spoiled: false,
+            uncopied: Uncopied::default(),
         }
     }
 
@@ -97,12 +112,81 @@ impl<S: Snapshot> Subscription<S> {
         range.is_some_and(|range| range.intersection(other).is_some())
     }
 
-    /// Returns the event for a gap, if that concerns this subscription.
-    pub(crate) fn gap_event(&self, gap: &Gap) -> Option<Event> {
-        Some(Event::Gap {
-            gap: gap.within(self.range.as_ref()?)?,
-            complete_until: self.complete_until(),
+    /// Returns its range with whole keys. The boundary of a region need not be an encoded key.
+    fn whole_keys(&self) -> Option<KeyRange> {
+        let range = self.range.as_ref()?;
+        let user_keys = user_keys_in(range);
+
+        (range.end.is_empty() || user_keys.start < user_keys.end).then(|| user_keys.encoded())
+    }
+
+    /// Notes the start or the end of a gap, and returns what the consumer must know of it.
+    pub(crate) fn handle_gap(&mut self, gap: &Gap, gaps: Gaps) -> Option<Event> {
+        let gap = gap.within(&self.whole_keys()?)?;
+        let complete_until = self.complete_until();
+
+        match (gaps, gap.end) {
+            (Gaps::Ignored, _) => None,
+            (Gaps::Copied, _) => {
+                // The lock of a neighbour must not cost the gap's keys their past.
+                let oldest_lock = self.tracker.oldest_within(&gap.range);
+                let resolved_ts = self.closed_ts.min(oldest_lock.unwrap_or(TimeStamp::max()));
+
+                Some(self.uncopied.add(gap, complete_until.max(resolved_ts)))
+            }
+            (Gaps::Reported, None) => {
+                self.is_spoiled = true;
+                None
+            }
+            (Gaps::Reported, Some(_)) => Some(Event::Gap {
+                gap,
+                complete_until,
+            }),
+        }
+    }
+
+    /// Removes the backdated commits from a command, and returns the gap that stands for them.
+    pub(crate) fn replace_backdated(&mut self, applied: &mut AppliedItem) -> Option<Event> {
+        let (range, rest) = backdated::split_off(&applied.command, self.resolved_ts)?;
+        applied.command = rest.into();
+
+        let ts = self.complete_until().next();
+        let end = Some(ts);
+        let gap = Gap { range, ts, end }.within(&self.whole_keys()?)?;
+
+        Some(self.uncopied.add(gap, ts.prev()))
+    }
+
+    pub(crate) fn due_copy(&self) -> Option<RangeRead> {
+        self.uncopied.due(self.resolved_ts)
+    }
+
+    pub(crate) fn digest_read(&self) -> Option<RangeRead> {
+        let is_settled = self.resolved_ts > self.checkpoint && self.uncopied.limit().is_none();
+
+        Some(RangeRead {
+            purpose: ReadPurpose::Digest,
+            range: self.whole_keys().filter(|_| is_settled)?,
+            from: self.resolved_ts,
+            until: self.resolved_ts,
         })
+    }
+
+    /// Fails once the oldest large transaction has no lock left. The engine may be ahead of the
+    /// commands that have arrived, so only a new subscription is sure to get all its commits.
+    pub(crate) fn check_large_txn<E: KvEngine>(
+        &mut self,
+        engine: &RaftEngine<E>,
+    ) -> Result<(), End> {
+        let Some((start_ts, range)) = self.tracker.oldest_large() else {
+            return Ok(());
+        };
+
+        let snapshot = checked_snapshot(engine, &self.observation).map_err(End::Region)?;
+        let first_lock = first_lock_of(&snapshot, range, start_ts)?;
+
+        range.start = first_lock.ok_or(End::Region(Unobservable::LocksDestroyed))?;
+        Ok(())
     }
 
     /// Scans one chunk. Returns whether the scan is complete.
@@ -120,7 +204,7 @@ impl<S: Snapshot> Subscription<S> {
         let is_complete = scan.is_complete();
 
         // GC raises the safe point before it removes a version, so the check follows the read.
-        self.check_safe_point(safe_point)?;
+        self.check_safe_point(safe_point, self.checkpoint)?;
         let chunk = chunk?;
 
         for scanned in &chunk {
@@ -142,7 +226,11 @@ impl<S: Snapshot> Subscription<S> {
         Ok(is_complete)
     }
 
-    fn check_safe_point(&self, safe_point: &SafePoint) -> Result<(), End> {
+    pub(crate) fn check_safe_point(
+        &self,
+        safe_point: &SafePoint,
+        ts: TimeStamp,
+    ) -> Result<(), End> {
         let Some(range) = &self.range else {
             return Ok(());
         };
@@ -150,7 +238,7 @@ impl<S: Snapshot> Subscription<S> {
         let start = Key::from_encoded_slice(&range.start);
         let end = Key::from_encoded_slice(&range.end);
         let span = KeySpan::of_range(Some(&start), Some(&end));
-        Ok(safe_point.check_within(span, self.checkpoint)?)
+        Ok(safe_point.check_within(span, ts)?)
     }
 
     pub(crate) fn handle_applied(
@@ -158,7 +246,7 @@ impl<S: Snapshot> Subscription<S> {
         applied: AppliedItem,
         emit: &mut impl FnMut(Event),
     ) -> Result<(), End> {
-        if applied.index <= self.snapshot_index {
+        if applied.index <= self.snapshot_index || self.is_spoiled {
             return Ok(());
         }
 
@@ -200,21 +288,25 @@ impl<S: Snapshot> Subscription<S> {
     }
 
     /// Step 6 of a round.
-    pub(crate) fn resolve(&mut self, closed: Closed) -> TimeStamp {
-        let mut ts = TimeStamp::max();
+    pub(crate) fn resolve(&mut self, closed: Closed) -> Option<TimeStamp> {
+        let mut ts = self.confirmed_until.take().filter(|_| !self.is_spoiled)?;
 
         if self.kinds.has_transactional() {
-            ts = closed.transactional;
+            ts = ts.min(closed.transactional);
         }
         if self.has_raw_keys || !self.kinds.has_transactional() {
             ts = ts.min(closed.raw);
         }
+        self.closed_ts = ts;
+
         if let Some((start_ts, _)) = self.tracker.oldest().filter(|_| respects_tracked_locks()) {
             ts = ts.min(start_ts);
         }
 
         self.resolved_ts = self.resolved_ts.max(ts);
-        self.resolved_ts
+
+        let limit = self.uncopied.limit().unwrap_or(TimeStamp::max());
+        Some(self.resolved_ts.min(limit))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The entries and the gaps that a store has collected since its last flush.
+//! The entries and the annex that a store has collected since its last flush.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use change_feed::internal::{Mutation, Scanned, SubscriptionId, puts_and_deletes};
 use engine_traits::Cf;
 use kvproto::raft_cmdpb::RaftCmdRequest;
-use log_format::internal::{GapReport, PieceBuilder, PieceKind};
+use log_format::internal::{Annex, PieceBuilder, PieceKind};
 use txn_types::{Key, TimeStamp};
 
 use crate::task::Task;
@@ -22,19 +22,23 @@ pub(crate) struct Source {
     pub(crate) region_id: u64,
     pub(crate) version: u64,
     pub(crate) term: u64,
+    /// Set for the entries of a copy.
+    pub(crate) copy_number: Option<u64>,
 }
 
 #[derive(Default)]
 pub(crate) struct Buffer {
     pub(crate) pieces: BTreeMap<(Source, PieceKind), PieceBuilder>,
-    pub(crate) gaps: Vec<GapReport>,
+    pub(crate) annex: Annex,
+    /// The latest end of the copies that have pieces here.
+    pub(crate) copied_until: u64,
     pub(crate) bytes: usize,
     pub(crate) entries: u64,
 }
 
 impl Buffer {
     pub(crate) fn is_empty(&self) -> bool {
-        self.pieces.is_empty() && self.gaps.is_empty()
+        self.pieces.is_empty() && self.annex.is_empty()
     }
 
     fn add(&mut self, source: Source, Mutation { cf, key, value }: Mutation<'_>) {

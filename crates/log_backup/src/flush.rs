@@ -10,14 +10,15 @@ use external_storage::{ExternalStorage, IV_BYTES};
 use futures::future::{Either, select};
 use kvproto::brpb::{DataFileGroup, MetaVersion, Metadata};
 use kvproto::metapb::RegionEpoch;
-use log_format::internal::objects::FlushId;
+use log_format::internal::objects::{ChainId, FlushId};
 use log_format::internal::{
-    Error, Result, encode_metadata, own_task, set_gaps, set_prior_checkpoint, set_term,
+    Error, Result, encode_metadata, own_task, set_copy_number, set_prior_checkpoint, set_term,
 };
 use runtime::{Rng, Shutdown};
 use txn_types::TimeStamp;
 
 use crate::buffer::Buffer;
+use crate::history::{self, Obstacle};
 use crate::metrics;
 use crate::shared::Shared;
 use crate::task::Task;
@@ -34,6 +35,54 @@ pub(crate) fn open_storage<E: KvEngine>(
     Ok(shared
         .storages
         .open_for_client(policy, task.info.get_storage())?)
+}
+
+pub(crate) fn new_iv(rng: &Rng) -> [u8; IV_BYTES] {
+    let mut iv = [0; IV_BYTES];
+    rng.fill(&mut iv);
+    iv
+}
+
+/// Records a new chain of `tikv-ctl`'s task, and retries for a while. The store must publish no
+/// checkpoint before: PD's would soon pass that of another history, and so hide it.
+pub(crate) async fn begin_chain<E: KvEngine>(
+    shared: &Shared<E>,
+    task: &Task,
+    chain: ChainId,
+    global_checkpoint: TimeStamp,
+) -> std::result::Result<(), String> {
+    let mut failures = 0;
+
+    loop {
+        let attempt = async {
+            let storage = open_storage(shared, task)?;
+            check_destination(task, &*storage)?;
+            history::check(shared, task, &*storage).await?;
+
+            let no_flush = FlushId { chain, number: 0 };
+            task.record_flush(&shared.parts.pd, no_flush).await?;
+            Ok(chain.write_start(&*storage, global_checkpoint)?)
+        };
+
+        match attempt.await {
+            Ok(()) => return Ok(()),
+            Err(Obstacle::Diverged) => return Err(history::DIVERGED.to_owned()),
+            Err(Obstacle::PdUnavailable) => {}
+            Err(Obstacle::Storage(error)) => {
+                metrics::FAILURES.inc();
+                failures += 1;
+
+                if is_final(&error) || failures == ATTEMPTS_MAX {
+                    return Err(error.to_string());
+                }
+            }
+        }
+        shared.runtime().timer.sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn is_final(error: &Error) -> bool {
+    matches!(error, Error::Storage(external_storage::Error::Invalid(_)))
 }
 
 /// How far the log had got when a buffer was sealed.
@@ -72,8 +121,7 @@ pub(crate) async fn write<E: KvEngine>(
         };
         metrics::FAILURES.inc();
 
-        let is_final = matches!(error, Error::Storage(external_storage::Error::Invalid(_)));
-        if is_final || attempts == ATTEMPTS_MAX || stop.is_triggered() {
+        if is_final(&error) || attempts == ATTEMPTS_MAX || stop.is_triggered() {
             return Err(error);
         }
 
@@ -128,8 +176,7 @@ fn encode(
     let mut of_data = (DataFileGroup::default(), Vec::new());
 
     for ((source, kind), builder) in buffer.pieces {
-        let mut iv = [0; IV_BYTES];
-        rng.fill(&mut iv);
+        let iv = new_iv(rng);
         let (bytes, mut info) = builder.seal(task.info.compression_type, task.cipher(), iv)?;
 
         let (group, object) = match kind.is_schema {
@@ -145,6 +192,15 @@ fn encode(
         info.set_resolved_ts(resolved_ts);
         info.region_epoch.push(epoch);
         set_term(&mut info, source.term);
+        if let Some(number) = source.copy_number {
+            set_copy_number(&mut info, number);
+        }
+
+        // The metadata is not encrypted, and only BR needs these keys.
+        if task.is_own() && info.has_file_encryption_info() {
+            info.clear_start_key();
+            info.clear_end_key();
+        }
 
         object.extend(bytes);
         group.data_files_info.push(info);
@@ -169,21 +225,23 @@ fn encode(
         metadata.file_groups.push(group);
     }
 
-    // A gap counts like an entry, so that no truncation drops it too early.
+    // The annex and the end of a copy count like entries, so that no truncation comes too early.
     let groups = metadata
         .file_groups
         .iter()
         .flat_map(|group| [group.min_ts, group.max_ts]);
-    let timestamps = groups.chain(buffer.gaps.iter().map(|gap| gap.ts.into_inner()));
+    let timestamps = groups.chain(buffer.annex.timestamps());
     let min_ts = timestamps.clone().min().unwrap_or_default();
-    let max_ts = timestamps.max().unwrap_or_default();
+    let max_ts = timestamps.fold(buffer.copied_until, u64::max);
 
     metadata.set_meta_version(MetaVersion::V2);
     metadata.set_store_id(store_id.cast_signed());
     metadata.set_resolved_ts(resolved_ts);
     metadata.set_min_ts(min_ts);
     metadata.set_max_ts(max_ts);
-    set_gaps(&mut metadata, &buffer.gaps);
+    buffer
+        .annex
+        .attach(&mut metadata, task.cipher(), new_iv(rng))?;
     set_prior_checkpoint(&mut metadata, progress.global_checkpoint);
 
     objects.push((id.metadata_name(resolved_ts), encode_metadata(&metadata)));

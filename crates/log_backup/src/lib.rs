@@ -3,7 +3,10 @@
 
 mod buffer;
 mod flush;
+mod history;
+mod keeper;
 mod metrics;
+mod range_reads;
 mod recorder;
 mod regions;
 mod service;

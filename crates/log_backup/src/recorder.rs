@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use change_feed::internal::CatchUp;
 use engine_traits::KvEngine;
-use futures::channel::mpsc::UnboundedReceiver;
-use futures::future::{Fuse, FusedFuture as _, pending};
+use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use futures::future::{Either, Fuse, FusedFuture as _, pending, select};
 use futures::{FutureExt as _, StreamExt as _, select_biased};
 use kvproto::logbackuppb::FlushResult;
 use log_format::internal::objects::{ChainId, FlushId};
@@ -22,6 +23,7 @@ use txn_types::TimeStamp;
 
 use crate::buffer::Buffer;
 use crate::flush;
+use crate::keeper::Keeper;
 use crate::regions::{Checkpoints, Compacted, Regions};
 use crate::shared::{FlushWaiter, Shared};
 use crate::task::Task;
@@ -64,6 +66,7 @@ enum Wakeup {
     Flushed(Result<log_format::internal::Result<()>, String>),
     Tick,
     FlushRequested(FlushWaiter),
+    CatchUp(CatchUp),
     Changes,
 }
 
@@ -73,6 +76,7 @@ struct Recorder<E: KvEngine> {
     global_checkpoint: Arc<AtomicU64>,
     stop: Shutdown,
     regions: Regions<E>,
+    keeper: Keeper,
     buffer: Buffer,
     /// The last flush that had anything to write.
     last_flush: FlushId,
@@ -98,7 +102,20 @@ pub(crate) async fn run<E: KvEngine>(
     } = assignment;
     let runtime = shared.runtime().clone();
 
+    let (catch_up_sender, mut catch_ups) = unbounded();
+    if task.is_own() {
+        let checkpoint = global_checkpoint.load(Ordering::Relaxed).into();
+        let begin = pin!(flush::begin_chain(&shared, &task, chain, checkpoint));
+
+        match select(stop.wait(), begin).await {
+            Either::Left(_) => return Ok(()),
+            Either::Right((begun, _)) => begun.map_err(Failure::Flush)?,
+        }
+        shared.parts.hub.send_catch_ups_to(catch_up_sender);
+    }
+
     let mut recorder = Recorder {
+        keeper: Keeper::new(&shared),
         regions: Regions::new(shared.parts.hub.clone(), task.clone()),
         shared,
         task,
@@ -121,6 +138,7 @@ pub(crate) async fn run<E: KvEngine>(
             written = flush => Wakeup::Flushed(written.map_err(|error| error.to_string())),
             () = tick => Wakeup::Tick,
             waiter = flush_requests.select_next_some() => Wakeup::FlushRequested(waiter),
+            catch_up = catch_ups.select_next_some() => Wakeup::CatchUp(catch_up),
             () = pin!(recorder.until_changes().fuse()) => Wakeup::Changes,
         };
 
@@ -134,8 +152,12 @@ pub(crate) async fn run<E: KvEngine>(
                 tick = runtime.timer.sleep(RECONCILE_INTERVAL).fuse();
             }
             Wakeup::FlushRequested(waiter) => recorder.waiters.push(waiter),
+            Wakeup::CatchUp(catch_up) => recorder.regions.add_catch_up(catch_up),
             Wakeup::Changes => recorder.take_changes()?,
         }
+        recorder
+            .regions
+            .serve_catch_ups(recorder.global_checkpoint());
 
         if flush.is_terminated() && recorder.is_flush_due() {
             let (now_sealed, writing) = recorder.seal();
@@ -177,6 +199,15 @@ impl<E: KvEngine> Recorder<E> {
     }
 
     fn tick(&mut self) {
+        if self.task.is_own() {
+            let digest_interval = self.shared.settings.lock().digest_interval;
+            self.regions.start_due_digest(digest_interval);
+
+            if self.regions.leads_first_region() {
+                self.keeper.run_if_due(&self.shared);
+            }
+        }
+
         if !self.is_full() {
             self.blocked_since = None;
             return self.regions.reconcile(self.global_checkpoint());

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use change_feed::internal::{End, Event, Gaps, Hub, KeyKinds, Request, Subscriber, SubscriptionId};
+use change_feed::internal::{
+    CatchUp, End, Event, Gaps, Hub, KeyKinds, Request, Subscriber, SubscriptionId,
+};
 use cluster_control::internal::feeds::FeedKind;
 use cluster_control::internal::range_checkpoints::RangeCheckpoints;
 use engine_traits::KvEngine;
@@ -16,10 +18,12 @@ use kvproto::logbackuppb::FlushEvent;
 use kvproto::metapb::Region;
 use log_format::internal::GapReport;
 use raftkv::internal::led_regions_if_changed;
+use runtime::Instant;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::buffer::{Buffer, Source};
 use crate::metrics;
+use crate::range_reads::{DigestPass, Reading};
 use crate::shared::FlushedRegion;
 use crate::task::Task;
 
@@ -27,6 +31,11 @@ use crate::task::Task;
 const LINGER: Duration = Duration::from_millis(50);
 /// The subscriptions that are added at once. The subscriber rejects more than 10,000.
 const STARTS_MAX: usize = 2_000;
+
+/// The pause after the memory quota has ended subscriptions. Each new scan logs the long values of
+/// all locks again, so the pause doubles while that goes on.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 struct Followed {
     source: Source,
@@ -59,14 +68,32 @@ pub(crate) struct Regions<E: KvEngine> {
     changes: Option<u64>,
     /// Whether a region of `led` may lack its subscription.
     is_incomplete: bool,
+    /// No subscription starts before this time.
+    backs_off_until: Instant,
+    last_backoff: Duration,
+    /// The gaps that wait for the checkpoints of their ranges.
+    catch_ups: Vec<CatchUp>,
+    reading: Option<Reading>,
+    read_count: u64,
+    digests: DigestPass,
+}
+
+fn subscriber_for<E: KvEngine>(hub: &Hub<E>, task: &Task) -> Subscriber<E> {
+    // BR replays range deletions and ingests from TiDB's DDL jobs.
+    let gaps = match task.is_own() {
+        true => Gaps::Copied,
+        false => Gaps::Ignored,
+    };
+
+    hub.subscriber(FeedKind::LogBackup, task.name.0.clone(), gaps, LINGER)
 }
 
 impl<E: KvEngine> Regions<E> {
     pub(crate) fn new(hub: Hub<E>, task: Arc<Task>) -> Self {
-        let name = task.name.0.clone();
+        let now = hub.parts().runtime.clock.now();
 
         Regions {
-            subscriber: hub.subscriber(FeedKind::LogBackup, name, Gaps::Reported, LINGER),
+            subscriber: subscriber_for(&hub, &task),
             hub,
             task,
             followed: BTreeMap::new(),
@@ -74,7 +101,85 @@ impl<E: KvEngine> Regions<E> {
             led: Vec::new(),
             changes: None,
             is_incomplete: true,
+            backs_off_until: now,
+            last_backoff: Duration::ZERO,
+            catch_ups: Vec::new(),
+            reading: None,
+            read_count: 0,
+            digests: DigestPass::new(now),
         }
+    }
+
+    fn now(&self) -> Instant {
+        self.hub.parts().runtime.clock.now()
+    }
+
+    pub(crate) fn leads_first_region(&self) -> bool {
+        self.led.iter().any(|region| region.start_key.is_empty())
+    }
+
+    /// Keeps a gap waiting until the log has the commits before it.
+    pub(crate) fn add_catch_up(&mut self, catch_up: CatchUp) {
+        if self.task.hull_within(&catch_up.range).is_some() {
+            self.catch_ups.push(catch_up);
+        }
+    }
+
+    /// Works towards the catch-ups, and ends those that are done.
+    pub(crate) fn serve_catch_ups(&mut self, global_checkpoint: TimeStamp) {
+        if self.catch_ups.is_empty() {
+            return;
+        }
+        self.reconcile(global_checkpoint);
+
+        self.catch_ups.retain(|CatchUp { range, ts, done }| {
+            let is_behind = |followed: &Followed| {
+                followed.checkpoint < *ts && followed.bounds.intersection(range).is_some()
+            };
+            !done.is_canceled() && self.followed.values().any(is_behind)
+        });
+        self.subscriber.set_hurried(!self.catch_ups.is_empty());
+    }
+
+    pub(crate) fn start_due_digest(&mut self, interval: Duration) {
+        if self.subscriber.is_reading() {
+            return;
+        }
+
+        let sources = || self.followed.values().map(|followed| followed.source);
+        let region_ids = sources().map(|source| source.region_id);
+
+        if let Some(region_id) = self.digests.next_region(self.now(), interval, region_ids)
+            && let Some(source) = sources().find(|source| source.region_id == region_id)
+        {
+            self.subscriber.read_for_digest(source.id);
+        }
+        self.note_end_of_digest();
+    }
+
+    fn note_end_of_digest(&mut self) {
+        if !self.subscriber.is_reading() {
+            self.digests.note_idle(self.now());
+        }
+    }
+
+    fn back_off(&mut self) {
+        let now = self.now();
+        if now < self.backs_off_until {
+            return;
+        }
+
+        let is_repeated = now - self.backs_off_until < BACKOFF_MAX;
+        let pause = match is_repeated {
+            true => (self.last_backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX),
+            false => BACKOFF_MIN,
+        };
+        if pause == BACKOFF_MAX {
+            tracing::warn!("the log backup keeps exceeding its share of cdc.sink-memory-quota");
+        }
+
+        self.last_backoff = pause;
+        self.backs_off_until = now + pause;
     }
 
     /// Subscribes to the regions that have no subscription.
@@ -83,7 +188,7 @@ impl<E: KvEngine> Regions<E> {
             self.led = led;
             self.is_incomplete = true;
         }
-        if !std::mem::take(&mut self.is_incomplete) {
+        if self.now() < self.backs_off_until || !std::mem::take(&mut self.is_incomplete) {
             return;
         }
 
@@ -112,6 +217,7 @@ impl<E: KvEngine> Regions<E> {
                 version: region.get_region_epoch().get_version(),
                 checkpoint: self.known.min_within(&range),
                 range,
+                until: TimeStamp::max(),
                 kinds: KeyKinds::All,
             };
             let followed = Followed {
@@ -120,6 +226,7 @@ impl<E: KvEngine> Regions<E> {
                     region_id: request.region_id,
                     version: request.version,
                     term: 0,
+                    copy_number: None,
                     id: self.subscriber.subscribe(request),
                 },
                 bounds,
@@ -134,10 +241,7 @@ impl<E: KvEngine> Regions<E> {
             self.forget(id);
         }
 
-        let name = self.task.name.0.clone();
-        self.subscriber = self
-            .hub
-            .subscriber(FeedKind::LogBackup, name, Gaps::Reported, LINGER);
+        self.subscriber = subscriber_for(&self.hub, &self.task);
     }
 
     fn forget(&mut self, id: SubscriptionId) {
@@ -172,21 +276,43 @@ impl<E: KvEngine> Regions<E> {
                     buffer.add_applied(&self.task, followed.source, &command)
                 }
                 Event::Initialized => {}
+                Event::Gap { gap, .. } if self.task.hull_within(&gap.range).is_none() => {}
                 Event::Gap {
                     gap,
                     complete_until,
-                } => buffer.gaps.push(GapReport {
+                } => buffer.annex.gaps.push(GapReport {
                     range: gap.range,
-                    ts: gap.ts,
-                    complete_until,
+                    ts: gap.ts.into_inner(),
+                    complete_until: complete_until.into_inner(),
+                    ended_at: gap.end.unwrap_or_default().into_inner(),
                 }),
+                Event::ReadStarted(read) => {
+                    self.read_count += 1;
+                    self.reading = Some(Reading::new(read, self.read_count));
+                }
+                Event::Read(chunk) => {
+                    let reading = self.reading.as_mut().expect("a read has started");
+                    for found in chunk {
+                        reading.add(&self.task, followed.source, found, buffer);
+                    }
+                }
+                Event::ReadDone(read) => {
+                    let reading = self.reading.take().expect("a read has started");
+                    reading.finish(read, buffer);
+                }
                 Event::Resolved(ts) => followed.checkpoint = followed.checkpoint.max(ts),
+                Event::Ended(End::Congested) => {
+                    self.back_off();
+                    self.forget(id);
+                }
                 Event::Ended(end) => {
                     result = result.and(check_end(followed, end));
                     self.forget(id);
                 }
             }
         }
+
+        self.note_end_of_digest();
 
         if buffer.entries > entries_before {
             metrics::ENTRIES.observe((buffer.entries - entries_before) as f64);

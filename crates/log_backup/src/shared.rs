@@ -24,6 +24,8 @@ pub struct LogBackupParts<E: KvEngine> {
     pub hub: Hub<E>,
     /// Has the task, and takes the GC barriers.
     pub pd: RpcClient,
+    /// Returns how the store connects to its cluster as a client, to take base backups.
+    pub client_config: Box<dyn Fn() -> client::Config + Send + Sync>,
     /// The storages to which the store may write.
     pub policy: Policy,
     /// Stops the recording and the streams.
@@ -39,6 +41,8 @@ pub struct Settings {
     pub flush_interval: Duration,
     /// A flush is due when the entries have this many bytes.
     pub buffer_bytes: usize,
+    /// The shortest time between two digests of a region. Zero turns them off.
+    pub digest_interval: Duration,
 }
 
 /// What the last successful flush has published about one region.

@@ -8,22 +8,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api_version::ApiVersion;
+use cluster_control::internal::KeyspaceDefinition;
 use cluster_control::internal::log_task::{self, LONG_BARRIER_TTL};
 use engine_traits::KvEngine;
-use external_storage::Error as StorageError;
+use external_storage::{Error as StorageError, ExternalStorage};
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
 use futures::future::select;
 use kvproto::brpb::StreamBackupError;
-use log_format::internal::Error as LogError;
-use log_format::internal::objects::{ChainId, Checkpoint, CheckpointForm};
-use pd_client::internal::{GcScope, delete_gc_barrier, meta_put, set_gc_barrier};
+use log_format::internal::objects::{ChainId, Checkpoint, CheckpointForm, KEYSPACE_DIRECTORY};
+use log_format::internal::{Error as LogError, seal_document};
+use pd_client::internal::{GcScope, all_keyspaces, delete_gc_barrier, meta_put, set_gc_barrier};
 use pd_client::{PdClient as _, Result};
 use protobuf::Message as _;
 use runtime::{Instant, JoinHandle, ShutdownTrigger, shutdown_pair};
-use txn_types::TimeStamp;
+use txn_types::{KeyRange, TimeStamp};
 
-use crate::flush::{check_destination, open_storage};
+use crate::flush::{check_destination, new_iv, open_storage};
+use crate::history::{self, Obstacle};
 use crate::recorder::{self, Assignment, Failure};
 use crate::shared::Shared;
 use crate::task::Task;
@@ -350,40 +352,70 @@ fn after_failure(failure: Option<Failure>, global_checkpoint: TimeStamp) -> Acti
     }
 }
 
-/// Step 2 of [`log_format::internal::own_task`].
 async fn store_checkpoint<E: KvEngine>(
     shared: Arc<Shared<E>>,
     task: Arc<Task>,
     ts: TimeStamp,
 ) -> Stored {
-    let pd = &shared.parts.pd;
-    let Ok(last_flushes) = task.last_flushes(pd).await else {
-        return Stored::PdUnavailable;
+    let storage = match open_storage(&shared, &task) {
+        Ok(storage) => storage,
+        Err(LogError::Storage(error @ StorageError::PermissionDenied(_))) => {
+            return Stored::Forbidden(error.to_string());
+        }
+        Err(error) => return Stored::StorageFailed(error),
     };
-    let checkpoint = Checkpoint { ts, last_flushes };
+
+    match write_checkpoint(&shared, &task, &*storage, ts).await {
+        Ok(()) => Stored::Done(ts),
+        Err(Obstacle::Diverged) => Stored::Forbidden(history::DIVERGED.to_owned()),
+        Err(Obstacle::Storage(error)) => Stored::StorageFailed(error),
+        Err(Obstacle::PdUnavailable) => Stored::PdUnavailable,
+    }
+}
+
+/// Step 2 of [`log_format::internal::own_task`].
+async fn write_checkpoint<E: KvEngine>(
+    shared: &Shared<E>,
+    task: &Task,
+    storage: &dyn ExternalStorage,
+    ts: TimeStamp,
+) -> std::result::Result<(), Obstacle> {
+    let pd = &shared.parts.pd;
+
+    let mut last_flushes = task.last_flushes(pd).await?;
+    last_flushes.retain(|flush| flush.number > 0);
 
     let form = if task.is_own() {
+        check_destination(task, storage)?;
+        history::check(shared, task, storage).await?;
+        write_keyspaces(shared, task, storage).await?;
         CheckpointForm::Checksummed
     } else {
         CheckpointForm::Plain
     };
-
-    let storage = open_storage(&shared, &task);
-    if let Err(LogError::Storage(error @ StorageError::PermissionDenied(_))) = &storage {
-        return Stored::Forbidden(error.to_string());
-    }
-
-    let written = storage.and_then(|storage| {
-        check_destination(&task, &*storage)?;
-        checkpoint.write(&*storage, shared.store_id, form)
-    });
-    if let Err(error) = written {
-        return Stored::StorageFailed(error);
-    }
+    Checkpoint { ts, last_flushes }.write(storage, shared.store_id, form)?;
 
     let key = task.name.storage_checkpoint(shared.store_id);
-    match meta_put(pd, &key, log_task::encode_checkpoint(ts)).await {
-        Ok(()) => Stored::Done(ts),
-        Err(_) => Stored::PdUnavailable,
+    Ok(meta_put(pd, &key, log_task::encode_checkpoint(ts)).await?)
+}
+
+/// Names the keyspaces of a log of the whole cluster, before a checkpoint offers their keys.
+async fn write_keyspaces<E: KvEngine>(
+    shared: &Shared<E>,
+    task: &Task,
+    storage: &dyn ExternalStorage,
+) -> std::result::Result<(), Obstacle> {
+    let has_keyspaces = shared.parts.hub.parts().api_version == ApiVersion::V2;
+    if !has_keyspaces || task.ranges != [KeyRange::default()] {
+        return Ok(());
     }
+
+    let mut keyspaces = Vec::new();
+    for keyspace in all_keyspaces(&shared.parts.pd).await? {
+        keyspaces.push((KeyspaceDefinition::of(&keyspace), keyspace.created_at));
+    }
+
+    let sealed = seal_document(&keyspaces, task.cipher(), new_iv(&shared.runtime().rng))?;
+    let name = format!("{KEYSPACE_DIRECTORY}/{}", shared.store_id);
+    Ok(storage.write_all(&name, &sealed).map_err(LogError::from)?)
 }

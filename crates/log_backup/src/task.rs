@@ -74,7 +74,7 @@ impl Task {
         meta_put(pd, &key, id.uuid().into_bytes()).await
     }
 
-    /// Returns the last flush that each chain has recorded.
+    /// Returns the last flush that each chain has recorded. It has the number 0 at first.
     pub(crate) async fn last_flushes(&self, pd: &RpcClient) -> pd_client::Result<Vec<FlushId>> {
         if !self.is_own() {
             return Ok(Vec::new());

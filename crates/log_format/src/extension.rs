@@ -5,45 +5,36 @@ use protobuf::Message as _;
 use serde::{Deserialize, Serialize};
 use txn_types::{KeyRange, TimeStamp};
 
+use crate::annex::HexRange;
 use crate::error::{Error, Result};
 
 /// Far above the field numbers of kvproto.
 const FIELD: u32 = 20_160;
 const CHECKSUM_FIELD: u32 = 20_161;
 const PRIOR_CHECKPOINT_FIELD: u32 = 20_162;
+/// In the description of a piece.
+const COPY_NUMBER_FIELD: u32 = 20_161;
 
 /// A range deletion or an ingest, as one subscription has seen it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct GapReport {
     /// The encoded keys.
+    #[serde(flatten, with = "HexRange")]
     pub range: KeyRange,
     /// When it began. All reports of one gap have the same timestamp.
-    pub ts: TimeStamp,
+    pub ts: u64,
     /// The log of these keys is complete up to here nevertheless.
-    pub complete_until: TimeStamp,
+    pub complete_until: u64,
+    /// When it ended, or 0 if this report does not say.
+    #[serde(default)]
+    pub ended_at: u64,
 }
 
-/// The stored form of a report. Its keys are in hexadecimal.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct StoredGap {
-    start: String,
-    end: String,
-    ts: u64,
-    complete_until: u64,
-}
-
-/// Records the gaps that a flush reports.
-pub fn set_gaps(metadata: &mut Metadata, gaps: &[GapReport]) {
+/// Records the gaps that a flush reports, as format 1 has them.
+pub(crate) fn set_gaps(metadata: &mut Metadata, gaps: &[GapReport]) {
     for gap in gaps {
-        let stored = StoredGap {
-            start: hex::encode(&gap.range.start),
-            end: hex::encode(&gap.range.end),
-            ts: gap.ts.into_inner(),
-            complete_until: gap.complete_until.into_inner(),
-        };
-
-        let document = serde_json::to_vec(&stored).expect("it has no map");
+        let document = serde_json::to_vec(gap).expect("its keys are strings");
         metadata
             .mut_unknown_fields()
             .add_length_delimited(FIELD, document);
@@ -51,19 +42,8 @@ pub fn set_gaps(metadata: &mut Metadata, gaps: &[GapReport]) {
 }
 
 /// Returns those gaps.
-pub fn gaps_of(metadata: &Metadata) -> Result<Vec<GapReport>> {
-    let decode = |document: &Vec<u8>| {
-        let stored: StoredGap = serde_json::from_slice(document).ok()?;
-
-        Some(GapReport {
-            range: KeyRange {
-                start: hex::decode(stored.start).ok()?,
-                end: hex::decode(stored.end).ok()?,
-            },
-            ts: stored.ts.into(),
-            complete_until: stored.complete_until.into(),
-        })
-    };
+pub(crate) fn gaps_of(metadata: &Metadata) -> Result<Vec<GapReport>> {
+    let decode = |document: &Vec<u8>| serde_json::from_slice(document).ok();
 
     let field = metadata.get_unknown_fields().get(FIELD);
     let documents = field.iter().flat_map(|field| &field.length_delimited);
@@ -101,6 +81,20 @@ pub fn term_of(piece: &DataFileInfo) -> u64 {
     field
         .and_then(|field| field.varint.last().copied())
         .unwrap_or_default()
+}
+
+/// Records that a piece belongs to a [`RangeCopy`](crate::internal::RangeCopy).
+pub fn set_copy_number(piece: &mut DataFileInfo, number: u64) {
+    piece
+        .mut_unknown_fields()
+        .add_varint(COPY_NUMBER_FIELD, number);
+}
+
+/// Returns the number of that copy.
+#[must_use]
+pub fn copy_number_of(piece: &DataFileInfo) -> Option<u64> {
+    let field = piece.get_unknown_fields().get(COPY_NUMBER_FIELD)?;
+    field.varint.last().copied()
 }
 
 /// Encodes metadata, with a checksum of all other bytes as its last field.
@@ -144,8 +138,9 @@ mod tests {
     fn metadata_keeps_its_gaps_and_shows_any_damage() {
         let gap = GapReport {
             range: KeyRange::new(b"a", b""),
-            ts: 9.into(),
-            complete_until: 7.into(),
+            ts: 9,
+            complete_until: 7,
+            ended_at: 0,
         };
         let mut metadata = Metadata::default();
         metadata.set_store_id(4);

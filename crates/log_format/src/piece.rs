@@ -173,7 +173,7 @@ impl PieceBuilder {
     }
 }
 
-fn encrypts(cipher: &CipherInfo) -> bool {
+pub(crate) fn encrypts(cipher: &CipherInfo) -> bool {
     !matches!(
         cipher.get_cipher_type(),
         EncryptionMethod::UNKNOWN | EncryptionMethod::PLAINTEXT

@@ -45,6 +45,12 @@ pub struct PdInstance {
     stop: ShutdownTrigger,
 }
 
+/// Returns the timestamp above which `instance` allocates the next one.
+#[must_use]
+pub fn latest_timestamp(instance: &PdInstance) -> u64 {
+    instance.service.shared.oracle.latest()
+}
+
 impl PdInstance {
     /// Loads the metadata from `engine`, or creates a new cluster in it. The port and GC settings
     /// of `config` are ignored.

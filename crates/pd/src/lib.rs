@@ -44,6 +44,7 @@ pub use service::Service;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::http::http_rules;
+    pub use crate::instance::latest_timestamp;
     pub use crate::old_copy::catch_up_with_stores;
     pub use crate::recipient::guard_routes;
 }

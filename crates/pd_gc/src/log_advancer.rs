@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::internal::LockCollector;
-use cluster_control::internal::gap_records;
+use cluster_control::internal::gap_records::{self, Gap};
 use cluster_control::internal::log_task::{self, ADVANCER_BARRIER, LONG_BARRIER_TTL, TaskName};
 use cluster_control::internal::range_checkpoints::RangeCheckpoints;
 use futures::future::select;
@@ -26,11 +26,12 @@ use parking_lot::Mutex;
 use pd_core::change::Change;
 use pd_core::gc::{Moment, NULL_KEYSPACE, Place};
 use pd_core::state::PdState;
+use pd_core::stores::is_gone;
 use pd_core::{Cluster, Oracle};
 use protobuf::Message as _;
 use runtime::{Instant, JoinHandle, Runtime, Shutdown};
 use security::Security;
-use txn_types::internal::first_key_from;
+use txn_types::internal::user_keys_in;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::lock_resolver::grpc::GrpcStores;
@@ -42,11 +43,13 @@ const IDLE_TICK: Duration = Duration::from_secs(1);
 /// The barrier is renewed this often while the checkpoint stands still.
 const BARRIER_RENEW_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// The locks of crashed clients are resolved once the checkpoint has stood for this long, and then
-/// again at this interval. With the default settings a flush takes place every 8 s.
-const RESOLVE_AFTER: Duration = Duration::from_secs(10);
-/// Ranges that are less than this ahead of the checkpoint are searched for locks.
-const SLOW_RANGE_LEAD: Duration = Duration::from_secs(5);
+/// A range is searched for the locks of crashed clients when its checkpoint is this old. With the
+/// default settings a flush takes place every 8 s.
+const SLOW_RANGE_AGE: Duration = Duration::from_secs(10);
+/// The shortest time between two such searches.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The search leaves out the transactions that are younger than the usual TTL.
+const LOCK_AGE_MIN: Duration = Duration::from_secs(3);
 const PAGE_LOCKS: u32 = 256;
 
 /// The task of a log backup, as PD has it.
@@ -103,8 +106,15 @@ impl LogTask {
             .collect()
     }
 
-    /// Returns whether the task of `tikv-ctl` has no base backup yet, or a range deletion or an
-    /// ingest has changed its keys since the latest one.
+    /// Returns what a store has found wrong with the stored log.
+    #[must_use]
+    pub fn problem(&self, state: &PdState) -> Option<String> {
+        let problem = state.etcd().get(&self.name.problem())?;
+        Some(String::from_utf8_lossy(problem.get_value()).into_owned())
+    }
+
+    /// Returns whether the task of `tikv-ctl` has no base backup yet, or a store that copies no
+    /// ranges has deleted or ingested its keys since the latest one.
     #[must_use]
     pub fn needs_base(&self, state: &PdState) -> bool {
         self.latest_base(state)
@@ -122,12 +132,9 @@ impl LogTask {
         let records = scan(state, gap_records::after(base_ts));
         let mut gaps = records
             .iter()
-            .filter_map(|record| gap_records::decode(&record.key, &record.value));
-        gaps.any(|(_, gap)| {
-            ranges
-                .iter()
-                .any(|range| range.intersection(&gap).is_some())
-        })
+            .filter_map(|record| Gap::decode(&record.key, &record.value))
+            .filter(|gap| gap.end == Some(gap.ts));
+        gaps.any(|gap| ranges.iter().any(|range| gap.within(range).is_some()))
     }
 
     /// Returns its encoded ranges.
@@ -164,7 +171,7 @@ struct Advancing {
     listeners: BTreeMap<u64, Background>,
     /// When the checkpoint and its barrier were last written.
     published_at: Option<Instant>,
-    /// When locks are next searched for, unless the checkpoint moves before.
+    /// When locks are next searched for.
     resolve_at: Instant,
     resolving: Option<Background>,
 }
@@ -219,12 +226,12 @@ impl LogAdvancer {
     }
 
     async fn tick(&self, advancing: &mut Option<Advancing>) -> pd_meta::Result<()> {
+        let moment = self.oracle.moment();
+        self.apply_if_any(move |state| plan_release_of_stores(state, moment))
+            .await?;
+
         let Some(task) = self.cluster.read(LogTask::of) else {
             *advancing = None;
-
-            let now = self.oracle.moment();
-            self.apply_if_any(move |state| plan_release_of_stores(state, now))
-                .await?;
             return self.release_gc().await;
         };
         self.apply_if_any(plan_loss_of_base).await?;
@@ -250,7 +257,7 @@ impl LogAdvancer {
             reported: Arc::default(),
             listeners: BTreeMap::new(),
             published_at: None,
-            resolve_at: now + RESOLVE_AFTER,
+            resolve_at: now + SLOW_RANGE_AGE,
             resolving: None,
         });
         self.listen_to_stores(advancing);
@@ -267,11 +274,9 @@ impl LogAdvancer {
         };
 
         let has_advanced = checkpoint > task.checkpoint;
-        if has_advanced {
-            advancing.resolve_at = now + RESOLVE_AFTER;
-        } else if now >= advancing.resolve_at {
-            advancing.resolve_at = now + RESOLVE_AFTER;
-            self.resolve_locks(advancing, checkpoint);
+        if now >= advancing.resolve_at {
+            advancing.resolve_at = now + RESOLVE_INTERVAL;
+            self.resolve_locks(advancing);
         }
 
         let is_barrier_old = |published_at| now >= published_at + BARRIER_RENEW_INTERVAL;
@@ -358,14 +363,17 @@ impl LogAdvancer {
 
     /// Starts to resolve the expired locks in the slowest ranges. GC does not get to them, because
     /// the task's barrier stands below them.
-    fn resolve_locks(&self, advancing: &mut Advancing, checkpoint: TimeStamp) {
+    fn resolve_locks(&self, advancing: &mut Advancing) {
         advancing.resolving.take_if(Background::has_ended);
         if advancing.resolving.is_some() {
             return;
         }
 
-        let lead_ms = SLOW_RANGE_LEAD.as_millis() as u64;
-        let slow_below = TimeStamp::compose(checkpoint.physical() + lead_ms, 0);
+        let now_ms = TimeStamp::new(self.oracle.latest()).physical();
+        let ago =
+            |age: Duration| TimeStamp::compose(now_ms.saturating_sub(age.as_millis() as u64), 0);
+        let slow_below = ago(SLOW_RANGE_AGE);
+        let start_ts_max = ago(LOCK_AGE_MIN);
 
         let reported = advancing.reported.lock();
         let parts = advancing
@@ -379,8 +387,8 @@ impl LogAdvancer {
         let mut collector = LockCollector::new(&self.runtime, pd, transport, PAGE_LOCKS);
 
         let resolve = async move {
-            for (range, ts) in slow {
-                if let Err(error) = resolve_range(&mut collector, &range, ts).await {
+            for (range, _) in slow {
+                if let Err(error) = resolve_range(&mut collector, &range, start_ts_max).await {
                     return tracing::debug!(%error, "failed to resolve locks for the log backup");
                 }
             }
@@ -409,16 +417,18 @@ fn plan_loss_of_base(state: &PdState) -> pd_meta::Result<Vec<Change>> {
     Ok(puts.into_iter().map(Change::Etcd).collect())
 }
 
-/// Deletes the barriers of the stores that were down when the task was stopped.
+/// Deletes the barriers of removed stores, and of those that were down when the task was stopped.
 fn plan_release_of_stores(state: &PdState, now: Moment) -> pd_meta::Result<Vec<Change>> {
-    let mut changes = Vec::new();
-    if LogTask::of(state).is_some() {
-        return Ok(changes);
-    }
+    let has_task = LogTask::of(state).is_some();
+    let is_needed = |id: &str| {
+        let store = log_task::store_of_barrier(id).and_then(|id| state.stores().get(id));
+        has_task && store.is_none_or(|info| !is_gone(&info.store))
+    };
 
+    let mut changes = Vec::new();
     for place in [Place::Global, Place::Scope(NULL_KEYSPACE)] {
         for (id, _) in state.gc().live_barriers(place, now) {
-            if log_task::is_barrier_of_store(id) {
+            if log_task::is_barrier_of_store(id) && !is_needed(id) {
                 changes.extend(state.gc().plan_delete_barrier(place, id)?.0);
             }
         }
@@ -449,10 +459,7 @@ async fn resolve_range(
     range: &KeyRange,
     ts: TimeStamp,
 ) -> client::Result<()> {
-    let mut unscanned = KeyRange {
-        start: first_key_from(&range.start),
-        end: first_key_from(&range.end),
-    };
+    let mut unscanned = user_keys_in(range);
 
     loop {
         let mut page = collector.scan(&unscanned.start, ts).await?;

@@ -38,6 +38,7 @@ pub use settings::OnlineSettings;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::member_dir::{check_metadata_exists, verify_member_log};
+    pub use crate::settings::latest_timestamp;
 }
 
 /// Converts a raftstore error to a PD error.

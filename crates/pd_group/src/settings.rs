@@ -65,3 +65,11 @@ impl OnlineSettings {
         instance.is_some_and(|instance| instance.needs_split(region))
     }
 }
+
+/// Returns the latest timestamp of the instance that serves here. It may have lost the leadership:
+/// its successor continues above all of its timestamps.
+#[must_use]
+pub fn latest_timestamp(handle: &OnlineSettings) -> Option<u64> {
+    let instance = handle.state.lock().instance.upgrade()?;
+    Some(pd::internal::latest_timestamp(&instance))
+}

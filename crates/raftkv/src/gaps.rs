@@ -7,7 +7,8 @@
 //! 2. It waits for the announcer, which holds back the store's resolved timestamps from then on.
 //! 3. It proposes the write only in that term. So no other store has published a resolved timestamp
 //!    between the announcement and the write.
-//! 4. It drops the announcement when the write has finished.
+//! 4. It ends the announcement when the write has finished, and only then responds. So a read after
+//!    the response lies above the gap.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use kv::{Error, Modify, Result, Subscribed, WriteData, WriteEvent};
 use kvproto::import_sstpb::SSTMeta;
 use kvproto::kvrpcpb::Context;
-use txn_types::internal::first_key_from;
+use txn_types::internal::{first_key_from, hull};
 use txn_types::{Key, KeyRange};
 
 use crate::engine::RaftEngine;
@@ -28,8 +29,13 @@ use crate::engine::RaftEngine;
 /// there is one.
 const IMPOSSIBLE_TERM: NonZeroU64 = NonZeroU64::MAX;
 
-/// Lives for as long as the announced write may still take effect.
-pub type Announcement = Box<dyn Send>;
+/// Lives for as long as the announced write may still take effect. Awaiting it records the end of
+/// the gap. Dropping it does that in the background.
+pub type Announcement = BoxFuture<'static, ()>;
+
+fn no_announcement() -> Announcement {
+    futures::future::ready(()).boxed()
+}
 
 /// Records range deletions and ingests for the consumers of a store's changes.
 pub trait GapAnnouncer: Send + Sync {
@@ -46,26 +52,13 @@ pub fn set_gap_announcer<E: KvEngine>(engine: &RaftEngine<E>, announcer: Arc<dyn
 }
 
 /// Announces writes of old versions, which no resolved timestamp has waited for. The caller
-/// proposes them only in the returned term, and drops the announcement afterwards.
+/// proposes them only in the returned term, and awaits the announcement afterwards.
 pub async fn announce_gap<E: KvEngine>(
     engine: &RaftEngine<E>,
     ctx: &Context,
     range: KeyRange,
-) -> Result<(NonZeroU64, Option<Announcement>)> {
+) -> Result<(NonZeroU64, Announcement)> {
     engine.announce_in_region(ctx, range).await
-}
-
-/// Returns the smallest range that contains both.
-fn hull(left: KeyRange, right: KeyRange) -> KeyRange {
-    let is_unbounded = left.end.is_empty() || right.end.is_empty();
-
-    KeyRange {
-        start: left.start.min(right.start),
-        end: match is_unbounded {
-            true => Vec::new(),
-            false => left.end.max(right.end),
-        },
-    }
 }
 
 /// Returns the keys that an SST declares. The end counts as inclusive whatever the SST says: a
@@ -125,10 +118,10 @@ impl<E: KvEngine> RaftEngine<E> {
         &self,
         ctx: &Context,
         range: KeyRange,
-    ) -> Result<(NonZeroU64, Option<Announcement>)> {
+    ) -> Result<(NonZeroU64, Announcement)> {
         let view = self.inner.regions.get(ctx.get_region_id());
         let Some(view) = view.filter(|view| view.matches_context(ctx)) else {
-            return Ok((IMPOSSIBLE_TERM, None));
+            return Ok((IMPOSSIBLE_TERM, no_announcement()));
         };
         let term = view.term().unwrap_or(IMPOSSIBLE_TERM);
 
@@ -136,15 +129,15 @@ impl<E: KvEngine> RaftEngine<E> {
         let bounds = KeyRange::new(region.get_start_key(), region.get_end_key());
         let announcement = match range.intersection(&bounds) {
             Some(range) => self.announce(range).await?,
-            None => None,
+            None => no_announcement(),
         };
         Ok((term, announcement))
     }
 
-    async fn announce(&self, range: KeyRange) -> Result<Option<Announcement>> {
+    async fn announce(&self, range: KeyRange) -> Result<Announcement> {
         match self.inner.gap_announcer.get() {
-            Some(announcer) => announcer.clone().announce(range).await.map(Some),
-            None => Ok(None),
+            Some(announcer) => announcer.clone().announce(range).await,
+            None => Ok(no_announcement()),
         }
     }
 
@@ -161,7 +154,7 @@ impl<E: KvEngine> RaftEngine<E> {
 
         // The task outlives a caller that gives up, because the write does too.
         drop(self.inner.spawner.spawn(async move {
-            let (term, _announcement) = match engine.announce_in_region(&ctx, range).await {
+            let (term, announcement) = match engine.announce_in_region(&ctx, range).await {
                 Ok(announced) => announced,
                 Err(error) => {
                     let _ = sender.unbounded_send(WriteEvent::Finished(Err(error)));
@@ -174,6 +167,11 @@ impl<E: KvEngine> RaftEngine<E> {
             drop(engine);
             while let Some(event) = write_events.next().await {
                 // The caller may have dropped the stream.
+                if matches!(event, WriteEvent::Finished(_)) {
+                    announcement.await;
+                    let _ = sender.unbounded_send(event);
+                    return;
+                }
                 let _ = sender.unbounded_send(event);
             }
         }));
@@ -196,11 +194,11 @@ impl<E: KvEngine> RaftEngine<E> {
         };
 
         let task = self.inner.spawner.spawn(async move {
-            let _announcement = announcer.announce(range).await?;
-            destroy
-                .push(start, end)?
-                .await
-                .unwrap_or(Err(Error::Closed))
+            let announcement = announcer.announce(range).await?;
+            let destroyed = destroy.push(start, end)?.await;
+
+            announcement.await;
+            destroyed.unwrap_or(Err(Error::Closed))
         });
         task.map(|ended| ended.unwrap_or(Err(Error::Closed)))
             .boxed()

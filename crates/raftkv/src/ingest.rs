@@ -13,6 +13,7 @@ use kvproto::kvrpcpb::Context;
 use kvproto::metapb::Region;
 use raftstore::{Done, IngestCommand, Rejection, Reply, RequestContext, states};
 use runtime::Instant;
+use txn_types::KeyRange;
 
 use crate::commands::Command;
 use crate::engine::RaftEngine;
@@ -51,9 +52,39 @@ fn undetermined() -> kv::Error {
     region_error::undetermined_result("the ingest has no result").into()
 }
 
+/// Like [`RaftEngine::ingest`], with the `keys` that the files really have. A client may declare
+/// any range within the region.
+pub fn ingest_keys<E: KvEngine>(
+    engine: &RaftEngine<E>,
+    ctx: Context,
+    ssts: Vec<SSTMeta>,
+    keys: Option<KeyRange>,
+) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
+    let Some(declared) = engine.gap_of_ingest(&ssts) else {
+        return Either::Left(engine.submit_ingest(ctx, ssts, None));
+    };
+    let range = keys.unwrap_or(declared);
+
+    // The task outlives a caller that gives up, because the ingest does too.
+    let spawner = &engine.inner.spawner;
+    let engine = engine.clone();
+    let task = spawner.spawn(async move {
+        let (term, announcement) = engine.announce_in_region(&ctx, range).await?;
+
+        let ingested = engine.submit_ingest(ctx, ssts, Some(term));
+        drop(engine);
+        let result = ingested.await;
+
+        announcement.await;
+        result
+    });
+    Either::Right(task.map(|ended| ended.unwrap_or_else(|_| Err(undetermined()))))
+}
+
 impl<E: KvEngine> RaftEngine<E> {
     /// Ingests SSTs that are staged on every replica of a region that this store leads. The store
-    /// needs [`Options::staged_ssts`](crate::Options::staged_ssts).
+    /// needs [`Options::staged_ssts`](crate::Options::staged_ssts). Watches and log backups learn
+    /// only of the keys in the ranges that the SSTs declare.
     ///
     /// # Errors
     ///
@@ -65,20 +96,7 @@ impl<E: KvEngine> RaftEngine<E> {
         ctx: Context,
         ssts: Vec<SSTMeta>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E> {
-        let Some(range) = self.gap_of_ingest(&ssts) else {
-            return Either::Left(self.submit_ingest(ctx, ssts, None));
-        };
-
-        // The task outlives a caller that gives up, because the ingest does too.
-        let engine = self.clone();
-        let task = self.inner.spawner.spawn(async move {
-            let (term, _announcement) = engine.announce_in_region(&ctx, range).await?;
-
-            let ingested = engine.submit_ingest(ctx, ssts, Some(term));
-            drop(engine);
-            ingested.await
-        });
-        Either::Right(task.map(|ended| ended.unwrap_or_else(|_| Err(undetermined()))))
+        ingest_keys(self, ctx, ssts, None)
     }
 
     /// With a `term`, the ingest is rejected in any other.

@@ -57,8 +57,9 @@ pub use traffic::LoadThresholds;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::gaps::{Announcement, GapAnnouncer, announce_gap, set_gap_announcer};
+    pub use crate::ingest::ingest_keys;
     pub use crate::observation::{
-        Observation, Observed, RegionListener, Unobservable, confirm_leader,
+        Observation, Observed, RegionListener, Unobservable, checked_snapshot, confirm_leader,
         led_regions_if_changed, observe, read_observed,
     };
 }

@@ -331,7 +331,7 @@ fn check_lease<E: KvEngine>(engine: &RaftEngine<E>, view: &RegionView) -> bool {
 
 /// Takes a snapshot that has all data of the observed region. The engine may be ahead of the view,
 /// so the snapshot's own region state decides.
-fn checked_snapshot<E: KvEngine>(
+pub fn checked_snapshot<E: KvEngine>(
     engine: &RaftEngine<E>,
     observation: &Observation,
 ) -> Result<E::Snapshot, Unobservable> {

@@ -1,6 +1,7 @@
 //! Reads on any replica: stale reads at or below its safe timestamp, and follower reads by read
 //! index.
 
+use concurrency_manager::internal::update_max_ts_for_peer;
 use concurrency_manager::{ConcurrencyManager, MemoryLock};
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
@@ -21,9 +22,7 @@ pub(crate) struct MemoryLocks(pub(crate) ConcurrencyManager);
 
 impl ReadLockChecker for MemoryLocks {
     fn raise_max_ts(&self, start_ts: u64) -> bool {
-        self.0
-            .update_max_ts(start_ts.into(), "follower_read")
-            .is_ok()
+        update_max_ts_for_peer(&self.0, start_ts.into(), "follower_read").is_ok()
     }
 
     fn blocking_lock(&self, start_ts: u64, start: &[u8], end: &[u8]) -> Option<LockInfo> {

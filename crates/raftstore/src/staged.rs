@@ -176,10 +176,16 @@ impl StagedSsts {
     /// Verifies the checksums of staged files, which reads them whole. A missing file is left to
     /// the proposal, which tells the client that its request is stale.
     ///
+    /// Returns the first and the last key of the files, without the data prefix.
+    ///
     /// # Errors
     /// [`engine_traits::Error::Corruption`] if a file is corrupt, or the error of reading it.
     #[doc(hidden)]
-    pub fn verify(&self, engine: &impl KvEngine, ids: &[SstId]) -> engine_traits::Result<()> {
+    pub fn verify(
+        &self,
+        engine: &impl KvEngine,
+        ids: &[SstId],
+    ) -> engine_traits::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let failed = |error: io::Error| engine_traits::Error::Io(format!("staged SST: {error}"));
 
         // The engine reads links, because a repeated request may ingest and delete a file.
@@ -197,10 +203,15 @@ impl StagedSsts {
         }
 
         let paths: Vec<_> = links.iter().map(|link| link.path().to_owned()).collect();
-        let problem = match engine.files_lie_within(&paths, keys::DATA_MIN_KEY, keys::DATA_MAX_KEY)
-        {
-            Ok(true) => return Ok(()),
-            Ok(false) => "it has keys without the data prefix".to_owned(),
+        let without_prefix =
+            |key: Vec<u8>| key.strip_prefix(keys::DATA_MIN_KEY).map(<[u8]>::to_vec);
+
+        let problem = match engine.key_bounds_of_files(&paths) {
+            Ok(None) => return Ok(None),
+            Ok(Some((first, last))) => match without_prefix(first).zip(without_prefix(last)) {
+                Some(bounds) => return Ok(Some(bounds)),
+                None => "it has keys without the data prefix".to_owned(),
+            },
             Err(engine_traits::Error::Corruption(problem)) => problem,
             Err(error) => return Err(error),
         };

@@ -110,16 +110,17 @@ struct ClusterLocks {
     client: OnceCell<ToolClient>,
 }
 
+/// Returns how this server connects to its cluster as a client, with its own certificate.
+pub(crate) fn own_client_config(pd: &RpcClient, files: &security::Config) -> client::Config {
+    let members = pd.members().take_members().into_iter();
+    let urls = Vec::from_iter(members.flat_map(|member| member.client_urls));
+
+    client::Config::new(&urls.join(",")).tls(&files.ca_path, &files.cert_path, &files.key_path)
+}
+
 impl ClusterLocks {
     async fn client(&self) -> client::Result<&ToolClient> {
-        let connect = || {
-            let members = self.pd.members().take_members().into_iter();
-            let urls = Vec::from_iter(members.flat_map(|member| member.client_urls));
-
-            let files = &self.certificates;
-            let config = client::Config::new(&urls.join(","));
-            ToolClient::connect(config.tls(&files.ca_path, &files.cert_path, &files.key_path))
-        };
+        let connect = || ToolClient::connect(own_client_config(&self.pd, &self.certificates));
 
         self.client.get_or_try_init(connect).await
     }

@@ -167,12 +167,34 @@ fn filter_compactions<N: NodeEngine, F: KvFormat>(
 
     if let Some(mut filter) = storage::expiry_filter::<F>(clock) {
         if F::HAS_VERSIONS {
+            filter = up_to_safe_point(safe_point.clone(), filter);
+
             let with_gc = gc::raw_filter(safe_point.clone(), filter.clone());
             filter = if_enabled(settings, with_gc, filter);
         }
         regions.filter_compactions(Cf::Default, filter)?;
     }
     Ok(())
+}
+
+/// Hides the versions above the safe point from `filter`. A watch or a log may still read them.
+fn up_to_safe_point(
+    safe_point: SafePoint,
+    filter: CompactionFilterFactory,
+) -> CompactionFilterFactory {
+    Arc::new(move || {
+        let points = safe_point.points();
+        let mut filter = filter();
+
+        Box::new(move |key, stored| {
+            let (_, safe_point) = points.of(key);
+
+            match txn_types::Key::decode_ts_from(key) {
+                Ok(ts) if ts <= safe_point => filter(key, stored),
+                _ => Verdict::Keep,
+            }
+        })
+    })
 }
 
 /// Selects a filter at the start of each compaction, by `gc.enable-compaction-filter`.

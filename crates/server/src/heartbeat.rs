@@ -1,9 +1,8 @@
 //! The node's periodic exchanges with PD.
 //!
 //! There are three loops: store heartbeats, region heartbeats for the regions that the store leads,
-//! and a TSO request that refreshes the `max_ts` limit. That limit bounds the timestamps that
-//! clients may use; `storage.max-ts.max-drift` is how far ahead of the TSO they may be. Before a
-//! request is rejected for exceeding the limit, the TSO is queried once more. A failed heartbeat is
+//! and a TSO request that refreshes the limits on the timestamps that clients may use. Before a
+//! request is rejected for exceeding one, the TSO is queried once more. A failed heartbeat is
 //! logged and the next one is sent on schedule. A store that PD has removed stops serving.
 
 use std::collections::BTreeSet;
@@ -16,6 +15,7 @@ use std::time::Duration;
 use cluster_control::extension::{Extension as _, LeaderPreferences, UnreachableStores};
 use cluster_control::internal::feeds::FeedStatus;
 use cluster_control::store_warnings::StoreWarnings;
+use concurrency_manager::internal::{TsoView, set_tso_view};
 use concurrency_manager::{ConcurrencyManager, LimitSource};
 use engine_traits::KvEngine as _;
 use futures::FutureExt as _;
@@ -105,7 +105,9 @@ pub(crate) struct Heartbeats<N> {
     pub(crate) intervals: Arc<Intervals>,
     /// Receives the `max_ts` limit.
     pub(crate) concurrency: ConcurrencyManager,
-    /// How far a client's timestamp may be ahead of the last known TSO timestamp.
+    /// Receives the timestamps from PD.
+    pub(crate) tso_view: Arc<TsoView>,
+    /// How far the limit is ahead of the last known TSO timestamp.
     pub(crate) max_ts_drift: Duration,
     /// The PD client.
     pub(crate) pd: Arc<dyn PdClient>,
@@ -138,6 +140,8 @@ impl<N: NodeEngine> Heartbeats<N> {
     /// Starts the loops; the first heartbeats are sent immediately.
     pub(crate) fn start(self) {
         self.concurrency.set_limit_source(self.limit_source());
+        set_tso_view(&self.concurrency, self.tso_view.clone());
+
         let this = Arc::new(self);
         let spawner = &this.runtime.spawner;
         drop(spawner.spawn(this.clone().stores()));
@@ -343,16 +347,22 @@ impl<N: NodeEngine> Heartbeats<N> {
 
     /// Returns a function that queries the TSO and derives the `max_ts` limit from the result.
     fn limit_source(&self) -> LimitSource {
-        let (pd, timer, drift) = (
-            self.pd.clone(),
-            self.runtime.timer.clone(),
-            self.max_ts_drift,
-        );
+        let pd = self.pd.clone();
+        let timer = self.runtime.timer.clone();
+        let view = self.tso_view.clone();
+        let drift = self.max_ts_drift;
+
         Arc::new(move || {
-            let (request, timer) = (pd.get_tso(1), timer.clone());
+            let request = pd.get_tso(1);
+            let timer = timer.clone();
+            let view = view.clone();
+
             Box::pin(async move {
                 match timer.timeout(MAX_TS_TIMEOUT, request).await {
-                    Ok(Ok(ts)) => Some(later(ts, drift)),
+                    Ok(Ok(ts)) => {
+                        view.observe(ts);
+                        Some(later(ts, drift))
+                    }
                     // The `timestamps` loop logs the failure, once for all callers.
                     Ok(Err(_)) | Err(_) => None,
                 }
@@ -370,6 +380,7 @@ impl<N: NodeEngine> Heartbeats<N> {
             let now = self.runtime.clock.now();
             match self.pd.get_tso(1).await {
                 Ok(ts) => {
+                    self.tso_view.observe(ts);
                     known = Some((ts, now));
                     skew.check(ts, self.runtime.clock.unix_millis());
                 }

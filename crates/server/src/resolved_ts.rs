@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_version::KvFormat;
+use concurrency_manager::internal::tso_view;
 use futures::future::select;
 use lock_manager::Detector;
 use pd_client::PdClient;
@@ -63,6 +64,10 @@ impl<N: NodeEngine, F: KvFormat> ResolvedTs<N, F> {
         let Ok(Ok(now)) = timer.timeout(PD_TIMEOUT, self.pd.get_tso(1)).await else {
             return;
         };
+
+        if let Some(view) = tso_view(self.storage.concurrency_manager()) {
+            view.observe(now);
+        }
 
         let regions = self.storage.engine();
         let broadcasts = |start_ts| self.storage.broadcast_min_commit_ts(start_ts);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use api_version::KvFormat;
+use concurrency_manager::internal::TsoView;
 use futures::channel::mpsc::UnboundedReceiver;
 use lock_manager::Detector;
 use pd_client::PdClient;
@@ -41,13 +42,15 @@ impl<N: NodeEngine, F: KvFormat> PdWiring<'_, N, F> {
     /// Sends heartbeats, handles region events and executes operator steps until `shutdown`. The
     /// store reports no disk capacity.
     pub fn start(self, config: &Config, runtime: &Runtime, shutdown: Shutdown) {
+        let concurrency = self.storage.concurrency_manager();
         let heartbeats = Heartbeats {
             store_id: self.store_id,
             regions: self.storage.engine().clone(),
             data_dir: None,
             capacity: 0,
             intervals: Arc::new(Intervals::new(&config.raftstore)),
-            concurrency: self.storage.concurrency_manager().clone(),
+            concurrency: concurrency.clone(),
+            tso_view: Arc::new(TsoView::new(concurrency.max_ts(), None, runtime)),
             max_ts_drift: config.storage.storage.max_ts.max_drift.0,
             pd: self.pd.clone(),
             runtime: runtime.clone(),

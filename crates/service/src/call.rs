@@ -10,6 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use api_version::KvFormat;
+use concurrency_manager::internal::tso_view;
 use futures::FutureExt as _;
 use futures::future::Either;
 use grpcio::{RpcStatus, RpcStatusCode};
@@ -95,7 +96,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         &self,
         call: &Call,
         caller: Option<&mut Caller>,
-        request: Req,
+        mut request: Req,
         future: Begin,
     ) -> impl Future<Output = Resp> + Send + 'static + use<Req, Resp, Part, Begin, Fut, E, L, F>
     where
@@ -112,6 +113,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
         if let Some((caller, access)) = caller.zip(self.access.as_ref()) {
             if let Some(response) = authorization::rejection(call, caller, &request) {
                 return Either::Right(ready(response).boxed());
+            }
+
+            if caller.is_enforced()
+                && let Some(view) = tso_view(self.storage.concurrency_manager())
+            {
+                authorization::limit_lock_ttl(&mut request, caller.rights().roles(), view.latest());
             }
 
             if caller.is_enforced()

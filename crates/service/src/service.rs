@@ -149,6 +149,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     #[doc(hidden)]
     #[must_use]
     pub fn with_access_control(mut self, access: AccessControl) -> Self {
+        raft_transport::internal::set_gate(&mut self.stores, access.gate.clone());
         self.access = Some(access);
         self
     }

@@ -110,7 +110,7 @@ impl<E: KvEngine> Importer<E> {
         let ctx = request.get_context();
         let range = KeyRange::new(least, &[greatest, &[0]].concat());
         let announced = announce_gap(&parts.engine, ctx, range).await;
-        let (term, _announcement) = announced.map_err(Failure::Region)?;
+        let (term, announcement) = announced.map_err(Failure::Region)?;
 
         let writes = stream::iter(into_batches(modifies)).map(|modifies| {
             let mut data = WriteData::new(modifies);
@@ -121,6 +121,8 @@ impl<E: KvEngine> Importer<E> {
         // All writes must have ended before the announcement does.
         let results: Vec<kv::Result<()>> =
             writes.buffer_unordered(WRITES_IN_FLIGHT).collect().await;
+        announcement.await;
+
         results
             .into_iter()
             .collect::<kv::Result<()>>()

@@ -15,6 +15,7 @@ use kvproto::import_sstpb::{SSTMeta, SetDownloadSpeedLimitRequest};
 use kvproto::kvrpcpb::Context;
 use parking_lot::Mutex;
 use raftkv::RaftEngine;
+use raftkv::internal::ingest_keys;
 use raftstore::{SstId, StagedSsts};
 use resource_control::{BackgroundLimits, Throttle};
 use runtime::{Instant, Runtime};
@@ -282,19 +283,22 @@ impl<E: KvEngine> Importer<E> {
     }
 
     /// Fails if this store's copy of a file is corrupt. Once the entry is committed, some replica
-    /// must be able to apply it.
-    async fn verify_staged(&self, ssts: &[SSTMeta]) -> Result<()> {
+    /// must be able to apply it. Returns the range of the keys in the files.
+    async fn verify_staged(&self, ssts: &[SSTMeta]) -> Result<Option<KeyRange>> {
         // The proposal rejects a malformed description.
         let ids: Vec<_> = ssts.iter().filter_map(|sst| SstId::of(sst).ok()).collect();
         if ids.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
 
         let staged = self.0.parts.staged.clone();
         let engine = self.0.parts.engine.kv_engine().clone();
         let _permit = self.0.verifications.acquire().await;
-        self.on_thread(async move { Ok(staged.verify(&engine, &ids)?) })
-            .await
+        let bounds = self
+            .on_thread(async move { Ok(staged.verify(&engine, &ids)?) })
+            .await?;
+
+        Ok(bounds.map(|(first, last)| KeyRange::new(&first, &[last, vec![0]].concat())))
     }
 
     /// Ingests staged files. Returns the region error, if there is one.
@@ -311,7 +315,7 @@ impl<E: KvEngine> Importer<E> {
         if let Some(error) = self.backpressure(self.0.ingesting.load(Ordering::Relaxed)) {
             return Ok(Some(error));
         }
-        self.verify_staged(&ssts).await?;
+        let keys = self.verify_staged(&ssts).await?;
         if let Some(hook) = self.0.before_ingest.get() {
             hook();
         }
@@ -320,7 +324,7 @@ impl<E: KvEngine> Importer<E> {
         let rejected = self.backpressure(self.0.ingesting.fetch_add(1, Ordering::Relaxed));
         let ingested = match rejected {
             Some(error) => Err(error.into()),
-            None => parts.engine.ingest(ctx, ssts).await,
+            None => ingest_keys(&parts.engine, ctx, ssts, keys).await,
         };
         self.0.ingesting.fetch_sub(1, Ordering::Relaxed);
         match ingested {

@@ -264,6 +264,15 @@ groups:
           summary: 'The log backup needs a base. Count: {{ $value }}.'
           description: 'Run `tikv-ctl log start` again, which takes a new base backup.'
           runbook: docs/operate/point-in-time.md#what-can-be-restored
+      - alert: TikvLogBackupDamaged
+        expr: 'max by (cluster) (pd_cluster_problems{type="log_backup_damaged"}) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The stored log backup has a problem. Count: {{ $value }}.'
+          description: '`tikv-ctl status` says what is lost or has failed, and what can still be restored.'
+          runbook: docs/operate/point-in-time.md#what-can-be-restored
       - alert: TikvDocumentCorrupt
         expr: 'max by (cluster) (pd_cluster_problems{type="document_corrupt"}) > 0'
         for: 5m

@@ -162,7 +162,7 @@ impl<'a> Backup<'a> {
     }
 
     fn take_snapshot(&mut self) -> Result<()> {
-        let ts = self.session.timestamp()?;
+        let ts = self.session.position()?;
         self.meta.set_end_version(ts.into_inner());
 
         // Read after the timestamp, so that every keyspace with data in the snapshot is listed.

@@ -7,7 +7,6 @@ mod sort;
 
 pub use self::ascending::{AscendingImport, Order, ReadAgain};
 use self::load::Destination;
-pub(crate) use self::run::Run;
 pub use self::run::Visit;
 pub(crate) use self::sort::{Sorted, Sorter, temporary_file_error};
 use crate::ingest::REGION_BYTES;

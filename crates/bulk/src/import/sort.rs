@@ -5,6 +5,7 @@ use std::collections::binary_heap::PeekMut;
 use std::collections::{BinaryHeap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use futures::executor::block_on;
@@ -248,7 +249,39 @@ pub(crate) struct Sorted {
     _dir: TempDir,
 }
 
+impl Sorted {
+    /// Passes the pairs to `visit` in key order, up to its first error.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
+        let mut result = Ok(());
+
+        for run in &self.runs {
+            run.read(&mut |key, value| {
+                result = visit(key, value);
+
+                match result {
+                    Ok(()) => ControlFlow::Continue(()),
+                    Err(_) => ControlFlow::Break(()),
+                }
+            })?;
+            result.clone()?;
+        }
+        Ok(())
+    }
+}
+
 impl Sorter {
+    pub(crate) fn in_temp_dir(runtime: &runtime::Runtime) -> Result<Sorter> {
+        let spawner = runtime.spawner.clone();
+
+        Sorter::new(
+            &std::env::temp_dir(),
+            spawner,
+            Vec::new(),
+            crate::ingest::REGION_BYTES,
+        )
+        .map_err(temporary_file_error)
+    }
+
     /// `run_bytes` limits each buffer, and each run of the result.
     pub(crate) fn new(
         parent: &Path,

@@ -1,14 +1,14 @@
-//! Reads the metadata of all flushes of a log, and finds out whether any is lost.
+//! Reads the metadata of all flushes of a log, and finds out which objects are lost.
 
 use std::collections::BTreeMap;
 
 use kvproto::brpb::{DataFileInfo, Metadata};
 use log_format::internal::objects::{self, ChainId, FlushId, METADATA_DIRECTORY};
-use log_format::internal::{decode_metadata, prior_checkpoint_of};
+use log_format::internal::{copy_number_of, decode_metadata, prior_checkpoint_of};
 use txn_types::TimeStamp;
 
-use super::catalog::Catalog;
-use crate::archive::Archive;
+use super::catalog::{Base, Catalog};
+use crate::archive::{Archive, Listings};
 use crate::{Error, Monitor, Result};
 
 /// A day of a log has thousands of small objects, so the latency of the storage dominates.
@@ -17,26 +17,54 @@ const READERS: usize = 32;
 /// One metadata object.
 pub(crate) struct Flush {
     pub(crate) id: FlushId,
-    pub(crate) name: String,
     pub(crate) metadata: Metadata,
+    /// Whether its data objects exist.
+    has_data: bool,
 }
 
 impl Flush {
     /// Returns its pieces in the order in which they were written, each with its object.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = (&str, &DataFileInfo)> {
-        self.metadata.get_file_groups().iter().flat_map(|group| {
+        let groups = self.metadata.get_file_groups().iter();
+
+        groups.filter(|_| self.has_data).flat_map(|group| {
             let pieces = group.get_data_files_info().iter();
             pieces.map(|piece| (group.get_path(), piece))
         })
+    }
+
+    /// Returns the loss that it is if its data cannot be read.
+    pub(crate) fn loss_of_data(&self, problem: String) -> Loss {
+        // The versions in a copy may be of any age. Without them, its gap stays open.
+        let own_pieces = self
+            .pieces()
+            .filter(|(_, piece)| copy_number_of(piece).is_none());
+        let min_ts = own_pieces.fold(u64::MAX, |min_ts, (_, piece)| min_ts.min(piece.min_ts));
+
+        Loss {
+            id: self.id,
+            problem,
+            complete_until: min_ts.saturating_sub(1).into(),
+            max_ts: self.metadata.max_ts,
+        }
     }
 }
 
 /// A flush that a log must have, but that cannot be read.
 pub(crate) struct Loss {
+    pub(crate) id: FlushId,
     /// Says which.
     pub(crate) problem: String,
     /// The log is complete up to here without it.
     pub(crate) complete_until: TimeStamp,
+    /// It had no later entry, as far as that is known.
+    max_ts: u64,
+}
+
+impl Loss {
+    pub(crate) fn concerns(&self, base: &Base) -> bool {
+        !base.follows(self.id) && self.max_ts > base.settled_at
+    }
 }
 
 /// The flushes of a log.
@@ -45,8 +73,7 @@ pub(super) struct Flushes {
     pub(super) intact: Vec<Flush>,
     /// The metadata objects that a truncation was about to delete when it was interrupted.
     pub(super) leftovers: Vec<String>,
-    /// Of several losses, the one that leaves the least.
-    pub(super) loss: Option<Loss>,
+    pub(super) losses: Vec<Loss>,
 }
 
 /// A metadata object, by its id and its path.
@@ -74,16 +101,24 @@ pub(super) fn read(
     let mut intact = read_in_parallel(archive, &listed, monitor)?;
     intact.sort_by_key(|flush| flush.id);
 
-    let mut losses = Vec::new();
+    let mut losses = losses_of_data(archive, &mut intact)?;
     for (chain, length) in lengths {
-        let has_head = has_head(archive, &heads, chain, length)?;
-        losses.extend(first_loss(catalog, &intact, chain, length, has_head));
+        let is_counted = required.iter().any(|flush| flush.chain == chain)
+            || has_head(archive, &heads, chain, length)?;
+        let last = FlushId {
+            chain,
+            number: length,
+        };
+
+        losses.extend(losses_of_metadata(
+            archive, catalog, &intact, last, is_counted,
+        )?);
     }
 
     Ok(Flushes {
         intact,
         leftovers: leftovers.into_iter().map(|(_, path)| path).collect(),
-        loss: losses.into_iter().min_by_key(|loss| loss.complete_until),
+        losses,
     })
 }
 
@@ -115,8 +150,8 @@ fn read_in_parallel(archive: &Archive, listed: &[Listed], monitor: &Monitor) -> 
 
             flushes.extend(decode_metadata(&bytes).map(|metadata| Flush {
                 id: *id,
-                name: path.clone(),
                 metadata,
+                has_data: true,
             }));
         }
         Ok(flushes)
@@ -151,34 +186,63 @@ fn has_head(
     Ok(archive.storage.read_all(&chain.head_name())?.is_some())
 }
 
-/// Walks a chain, which has at least `length` flushes, up to the first that is not intact.
-fn first_loss(
+/// Finds the flushes whose data objects are missing.
+fn losses_of_data(archive: &Archive, flushes: &mut [Flush]) -> Result<Vec<Loss>> {
+    let mut listings = Listings::new(archive);
+    let mut losses = Vec::new();
+
+    for flush in flushes {
+        let mut missing = None;
+
+        for group in flush.metadata.get_file_groups() {
+            if !listings.contains(&group.path)? {
+                missing = Some(&group.path);
+            }
+        }
+
+        if let Some(path) = missing {
+            losses.push(flush.loss_of_data(format!("{path} is missing")));
+            flush.has_data = false;
+        }
+    }
+    Ok(losses)
+}
+
+/// Walks a chain up to `last`. Unless the chain is counted, further flushes may be lost too.
+fn losses_of_metadata(
+    archive: &Archive,
     catalog: &Catalog,
     intact: &[Flush],
-    chain: ChainId,
-    length: u32,
-    has_head: bool,
-) -> Option<Loss> {
+    last: FlushId,
+    is_counted: bool,
+) -> Result<Vec<Loss>> {
+    let chain = last.chain;
+    let mut losses = Vec::new();
     let mut complete_until = TimeStamp::zero();
 
-    for number in catalog.truncated_in(chain) + 1..=length {
+    for number in catalog.truncated_in(chain) + 1..=last.number + u32::from(!is_counted) {
         let id = FlushId { chain, number };
+        if let Ok(index) = intact.binary_search_by_key(&id, |flush| flush.id) {
+            complete_until = prior_checkpoint_of(&intact[index].metadata);
+            continue;
+        }
 
-        let Ok(index) = intact.binary_search_by_key(&id, |flush| flush.id) else {
+        if number == 1 {
+            complete_until = chain.read_start(&*archive.storage)?;
+        }
+        let problem = if id > last {
+            format!("{} is missing", chain.head_name())
+        } else {
             let store = chain.store;
-            return Some(Loss {
-                problem: format!(
-                    "the metadata of flush {number} of store {store} is lost or altered"
-                ),
-                complete_until,
-            });
+            format!("the metadata of flush {number} of store {store} is lost or altered")
         };
-        complete_until = prior_checkpoint_of(&intact[index].metadata);
-    }
 
-    // Without the head, nothing tells whether further flushes are lost.
-    (!has_head).then(|| Loss {
-        problem: format!("{} is missing", chain.head_name()),
-        complete_until,
-    })
+        losses.push(Loss {
+            id,
+            problem,
+            complete_until,
+            max_ts: u64::MAX,
+        });
+    }
+    Ok(losses)
 }

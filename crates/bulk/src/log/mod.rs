@@ -3,13 +3,22 @@
 //! Its storage has the log in BR's format, base backups below `base`, and a catalog of those. A
 //! restore takes the latest base that fits, and folds the log since then on top of it.
 
+mod base_pairs;
 pub(crate) mod catalog;
+mod commands;
 mod flushes;
 pub(crate) mod fold;
+mod gaps;
+pub(crate) mod past;
+pub(crate) mod schedule;
 pub(crate) mod stored;
-mod task;
+pub(crate) mod task;
 mod truncate;
+pub(crate) mod verify;
 
-pub use self::stored::{LogGap, LogSummary, Window, describe_log, verify_log};
-pub use self::task::{LogOptions, LogTaskStatus};
+pub use self::commands::LogOptions;
+pub use self::gaps::LogGap;
+pub use self::stored::{LogSummary, Window, describe_log};
+pub use self::task::LogTaskStatus;
 pub use self::truncate::{Truncation, truncate_log};
+pub use self::verify::{LogComparison, verify_log};

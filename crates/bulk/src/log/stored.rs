@@ -4,16 +4,21 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
-use cluster_control::internal::range_checkpoints::RangeCheckpoints;
+use cluster_control::internal::KeyspaceDefinition;
 use kvproto::brpb::DataFileInfo;
-use log_format::internal::objects;
+use kvproto::keyspacepb::KeyspaceState;
+use log_format::internal::objects::{self, ChainId, KEYSPACE_DIRECTORY};
 use log_format::internal::own_task::CATALOG;
-use log_format::internal::{GapReport, Piece, PieceLocation, gaps_of, read_piece};
-use txn_types::internal::first_key_from;
+use log_format::internal::{
+    Annex, Piece, PieceLocation, RangeDigest, copy_number_of, prior_checkpoint_of, read_piece,
+    unseal_document,
+};
 use txn_types::{KeyRange, TimeStamp};
 
 use super::catalog::{Base, Catalog};
 use super::flushes::{self, Flush, Loss};
+use super::gaps::{Gaps, LogGap, WholeCopy};
+use super::verify::LogComparison;
 use crate::archive::Archive;
 use crate::outage::Storages;
 use crate::{Error, Location, Monitor, Result};
@@ -26,6 +31,12 @@ pub struct Window {
     pub from: TimeStamp,
     /// The latest one.
     pub to: TimeStamp,
+}
+
+impl Window {
+    pub(crate) fn contains(&self, ts: TimeStamp) -> bool {
+        (self.from..=self.to).contains(&ts)
+    }
 }
 
 /// Shows the timestamps with their times.
@@ -50,18 +61,6 @@ pub(crate) fn describe_windows(windows: &[Window]) -> String {
     }
 }
 
-/// A range deletion or an ingest, which a log cannot replay.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LogGap {
-    /// When it began.
-    pub ts: TimeStamp,
-    /// The last time that can be restored from an earlier base.
-    pub complete_until: TimeStamp,
-    /// The first key that it has changed, with the prefix of its keyspace.
-    pub first_key: Vec<u8>,
-}
-
 /// The description of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -70,7 +69,7 @@ pub struct LogSummary {
     pub name: String,
     /// The times that it can restore, in ascending order.
     pub windows: Vec<Window>,
-    /// The gaps since its first base, in ascending order.
+    /// The gaps since its first base that cost times, in ascending order.
     pub gaps: Vec<LogGap>,
     /// The number of its base backups.
     pub bases: usize,
@@ -78,43 +77,86 @@ pub struct LogSummary {
     pub flushes: usize,
     /// The bytes of its data objects, without the bases.
     pub bytes: u64,
-}
-
-/// All reports of one gap.
-#[derive(Default)]
-struct ReportedGap {
-    /// For each key, the time up to which the log is complete nevertheless.
-    complete_until: RangeCheckpoints,
-    /// Its parts within the ranges that matter to the caller.
-    parts: Vec<KeyRange>,
+    /// How the latest base and the log compare with the source. Only
+    /// [`verify_log`](crate::verify_log) finds that out.
+    pub comparison: Option<LogComparison>,
 }
 
 pub(crate) struct StoredLog {
+    pub(crate) location: Location,
     pub(crate) archive: Archive,
     pub(crate) catalog: Catalog,
-    /// The log is complete up to here.
+    /// The stores have written all changes up to here.
     pub(crate) checkpoint: TimeStamp,
+    /// The stores that have written a checkpoint.
+    pub(crate) store_ids: Vec<u64>,
     /// In the order of their ids.
     pub(crate) flushes: Vec<Flush>,
     /// The metadata objects that a truncation was about to delete when it was interrupted.
     pub(crate) leftovers: Vec<String>,
-    loss: Option<Loss>,
-    reports: Vec<GapReport>,
+    pub(crate) losses: Vec<Loss>,
+    pub(crate) gaps: Gaps,
+    pub(crate) digests: Vec<RangeDigest>,
+}
+
+fn read_annexes(archive: &Archive, flushes: &[Flush]) -> Result<(Gaps, Vec<RangeDigest>)> {
+    let mut reports = Vec::new();
+    let mut copies = Vec::new();
+    let mut digests = Vec::new();
+    let mut entries_by_copy = BTreeMap::<(ChainId, u64), u64>::new();
+
+    for flush in flushes {
+        let chain = flush.id.chain;
+
+        for (_, piece) in flush.pieces() {
+            if let Some(number) = copy_number_of(piece) {
+                let entries = entries_by_copy.entry((chain, number)).or_default();
+                *entries += piece.number_of_entries.cast_unsigned();
+            }
+        }
+
+        let annex = Annex::of(&flush.metadata, &archive.cipher)?;
+        reports.extend(annex.gaps);
+        digests.extend(annex.digests);
+
+        for copy in annex.copies {
+            if entries_by_copy.remove(&(chain, copy.number)).unwrap_or(0) == copy.entries {
+                copies.push(WholeCopy { chain, copy });
+            }
+        }
+    }
+    Ok((Gaps::new(reports, copies), digests))
 }
 
 impl StoredLog {
-    /// Reads all metadata, and checks that none is lost. The stores may be writing meanwhile.
-    pub(crate) fn open(archive: Archive, monitor: &Monitor) -> Result<StoredLog> {
-        let log = StoredLog::open_until_loss(archive, monitor)?;
+    /// Reads all metadata. Stores and other commands may be writing meanwhile.
+    pub(crate) fn open(
+        storages: &Storages,
+        location: &Location,
+        monitor: &Monitor,
+    ) -> Result<StoredLog> {
+        loop {
+            let log = StoredLog::read_once(storages, location, monitor)?;
 
-        match log.loss_error() {
-            Some(error) => Err(error),
-            None => Ok(log),
+            // What a truncation has deleted meanwhile looks lost.
+            if log.losses.is_empty() || log.is_current()? {
+                return Ok(log);
+            }
         }
     }
 
-    /// Like [`open`](Self::open), but lost metadata only lowers the checkpoint.
-    pub(crate) fn open_until_loss(archive: Archive, monitor: &Monitor) -> Result<StoredLog> {
+    /// Returns whether no truncation has begun since the log was opened.
+    pub(crate) fn is_current(&self) -> Result<bool> {
+        let own = &self.catalog;
+        let is_same = |latest: Catalog| {
+            latest.truncated == own.truncated && latest.truncated_at == own.truncated_at
+        };
+
+        Ok(Catalog::read(&self.archive)?.is_some_and(is_same))
+    }
+
+    fn read_once(storages: &Storages, location: &Location, monitor: &Monitor) -> Result<StoredLog> {
+        let archive = Archive::open(storages, location)?;
         let catalog = Catalog::read(&archive)?.ok_or_else(|| {
             Error::Invalid(format!(
                 "{} holds no log of `log start`: {CATALOG} is missing",
@@ -124,54 +166,49 @@ impl StoredLog {
 
         // A store writes a checkpoint after the flushes on which it rests, so it is read first.
         let checkpoints = objects::read_checkpoints(&*archive.storage)?;
+        let store_ids = checkpoints.keys().copied().collect();
         let latest = checkpoints.into_values().max_by_key(|stored| stored.ts);
         let latest = latest.unwrap_or_default();
 
         let flushes = flushes::read(&archive, &catalog, &latest.last_flushes, monitor)?;
-        let mut checkpoint = latest.ts;
-        if let Some(loss) = &flushes.loss {
-            checkpoint = checkpoint.min(loss.complete_until);
-        }
-
-        let mut reports = Vec::new();
-        for flush in &flushes.intact {
-            reports.extend(gaps_of(&flush.metadata)?);
-        }
+        let (gaps, digests) = read_annexes(&archive, &flushes.intact)?;
 
         Ok(StoredLog {
+            location: location.clone(),
             archive,
             catalog,
-            checkpoint,
+            checkpoint: latest.ts,
+            store_ids,
             flushes: flushes.intact,
             leftovers: flushes.leftovers,
-            loss: flushes.loss,
-            reports,
+            losses: flushes.losses,
+            gaps,
+            digests,
         })
     }
 
-    /// Returns an error that names the lost metadata and what is left, if any is lost.
-    pub(crate) fn loss_error(&self) -> Option<Error> {
-        let loss = self.loss.as_ref()?;
-        let problem = format!("{}: {}", self.archive.name, loss.problem);
-
-        Some(self.damaged_after(loss.complete_until, &problem))
+    /// Fails with the first lost object and with the times that are left, if any is lost.
+    pub(crate) fn require_whole(&self) -> Result<()> {
+        match self.losses.iter().min_by_key(|loss| loss.complete_until) {
+            Some(loss) => Err(self.damaged_by(loss)),
+            None => Ok(()),
+        }
     }
 
-    fn damaged_after(&self, complete_until: TimeStamp, problem: &str) -> Error {
-        let mut windows = self.windows(&self.gaps_in(&[KeyRange::default()]));
-
-        windows.retain(|window| window.from <= complete_until);
-        for window in &mut windows {
-            window.to = window.to.min(complete_until);
-        }
+    fn damaged_by(&self, loss: &Loss) -> Error {
+        let gaps = self.all_gaps();
+        let bases = self.catalog.bases.iter();
+        let windows = joined(bases.flat_map(|base| self.windows_despite(base, &gaps, Some(loss))));
 
         Error::Damaged(format!(
-            "{problem}; {}, and each base is a backup of its own",
+            "{}: {}; {}, and each base is a backup of its own",
+            self.archive.name,
+            loss.problem,
             describe_windows(&windows)
         ))
     }
 
-    pub(crate) fn read(&self, object: &str, piece: &DataFileInfo) -> Result<Piece> {
+    pub(crate) fn read(&self, flush: &Flush, object: &str, piece: &DataFileInfo) -> Result<Piece> {
         if piece.has_file_encryption_info() && self.archive.cipher.cipher_key.is_empty() {
             return Err(Error::NeedsKey(self.archive.name.clone()));
         }
@@ -180,92 +217,88 @@ impl StoredLog {
         let read = read_piece(&*self.archive.storage, &location, &self.archive.cipher);
 
         read.map_err(|error| match Error::from(error) {
-            Error::Damaged(problem) => self.damaged_after(self.last_time_without(object), &problem),
+            Error::Damaged(problem) => {
+                let mut loss = flush.loss_of_data(problem);
+
+                // The copies that have pieces in this flush still count as whole.
+                if flush
+                    .pieces()
+                    .any(|(_, piece)| copy_number_of(piece).is_some())
+                {
+                    let checkpoint = prior_checkpoint_of(&flush.metadata);
+                    loss.complete_until = loss.complete_until.min(checkpoint);
+                }
+                self.damaged_by(&loss)
+            }
             other => other,
         })
     }
 
-    /// Returns the time just before the oldest entry of a data object.
-    fn last_time_without(&self, object: &str) -> TimeStamp {
-        let pieces = self.flushes.iter().flat_map(Flush::pieces);
-        let of_object = pieces.filter(|(path, _)| *path == object);
-        let min_ts = of_object.map(|(_, piece)| piece.min_ts).min();
+    /// Returns the keyspaces that the stores have logged, and that existed at `ts`.
+    pub(crate) fn keyspaces_at(&self, ts: TimeStamp) -> Result<Vec<KeyspaceDefinition>> {
+        let storage = &self.archive.storage;
+        let mut by_id = BTreeMap::new();
 
-        min_ts.unwrap_or_default().saturating_sub(1).into()
-    }
+        // Each store has them all. If none is readable, a restore rejects the keys without a name.
+        for store_id in &self.store_ids {
+            let sealed = storage.read_all(&format!("{KEYSPACE_DIRECTORY}/{store_id}"))?;
+            let logged: Option<Vec<(KeyspaceDefinition, u64)>> =
+                sealed.and_then(|sealed| unseal_document(&sealed, &self.archive.cipher));
 
-    /// Returns the gaps that overlap any of the encoded `ranges`, in ascending order.
-    pub(crate) fn gaps_in(&self, ranges: &[KeyRange]) -> Vec<LogGap> {
-        let mut by_ts = BTreeMap::<TimeStamp, ReportedGap>::new();
-
-        // A later leader may report a gap again, and know less than the one that saw it happen.
-        for report in &self.reports {
-            let gap = by_ts.entry(report.ts).or_default();
-            gap.complete_until
-                .raise(&report.range, report.complete_until);
-            gap.parts.extend(
-                ranges
-                    .iter()
-                    .filter_map(|range| range.intersection(&report.range)),
-            );
-        }
-
-        let describe = |(ts, gap): (TimeStamp, ReportedGap)| {
-            let complete_until = gap
-                .parts
-                .iter()
-                .map(|part| gap.complete_until.min_within(part));
-
-            Some(LogGap {
-                ts,
-                complete_until: complete_until.min()?.min(ts),
-                first_key: first_key_from(gap.parts.iter().map(|part| &part.start).min()?),
-            })
-        };
-        by_ts.into_iter().filter_map(describe).collect()
-    }
-
-    /// Returns the times that can be restored from a base, if there are any.
-    pub(crate) fn window_of(&self, base: &Base, gaps: &[LogGap]) -> Option<Window> {
-        let from = TimeStamp::new(base.ended_at);
-        let mut to = self.checkpoint;
-
-        for gap in gaps
-            .iter()
-            .filter(|gap| gap.ts.into_inner() > base.settled_at)
-        {
-            // It may have changed what the backup was reading.
-            if gap.ts <= from {
-                return None;
-            }
-            to = to.min(gap.complete_until);
-        }
-        (from <= to).then_some(Window { from, to })
-    }
-
-    pub(crate) fn windows(&self, gaps: &[LogGap]) -> Vec<Window> {
-        let mut windows: Vec<Window> = Vec::new();
-
-        for window in self
-            .catalog
-            .bases
-            .iter()
-            .filter_map(|base| self.window_of(base, gaps))
-        {
-            match windows.last_mut() {
-                Some(last) if window.from <= last.to => last.to = last.to.max(window.to),
-                _ => windows.push(window),
+            for (mut keyspace, created_at_secs) in logged.unwrap_or_default() {
+                if created_at_secs <= ts.physical() / 1000 {
+                    // It may have been archived after that time, which is for good.
+                    keyspace.state = KeyspaceState::ENABLED as i32;
+                    by_id.insert(keyspace.id, keyspace);
+                }
             }
         }
+        Ok(by_id.into_values().collect())
+    }
+
+    /// Returns the gaps that cost times for any key.
+    pub(crate) fn all_gaps(&self) -> Vec<LogGap> {
+        self.gaps.unbridged_in(&[KeyRange::default()])
+    }
+
+    /// Returns the times that can be restored from a base, in ascending order.
+    pub(crate) fn windows_of(&self, base: &Base, gaps: &[LogGap]) -> Vec<Window> {
+        self.windows_despite(base, gaps, None)
+    }
+
+    fn windows_despite(&self, base: &Base, gaps: &[LogGap], loss: Option<&Loss>) -> Vec<Window> {
+        let losses = self.losses.iter().chain(loss);
+        let losses = losses.filter(|loss| loss.concerns(base));
+        let end = losses.fold(self.checkpoint, |end, loss| end.min(loss.complete_until));
+
+        let mut gaps = Vec::from_iter(gaps.iter().filter(|gap| gap.ended_at > base.settled_at));
+        gaps.sort_by_key(|gap| gap.complete_until);
+
+        let mut windows = Vec::new();
+        let mut from = TimeStamp::new(base.ended_at);
+        for gap in gaps {
+            let to = end.min(gap.complete_until);
+            windows.push(Window { from, to });
+            from = from.max(gap.copied_from.unwrap_or(TimeStamp::max()));
+        }
+        windows.push(Window { from, to: end });
+
+        windows.retain(|window| window.from <= window.to);
         windows
     }
 
+    pub(crate) fn windows(&self, gaps: &[LogGap]) -> Vec<Window> {
+        let bases = self.catalog.bases.iter();
+        joined(bases.flat_map(|base| self.windows_of(base, gaps)))
+    }
+
     pub(crate) fn summary(&self) -> LogSummary {
-        let mut gaps = self.gaps_in(&[KeyRange::default()]);
+        let mut gaps = self.all_gaps();
         let windows = self.windows(&gaps);
 
-        let first_base = self.catalog.bases.first();
-        gaps.retain(|gap| first_base.is_none_or(|base| gap.ts.into_inner() > base.settled_at));
+        // The copy of a gap beyond the checkpoint is yet to come.
+        let settled_at = self.catalog.bases.first().map_or(0, |base| base.settled_at);
+        gaps.retain(|gap| gap.ended_at > settled_at && gap.complete_until < self.checkpoint);
 
         let groups = self
             .flushes
@@ -278,8 +311,24 @@ impl StoredLog {
             bases: self.catalog.bases.len(),
             flushes: self.flushes.len(),
             bytes: groups.map(|group| group.length).sum(),
+            comparison: None,
         }
     }
+}
+
+/// Sorts windows, and joins those that overlap.
+fn joined(windows: impl Iterator<Item = Window>) -> Vec<Window> {
+    let mut sorted = Vec::from_iter(windows);
+    sorted.sort_by_key(|window| window.from);
+
+    let mut joined: Vec<Window> = Vec::new();
+    for window in sorted {
+        match joined.last_mut() {
+            Some(last) if window.from <= last.to => last.to = last.to.max(window.to),
+            _ => joined.push(window),
+        }
+    }
+    joined
 }
 
 /// Reads the metadata of a log, and checks that none is lost. It needs no cluster.
@@ -289,39 +338,21 @@ impl StoredLog {
 /// [`Error::Invalid`] if the location has no log, and [`Error::Damaged`].
 pub fn describe_log(location: &Location, monitor: &Monitor) -> Result<LogSummary> {
     Storages::without_cluster(monitor, |storages, _| {
-        let archive = Archive::open(storages, location)?;
-        Ok(StoredLog::open(archive, monitor)?.summary())
+        let log = StoredLog::open(storages, location, monitor)?;
+
+        log.require_whole()?;
+        Ok(log.summary())
     })
-}
-
-/// Like [`describe_log`], but also reads all entries and all base backups, and checks their hashes.
-pub fn verify_log(location: &Location, monitor: &Monitor) -> Result<LogSummary> {
-    Storages::without_cluster(monitor, |storages, _| verify(storages, location, monitor))
-}
-
-fn verify(storages: &Storages, location: &Location, monitor: &Monitor) -> Result<LogSummary> {
-    let log = StoredLog::open(Archive::open(storages, location)?, monitor)?;
-
-    for base in &log.catalog.bases {
-        monitor.notice(&format!("checking {}", base.path));
-        crate::verify(&location.child(&base.path), monitor)?;
-    }
-
-    monitor.notice(&format!("checking {} flushes", log.flushes.len()));
-    for (object, piece) in log.flushes.iter().flat_map(Flush::pieces) {
-        monitor.check_stop()?;
-        log.read(object, piece)?;
-    }
-    Ok(log.summary())
 }
 
 #[cfg(test)]
 mod tests {
     use kvproto::brpb::Metadata;
     use log_format::internal::encode_metadata;
-    use log_format::internal::objects::{ChainId, Checkpoint, CheckpointForm, FlushId};
+    use log_format::internal::objects::{Checkpoint, CheckpointForm, FlushId};
 
     use super::*;
+    use crate::verify_log;
 
     const CLUSTER_ID: u64 = 7;
     const STORE_ID: u32 = 4;

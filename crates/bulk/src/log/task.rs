@@ -1,10 +1,10 @@
-//! Starts, pauses, resumes and stops the task of a log backup, and takes its base backups.
+//! The task of a log backup in PD: its keys, and the waits for its checkpoint.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api_version::ApiVersion;
-use cluster_control::internal::log_task::{self, LONG_BARRIER_TTL, TaskName};
+use cluster_control::internal::log_task::{self, TaskName};
 use grpcio::{CallOption, RpcStatusCode};
 use kvproto::brpb::{CompressionType, StreamBackupError, StreamBackupTaskInfo};
 use kvproto::logbackuppb::{FlushNowRequest, LogBackupClient};
@@ -14,13 +14,14 @@ use pd_client::internal::{meta_delete, meta_get, meta_put, meta_scan};
 use protobuf::Message as _;
 use txn_types::{KeyRange, TimeStamp};
 
-use super::catalog::{Base, Catalog};
-use super::stored::{LogSummary, StoredLog, show};
-use crate::archive::{Archive, META};
+use super::catalog::{Catalog, ChainLengths};
+use super::schedule::Schedule;
+use crate::archive::Archive;
 use crate::barrier::Barrier;
 use crate::error::{Failure, is_denied};
+use crate::keys::keyspace_id_in;
 use crate::session::Session;
-use crate::{Backup, BackupOptions, BackupSummary, Cluster, Error, KeyKind, Location, Result};
+use crate::{Error, KeyKind, Location, Result};
 
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A store answers a request to flush within this time, unless its storage is slow.
@@ -35,13 +36,8 @@ const LAST_FLUSH_TIME_MAX: Duration = Duration::from_secs(20);
 /// The stores are asked to flush at most this often. Each flush makes new objects.
 const FLUSH_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a log backup records.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct LogOptions {
-    /// The keys, within the cluster's keyspace if it has one.
-    pub range: KeyRange,
-}
+/// The lock of a command that was killed is ignored after this time.
+const LOCK_TTL: Duration = Duration::from_secs(20);
 
 /// The task of a log backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +47,14 @@ pub struct LogTaskStatus {
     pub name: String,
     /// Its storage, without credentials.
     pub storage: String,
+    /// The keyspace to which it is confined.
+    pub keyspace: Option<String>,
+    /// Its keys, within that keyspace. For a task of BR they are the first range.
+    pub range: KeyRange,
+    /// The interval at which the cluster takes a base.
+    pub base_interval: Option<Duration>,
+    /// How far back the cluster keeps the log restorable when it truncates it.
+    pub retention: Option<Duration>,
     /// It records the commits above this timestamp.
     pub start_ts: TimeStamp,
     /// All of them up to this one are in the storage.
@@ -64,37 +68,74 @@ pub struct LogTaskStatus {
 }
 
 /// The task in PD.
-struct Task<'s, 'a> {
-    session: &'s Session<'a>,
-    name: TaskName,
-    info: StreamBackupTaskInfo,
+pub(crate) struct Task<'s, 'a> {
+    pub(super) session: &'s Session<'a>,
+    pub(super) name: TaskName,
+    pub(super) info: StreamBackupTaskInfo,
 }
 
 impl Session<'_> {
-    fn meta_get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    pub(super) fn meta_get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.retry(|| self.wait(meta_get(self.pd(), key)))
     }
 
-    fn meta_scan(&self, keys: &KeyRange) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    pub(crate) fn meta_scan(&self, keys: &KeyRange) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         self.retry(|| self.wait(meta_scan(self.pd(), keys.clone())))
     }
 
-    fn meta_put(&self, key: &[u8], value: &[u8]) -> Result<()> {
+    pub(super) fn meta_put(&self, key: &[u8], value: &[u8]) -> Result<()> {
         self.retry(|| self.wait(meta_put(self.pd(), key, value.to_vec())))
     }
 
-    fn meta_delete(&self, key: &[u8]) -> Result<()> {
+    pub(super) fn meta_delete(&self, key: &[u8]) -> Result<()> {
         self.retry(|| self.wait(meta_delete(self.pd(), key)))
     }
 
-    fn meta_delete_all(&self, keys: &KeyRange) -> Result<()> {
+    pub(super) fn meta_delete_all(&self, keys: &KeyRange) -> Result<()> {
         self.meta_scan(keys)?
             .iter()
             .try_for_each(|(key, _)| self.meta_delete(key))
     }
 
+    /// Runs a few writes to the task while no other command does. Each writes its key and then
+    /// looks for others, so of two commands at least one sees the other, and steps back.
+    pub(super) fn exclusively<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
+        let locks = log_task::command_locks();
+
+        let own_key = loop {
+            let now = self.timestamp()?;
+            let own_key = [locks.start.clone(), log_task::encode_checkpoint(now)].concat();
+            self.meta_put(&own_key, &[])?;
+
+            let mut is_alone = true;
+            for (key, _) in self.meta_scan(&locks)? {
+                let locked_at = log_task::decode_checkpoint(key.get(locks.start.len()..), 0);
+                let age_ms = now.physical().saturating_sub(locked_at.physical());
+
+                if Duration::from_millis(age_ms) > LOCK_TTL {
+                    self.meta_delete(&key)?;
+                } else if key != own_key {
+                    is_alone = false;
+                }
+            }
+            if is_alone {
+                break own_key;
+            }
+
+            self.meta_delete(&own_key)?;
+            let pause_ms = self.runtime().rng.u64() % CHECKPOINT_POLL_INTERVAL.as_millis() as u64;
+            self.sleep(Duration::from_millis(pause_ms));
+        };
+
+        let result = change();
+
+        // This also runs after Ctrl-C. After a failure the lock expires by itself.
+        let _ = futures::executor::block_on(meta_delete(self.pd(), &own_key));
+        result
+    }
+
     /// Asks each store to flush. Returns those that have responded.
-    fn flush_logs(&self) -> Result<BTreeSet<u64>> {
+    pub(super) fn flush_logs(&self) -> Result<BTreeSet<u64>> {
         let mut responsive = BTreeSet::new();
 
         for store in self.retry(|| self.wait(self.pd().get_all_stores(true)))? {
@@ -130,7 +171,7 @@ impl Session<'_> {
 }
 
 impl<'s, 'a> Task<'s, 'a> {
-    fn find(session: &'s Session<'a>) -> Result<Option<Self>> {
+    pub(crate) fn find(session: &'s Session<'a>) -> Result<Option<Self>> {
         let Some((_, value)) = session.meta_scan(&log_task::all_tasks())?.pop() else {
             return Ok(None);
         };
@@ -145,19 +186,21 @@ impl<'s, 'a> Task<'s, 'a> {
         }))
     }
 
-    fn require(session: &'s Session<'a>) -> Result<Self> {
+    pub(super) fn require(session: &'s Session<'a>) -> Result<Self> {
         Task::find(session)?
             .ok_or_else(|| Error::Invalid("the cluster has no log backup".to_owned()))
     }
 
     /// Creates the task. The stores notice only its description, so that comes last.
-    fn create(session: &'s Session<'a>, archive: &Archive, ranges: &[KeyRange]) -> Result<Self> {
-        session.flush_logs()?;
-
+    pub(super) fn create(
+        session: &'s Session<'a>,
+        archive: &Archive,
+        ranges: &[KeyRange],
+    ) -> Result<Self> {
         let mut info = StreamBackupTaskInfo::default();
         info.set_name(own_task::NAME.to_owned());
         info.set_storage(archive.backend.clone());
-        info.set_start_ts(session.timestamp()?.into_inner());
+        info.set_start_ts(session.position()?.into_inner());
         info.set_end_ts(u64::MAX);
         info.set_compression_type(CompressionType::ZSTD);
         if !archive.cipher.cipher_key.is_empty() {
@@ -182,24 +225,86 @@ impl<'s, 'a> Task<'s, 'a> {
             let key = [&task.name.ranges().start[..], &range.start].concat();
             session.meta_put(&key, &range.end)?;
         }
-        let info = task
-            .info
-            .write_to_bytes()
-            .expect("it has no required field");
 
         // After any other error the task may exist, and then needs the barrier.
-        match session.meta_put(&task.name.info(), &info) {
+        match task.save_info() {
             Err(error) if is_denied(&error) => task.stop().and(Err(error)),
             stored => stored.map(|()| task),
         }
     }
 
+    pub(super) fn save_info(&self) -> Result<()> {
+        let info = self.info.write_to_bytes();
+        let info = info.expect("it has no required field");
+
+        self.session.meta_put(&self.name.info(), &info)
+    }
+
+    /// Returns whether `tikv-ctl` has started the task, and not BR.
+    pub(crate) fn is_own(&self) -> bool {
+        self.name.0 == own_task::NAME
+    }
+
+    pub(crate) fn location(&self) -> Location {
+        Location::of_task(&self.info)
+    }
+
+    /// Fails if the task was stopped. A later one may have its name.
+    fn require_running(&self) -> Result<()> {
+        match Task::find(self.session)? {
+            Some(current) if current.info.start_ts == self.info.start_ts => Ok(()),
+            _ => Err(Error::Rejected("the log backup was stopped".to_owned())),
+        }
+    }
+
+    /// Like [`Session::exclusively`], unless the task was stopped.
+    pub(super) fn change<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.session.exclusively(|| {
+            self.require_running()?;
+            change()
+        })
+    }
+
+    /// Returns the flushes that are in the storage by now.
+    pub(super) fn chain_lengths(&self) -> Result<ChainLengths> {
+        let pairs = self
+            .session
+            .meta_scan(&own_task::chain_keys(self.info.start_ts))?;
+
+        let flushes = pairs
+            .iter()
+            .filter_map(|(_, value)| own_task::last_flush(value));
+        let flushes = flushes.filter(|flush| flush.number > 0);
+        Ok(flushes
+            .map(|flush| (flush.chain.name(), flush.number))
+            .collect())
+    }
+
+    /// Returns the keyspace and the range with which it was started.
+    fn scope(&self) -> Result<(Option<String>, KeyRange)> {
+        let range = self.ranges()?.into_iter().next().unwrap_or_default();
+
+        let has_keyspaces = self.session.cluster.api_version == ApiVersion::V2;
+        let Some(id) = keyspace_id_in(&range.start).filter(|_| has_keyspaces) else {
+            return Ok((None, range));
+        };
+
+        // The raw keys come first. The end of a keyspace lacks its prefix.
+        let prefix = KeyKind::Raw.prefix(id);
+        let [start, end] = [&range.start, &range.end].map(|bound| bound.strip_prefix(&prefix[..]));
+        let range = KeyRange::new(start.unwrap_or_default(), end.unwrap_or_default());
+
+        let mut keyspaces = self.session.all_keyspaces()?.into_iter();
+        let keyspace = keyspaces.find(|keyspace| keyspace.id == id);
+        Ok((keyspace.map(|keyspace| keyspace.name), range))
+    }
+
     /// Holds GC while the stores do not: before they have noticed the task, and during a pause.
-    fn barrier(&self) -> Barrier {
+    pub(super) fn barrier(&self) -> Barrier {
         Barrier::new(self.session, self.name.pause_barrier(), None)
     }
 
-    fn ranges(&self) -> Result<Vec<KeyRange>> {
+    pub(super) fn ranges(&self) -> Result<Vec<KeyRange>> {
         let pairs = self.session.meta_scan(&self.name.ranges())?;
         Ok(pairs
             .iter()
@@ -207,7 +312,7 @@ impl<'s, 'a> Task<'s, 'a> {
             .collect())
     }
 
-    fn status(&self) -> Result<LogTaskStatus> {
+    pub(super) fn status(&self) -> Result<LogTaskStatus> {
         let session = self.session;
         let stored = session.meta_get(&self.name.global_checkpoint())?;
 
@@ -219,19 +324,26 @@ impl<'s, 'a> Task<'s, 'a> {
         let describe =
             |error: StreamBackupError| format!("store {}: {}", error.store_id, error.error_message);
 
+        let (keyspace, range) = self.scope()?;
+        let schedule = Schedule::of(self)?;
+
         Ok(LogTaskStatus {
+            keyspace,
+            range,
+            base_interval: schedule.base_interval(),
+            retention: schedule.retention(),
             name: self.name.0.clone(),
             storage: external_storage::describe(self.info.get_storage()),
             start_ts: self.info.start_ts.into(),
             checkpoint: log_task::decode_checkpoint(stored.as_deref(), self.info.start_ts),
-            now: session.timestamp()?,
+            now: session.position()?,
             is_paused,
             errors: errors.map(describe).collect(),
         })
     }
 
     /// Waits until the global checkpoint has reached `ts`. Returns the stores that were responsive.
-    fn wait_for_checkpoint(&self, ts: TimeStamp) -> Result<BTreeSet<u64>> {
+    pub(super) fn wait_for_checkpoint(&self, ts: TimeStamp) -> Result<BTreeSet<u64>> {
         let session = self.session;
         let mut report_at = session.now() + WAIT_REPORT_INTERVAL;
 
@@ -247,13 +359,11 @@ impl<'s, 'a> Task<'s, 'a> {
             session.check_stop()?;
 
             let status = self.status()?;
+            self.require_running()?;
             if status.checkpoint >= ts {
                 return Ok(stores);
             }
             require_unpaused(&status)?;
-            if session.meta_get(&self.name.info())?.is_none() {
-                return Err(Error::Rejected("the log backup was stopped".to_owned()));
-            }
 
             if session.now() >= report_at {
                 report_at = session.now() + WAIT_REPORT_INTERVAL;
@@ -266,7 +376,7 @@ impl<'s, 'a> Task<'s, 'a> {
 
     /// Waits until the storage says that it is complete up to `ts`, and proves that the responsive
     /// stores write to the same storage that this process reads.
-    fn wait_for_storage(&self, archive: &Archive, ts: TimeStamp) -> Result<()> {
+    pub(super) fn wait_for_storage(&self, archive: &Archive, ts: TimeStamp) -> Result<()> {
         let session = self.session;
         let stores = self.wait_for_checkpoint(ts)?;
         let deadline = session.now() + STORED_CHECKPOINT_DELAY_MAX;
@@ -298,6 +408,7 @@ impl<'s, 'a> Task<'s, 'a> {
                 return Ok(());
             }
 
+            self.require_running()?;
             require_unpaused(&self.status()?)?;
             if session.now() >= deadline {
                 // A store that has died meanwhile must not fail the command.
@@ -321,7 +432,7 @@ impl<'s, 'a> Task<'s, 'a> {
     }
 
     /// Returns the greatest checkpoint that a store has written to the storage.
-    fn stored_checkpoint(&self) -> Result<TimeStamp> {
+    pub(crate) fn stored_checkpoint(&self) -> Result<TimeStamp> {
         let claims = self.session.meta_scan(&self.name.storage_checkpoints())?;
         let checkpoints = claims
             .iter()
@@ -331,7 +442,7 @@ impl<'s, 'a> Task<'s, 'a> {
     }
 
     /// Gives the stores a limited time to store all changes up to `ts`.
-    fn flush_until(&self, ts: TimeStamp) -> Result<()> {
+    pub(crate) fn flush_until(&self, ts: TimeStamp) -> Result<()> {
         let session = self.session;
         let deadline = session.now() + LAST_FLUSH_TIME_MAX;
 
@@ -350,6 +461,8 @@ impl<'s, 'a> Task<'s, 'a> {
         session.meta_delete(&name.pause())?;
         session.meta_delete(&name.global_checkpoint())?;
         session.meta_delete(&name.latest_base())?;
+        session.meta_delete(&name.schedule())?;
+        session.meta_delete(&name.problem())?;
         for keys in [
             name.ranges(),
             name.last_errors(),
@@ -361,7 +474,25 @@ impl<'s, 'a> Task<'s, 'a> {
         Ok(())
     }
 
-    fn stop(&self) -> Result<()> {
+    /// Lets the stores record again, unless GC has passed the checkpoint.
+    pub(super) fn unpause(&self, checkpoint: TimeStamp) -> Result<()> {
+        self.barrier().hold(self.session, checkpoint)?;
+
+        self.session.meta_delete_all(&self.name.last_errors())?;
+        self.session.meta_delete(&self.name.pause())
+    }
+
+    /// Leaves it to the stores to hold GC, unless another command has paused the task.
+    pub(super) fn release_barrier(&self) -> Result<()> {
+        self.change(|| {
+            if self.session.meta_get(&self.name.pause())?.is_none() {
+                self.barrier().release(self.session);
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn stop(&self) -> Result<()> {
         self.session.meta_delete(&self.name.info())?;
         self.delete_state()?;
 
@@ -379,242 +510,4 @@ fn require_unpaused(status: &LogTaskStatus) -> Result<()> {
     Err(Error::Rejected(format!(
         "the log backup is paused{reasons}"
     )))
-}
-
-/// Returns the ranges of a task, in ascending order.
-fn ranges_of(session: &Session<'_>, options: &LogOptions) -> Result<Vec<KeyRange>> {
-    let cluster = session.cluster;
-    let keyspace_id = session.keyspace()?.map(|keyspace| keyspace.id);
-
-    // Such a range would miss the keys of every keyspace, which begin with its prefix.
-    let is_confined = options.range != KeyRange::default();
-    if is_confined && keyspace_id.is_none() && cluster.api_version == ApiVersion::V2 {
-        return Err(Error::NeedsKeyspace);
-    }
-
-    let kinds = match keyspace_id {
-        Some(_) => &[KeyKind::Raw, KeyKind::Txn][..],
-        // The range of all transactional keys also spans the raw ones.
-        None => &[KeyKind::Txn],
-    };
-    let mut ranges = Vec::new();
-    for kind in kinds {
-        ranges.extend(cluster.keys(*kind)?.select(keyspace_id, &options.range));
-    }
-
-    match ranges.is_empty() {
-        true => Err(Error::Invalid("the range is empty".to_owned())),
-        false => Ok(ranges),
-    }
-}
-
-/// Returns the cluster's task for `archive`, and whether it is new.
-fn find_or_create<'s, 'a>(
-    session: &'s Session<'a>,
-    archive: &Archive,
-    ranges: &[KeyRange],
-) -> Result<(Task<'s, 'a>, bool)> {
-    let name = &archive.name;
-    let catalog = Catalog::read(archive)?;
-
-    let Some(task) = Task::find(session)? else {
-        let storage = &*archive.storage;
-        let has_backup = storage.read_all(META)?.is_some();
-        let has_log = catalog.is_some_and(|catalog| !catalog.bases.is_empty())
-            || !objects::list_metadata(storage)?.is_empty();
-
-        return match has_backup || has_log {
-            true => Err(Error::Invalid(format!(
-                "{name} holds a backup or a log that was stopped: choose an empty destination"
-            ))),
-            false => Ok((Task::create(session, archive, ranges)?, true)),
-        };
-    };
-
-    let is_own = |catalog: Catalog| {
-        catalog.cluster_id == session.pd().cluster_id() && catalog.start_ts == task.info.start_ts
-    };
-    if !catalog.is_some_and(is_own) {
-        return Err(Error::Invalid(format!(
-            "the cluster already has the log backup {} to {}, and can have only one",
-            task.name.0,
-            external_storage::describe(task.info.get_storage())
-        )));
-    }
-
-    let key = &task
-        .info
-        .get_security_config()
-        .get_plaintext_data_key()
-        .cipher_key;
-    match task.ranges()? == ranges && *key == archive.cipher.cipher_key {
-        true => Ok((task, false)),
-        false => Err(Error::Invalid(format!(
-            "the log in {name} was started with another keyspace, range or key"
-        ))),
-    }
-}
-
-impl Cluster {
-    /// Starts a log backup and takes its first base backup. If that log is running already, it
-    /// takes another base. On return, the storage can restore the present.
-    ///
-    /// Under API V1 a log has only transactional keys, because raw keys have no versions there.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Invalid`] if the cluster has another log backup, or the destination is in use.
-    /// [`Error::Storage`] if the stores cannot reach it. After any other error the log may be
-    /// running without a base, and the same call continues.
-    pub fn start_log(
-        &self,
-        to: &Location,
-        options: &LogOptions,
-    ) -> Result<(BackupSummary, LogSummary)> {
-        let session = Session::new(self);
-        let ranges = ranges_of(&session, options)?;
-
-        to.create_directory()?;
-        let to = &to.absolute()?;
-        let archive = Archive::open(&session.storages, to)?;
-        let (task, is_new) = find_or_create(&session, &archive, &ranges)?;
-
-        // After a lost flush no base can begin a window, so none is taken.
-        if !is_new {
-            StoredLog::open(Archive::open(&session.storages, to)?, &self.monitor)?;
-        }
-
-        let settled_at = session.timestamp()?;
-        match task.wait_for_storage(&archive, settled_at) {
-            Err(error @ (Error::Storage(_) | Error::Rejected(_))) if is_new => {
-                task.stop()?;
-                return Err(error);
-            }
-            waited => waited?,
-        }
-        task.barrier().release(&session);
-
-        let path = format!("base/{settled_at}");
-        let backup_options = BackupOptions {
-            kind: (self.api_version != ApiVersion::V2).then_some(KeyKind::Txn),
-            range: options.range.clone(),
-            allows_empty: true,
-            ..BackupOptions::default()
-        };
-        let backup = Backup::prepare(self, &to.child(&path), &backup_options)?.run()?;
-
-        let ended_at = session.timestamp()?;
-        task.wait_for_storage(&archive, ended_at)?;
-
-        let missing = || Error::Damaged(format!("the catalog of {} has disappeared", archive.name));
-        let mut catalog = Catalog::read(&archive)?.ok_or_else(missing)?;
-        catalog.bases.push(Base {
-            path,
-            settled_at: settled_at.into_inner(),
-            ended_at: ended_at.into_inner(),
-        });
-        catalog.write(&archive)?;
-        session.meta_put(
-            &task.name.latest_base(),
-            &log_task::encode_checkpoint(settled_at),
-        )?;
-
-        let log = StoredLog::open(archive, &self.monitor)?.summary();
-        match log.windows.last() {
-            Some(window) if window.to >= ended_at => Ok((backup, log)),
-            _ => Err(Error::Unavailable(
-                "a range was deleted or ingested during the base backup: take another".to_owned(),
-            )),
-        }
-    }
-
-    /// Returns the task of the cluster's log backup, whichever tool has started it.
-    pub fn log_task(&self) -> Result<Option<LogTaskStatus>> {
-        let session = Session::new(self);
-        Task::find(&session)?.map(|task| task.status()).transpose()
-    }
-
-    /// Describes the log of that task, if [`start_log`](Self::start_log) has started it.
-    pub fn describe_running_log(&self) -> Result<LogSummary> {
-        let session = Session::new(self);
-        let task = Task::require(&session)?;
-
-        let archive = Archive::of_backend(&session.storages, task.info.get_storage())?;
-
-        if task.name.0 == own_task::NAME && Catalog::read(&archive)?.is_none() {
-            return Err(Error::Damaged(format!(
-                "{} is missing in {}: the log is lost, or this machine does not share that \
-                 directory",
-                own_task::CATALOG,
-                archive.name
-            )));
-        }
-        Ok(StoredLog::open(archive, &self.monitor)?.summary())
-    }
-
-    /// Pauses the log backup. It can be resumed for a day, and holds GC back for that long.
-    pub fn pause_log(&self) -> Result<LogTaskStatus> {
-        let session = Session::new(self);
-        let task = Task::require(&session)?;
-
-        let status = task.status()?;
-        if status.is_paused {
-            return Err(Error::Invalid(
-                "the log backup is paused already".to_owned(),
-            ));
-        }
-
-        // The checkpoint may advance until the pause. The stores' barriers hold GC meanwhile.
-        session.meta_put(&task.name.pause(), &[])?;
-        let status = task.status()?;
-
-        task.barrier()
-            .hold_for(&session, status.checkpoint, LONG_BARRIER_TTL)?;
-        Ok(status)
-    }
-
-    /// Resumes the log backup from its checkpoint, and waits until it has caught up.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::VersionsGone`] if GC has passed the checkpoint.
-    pub fn resume_log(&self) -> Result<LogTaskStatus> {
-        let session = Session::new(self);
-        let task = Task::require(&session)?;
-
-        let status = task.status()?;
-        if !status.is_paused {
-            return Err(Error::Invalid("the log backup is not paused".to_owned()));
-        }
-
-        task.barrier().hold(&session, status.checkpoint)?;
-        session.meta_delete_all(&task.name.last_errors())?;
-        session.meta_delete(&task.name.pause())?;
-
-        task.wait_for_checkpoint(status.now)?;
-        task.barrier().release(&session);
-        task.status()
-    }
-
-    /// Ends the log backup, after a last flush unless it is paused. What is in its storage stays
-    /// restorable, up to the checkpoint of the returned status.
-    pub fn stop_log(&self) -> Result<LogTaskStatus> {
-        let session = Session::new(self);
-        let task = Task::require(&session)?;
-
-        let mut status = task.status()?;
-        if !status.is_paused {
-            task.flush_until(status.now)?;
-        }
-
-        status.checkpoint = task.stored_checkpoint()?;
-        if status.checkpoint < status.now {
-            let end = show(status.checkpoint);
-            self.monitor
-                .warn(&format!("the log lacks the changes after {end}"));
-        }
-
-        task.stop()?;
-        Ok(status)
-    }
 }

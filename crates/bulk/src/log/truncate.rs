@@ -1,14 +1,17 @@
 //! Removes the part of a log that only earlier times need.
 //!
 //! The catalog says first what is removed, so an interrupted truncation leaves a whole log. The
-//! next one deletes the flushes that are left over, but not the files of a base.
+//! next one deletes what is left over, and also the files of bases that were never finished.
+
+use std::collections::BTreeSet;
 
 use kvproto::brpb::Metadata;
 use protobuf::Message as _;
-use txn_types::{KeyRange, TimeStamp};
+use txn_types::TimeStamp;
 
-use super::catalog::Catalog;
+use super::catalog::{Base, Catalog, ChainLengths};
 use super::flushes::Flush;
+use super::fold::oldest_needed;
 use super::stored::{LogSummary, StoredLog, show};
 use crate::archive::Archive;
 use crate::outage::Storages;
@@ -28,8 +31,7 @@ pub struct Truncation {
 }
 
 /// Deletes what no restore to `until` or later needs. It keeps the last base before that time, and
-/// the log from there on. It needs no cluster, and the log may be running. No base may be taken
-/// meanwhile.
+/// the log from there on. It needs no cluster, and the log may be running.
 ///
 /// # Errors
 ///
@@ -41,104 +43,116 @@ pub fn truncate_log(
     monitor: &Monitor,
 ) -> Result<Truncation> {
     Storages::without_cluster(monitor, |storages, _| {
-        truncate(storages, location, until, monitor)
+        let log = StoredLog::open(storages, location, monitor)?;
+        truncate(storages, &log, until, monitor)
     })
 }
 
-fn truncate(
+pub(super) fn truncate(
     storages: &Storages,
-    location: &Location,
+    log: &StoredLog,
     until: TimeStamp,
     monitor: &Monitor,
 ) -> Result<Truncation> {
-    let log = StoredLog::open(Archive::open(storages, location)?, monitor)?;
-    let mut catalog = log.catalog.clone();
-
-    let gaps = log.gaps_in(&[KeyRange::default()]);
-    let first_kept = catalog.bases.iter().rposition(|base| {
-        log.window_of(base, &gaps)
-            .is_some_and(|window| window.from <= until)
-    });
-    let first_kept = first_kept.ok_or_else(|| {
+    let first_kept = first_kept_base(log, until).ok_or_else(|| {
         let name = &log.archive.name;
         Error::Invalid(format!("{name} has no base backup before {}", show(until)))
     })?;
+    let base = &log.catalog.bases[first_kept];
 
     // Until now, an earlier base could stand in for this one. The check also proves the key of an
     // encrypted log.
     if first_kept > 0 {
-        let path = &catalog.bases[first_kept].path;
-        monitor.notice(&format!("checking {path}, which becomes the first base"));
-        crate::verify(&location.child(path), monitor)?;
+        monitor.notice(&format!(
+            "checking {}, which becomes the first base",
+            base.path
+        ));
+        crate::verify(&log.location.child(&base.path), monitor)?;
     }
 
-    let mut old_bases = Vec::new();
-    for base in catalog.bases.drain(..first_kept) {
-        match StoredBackup::open(storages, &location.child(&base.path)) {
-            Ok(backup) => old_bases.push(backup),
-            Err(error @ (Error::Damaged(_) | Error::Storage(_))) => {
-                let path = base.path;
-                monitor.warn(&format!("delete what is left of {path} by hand: {error}"));
-            }
-            Err(error) => return Err(error),
-        }
+    let start_ts = log.catalog.start_ts;
+    let catalog = Catalog::update(&log.archive, start_ts, |catalog| {
+        catalog.truncated_at = catalog.truncated_at.max(Some(base.settled_at));
+        add_unneeded_flushes(log, base, &mut catalog.truncated);
+    })?;
+
+    let old_bases = BTreeSet::from_iter(catalog.directories.range(..base.settled_at));
+    for settled_at in &old_bases {
+        monitor.check_stop()?;
+        delete_base(storages, log, &Base::path_for(**settled_at))?;
     }
+    Catalog::update(&log.archive, start_ts, |catalog| {
+        catalog
+            .directories
+            .retain(|settled_at| !old_bases.contains(settled_at));
+    })?;
 
-    let settled_at = catalog.bases[0].settled_at;
-    let needed_from = oldest_needed(&log.flushes, settled_at);
-
-    // A lock that is older than the base held its store's resolved timestamp below that. So a flush
-    // with the value of a commit that is not in the log yet stays.
-    let mut old_flushes = Vec::new();
-    for Flush { id, name, metadata } in &log.flushes {
-        let removed = catalog.truncated.entry(id.chain.name()).or_default();
-
-        if id.number == *removed + 1
-            && metadata.max_ts < needed_from
-            && metadata.resolved_ts < settled_at
-        {
-            *removed = id.number;
-            old_flushes.push(name);
-        }
-    }
-    catalog.truncated.retain(|_, removed| *removed > 0);
-
-    // Reading the log may have taken long.
-    if Catalog::read(&log.archive)?.as_ref() != Some(&log.catalog) {
-        let name = &log.archive.name;
-        return Err(Error::Unavailable(format!(
-            "another command has changed {name}: try again"
-        )));
-    }
-    catalog.write(&log.archive)?;
-
-    for base in &old_bases {
-        base.archive.delete_backup(base.files())?;
-    }
-    for name in old_flushes.iter().copied().chain(&log.leftovers) {
+    let remaining = StoredLog::open(storages, &log.location, monitor)?;
+    for name in &remaining.leftovers {
         monitor.check_stop()?;
         delete_flush(&log.archive, name)?;
     }
 
     Ok(Truncation {
         bases: first_kept,
-        flushes: old_flushes.len(),
-        log: StoredLog::open(Archive::open(storages, location)?, monitor)?.summary(),
+        flushes: remaining.leftovers.len(),
+        log: remaining.summary(),
     })
 }
 
-/// Returns the oldest timestamp in the keys that a fold from `settled_at` reads. A long value has
-/// the start timestamp of its transaction.
-fn oldest_needed(flushes: &[Flush], settled_at: u64) -> u64 {
-    let pieces = flushes
-        .iter()
-        .flat_map(Flush::pieces)
-        .map(|(_, piece)| piece);
-    let commits = pieces.filter(|piece| piece.get_cf() == "write" && piece.max_ts > settled_at);
+/// Returns the index of the latest base from which a time up to `until` can be restored. From its
+/// end on, it restores whatever an earlier base does.
+pub(super) fn first_kept_base(log: &StoredLog, until: TimeStamp) -> Option<usize> {
+    let gaps = log.all_gaps();
 
-    commits
-        .map(|piece| piece.min_begin_ts_in_default_cf)
-        .fold(settled_at, u64::min)
+    log.catalog.bases.iter().rposition(|base| {
+        let windows = log.windows_of(base, &gaps);
+        windows.first().is_some_and(|window| window.from <= until)
+    })
+}
+
+/// Extends the removed beginning of each chain by the flushes that `base` does not need.
+fn add_unneeded_flushes(log: &StoredLog, base: &Base, truncated: &mut ChainLengths) {
+    let pieces = log.flushes.iter().flat_map(Flush::pieces);
+    let needed_from = oldest_needed(pieces.map(|(_, piece)| piece), base.settled_at);
+
+    // A lock that is older than the base held its store's resolved timestamp below that. So a flush
+    // with the value of a commit that is not in the log yet stays.
+    let old = log.flushes.iter().filter(|Flush { metadata, .. }| {
+        metadata.max_ts < needed_from && metadata.resolved_ts < base.settled_at
+    });
+    let lost = log.losses.iter().filter(|loss| !loss.concerns(base));
+
+    let unneeded = old.map(|flush| flush.id).chain(lost.map(|loss| loss.id));
+    for id in BTreeSet::from_iter(unneeded) {
+        let removed = truncated.get(&id.chain.name()).copied().unwrap_or(0);
+
+        if id.number == removed + 1 {
+            truncated.insert(id.chain.name(), id.number);
+        }
+    }
+}
+
+/// Deletes a base that may be unfinished or damaged. Each store has its files in a directory.
+fn delete_base(storages: &Storages, log: &StoredLog, path: &str) -> Result<()> {
+    let storage = &log.archive.storage;
+
+    if let Ok(backup) = StoredBackup::open(storages, &log.location.child(path)) {
+        for file in backup.files() {
+            backup.archive.storage.delete(file.get_name())?;
+        }
+    }
+
+    let of_stores = log
+        .store_ids
+        .iter()
+        .map(|store_id| format!("{path}/{store_id}"));
+    for directory in of_stores.chain([path.to_owned()]) {
+        for name in storage.list(&directory)? {
+            storage.delete(&format!("{directory}/{name}"))?;
+        }
+    }
+    Ok(())
 }
 
 fn delete_flush(archive: &Archive, name: &str) -> Result<()> {

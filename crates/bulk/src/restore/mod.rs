@@ -113,18 +113,35 @@ impl<'a> Restore<'a> {
         from: &[Location],
         options: &RestoreOptions,
     ) -> Result<Restore<'a>> {
-        Restore::prepare_with(cluster, from, options, EmptyKinds::LeftOut)
-    }
-
-    fn prepare_with(
-        cluster: &'a Cluster,
-        from: &[Location],
-        options: &RestoreOptions,
-        empty_kinds: EmptyKinds,
-    ) -> Result<Restore<'a>> {
         let session = Session::new(cluster);
         let chain = open_chain(&session, from, options)?;
 
+        let restore = Restore::of_chain(session, chain, options, EmptyKinds::LeftOut)?;
+        restore.require_no_other_replay(None)?;
+        Ok(restore)
+    }
+
+    /// Fails if an interrupted restore of the same base has replayed a log up to another time. The
+    /// target may then have keys that this restore would leave there.
+    fn require_no_other_replay(&self, ts: Option<TimeStamp>) -> Result<()> {
+        let interrupted = self.record.lock().replays_until.map(TimeStamp::new);
+
+        match interrupted.filter(|until| Some(*until) != ts) {
+            Some(until) => Err(Error::Invalid(format!(
+                "a restore of this log to {until} was interrupted: finish it with that timestamp, \
+                 or abandon it"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn of_chain(
+        session: Session<'a>,
+        chain: Vec<StoredBackup>,
+        options: &RestoreOptions,
+        empty_kinds: EmptyKinds,
+    ) -> Result<Restore<'a>> {
+        let cluster = session.cluster;
         let target_keyspace = session.client().keyspace_name();
         let zones = zones::zones_of(&chain, cluster.api_version, target_keyspace, options)?;
         let keyspace_ids = keyspaces::existing(&session, &zones)?;
@@ -134,7 +151,16 @@ impl<'a> Restore<'a> {
         }
 
         let id = id_of(&chain, target_keyspace, options);
-        let interrupted = Record::load_recent(&session, &id)?;
+        let mut interrupted = Record::load_recent(&session, &id)?;
+
+        // The replay of a log has changed the base, so that is loaded again on top of it.
+        let replaying = interrupted.take_if(|record| record.replays_until.is_some());
+        let mut new_record = Record::new(options);
+        if let Some(record) = replaying.filter(|_| !options.overwrites) {
+            new_record.overwrites = true;
+            new_record.replays_until = record.replays_until;
+        }
+        let must_be_empty = !new_record.overwrites;
 
         // A restore that has loaded nothing starts anew, because any key in the range is a
         // client's. So does one that is now to overwrite: it must ignore the other keys.
@@ -158,9 +184,9 @@ impl<'a> Restore<'a> {
             id,
             is_resumed: interrupted.is_some(),
             empty_kinds,
-            record: Mutex::new(interrupted.unwrap_or_else(|| Record::new(options))),
+            record: Mutex::new(interrupted.unwrap_or(new_record)),
         };
-        if !restore.is_resumed && !options.overwrites {
+        if !restore.is_resumed && must_be_empty {
             restore.require_empty()?;
         }
         Ok(restore)
@@ -220,6 +246,14 @@ impl<'a> Restore<'a> {
     /// [`Error::Mismatch`] if a range still differs from the backup after it was loaded again.
     /// After any error the restore can be resumed, or [abandoned](Cluster::abandon_restores).
     pub fn run(mut self) -> Result<RestoreSummary> {
+        let summary = self.load()?;
+
+        record::end(&self.session, &self.id)?;
+        Ok(summary)
+    }
+
+    /// Steps 2 to 5. The record stays.
+    fn load(&mut self) -> Result<RestoreSummary> {
         if self.is_resumed {
             let notice = "resuming the restore; it loads the ranges that differ from the backup";
             self.session.monitor().notice(notice);
@@ -235,7 +269,6 @@ impl<'a> Restore<'a> {
         for section in self.sections() {
             self.restore_section(section, began_at, &mut check)?;
         }
-        record::end(&self.session, &self.id)?;
 
         Ok(RestoreSummary {
             backups: self.chain.iter().map(StoredBackup::summary).collect(),

@@ -20,6 +20,9 @@ pub(super) struct Record {
     /// Whether the restore began with [`RestoreOptions::rewrites_all_files`].
     #[serde(default)]
     pub(super) rewrites_all_files: bool,
+    /// Set once the base of a log is restored: the time up to which the log is being replayed.
+    #[serde(default)]
+    pub(super) replays_until: Option<u64>,
     saved_at_ms: u64,
 }
 

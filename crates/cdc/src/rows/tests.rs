@@ -64,7 +64,7 @@ fn describe(rows: &[Row]) -> Vec<String> {
         let message = &row.message;
         let old_value = row.old_version.map(|version| match version {
             OldVersion::At(ts) => format!(" old@{ts}"),
-            OldVersion::BeforeFlashback(_) => " old before the flashback".to_owned(),
+            OldVersion::BeforeCommit(_) => " old before the flashback".to_owned(),
         });
 
         format!(

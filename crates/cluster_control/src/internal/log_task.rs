@@ -20,6 +20,13 @@ pub fn is_barrier_of_store(id: &str) -> bool {
     id.starts_with(STORE_BARRIER_PREFIX) || id.ends_with(PAUSE_GUARD_SUFFIX)
 }
 
+/// Returns the store of such a barrier.
+#[must_use]
+pub fn store_of_barrier(id: &str) -> Option<u64> {
+    let (_, store_id) = id.trim_end_matches(PAUSE_GUARD_SUFFIX).rsplit_once('-')?;
+    store_id.parse().ok()
+}
+
 fn below(directory: &str) -> KeyRange {
     KeyRange::with_prefix(format!("{PREFIX}/{directory}/").as_bytes())
 }
@@ -34,6 +41,13 @@ pub fn all_tasks() -> KeyRange {
 #[must_use]
 pub fn advancer_election() -> KeyRange {
     KeyRange::with_prefix(format!("{PREFIX}/owner").as_bytes())
+}
+
+/// Returns the keys of the commands that change the task now, or want to. Each ends in an encoded
+/// timestamp.
+#[must_use]
+pub fn command_locks() -> KeyRange {
+    KeyRange::with_prefix(b"/tikv-server/log-base/.lock/")
 }
 
 /// Encodes a checkpoint for a key of the task.
@@ -108,6 +122,18 @@ impl TaskName {
     #[must_use]
     pub fn latest_base(&self) -> Vec<u8> {
         format!("/tikv-server/log-base/{}", self.0).into_bytes()
+    }
+
+    /// Returns the key with the intervals of its bases and of their retention.
+    #[must_use]
+    pub fn schedule(&self) -> Vec<u8> {
+        [&self.latest_base()[..], b"/schedule"].concat()
+    }
+
+    /// Returns the key that says what is wrong with the stored log, if anything is.
+    #[must_use]
+    pub fn problem(&self) -> Vec<u8> {
+        [&self.latest_base()[..], b"/problem"].concat()
     }
 
     /// Returns the keys of the global checkpoints that the stores have written to the storage.

@@ -20,6 +20,10 @@ const CHECKPOINT_SUFFIX: &str = ".ts";
 const CHECKSUM_LABEL: &str = "crc64 ";
 const HEAD_DIRECTORY: &str = "v1/chains";
 const HEAD_SUFFIX: &str = ".head";
+const START_SUFFIX: &str = ".start";
+
+/// Has a sealed document of each store: all keyspaces, each with its time of creation in seconds.
+pub const KEYSPACE_DIRECTORY: &str = "v1/keyspaces";
 
 /// The digits of a chain's name for its timestamp and for its store.
 const TS_DIGITS: usize = 16;
@@ -55,6 +59,26 @@ impl ChainId {
     #[must_use]
     pub fn head_name(self) -> String {
         format!("{HEAD_DIRECTORY}/{}{HEAD_SUFFIX}", self.name())
+    }
+
+    fn start_name(self) -> String {
+        format!("{HEAD_DIRECTORY}/{}{START_SUFFIX}", self.name())
+    }
+
+    /// Records that the chain begins, and that the log is complete up to `ts` without it.
+    pub fn write_start(self, storage: &dyn ExternalStorage, ts: TimeStamp) -> Result<()> {
+        let checkpoint = Checkpoint {
+            ts,
+            last_flushes: Vec::new(),
+        };
+
+        let bytes = checkpoint.encode(CheckpointForm::Checksummed);
+        Ok(storage.write_all(&self.start_name(), &bytes)?)
+    }
+
+    /// Returns that timestamp, or 0 if it is not recorded.
+    pub fn read_start(self, storage: &dyn ExternalStorage) -> Result<TimeStamp> {
+        Checkpoint::read_ts(storage, &self.start_name())
     }
 }
 
@@ -133,6 +157,14 @@ pub fn list_metadata(storage: &dyn ExternalStorage) -> Result<Vec<String>> {
 
     names.retain(|name| name.ends_with(METADATA_SUFFIX));
     Ok(names)
+}
+
+/// Returns the chains that have recorded their start.
+pub fn started_chains(storage: &dyn ExternalStorage) -> Result<Vec<ChainId>> {
+    let names = storage.list(HEAD_DIRECTORY)?;
+
+    let chain_of = |name: &String| ChainId::parse(name.strip_suffix(START_SUFFIX)?);
+    Ok(names.iter().filter_map(chain_of).collect())
 }
 
 /// Returns the number of the last flush of each chain.
@@ -219,6 +251,20 @@ impl Checkpoint {
         })
     }
 
+    fn read_ts(storage: &dyn ExternalStorage, name: &str) -> Result<TimeStamp> {
+        let bytes = storage.read_all(name)?.unwrap_or_default();
+        Ok(Checkpoint::decode(&bytes).unwrap_or_default().ts)
+    }
+
+    fn name_for(store_id: u64) -> String {
+        format!("{CHECKPOINT_DIRECTORY}/{store_id}{CHECKPOINT_SUFFIX}")
+    }
+
+    /// Returns the timestamp that a store has recorded last, or 0 if none can be read.
+    pub fn ts_of_store(storage: &dyn ExternalStorage, store_id: u64) -> Result<TimeStamp> {
+        Checkpoint::read_ts(storage, &Checkpoint::name_for(store_id))
+    }
+
     /// Records it as the latest that a store has seen.
     pub fn write(
         &self,
@@ -226,7 +272,7 @@ impl Checkpoint {
         store_id: u64,
         form: CheckpointForm,
     ) -> Result<()> {
-        let name = format!("{CHECKPOINT_DIRECTORY}/{store_id}{CHECKPOINT_SUFFIX}");
+        let name = Checkpoint::name_for(store_id);
         Ok(storage.write_all(&name, &self.encode(form))?)
     }
 }

@@ -11,11 +11,33 @@ use txn_types::KeyRange;
 
 use crate::service::Shared;
 
+/// The times of the backups of keyspaces and ranges are all that a scoped role may write.
+const BACKUP_TIMES_PREFIX: &[u8] = b"/global/config/last-scoped-backup-";
+const BACKUP_TIMES_MAX: usize = 4096;
+const BACKUP_TIME_BYTES_MAX: usize = 256;
+
 /// What a request does with some keys.
 pub(crate) enum EtcdClaim {
     Read(KeyRange),
-    Put(Vec<u8>),
+    Put {
+        key: Vec<u8>,
+        value_bytes: usize,
+        /// 0 for none.
+        lease: i64,
+    },
     Delete(KeyRange),
+    /// It renews, inspects or revokes a lease, which decides how long the lease's keys last.
+    Lease(i64),
+}
+
+impl EtcdClaim {
+    pub(crate) fn put(key: &[u8], value_bytes: usize, lease: i64) -> EtcdClaim {
+        EtcdClaim::Put {
+            key: key.to_vec(),
+            value_bytes,
+            lease,
+        }
+    }
 }
 
 /// A request to the etcd store.
@@ -49,12 +71,12 @@ single_claims! {
     etcd::RangeRequest: |req| EtcdClaim::Read(etcd_range(&req.key, &req.range_end));
     etcd::Compare: |req| EtcdClaim::Read(etcd_range(&req.key, &req.range_end));
     etcd::WatchCreateRequest: |req| EtcdClaim::Read(etcd_range(&req.key, &req.range_end));
-    etcd::PutRequest: |req| EtcdClaim::Put(req.key.clone());
+    etcd::PutRequest: |req| EtcdClaim::put(&req.key, req.value.len(), req.lease);
     etcd::DeleteRangeRequest: |req| EtcdClaim::Delete(etcd_range(&req.key, &req.range_end));
 
     meta::GetRequest: |req| EtcdClaim::Read(etcd_range(&req.key, &req.range_end));
     meta::WatchRequest: |req| EtcdClaim::Read(etcd_range(&req.key, &req.range_end));
-    meta::PutRequest: |req| EtcdClaim::Put(req.key.clone());
+    meta::PutRequest: |req| EtcdClaim::put(&req.key, req.value.len(), req.lease);
     meta::DeleteRequest: |req| EtcdClaim::Delete(etcd_range(&req.key, &req.range_end));
 }
 
@@ -75,6 +97,27 @@ impl EtcdClaims for etcd::TxnRequest {
     }
 }
 
+fn check_backup_time(state: &PdState, key: &[u8], value_bytes: usize) -> Result<(), Denial> {
+    let keys = KeyRange::with_prefix(BACKUP_TIMES_PREFIX);
+
+    let mut request = etcd::RangeRequest::default();
+    request.set_key(keys.start);
+    request.set_range_end(keys.end);
+    request.set_count_only(true);
+    let count = state.etcd().range(&request).map_or(0, |found| found.count);
+
+    let has_room = (count as usize) < BACKUP_TIMES_MAX || state.etcd().get(key).is_some();
+    if has_room && key.len() + value_bytes <= BACKUP_TIME_BYTES_MAX {
+        return Ok(());
+    }
+
+    Err(Denial::Quota {
+        what: "times of backups",
+        count_max: BACKUP_TIMES_MAX,
+        bytes_max: BACKUP_TIME_BYTES_MAX,
+    })
+}
+
 impl Shared {
     /// Fails unless the caller of `ctx` may use all keys of `request`.
     pub(crate) fn authorize_etcd(
@@ -87,14 +130,7 @@ impl Shared {
 
     /// Fails unless the caller of `ctx` may delete the keys of a lease, as its revocation does.
     pub(crate) fn authorize_lease(&self, ctx: &RpcContext<'_>, id: i64) -> Result<(), RpcStatus> {
-        let claims = |state: &PdState| {
-            let lease = state.etcd().leases().get(id);
-            let keys = lease.into_iter().flat_map(|lease| lease.keys());
-            keys.map(|key| EtcdClaim::Delete(etcd_range(key, b"")))
-                .collect()
-        };
-
-        self.authorize_claims(ctx, || self.cluster.read(claims))
+        self.authorize_claims(ctx, || vec![EtcdClaim::Lease(id)])
     }
 
     fn authorize_claims(
@@ -127,8 +163,24 @@ impl Shared {
         match claim {
             EtcdClaim::Read(range) => roles.check_etcd(EtcdUse::Read, range),
             EtcdClaim::Delete(range) => roles.check_etcd(EtcdUse::Write, range),
-            EtcdClaim::Put(key) => {
+            EtcdClaim::Lease(id) => self.cluster.read(|state| {
+                let lease = state.etcd().leases().get(*id);
+                let mut keys = lease.into_iter().flat_map(|lease| lease.keys());
+                keys.try_for_each(|key| roles.check_etcd(EtcdUse::Write, &etcd_range(key, b"")))
+            }),
+            EtcdClaim::Put {
+                key,
+                value_bytes,
+                lease,
+            } => {
                 roles.check_etcd(EtcdUse::Write, &etcd_range(key, b""))?;
+                self.check_etcd_claim(roles, &EtcdClaim::Lease(*lease))?;
+
+                if key.starts_with(BACKUP_TIMES_PREFIX) {
+                    return self
+                        .cluster
+                        .read(|state| check_backup_time(state, key, *value_bytes));
+                }
 
                 // The stores write a log where its task says, with their own credentials.
                 match log_task::all_tasks().contains(key) && self.access.allows_any_storage() {

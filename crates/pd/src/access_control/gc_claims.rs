@@ -21,6 +21,10 @@ use crate::service::Shared;
 const TTL_DAYS_MAX: i64 = 7;
 const SECONDS_PER_DAY: i64 = 24 * 60 * 60;
 
+/// The barriers of one name, with those that it has set within the time of a reservation.
+const BARRIERS_MAX: usize = 1024;
+const ID_BYTES_MAX: usize = 256;
+
 /// An id is reserved before its barrier is set. The reservation lasts this long without one.
 const RESERVATION_SECONDS: i64 = 60;
 
@@ -133,9 +137,23 @@ impl Shared {
         }
 
         let now = self.oracle.moment();
-        let owner = match self.cluster.read(|state| owners(state, now).remove(&id)) {
+        let mut owners = self.cluster.read(|state| owners(state, now));
+
+        let owner = match owners.remove(&id) {
             Some(owner) => owner.name,
-            None if ttl_seconds > 0 => self.reserve_barrier(&id, caller.name(), now).await,
+            None if ttl_seconds > 0 => {
+                let own = owners.values().filter(|owner| owner.name == caller.name());
+
+                if own.count() >= BARRIERS_MAX || id.len() > ID_BYTES_MAX {
+                    let denial = Denial::Quota {
+                        what: "GC barriers with ids",
+                        count_max: BARRIERS_MAX,
+                        bytes_max: ID_BYTES_MAX,
+                    };
+                    caller.check_details(call, |_| Err(denial))?;
+                }
+                self.reserve_barrier(&id, caller.name(), now).await
+            }
             None => return Ok(()),
         };
 

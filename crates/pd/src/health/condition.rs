@@ -97,5 +97,6 @@ conditions! {
     LOG_BACKUP_PAUSED, "log_backup_paused", Degraded, "The log backup is paused.";
     LOG_BACKUP_LAGGING, "log_backup_lagging", Degraded, "The log backup is 10 minutes behind.";
     LOG_BACKUP_NEEDS_BASE, "log_backup_needs_base", Degraded, "The log backup needs a base.";
+    LOG_BACKUP_DAMAGED, "log_backup_damaged", Degraded, "The stored log backup has a problem.";
     DOCUMENT_CORRUPT, "document_corrupt", Degraded, "A document that PD stores does not parse.";
 }

@@ -27,6 +27,7 @@ pub(crate) struct LogBackup {
     checkpoint: u64,
     is_paused: bool,
     needs_base: bool,
+    problem: Option<String>,
     /// What the stores have said when they paused it.
     errors: Vec<String>,
 }
@@ -38,6 +39,7 @@ impl LogBackup {
         Some(LogBackup {
             errors: task.errors(state),
             needs_base: task.needs_base(state),
+            problem: task.problem(state),
             name: task.name.0,
             checkpoint: task.checkpoint.into_inner(),
             is_paused: task.is_paused,
@@ -145,6 +147,15 @@ fn check_log(survey: &Survey, log: &LogBackup, slowest: Option<&Slowest>, found:
         text,
     ) {
         found.advise("unless it is still running, repeat `tikv-ctl log start DEST` for a new base");
+    }
+
+    if let Some(problem) = &log.problem {
+        let text = format!("the log backup {name} has a problem: {problem}");
+
+        found.problem(Condition::LOG_BACKUP_DAMAGED, 1, text);
+        found.advise(
+            "`tikv-ctl log start DEST` takes a new base, and `log truncate` drops old times",
+        );
     }
 
     if log.is_paused {

@@ -55,6 +55,17 @@ pub(super) async fn grant(
         Some(name) => Some(http.read(|state| keyspace(state, name)).await?),
         None => None,
     };
+
+    // Such a prefix would match no key, or those of several keyspaces.
+    if body.prefix.is_some()
+        && keyspace.is_none()
+        && http.read(|state| Ok(has_api_v2(state))).await?
+    {
+        return Err(bad_request(
+            "the cluster has API V2, so a prefix needs a keyspace: pass --keyspace",
+        ));
+    }
+
     let grant = Grant {
         name: body.name,
         role: body
@@ -65,6 +76,15 @@ pub(super) async fn grant(
     };
 
     apply(&http, caller, Change::Grant(grant)).await
+}
+
+fn has_api_v2(state: &PdState) -> bool {
+    state.stores().iter().any(|info| {
+        let settings = cluster_control::settings::settings_of(&info.store);
+        settings
+            .get("storage.api-version")
+            .is_some_and(|version| version == "2")
+    })
 }
 
 pub(super) async fn revoke(

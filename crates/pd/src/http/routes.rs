@@ -169,7 +169,7 @@ pub const ROUTES: &[HttpRoute] = &[
     route(
         "/pd/api/v1/cluster/health",
         "GET",
-        TOOLS,
+        MONITOR,
         "probes all stores and members; the verdict of `tikv-ctl status`",
         || get(cluster::verdict),
     ),

@@ -15,11 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_control::internal::gap_records::Gap;
 use cluster_control::store_warnings::StoreWarnings;
 use cluster_control::{Error as CallError, Step, StoreControl};
 use futures::future::{Either, join_all, select};
+use kvproto::etcdserverpb::PutRequest;
 use kvproto::metapb::{Region, Store};
 use parking_lot::Mutex;
+use pd_core::change::Change;
 use pd_core::state::PdState;
 use pd_core::stores::{is_gone, is_removed};
 use pd_scheduler::internal::format;
@@ -291,6 +294,7 @@ async fn run(shared: &Shared, assessment: &Assessment, last: &mut String) -> Res
             (),
         ))
     };
+    record_gap(shared).await?;
     shared.cluster.mutate(bury).await?;
     let (mut steps, mut proposed, mut summary) = (Steps::new(), None, Vec::new());
     let mut electing_since = BTreeMap::new();
@@ -339,6 +343,27 @@ async fn run(shared: &Shared, assessment: &Assessment, last: &mut String) -> Res
         }
         shared.runtime.timer.sleep(PAUSE).await;
     }
+}
+
+/// Tells watches and the log backup that any key may lose commits. A region that does has no leader
+/// now, so its next subscription begins below this gap.
+async fn record_gap(shared: &Shared) -> Result<()> {
+    let end = shared.oracle.timestamps(2).await?.to_u64();
+    let gap = Gap {
+        range: txn_types::KeyRange::default(),
+        ts: (end - 1).into(),
+        end: Some(end.into()),
+    };
+
+    let mut put = PutRequest::default();
+    put.set_key(gap.key());
+    put.set_value(gap.value());
+
+    let plan = move |state: &PdState| {
+        let (puts, _) = state.etcd().plan_put(&put)?;
+        Ok((puts.into_iter().map(Change::Etcd).collect(), ()))
+    };
+    shared.cluster.mutate(plan).await
 }
 
 /// Sends each survivor its steps, and returns the replicas of all.

@@ -98,7 +98,7 @@ impl EtcdClaims for StoreGlobalConfigRequest {
         let claim = |item: &GlobalConfigItem| {
             let key = key_of(&path, item.get_name());
             match item.get_kind() {
-                EventType::PUT => EtcdClaim::Put(key),
+                EventType::PUT => EtcdClaim::put(&key, item.value.len() + item.payload.len(), 0),
                 EventType::DELETE => EtcdClaim::Delete(etcd_range(&key, b"")),
             }
         };

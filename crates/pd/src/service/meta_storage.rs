@@ -1,6 +1,8 @@
 //! `meta_storagepb.MetaStorage`: the API through which stores keep resource groups and backup tasks
 //! in the etcd store. It requires neither bootstrap nor a header: Go clients send none.
 
+use cluster_control::internal::gap_records::{self, Gap};
+use cluster_control::internal::tso_pauses;
 use futures::{FutureExt as _, SinkExt as _};
 use grpcio::{RpcContext, RpcStatus, ServerStreamingSink, UnarySink, WriteFlags};
 use kvproto::etcdserverpb::{DeleteRangeRequest, PutRequest as EtcdPut, RangeRequest};
@@ -16,6 +18,7 @@ use protobuf::Message as _;
 use super::events::Follower;
 use super::reply::Rejection;
 use super::{Service, Shared};
+use crate::access_control::{etcd_range, may_see_gap};
 use crate::{Error, Result};
 
 /// A response that carries this service's header.
@@ -37,7 +40,14 @@ replies!(GetResponse, PutResponse, DeleteResponse, WatchResponse);
 
 impl MetaStorage for Service {
     fn get(&mut self, ctx: RpcContext<'_>, req: GetRequest, sink: UnarySink<GetResponse>) {
-        if let Err(status) = self.shared.authorize_etcd(&ctx, &req) {
+        // Every reader of the past needs the gaps of its own keys.
+        let caller = self.shared.gate.caller_if_active(&ctx);
+        let gap_reader =
+            caller.filter(|_| gap_records::contain(&etcd_range(&req.key, &req.range_end)));
+
+        if gap_reader.is_none()
+            && let Err(status) = self.shared.authorize_etcd(&ctx, &req)
+        {
             return ctx.spawn(sink.fail(status).map(drop));
         }
 
@@ -48,16 +58,34 @@ impl MetaStorage for Service {
                 let mut range = RangeRequest::default();
                 range.set_key(req.get_key().to_vec());
                 range.set_range_end(req.get_range_end().to_vec());
-                range.set_limit(req.get_limit());
+                // A filtered page would look like the last one.
+                if gap_reader.is_none() {
+                    range.set_limit(req.get_limit());
+                }
                 range.set_revision(req.get_revision());
                 etcd.range(&range)
             };
             let mut found = service.shared.read_etcd(look).await?;
+            if let Some(caller) = &gap_reader {
+                found.kvs.retain(|pair| {
+                    Gap::decode(&pair.key, &pair.value).is_some_and(|gap| may_see_gap(caller, &gap))
+                });
+                found.count = found.kvs.len() as i64;
+            }
+
             let mut response = GetResponse::default();
             let kvs = found.take_kvs().into_iter().map(key_value);
             response.set_kvs(kvs.collect());
             response.set_more(found.get_more());
             response.set_count(found.get_count());
+
+            if req.get_key() == tso_pauses::KEY {
+                let mut pauses = KeyValue::default();
+                pauses.set_key(tso_pauses::KEY.to_vec());
+                pauses.set_value(service.shared.oracle.pauses().encode());
+                response.kvs.insert(0, pauses);
+                response.count += 1;
+            }
             Ok((response, found.get_header().get_revision()))
         });
     }

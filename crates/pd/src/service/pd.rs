@@ -46,6 +46,7 @@ use pd_core::stores::{is_purged, is_removed};
 use pd_scheduler::internal::{Contact, placement_settings};
 use protobuf::Message as _;
 
+use super::reply::deliver;
 use super::{Service, global_config, streams};
 use crate::access_control::GcClaim;
 use crate::markers::Marker;
@@ -105,7 +106,6 @@ impl Pd for Service {
         fn report_batch_split(ReportBatchSplitRequest) -> ReportBatchSplitResponse, split_done;
         fn split_regions(SplitRegionsRequest) -> SplitRegionsResponse, split_regions_at;
         fn split_and_scatter_regions(SplitAndScatterRegionsRequest) -> SplitAndScatterRegionsResponse, split_and_scatter_at;
-        fn scatter_region(ScatterRegionRequest) -> ScatterRegionResponse, scatter;
         fn get_operator(GetOperatorRequest) -> GetOperatorResponse, operator;
 
         fn get_gc_safe_point(GetGCSafePointRequest) -> GetGCSafePointResponse, gc_safe_point;
@@ -126,6 +126,25 @@ impl Pd for Service {
         fn delete_gc_barrier(DeleteGCBarrierRequest) -> DeleteGCBarrierResponse, delete_barrier;
         fn set_global_gc_barrier(SetGlobalGCBarrierRequest) -> SetGlobalGCBarrierResponse, set_global_barrier;
         fn delete_global_gc_barrier(DeleteGlobalGCBarrierRequest) -> DeleteGlobalGCBarrierResponse, delete_global_barrier;
+    }
+
+    fn scatter_region(
+        &mut self,
+        ctx: RpcContext<'_>,
+        req: ScatterRegionRequest,
+        sink: UnarySink<ScatterRegionResponse>,
+    ) {
+        let service = self.clone();
+        let caller = self.shared.gate.caller_if_active(&ctx);
+
+        deliver(&ctx, sink, async move {
+            if let Some(caller) = caller
+                && service.shared.cluster.regions_loaded().await.is_ok()
+            {
+                service.shared.authorize_scatter(caller, &req)?;
+            }
+            service.complete(service.scatter(req).await)
+        });
     }
 
     fn store_global_config(

@@ -142,12 +142,21 @@ fn log_still_needs_a_base_after_gc_has_deleted_the_gap_record() {
     world.tick();
     assert!(!world.needs_base());
 
-    let (gap_key, gap_value) = gap_records::encode(GAP_TS, task_range().encoded());
-    world.put(gap_key.clone(), gap_value);
+    let mut gap = Gap {
+        range: task_range().encoded(),
+        ts: GAP_TS,
+        end: Some(GAP_TS.next()),
+    };
+    world.put(gap.key(), gap.value());
+    assert!(!world.needs_base(), "the store copies that range");
+
+    // A store that records no ends copies no ranges.
+    gap.end = Some(GAP_TS);
+    world.put(gap.key(), gap.value());
     world.tick();
     assert_eq!(world.latest_base(), Some(TimeStamp::zero()));
 
-    world.delete(gap_key);
+    world.delete(gap.key());
     assert!(world.needs_base());
 }
 

@@ -70,6 +70,9 @@ pub struct LogBackupConfig {
     pub max_flush_interval: ReadableDuration,
     /// A flush begins earlier when the changes have this size. The store buffers up to twice this.
     pub file_size_limit: ReadableSize,
+    /// Shortest interval between two digests of a region, with which `tikv-ctl` checks its log. A
+    /// store spends at most 5 % of one thread on them. 0 turns them off.
+    pub digest_interval: ReadableDuration,
 }
 
 impl Default for LogBackupConfig {
@@ -78,6 +81,7 @@ impl Default for LogBackupConfig {
             enable: true,
             max_flush_interval: ReadableDuration(Duration::from_secs(10)),
             file_size_limit: ReadableSize::mb(64),
+            digest_interval: ReadableDuration(Duration::from_secs(3600)),
         }
     }
 }
@@ -102,6 +106,7 @@ impl LogBackupConfig {
 
     pub(crate) fn settings(&self) -> Settings {
         Settings {
+            digest_interval: self.digest_interval.0,
             flush_interval: self.max_flush_interval.0,
             buffer_bytes: usize::try_from(self.file_size_limit.0).unwrap_or(usize::MAX),
         }

@@ -71,6 +71,7 @@ impl OnlineConfig for ExtraConfig {
         "cdc.min-ts-interval",
         "cdc.sink-memory-quota",
         "gc.ratio-threshold",
+        "log-backup.digest-interval",
         "log-backup.file-size-limit",
         "log-backup.max-flush-interval",
         "server.status-max-body-size",

@@ -202,6 +202,17 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
             "Replace the certificate files of the server that `tikv-ctl status` names.",
             "operate/security.md#certificate-rotation",
         ),
+        Condition::DOCUMENT_CORRUPT => (
+            "`tikv-ctl status` names the key. Store valid JSON under it, or delete it.",
+            "operate/failures.md#a-stored-document-does-not-parse",
+        ),
+        _ => return history_advice(condition),
+    })
+}
+
+/// Returns the advice for a condition of GC, a change feed or a log backup.
+fn history_advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
+    Some(match *condition {
         Condition::GC_BLOCKED => (
             "`tikv-ctl status` names the barrier. Delete it if its owner no longer needs it.",
             "operate/gc.md#why-the-safe-point-does-not-advance",
@@ -226,9 +237,9 @@ fn advice(condition: &Condition) -> Option<(&'static str, &'static str)> {
             "Run `tikv-ctl log start` again, which takes a new base backup.",
             "operate/point-in-time.md#what-can-be-restored",
         ),
-        Condition::DOCUMENT_CORRUPT => (
-            "`tikv-ctl status` names the key. Store valid JSON under it, or delete it.",
-            "operate/failures.md#a-stored-document-does-not-parse",
+        Condition::LOG_BACKUP_DAMAGED => (
+            "`tikv-ctl status` says what is lost or has failed, and what can still be restored.",
+            "operate/point-in-time.md#what-can-be-restored",
         ),
         _ => return None,
     })

@@ -22,6 +22,7 @@ use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion, KvFormat};
 use cluster_control::GrpcControl;
 use cluster_control::extension::Extension as _;
 use concurrency_manager::ConcurrencyManager;
+use concurrency_manager::internal::{LocalTso, TsoView};
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::mpsc::unbounded;
@@ -559,6 +560,16 @@ impl Components {
         Ok(concurrency)
     }
 
+    /// `max_ts` must not have been raised by a client yet.
+    fn tso_view(&self, concurrency: &ConcurrencyManager) -> Arc<TsoView> {
+        let local = self.pd_server.as_ref().map(|server| -> LocalTso {
+            let handle = server.online_settings();
+            Box::new(move || pd_group::internal::latest_timestamp(&handle).map(Into::into))
+        });
+
+        Arc::new(TsoView::new(concurrency.max_ts(), local, &self.runtime))
+    }
+
     fn start_heartbeats<N: NodeEngine>(
         &mut self,
         config: &Config,
@@ -617,6 +628,7 @@ impl Components {
             capacity: raftstore.capacity.0,
             intervals: intervals.clone(),
             concurrency: concurrency.clone(),
+            tso_view: self.tso_view(concurrency),
             max_ts_drift: config.storage.storage.max_ts.max_drift.0,
             pd,
             runtime: self.runtime.clone(),

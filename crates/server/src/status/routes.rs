@@ -1,6 +1,8 @@
 //! The paths of the status server, each with its handlers and the role that it needs.
 
-use access::internal::HttpRule;
+use std::sync::atomic::Ordering;
+
+use access::internal::{HttpRule, Need};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -11,6 +13,7 @@ use security::Peer;
 use security::internal::{Gate, Identity};
 
 use super::{Shared, config, encryption, error_response, heap, pages, region, symbols};
+use crate::node_state::NodeState;
 
 /// The characters of a path that go into the audit log.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -85,8 +88,9 @@ pub(super) fn router(shared: Shared, gate: &Gate) -> Router {
 
         if let Some(rule) = entry.rule {
             let gate = gate.clone();
+            let node = shared.node.clone();
             handlers = handlers.layer(from_fn(move |request: Request, next: Next| {
-                let verdict = authorize(&gate, rule, &request);
+                let verdict = authorize(&gate, &node, rule, &request);
                 async move {
                     verdict.map_err(|reason| error_response(StatusCode::FORBIDDEN, reason))?;
                     Ok::<_, Response>(next.run(request).await)
@@ -99,7 +103,12 @@ pub(super) fn router(shared: Shared, gate: &Gate) -> Router {
 }
 
 /// Fails unless the client has an accepted certificate, and the role for the request.
-fn authorize(gate: &Gate, rule: HttpRule, request: &Request) -> Result<(), String> {
+fn authorize(
+    gate: &Gate,
+    node: &NodeState,
+    rule: HttpRule,
+    request: &Request,
+) -> Result<(), String> {
     let path = request.uri().path();
     if request.extensions().get::<Peer>() != Some(&Peer::Known) {
         return Err(format!(
@@ -114,6 +123,15 @@ fn authorize(gate: &Gate, rule: HttpRule, request: &Request) -> Result<(), Strin
     };
 
     let method = request.method().as_str();
+
+    // A store gets the policy of its cluster before it serves.
+    let may_lack_policy = !node.serving.load(Ordering::Relaxed) && !caller.is_enforced();
+    if may_lack_policy && rule.need(method) == Need::ADMIN && !caller.rights().is_node() {
+        return Err(format!(
+            "{path} requires the certificate of a node while this server starts or stops"
+        ));
+    }
+
     let verdict = caller.require(
         &format!("{method} {path:.SHOWN_CHARS_MAX$}"),
         rule.need(method),

@@ -24,16 +24,28 @@ pub(crate) trait Claims<Resp>: Sized {
     fn hint_handler(&self, _: &Roles) -> Option<HintHandler<Self, Resp>> {
         None
     }
+
+    /// Returns the start timestamp and the TTL of the locks that it writes.
+    fn lock_ttl(&mut self) -> Option<(u64, &mut u64)> {
+        None
+    }
 }
 
-/// Implements [`Claims`] with an expression for `check_keys`.
+/// Implements [`Claims`] with an expression for `check_keys`, and the two fields of `lock_ttl`.
 macro_rules! claims {
-    ($($request:ty: |$req:pat_param, $granted:pat_param| $check:expr;)*) => {$(
+    ($(
+        $request:ty: |$req:pat_param, $granted:pat_param| $check:expr
+        $(, locks($start_ts:ident, $ttl:ident))?;
+    )*) => {$(
         impl<Resp> Claims<Resp> for $request {
             fn check_keys(&self, $granted: &Keys) -> Result<(), Denial> {
                 let $req = self;
                 $check
             }
+
+            $(fn lock_ttl(&mut self) -> Option<(u64, &mut u64)> {
+                Some((self.$start_ts, &mut self.$ttl))
+            })?
         }
     )*};
 }
@@ -52,13 +64,16 @@ claims! {
     pb::PrewriteRequest: |req, granted| {
         check_locks(granted, req.get_mutations(), &req.primary_lock)?;
         granted.check(Txn, req.get_secondaries())
-    };
-    pb::PessimisticLockRequest: |req, granted| check_locks(granted, req.get_mutations(), &req.primary_lock);
-    pb::FlushRequest: |req, granted| check_locks(granted, req.get_mutations(), &req.primary_key);
+    }, locks(start_version, lock_ttl);
+    pb::PessimisticLockRequest: |req, granted| check_locks(granted, req.get_mutations(), &req.primary_lock),
+        locks(start_version, lock_ttl);
+    pb::FlushRequest: |req, granted| check_locks(granted, req.get_mutations(), &req.primary_key),
+        locks(start_ts, lock_ttl);
     pb::CommitRequest: |req, granted| granted.check(Txn, req.get_keys());
     pb::BatchRollbackRequest: |req, granted| granted.check(Txn, req.get_keys());
     pb::CheckSecondaryLocksRequest: |req, granted| granted.check(Txn, req.get_keys());
-    pb::TxnHeartBeatRequest: |req, granted| granted.check(Txn, [&req.primary_lock]);
+    pb::TxnHeartBeatRequest: |req, granted| granted.check(Txn, [&req.primary_lock]),
+        locks(start_version, advise_lock_ttl);
     pb::DeleteRangeRequest: |req, granted| granted.check_range(Txn, &req.start_key, &req.end_key);
     pb::SplitRegionRequest: |req, granted| check_split(granted, req);
 

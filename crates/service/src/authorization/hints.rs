@@ -4,7 +4,8 @@
 //! false `current_ts` it would abort a live transaction, and with a false `commit_version` commit
 //! half of one. So the store takes such a request only as a hint that some locks are in the way:
 //!
-//! 1. A status check runs at the store's own timestamp, and only on a real primary key.
+//! 1. A status check runs at the store's own timestamp, and only on a real primary key. It
+//!    pushes a transaction only if the caller may read that key.
 //! 2. It never rolls back a key without a lock on the caller's word. The store looks for the
 //!    expired lock that the caller claims to have met, and resolves that.
 //! 3. The store decides an expired async commit itself. The caller sees an ordinary lock until
@@ -197,8 +198,10 @@ impl Hints {
         request.current_ts = request.current_ts.min(now.into_inner());
 
         // The maximum stands for a read of the latest version, and pushes nothing.
+        let is_readable = self.keys(Role::Read).contains(Txn, &request.primary_key);
         if request.caller_start_ts != u64::MAX {
-            request.caller_start_ts = request.caller_start_ts.min(now.into_inner());
+            let pushed_ts_max = if is_readable { now.into_inner() } else { 0 };
+            request.caller_start_ts = request.caller_start_ts.min(pushed_ts_max);
         }
 
         let lacks_primary = |response: &CheckTxnStatusResponse| {
@@ -221,6 +224,14 @@ impl Hints {
         // The Go client would repeat its request at once and forever.
         if lacks_primary(&response) {
             return Ok(alive_for_a_moment(request, now));
+        }
+
+        // Clients need only know that the key is no primary, not which one is.
+        if !is_readable && response.get_error().has_primary_mismatch() {
+            response
+                .mut_error()
+                .mut_primary_mismatch()
+                .clear_lock_info();
         }
 
         if let Some(lock) = response.lock_info.as_mut() {

@@ -7,8 +7,9 @@ pub(crate) mod java;
 
 use std::sync::{Arc, LazyLock};
 
-use access::internal::{Denial, Need, Rule, rpc_rule};
+use access::internal::{Denial, Need, Role, Roles, Rule, rpc_rule};
 use security::internal::{Caller, Gate};
+use txn_types::TimeStamp;
 
 pub(crate) use self::claims::Claims;
 pub(crate) use self::hints::Hints;
@@ -16,6 +17,11 @@ pub use self::hints::LockResolver;
 use crate::call::Call;
 use crate::message::Response;
 use crate::rpc_table::{RPCS, RpcId};
+
+/// A lock holds back GC and the log backup for all keys. So that of a scoped writer lasts this long
+/// after its last heartbeat, and this long in all, which is also the limit of the Go client.
+const LOCK_LEAD_MS_MAX: u64 = 2 * 60 * 1000;
+const LOCK_TTL_MS_MAX: u64 = 60 * 60 * 1000;
 
 /// What a service needs to apply the access policy.
 #[derive(Clone)]
@@ -68,4 +74,16 @@ pub(crate) fn rejection<Resp: Response>(
     let mut response = Resp::default();
     response.fail(failure, region_id);
     Some(response)
+}
+
+/// Shortens the TTL in the request of a scoped writer. A TTL counts from the start timestamp.
+pub(crate) fn limit_lock_ttl<Resp>(request: &mut impl Claims<Resp>, roles: &Roles, now: TimeStamp) {
+    if let Some((start_ts, ttl_ms)) = request.lock_ttl()
+        && !roles.keys(Role::Write).is_everything()
+    {
+        let age_ms = now
+            .physical()
+            .saturating_sub(TimeStamp::new(start_ts).physical());
+        *ttl_ms = LOCK_TTL_MS_MAX.min(age_ms + LOCK_LEAD_MS_MAX).min(*ttl_ms);
+    }
 }

@@ -41,6 +41,15 @@ pub(crate) fn is_in_doubt(error: &Error) -> bool {
     }
 }
 
+/// Returns whether a client gets `error` as a region error, and so retries. A store that cannot
+/// reach a new PD leader rejects its timestamps for as long as they are ahead of the clock.
+pub(crate) fn is_region_error(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Kv(_) | Error::MaxTimestampNotSynced { .. } | Error::InvalidMaxTsUpdate(_)
+    )
+}
+
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) cluster: Arc<Cluster>,
@@ -102,9 +111,7 @@ impl Client {
     ) -> Result<T, Error> {
         for attempt in 1_u64.. {
             let why = match self.send(key, &request).await {
-                Reply::Response(Err(
-                    error @ (Error::Kv(_) | Error::MaxTimestampNotSynced { .. }),
-                )) => error.to_string(),
+                Reply::Response(Err(error)) if is_region_error(&error) => error.to_string(),
                 Reply::Response(response) => return response,
                 Reply::Unreachable => "no reachable store".to_owned(),
                 Reply::Lost => "no response".to_owned(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ::client::internal::{CallError, WatchHeaders};
 use api_version::ApiVersion;
 use cdc::internal::{StreamOptions, serve_stream};
-use change_feed::internal::{Gap, GapLog, Hub, HubParts, Limits};
+use change_feed::internal::{GapStore, Hub, HubParts, Limits};
 use engine_mem::MemEngine;
 use futures::channel::mpsc::{UnboundedReceiver, channel};
 use futures::future::{BoxFuture, select};
@@ -19,7 +19,7 @@ use kvproto::cdcpb::{ChangeDataEvent, ChangeDataRequest};
 use parking_lot::Mutex;
 use pd_client::PdClient;
 use runtime::{Runtime, Shutdown};
-use txn_types::TimeStamp;
+use txn_types::KeyRange;
 
 use crate::cluster::{Cluster, StoreStorage};
 
@@ -34,8 +34,8 @@ const CALLS_PER_FAILURE: u64 = 10;
 /// A few commands fill a consumer's share of the smaller quota.
 const MEMORY_BYTES: [usize; 2] = [16 << 10, 64 << 20];
 
-/// The gaps that PD has recorded, by their timestamps.
-pub(crate) type RecordedGaps = Mutex<BTreeMap<TimeStamp, Gap>>;
+/// The records of gaps in PD, by their keys.
+pub(crate) type RecordedGaps = Mutex<BTreeMap<Vec<u8>, Vec<u8>>>;
 
 /// The feeds of one incarnation of a store.
 pub(crate) struct StoreFeeds {
@@ -57,7 +57,7 @@ impl StoreFeeds {
             api_version: ApiVersion::V1,
             causal_ts: None,
             pd,
-            gap_log: Arc::new(SimulatedGapLog(Arc::downgrade(cluster))),
+            gap_store: Arc::new(SimulatedGapStore(Arc::downgrade(cluster))),
             runtime: runtime.clone(),
         };
         let limits = Limits {
@@ -141,13 +141,13 @@ fn count_errors(cluster: &Cluster, message: &ChangeDataEvent) {
     }
 }
 
-struct SimulatedGapLog(Weak<Cluster>);
+struct SimulatedGapStore(Weak<Cluster>);
 
-impl SimulatedGapLog {
+impl SimulatedGapStore {
     /// Runs `access` in PD. The response may be lost afterwards.
     async fn call<T>(
         &self,
-        access: impl FnOnce(&mut BTreeMap<TimeStamp, Gap>) -> T,
+        access: impl FnOnce(&mut BTreeMap<Vec<u8>, Vec<u8>>) -> T,
     ) -> pd_client::Result<T> {
         let cluster = self.0.upgrade().ok_or(pd_client::Error::Closed)?;
 
@@ -162,21 +162,23 @@ impl SimulatedGapLog {
     }
 }
 
-impl GapLog for SimulatedGapLog {
-    fn record(&self, gap: Gap) -> BoxFuture<'_, pd_client::Result<()>> {
-        self.call(|gaps| drop(gaps.insert(gap.ts, gap))).boxed()
+impl GapStore for SimulatedGapStore {
+    fn put(&self, key: Vec<u8>, value: Vec<u8>) -> BoxFuture<'_, pd_client::Result<()>> {
+        self.call(|records| drop(records.insert(key, value)))
+            .boxed()
     }
 
-    fn list_after(&self, ts: TimeStamp) -> BoxFuture<'_, pd_client::Result<Vec<Gap>>> {
-        self.call(move |gaps| {
-            gaps.range(ts.next()..)
-                .map(|(_, gap)| gap.clone())
+    fn scan(&self, keys: KeyRange) -> BoxFuture<'_, pd_client::Result<Vec<client::Pair>>> {
+        self.call(move |records| {
+            let found = records.range(keys.start..keys.end);
+            found
+                .map(|(key, value)| (key.clone(), value.clone()))
                 .collect()
         })
         .boxed()
     }
 
-    fn delete_before(&self, ts: TimeStamp) -> BoxFuture<'_, pd_client::Result<()>> {
-        self.call(move |gaps| *gaps = gaps.split_off(&ts)).boxed()
+    fn delete(&self, key: Vec<u8>) -> BoxFuture<'_, pd_client::Result<()>> {
+        self.call(move |records| drop(records.remove(&key))).boxed()
     }
 }

@@ -17,7 +17,7 @@ use storage::{BatchRollback, Commit, Error, Prewrite, PrewriteResult};
 use tracker::TrackerHandle;
 use txn_types::{Key, TimeStamp};
 
-use crate::client::{Client, Reply};
+use crate::client::{Client, Reply, is_region_error};
 use crate::cluster::StoreStorage;
 use crate::flashback;
 use crate::pessimistic::Held;
@@ -233,9 +233,8 @@ impl Client {
                 Reply::Response(Err(Error::Mvcc(
                     MvccError::WriteConflict { .. } | MvccError::PessimisticLockNotFound { .. },
                 ))) => return None,
-                Reply::Response(Err(Error::Kv(_) | Error::MaxTimestampNotSynced { .. }))
-                | Reply::Unreachable
-                | Reply::Lost => self.pause(50).await,
+                Reply::Response(Err(error)) if is_region_error(&error) => self.pause(50).await,
+                Reply::Unreachable | Reply::Lost => self.pause(50).await,
                 Reply::Response(Err(error)) => panic!("{}: {error}", transaction.start),
             }
         }

@@ -6,7 +6,6 @@ use log_format::internal::objects::{Checkpoint, CheckpointForm};
 use runtime::Rng;
 
 use super::*;
-use crate::log::catalog::Base;
 
 const CLUSTER_ID: u64 = 7;
 const STORE_ID: u64 = 4;
@@ -43,6 +42,7 @@ fn write_base(storages: &Storages, log: &Location, ts: u64) -> Result<Base> {
         path,
         settled_at: ts,
         ended_at: ts,
+        preceding: ChainLengths::new(),
     })
 }
 

@@ -9,10 +9,12 @@ use kvproto::etcdserverpb::{
 };
 use pd_etcd::EtcdError;
 use protobuf::Message as _;
+use security::internal::Caller;
 
 use super::super::streams::malformed;
 use super::super::{Service, Shared};
 use super::status_of;
+use crate::access_control::EtcdClaim;
 use crate::{Error, Result};
 
 impl Lease for Service {
@@ -76,7 +78,8 @@ impl Lease for Service {
         stream: RequestStream<LeaseKeepAliveRequest>,
         sink: DuplexSink<LeaseKeepAliveResponse>,
     ) {
-        ctx.spawn(keep_alive(self.clone(), stream, sink));
+        let caller = self.shared.gate.caller(&ctx);
+        ctx.spawn(keep_alive(self.clone(), caller, stream, sink));
     }
 
     fn lease_time_to_live(
@@ -147,6 +150,7 @@ async fn time_to_live(
 /// open.
 async fn keep_alive(
     service: Service,
+    mut caller: Option<Caller>,
     mut stream: RequestStream<LeaseKeepAliveRequest>,
     mut sink: DuplexSink<LeaseKeepAliveResponse>,
 ) {
@@ -163,6 +167,11 @@ async fn keep_alive(
                 Some(Ok(request)) => request,
                 Some(Err(error)) => return malformed(&error).map_or(Ok(()), Err),
             };
+            if let Some(caller) = &mut caller {
+                let claims = vec![EtcdClaim::Lease(request.get_ID())];
+                shared.check_etcd_claims(caller, "LeaseKeepAlive", claims)?;
+            }
+
             let renewed = renew(shared, request.get_ID()).await;
             let response = renewed.map_err(|error| status_of(&error))?;
             if sink.send((response, WriteFlags::default())).await.is_err() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api_version::ApiVersion;
 use cdc::internal::ChangeDataService;
-use change_feed::internal::{Hub, HubParts, PdGapLog};
+use change_feed::internal::{Hub, HubParts};
 use engine_traits::KvEngine;
 use log_backup::internal::{LogBackup, LogBackupParts};
 use pd_client::{PdClient as _, RpcClient};
@@ -12,6 +12,7 @@ use security::internal::Gate;
 use storage::CausalTs;
 
 use super::Components;
+use crate::access_control::own_client_config;
 use crate::builder::ServiceFactory;
 use crate::config::Config;
 use crate::node_engine::NodeEngine;
@@ -44,7 +45,7 @@ impl Components {
             api_version,
             causal_ts: (api_version == ApiVersion::V2).then(|| causal_ts.clone()),
             pd: storage_builder.pd.clone(),
-            gap_log: Arc::new(PdGapLog(pd.clone())),
+            gap_store: Arc::new(pd.clone()),
             runtime: self.runtime.clone(),
         };
         let controller = self.state.config();
@@ -86,7 +87,10 @@ impl Components {
             return None;
         }
 
+        let members = pd.clone();
+        let tls = config.security.tls.clone();
         let parts = LogBackupParts {
+            client_config: Box::new(move || own_client_config(&members, &tls)),
             hub: hub.clone(),
             pd: pd.clone(),
             policy: self.storage_policy(config),
@@ -97,6 +101,7 @@ impl Components {
 
         let changed = log_backup.clone();
         let keys = &[
+            "log-backup.digest-interval",
             "log-backup.file-size-limit",
             "log-backup.max-flush-interval",
         ];

@@ -7,10 +7,11 @@ use api_version::KvFormat;
 use backup::{BackupParts, BackupService};
 use cluster_control::internal::access_policy;
 use external_storage::Policy;
+use futures::FutureExt as _;
 use futures::channel::mpsc::UnboundedReceiver;
 use lock_manager::Detector;
 use pd_client::PdClient;
-use raft_transport::liveness_service;
+use raft_transport::internal::gated_liveness_service;
 use resource_control::BackgroundLimits;
 use runtime::Shutdown;
 use security::internal::Gate;
@@ -125,8 +126,9 @@ impl Components {
             }));
             if let Some(liveness) = regions.liveness() {
                 let clock = self.runtime.clock.clone();
+                let gate = Gate::of(&self.security);
                 more.push(Box::new(move || {
-                    liveness_service(liveness.clone(), identity, clock.clone())
+                    gated_liveness_service(liveness.clone(), identity, clock.clone(), gate.clone())
                 }));
             }
             let options = ServerOptions {
@@ -213,6 +215,14 @@ impl Components {
             before_staging: format_mark::merge_hook(data_dir),
             runtime: self.runtime.clone(),
         };
+
+        // A raw write in flight may lie below the backup's timestamp, where no watch looks for it.
+        let settled = causal_ts.clone();
+        let settle_raw_writes = move || {
+            let causal_ts = settled.clone();
+            async move { causal_ts.settle().await }.boxed()
+        };
+
         // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
         let importer = Importer::with_threads(parts, config.import.num_threads)
             .with_before_ingest(move || causal_ts.flush())
@@ -230,6 +240,7 @@ impl Components {
             runtime: self.runtime.clone(),
         })
         .with_shutdown(shutdown.clone())
+        .with_before_raw_scan(settle_raw_writes)
         .with_gate(Gate::of(&self.security))
         .with_background_limits(background.clone());
 
