@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use access::internal::{KeyKind, Role, Roles};
+use access::internal::{KeyKind, Need, Role, Roles};
 use axum::http::HeaderMap;
 use client::internal::Gateway;
+use cluster_control::internal::gap_records;
 use security::internal::{Caller, Rejection};
 use txn_types::{KeyRange, TimeStamp};
 
@@ -12,7 +13,8 @@ use crate::error::{ApiError, Code, Result};
 use crate::keyspaces::Keyspace;
 use crate::memory::MemoryBudget;
 use crate::query::Query;
-use crate::routes::Route;
+use crate::routes::{Operation, Route};
+use crate::shares::Share;
 
 /// A request whose route, parameters and keyspace are known.
 pub(crate) struct Call {
@@ -23,6 +25,7 @@ pub(crate) struct Call {
     pub(crate) body: Vec<u8>,
     /// For a response that has values.
     pub(crate) memory: MemoryBudget,
+    pub(crate) share: Option<Arc<Share>>,
 }
 
 impl Call {
@@ -30,15 +33,33 @@ impl Call {
         &self.keyspace.gateway
     }
 
+    /// Returns the timestamp that a parameter names.
+    pub(crate) fn time(&self, name: &str) -> Result<Option<TimeStamp>> {
+        let now_ms = self.gateway().runtime().clock.unix_millis();
+        self.query.time(name, now_ms)
+    }
+
     /// Returns the timestamp that the parameter `at` names. It fails for one in the future, at
     /// which a read would not be repeatable.
     pub(crate) async fn past_timestamp(&self) -> Result<Option<TimeStamp>> {
-        let Some(ts) = self.query.time("at")? else {
+        let Some(ts) = self.time("at")? else {
             return Ok(None);
         };
 
-        self.gateway().0.snapshot_at(ts).await?;
+        self.gateway().snapshot_at(ts).await?;
         Ok(Some(ts))
+    }
+
+    /// A range deletion or an ingest also changes the snapshots before it. It is recorded before it
+    /// takes effect, so this follows the read.
+    pub(crate) async fn require_no_gap_since(&self, range: &KeyRange, ts: TimeStamp) -> Result<()> {
+        let gateway = self.gateway();
+        let records = gateway.scan_metadata(&gap_records::concerning(ts)).await?;
+
+        match gap_records::why_past_is_gone(&records, &gateway.request_range(range), ts) {
+            Some(reason) => Err(Code::Reset.because(format!("the snapshot is gone: {reason}"))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the timestamp that the parameter `at` names, or else a new one.
@@ -69,6 +90,38 @@ impl From<Rejection> for ApiError {
 }
 
 impl Authorizer {
+    /// Fails for a caller that has no role on any key, before its body is read. It also brings the
+    /// caller's rights up to date.
+    pub(crate) fn check_any_key(caller: &mut Caller, route: &Route) -> Result<()> {
+        let need = match route.operation {
+            Operation::Put => Need::WRITE,
+            Operation::Txn => Need::READ,
+            _ => Need::Any,
+        };
+
+        Ok(caller.check_details(&Authorizer::name(route), |roles| roles.require(need))?)
+    }
+
+    /// Returns the widest range around `range` on which the caller has the route's role.
+    pub(crate) fn granted_around(&self, range: &KeyRange) -> KeyRange {
+        let Some(caller) = self.caller.as_ref().filter(|caller| caller.is_enforced()) else {
+            return KeyRange::default();
+        };
+
+        let granted = caller
+            .rights()
+            .roles()
+            .keys(self.role())
+            .ranges(KeyKind::Txn);
+        let mut user_ranges = granted
+            .iter()
+            .filter_map(|range| self.gateway.user_range(range));
+
+        let around =
+            user_ranges.find(|granted| granted.intersection(range).as_ref() == Some(range));
+        around.unwrap_or_default()
+    }
+
     pub(crate) fn new(caller: Option<Caller>, route: &'static Route, gateway: Gateway) -> Self {
         Authorizer {
             caller,

@@ -1,5 +1,5 @@
-//! The steps that all requests share: origin, route, parameters, limits, body and keyspace. The
-//! cheap rejections come first, and none of them waits for the body.
+//! The steps that all requests share: origin, route, parameters, role, limits, body and keyspace.
+//! The cheap rejections come first, and none of them waits for the body.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use crate::limits::{BODY_TIMEOUT, REQUEST_BYTES_MIN};
 use crate::memory::{MemoryBudget, Reservation};
 use crate::query::{Query, percent_decoded};
 use crate::routes::{self, Operation, Route};
+use crate::shares::Shares;
 use crate::watch::Watches;
 use crate::{key, list, metrics, openapi, origin, txn, wire};
 
@@ -42,6 +43,7 @@ pub(crate) struct Api {
     pub(crate) allowed_hosts: Vec<String>,
     pub(crate) body_bytes_max: usize,
     pub(crate) memory: MemoryBudget,
+    pub(crate) shares: Shares,
     /// One permit for each list that may read.
     pub(crate) lists: Semaphore,
     pub(crate) watches: Arc<Watches>,
@@ -69,7 +71,10 @@ impl Api {
     }
 
     async fn route(&self, caller: Option<Caller>, request: Request<Incoming>) -> Result<Response> {
-        origin::check(request.headers(), &self.allowed_hosts)?;
+        // A load balancer's probe has any `Host`, and its response has no data.
+        if request.uri().path() != routes::HEALTH_PATH {
+            origin::check(request.headers(), &self.allowed_hosts)?;
+        }
 
         let (route, encoded_key) = routes::find(request.method(), request.uri().path())?;
         let key = percent_decoded(encoded_key)?;
@@ -87,15 +92,21 @@ impl Api {
         &self,
         route: &'static Route,
         key: Vec<u8>,
-        caller: Option<Caller>,
+        mut caller: Option<Caller>,
         request: Request<Incoming>,
     ) -> Result<Response> {
         let (head, body) = request.into_parts();
         let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
 
         check_body_is_usable(route, &head.headers, &body)?;
-        let _memory = self.reserve_memory(&body)?;
-        let body = self.read(body).await?;
+        if let Some(caller) = &mut caller {
+            Authorizer::check_any_key(caller, route)?;
+        }
+
+        let share = caller.as_ref().and_then(|caller| self.shares.of(caller));
+        let memory = self.memory.within(share.as_deref());
+        let _of_request = memory.reserve(REQUEST_BYTES_MIN)?;
+        let (body, _of_body) = self.read(body, &memory).await?;
 
         let keyspace = self.keyspaces.get(query.text("keyspace")?).await?;
         let call = Call {
@@ -104,7 +115,8 @@ impl Api {
             query,
             headers: head.headers,
             body,
-            memory: self.memory.clone(),
+            memory,
+            share,
         };
 
         // With boxes, a get does not allocate and move the large future of a transaction.
@@ -115,6 +127,10 @@ impl Api {
             Operation::List => Box::pin(list::list(call, &self.lists)).await,
             Operation::Txn => Box::pin(txn::txn(call)).await,
             Operation::Watch => Box::pin(self.watches.open(call)).await,
+            Operation::Health => {
+                call.gateway().0.timestamp().await?;
+                Ok(wire::json_response(&serde_json::json!({})))
+            }
             Operation::Describe => Ok(wire::json_response(&openapi::document())),
         }
     }
@@ -126,34 +142,36 @@ impl Api {
         ))
     }
 
-    /// A chunked body has no declared length, and counts with the largest one.
-    fn reserve_memory(&self, body: &Incoming) -> Result<Reservation> {
-        let bytes_max = self.body_bytes_max as u64;
-        let bytes = body.size_hint().exact().unwrap_or(bytes_max);
-        if bytes > bytes_max {
+    /// Reserves the memory of a body as its bytes arrive, beyond that of every request.
+    async fn read(
+        &self,
+        body: Incoming,
+        memory: &MemoryBudget,
+    ) -> Result<(Vec<u8>, Vec<Reservation>)> {
+        if body.size_hint().lower() > self.body_bytes_max as u64 {
             return Err(self.body_too_large());
         }
-
-        self.memory.reserve(REQUEST_BYTES_MIN.max(bytes as usize))
-    }
-
-    async fn read(&self, body: Incoming) -> Result<Vec<u8>> {
         if body.is_end_stream() {
-            return Ok(Vec::new());
+            return Ok(Default::default());
         }
 
         let reading = async {
             let mut chunks = Body::new(body).into_data_stream();
             let mut bytes = Vec::new();
+            let mut reservations = Vec::new();
 
             let broken = |error| invalid(format!("failed to read the body: {error}"));
             while let Some(chunk) = chunks.try_next().await.map_err(broken)? {
                 if bytes.len() + chunk.len() > self.body_bytes_max {
                     return Err(self.body_too_large());
                 }
+
+                while (reservations.len() + 1) * REQUEST_BYTES_MIN < bytes.len() + chunk.len() {
+                    reservations.push(memory.reserve(REQUEST_BYTES_MIN)?);
+                }
                 bytes.extend_from_slice(&chunk);
             }
-            Ok(bytes)
+            Ok((bytes, reservations))
         };
 
         match self.runtime.timer.timeout(BODY_TIMEOUT, reading).await {

@@ -10,7 +10,7 @@ use crate::{metrics, wire};
 pub(crate) type Result<T, E = ApiError> = std::result::Result<T, E>;
 
 /// A store reports these cases only as texts.
-const TOO_LARGE_WORDS: [&str; 3] = ["KeyTooLarge", "too large", "max read size exceeded"];
+const TOO_LARGE_WORDS: [&str; 2] = ["too large", "max read size exceeded"];
 const COMPACTED_WORDS: &str = "below the safe point";
 
 /// What has gone wrong. Later versions may add codes.
@@ -120,6 +120,13 @@ impl From<client::Error> for ApiError {
             Error::Unavailable(_) => Code::Unavailable,
             Error::Undetermined(_) => Code::OutcomeUnknown,
             Error::Rejected(reason) if reason.contains(COMPACTED_WORDS) => Code::Compacted,
+            // The store counts the encoded key.
+            Error::Rejected(reason) if reason.contains("KeyTooLarge") => {
+                return Code::TooLarge.because(
+                    "a key is too long: with the default storage.max-key-size it may have 7,279 \
+                     bytes, or 7,275 in a keyspace",
+                );
+            }
             Error::Rejected(reason) if is_too_large(reason) => Code::TooLarge,
             Error::Compacted { .. } => Code::Compacted,
             Error::Reset { .. } => Code::Reset,

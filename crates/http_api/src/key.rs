@@ -6,7 +6,7 @@ use axum::response::Response;
 use client::Transaction;
 use schemars::JsonSchema;
 use serde::Serialize;
-use txn_types::TimeStamp;
+use txn_types::{KeyRange, TimeStamp};
 
 use crate::call::Call;
 use crate::error::{ApiError, Code, Result, invalid};
@@ -45,6 +45,11 @@ pub(crate) async fn get(mut call: Call, key: Vec<u8>) -> Result<Response> {
     let ts = call.read_timestamp().await?;
 
     let stored = call.gateway().get(&key, ts).await?;
+    if call.query.get("at").is_some() {
+        let range = KeyRange::new(&key, &[&key[..], &[0]].concat());
+        call.require_no_gap_since(&range, ts).await?;
+    }
+
     let stored = stored.ok_or_else(|| Code::KeyNotFound.because("the key has no value"))?;
     let version = version_of(&stored)?;
 

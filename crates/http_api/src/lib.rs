@@ -17,6 +17,7 @@ mod origin;
 mod precondition;
 mod query;
 mod routes;
+mod shares;
 mod txn;
 mod watch;
 mod wire;

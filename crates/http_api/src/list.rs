@@ -20,6 +20,7 @@ use crate::call::{Attempt, Call};
 use crate::error::{Result, invalid};
 use crate::limits::{PAGE_BYTES, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::query::{Query, span_of};
+use crate::shares::take_turn;
 use crate::wire::{self, Item, Timestamp};
 
 /// A page of a range.
@@ -103,10 +104,13 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
         false => Direction::Forward,
     };
 
-    let mut read_ts = call.query.time("at")?;
+    let mut read_ts = call.time("at")?;
     if let Some(text) = call.query.get("cursor") {
         let cursor = Cursor::decode(text).ok_or_else(|| invalid("the cursor is malformed"))?;
-        if read_ts.is_some_and(|ts| ts != cursor.ts) {
+
+        // An age names another time with each request, and none before the epoch.
+        let fixed_ts = call.query.time("at", 0).ok().flatten();
+        if fixed_ts == read_ts && read_ts.is_some_and(|ts| ts != cursor.ts) {
             return Err(invalid("the cursor belongs to another time than at"));
         }
 
@@ -114,14 +118,16 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
         read_ts = Some(cursor.ts);
     }
 
-    let client = &call.gateway().0;
     let snapshot = match read_ts {
-        Some(ts) => client.snapshot_at(ts).await?,
-        None => client.snapshot().await?,
+        Some(ts) => call.gateway().snapshot_at(ts).await?,
+        None => call.gateway().0.snapshot().await?,
     };
 
-    let _turn = turns.acquire().await;
+    let _turn = take_turn(call.share.as_deref(), turns).await;
     let page = read_page(call.gateway(), &snapshot, &range, direction, limit).await?;
+    if let Some(ts) = read_ts {
+        call.require_no_gap_since(&range, ts).await?;
+    }
 
     let body = call.memory.body(wire::json_body(&page))?;
     Ok(wire::response(wire::JSON, body))

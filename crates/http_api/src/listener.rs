@@ -29,6 +29,7 @@ use crate::keyspaces::Keyspaces;
 use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX, Limits};
 use crate::memory::MemoryBudget;
 use crate::origin::ANY_HOST;
+use crate::shares::Shares;
 use crate::watch::Watches;
 
 /// The connections that wait to be accepted, as when the watches of a stopped server move here.
@@ -185,6 +186,7 @@ impl Connections {
                 allowed_hosts,
                 body_bytes_max: limits.body_bytes_max,
                 memory: MemoryBudget::new(IN_FLIGHT_BYTES_MAX),
+                shares: Shares::new(limits.watches_max),
                 lists: Semaphore::new(LISTS_MAX),
                 watches: Arc::new(watches),
                 runtime: runtime.clone(),

@@ -6,30 +6,52 @@ use axum::body::{Body, Bytes};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::{Code, Result};
+use crate::shares::Share;
 
 /// A number of bytes that many holders share. Clones share it too.
 #[derive(Clone)]
-pub(crate) struct MemoryBudget(Arc<Semaphore>);
+pub(crate) struct MemoryBudget {
+    of_server: Arc<Semaphore>,
+    of_caller: Option<Arc<Semaphore>>,
+}
 
 /// Dropping it returns its bytes to the budget.
 pub(crate) struct Reservation {
-    _permits: OwnedSemaphorePermit,
+    _of_server: OwnedSemaphorePermit,
+    _of_caller: Option<OwnedSemaphorePermit>,
 }
 
 impl MemoryBudget {
     pub(crate) fn new(bytes: usize) -> MemoryBudget {
-        MemoryBudget(Arc::new(Semaphore::new(bytes)))
+        MemoryBudget {
+            of_server: Arc::new(Semaphore::new(bytes)),
+            of_caller: None,
+        }
+    }
+
+    /// Returns the same budget for a caller that may also have a share.
+    pub(crate) fn within(&self, share: Option<&Share>) -> MemoryBudget {
+        MemoryBudget {
+            of_server: self.of_server.clone(),
+            of_caller: share.map(|share| share.bytes.clone()),
+        }
     }
 
     /// Never waits, so that an overloaded server responds quickly.
     pub(crate) fn reserve(&self, bytes: usize) -> Result<Reservation> {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
 
-        match self.0.clone().try_acquire_many_owned(permits) {
-            Ok(permits) => Ok(Reservation { _permits: permits }),
-            Err(_) => Err(Code::TooManyRequests
-                .because("too many requests and unread responses are in flight")),
-        }
+        let take = |budget: &Arc<Semaphore>| {
+            budget.clone().try_acquire_many_owned(permits).map_err(|_| {
+                Code::TooManyRequests
+                    .because("too many requests and unread responses are in flight")
+            })
+        };
+
+        Ok(Reservation {
+            _of_caller: self.of_caller.as_ref().map(take).transpose()?,
+            _of_server: take(&self.of_server)?,
+        })
     }
 
     /// Returns a body that counts until the client has read it.

@@ -12,7 +12,7 @@ use crate::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::list::Page;
 use crate::routes::{KEY_PLACEHOLDER, Kind, Operation, ROUTES, Route};
 use crate::txn::{TxnRequest, TxnResponse};
-use crate::watch::{ChangesEvent, EVENT_STREAM, LAST_EVENT_ID, ProgressEvent};
+use crate::watch::{ChangesEvent, EVENT_STREAM, LAST_EVENT_ID, ProgressEvent, StalledEvent};
 use crate::wire::JSON;
 
 /// The errors that every route can return.
@@ -30,7 +30,8 @@ const COMMON_ERRORS: [Code; 10] = [
 ];
 
 const WATCH_EVENTS: &str = "Server-sent events, whose data is JSON: `changes` has a ChangesEvent, \
-    `progress` a ProgressEvent, and `error` an Error, after which the stream ends.";
+    `progress` a ProgressEvent, `stalled` a StalledEvent, and `error` an Error, after which the \
+    stream ends.";
 
 /// Returns the OpenAPI document.
 #[must_use]
@@ -48,6 +49,7 @@ pub fn document() -> Value {
     // OpenAPI 3.1 cannot refer to them from a stream.
     schemas.subschema_for::<ChangesEvent>();
     schemas.subschema_for::<ProgressEvent>();
+    schemas.subschema_for::<StalledEvent>();
 
     json!({
         "openapi": "3.1.0",
@@ -76,6 +78,7 @@ fn summary(operation: Operation) -> &'static str {
         Operation::List => "List a range of keys, or all keys",
         Operation::Txn => "Compare keys, and run one of two lists of operations atomically",
         Operation::Watch => "Watch a key, a range of keys, or all keys",
+        Operation::Health => "Check that this server reaches its cluster",
         Operation::Describe => "Get this document",
     }
 }
@@ -88,10 +91,10 @@ fn own_errors(operation: Operation) -> &'static [Code] {
         Operation::Put | Operation::Delete => {
             &[Conflict, Compacted, PreconditionFailed, OutcomeUnknown]
         }
-        Operation::List => &[Conflict, Compacted],
+        Operation::List => &[Conflict, Compacted, Code::Reset],
         Operation::Txn => &[Conflict, Compacted, OutcomeUnknown],
         Operation::Watch => &[Compacted],
-        Operation::Describe => &[],
+        Operation::Health | Operation::Describe => &[],
     }
 }
 
@@ -170,6 +173,7 @@ fn responses(operation: Operation, schemas: &mut SchemaGenerator) -> Value {
         Operation::List => json_response::<Page>(schemas, "A page."),
         Operation::Txn => json_response::<TxnResponse>(schemas, "The outcome."),
         Operation::Watch => json!({ "description": WATCH_EVENTS, "content": { EVENT_STREAM: {} } }),
+        Operation::Health => json_response::<Map<String, Value>>(schemas, "It does."),
         Operation::Describe => {
             json_response::<Map<String, Value>>(schemas, "The OpenAPI document.")
         }

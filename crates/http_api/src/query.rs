@@ -1,15 +1,12 @@
 //! The query string of a request. Its values are bytes, because they may be keys.
 
 use client::KeySpan;
+use client::internal::TimeSpec;
 use percent_encoding::percent_decode;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::error::{Result, invalid};
 use crate::routes::Parameter;
-use crate::wire::Timestamp;
-
-/// A timestamp has its milliseconds above 18 logical bits.
-const PHYSICAL_MS_MAX: u64 = u64::MAX >> 18;
 
 /// The parameters that a request has, each at most once.
 pub(crate) struct Query(Vec<(&'static str, Vec<u8>)>);
@@ -72,23 +69,24 @@ impl Query {
     }
 
     /// Reads a timestamp, or a time as in RFC 3339. That means the start of its millisecond.
-    pub(crate) fn time(&self, name: &str) -> Result<Option<TimeStamp>> {
+    pub(crate) fn time(&self, name: &str, now_ms: u64) -> Result<Option<TimeStamp>> {
         let Some(text) = self.text(name)? else {
             return Ok(None);
         };
-        if let Some(ts) = Timestamp::parse(text.as_bytes()) {
-            return Ok(Some(ts));
-        }
 
         // The `+` of an offset is a space here, unless the caller has encoded it.
-        let time = text.replace(' ', "+").parse::<jiff::Timestamp>().ok();
-        let unix_ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+        let parsed = TimeSpec::parse(text, now_ms).or_else(|error| {
+            let with_plus = text
+                .rsplit_once(' ')
+                .map(|(time, offset)| format!("{time}+{offset}"));
+            with_plus
+                .and_then(|text| TimeSpec::parse(&text, now_ms).ok())
+                .ok_or(error)
+        });
 
-        match unix_ms {
-            Some(unix_ms @ ..=PHYSICAL_MS_MAX) => Ok(Some(TimeStamp::compose(unix_ms, 0))),
-            _ => Err(invalid(format!(
-                "{name} must be a timestamp, or a time such as 2026-01-31T12:00:00Z"
-            ))),
+        match parsed {
+            Ok(time) => Ok(Some(time.first())),
+            Err(error) => Err(invalid(format!("{name}: {error}"))),
         }
     }
 
@@ -151,6 +149,6 @@ mod tests {
     #[test_case("9000-01-01T00:00:00Z" => None; "beyond all timestamps")]
     fn time(text: &str) -> Option<TimeStamp> {
         let query = Query::parse(&format!("after={text}"), WATCH_PARAMETERS).unwrap();
-        query.time("after").ok()?
+        query.time("after", 0).ok()?
     }
 }

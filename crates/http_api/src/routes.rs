@@ -17,6 +17,7 @@ pub(crate) enum Operation {
     List,
     Txn,
     Watch,
+    Health,
     Describe,
 }
 
@@ -30,6 +31,7 @@ impl Operation {
             Operation::List => "list",
             Operation::Txn => "txn",
             Operation::Watch => "watch",
+            Operation::Health => "health",
             Operation::Describe => "describe",
         }
     }
@@ -44,7 +46,7 @@ impl Operation {
             Operation::Get | Operation::List => Some(Role::Read),
             Operation::Put | Operation::Delete | Operation::Txn => Some(Role::Write),
             Operation::Watch => Some(Role::Feed),
-            Operation::Describe => None,
+            Operation::Health | Operation::Describe => None,
         }
     }
 }
@@ -73,7 +75,7 @@ const fn text(name: &'static str, description: &'static str) -> Parameter {
 }
 
 const KEYSPACE: Parameter = text("keyspace", "Only under API V2. The default is DEFAULT.");
-const AT: Parameter = text("at", "Reads at this past timestamp or RFC 3339 time.");
+const AT: Parameter = text("at", "Reads at this past timestamp, time or age.");
 const PREFIX: Parameter = text("prefix", "The keys that start with these bytes.");
 const START: Parameter = text("start", "The lowest key of a range.");
 const END: Parameter = text("end", "The first key above the range.");
@@ -102,10 +104,7 @@ pub(crate) const WATCH_PARAMETERS: &[Parameter] = &[
     PREFIX,
     START,
     END,
-    text(
-        "after",
-        "Begins after this past timestamp or RFC 3339 time.",
-    ),
+    text("after", "Begins after this past timestamp, time or age."),
     KEYSPACE,
 ];
 
@@ -130,6 +129,8 @@ const fn route(
     }
 }
 
+pub(crate) const HEALTH_PATH: &str = "/v1/health";
+
 pub(crate) const ROUTES: &[Route] = &[
     route("/v1/kv/{key}", "GET", Operation::Get, &[AT, KEYSPACE]),
     route("/v1/kv/{key}", "PUT", Operation::Put, &[KEYSPACE]),
@@ -137,6 +138,7 @@ pub(crate) const ROUTES: &[Route] = &[
     route("/v1/kv", "GET", Operation::List, LIST_PARAMETERS),
     route("/v1/txn", "POST", Operation::Txn, &[KEYSPACE]),
     route("/v1/watch", "GET", Operation::Watch, WATCH_PARAMETERS),
+    route("/v1/health", "GET", Operation::Health, &[]),
     route("/v1/openapi.json", "GET", Operation::Describe, &[]),
 ];
 

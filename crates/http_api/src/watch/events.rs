@@ -41,6 +41,17 @@ pub(crate) struct ProgressEvent {
     timestamp: Timestamp,
 }
 
+/// The data of the event `stalled`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct StalledEvent {
+    /// All changes up to this timestamp have been sent. The later ones wait for a transaction.
+    timestamp: Timestamp,
+    /// A key of the range that the transaction has locked.
+    key: Data,
+    /// The start timestamp of the transaction.
+    transaction: Timestamp,
+}
+
 /// A committed change, ready to be sent.
 pub(super) struct EncodedChange {
     pub(super) key: Vec<u8>,
@@ -105,6 +116,16 @@ pub(super) fn progress(position: TimeStamp) -> Event {
     let timestamp = Timestamp(position);
 
     with_data(head, &ProgressEvent { timestamp })
+}
+
+pub(super) fn stalled(position: TimeStamp, key: Vec<u8>, start_ts: TimeStamp) -> Event {
+    let event = StalledEvent {
+        timestamp: Timestamp(position),
+        key: Data(key),
+        transaction: Timestamp(start_ts),
+    };
+
+    with_data("event: stalled\n".to_owned(), &event)
 }
 
 pub(super) fn error(error: &ApiError) -> Event {

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use client::internal::Gateway;
-use client::{Watch, WatchEvent, WatchOptions};
+use client::{Error, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -19,7 +19,7 @@ use super::events::EncodedChange;
 use crate::error::Result;
 use crate::query::span_of;
 
-/// Beyond this many feeds, a new one covers the whole keyspace, and so is the last.
+/// Beyond this many feeds, a new one covers all that its watcher's bounds allow.
 const REGIONAL_FEEDS_MAX: usize = 16;
 
 /// The changes that a watch of the `client` crate may buffer, and also those by which a subscriber
@@ -55,13 +55,29 @@ impl Batch {
     }
 }
 
+/// A key, and the start timestamp of the transaction that has locked it.
+pub(super) type Lock = (Vec<u8>, TimeStamp);
+
+/// Why a feed has failed.
+#[derive(Clone, Default)]
+pub(super) enum Cause {
+    /// A range deletion or an ingest has begun at this key.
+    Gap(Vec<u8>),
+    /// A transaction somewhere in it is too large.
+    Backlog,
+    #[default]
+    Other,
+}
+
 /// What a subscription has for its watcher.
 pub(super) enum Delivery {
     Batch(Arc<Batch>),
     /// The range has no further change up to this timestamp.
     Idle(TimeStamp),
     /// The feed has failed. The range has no further change up to this timestamp.
-    Ended(TimeStamp),
+    Ended(TimeStamp, Cause),
+    /// The feed waits for the transaction that has locked this key.
+    Stalled(Lock),
     /// The subscriber was too slow, and has lost batches.
     Evicted,
 }
@@ -70,6 +86,7 @@ struct Subscriber {
     range: KeyRange,
     /// The batches that have a change in the range, each with `published_bytes` after it.
     unread: VecDeque<(Arc<Batch>, usize)>,
+    unread_lock: Option<Lock>,
     wake: Arc<Notify>,
 }
 
@@ -79,6 +96,7 @@ struct FeedState {
     position: TimeStamp,
     published_bytes: usize,
     has_ended: bool,
+    cause: Cause,
     last_id: u64,
     subscribers: BTreeMap<u64, Subscriber>,
 }
@@ -104,10 +122,11 @@ impl Subscription {
             return Delivery::Evicted;
         };
 
-        match subscriber.unread.pop_front() {
-            Some((batch, _)) => Delivery::Batch(batch),
-            None if state.has_ended => Delivery::Ended(state.position),
-            None => Delivery::Idle(state.position),
+        match (subscriber.unread.pop_front(), subscriber.unread_lock.take()) {
+            (Some((batch, _)), _) => Delivery::Batch(batch),
+            (None, Some(lock)) => Delivery::Stalled(lock),
+            (None, None) if state.has_ended => Delivery::Ended(state.position, state.cause.clone()),
+            (None, None) => Delivery::Idle(state.position),
         }
     }
 
@@ -149,6 +168,7 @@ impl Feed {
         let subscriber = Subscriber {
             range: range.clone(),
             unread: VecDeque::new(),
+            unread_lock: None,
             wake: wake.clone(),
         };
 
@@ -200,9 +220,17 @@ impl Feed {
         state.has_ended
     }
 
-    fn end(&self) {
+    fn report_lock(&self, lock: &Lock) {
+        for subscriber in self.state.lock().subscribers.values_mut() {
+            subscriber.unread_lock = Some(lock.clone());
+            subscriber.wake.notify_one();
+        }
+    }
+
+    fn end(&self, cause: Cause) {
         let mut state = self.state.lock();
         state.has_ended = true;
+        state.cause = cause;
 
         for subscriber in state.subscribers.values() {
             subscriber.wake.notify_one();
@@ -221,9 +249,14 @@ impl Feed {
                 Some(Ok(WatchEvent::Resolved { ts, .. })) => {
                     self.publish(std::mem::take(&mut unresolved), ts);
                 }
+                Some(Ok(WatchEvent::Stalled(client::Stall {
+                    lock: Some(lock), ..
+                }))) => self.report_lock(&lock),
                 Some(Ok(_)) => {}
                 // Each watcher that the error concerns gets it from its private watch.
-                Some(Err(_)) | None => self.end(),
+                Some(Err(Error::Reset { start, .. })) => self.end(Cause::Gap(start)),
+                Some(Err(Error::Backlog { .. })) => self.end(Cause::Backlog),
+                Some(Err(_)) | None => self.end(Cause::Other),
             }
         }
     }
@@ -239,18 +272,19 @@ pub(crate) struct SharedFeeds {
 }
 
 impl SharedFeeds {
-    /// Subscribes to a feed that covers `range`, and starts one if necessary.
+    /// Subscribes to a feed within `bounds` that covers `range`, and starts one if necessary.
     pub(super) async fn subscribe(
         &self,
         gateway: &Gateway,
         range: &KeyRange,
+        bounds: &KeyRange,
     ) -> Result<Subscription> {
-        if let Some(subscription) = self.join(range) {
+        if let Some(subscription) = self.join(range, bounds) {
             return Ok(subscription);
         }
 
         let _starting = self.starting.lock().await;
-        if let Some(subscription) = self.join(range) {
+        if let Some(subscription) = self.join(range, bounds) {
             return Ok(subscription);
         }
 
@@ -259,9 +293,12 @@ impl SharedFeeds {
             true => gateway.widen_to_regions(range).await?,
             false => KeyRange::default(),
         };
+        let covered = covered
+            .intersection(bounds)
+            .expect("both contain the range");
 
         let options = WatchOptions::now().buffer_bytes(BUFFER_BYTES);
-        let watch = gateway.0.watch(span_of(&covered), options).await?;
+        let watch = gateway.watch(span_of(&covered), options).await?;
         let position = watch.position().expect("only a snapshot has no position");
 
         // The first subscriber joins before the task can find the feed unused.
@@ -273,11 +310,16 @@ impl SharedFeeds {
         Ok(subscription)
     }
 
-    fn join(&self, range: &KeyRange) -> Option<Subscription> {
+    fn join(&self, range: &KeyRange, bounds: &KeyRange) -> Option<Subscription> {
         let mut feeds = self.feeds.lock();
         feeds.retain(|feed| !feed.state.lock().has_ended);
 
-        feeds.iter().find_map(|feed| feed.subscribe(range))
+        let is_within =
+            |feed: &&Arc<Feed>| feed.range.intersection(bounds).as_ref() == Some(&feed.range);
+        feeds
+            .iter()
+            .filter(is_within)
+            .find_map(|feed| feed.subscribe(range))
     }
 }
 
@@ -331,10 +373,10 @@ mod tests {
         let subscription = subscribe(&feed, "a").unwrap();
 
         publish(&feed, "a1", 1, 2);
-        feed.end();
+        feed.end(Cause::Other);
 
         assert!(matches!(subscription.take(), Delivery::Batch(_)));
-        assert!(matches!(subscription.take(), Delivery::Ended(ts) if ts == 2.into()));
+        assert!(matches!(subscription.take(), Delivery::Ended(ts, _) if ts == 2.into()));
         assert!(subscribe(&feed, "a").is_none());
     }
 }

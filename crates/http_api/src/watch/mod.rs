@@ -11,6 +11,9 @@
 //! 4. The subscription ends if the watcher is too slow, or if the feed fails. The watcher then
 //!    returns to step 1. The cause may lie outside its range, such as a range deletion nearby, so
 //!    only an error of the private watch goes to the caller.
+//!
+//! A watcher joins only feeds within its bounds, which are the caller's grant at first. It narrows
+//! them when a key outside its range holds its feed up.
 
 mod events;
 mod feeds;
@@ -27,12 +30,13 @@ use runtime::{Shutdown, Timer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use txn_types::TimeStamp;
 
-pub(crate) use self::events::{ChangesEvent, ProgressEvent};
+pub(crate) use self::events::{ChangesEvent, ProgressEvent, StalledEvent};
 pub(crate) use self::feeds::SharedFeeds;
 use self::watcher::Watcher;
 use crate::call::{Attempt, Call};
 use crate::error::{Code, Result, invalid};
 use crate::memory::MemoryBudget;
+use crate::shares::Share;
 use crate::wire::Timestamp;
 use crate::{metrics, wire};
 
@@ -57,6 +61,7 @@ pub(crate) struct Watches {
 /// Counts a watch as open until it is dropped.
 struct Slot {
     _permit: OwnedSemaphorePermit,
+    _own_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for Slot {
@@ -77,7 +82,12 @@ impl Watches {
         }
     }
 
-    fn take_slot(&self) -> Result<Slot> {
+    fn take_slot(&self, share: Option<&Share>) -> Result<Slot> {
+        let own_permit = share.map(|share| share.watches.clone().try_acquire_owned());
+        let own_permit = own_permit.transpose().map_err(|_| {
+            Code::TooManyRequests.because("a scoped role may have a quarter of api.max-watches")
+        })?;
+
         let permit = self.slots.clone().try_acquire_owned().map_err(|_| {
             Code::TooManyRequests.because(format!(
                 "this server has {} watches; the limit is api.max-watches, or its open file limit",
@@ -86,7 +96,10 @@ impl Watches {
         })?;
 
         metrics::WATCHES.inc();
-        Ok(Slot { _permit: permit })
+        Ok(Slot {
+            _permit: permit,
+            _own_permit: own_permit,
+        })
     }
 
     pub(crate) async fn open(self: &Arc<Self>, mut call: Call) -> Result<Response> {
@@ -96,9 +109,9 @@ impl Watches {
         }
         call.authorizer.check_range(&range, Attempt::First)?;
 
-        let slot = self.take_slot()?;
+        let slot = self.take_slot(call.share.as_deref())?;
         let after = resume_position(&call).await?;
-        let watcher = Watcher::start(self.clone(), call.keyspace, call.authorizer, range, after);
+        let watcher = Watcher::start(self.clone(), call, range, after);
         let watcher = Box::new(watcher.await?);
 
         let events = stream::unfold(Some((watcher, slot)), async |state| {
@@ -123,7 +136,7 @@ impl Watches {
 /// Returns the timestamp after which the watch begins, unless it begins now. `Last-Event-ID` wins,
 /// because a client that reconnects repeats its first URL.
 async fn resume_position(call: &Call) -> Result<Option<TimeStamp>> {
-    let mut after = call.query.time("after")?;
+    let mut after = call.time("after")?;
 
     if let Some(id) = call.headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
         let malformed = || invalid(format!("{LAST_EVENT_ID} must be a timestamp"));
@@ -134,7 +147,7 @@ async fn resume_position(call: &Call) -> Result<Option<TimeStamp>> {
     };
 
     // The watch would find these errors too. But only a status keeps a client from reconnecting.
-    call.gateway().0.snapshot_at(after).await?;
+    call.gateway().snapshot_at(after).await?;
 
     let safe_point = call.gateway().gc_safe_point().await?;
     if after < safe_point {

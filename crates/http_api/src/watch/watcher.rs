@@ -10,13 +10,14 @@ use txn_types::{KeyRange, TimeStamp};
 
 use super::Watches;
 use super::events::{self, EncodedChange, Event};
-use super::feeds::{BUFFER_BYTES, Batch, Delivery, Subscription};
-use crate::call::{Attempt, Authorizer};
+use super::feeds::{BUFFER_BYTES, Batch, Cause, Delivery, Lock, Subscription};
+use crate::call::{Attempt, Authorizer, Call};
 use crate::error::{Code, Result};
 use crate::keyspaces::Keyspace;
 use crate::limits::CLUSTER_TIMEOUT;
 use crate::memory::Reservation;
 use crate::query::span_of;
+use crate::shares::{Share, take_turn};
 
 /// An idle watch sends its position at this interval. Load balancers commonly close a connection
 /// that is silent for 60 s.
@@ -25,7 +26,12 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 /// Keeps a feed that fails at once from being restarted in a loop.
 const RESUBSCRIBE_PAUSE: Duration = Duration::from_millis(100);
 
+/// After this many keys have held up its feeds, a watcher shares one only with those of its range.
+const NARROWINGS_MAX: u8 = 3;
+
 enum Phase {
+    /// The caller is told next that this lock holds it back.
+    Stalled(Lock),
     /// The caller is told the position next.
     Reporting,
     /// The watcher catches up if it must, and else waits for its subscription.
@@ -43,7 +49,12 @@ pub(super) struct Watcher {
     watches: Arc<Watches>,
     keyspace: Arc<Keyspace>,
     authorizer: Authorizer,
+    share: Option<Arc<Share>>,
     range: KeyRange,
+    /// Its feed has no keys outside of these.
+    bounds: KeyRange,
+    /// How often they have shrunk since the last heartbeat.
+    narrowings: u8,
     /// All changes up to here have been sent.
     position: TimeStamp,
     subscription: Subscription,
@@ -54,9 +65,10 @@ async fn subscribe(
     watches: &Watches,
     keyspace: &Keyspace,
     range: &KeyRange,
+    bounds: &KeyRange,
 ) -> Result<Subscription> {
     // Feeds start one at a time, so the client's own timeouts would add up.
-    let subscribed = keyspace.feeds.subscribe(&keyspace.gateway, range);
+    let subscribed = keyspace.feeds.subscribe(&keyspace.gateway, range, bounds);
 
     match watches.timer.timeout(CLUSTER_TIMEOUT, subscribed).await {
         Ok(subscription) => subscription,
@@ -68,12 +80,19 @@ impl Watcher {
     /// Starts after the timestamp `after`, or else now.
     pub(super) async fn start(
         watches: Arc<Watches>,
-        keyspace: Arc<Keyspace>,
-        authorizer: Authorizer,
+        call: Call,
         range: KeyRange,
         after: Option<TimeStamp>,
     ) -> Result<Watcher> {
-        let subscription = subscribe(&watches, &keyspace, &range).await?;
+        let Call {
+            keyspace,
+            authorizer,
+            share,
+            ..
+        } = call;
+
+        let bounds = authorizer.granted_around(&range);
+        let subscription = subscribe(&watches, &keyspace, &range, &bounds).await?;
 
         // A timestamp from after the subscription needs no catching up.
         let position = match after {
@@ -85,7 +104,10 @@ impl Watcher {
             watches,
             keyspace,
             authorizer,
+            share,
             range,
+            bounds,
+            narrowings: 0,
             position,
             subscription,
             phase: Phase::Reporting,
@@ -113,6 +135,11 @@ impl Watcher {
     fn take_event(&mut self) -> Option<Event> {
         let event = match &mut self.phase {
             Phase::Following => None,
+            Phase::Stalled((key, start_ts)) => Some(events::stalled(
+                self.position,
+                std::mem::take(key),
+                *start_ts,
+            )),
             Phase::Reporting => Some(events::progress(self.position)),
             Phase::Sending { batch, commits, .. } => {
                 if let Some((commit_ts, indexes)) = commits.pop_first() {
@@ -134,7 +161,7 @@ impl Watcher {
     /// Collects the changes after the position. The turn ends before any is sent, and at a stall,
     /// so neither a slow client nor a lock keeps other watchers from catching up.
     async fn catch_up(&self) -> Result<Phase> {
-        let turn = self.watches.catch_ups.acquire();
+        let turn = take_turn(self.share.as_deref(), &self.watches.catch_ups);
         let Ok(_turn) = self.watches.timer.timeout(HEARTBEAT_INTERVAL, turn).await else {
             return Ok(Phase::Reporting);
         };
@@ -150,12 +177,15 @@ impl Watcher {
                     commit_ts, changes, ..
                 } => collected.extend(EncodedChange::all(commit_ts, changes)),
                 // Changes come just before their resolved timestamp, so none is lost here.
-                WatchEvent::Stalled(_) => return Ok(Phase::Reporting),
+                WatchEvent::Stalled(stall) => {
+                    return Ok(stall.lock.map_or(Phase::Reporting, Phase::Stalled));
+                }
                 WatchEvent::Resolved { ts, .. }
                     if ts >= self.subscription.start_ts || !collected.is_empty() =>
                 {
                     let batch = Batch::new(collected, ts);
-                    let reservation = self.watches.caught_up.reserve(batch.bytes)?;
+                    let memory = self.watches.caught_up.within(self.share.as_deref());
+                    let reservation = memory.reserve(batch.bytes)?;
                     return Ok(self.sending(batch, Some(reservation)));
                 }
                 _ => {}
@@ -171,20 +201,48 @@ impl Watcher {
             match self.subscription.take() {
                 Delivery::Batch(batch) => return Ok(self.sending(batch, None)),
                 Delivery::Idle(ts) => self.position = self.position.max(ts),
-                Delivery::Ended(ts) => {
+                Delivery::Stalled((key, start_ts)) if self.range.contains(&key) => {
+                    return Ok(Phase::Stalled((key, start_ts)));
+                }
+                Delivery::Stalled((key, _)) => {
+                    self.exclude(key);
+                    return Box::pin(self.resubscribe()).await;
+                }
+                Delivery::Ended(ts, cause) => {
                     self.position = self.position.max(ts);
+
+                    match cause {
+                        Cause::Gap(key) => self.exclude(key),
+                        Cause::Backlog => self.bounds = self.range.clone(),
+                        Cause::Other => {}
+                    }
                     return Box::pin(self.resubscribe()).await;
                 }
                 Delivery::Evicted => return Box::pin(self.resubscribe()).await,
             }
 
             if is_heartbeat_due {
+                self.narrowings = 0;
                 return Ok(Phase::Reporting);
             }
 
             let changed = self.subscription.changed();
             let waited = self.watches.timer.timeout(HEARTBEAT_INTERVAL, changed);
             is_heartbeat_due = waited.await.is_err();
+        }
+    }
+
+    /// Narrows the bounds to the side of `key` on which the range is.
+    fn exclude(&mut self, mut key: Vec<u8>) {
+        self.narrowings = self.narrowings.saturating_add(1);
+
+        if self.narrowings >= NARROWINGS_MAX {
+            self.bounds = self.range.clone();
+        } else if key < self.range.start {
+            key.push(0);
+            self.bounds.start = key;
+        } else if !self.range.ends_after(&key) {
+            self.bounds.end = key;
         }
     }
 
@@ -209,7 +267,8 @@ impl Watcher {
     async fn resubscribe(&mut self) -> Result<Phase> {
         self.watches.timer.sleep(RESUBSCRIBE_PAUSE).await;
 
-        self.subscription = subscribe(&self.watches, &self.keyspace, &self.range).await?;
+        self.subscription =
+            subscribe(&self.watches, &self.keyspace, &self.range, &self.bounds).await?;
         Ok(Phase::Reporting)
     }
 }

@@ -1,0 +1,70 @@
+//! What one name with a scoped role may use of the server's limits, so that others get the rest.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use access::internal::Role;
+use parking_lot::Mutex;
+use security::internal::Caller;
+use tokio::sync::Semaphore;
+
+use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX};
+
+/// A name may use each limit divided by this.
+const SHARES: usize = 4;
+
+/// The permits of one name. It takes them before those of the server.
+pub(crate) struct Share {
+    pub(crate) bytes: Arc<Semaphore>,
+    /// For lists and for the catch-ups of watches.
+    pub(crate) turns: Semaphore,
+    pub(crate) watches: Arc<Semaphore>,
+}
+
+pub(crate) struct Shares {
+    watches_max: usize,
+    /// Only the CA can add names.
+    by_name: Mutex<HashMap<String, Arc<Share>>>,
+}
+
+impl Shares {
+    pub(crate) fn new(watches_max: usize) -> Shares {
+        Shares {
+            watches_max,
+            by_name: Mutex::default(),
+        }
+    }
+
+    /// Returns `None` for a caller that may read all keys.
+    pub(crate) fn of(&self, caller: &Caller) -> Option<Arc<Share>> {
+        if !caller.is_enforced() || caller.rights().roles().keys(Role::Read).is_everything() {
+            return None;
+        }
+
+        let part_of = |limit: usize| Semaphore::new(limit.div_ceil(SHARES));
+        let new_share = || {
+            Arc::new(Share {
+                bytes: part_of(IN_FLIGHT_BYTES_MAX).into(),
+                turns: part_of(LISTS_MAX),
+                watches: part_of(self.watches_max).into(),
+            })
+        };
+
+        let mut by_name = self.by_name.lock();
+        let share = by_name.entry(caller.name().to_owned());
+        Some(share.or_insert_with(new_share).clone())
+    }
+}
+
+/// Waits for a turn of the caller's share, and then for one of the server.
+pub(crate) async fn take_turn<'a>(
+    share: Option<&'a Share>,
+    turns: &'a Semaphore,
+) -> impl Send + 'a {
+    let own_turn = match share {
+        Some(share) => Some(share.turns.acquire().await),
+        None => None,
+    };
+
+    (own_turn, turns.acquire().await)
+}
