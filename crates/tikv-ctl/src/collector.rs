@@ -2,8 +2,13 @@
 
 use std::fmt;
 
+use client::internal::ToolClient;
+use pd_client::internal::gc_states_with_barriers;
 use serde::{Deserialize, Serialize};
 
+use crate::data::client_config;
+use crate::flags::Target;
+use crate::pd_api::PdApi;
 use crate::timestamp;
 
 /// The fields of the response to `GET /pd/api/v1/gc/safepoint` that operators need.
@@ -21,6 +26,9 @@ pub(crate) struct CollectorReport {
 struct Service {
     service_id: String,
     safe_point: u64,
+    /// Set for a barrier in a keyspace that has its own GC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    keyspace: Option<u32>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -30,6 +38,28 @@ struct Collector {
     #[serde(default)]
     client: String,
     quiet_seconds: u64,
+}
+
+/// Adds the barriers of the keyspaces with their own GC, which PD's HTTP API leaves out.
+pub(crate) async fn fetch(target: &Target) -> anyhow::Result<CollectorReport> {
+    let mut report = PdApi::connect(target)?.collector()?;
+
+    let client = ToolClient::connect(client_config(target)).await?;
+    let states = match gc_states_with_barriers(client.pd()).await {
+        // PD 8.5 has one safe point for all keys.
+        Err(pd_client::Error::Unimplemented { .. }) => Vec::new(),
+        states => states?,
+    };
+
+    for state in states.iter().filter(|state| state.is_keyspace_level_gc) {
+        let barriers = state.gc_barriers.iter().map(|barrier| Service {
+            service_id: barrier.barrier_id.clone(),
+            safe_point: barrier.barrier_ts,
+            keyspace: Some(state.get_keyspace_scope().get_keyspace_id()),
+        });
+        report.service_gc_safe_points.extend(barriers);
+    }
+    Ok(report)
 }
 
 impl fmt::Display for CollectorReport {
@@ -49,6 +79,7 @@ impl fmt::Display for CollectorReport {
         for Service {
             service_id,
             safe_point,
+            keyspace,
         } in &self.service_gc_safe_points
         {
             write!(
@@ -56,6 +87,9 @@ impl fmt::Display for CollectorReport {
                 "\nheld by        {service_id:?} at {}",
                 timestamp::show(*safe_point)
             )?;
+            if let Some(id) = keyspace {
+                write!(f, " in the keyspace with the id {id}")?;
+            }
         }
         Ok(())
     }
@@ -72,6 +106,7 @@ mod tests {
             service_gc_safe_points: vec![Service {
                 service_id: "cdc".to_owned(),
                 safe_point: 7,
+                keyspace: None,
             }],
             collector: Some(Collector {
                 role: "client".to_owned(),

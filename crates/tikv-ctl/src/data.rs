@@ -8,12 +8,17 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
+use bulk::internal::require_no_gap;
+use client::internal::Gateway;
 use client::{
-    Client, ColumnFamily, Config, Pairs, Scan, TimeStamp, Transaction, TransactionOptions, Ttl,
+    Client, ColumnFamily, Config, Pairs, Scan, Snapshot, TimeStamp, Transaction,
+    TransactionOptions, Ttl,
 };
+use cluster_control::internal::gap_records;
 use futures::TryStreamExt as _;
+use txn_types::KeyRange;
 
-use crate::flags::data::{RawOp, ScanArgs, TxnOp};
+use crate::flags::data::{RawOp, ReadTime, ScanArgs, TxnOp};
 use crate::flags::{KeyForm, Target};
 use crate::output::Output;
 use crate::pd_http::why_no_leader;
@@ -41,6 +46,15 @@ pub(crate) fn why_unreachable(target: &Target) -> String {
     why_no_leader(target).unwrap_or_else(|| {
         format!("failed to connect to the cluster through PD at {pd}; check --pd")
     })
+}
+
+pub(crate) async fn connect(target: &Target) -> anyhow::Result<Client> {
+    match Client::connect_with(client_config(target)).await {
+        Err(client::Error::Unavailable(cause)) => {
+            Err(anyhow!(cause).context(why_unreachable(target)))
+        }
+        connected => Ok(connected?),
+    }
 }
 
 /// The transaction mode.
@@ -80,13 +94,7 @@ impl Data {
             return Ok(client.clone());
         }
 
-        let client = match Client::connect_with(client_config(&self.target)).await {
-            Ok(client) => client,
-            Err(client::Error::Unavailable(cause)) => {
-                return Err(anyhow!(cause).context(why_unreachable(&self.target)));
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let client = connect(&self.target).await?;
         Ok(self.client.insert(client).clone())
     }
 
@@ -229,6 +237,30 @@ impl Data {
 
     /// Runs a command in the open transaction, or else in a transaction of its own.
     pub(crate) async fn run_txn(&mut self, op: TxnOp) -> anyhow::Result<Output> {
+        match &op {
+            TxnOp::Get {
+                key,
+                time: ReadTime { at: Some(time) },
+            } => {
+                let key = self.bytes(key)?;
+                let range = KeyRange::new(&key, &[&key[..], &[0]].concat());
+
+                let snapshot = self.past(time, &range).await?;
+                return Ok(Output::value(snapshot.get(key).await?.as_deref()));
+            }
+            TxnOp::Scan {
+                args,
+                time: ReadTime { at: Some(time) },
+            } => {
+                let end = self.bytes(args.end.as_deref().unwrap_or_default())?;
+                let range = KeyRange::new(&self.bytes(&args.start)?, &end);
+
+                let snapshot = self.past(time, &range).await?;
+                return show_pairs(snapshot.scan(self.scan(args)?), args).await;
+            }
+            _ => {}
+        }
+
         if let Some(mut txn) = self.open.take() {
             let output = self.within(&mut txn, &op).await;
             return self.keep_open(txn, output);
@@ -237,7 +269,7 @@ impl Data {
         let client = self.client().await?;
         let mut txn = client.begin().await?;
         let output = self.within(&mut txn, &op).await?;
-        if matches!(op, TxnOp::Get { .. } | TxnOp::Scan(_)) {
+        if matches!(op, TxnOp::Get { .. } | TxnOp::Scan { .. }) {
             return Ok(output);
         }
 
@@ -246,9 +278,20 @@ impl Data {
         Ok(committed_at(committed?))
     }
 
+    /// Returns a snapshot at a past time, unless a range deletion or an ingest has changed `range`.
+    async fn past(&mut self, time: &str, range: &KeyRange) -> anyhow::Result<Snapshot> {
+        let ts = timestamp::parse_for_read(time)?;
+        let gateway = Gateway(self.client().await?);
+        let snapshot = gateway.snapshot_at(ts).await?;
+
+        let records = gateway.scan_metadata(&gap_records::concerning(ts)).await?;
+        require_no_gap(&records, &gateway.request_range(range), ts)?;
+        Ok(snapshot)
+    }
+
     async fn within(&self, txn: &mut Transaction, op: &TxnOp) -> anyhow::Result<Output> {
         Ok(match op {
-            TxnOp::Get { key } => Output::value(txn.get(self.bytes(key)?).await?.as_deref()),
+            TxnOp::Get { key, .. } => Output::value(txn.get(self.bytes(key)?).await?.as_deref()),
             TxnOp::Put { key, value } => {
                 txn.put(self.bytes(key)?, self.bytes(value)?).await?;
                 Output::done("put")
@@ -261,7 +304,7 @@ impl Data {
                 txn.delete(self.bytes(key)?).await?;
                 Output::done("deleted")
             }
-            TxnOp::Scan(args) => show_pairs(txn.scan(self.scan(args)?), args).await?,
+            TxnOp::Scan { args, .. } => show_pairs(txn.scan(self.scan(args)?), args).await?,
         })
     }
 

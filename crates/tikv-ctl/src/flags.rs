@@ -195,6 +195,14 @@ pub(crate) enum Command {
         /// User key
         key: String,
     },
+    /// Roll back a transaction whatever its TTL, and release all its locks
+    ///
+    /// Its client gets an error when it commits. A transaction that has reached its commit point is
+    /// committed instead, and the command fails.
+    AbortTxn {
+        /// Its start timestamp, as `locks`, `explain-key` and `status` show it
+        start_ts: u64,
+    },
     /// List the stores of the cluster
     Store {
         /// Show only the store with this id

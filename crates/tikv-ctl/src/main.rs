@@ -4,6 +4,7 @@
 //! clap's default.
 #![doc = include_str!("../README.md")]
 
+mod abort;
 mod access;
 mod boundaries;
 mod bulk;
@@ -53,7 +54,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
-use runtime::Clock;
 
 use crate::boundaries::Boundaries;
 use crate::cluster::Cluster;
@@ -211,6 +211,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             let findings = Inspector::connect(&target).await?.findings(key).await?;
             Ok(Output::of(&Explanation::new(&findings, &target.call()))?)
         }
+        Command::AbortTxn { start_ts } => abort::run(start_ts, &target).await,
         Command::Store { id } => stores(&target, id).await,
         Command::Region { key, raw } => {
             let mut key = bytes(&key)?;
@@ -258,11 +259,8 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
             )?)?)
         }
         Command::Members { op } => members::run(op, &target).await,
-        Command::Timestamp => {
-            let now = Cluster::connect(&target).await?.now().await?;
-            Ok(timestamp::beside_clock(now, Clock::system().unix_millis()))
-        }
-        Command::Gc => Ok(Output::of(&PdApi::connect(&target)?.collector()?)?),
+        Command::Timestamp => timestamp::run(&target).await,
+        Command::Gc => Ok(Output::of(&collector::fetch(&target).await?)?),
         Command::Compact(args) => {
             let range = maintenance::KeyRange {
                 start: bytes(&args.start)?,

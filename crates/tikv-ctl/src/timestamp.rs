@@ -2,11 +2,22 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::Context as _;
+use anyhow::ensure;
+use client::internal::{Gateway, TimeSpec};
+use runtime::Clock;
 use serde_json::json;
 use txn_types::TimeStamp;
+use txn_types::internal::RAW_TS_AGE_MAX;
 
+use crate::data::connect;
+use crate::flags::Target;
 use crate::output::Output;
+
+/// How far PD may be ahead of the clock of this machine.
+const CLOCK_SKEW_MAX_MS: u64 = 60_000;
+
+/// Nothing was written before 2001.
+const PHYSICAL_MS_MIN: u64 = 1_000_000_000_000;
 
 /// Formats a timestamp as its number and its UTC time.
 pub(crate) fn show(ts: u64) -> String {
@@ -23,24 +34,48 @@ pub(crate) fn show(ts: u64) -> String {
     }
 }
 
-/// Parses a timestamp, or a time with its offset from UTC. A time stands for the last timestamp of
-/// its millisecond.
+/// Parses a timestamp or a time, which stands for the last timestamp of its millisecond. So the
+/// printed time of a commit includes that commit.
 pub(crate) fn parse(text: &str) -> anyhow::Result<TimeStamp> {
-    if let Ok(number) = text.parse() {
-        return Ok(TimeStamp::new(number));
-    }
-
-    let time = text.parse::<jiff::Timestamp>().ok();
-    let unix_millis = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    let unix_millis = unix_millis.filter(|millis| *millis < TimeStamp::max().physical());
-    let unix_millis = unix_millis.with_context(|| {
-        format!("{text} is neither a timestamp nor a time with a zone, like 2026-03-01T14:30:00Z")
-    })?;
-    Ok(TimeStamp::compose(unix_millis + 1, 0).prev())
+    Ok(TimeSpec::parse(text, Clock::system().unix_millis())?.last())
 }
 
-/// Builds the output of `tikv-ctl timestamp`: a fresh timestamp and the offset of the local clock.
-pub(crate) fn beside_clock(ts: TimeStamp, unix_millis: u64) -> Output {
+/// Like [`parse`], but rejects a small number, at which all keys would look absent.
+pub(crate) fn parse_for_read(text: &str) -> anyhow::Result<TimeStamp> {
+    let ts = parse(text)?;
+
+    ensure!(
+        ts.physical() >= PHYSICAL_MS_MIN,
+        "{text} lies before any write; an age needs its unit, as in 10m"
+    );
+    Ok(ts)
+}
+
+/// Like [`parse`], but rejects the future, for a command that has no cluster to ask.
+pub(crate) fn parse_past(text: &str) -> anyhow::Result<TimeStamp> {
+    let ts = parse(text)?;
+
+    let latest_ms = Clock::system().unix_millis() + CLOCK_SKEW_MAX_MS;
+    ensure!(
+        ts.physical() <= latest_ms,
+        "{} is in the future",
+        show(ts.into_inner())
+    );
+    Ok(ts)
+}
+
+/// `tikv-ctl timestamp`: a new timestamp, which lies below all writes after the command.
+pub(crate) async fn run(target: &Target) -> anyhow::Result<Output> {
+    let gateway = Gateway(connect(target).await?);
+    let now = gateway.0.timestamp().await?;
+    let output = beside_clock(now, Clock::system().unix_millis());
+
+    gateway.runtime().timer.sleep(RAW_TS_AGE_MAX).await;
+    Ok(output)
+}
+
+/// Shows a new timestamp with the offset of the local clock.
+fn beside_clock(ts: TimeStamp, unix_millis: u64) -> Output {
     let ahead_ms = unix_millis.wrapping_sub(ts.physical()).cast_signed();
     let side = if ahead_ms < 0 { "behind" } else { "ahead" };
     let seconds = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();

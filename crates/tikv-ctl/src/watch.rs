@@ -10,14 +10,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use client::{Change, Client, Error, KeySpan, Stall, TimeStamp, Watch, WatchEvent, WatchOptions};
+use client::{Change, Error, KeySpan, Stall, TimeStamp, Watch, WatchEvent, WatchOptions};
 use cluster_control::settings::settings_of;
 use futures::{FutureExt as _, StreamExt as _};
 use runtime::{Clock, Instant};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::data::{client_config, why_unreachable};
+use crate::data::connect;
 use crate::escape::escape;
 use crate::flags::watch::WatchArgs;
 use crate::flags::{Style, Target};
@@ -39,13 +39,13 @@ pub(crate) async fn run(
 ) -> anyhow::Result<ExitCode> {
     let span = span_of(args, style)?;
     let position = position_of(args)?;
+    if let Some(path) = &args.state {
+        claim_state(path, &subject_of(args, style, target)?)?;
+    }
     let options = options_of(args, position)?;
     let until = args.until.as_deref().map(timestamp::parse).transpose()?;
 
-    let client = match Client::connect_with(client_config(target)).await {
-        Err(Error::Unavailable(cause)) => Err(anyhow!(cause).context(why_unreachable(target))),
-        connected => Ok(connected?),
-    }?;
+    let client = connect(target).await?;
 
     if position.is_none()
         && let Some(until) = until
@@ -142,6 +142,39 @@ fn options_of(args: &WatchArgs, position: Option<TimeStamp>) -> anyhow::Result<W
         options = options.buffer_bytes(usize::try_from(size.0)?);
     }
     Ok(options)
+}
+
+/// Describes the watched keys.
+fn subject_of(args: &WatchArgs, style: Style, target: &Target) -> anyhow::Result<Value> {
+    let range = bulk::range_of(&args.range, style)?;
+
+    Ok(json!({
+        "keyspace": target.keyspace,
+        "raw": args.raw,
+        "key": args.key,
+        "from": escape(&range.start),
+        "to": escape(&range.end),
+    }))
+}
+
+/// Fails if the saved position belongs to other keys. They are noted in a second file, because
+/// scripts read the first as one number.
+fn claim_state(path: &Path, subject: &Value) -> anyhow::Result<()> {
+    let mut subject_path = path.as_os_str().to_owned();
+    subject_path.push(".keys");
+
+    let saved = std::fs::read(&subject_path).ok().filter(|_| path.exists());
+    if let Some(saved) = saved.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok()) {
+        ensure!(
+            saved == *subject,
+            "{} has the position of other keys: {saved}",
+            path.display()
+        );
+        return Ok(());
+    }
+
+    std::fs::write(&subject_path, subject.to_string())
+        .with_context(|| format!("failed to write {}", subject_path.display()))
 }
 
 fn read_state(path: &Path) -> anyhow::Result<Option<TimeStamp>> {

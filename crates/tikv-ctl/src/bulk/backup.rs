@@ -84,10 +84,7 @@ pub(super) fn location_of(url: &str, args: &KeyArgs) -> anyhow::Result<Location>
 pub(super) fn show_totals(totals: Totals) -> String {
     let size = rounded(totals.bytes);
 
-    format!(
-        "{} pairs, {size}, checksum {:016x}",
-        totals.pairs, totals.checksum
-    )
+    format!("{} pairs, {size}", totals.pairs)
 }
 
 fn describe(result: &str, backup: &BackupSummary) -> Output {
@@ -116,6 +113,13 @@ fn describe(result: &str, backup: &BackupSummary) -> Output {
         lines.push(format!("{kind} keys: {}; {consistency}", totals.pairs));
     }
 
+    let digest = backup.digest.map(|digest| format!("{digest:016x}"));
+    lines.extend(
+        digest
+            .iter()
+            .map(|digest| format!("digest of the source: {digest}")),
+    );
+
     if backup.ranges_copied_whole > 0 {
         lines.push(format!(
             "ranges copied whole, because new versions do not account for them: {}",
@@ -135,6 +139,7 @@ fn describe(result: &str, backup: &BackupSummary) -> Output {
         "start-ts": backup.since.unwrap_or_default().into_inner(),
         "end-ts": backup.at.into_inner(),
         "totals": backup.totals,
+        "digest": digest,
         "kinds": backup.kinds,
         "files": backup.files,
         "file-bytes": backup.file_bytes,

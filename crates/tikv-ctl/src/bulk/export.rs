@@ -13,6 +13,7 @@ use super::connection::Console;
 use super::{kind_of, pairs, range_of};
 use crate::flags::bulk::ExportArgs;
 use crate::output::Output;
+use crate::timestamp;
 
 const PAIRS_PER_REPORT: u64 = 4096;
 
@@ -51,13 +52,18 @@ pub(super) fn run(console: &Console, args: &ExportArgs) -> anyhow::Result<Option
 fn write(console: &Console, args: &ExportArgs, output: &mut dyn Write) -> anyhow::Result<Totals> {
     let format = pairs::format_of(&args.pairs)?;
     let range = range_of(&args.range, console.style)?;
+    let ts = args
+        .at
+        .as_deref()
+        .map(timestamp::parse_for_read)
+        .transpose()?;
     let cluster = console.connect()?;
 
     let mut output = BufWriter::new(output);
     pairs::write_header(format, &mut output)?;
 
     let mut count = 0_u64;
-    let totals = cluster.export(kind_of(args.raw), &range, |key, value| {
+    let take = |key: &[u8], value: &[u8]| {
         // With --json, progress goes to standard output, which may be the file.
         count += 1;
         if count.is_multiple_of(PAIRS_PER_REPORT) && !console.style.json {
@@ -65,7 +71,11 @@ fn write(console: &Console, args: &ExportArgs, output: &mut dyn Write) -> anyhow
         }
 
         anyhow::Ok(pairs::write(format, &mut output, key, value)?)
-    })?;
+    };
+    let totals = match ts {
+        Some(ts) => bulk::internal::export_at(&cluster, &range, ts, take)?,
+        None => cluster.export(kind_of(args.raw), &range, take)?,
+    };
 
     output.flush()?;
     Ok(totals)

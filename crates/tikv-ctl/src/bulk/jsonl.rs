@@ -33,8 +33,17 @@ fn parse(line: &[u8]) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
     if !line.trim_ascii().starts_with(b"{") {
         bail!("expected one JSON object per line");
     }
-    let line: Line = serde_json::from_slice(line.trim_ascii_end())
-        .map_err(|error| anyhow!(error.to_string().replace("line 1 ", "")))?;
+
+    let line = line.trim_ascii_end();
+    let explain = |error: serde_json::Error| {
+        let hint = match line.contains(&b'\r') {
+            true => "; a CR alone ends no line: save the file with LF or CRLF",
+            false => "",
+        };
+        anyhow!(error.to_string().replace("line 1 ", "") + hint)
+    };
+    let line: Line = serde_json::from_slice(line).map_err(explain)?;
+
     Ok((
         field("key", line.key, line.key_hex)?,
         field("value", line.value, line.value_hex)?,
@@ -101,6 +110,7 @@ mod tests {
     #[test_case("{\"key\":\"a\",\"value\":null}", "line 1: exactly one of value and value_hex must be a string"; "null")]
     #[test_case("{\"key\":\"\",\"value\":\"\"}", "line 1: the key is empty"; "empty key")]
     #[test_case("[\"a\",null,\"1\",null]", "line 1: expected one JSON object per line"; "array")]
+    #[test_case("{}\r{}\r", "line 1: trailing characters at column 4; a CR alone ends no line: save the file with LF or CRLF"; "lines that end with CR")]
     fn lines_give_pairs_or_an_error_with_their_number(text: &str, expected: &str) {
         assert_eq!(parse("a.jsonl", text.as_bytes()), expected);
     }

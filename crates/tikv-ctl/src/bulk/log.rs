@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use bulk::{ApiVersion, LogOptions, LogSummary, LogTaskStatus, TimeStamp};
+use bulk::{ApiVersion, KeyRange, LogOptions, LogSummary, LogTaskStatus, TimeStamp};
 use serde_json::{Value, json};
 
 use super::backup::{location_of, show_totals};
@@ -13,7 +13,7 @@ use crate::escape::escape;
 use crate::flags::bulk::LogOp;
 use crate::output::Output;
 use crate::placement::rounded;
-use crate::timestamp;
+use crate::{print_notice, timestamp};
 
 /// A description lists at most this many gaps, the latest ones.
 const GAPS_LISTED_MAX: usize = 5;
@@ -29,13 +29,21 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
         LogOp::Start {
             destination,
             range,
+            retention,
+            base_interval,
             key,
         } => {
             let mut options = LogOptions::default();
             options.range = range_of(range, console.style)?;
+            options.retention = retention.map(|time| time.0);
+            options.base_interval = base_interval.map(|time| time.0);
 
             let cluster = console.connect()?;
             let (base, log) = cluster.start_log(&location_of(destination, key)?, &options)?;
+
+            if base.totals.pairs == 0 && options.range != KeyRange::default() {
+                print_notice("warning: no key is in the range of the log; check its prefix");
+            }
 
             let result = format!(
                 "the log is running; its new base has {}",
@@ -46,6 +54,9 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
                 description
                     .lines
                     .push("left out: raw keys, which only API V2 can log".to_owned());
+            }
+            if let Some(task) = cluster.log_task()? {
+                description = description.with_task(&task);
             }
             description.with_log(&log)
         }
@@ -61,7 +72,7 @@ pub(super) fn run(console: &Console, op: &LogOp) -> anyhow::Result<Output> {
             ))
         }
         LogOp::Truncate { source, until, key } => {
-            let until = timestamp::parse(until)?;
+            let until = timestamp::parse_past(until)?;
             let done = bulk::truncate_log(&location_of(source, key)?, until, &console.monitor())?;
 
             let result = format!("deleted {} bases and {} flushes", done.bases, done.flushes);
@@ -108,6 +119,29 @@ fn show(ts: TimeStamp) -> String {
     timestamp::show(ts.into_inner())
 }
 
+fn describe_keys(task: &LogTaskStatus) -> String {
+    let KeyRange { start, end } = &task.range;
+
+    let keys = if task.range == KeyRange::default() {
+        "all keys".to_owned()
+    } else if task.range == KeyRange::with_prefix(start) {
+        format!("the prefix {}", escape(start))
+    } else {
+        format!("the keys from \"{}\" to \"{}\"", escape(start), escape(end))
+    };
+
+    match &task.keyspace {
+        Some(name) => format!("{keys} of the keyspace {name}"),
+        None => keys,
+    }
+}
+
+fn describe_period(period: Option<Duration>) -> String {
+    period.map_or("off".to_owned(), |time| {
+        humantime::format_duration(time).to_string()
+    })
+}
+
 impl Description {
     fn of(result: impl Into<String>) -> Description {
         let result = result.into();
@@ -132,6 +166,12 @@ impl Description {
             show(task.start_ts)
         ));
         self.lines.push(format!(
+            "covers {}; base interval {}, retention {}",
+            describe_keys(task),
+            describe_period(task.base_interval),
+            describe_period(task.retention)
+        ));
+        self.lines.push(format!(
             "checkpoint {}, {lag:.1} s behind",
             show(task.checkpoint)
         ));
@@ -143,6 +183,11 @@ impl Description {
             "storage": task.storage,
             "start-ts": task.start_ts.to_string(),
             "checkpoint": task.checkpoint.to_string(),
+            "keyspace": task.keyspace,
+            "from": escape(&task.range.start),
+            "to": escape(&task.range.end),
+            "base-interval-seconds": task.base_interval.map(|time| time.as_secs()),
+            "retention-seconds": task.retention.map(|time| time.as_secs()),
             "lag-ms": lag_ms,
             "errors": task.errors,
         });
@@ -171,8 +216,19 @@ impl Description {
             ));
         }
 
+        if let Some(comparison) = log.comparison {
+            self.lines.push(comparison.to_string());
+            self.json["compared-until"] = comparison.until.to_string().into();
+            self.json["compared-ranges"] = comparison.ranges.into();
+        }
+
         let latest = log.windows.last().map(|window| window.to);
-        if latest.is_none() || log.gaps.last().is_some_and(|gap| Some(gap.ts) >= latest) {
+        if latest.is_none()
+            || log
+                .gaps
+                .last()
+                .is_some_and(|gap| gap.copied_from.is_none() && Some(gap.ts) >= latest)
+        {
             let advice = "the present cannot be restored: run `log start` again for a new base";
             self.lines.push(advice.to_owned());
         }

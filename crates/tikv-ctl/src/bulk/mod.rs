@@ -1,4 +1,4 @@
-//! The commands that move data in bulk: `backup`, `log`, `restore`, `import` and `export`.
+//! The commands that move data in bulk: `backup`, `log`, `restore`, `undo`, `import` and `export`.
 //!
 //! The crate `bulk` does their work. It blocks, so they run outside tokio.
 
@@ -12,6 +12,7 @@ mod jsonl;
 mod log;
 mod pairs;
 mod restore;
+mod undo;
 
 use std::process::ExitCode;
 
@@ -35,6 +36,7 @@ pub(crate) fn run(command: BulkCommand, style: Style, target: &Target) -> anyhow
         BulkCommand::Backup(args) => backup::run(&console, &args).map(Some),
         BulkCommand::Log(op) => log::run(&console, &op).map(Some),
         BulkCommand::Restore(args) => restore::run(&console, &args).map(Some),
+        BulkCommand::Undo(args) => undo::run(&console, target, &args).map(Some),
         BulkCommand::Import(args) => import::run(&console, &args).map(Some),
         BulkCommand::Export(args) => export::run(&console, &args),
     };

@@ -9,7 +9,7 @@ use super::backup::{location_of, show_totals};
 use super::connection::Console;
 use crate::flags::bulk::RestoreArgs;
 use crate::output::Output;
-use crate::timestamp;
+use crate::{print_notice, timestamp};
 
 pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Output> {
     if args.abandon {
@@ -27,7 +27,11 @@ pub(super) fn run(console: &Console, args: &RestoreArgs) -> anyhow::Result<Outpu
     options.rewrites_all_files = args.new_timestamps;
 
     if let Some(time) = &args.to_time {
-        return restore_point(console, &locations, timestamp::parse(time)?, &options);
+        let ts = match time.as_str() {
+            "latest" => TimeStamp::max(),
+            time => timestamp::parse(time)?,
+        };
+        return restore_point(console, &locations, ts, &options);
     }
 
     let cluster = console.connect()?;
@@ -51,17 +55,34 @@ fn restore_point(
     };
 
     let cluster = console.connect()?;
-    let restore =
-        PointRestore::prepare(&cluster, log, ts, options).context("nothing was changed")?;
-    let restored = restore.run().context(
-        "the restore is incomplete; run it again, with --overwrite if it says that the range has data",
-    )?;
+    let restore = match PointRestore::prepare(&cluster, log, ts, options) {
+        Err(error @ bulk::Error::TargetNotEmpty) => bail!(
+            "nothing was changed: {error}; `tikv-ctl undo` returns a range to a past time, and \
+             --overwrite writes the old keys among the newer ones"
+        ),
+        prepared => prepared.context("nothing was changed")?,
+    };
+    if options.overwrites {
+        print_notice(
+            "warning: --overwrite keeps newer keys; `tikv-ctl undo` rewinds a range exactly",
+        );
+    }
 
-    let replay = format!(
+    // An age, or the latest time, would name another timestamp in the next run.
+    let incomplete = format!(
+        "the restore is incomplete; repeat it within an hour with --to-time {}",
+        restore.ts()
+    );
+    let restored = restore.run().context(incomplete)?;
+
+    let mut replay = format!(
         "replayed the log up to {}: {} keys, all read back",
         timestamp::show(restored.ts.into_inner()),
         restored.changed_keys
     );
+    if let Some(comparison) = restored.comparison {
+        replay += &format!("\nthe log is {comparison}");
+    }
     Ok(describe(&restored.base, Some(replay)))
 }
 

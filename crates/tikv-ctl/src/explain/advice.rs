@@ -44,7 +44,7 @@ pub(super) fn on_lock(key: &str, lock: &LockView, status: &TxnStatus, tool: &str
         ),
         TxnStatus::Alive { ttl_left_ms } => format!(
             "wait, or stop the client whose transaction started at {}: without a heartbeat the lock is valid for \
-             another {}",
+             another {}, `{tool} abort-txn {0}` ends it now",
             lock.start_ts,
             millis(*ttl_left_ms)
         ),

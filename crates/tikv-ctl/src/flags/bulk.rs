@@ -1,4 +1,4 @@
-//! The command line of `backup`, `log`, `restore`, `import` and `export`.
+//! The command line of `backup`, `log`, `restore`, `undo`, `import` and `export`.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -22,10 +22,17 @@ pub(crate) enum BulkCommand {
     /// Restore a backup, and the incremental backups on top of it
     ///
     /// It creates the keyspaces that the cluster lacks, and matches the others by name. No client
-    /// may use the restored range meanwhile. After an interruption, the same command resumes; one
-    /// with --to-time may need --overwrite.
+    /// may use the restored range meanwhile. After an interruption, the same command resumes.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
+    /// Return a prefix, a range or a keyspace of the running cluster to a past time
+    ///
+    /// It shows how many keys it will add, change and delete, and asks before it writes. The past
+    /// comes from the versions that GC has kept, or else from the running log. It touches no other
+    /// key, and writes in several transactions: stop the writers of the range first. After an
+    /// interruption, repeat it with the timestamp that it has shown.
+    #[command(after_help = UNDO_EXAMPLES)]
+    Undo(UndoArgs),
     /// Load key-value pairs from a JSON Lines, CSV or TSV file by SST ingest
     ///
     /// The file is checked before anything is written, and must not change during the import.
@@ -53,13 +60,19 @@ pub(crate) enum LogOp {
     /// Start the log and take a base backup; if that log is running, take another base
     ///
     /// The stores write to the destination themselves, so a directory must be shared by all
-    /// machines. Under API V1 the log has only transactional keys. A range deletion or an ingest
-    /// ends the restorable time until the next base.
+    /// machines. Under API V1 the log has only transactional keys. A running log also takes over
+    /// the credentials and the schedule of the command.
     Start {
         /// Shared directory, or a URL with s3://, gcs:// or azure://
         destination: String,
         #[command(flatten)]
         range: RangeArgs,
+        /// Have the cluster delete what only older times need, for example 7d; 0s keeps all
+        #[arg(long, value_name = "TIME")]
+        retention: Option<ReadableDuration>,
+        /// Have the cluster take a base this often; 0s takes none [default with --retention: 1d]
+        #[arg(long, value_name = "TIME")]
+        base_interval: Option<ReadableDuration>,
         #[command(flatten)]
         key: KeyArgs,
     },
@@ -75,13 +88,13 @@ pub(crate) enum LogOp {
     Truncate {
         /// Directory, or a URL with s3://, gcs:// or azure://
         source: String,
-        /// The earliest timestamp or RFC 3339 time that must stay restorable
+        /// The earliest timestamp, time or age (7d) that must stay restorable
         #[arg(long, value_name = "TIME")]
         until: String,
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Check that a log is complete and unaltered, and describe it; needs no cluster
+    /// Check that a log is complete and equals its source, and describe it; needs no cluster
     Verify {
         /// Directory, or a URL with s3://, gcs:// or azure://
         source: String,
@@ -182,7 +195,7 @@ pub(crate) struct RestoreArgs {
     /// A full backup, followed by its incremental backups in order
     #[arg(required_unless_present = "abandon", value_name = "BACKUP")]
     pub(crate) sources: Vec<String>,
-    /// Restore a log of `log start` as of this timestamp or RFC 3339 time
+    /// Restore a log of `log start` as of this timestamp, time or age (10m), or `latest`
     #[arg(long, value_name = "TIME", conflicts_with = "abandon")]
     pub(crate) to_time: Option<String>,
     /// Restore although the range has data; keys that none of the backups has stay
@@ -205,6 +218,37 @@ pub(crate) struct RestoreArgs {
     pub(crate) abandon: bool,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
+}
+
+const UNDO_EXAMPLES: &str = "Examples:
+  tikv-ctl undo --prefix cust/ --to-time 5m --dry-run
+  tikv-ctl --keyspace shop undo --to-time 2026-03-01T14:30:00Z";
+
+/// The arguments of `undo`.
+#[derive(Debug, Args)]
+pub(crate) struct UndoArgs {
+    /// The timestamp, time or age (10m) to return to
+    #[arg(long, value_name = "TIME")]
+    pub(crate) to_time: String,
+    #[command(flatten)]
+    pub(crate) range: RangeArgs,
+    /// Undo raw keys instead of transactional ones, which needs API V2 and a log
+    #[arg(long)]
+    pub(crate) raw: bool,
+    /// Read the past from this log, which may be stopped or of another cluster
+    #[arg(long, value_name = "DEST")]
+    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
+    /// Use a log without comparing it with the digests of its source
+    #[arg(long)]
+    pub(crate) skip_verify: bool,
+    /// Only show the numbers of keys
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Skip the confirmation
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) yes: bool,
 }
 
 /// A file of key-value pairs.
@@ -309,6 +353,9 @@ pub(crate) struct ExportArgs {
     pub(crate) raw: bool,
     #[command(flatten)]
     pub(crate) range: RangeArgs,
+    /// Read as of this timestamp, time or age (10m) [default: now]
+    #[arg(long, value_name = "TIME", conflicts_with = "raw")]
+    pub(crate) at: Option<String>,
     /// Replace the file if it exists
     #[arg(long)]
     pub(crate) overwrite: bool,

@@ -61,6 +61,8 @@ pub(crate) enum TxnOp {
     Get {
         /// User key
         key: String,
+        #[command(flatten)]
+        time: ReadTime,
     },
     /// Write a key
     Put {
@@ -82,7 +84,20 @@ pub(crate) enum TxnOp {
         key: String,
     },
     /// Scan a range of keys
-    Scan(ScanArgs),
+    Scan {
+        #[command(flatten)]
+        args: ScanArgs,
+        #[command(flatten)]
+        time: ReadTime,
+    },
+}
+
+/// The time of a read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(crate) struct ReadTime {
+    /// Read as of this timestamp, time or age (10m) [default: now]
+    #[arg(long, value_name = "TIME")]
+    pub(crate) at: Option<String>,
 }
 
 /// The arguments of `scan`.
@@ -156,6 +171,7 @@ mod tests {
     #[test]
     fn shell_parses_its_commands() {
         let get = TxnOp::Get {
+            time: ReadTime::default(),
             key: "a".to_owned(),
         };
         assert_eq!(shell(&["get", "a"]), Some(ShellCommand::Txn(get)));

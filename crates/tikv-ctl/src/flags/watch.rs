@@ -15,7 +15,7 @@ pub(super) const WATCH_EXAMPLES: &str = "Examples:
 
 Exit codes:
   3  GC has removed changes after the position
-  4  a range deletion or an ingest has changed the range";
+  4  a range deletion, an ingest or a recovery has changed the range";
 
 /// The arguments of `watch`.
 #[derive(Debug, Args)]
@@ -28,13 +28,13 @@ pub(crate) struct WatchArgs {
     /// Watch raw keys, which needs API V2 and --keyspace
     #[arg(long)]
     pub(crate) raw: bool,
-    /// Start after this timestamp or RFC 3339 time [default: now]
+    /// Start after this timestamp, time or age (10m) [default: now]
     #[arg(long, value_name = "TIME")]
     pub(crate) after: Option<String>,
     /// Start with all current pairs
     #[arg(long, conflicts_with = "after")]
     pub(crate) snapshot: bool,
-    /// Exit when all changes up to this timestamp or RFC 3339 time are printed
+    /// Exit when all changes up to this timestamp, time or age are printed
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
     /// Also print the value before each change
