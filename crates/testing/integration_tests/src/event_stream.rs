@@ -1,11 +1,21 @@
 //! A client of server-sent events, for the watches of the HTTP API.
 
+use std::fmt::Debug;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{
+    AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+};
 use tokio::net::TcpStream;
+
+use crate::Trust;
+
+/// A connection with or without TLS.
+trait Connection: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Connection for T {}
 
 /// One event.
 #[derive(Debug, Default)]
@@ -21,7 +31,7 @@ pub struct Event {
 /// An open stream. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct EventStream {
-    reader: BufReader<TcpStream>,
+    reader: BufReader<Box<dyn Connection>>,
     /// The part of the next event that has arrived.
     unparsed: Vec<u8>,
 }
@@ -33,12 +43,25 @@ impl EventStream {
         path: &str,
         last_event_id: Option<u64>,
     ) -> anyhow::Result<EventStream> {
+        EventStream::open_with(None, address, path, last_event_id).await
+    }
+
+    /// Like [`EventStream::open`], over TLS if there is a `trust`.
+    pub async fn open_with(
+        trust: Option<&Trust>,
+        address: SocketAddr,
+        path: &str,
+        last_event_id: Option<u64>,
+    ) -> anyhow::Result<EventStream> {
         // A response to HTTP/1.0 is not chunked.
         let resumption = last_event_id.map(|id| format!("Last-Event-ID: {id}\r\n"));
         let resumption = resumption.unwrap_or_default();
         let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n{resumption}\r\n");
 
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream: Box<dyn Connection> = match trust {
+            Some(trust) => Box::new(trust.connect(address).await?),
+            None => Box::new(TcpStream::connect(address).await?),
+        };
         stream.write_all(request.as_bytes()).await?;
 
         let mut reader = BufReader::new(stream);

@@ -69,7 +69,31 @@ impl Trust {
         path: &str,
         body: &[u8],
     ) -> anyhow::Result<Response> {
-        http::send(Some(&self.http), address, method, path, &[], body).await
+        self.request_with_headers(address, method, path, &[], body)
+            .await
+    }
+
+    /// Like [`Trust::request`], with further headers.
+    pub async fn request_with_headers(
+        &self,
+        address: SocketAddr,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> anyhow::Result<Response> {
+        http::send(Some(&self.http), address, method, path, headers, body).await
+    }
+
+    /// Opens a connection.
+    pub async fn connect(
+        &self,
+        address: SocketAddr,
+    ) -> anyhow::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+        let name = ServerName::from(address.ip());
+        let socket = TcpStream::connect(address).await?;
+
+        Ok(self.connector.connect(name, socket).await?)
     }
 
     /// Sends `bytes` on a new connection that has negotiated no protocol, and returns the first
@@ -80,9 +104,7 @@ impl Trust {
         bytes: &[u8],
         length: usize,
     ) -> anyhow::Result<Vec<u8>> {
-        let name = ServerName::from(address.ip());
-        let socket = TcpStream::connect(address).await?;
-        let mut stream = self.connector.connect(name, socket).await?;
+        let mut stream = self.connect(address).await?;
         stream.write_all(bytes).await?;
 
         let mut response = vec![0; length];
@@ -92,9 +114,7 @@ impl Trust {
 
     /// Returns the certificate that the server presents to a new connection.
     pub async fn shown_by(&self, address: SocketAddr) -> anyhow::Result<Vec<u8>> {
-        let name = ServerName::from(address.ip());
-        let socket = TcpStream::connect(address).await?;
-        let stream = self.connector.connect(name, socket).await?;
+        let stream = self.connect(address).await?;
 
         let (_, connection) = stream.get_ref();
         let shown = connection.peer_certificates().and_then(<[_]>::first);

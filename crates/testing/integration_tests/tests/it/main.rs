@@ -77,4 +77,5 @@ mod torn_wal;
 mod transactions;
 mod unimplemented;
 mod upgrade;
+mod verified_time;
 mod wire;

@@ -22,7 +22,7 @@ impl Installation {
         installation
     }
 
-    fn program(&self) -> PathBuf {
+    pub(crate) fn program(&self) -> PathBuf {
         self.0.path().join("tikv-server")
     }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, MethodType, WriteFlags};
-use integration_tests::{PdServer, TikvServer, binaries};
+use integration_tests::{PdServer, Process, TikvServer, binaries, free_address};
 use kvproto::etcdserverpb::{WatchClient, WatchRequest};
 use kvproto::kvrpcpb::GetRequest;
 use kvproto::pdpb::{GetMembersRequest, PdClient};
@@ -309,4 +309,53 @@ async fn standalone_pd_gets_the_policy_back_after_it_has_lost_it() {
     };
     eventually("PD has the policy again", is_back).await;
     site.fails("app", "access list", DENIED);
+}
+
+#[tokio::test]
+async fn raft_stream_of_a_client_ends_with_enforce() {
+    let site = Site::start(1, "").await;
+    let store = TikvClient::new(site.channel("guest", site.servers[0].client_address()));
+
+    let (mut batches, done) = store.batch_raft().unwrap();
+    let empty_batch = (Default::default(), WriteFlags::default());
+    batches.send(empty_batch).await.unwrap();
+
+    site.enforce(&[]);
+    let ended = tokio::time::timeout(time_limit(TIMEOUT), done).await;
+    ended.expect("the stream has stayed open").unwrap_err();
+}
+
+#[tokio::test]
+async fn server_without_a_policy_takes_settings_only_from_a_node() {
+    let site = Site::new();
+    let home = site.dir.path();
+    let status = free_address();
+
+    let [ca, cert, key] = site.files("node").map(|path| path.display().to_string());
+    let config = home.join("joining.toml");
+    let security =
+        format!("[security]\nca-path = {ca:?}\ncert-path = {cert:?}\nkey-path = {key:?}");
+    fs::write(&config, security).unwrap();
+
+    // No PD responds there.
+    let arguments = [
+        format!("--pd-endpoints={}", free_address()),
+        format!("--addr={}", free_address()),
+        format!("--status-addr={status}"),
+        format!("--config={}", config.display()),
+        format!("--data-dir={}", home.join("data").display()),
+    ];
+    let program = binaries::tikv_server().unwrap();
+    let _server = Process::spawn("tikv-server", &program, &arguments, &home.join("log")).unwrap();
+    eventually("the status port", || {
+        std::net::TcpStream::connect(status).is_ok()
+    })
+    .await;
+
+    for (name, expected) in [("guest", 403), ("node", 200)] {
+        let trust = site.trust(name);
+        let setting = br#"{"server.status-max-body-size": "2MiB"}"#;
+        let response = trust.request(status, "POST", "/config", setting);
+        assert_eq!(response.await.unwrap().status, expected, "{name}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use integration_tests::{Trust, get};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::site::{ROOT, Site, reference_table};
 
@@ -37,7 +38,7 @@ async fn is_rejected(site: &Site, trust: &Trust, line: &str, body: &str) -> bool
 async fn each_route_needs_its_role_on_its_keys() {
     let site = start_site().await;
     let routes = reference_table("Routes of the HTTP API");
-    assert_eq!(routes.len(), 7);
+    assert_eq!(routes.len(), 8);
 
     for (name, roles) in [
         ("guest", &["any"][..]),
@@ -131,4 +132,50 @@ async fn watch_sends_no_change_after_its_role_is_revoked() {
         "{events}"
     );
     assert!(!events.contains("secret"), "{events}");
+}
+
+#[tokio::test]
+async fn unfinished_requests_and_watches_of_one_name_leave_room_for_others() {
+    let mut site = Site::new();
+    let server = site.server("node", "[api]\nmax-watches = 4\n").with_api();
+    site.servers.push(server.start().await.unwrap());
+    site.enforce(&[&GRANTS[..], &["other feed --prefix b/"]].concat());
+
+    let mut connections = Vec::new();
+    let mut status_of = async |name: &str, head: &str| {
+        let connection = site
+            .trust(name)
+            .connect(site.servers[0].api_address())
+            .await;
+        let mut connection = connection.unwrap();
+        connection
+            .write_all(format!("{head}\r\nHost: localhost\r\n\r\n").as_bytes())
+            .await
+            .unwrap();
+
+        let mut line = *b"HTTP/1.1 000";
+        connection.read_exact(&mut line).await.unwrap();
+        connections.push(connection);
+        String::from_utf8_lossy(&line).replace("HTTP/1.1 ", "")
+    };
+
+    // The server asks for a body once it has admitted the request.
+    let put = "PUT /v1/kv/a/k HTTP/1.1\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue";
+    assert_eq!(status_of("guest", put).await, "403");
+    for _ in 0..70 {
+        assert_eq!(status_of("writer", put).await, "100");
+    }
+
+    assert_eq!(
+        status_of("watcher", "GET /v1/watch?prefix=a/ HTTP/1.1").await,
+        "200"
+    );
+    assert_eq!(
+        status_of("watcher", "GET /v1/watch?prefix=a/ HTTP/1.1").await,
+        "429"
+    );
+    assert_eq!(
+        status_of("other", "GET /v1/watch?prefix=b/ HTTP/1.1").await,
+        "200"
+    );
 }

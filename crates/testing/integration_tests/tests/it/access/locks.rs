@@ -67,6 +67,7 @@ impl Sender {
         request.set_primary_lock(txn.primary.clone().into());
         request.set_start_version(txn.start_ts);
         request.set_lock_ttl(ttl_ms);
+        request.set_min_commit_ts(txn.start_ts + 1);
         request.set_use_async_commit(secondaries.is_some());
         request.set_secondaries(
             secondaries
@@ -449,4 +450,31 @@ async fn reader_releases_only_the_pessimistic_locks_of_dead_writers() {
             assert_eq!(root.is_locked(key).await, ttl_ms == LIVE_TTL_MS, "{key}");
         }
     }
+}
+
+#[tokio::test]
+async fn tenant_has_a_limited_ttl_and_learns_nothing_from_a_foreign_lock() {
+    let site = Site::start(1, "").await;
+    site.enforce(&["owner write --prefix p/", "reader read --prefix a/"]);
+    let owner = Sender::new(&site, "owner").await;
+    let reader = Sender::new(&site, "reader").await;
+
+    let txn = owner.begin("secret").await;
+    for key in [&txn.primary, "p/guessed"] {
+        owner.prewrite(&txn, key, u64::MAX / 2, None).await;
+    }
+    let commit_ts = owner.now().await;
+
+    let status_of = async |key: &str| {
+        let mut request = pb::CheckTxnStatusRequest::default();
+        request.set_context(reader.context(key).await);
+        request.set_primary_key(key.into());
+        request.set_lock_ts(txn.start_ts);
+        request.set_caller_start_ts(reader.now().await);
+        reader.store.kv_check_txn_status(&request).unwrap()
+    };
+
+    assert!(!format!("{:?}", status_of("p/guessed").await).contains("secret"));
+    assert!((120_000..LIVE_TTL_MS).contains(&status_of(&txn.primary).await.lock_ttl));
+    assert!(owner.commit(&txn, &txn.primary, commit_ts).await);
 }

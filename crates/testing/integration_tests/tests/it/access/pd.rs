@@ -163,6 +163,11 @@ async fn only_its_owner_moves_a_barrier_and_only_an_admin_runs_gc() {
     };
     assert!(!is_denied(set_barrier("first", "job", DAY_SECONDS)));
     assert!(is_denied(set_barrier("first", "job", 8 * DAY_SECONDS)));
+    assert!(is_denied(set_barrier(
+        "first",
+        &"j".repeat(1000),
+        DAY_SECONDS
+    )));
     assert!(is_denied(set_barrier("first", "gc_worker", i64::MAX)));
     assert!(is_denied(set_barrier("second", "job", DAY_SECONDS)));
     assert!(is_denied(set_barrier("second", "job", 0)));
@@ -205,4 +210,104 @@ async fn preface_selects_http2_whatever_the_handshake_has_chosen() {
 
     let response = trust.exchange(site.pd_address(0), PREFACE, FRAME_TYPE_OFFSET + 1);
     assert_eq!(response.await.unwrap()[FRAME_TYPE_OFFSET], SETTINGS_FRAME);
+}
+
+#[tokio::test]
+async fn tenant_stores_little_in_pd_and_uses_no_foreign_lease() {
+    let site = Site::start(1, "").await;
+    site.enforce(&[
+        "tenant backup --prefix a/",
+        "tenant feed --prefix a/",
+        "ticdc feed",
+    ]);
+    let channel = |name| site.channel(name, site.pd_address(0));
+
+    site.fails("tenant", "status", "monitor");
+
+    for (bytes, is_allowed) in [(10, true), (1000, false)] {
+        let mut request = pdpb::StoreGlobalConfigRequest::default();
+        let time = request.mut_changes().push_default();
+        time.set_name("last-scoped-backup-txn/a".to_owned());
+        time.set_value("1".repeat(bytes));
+
+        let stored = PdClient::new(channel("tenant")).store_global_config(&request);
+        assert_ne!(is_denied(stored), is_allowed);
+    }
+
+    let mut grant = etcd::LeaseGrantRequest::default();
+    grant.set_TTL(DAY_SECONDS);
+    let lease = LeaseClient::new(channel(ROOT))
+        .lease_grant(&grant)
+        .unwrap()
+        .ID;
+
+    for (name, key, is_allowed) in [(ROOT, OF_TIDB, true), ("ticdc", OF_TICDC, false)] {
+        let mut leased = put(key);
+        leased.set_lease(lease);
+        assert_ne!(
+            is_denied(KvClient::new(channel(name)).put(&leased)),
+            is_allowed
+        );
+    }
+
+    let mut renewal = etcd::LeaseKeepAliveRequest::default();
+    renewal.set_ID(lease);
+    let leases = LeaseClient::new(channel("ticdc"));
+    let (mut requests, mut responses) = leases.lease_keep_alive().unwrap();
+    requests
+        .send((renewal, WriteFlags::default()))
+        .await
+        .unwrap();
+    assert!(is_denied(responses.next().await.unwrap()));
+}
+
+#[tokio::test]
+async fn prefix_needs_a_keyspace_under_api_v2() {
+    let site = Site::start(1, crate::change_feed::API_V2).await;
+
+    site.fails(ROOT, "access grant app read --prefix x", "needs a keyspace");
+    site.run(ROOT, "--keyspace DEFAULT access grant app read --prefix x");
+}
+
+#[tokio::test]
+async fn writer_scatters_only_regions_with_its_keys() {
+    let site = Site::start(1, "").await;
+    site.enforce(&["tenant write --prefix a/"]);
+    let pd = PdClient::new(site.channel("tenant", site.pd_address(0)));
+    let members = pd.get_members(&pdpb::GetMembersRequest::default()).unwrap();
+
+    for (key, is_allowed) in [("a/1", true), ("z", false)] {
+        let mut lookup = pdpb::GetRegionRequest::default();
+        lookup
+            .mut_header()
+            .set_cluster_id(members.get_header().cluster_id);
+        lookup.set_region_key(key.into());
+
+        let mut scatter = pdpb::ScatterRegionRequest::default();
+        scatter.set_region_id(pd.get_region(&lookup).unwrap().get_region().id);
+        scatter.set_header(lookup.take_header());
+        assert_ne!(is_denied(pd.scatter_region(&scatter)), is_allowed, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn tenant_learns_only_of_the_gaps_in_its_keys() {
+    let site = Site::start(1, "").await;
+    site.enforce(&["tenant write --prefix a/", "other read --prefix b/"]);
+
+    site.run("tenant", "txn put a/1 v");
+    let before = site.client("tenant").await.timestamp().await.unwrap();
+    let read = format!("txn get a/1 --at {before}");
+    assert_eq!(site.run("tenant", &read), "v\n");
+
+    site.run(ROOT, "unsafe-destroy-range a/ a0 --yes");
+    site.fails("tenant", &read, "no longer has that past");
+
+    let keys = cluster_control::internal::gap_records::after(before);
+    let mut request = meta::GetRequest::default();
+    request.set_key(keys.start);
+    request.set_range_end(keys.end);
+
+    let pd = MetaStorageClient::new(site.channel("other", site.pd_address(0)));
+    assert_eq!(pd.get(&request).unwrap().get_kvs(), []);
 }

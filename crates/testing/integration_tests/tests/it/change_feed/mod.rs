@@ -4,7 +4,7 @@ mod command;
 pub(crate) mod protocol;
 mod resources;
 mod stream;
-mod watch;
+pub(crate) mod watch;
 
 use client::{Client, Config, TimeStamp, TransactionOptions};
 use integration_tests::TikvServer;

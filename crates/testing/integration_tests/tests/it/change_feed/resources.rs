@@ -82,10 +82,13 @@ async fn locks_beyond_the_quota_end_a_subscription() {
 
     let keys = Vec::from_iter((0..5000).map(|number| format!("{number:01000}")));
     let keys = Vec::from_iter(keys.iter().map(String::as_bytes));
-    for chunk in keys.chunks(500) {
+
+    // One large transaction would count as one entry.
+    for chunk in keys.chunks(100) {
+        let start_ts = store.now().await;
         store
             .wire
-            .prewrite(keys[0], chunk, start_ts, LONG_TTL_MS)
+            .prewrite(chunk[0], chunk, start_ts, LONG_TTL_MS)
             .await;
     }
 

@@ -2,22 +2,24 @@
 
 use std::time::Duration;
 
-use client::{Error, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
+use client::{Client, Error, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use integration_tests::TikvServer;
+use kvproto::kvrpcpb::PrewriteRequest;
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
-use super::protocol::{Store, delete_range};
+use super::protocol::{Store, commit_lock, delete_range};
 use super::{API_V2, commit, connect, connect_to_keyspace, split_at, text_of};
 use crate::catch_up::three_stores;
-use crate::failures::{ctl, text};
+use crate::failures::{ctl, eventually, text};
 use crate::replicas::{FIRST_REGIONS, until};
+use crate::wire::{Wire, put};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a line for each page of the snapshot and each batch, up to the position `ts`.
-async fn lines_until(watch: &mut Watch, ts: TimeStamp) -> Result<Vec<String>, Error> {
+pub(crate) async fn lines_until(watch: &mut Watch, ts: TimeStamp) -> Result<Vec<String>, Error> {
     let mut lines = Vec::new();
 
     while watch.position().is_none_or(|position| position < ts) {
@@ -192,4 +194,199 @@ async fn store_that_hangs_does_not_delay_the_reset_after_a_destroyed_range() {
 
     let output = destruction.await.unwrap();
     assert!(output.status.success(), "{}", text(&output));
+}
+
+#[tokio::test]
+async fn watch_after_the_last_read_before_a_range_deletion_is_reset() {
+    let server = TikvServer::builder().one_region().start().await.unwrap();
+    let client = connect(&server).await;
+    let wire = Wire::connect(&server).await;
+
+    for _ in 0..10 {
+        let mut last_read = commit(&client, &[("k", "v")]).await;
+        let read_until_gone = async {
+            while let snapshot = client.snapshot().await.unwrap()
+                && snapshot.get("k").await.unwrap().is_some()
+            {
+                last_read = snapshot.timestamp();
+            }
+        };
+        futures::join!(delete_range(&wire, ["k", "l"]), read_until_gone);
+
+        let end = commit(&client, &[("k2", "v")]).await;
+        let changes_after = async |ts| {
+            let mut watch = client.watch("k".., WatchOptions::after(ts)).await.unwrap();
+            lines_until(&mut watch, end).await
+        };
+
+        let Err(Error::Reset { ts, .. }) = changes_after(last_read).await else {
+            panic!("the watch after {last_read} has missed the deletion");
+        };
+        assert_eq!(changes_after(ts).await.unwrap(), ["k2=v"]);
+    }
+}
+
+/// Commits values against their key order, and expects each once, in commit order.
+async fn catch_up(client: &Client, count: usize, value_bytes: usize, buffer_bytes: Option<usize>) {
+    let mut options = WatchOptions::after(client.timestamp().await.unwrap());
+    if let Some(bytes) = buffer_bytes {
+        options = options.buffer_bytes(bytes);
+    }
+
+    let value = "v".repeat(value_bytes);
+    let mut commits = Vec::new();
+    for number in (0..count).rev() {
+        commits.push(commit(client, &[(&format!("k{number:05}"), &value)]).await);
+    }
+
+    let mut watch = client.watch("k".., options).await.unwrap();
+    let mut delivered = Vec::new();
+    while watch.position().as_ref() < commits.last() {
+        if let WatchEvent::Changes {
+            commit_ts, changes, ..
+        } = watch.next().await.unwrap().unwrap()
+        {
+            assert!(changes[0].value.as_deref() == Some(value.as_bytes()));
+            delivered.push(commit_ts);
+        }
+    }
+    assert_eq!(delivered, commits);
+
+    let live = commit(client, &[("live", "v")]).await;
+    assert_eq!(lines_until(&mut watch, live).await.unwrap(), ["live=v"]);
+}
+
+#[tokio::test]
+async fn watch_catches_up_on_ten_times_its_buffer() {
+    let server = TikvServer::start().await.unwrap();
+    catch_up(&connect(&server).await, 100, 100_000, Some(1 << 20)).await;
+}
+
+#[tokio::test]
+async fn watch_catches_up_on_2_gib_with_its_default_buffer() {
+    let server = TikvServer::start().await.unwrap();
+    catch_up(&connect(&server).await, 2048, 1 << 20, None).await;
+}
+
+#[tokio::test]
+async fn compaction_keeps_an_expired_raw_value_for_a_watch() {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let client = connect_to_keyspace(&server).await;
+    let run = |words: &str| {
+        text(&ctl(
+            &server.pd_endpoints(),
+            &format!("--keyspace DEFAULT {words}"),
+        ))
+    };
+
+    let before = client.timestamp().await.unwrap();
+    run("raw put k expiring --ttl 1");
+    eventually("the expiry", || !run("raw get k").contains("expiring")).await;
+    assert!(run("compact --raw").contains("compacted"));
+
+    let mut watch = client
+        .raw()
+        .watch("k".., WatchOptions::after(before))
+        .await
+        .unwrap();
+    let now = client.timestamp().await.unwrap();
+    assert_eq!(lines_until(&mut watch, now).await.unwrap(), ["k=expiring"]);
+}
+
+#[tokio::test]
+async fn previous_value_of_an_unlocked_key_is_that_before_its_commit() {
+    let server = TikvServer::builder().one_region().start().await.unwrap();
+    let client = connect(&server).await;
+    let wire = Wire::connect(&server).await;
+
+    let start_ts = client.timestamp().await.unwrap().into_inner();
+    commit(&client, &[("k", "newer than the start")]).await;
+
+    let mut watch = client
+        .watch("k".., WatchOptions::now().with_previous())
+        .await
+        .unwrap();
+    lines_until(&mut watch, client.timestamp().await.unwrap())
+        .await
+        .unwrap();
+
+    let mut prewrite = PrewriteRequest::default();
+    prewrite.mut_mutations().push(put(b"k", b"v"));
+    prewrite.mut_pessimistic_actions().push(Default::default());
+    prewrite.set_primary_lock("k".into());
+    prewrite.set_start_version(start_ts);
+    prewrite.set_for_update_ts(start_ts);
+    assert_eq!(wire.call(prewrite).await.get_errors(), []);
+    commit_lock(
+        &wire,
+        "k",
+        start_ts,
+        client.timestamp().await.unwrap().into_inner(),
+    )
+    .await;
+
+    loop {
+        if let WatchEvent::Changes { changes, .. } = watch.next().await.unwrap().unwrap() {
+            return assert_eq!(changes[0].previous, Some("newer than the start".into()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn state_belongs_to_its_keys_and_a_reset_ends_the_hold() {
+    let server = TikvServer::builder().one_region().start().await.unwrap();
+    let run = |words: &str| text(&ctl(&server.pd_endpoints(), words));
+
+    let home = tempfile::TempDir::new().unwrap();
+    let watch = format!(
+        "watch --state {} --name job --hold 1h",
+        home.path().join("state").display()
+    );
+
+    run(&format!("{watch} --prefix a/ --snapshot --until 1"));
+    assert!(run(&format!("{watch} --prefix b/ --until 1")).contains("position of other keys"));
+    assert!(run("gc").contains("watch-job"));
+
+    delete_range(&Wire::connect(&server).await, ["a/", "a0"]).await;
+    assert!(run(&format!("{watch} --prefix a/")).contains("deleted or ingested"));
+    assert!(!run("gc").contains("watch-job"));
+}
+
+#[tokio::test]
+async fn hold_in_a_keyspace_with_its_own_gc_is_listed() {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let run = |words: &str| text(&ctl(&server.pd_endpoints(), words));
+
+    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let keyspace = br#"{"name":"shop","config":{"gc_management_type":"keyspace_level"}}"#;
+    integration_tests::request(pd, "POST", "/pd/api/v2/keyspaces", &[], keyspace)
+        .await
+        .unwrap();
+
+    run("--keyspace shop watch --snapshot --until 1 --name job --hold 1h");
+    let holds = run("gc");
+    assert!(
+        holds.contains("watch-job") && holds.contains("in the keyspace"),
+        "{holds}"
+    );
+}
+
+#[tokio::test]
+async fn empty_previous_value_differs_from_none() {
+    let server = TikvServer::builder().one_region().start().await.unwrap();
+    let client = connect(&server).await;
+
+    let mut transaction = client.begin().await.unwrap();
+    transaction.put("empty", "").await.unwrap();
+    let position = transaction.commit().await.unwrap().unwrap();
+    commit(&client, &[("empty", "v"), ("new", "v")]).await;
+
+    let options = WatchOptions::after(position).with_previous();
+    let mut watch = client.watch("a".., options).await.unwrap();
+    loop {
+        if let WatchEvent::Changes { changes, .. } = watch.next().await.unwrap().unwrap() {
+            let previous = Vec::from_iter(changes.into_iter().map(|change| change.previous));
+            return assert_eq!(previous, [Some(Vec::new()), None]);
+        }
+    }
 }

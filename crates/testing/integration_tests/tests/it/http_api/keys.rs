@@ -247,3 +247,63 @@ async fn keyspaces_are_separate() {
     assert_fails(&unknown, 404, "keyspace_not_found");
     server.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn cursor_fails_after_a_range_deletion_in_its_unread_keys() {
+    let (server, api) = start("").await;
+    for key in ["a/1", "a/2", "a/3"] {
+        api.put(key, "v").await;
+    }
+
+    let first_page = success(&api.get("/v1/kv?prefix=a/&limit=1").await);
+    let next_page = format!(
+        "/v1/kv?prefix=a/&cursor={}",
+        first_page["next"].as_str().unwrap()
+    );
+
+    super::ctl(&server, "unsafe-destroy-range b c --yes");
+    success(&api.get(&next_page).await);
+
+    super::ctl(&server, "unsafe-destroy-range a/3 b --yes");
+    assert_fails(&api.get(&next_page).await, 410, "reset");
+
+    let past = format!(
+        "/v1/kv/a/3?at={}",
+        first_page["timestamp"].as_str().unwrap()
+    );
+    assert_fails(&api.get(&past).await, 410, "reset");
+}
+
+#[tokio::test]
+async fn read_at_a_time_of_day_has_no_later_write() {
+    let (_server, api) = start("").await;
+    let clock = runtime::Clock::system();
+    api.put("k", "first").await;
+
+    for round in 0..20 {
+        let next_ms = clock.unix_millis() + 2;
+        let path = format!("/v1/kv/k?at={next_ms}");
+
+        let before = api.get(&path).await;
+        assert_eq!(before.status, 200, "{}", before.body);
+
+        api.put("k", round.to_string()).await;
+        assert_eq!(api.get(&path).await.body, before.body);
+    }
+}
+
+#[tokio::test]
+async fn long_key_and_a_probe_get_plain_responses() {
+    let (_server, api) = start("").await;
+    api.put(&"k".repeat(7279), "v").await;
+
+    let response = api
+        .send(&format!("PUT /v1/kv/{}", "k".repeat(7280)), &[], b"v")
+        .await;
+    assert!(response.body.contains("7,279 bytes"), "{}", response.body);
+
+    success(
+        &api.send("GET /v1/health", &[("Host", "upstream")], b"")
+            .await,
+    );
+}

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use integration_tests::{Cluster, Event, EventStream};
+use integration_tests::{Cluster, Event, EventStream, TikvServer};
 use serde_json::{Value, json};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
 use super::{Api, assert_fails, ctl, start, timestamp_of};
 use crate::failures::eventually;
+use crate::wire::Wire;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -195,4 +196,37 @@ async fn watchers_that_do_not_read_share_a_value_and_delay_no_other() {
 
     drop(unread);
     server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn lock_stalls_only_the_watches_of_its_key_until_it_is_aborted() {
+    let server = TikvServer::builder()
+        .with_api()
+        .one_region()
+        .start()
+        .await
+        .unwrap();
+    let api = Api(server.api_address());
+
+    let mut locked = open(api, "prefix=a/", None).await;
+    let mut beside = open(api, "prefix=b/", None).await;
+
+    let start_ts = api.put("c", "").await;
+    Wire::connect(&server)
+        .await
+        .prewrite(b"a/k", &[b"a/k", b"a/l"], start_ts, 86_400_000)
+        .await;
+
+    let event = next_news(&mut locked).await.unwrap();
+    assert_eq!(
+        (event.name.as_str(), &event.data["key"]),
+        ("stalled", &json!("a/k"))
+    );
+
+    let version = api.put("b/k", "v").await;
+    assert_eq!(next_commit(&mut beside).await.0, version);
+
+    assert!(ctl(&server, &format!("abort-txn {start_ts}")).contains("released 2 locks"));
+    let version = api.put("a/k", "v").await;
+    while next_news(&mut locked).await.unwrap().id != Some(version) {}
 }

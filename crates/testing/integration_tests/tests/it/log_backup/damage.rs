@@ -1,27 +1,17 @@
 //! A log whose destination loses objects or is misnamed: no command reports success for it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use client::TimeStamp;
-use cluster_control::internal::gap_records;
-use cluster_control::internal::log_task::TaskName;
 use integration_tests::{TikvServer, binaries};
-use kvproto::etcdserverpb::{DeleteRangeRequest, KvClient, RangeRequest};
 use tempfile::TempDir;
 
-use super::{Source, run};
+use super::{Source, has_extension, run};
 use crate::bulk::store::{files_below, until};
 use crate::catch_up::metric;
-use crate::change_feed::protocol::delete_range;
 use crate::change_feed::{API_V2, commit};
 use crate::failures::{ctl, eventually, text};
-use crate::wire::Wire;
-
-fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|own| own == extension)
-}
 
 /// Returns the directories of the bases, the oldest first.
 fn bases(source: &Source) -> Vec<PathBuf> {
@@ -109,29 +99,48 @@ async fn checkpoint_is_not_written_to_a_bare_mount_point() {
     assert!(stopped.contains("the log lacks the changes"), "{stopped}");
 }
 
+#[test_case::test_case("meta")]
+#[test_case::test_case("log")]
 #[tokio::test]
-async fn need_for_a_base_outlasts_the_record_of_its_gap() {
+async fn lost_object_shows_in_the_status_and_costs_no_time_after_the_next_base(extension: &str) {
     let source = Source::start("").await;
     source.run("log start DEST");
-    delete_range(&Wire::connect(&source.server).await, ["a", "c"]).await;
+    source
+        .until_restorable(commit(&source.client, &[("old", "v")]).await)
+        .await;
 
-    let etcd = KvClient::new(source.pd_channel());
-    let mut latest_base = RangeRequest::default();
-    latest_base.set_key(TaskName("tikv_ctl".to_owned()).latest_base());
-    eventually("PD has noticed the gap", || {
-        etcd.range(&latest_base).unwrap().kvs[0].value == [0; 8]
+    fs::remove_file(&source.objects(extension)[0]).unwrap();
+    eventually("the loss is a problem", || {
+        source.status().contains("has a problem")
     })
     .await;
 
-    // A store does this once GC has passed the gap.
-    let records = gap_records::after(TimeStamp::zero());
-    let mut prune = DeleteRangeRequest::default();
-    prune.set_key(records.start);
-    prune.set_range_end(records.end);
-    assert_ne!(etcd.delete_range(&prune).unwrap().deleted, 0);
+    assert!(source.run("log start DEST").contains("warning"));
+    assert_eq!(source.restored("latest").await.len(), 1);
 
-    let status = text(&ctl(&source.server.pd_endpoints(), "status"));
-    assert!(status.contains("cannot restore the present"), "{status}");
+    source.run("log truncate DEST --until now");
+    source.run("log verify DEST");
+    eventually("the problem is gone", || {
+        !source.status().contains("has a problem")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn lost_first_flush_after_a_restart_costs_no_earlier_time() {
+    let mut source = Source::start("").await;
+    source.run("log start DEST");
+    let before = commit(&source.client, &[("before", "v")]).await;
+    source.until_restorable(before).await;
+
+    source.server.stop().await.unwrap();
+    source.server.restart().await.unwrap();
+    commit(&source.client, &[("after", "v")]).await;
+    source.run("log stop");
+
+    fs::remove_file(source.objects("meta").last().unwrap()).unwrap();
+    source.fail("log verify DEST");
+    assert_eq!(source.assert_restores(before).await.len(), 1);
 }
 
 #[tokio::test]

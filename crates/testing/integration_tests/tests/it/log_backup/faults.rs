@@ -13,7 +13,7 @@ use crate::catch_up::metric;
 use crate::change_feed::commit;
 use crate::failures::{ctl, eventually, text};
 
-async fn start_on(storage: &ObjectServer, config: &str) -> Source {
+pub(super) async fn start_on(storage: &ObjectServer, config: &str) -> Source {
     let mut source = Source::start(config).await;
     let endpoint = storage.endpoint();
     source.destination =

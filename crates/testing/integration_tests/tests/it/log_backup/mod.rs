@@ -3,18 +3,23 @@
 mod apply;
 mod damage;
 mod faults;
+mod history;
+mod maintenance;
+mod ranges;
 mod restore;
+mod undo;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use client::{Client, KeySpan, TimeStamp};
 use futures::TryStreamExt as _;
 use grpcio::Channel;
-use integration_tests::{TikvServer, get, request};
+use integration_tests::{ServerBuilder, TikvServer, get, request};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::bulk::store::files_below;
 use crate::change_feed::{connect, text_of};
 use crate::failures::{ctl, eventually, text};
 use crate::wire;
@@ -34,7 +39,11 @@ struct Source {
 impl Source {
     /// `config` continues the section `log-backup`.
     async fn start(config: &str) -> Source {
-        let builder = TikvServer::builder()
+        Source::start_as(TikvServer::builder(), config).await
+    }
+
+    async fn start_as(builder: ServerBuilder, config: &str) -> Source {
+        let builder = builder
             .one_region()
             .config(&[FREQUENT_FLUSHES, config].concat());
         let server = builder.start().await.unwrap();
@@ -66,6 +75,31 @@ impl Source {
 
     fn fail(&self, words: &str) -> String {
         run(&self.server, &words.replace("DEST", &self.destination)).unwrap_err()
+    }
+
+    /// Runs a command beside the test.
+    fn spawn(&self, words: &str) -> tokio::task::JoinHandle<Result<String, String>> {
+        let endpoints = self.server.pd_endpoints();
+        let words = words.replace("DEST", &self.destination);
+
+        tokio::task::spawn_blocking(move || run_at(&endpoints, &words))
+    }
+
+    fn status(&self) -> String {
+        text(&ctl(&self.server.pd_endpoints(), "status"))
+    }
+
+    async fn pairs(&self) -> Pairs {
+        pairs_at(&self.client, self.now().await).await
+    }
+
+    /// Returns the objects of the stores with an extension, in the order of their names.
+    fn objects(&self, extension: &str) -> Vec<PathBuf> {
+        let mut objects = files_below(&self.directory().join("v1"));
+
+        objects.retain(|path| has_extension(path, extension));
+        objects.sort();
+        objects
     }
 
     /// Returns the ends of the restorable windows.
@@ -109,17 +143,22 @@ impl Source {
         .await;
     }
 
-    /// Restores the log into a new server, and compares that with a read of the source.
-    async fn assert_restores(&self, ts: TimeStamp) -> Pairs {
+    /// Restores the log into a new server, and returns what that has.
+    async fn restored(&self, time: impl std::fmt::Display) -> Pairs {
         let target = TikvServer::start().await.unwrap();
         run(
             &target,
-            &format!("restore {} --to-time {ts}", self.destination),
+            &format!("restore {} --to-time {time}", self.destination),
         )
         .unwrap();
 
         let restored = connect(&target).await;
-        let pairs = pairs_at(&restored, restored.timestamp().await.unwrap()).await;
+        pairs_at(&restored, restored.timestamp().await.unwrap()).await
+    }
+
+    /// Compares a restore with a read of the source.
+    async fn assert_restores(&self, ts: TimeStamp) -> Pairs {
+        let pairs = self.restored(ts).await;
         assert!(
             pairs == pairs_at(&self.client, ts).await,
             "{:?} at {ts}",
@@ -149,9 +188,17 @@ impl Source {
     }
 }
 
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|own| own == extension)
+}
+
 /// Runs `tikv-ctl`, and returns its output as `Ok` if it succeeds.
 fn run(server: &TikvServer, words: &str) -> Result<String, String> {
-    let output = ctl(&server.pd_endpoints(), words);
+    run_at(&server.pd_endpoints(), words)
+}
+
+fn run_at(pd_endpoints: &[String], words: &str) -> Result<String, String> {
+    let output = ctl(pd_endpoints, words);
 
     match output.status.success() {
         true => Ok(text(&output)),

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use client::{TimeStamp, Ttl};
-use integration_tests::TikvServer;
+use integration_tests::{TikvServer, request};
 use kvproto::kvrpcpb::{BatchRollbackRequest, PrewriteRequest};
 use test_case::test_case;
 
@@ -12,7 +12,7 @@ use super::{FREQUENT_FLUSHES, Source, run};
 use crate::bulk::store::files_below;
 use crate::change_feed::protocol::{commit_lock, delete_range};
 use crate::change_feed::{API_V2, commit, connect_to_keyspace, split_at};
-use crate::failures::{ctl, eventually, text};
+use crate::failures::{ctl, eventually};
 use crate::wire::{Wire, put};
 
 /// Leaves the lock of a long value, and returns its start timestamp.
@@ -138,7 +138,7 @@ async fn long_value_from_before_the_task_is_in_the_log() {
 }
 
 #[tokio::test]
-async fn range_deletion_ends_the_window_until_the_next_base() {
+async fn range_deletion_during_a_pause_costs_only_the_times_before_it() {
     let source = Source::start("").await;
     let wire = Wire::connect(&source.server).await;
     source.run("log start DEST");
@@ -148,18 +148,14 @@ async fn range_deletion_ends_the_window_until_the_next_base() {
 
     // No store records meanwhile, so the log learns of the deletion from PD.
     source.run("log pause");
+    let destroyed = commit(&source.client, &[("a", "2")]).await;
     delete_range(&wire, ["a", "c"]).await;
     let after = commit(&source.client, &[("m", "2")]).await;
     source.run("log resume");
 
-    let needs_base = || {
-        text(&ctl(&source.server.pd_endpoints(), "status")).contains("cannot restore the present")
-    };
-    assert!(needs_base());
-
-    source.run("log start DEST");
+    source.until_restorable(after).await;
     assert_eq!(source.window_ends().len(), 2);
-    assert!(!needs_base());
+    assert!(!source.status().contains("cannot restore the present"));
 
     let target = TikvServer::start().await.unwrap();
     let restore = |ts| {
@@ -168,15 +164,13 @@ async fn range_deletion_ends_the_window_until_the_next_base() {
             &format!("restore {} --to-time {ts}", source.destination),
         )
     };
-    let error = restore(after).unwrap_err();
+    let error = restore(destroyed).unwrap_err();
     assert!(error.contains("keys from \"a\" on were deleted"), "{error}");
 
     restore(before).unwrap();
     assert_eq!(run(&target, "txn get a").unwrap(), "1\n");
 
-    let now = source.now().await;
-    source.until_restorable(now).await;
-    assert!(!source.assert_restores(now).await.contains_key("a"));
+    assert!(!source.assert_restores(after).await.contains_key("a"));
 }
 
 #[tokio::test]
@@ -281,6 +275,8 @@ async fn time_before_a_lost_object_is_offered_and_restored(extension: &str) {
 #[tokio::test]
 async fn encrypted_log_of_a_keyspace_has_raw_keys_with_their_ttl() {
     const SECRET: &str = "a value that must stay secret";
+    /// With the prefix of its keyspace, it fills one group of an encoded key.
+    const SECRET_KEY: &str = "qzqz";
 
     let config = [API_V2, FREQUENT_FLUSHES].concat();
     let server = TikvServer::builder().config(&config).start().await.unwrap();
@@ -305,7 +301,8 @@ async fn encrypted_log_of_a_keyspace_has_raw_keys_with_their_ttl() {
         .put("k", SECRET)
         .await
         .unwrap();
-    commit(&client, &[("k", "transactional")]).await;
+    commit(&client, &[("k", "transactional"), (SECRET_KEY, "v")]).await;
+    client.raw().delete_range(SECRET_KEY.."zz").await.unwrap();
     let now = client.timestamp().await.unwrap();
 
     let target = TikvServer::builder().config(API_V2).start().await.unwrap();
@@ -326,10 +323,13 @@ async fn encrypted_log_of_a_keyspace_has_raw_keys_with_their_ttl() {
 
     for path in files_below(&destination) {
         let bytes = fs::read(&path).unwrap_or_default();
-        assert!(
-            !String::from_utf8_lossy(&bytes).contains(SECRET),
-            "{path:?}"
-        );
+
+        for secret in [SECRET, SECRET_KEY, &hex::encode(SECRET_KEY)] {
+            assert!(
+                !String::from_utf8_lossy(&bytes).contains(secret),
+                "{path:?}"
+            );
+        }
     }
     run(&target, &format!("log verify {}", destination.display())).unwrap_err();
 }
@@ -357,4 +357,105 @@ async fn target_must_be_empty_of_a_kind_of_keys_that_the_base_lacks() {
     run(&target, &format!("{restore} --overwrite")).unwrap();
     assert_eq!(restored.get("k").await.unwrap().unwrap(), b"transactional");
     assert_eq!(restored.raw().get("later").await.unwrap().unwrap(), b"v");
+}
+
+#[tokio::test]
+async fn keyspace_that_is_newer_than_the_base_is_restored_by_its_name() {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let home = tempfile::TempDir::new().unwrap();
+    let log = home.path().join("log").display().to_string();
+    run(&server, &format!("log start {log}")).unwrap();
+
+    let pd = server.pd_endpoints()[0].parse().unwrap();
+    let created = request(
+        pd,
+        "POST",
+        "/pd/api/v2/keyspaces",
+        &[],
+        br#"{"name":"shop"}"#,
+    );
+    assert_eq!(created.await.unwrap().status, 200);
+
+    run(&server, "--keyspace shop txn put k v").unwrap();
+    run(&server, "log stop").unwrap();
+
+    let target = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let restore = format!("restore {log} --to-time latest");
+    run(&target, &restore).unwrap();
+    run(
+        &target,
+        &format!("--keyspace copy {restore} --from-keyspace shop"),
+    )
+    .unwrap();
+
+    for name in ["shop", "copy"] {
+        assert_eq!(
+            run(&target, &format!("--keyspace {name} txn get k")).unwrap(),
+            "v\n"
+        );
+    }
+}
+
+#[tokio::test]
+async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
+    let source = Source::start("").await;
+    commit(&source.client, &[("base", "v")]).await;
+    source.run("log start DEST");
+    let end = commit(&source.client, &[(&"k".repeat(2000), "v")]).await;
+    source.run("log stop");
+
+    // This target takes the base, and rejects the key of the log.
+    let strict = TikvServer::builder().config("[storage]\nmax-key-size = 1024\n");
+    let mut target = strict.start().await.unwrap();
+    let restore = |ts| format!("restore {} --to-time {ts}", source.destination);
+    assert!(
+        run(&target, &restore(end))
+            .unwrap_err()
+            .contains("incomplete")
+    );
+
+    let status = run(&target, "status").unwrap_or_else(|output| output);
+    assert!(status.contains("restore"), "{status}");
+    assert!(
+        run(&target, &restore(end.prev()))
+            .unwrap_err()
+            .contains("was interrupted")
+    );
+
+    target.stop().await.unwrap();
+    let config = fs::read_to_string(target.config_file()).unwrap();
+    fs::write(
+        target.config_file(),
+        config.replace("max-key-size = 1024", ""),
+    )
+    .unwrap();
+    target.restart().await.unwrap();
+
+    run(&target, "txn delete base").unwrap();
+    run(&target, &restore(end)).unwrap();
+
+    assert_eq!(run(&target, "txn scan").unwrap(), source.run("txn scan"));
+    run(&target, "restore --abandon").unwrap_err();
+}
+
+#[tokio::test]
+async fn commands_take_the_times_that_they_print_and_name_the_range() {
+    let source = Source::start("").await;
+    let started = source.run("log start DEST --prefix usr/");
+    assert!(started.contains("no key is in the range"), "{started}");
+    assert!(source.run("log status").contains("covers the prefix usr/"));
+
+    commit(&source.client, &[("usr/1", "v")]).await;
+    source.run("log stop");
+
+    let verified = source.run("log verify DEST");
+    let window = verified
+        .lines()
+        .find(|line| line.starts_with("restorable"))
+        .unwrap();
+    let end = window.rsplit(' ').next().unwrap().trim_matches(['(', ')']);
+    assert_eq!(source.restored(end).await.len(), 1);
+
+    let error = source.fail("log truncate DEST --until 2999-01-01T00:00:00Z");
+    assert!(error.contains("in the future"), "{error}");
 }

@@ -159,8 +159,12 @@ fn chain_lacks_the_write_that_a_recovery_has_lost() {
     // The store that will remain has all of `kept`, because it has led, and misses the next write.
     make_leader(&source, 3);
     make_leader(&source, 1);
+    source.run(&format!("log start {dir}/log"));
     source.kill(3);
     source.run("txn put lost 1");
+    source.run(&format!("log start {dir}/log"));
+    let position = source.run("timestamp");
+    let position = position.split(' ').next().unwrap();
     source.run(&format!("backup {dir}/0 --keep-barrier 1h"));
 
     source.wipe(1);
@@ -176,6 +180,15 @@ fn chain_lacks_the_write_that_a_recovery_has_lost() {
     let output = target.run(&format!("restore {dir}/0 {dir}/1"));
     assert_eq!(read(&target), kept);
     assert!(output.contains("the checksum matches"), "{output}");
+
+    // A watch and the log have seen the lost write too.
+    let (code, output) = source.ctl(&format!("watch --after {position} --until now"));
+    assert_eq!(code, 4, "{output}");
+
+    source.run("log stop");
+    let of_log = cluster(1, "");
+    of_log.run(&format!("restore {dir}/log --to-time latest"));
+    assert_eq!(read(&of_log), kept);
 }
 
 #[test]

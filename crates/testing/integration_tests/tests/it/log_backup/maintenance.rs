@@ -1,0 +1,204 @@
+//! What keeps a log going: its schedule, new credentials, commands that overlap, and the end of
+//! large and abandoned transactions.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use client::{TimeStamp, WatchOptions};
+use integration_tests::TikvServer;
+use kvproto::kvrpcpb::{PrewriteRequest, ResolveLockRequest};
+use kvproto::logbackuppb::{FlushNowRequest, LogBackupClient};
+use test_tools::object_server::{ObjectServer, Response};
+
+use super::Source;
+use super::faults::start_on;
+use crate::bulk::store::files_below;
+use crate::change_feed::watch::lines_until;
+use crate::change_feed::{commit, connect};
+use crate::failures::eventually;
+use crate::wire::{Wire, channel, put};
+
+#[tokio::test]
+async fn cluster_takes_bases_and_deletes_what_the_retention_has_passed() {
+    let source = Source::start("").await;
+    commit(&source.client, &[("first", "v")]).await;
+    assert!(
+        source
+            .run("log start DEST --retention 5s")
+            .contains("base interval 5s")
+    );
+
+    let of_first_base = files_below(&source.directory().join("base"));
+    commit(&source.client, &[("second", "v")]).await;
+
+    eventually("the first base is deleted", || {
+        of_first_base.iter().all(|file| !file.exists())
+    })
+    .await;
+    source.run("log stop");
+    assert_eq!(source.restored("latest").await.len(), 2);
+}
+
+#[tokio::test]
+async fn start_replaces_the_credentials() {
+    let storage = ObjectServer::start();
+    let mut source = start_on(&storage, "").await;
+
+    storage.set_fault(|request| {
+        let is_revoked = request.header("authorization").contains("=user/");
+        is_revoked.then(|| Response::error(403, "InvalidAccessKeyId"))
+    });
+    let written = commit(&source.client, &[("k", "v")]).await;
+
+    source.destination = source
+        .destination
+        .replace("access-key=user", "access-key=successor");
+    source.run("log start DEST");
+    assert_eq!(source.assert_restores(written).await.len(), 1);
+}
+
+#[tokio::test]
+async fn base_that_began_first_and_ended_last_loses_no_commit_to_a_truncation() {
+    let storage = ObjectServer::start();
+    let source = start_on(&storage, "").await;
+
+    // The storage keeps failing the last object of the next base, which has its snapshot by then.
+    let is_stuck = Arc::new(AtomicBool::new(false));
+    let reported = is_stuck.clone();
+    let mut stuck_path = None;
+    storage.set_fault(move |request| {
+        let is_last = request.method == "PUT" && request.path.ends_with("/backupmeta");
+        if !is_last || *stuck_path.get_or_insert(request.path.clone()) != request.path {
+            return None;
+        }
+
+        reported.store(true, Ordering::SeqCst);
+        Some(Response::error(503, "SlowDown"))
+    });
+
+    let slow = source.spawn("log start DEST");
+    eventually("the slow base is stuck", || is_stuck.load(Ordering::SeqCst)).await;
+
+    source
+        .until_restorable(commit(&source.client, &[("between", "v")]).await)
+        .await;
+    source.run("log start DEST");
+    let between_ends = source.now().await;
+
+    storage.set_fault(|_| None);
+    slow.await.unwrap().unwrap();
+    source.run(&format!("log truncate DEST --until {between_ends}"));
+
+    let end = source.now().await;
+    source.run("log stop");
+    assert_eq!(source.assert_restores(end).await.len(), 1);
+}
+
+#[tokio::test]
+async fn first_starts_beside_each_other_share_one_task() {
+    let source = Source::start("").await;
+
+    for start in [(); 4].map(|()| source.spawn("log start DEST")) {
+        start.await.unwrap().unwrap();
+    }
+    assert!(source.run("log verify DEST").contains("4 bases"));
+}
+
+/// Returns when the last of their locks expires.
+async fn abandon_transactions(server: &TikvServer, count: usize) -> TimeStamp {
+    const TTL_MS: u64 = 3000;
+
+    let client = connect(server).await;
+    let wire = Wire::connect(server).await;
+
+    for number in 0..count {
+        let key = format!("abandoned/{number}").into_bytes();
+        let start_ts = client.timestamp().await.unwrap().into_inner();
+        wire.prewrite(&key, &[&key], start_ts, TTL_MS).await;
+    }
+    TimeStamp::compose(client.timestamp().await.unwrap().physical() + TTL_MS, 0)
+}
+
+#[tokio::test]
+async fn log_passes_a_thousand_abandoned_transactions() {
+    let source = Source::start("").await;
+    source.run("config set log-backup.max-flush-interval=10s");
+    source.run("log start DEST");
+
+    let expiry = abandon_transactions(&source.server, 1000).await;
+    eventually("the checkpoint passes them", || {
+        source.checkpoint() > expiry
+    })
+    .await;
+
+    let delay_ms = source.now().await.physical() - expiry.physical();
+    println!("the log was current {delay_ms} ms after their expiry");
+}
+
+#[tokio::test]
+async fn watch_passes_a_thousand_abandoned_transactions() {
+    let source = Source::start("").await;
+    let mut watch = source
+        .client
+        .watch("a".., WatchOptions::now())
+        .await
+        .unwrap();
+
+    abandon_transactions(&source.server, 1000).await;
+    let end = commit(&source.client, &[("k", "v")]).await;
+
+    let limit = test_tools::tier::time_limit(std::time::Duration::from_secs(60));
+    let lines = tokio::time::timeout(limit, lines_until(&mut watch, end));
+    assert_eq!(lines.await.unwrap().unwrap(), ["k=v"]);
+}
+
+#[tokio::test]
+async fn transaction_beyond_the_memory_quota_is_not_logged_over_and_over() {
+    const BATCHES: usize = 48;
+    const BATCH_KEYS: usize = 500;
+
+    let source = Source::start("[cdc]\nsink-memory-quota = '8MiB'\n").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let start_ts = source.now().await.into_inner();
+    for batch in 0..BATCHES {
+        let mutation_of = |number| put(format!("{batch}/{number}").as_bytes(), &[b'v'; 300]);
+
+        let mut request = PrewriteRequest::default();
+        request.set_mutations((0..BATCH_KEYS).map(mutation_of).collect());
+        request.set_primary_lock("0/0".into());
+        request.set_start_version(start_ts);
+        request.set_lock_ttl(600_000);
+        assert_eq!(wire.call(request).await.get_errors(), []);
+    }
+
+    // A flush without new entries writes no object.
+    let store = LogBackupClient::new(channel(&source.server.client_address().to_string()));
+    let mut objects = 0;
+    let mut empty_flushes = 0;
+    eventually("the log stops growing", || {
+        store.flush_now(&FlushNowRequest::default()).unwrap();
+
+        let objects_before = std::mem::replace(&mut objects, source.objects("log").len());
+        empty_flushes = if objects == objects_before {
+            empty_flushes + 1
+        } else {
+            0
+        };
+        empty_flushes == 20
+    })
+    .await;
+
+    let end = source.now().await;
+    let mut commit = ResolveLockRequest::default();
+    commit.set_start_version(start_ts);
+    commit.set_commit_version(end.into_inner());
+    assert!(!wire.call(commit).await.has_error());
+
+    source.until_restorable(end).await;
+    assert_eq!(
+        source.assert_restores(end).await.len(),
+        BATCHES * BATCH_KEYS
+    );
+}

@@ -1,0 +1,126 @@
+//! Range deletions and ingests beside a log: its window goes on.
+
+use std::fs;
+
+use client::{Error, TimeStamp, WatchOptions};
+use cluster_control::internal::gap_records;
+use futures::{StreamExt as _, stream};
+use kvproto::etcdserverpb::{KvClient, RangeRequest};
+
+use super::Source;
+use crate::change_feed::commit;
+use crate::change_feed::protocol::delete_range;
+use crate::change_feed::watch::lines_until;
+use crate::failures::eventually;
+use crate::wire::Wire;
+
+#[tokio::test]
+async fn time_between_any_two_range_operations_is_restored() {
+    let source = Source::start("").await;
+    let client = &source.client;
+    let wire = Wire::connect(&source.server).await;
+    let long = "l".repeat(1000);
+
+    let file = source.home.path().join("pairs.csv");
+    fs::write(&file, format!("a1,imported\nc,{long}\n")).unwrap();
+
+    commit(client, &[("a", &long), ("b", "base"), ("z", "base")]).await;
+    source.run("log start DEST");
+
+    let mut states = Vec::new();
+    let mut note = async || {
+        let now = source.now().await;
+        states.push((now, source.pairs().await));
+
+        // The next operation waits only 1 s for the log, which a busy machine may exceed.
+        source.until_restorable(now).await;
+    };
+
+    commit(client, &[("a2", &long)]).await;
+    note().await;
+    delete_range(&wire, ["a", "b"]).await;
+    commit(client, &[("a3", "after the deletion")]).await;
+    note().await;
+    source.run(&format!("import {} --overwrite", file.display()));
+    note().await;
+    source.run("unsafe-destroy-range b d --yes");
+    note().await;
+
+    source.run("log stop");
+    for (ts, pairs) in states {
+        assert_eq!(source.restored(ts).await, pairs, "at {ts}");
+    }
+}
+
+#[tokio::test]
+async fn base_succeeds_beside_range_deletions() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    commit(&source.client, &[("a/1", "v"), ("b/1", "v")]).await;
+
+    let start = source.spawn("log start DEST");
+    while !start.is_finished() {
+        delete_range(&wire, ["a/", "a0"]).await;
+        commit(&source.client, &[("a/2", "v")]).await;
+    }
+    start.await.unwrap().unwrap();
+
+    source.run("log stop");
+    assert_eq!(source.restored("latest").await, source.pairs().await);
+}
+
+#[tokio::test]
+async fn flood_of_range_deletions_takes_bounded_space_and_resets_only_its_own_prefix() {
+    const DELETIONS: usize = 1000;
+
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    let before = source.now().await;
+
+    let padding = "x".repeat(7000);
+    let delete = async |number| {
+        let start = format!("a/{number}/{padding}");
+        delete_range(&wire, [&start, &format!("{start}y")]).await;
+    };
+    stream::iter(0..DELETIONS)
+        .for_each_concurrent(8, &delete)
+        .await;
+
+    let keys = gap_records::after(TimeStamp::zero());
+    let mut scan = RangeRequest::default();
+    scan.set_key(keys.start);
+    scan.set_range_end(keys.end);
+
+    let etcd = KvClient::new(source.pd_channel());
+    eventually("the records are merged", || {
+        let records = etcd.range(&scan).unwrap().kvs;
+        records.len() < 600 && records.iter().all(|record| record.value.len() < 700)
+    })
+    .await;
+
+    let end = commit(&source.client, &[("b/1", "v")]).await;
+    let changes_in = async |span| {
+        let watch = source.client.watch(span, WatchOptions::after(before));
+        lines_until(&mut watch.await.unwrap(), end).await
+    };
+    assert_eq!(changes_in("b/".."b0").await.unwrap(), ["b/1=v"]);
+    assert!(matches!(
+        changes_in("a/0/".."a/00").await,
+        Err(Error::Reset { .. })
+    ));
+}
+
+#[tokio::test]
+async fn restore_that_keeps_its_timestamps_is_in_the_log() {
+    let source = Source::start("").await;
+    let backup = source.home.path().join("backup");
+
+    commit(&source.client, &[("r/1", "v"), ("r/2", "v")]).await;
+    source.run(&format!("backup {} --prefix r/", backup.display()));
+    source.run("unsafe-destroy-range r/ r0 --yes");
+
+    source.run("log start DEST");
+    source.run(&format!("restore {}", backup.display()));
+    source.run("log stop");
+    assert_eq!(source.restored("latest").await.len(), 2);
+}

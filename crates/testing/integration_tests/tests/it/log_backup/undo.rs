@@ -1,0 +1,206 @@
+//! `tikv-ctl undo`, and reads of the past.
+
+use std::time::Duration;
+
+use client::{TransactionOptions, Ttl};
+use integration_tests::TikvServer;
+
+use super::{Source, run};
+use crate::change_feed::protocol::delete_range;
+use crate::change_feed::{API_V2, commit, connect_to_keyspace};
+use crate::wire::Wire;
+
+const LONG_TTL_MS: u64 = 3_600_000;
+
+#[tokio::test]
+async fn undo_returns_one_prefix_and_can_be_undone() {
+    let source = Source::start("").await;
+    let client = &source.client;
+
+    let old = [
+        ("acct/a", "100"),
+        ("cust/1", "ada"),
+        ("cust/2", "bob"),
+        ("cust/3", "cy"),
+    ];
+    let before = commit(client, &old).await;
+    commit(
+        client,
+        &[("cust/1", ""), ("cust/2", "eve"), ("cust/4", "dan")],
+    )
+    .await;
+    let after = commit(client, &[("acct/a", "60"), ("acct/b", "40")]).await;
+    let present = source.pairs().await;
+
+    assert_eq!(
+        source.run(&format!("txn get cust/1 --at {before}")),
+        "ada\n"
+    );
+    assert!(
+        source
+            .run(&format!("txn scan cust/ --at {before}"))
+            .contains("bob")
+    );
+    assert!(
+        source
+            .run(&format!("export - --format csv --at {before}"))
+            .contains("cust/1,ada")
+    );
+
+    let undo = format!("undo --prefix cust/ --to-time {before}");
+    let preview = "add 1, change 1, delete 1 and keep 1";
+    assert!(source.run(&format!("{undo} --dry-run")).contains(preview));
+    assert!(source.fail(&undo).contains(preview));
+    assert!(
+        source
+            .fail("undo --prefix cust/ --to-time 10 --yes")
+            .contains("needs its unit")
+    );
+    assert!(
+        source
+            .fail("undo --to-time 1s --yes")
+            .contains("name the keys")
+    );
+    assert_eq!(source.pairs().await, present);
+
+    source.run(&format!("{undo} --yes"));
+    let values = Vec::from_iter(source.pairs().await.into_values());
+    assert_eq!(values, ["60", "40", "ada", "bob", "cy"]);
+
+    source.run(&format!("undo --prefix cust/ --to-time {after} --yes"));
+    assert_eq!(source.pairs().await, present);
+}
+
+#[tokio::test]
+async fn range_deletion_is_undone_only_from_a_log_that_covers_it() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    let long = "l".repeat(1000);
+
+    commit(
+        &source.client,
+        &[("cust/1", &long), ("cust/2", "base"), ("other", "v")],
+    )
+    .await;
+    source.run("log start DEST --prefix cust/");
+    let before = commit(&source.client, &[("cust/2", "log"), ("cust/3", &long)]).await;
+    let past = source.pairs().await;
+
+    // A deletion waits only 1 s for the log, which a busy machine may exceed.
+    source.until_restorable(before).await;
+    delete_range(&wire, ["cust/", "cust0"]).await;
+    for read in ["txn get cust/1", "txn scan", "export - --format csv"] {
+        assert!(
+            source
+                .fail(&format!("{read} --at {before}"))
+                .contains("no longer has that past")
+        );
+    }
+
+    let undo = format!("undo --to-time {before} --yes");
+    assert!(
+        source
+            .fail(&format!("{undo} --from cust/"))
+            .contains("does not cover")
+    );
+    assert!(
+        source
+            .run(&format!("{undo} --prefix cust/"))
+            .contains("add 3,")
+    );
+    assert_eq!(source.pairs().await, past);
+
+    source.run("log stop");
+    assert!(
+        source
+            .fail(&format!("{undo} --prefix cust/"))
+            .contains("no log is running")
+    );
+    assert!(
+        source
+            .run(&format!("{undo} --prefix cust/ --log DEST"))
+            .contains("keep 3")
+    );
+}
+
+#[tokio::test]
+async fn raw_keys_of_a_keyspace_are_undone_with_their_ttl() {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let raw = connect_to_keyspace(&server).await.raw();
+    let run = |words: &str| run(&server, &format!("--keyspace DEFAULT {words}")).unwrap();
+
+    let home = tempfile::TempDir::new().unwrap();
+    let key_file = home.path().join("key");
+    std::fs::write(&key_file, "ab".repeat(16)).unwrap();
+
+    raw.put("deleted", "v").await.unwrap();
+    raw.clone()
+        .with_ttl(Duration::from_secs(1000))
+        .put("timed", "v")
+        .await
+        .unwrap();
+    run(&format!(
+        "log start {}/log --key-file {}",
+        home.path().display(),
+        key_file.display()
+    ));
+    let before = run("timestamp");
+    let before = before.split(' ').next().unwrap();
+
+    raw.delete_range("d".."e").await.unwrap();
+    raw.batch_put([("timed", "v"), ("new", "v")]).await.unwrap();
+
+    let output = run(&format!("undo --raw --to-time {before} --yes"));
+    assert!(output.contains("add 1, change 1, delete 1"), "{output}");
+    assert_eq!(raw.ttl("deleted").await.unwrap(), Some(Ttl::Forever));
+    assert!(matches!(
+        raw.ttl("timed").await.unwrap(),
+        Some(Ttl::Remaining(_))
+    ));
+    assert_eq!(raw.get("new").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn lock_of_a_neighbour_costs_a_deleted_range_no_time() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let start_ts = source.now().await.into_inner();
+    wire.prewrite(b"a/x", &[b"a/x"], start_ts, LONG_TTL_MS)
+        .await;
+
+    let before = commit(&source.client, &[("b/1", "v")]).await;
+    delete_range(&wire, ["b/", "b0"]).await;
+    source.run(&format!("abort-txn {start_ts}"));
+
+    source.until_restorable(source.now().await).await;
+    source.run(&format!("undo --prefix b/ --to-time {before} --yes"));
+    assert_eq!(source.run("txn get b/1"), "v\n");
+}
+
+#[tokio::test]
+async fn aborted_pessimistic_transaction_cannot_commit() {
+    let source = Source::start("").await;
+
+    let options = TransactionOptions::pessimistic();
+    let mut transaction = source.client.begin_with(options).await.unwrap();
+    transaction.put("k", "v").await.unwrap();
+
+    source.run(&format!("abort-txn {}", transaction.start_timestamp()));
+    transaction.commit().await.unwrap_err();
+    assert!(source.pairs().await.is_empty());
+}
+
+#[tokio::test]
+async fn locks_that_name_each_other_are_aborted() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+
+    let start_ts = source.now().await.into_inner();
+    wire.prewrite(b"a", &[b"b"], start_ts, LONG_TTL_MS).await;
+    wire.prewrite(b"b", &[b"a"], start_ts, LONG_TTL_MS).await;
+
+    source.run(&format!("abort-txn {start_ts}"));
+    assert!(source.pairs().await.is_empty());
+}
