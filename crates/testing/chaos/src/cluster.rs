@@ -7,12 +7,13 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use integration_tests::{Process, binaries, free_address, get, request};
+use integration_tests::{Process, binaries, free_address, request};
 use rand::rngs::StdRng;
 use serde_json::Value;
 use tokio::time::{Instant, interval, timeout};
 
 use crate::disk::Disk;
+use crate::identity::Identity;
 use crate::links::Links;
 use crate::page_cache::PageCache;
 
@@ -89,12 +90,6 @@ impl Server {
         Ok(self.page_cache.forget()?)
     }
 
-    /// Returns whether the server is registered with PD and has caught up.
-    pub(crate) async fn is_ready(&self) -> bool {
-        let response = timeout(PD_TIMEOUT, get(self.status, "/ready")).await;
-        matches!(response, Ok(Ok(response)) if response.status == 200)
-    }
-
     /// Returns the panic messages in the log. No fault may cause one.
     pub(crate) fn panics(&self) -> Vec<String> {
         let log = self.process.log();
@@ -125,6 +120,8 @@ pub(crate) struct Cluster {
     pub(crate) tracks_unsynced: bool,
     /// Whether new servers serve the HTTP API.
     pub(crate) has_api: bool,
+    /// The sender of its own commands and requests.
+    pub(crate) admin: Identity,
 }
 
 /// The faults that a server is prepared for, beside those of its process.
@@ -192,6 +189,7 @@ impl Cluster {
             program,
             tracks_unsynced: true,
             has_api: false,
+            admin: Identity::default(),
         })
     }
 
@@ -206,6 +204,14 @@ impl Cluster {
                 Some(problem) => ensure!(Instant::now() < deadline, "cluster not ready: {problem}"),
             }
         }
+    }
+
+    /// Returns whether a server is registered with PD and has caught up.
+    pub(crate) async fn is_ready(&self, number: usize) -> bool {
+        let request = self.admin.get(self.servers[number].status, "/ready");
+        let response = timeout(PD_TIMEOUT, request).await;
+
+        matches!(response, Ok(Ok(response)) if response.status == 200)
     }
 
     /// Fails if a server has exited.
@@ -342,9 +348,8 @@ impl Cluster {
     }
 
     pub(crate) fn ctl_command(&self, args: &[&str]) -> anyhow::Result<Command> {
-        let mut command = Command::new(binaries::tikv_ctl()?);
-        command.args(["--json", "--pd", &self.pd_endpoints().join(",")]);
-        command.args(args);
+        let mut command = self.admin.ctl(&self.pd_endpoints().join(","))?;
+        command.arg("--json").args(args);
         Ok(command)
     }
 
@@ -394,15 +399,15 @@ impl Cluster {
     /// Returns the server that hosts the PD leader, if it is known.
     pub(crate) async fn pd_leader(&self) -> Option<usize> {
         for server in &self.servers {
-            let request = get(server.pd, "/pd/api/v1/leader");
+            let request = self.admin.get(server.pd, "/pd/api/v1/leader");
             let Ok(Ok(response)) = timeout(PD_TIMEOUT, request).await else {
                 continue;
             };
             let output: Value = serde_json::from_str(&response.body).unwrap_or_default();
             let leads = |server: &Server| {
-                let url = format!("http://{}", server.pd_proxy);
+                let address = format!("//{}", server.pd_proxy);
                 let mut urls = output["client_urls"].as_array().into_iter().flatten();
-                urls.any(|it| *it == *url)
+                urls.any(|url| url.as_str().is_some_and(|url| url.ends_with(&address)))
             };
             if let Some(found) = self.servers.iter().position(leads) {
                 return Some(found);

@@ -23,6 +23,7 @@ mod commit;
 mod deprecated;
 mod disk;
 mod faults;
+mod identity;
 mod imports;
 mod ledger;
 mod links;

@@ -15,7 +15,6 @@ use std::time::Duration;
 use anyhow::ensure;
 use encryption::MasterKeyConfig;
 use encryption::internal::{Encryption, Layout};
-use integration_tests::request;
 use memchr::memmem;
 use runtime::Clock;
 use tokio::time::timeout;
@@ -164,7 +163,8 @@ impl AtRest {
             if is_sealed && round % SEARCHES_PER_ROTATION == 0 {
                 let rotation = round / SEARCHES_PER_ROTATION;
                 let server = &servers[rotation % servers.len()];
-                self.rotate(server, rotation / servers.len() + 1).await?;
+                self.rotate(world, server, rotation / servers.len() + 1)
+                    .await?;
             }
         }
         Ok(())
@@ -199,10 +199,11 @@ impl AtRest {
     }
 
     /// A server that is down, slow or out of space misses the rotation.
-    async fn rotate(&self, server: &Watched, turn: usize) -> anyhow::Result<()> {
+    async fn rotate(&self, world: &World, server: &Watched, turn: usize) -> anyhow::Result<()> {
         self.configure(&server.home, turn)?;
 
-        let rotation = request(server.status, "POST", "/encryption/rotate", &[], b"");
+        let admin = &world.tenants.admin;
+        let rotation = admin.request(server.status, "POST", "/encryption/rotate", &[], b"");
         if let Ok(Ok(response)) = timeout(ROTATION_TIMEOUT, rotation).await
             && response.body.contains(r#""is-master-key-replaced":true"#)
         {

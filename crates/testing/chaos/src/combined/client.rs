@@ -13,11 +13,14 @@ use kvproto::kvrpcpb::{APIVersion, Context};
 use kvproto::metapb::Peer;
 use kvproto::tikvpb::TikvClient;
 use parking_lot::Mutex;
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep_until};
 
 use super::layout::{Api, Key, Layout, Span};
 use super::pd::{Pd, Route};
 use super::rpc::{Failure, Request};
+use crate::identity::Identity;
 
 /// The pause before a retry.
 pub(super) const BACKOFF: Duration = Duration::from_millis(100);
@@ -44,6 +47,7 @@ struct Cache {
 pub(super) struct Client {
     pub(super) layout: Layout,
     pub(super) pd: Pd,
+    identity: Identity,
     environment: Arc<Environment>,
     cache: Mutex<Cache>,
     /// The names of the RPCs that a store has served.
@@ -52,8 +56,9 @@ pub(super) struct Client {
     failures: Mutex<BTreeMap<&'static str, (Instant, String)>>,
 }
 
-fn connect(environment: &Arc<Environment>, address: &str) -> Channel {
-    ChannelBuilder::new(Arc::clone(environment))
+fn connect(environment: &Arc<Environment>, identity: &Identity, address: &str) -> Channel {
+    identity
+        .secure(ChannelBuilder::new(Arc::clone(environment)))
         .use_local_subchannel_pool(true)
         .max_receive_message_len(-1)
         .initial_reconnect_backoff(BACKOFF)
@@ -62,16 +67,25 @@ fn connect(environment: &Arc<Environment>, address: &str) -> Channel {
 }
 
 impl Client {
-    pub(super) fn new(layout: Layout, pd_addresses: &[SocketAddr]) -> Client {
+    pub(super) fn new(layout: Layout, pd_addresses: &[SocketAddr], identity: &Identity) -> Client {
         let environment = Arc::new(EnvBuilder::new().cq_count(1).build());
         Client {
             layout,
-            pd: Pd::new(pd_addresses, |address| connect(&environment, address)),
+            pd: Pd::new(pd_addresses, identity, |address| {
+                connect(&environment, identity, address)
+            }),
+            identity: identity.clone(),
             environment,
             cache: Mutex::default(),
             served: Mutex::default(),
             failures: Mutex::default(),
         }
+    }
+
+    /// Returns a client that makes no values. The keys of a layout do not depend on the seed.
+    pub(super) fn for_keys(api: Api, pd_addresses: &[SocketAddr], identity: &Identity) -> Client {
+        let layout = Layout::new(api, &mut StdRng::seed_from_u64(0));
+        Client::new(layout, pd_addresses, identity)
     }
 
     pub(super) async fn timestamp(&self) -> u64 {
@@ -125,7 +139,7 @@ impl Client {
         route.cloned()
     }
 
-    async fn locate(&self, region_key: &[u8]) -> Route {
+    pub(super) async fn locate(&self, region_key: &[u8]) -> Route {
         loop {
             if let Some(route) = self.cached_route(region_key) {
                 return route;
@@ -158,7 +172,8 @@ impl Client {
         let address = address.ok_or_else(|| Failure::NoRoute(format!("no store {store_id}")))?;
 
         let entry = cache.channels.entry(address);
-        let channel = entry.or_insert_with_key(|address| connect(&self.environment, address));
+        let channel =
+            entry.or_insert_with_key(|address| connect(&self.environment, &self.identity, address));
         Ok(channel.clone())
     }
 

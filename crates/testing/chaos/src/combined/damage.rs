@@ -121,7 +121,7 @@ impl DamageInjector {
         match self.state {
             State::Idle { until } if now >= until => {
                 // A server that has just been replaced has no data to damage or to copy yet.
-                if cluster.servers[self.victim].is_ready().await {
+                if cluster.is_ready(self.victim).await {
                     return self.inject(cluster, faults, at_rest);
                 }
                 self.rest();
@@ -129,7 +129,7 @@ impl DamageInjector {
             State::Idle { .. } => {}
             State::Copied => {
                 cluster.check_running_one(self.victim)?;
-                if cluster.servers[self.victim].is_ready().await {
+                if cluster.is_ready(self.victim).await {
                     self.state = State::Active {
                         damage: Damage::OldCopy,
                         until: now + COPY_AGE,

@@ -37,8 +37,8 @@ pub(super) enum Content {
     Delete,
     /// Only a lock, which keeps the value that the transaction has read until its commit.
     Lock(Option<Value>),
-    /// What a read of the key at `ts` would have returned during `read`. Flashbacks and restores
-    /// write this.
+    /// What a read of the key at `ts` would have returned during `read`. Flashbacks, undos and
+    /// restores write this.
     CopyOf {
         ts: u64,
         read: Interval,
@@ -69,6 +69,8 @@ pub(super) enum WritePath {
     Raw,
     Ingest,
     Flashback,
+    /// Transactions that write only the keys which differ from the past.
+    Undo,
 }
 
 #[derive(Clone, Debug)]
@@ -127,6 +129,9 @@ pub(super) struct History {
     /// The periods whose acknowledged writes an unsafe recovery may have lost. The survivors have
     /// all writes from before a period.
     pub(super) recoveries: Vec<Interval>,
+    /// The period between a copy of all servers and their return to it. It lies within one of
+    /// `recoveries`, and the writes within it are certainly lost.
+    pub(super) abandoned: Option<Interval>,
 }
 
 impl History {

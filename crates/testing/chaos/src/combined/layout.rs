@@ -37,6 +37,11 @@ pub(super) enum Api {
 }
 
 impl Api {
+    /// Returns the flag with which `tikv-ctl` finds the tables.
+    pub(super) fn keyspace_flag(self) -> Option<&'static str> {
+        (self == Api::V2).then_some("--keyspace=DEFAULT")
+    }
+
     /// Returns the lines of a server's configuration that select it.
     pub(super) fn settings(self) -> &'static [&'static str] {
         match self {
@@ -84,10 +89,17 @@ impl Table {
         Key { table: self, row }
     }
 
-    /// Returns another table of the same key mode.
-    pub(super) fn next(self) -> Table {
-        let number = (self.number + 1) % TABLES_PER_MODE;
-        Table { number, ..self }
+    /// Returns what the names of its rows begin with.
+    pub(super) fn prefix(self) -> String {
+        match self.mode {
+            KeyMode::Txn => format!("t{}/k", self.number),
+            KeyMode::Raw => format!("t{}/r", self.number),
+        }
+    }
+
+    /// Returns the prefix of the careless tenant's keys, which directly precede the table.
+    pub(super) fn careless_prefix(self) -> String {
+        format!("t{}/c", self.number)
     }
 
     pub(super) fn all_rows(self) -> Span {
@@ -130,11 +142,7 @@ impl Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mode = match self.table.mode {
-            KeyMode::Txn => 'k',
-            KeyMode::Raw => 'r',
-        };
-        write!(f, "t{}/{mode}{:03}", self.table.number, self.row)
+        write!(f, "{}{:03}", self.table.prefix(), self.row)
     }
 }
 
@@ -224,8 +232,12 @@ impl Layout {
 
     /// Returns the key as requests carry it.
     pub(super) fn key(&self, key: Key) -> Vec<u8> {
-        let name = key.to_string();
-        let mode = match (self.api, key.table.mode) {
+        self.named_key(key.table.mode, key.to_string())
+    }
+
+    /// Does the same for a key that need not be a row.
+    pub(super) fn named_key(&self, mode: KeyMode, name: String) -> Vec<u8> {
+        let mode = match (self.api, mode) {
             (Api::V1 | Api::V1Ttl, _) => return name.into_bytes(),
             (Api::V2, KeyMode::Txn) => b"x",
             (Api::V2, KeyMode::Raw) => b"r",

@@ -1,4 +1,5 @@
-//! The operations that an operator runs on whole servers, under load: upgrade and recovery.
+//! The operations that an operator runs on whole servers, under load: upgrade, recovery, and the
+//! return to copies.
 
 use std::time::Duration;
 
@@ -8,14 +9,18 @@ use rand::seq::IteratorRandom as _;
 use tokio::time::Instant;
 
 use super::client::pause;
-use super::damage::Damage;
+use super::damage::{Damage, copy_directory, copy_of};
 use super::history::{Interval, NEVER, Time};
 use super::operations::Operation;
 use super::{CATCH_UP_TIMEOUT, Run};
 use crate::POLL_INTERVAL;
+use crate::cluster::Server;
 
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the clients run before the copies are taken, and then in the abandoned history. After
+/// that time, the timestamps of a restarted PD are no longer ahead of the clock.
+const HISTORY_LENGTH: Duration = Duration::from_secs(6);
 
 impl Run<'_> {
     /// Restarts each server with the current program. With `recovery_before`, a recovery runs
@@ -99,6 +104,49 @@ impl Run<'_> {
         self.world
             .note_activity_everywhere(Operation::Recovery, began);
         Ok(())
+    }
+
+    /// Copies the directories of all servers, lets the cluster go on, and returns it to the copies.
+    pub(super) async fn return_to_copies(&mut self) -> anyhow::Result<()> {
+        self.within_timeout("a pause", pause(HISTORY_LENGTH))
+            .await?;
+
+        self.open_loss_period();
+        let began =
+            self.restart_all(|server| copy_directory(&server.data_directory(), &copy_of(server)))?;
+        self.log("all servers are copied");
+
+        self.until_healthy().await?;
+        self.within_timeout("a pause", pause(HISTORY_LENGTH))
+            .await?;
+
+        let ended = self.restart_all(|server| {
+            server.wipe()?;
+            copy_directory(&copy_of(server), &server.data_directory())
+        })?;
+        self.world.history.lock().abandoned = Some(Interval { began, ended });
+        self.log("all servers have returned to their copies");
+
+        self.end_loss_period();
+        self.until_healthy().await
+    }
+
+    /// Kills all servers, and starts them after `change`. Returns a time at which none has run.
+    fn restart_all(
+        &mut self,
+        change: impl Fn(&mut Server) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Time> {
+        for server in &mut self.cluster.servers {
+            server.process().kill()?;
+        }
+
+        self.cluster.servers.iter_mut().try_for_each(change)?;
+        let stopped_at = self.world.now();
+
+        for number in 0..self.cluster.servers.len() {
+            self.cluster.restart(number)?;
+        }
+        Ok(stopped_at)
     }
 
     /// Tells the model that the writes from now on may be lost, and returns that time.

@@ -28,6 +28,7 @@ mod release;
 mod report;
 mod rpc;
 mod runbooks;
+mod tenants;
 mod usage;
 mod world;
 mod writers;
@@ -40,7 +41,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use futures::future::{join, try_join_all};
 use futures::{StreamExt as _, stream};
-use integration_tests::{binaries, request};
+use integration_tests::binaries;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Handle;
@@ -52,7 +53,7 @@ use crate::cluster::{Cluster, Rig};
 use crate::faults::FaultInjector;
 use crate::{POLL_INTERVAL, in_temporary_directory};
 use at_rest::AtRest;
-use client::{Client, pause};
+use client::pause;
 use damage::DamageInjector;
 use layout::Layout;
 use operations::{Operation, compaction, regions};
@@ -60,6 +61,7 @@ use profile::{GcWorker, Profile};
 pub use report::CombinedReport;
 use report::SeedReport;
 use runbooks::Runbook;
+use tenants::Tenants;
 use usage::Usage;
 use world::World;
 
@@ -235,7 +237,8 @@ impl<'a> Run<'a> {
         log: &'a dyn Fn(&str),
     ) -> anyhow::Result<Run<'a>> {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut profile = Profile::pick(&mut rng, plan.is_always_encrypted || seed % 2 == 1);
+        let mut profile = Profile::pick(seed, &mut rng);
+        profile.is_encrypted |= plan.is_always_encrypted;
         if plan.has_only_power_losses {
             profile = profile.with_only_power_losses();
         }
@@ -251,14 +254,20 @@ impl<'a> Run<'a> {
             None => binaries::tikv_server()?,
         };
 
-        let at_rest = AtRest::new(home, profile.config())?;
-        let mut config = profile.config();
+        let tenants = match profile.has_roles {
+            true => Tenants::with_certificates(&home.join("certs"))?,
+            false => Tenants::default(),
+        };
+
+        let mut config = profile.config() + &tenants.config();
+        let at_rest = AtRest::new(home, config.clone())?;
         if profile.is_encrypted && !profile.has(Operation::Upgrade) {
             config = at_rest.config(0);
             at_rest.seal();
         }
 
         let mut cluster = Cluster::with_config(home, config, program)?;
+        cluster.admin = tenants.admin.clone();
         cluster.has_api = profile.has(Operation::Http);
         cluster.tracks_unsynced = profile
             .faults
@@ -277,24 +286,23 @@ impl<'a> Run<'a> {
             test_support::skip::skip(test_support::skip::Missing::Mount);
         }
 
-        let pd_addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.pd));
-        let client = Client::new(Layout::new(profile.api, &mut rng), &pd_addresses);
-        let pd_endpoints = cluster.pd_endpoints().join(",");
-        let api_addresses = Vec::from_iter(cluster.servers.iter().filter_map(|server| server.api));
-        let victim_address = cluster.servers[profile.victim].store_proxy.to_string();
+        let layout = Layout::new(profile.api, &mut rng);
+        if profile.has_roles {
+            tenants::enforce_roles(&cluster, &layout)?;
+        }
+
         let mut run = Run {
-            cluster,
             faults: FaultInjector::of_kinds(rng.random(), profile.faulty_max, &profile.faults),
             damages: DamageInjector::new(rng.random(), profile.victim, &profile.damages),
             world: Arc::new(World::new(
                 profile,
-                client,
-                pd_endpoints,
-                api_addresses,
+                layout,
+                tenants,
+                &cluster,
                 home.join("backups"),
-                victim_address,
                 at_rest,
             )),
+            cluster,
             usage: Usage::default(),
             rng,
             log,
@@ -365,7 +373,7 @@ impl<'a> Run<'a> {
         Ok(catch_up)
     }
 
-    /// Runs the upgrade and the recovery, if the seed has them, between its faults.
+    /// Runs the `maintenance` that the seed has, between its faults.
     async fn maintain_and_inject_faults(
         &mut self,
         began: Instant,
@@ -382,6 +390,9 @@ impl<'a> Run<'a> {
         }
         if self.world.profile.has(Operation::Upgrade) {
             self.upgrade(recovery_step).await?;
+        }
+        if self.world.profile.returns_to_copies {
+            self.return_to_copies().await?;
         }
         if let Some(recovery_time) = recovery_time {
             self.inject_faults_until(recovery_time).await?;
@@ -533,7 +544,7 @@ impl<'a> Run<'a> {
     async fn until_space_is_reclaimed(&mut self) -> anyhow::Result<()> {
         for server in &self.cluster.servers {
             let settings = br#"{"gc.max-write-bytes-per-sec": "0KiB", "gc.batch-keys": 512}"#;
-            let response = request(
+            let response = self.cluster.admin.request(
                 server.status,
                 "POST",
                 "/config?persist=false",

@@ -17,6 +17,8 @@ use kvproto::pdpb::{
 };
 use tokio::time::timeout;
 
+use crate::identity::Identity;
+
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of bits of a timestamp's logical part.
 pub(super) const LOGICAL_BITS: u32 = 18;
@@ -43,6 +45,7 @@ pub(super) struct Pd {
     members: Vec<(SocketAddr, PdClient)>,
     /// The etcd API of each member.
     etcd: Vec<KvClient>,
+    identity: Identity,
     current: AtomicUsize,
     /// 0 until a member has responded.
     cluster_id: AtomicU64,
@@ -58,7 +61,11 @@ fn check(header: &ResponseHeader) -> anyhow::Result<()> {
 }
 
 impl Pd {
-    pub(super) fn new(addresses: &[SocketAddr], connect: impl Fn(&str) -> Channel) -> Pd {
+    pub(super) fn new(
+        addresses: &[SocketAddr],
+        identity: &Identity,
+        connect: impl Fn(&str) -> Channel,
+    ) -> Pd {
         let member =
             |address: &SocketAddr| (*address, PdClient::new(connect(&address.to_string())));
         let etcd = |address: &SocketAddr| KvClient::new(connect(&address.to_string()));
@@ -66,6 +73,7 @@ impl Pd {
         Pd {
             members: addresses.iter().map(member).collect(),
             etcd: addresses.iter().map(etcd).collect(),
+            identity: identity.clone(),
             current: AtomicUsize::new(0),
             cluster_id: AtomicU64::new(0),
         }
@@ -179,7 +187,7 @@ impl Pd {
         let mut ids = BTreeSet::new();
         for barrier in barriers.context("PD lists no barriers")? {
             let id = barrier["service_id"].as_str().unwrap_or_default();
-            let is_left_over = ["backup-", "watch-", "pause"]
+            let is_left_over = ["backup-", "export-", "watch-", "pause"]
                 .iter()
                 .any(|part| id.contains(part));
 
@@ -254,7 +262,9 @@ impl Pd {
     /// Sends a request to the HTTP API of the current member, and returns the body of its response.
     async fn http(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
         let (address, _) = self.members[self.current.load(Ordering::Relaxed)];
-        let request = integration_tests::request(address, method, path, &[], body.as_bytes());
+        let request = self
+            .identity
+            .request(address, method, path, &[], body.as_bytes());
         let response = timeout(TIMEOUT, request).await??;
 
         ensure!(response.status == 200, "{path}: {}", response.body);

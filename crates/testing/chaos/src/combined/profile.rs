@@ -96,6 +96,10 @@ pub(super) struct Profile {
     pub(super) purge_threshold_bytes: u64,
     /// Whether the servers encrypt their data, from their start or from their upgrade on.
     pub(super) is_encrypted: bool,
+    /// Whether the cluster has TLS, and enforces roles.
+    pub(super) has_roles: bool,
+    /// Whether all servers once return to copies of their directories.
+    pub(super) returns_to_copies: bool,
     collector: Collector,
     compactions: Compactions,
     pools: Pools,
@@ -120,7 +124,8 @@ fn subset<T: Copy>(all: &[T], share: f64, rng: &mut StdRng) -> Vec<T> {
 }
 
 impl Profile {
-    pub(super) fn pick(rng: &mut StdRng, is_encrypted: bool) -> Profile {
+    /// Some settings follow from the number of the seed, so that any few seeds in a row have them.
+    pub(super) fn pick(seed: u64, rng: &mut StdRng) -> Profile {
         let api = one_of(&[Api::V1, Api::V1, Api::V2, Api::V2, Api::V1Ttl], rng);
 
         let share = one_of(&[0.5, 0.7, 0.9], rng);
@@ -130,6 +135,8 @@ impl Profile {
             | Operation::Http
             | Operation::BackupChain
             | Operation::LogBackup
+            | Operation::Undo
+            | Operation::CarelessTenant
             | Operation::Watch => true,
             _ if STEADY_WRITERS.contains(operation) => true,
             // Each takes much of a run, in which no fault is injected.
@@ -157,7 +164,9 @@ impl Profile {
 
         Profile {
             api,
-            is_encrypted,
+            is_encrypted: seed % 2 == 1,
+            has_roles: seed % 3 == 1,
+            returns_to_copies: seed % 5 == 3,
             servers,
             victim: rng.random_range(0..servers),
             operations,
@@ -212,6 +221,8 @@ impl Profile {
 
         Profile {
             runbook: Some(runbook),
+            // The commands in the manual have no flags for TLS.
+            has_roles: false,
             servers: runbook.servers(),
             victim: self.victim % runbook.servers(),
             faults: Vec::new(),
@@ -256,6 +267,7 @@ impl Profile {
             ),
             format!("gc.poll-interval = '{}ms'", GC_POLL_INTERVAL.as_millis()),
             "log-backup.max-flush-interval = '1s'".to_owned(),
+            "log-backup.digest-interval = '2s'".to_owned(),
             "pd.embedded.gc-run-interval = '10s'".to_owned(),
             format!(
                 "pd.embedded.separate-keyspaces = {}",
@@ -316,7 +328,8 @@ impl fmt::Display for Profile {
         writeln!(
             f,
             "API {:?}, {} servers, pools: {:?}, GC: {:?} with {:?}, compactions: {:?}, \
-             values up to {} KiB, min-blob-size {} KiB, logs up to {} entries, encrypted: {}",
+             values up to {} KiB, min-blob-size {} KiB, logs up to {} entries, encrypted: {}, \
+             TLS and roles: {}",
             self.api,
             self.servers,
             self.pools,
@@ -327,6 +340,7 @@ impl fmt::Display for Profile {
             self.min_blob_bytes / KIB,
             self.log_entries_max,
             self.is_encrypted,
+            self.has_roles,
         )?;
         writeln!(f, "operations: {:?}", self.operations)?;
         writeln!(

@@ -14,12 +14,14 @@ use tokio::time::Instant;
 use super::at_rest::AtRest;
 use super::client::{BACKOFF, Client, pause};
 use super::history::{History, Interval, NEVER, Time};
-use super::layout::{Key, Span, Table, Value};
+use super::layout::{Key, Layout, Span, Table, Value};
 use super::operations::Operation;
 use super::overlaps::{Activity, KeyRange};
 use super::pd::Route;
 use super::profile::Profile;
 use super::release::Release;
+use super::tenants::Tenants;
+use crate::cluster::Cluster;
 
 /// Transactional values up to 255 bytes are stored in the write record, and longer ones apart.
 const SMALL_VALUE_BYTES_MAX: usize = 600;
@@ -51,7 +53,10 @@ impl Drop for Snapshot<'_> {
 
 pub(super) struct World {
     pub(super) profile: Profile,
+    pub(super) tenants: Tenants,
     pub(super) client: Client,
+    /// The client of [`Operation::CarelessTenant`].
+    pub(super) careless_client: Client,
     /// The endpoints of PD, for the `client` crate and for `tikv-ctl`.
     pub(super) pd_endpoints: String,
     /// The address of each server's HTTP API.
@@ -72,9 +77,6 @@ pub(super) struct World {
     violation: Mutex<Option<String>>,
     /// The span that an operation on a range has picked last.
     last_span: Mutex<Option<Span>>,
-    /// The number of the tables that operations on ranges avoid. A log backup can restore nothing
-    /// unless they leave its base alone.
-    pub(super) spared_tables: Mutex<Option<usize>>,
     holds: Mutex<Holds>,
     is_stopping: AtomicBool,
     began: Instant,
@@ -83,18 +85,23 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(
         profile: Profile,
-        client: Client,
-        pd_endpoints: String,
-        api_addresses: Vec<SocketAddr>,
+        layout: Layout,
+        tenants: Tenants,
+        cluster: &Cluster,
         backup_directory: PathBuf,
-        victim_address: String,
         at_rest: AtRest,
     ) -> World {
+        let servers = &cluster.servers;
+        let pd_addresses = Vec::from_iter(servers.iter().map(|server| server.pd));
+        let victim_address = servers[profile.victim].store_proxy.to_string();
+
         World {
+            client: Client::new(layout, &pd_addresses, &tenants.admin),
+            careless_client: Client::for_keys(profile.api, &pd_addresses, &tenants.careless),
             profile,
-            client,
-            pd_endpoints,
-            api_addresses,
+            tenants,
+            pd_endpoints: cluster.pd_endpoints().join(","),
+            api_addresses: servers.iter().filter_map(|server| server.api).collect(),
             application: OnceCell::new(),
             history: Mutex::default(),
             activities: Mutex::default(),
@@ -105,7 +112,6 @@ impl World {
             victim_address,
             violation: Mutex::default(),
             last_span: Mutex::default(),
-            spared_tables: Mutex::default(),
             holds: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             began: Instant::now(),
@@ -161,10 +167,7 @@ impl World {
             .take()
             .filter(|span| span.table.mode == table.mode && rng.random());
 
-        let mut span = repeated.unwrap_or_else(|| table.random_span(rng));
-        if *self.spared_tables.lock() == Some(span.table.number) {
-            span.table = span.table.next();
-        }
+        let span = repeated.unwrap_or_else(|| table.random_span(rng));
         last_span.insert(span).clone()
     }
 

@@ -209,6 +209,9 @@ fn build(history: &History) -> BTreeMap<Key, KeyModel<'_>> {
     }
 
     for model in models.values_mut() {
+        if let Some(period) = history.abandoned {
+            model.mark_abandoned(period);
+        }
         model.mark_skipped();
         model.mark_contested();
         model.resolve_copies();
@@ -267,6 +270,17 @@ impl<'a> KeyModel<'a> {
             may_be_skipped: false,
             copied: Allowed::new(),
         });
+    }
+
+    /// Removes the versions of an abandoned history at its end.
+    fn mark_abandoned(&mut self, period: Interval) {
+        for version in &mut self.versions {
+            let Interval { began, ended } = version.write.interval;
+
+            if period.began < began && ended < period.ended {
+                version.is_wiped_at = version.is_wiped_at.min(period.ended);
+            }
+        }
     }
 
     /// Marks the ingested versions that may have arrived below a delete marker, an expired value or
@@ -355,7 +369,7 @@ impl<'a> KeyModel<'a> {
             let arrived_later = |newer: &&Version<'_>| {
                 is_below(newer.position.start())
                     && newer.write.interval.began > version.write.interval.ended
-                    && newer.write.path != WritePath::Flashback
+                    && !matches!(newer.write.path, WritePath::Flashback | WritePath::Undo)
             };
             let is_hidden = match version.is_contested {
                 true => certain.iter().any(arrived_later),

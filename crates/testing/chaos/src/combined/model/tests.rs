@@ -214,3 +214,16 @@ fn recovery_may_lose_only_the_writes_of_its_period() {
 
     assert_eq!(history.accepted(9, 30), [1, 2]);
 }
+
+#[test]
+fn write_of_an_abandoned_history_is_gone_after_it() {
+    let mut history = History::default();
+    history.commit(1..=2, 10, put(1));
+    history.commit(5..=6, 20, put(2));
+    history.recoveries.push(seconds(3..=9));
+    assert_eq!(history.accepted(10, 30), [1, 2]);
+
+    history.abandoned = Some(seconds(4..=8));
+    assert_eq!(history.accepted(7, 30), [1, 2]);
+    assert_eq!(history.accepted(10, 30), [1]);
+}

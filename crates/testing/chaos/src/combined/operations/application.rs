@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ::client::{Client, Config, Error, Snapshot, TimeStamp, TransactionOptions};
+use ::client::{Client, Error, Snapshot, TimeStamp, TransactionOptions};
 use futures::TryStreamExt as _;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -34,7 +34,8 @@ pub(super) async fn client_of(world: &World) -> &Client {
 }
 
 async fn connect(world: &World) -> Client {
-    let mut config = Config::new(&world.pd_endpoints).timeout(TIMEOUT);
+    let tenant = &world.tenants.application;
+    let mut config = tenant.client_config(&world.pd_endpoints).timeout(TIMEOUT);
     if world.profile.api == Api::V2 {
         config = config.keyspace("DEFAULT");
     }

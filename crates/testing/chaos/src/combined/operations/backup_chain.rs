@@ -80,7 +80,7 @@ async fn take_chain(world: &World, home: &Path, rng: &mut StdRng) -> anyhow::Res
 /// Repeats the command until it succeeds. The run fails if that does not happen in time.
 async fn back_up(world: &World, directory: &Path, since: Option<&Path>) -> anyhow::Result<()> {
     loop {
-        let mut command = ctl(&world.pd_endpoints)?;
+        let mut command = ctl(world)?;
         command
             .args([TIMEOUT, "backup", "--allow-empty"])
             .arg(directory);

@@ -7,24 +7,27 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::future::join3;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use super::reads::values_of;
-use super::tool::{RestoredCluster, TIMEOUT, ctl, run_ctl, verify};
-use super::{LOG_SOURCE, Operation, random_pause};
+use super::tool::{RestoredCluster, try_ctl, verify};
+use super::{LOG_SOURCE, Operation};
 use crate::combined::client::pause;
 use crate::combined::history::{Interval, Read};
 use crate::combined::layout::{Api, KeyMode, Table};
 use crate::combined::world::World;
 
-/// A base fails if a range deletion or a long fault meets it.
+/// A base fails if a long fault meets it.
 const BASE_ATTEMPTS_MAX: usize = 3;
-/// How long operations on ranges spare the tables after the base.
-const SPARED_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long the log then runs beside them.
-const EXPOSED_TIME_MAX: Duration = Duration::from_secs(4);
+/// How long the log runs by itself after its first base.
+const QUIET_TIME_MAX: Duration = Duration::from_secs(8);
+/// How long it then runs beside further commands, and again after them.
+const STEP_TIME_MAX: Duration = Duration::from_secs(3);
+/// A raw write may take a timestamp that its store has fetched so much earlier.
+const RAW_TS_AGE_MAX: Duration = Duration::from_millis(25);
 const MOMENT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A time to which the log may be restored.
@@ -85,19 +88,14 @@ impl Log<'_> {
         // The test's GC deletes the barriers that it finds in its way.
         let gc_hold = world.snapshot().await;
 
-        *world.spared_tables.lock() = Some(self.table_number);
-        let has_base = self.take_base().await?;
+        let has_base = self.take_base().await;
         if has_base {
-            self.note_moments_for(SPARED_TIME_MAX.mul_f64(rng.random()))
-                .await;
-        }
-        *world.spared_tables.lock() = None;
-
-        if has_base {
-            self.go_on_exposed(rng).await?;
+            self.moments = self.go_on(rng).await;
             world.note_activity(Operation::LogBackup, &self.tables(), gc_hold.requested);
         }
-        self.stop().await?;
+        world
+            .repeat_after_recovery(async || self.stop().await)
+            .await;
         drop(gc_hold);
 
         match has_base {
@@ -107,72 +105,74 @@ impl Log<'_> {
     }
 
     /// Runs a subcommand of `tikv-ctl log`, and returns whether it has succeeded.
-    async fn command(&self, words: &[&str]) -> anyhow::Result<bool> {
-        let mut command = ctl(&self.world.pd_endpoints)?;
-        if self.world.profile.api == Api::V2 {
-            command.arg("--keyspace=DEFAULT");
-        }
-
-        command.args([TIMEOUT, "log"]).args(words);
-        run_ctl(self.world, command, &self.output_of(words[0])).await
-    }
-
-    fn output_of(&self, subcommand: &str) -> PathBuf {
-        self.home.join(subcommand).with_extension("txt")
+    async fn command(&self, words: &[&str]) -> bool {
+        try_ctl(self.world, &[&["log"], words].concat())
+            .await
+            .is_ok()
     }
 
     /// Starts the log unless it is running. Returns whether it has a new base.
-    async fn take_base(&self) -> anyhow::Result<bool> {
+    async fn take_base(&self) -> bool {
         let prefix = format!("--prefix=t{}/", self.table_number);
 
         for _ in 0..BASE_ATTEMPTS_MAX {
-            if self
-                .command(&["start", &self.destination(), &prefix])
-                .await?
-            {
-                return Ok(true);
+            if self.command(&["start", &self.destination(), &prefix]).await {
+                return true;
             }
             self.world.client.back_off().await;
         }
-        Ok(false)
+        false
     }
 
-    async fn note_moments_for(&mut self, length: Duration) {
+    async fn moments_during(&self, length: Duration) -> Vec<Moment> {
         let world = self.world;
         let end = world.now() + length;
+        let mut moments = Vec::new();
 
         while world.now() < end && !world.is_stopping() {
             let snapshot = world.snapshot().await;
-            self.moments.push(Moment {
+            moments.push(Moment {
                 ts: snapshot.ts,
                 interval: world.since(snapshot.requested),
             });
             pause(MOMENT_INTERVAL).await;
         }
+        moments
     }
 
-    /// Lets the log run beside range deletions and ingests. Some logs are paused meanwhile.
-    async fn go_on_exposed(&mut self, rng: &mut StdRng) -> anyhow::Result<()> {
-        let is_paused = rng.random() && self.command(&["pause"]).await?;
-        self.note_moments_for(EXPOSED_TIME_MAX.mul_f64(rng.random()))
+    /// Lets the log run, either with a pause or with overlapping bases and truncations.
+    async fn go_on(&self, rng: &mut StdRng) -> Vec<Moment> {
+        let mut moments = self
+            .moments_during(QUIET_TIME_MAX.mul_f64(rng.random()))
             .await;
+        let step = STEP_TIME_MAX.mul_f64(rng.random());
 
-        match is_paused {
-            true => drop(self.command(&["resume"]).await?),
-            false => random_pause(EXPOSED_TIME_MAX, rng).await,
+        if rng.random() {
+            self.command(&["pause"]).await;
+            moments.extend(self.moments_during(step).await);
+            self.command(&["resume"]).await;
+        } else {
+            let renew = async || {
+                self.take_base().await;
+                self.command(&["truncate", &self.destination(), "--until=now"])
+                    .await;
+            };
+            let (during_renewals, (), ()) =
+                join3(self.moments_during(step), renew(), renew()).await;
+            moments.extend(during_renewals);
         }
-        Ok(())
+
+        moments.extend(self.moments_during(step).await);
+        moments
     }
 
     /// Repeats the command until no task is left. The run fails if that does not happen in time.
-    async fn stop(&self) -> anyhow::Result<()> {
-        while !self.command(&["stop"]).await? {
-            if std::fs::read_to_string(self.output_of("stop"))?.contains("has no log backup") {
-                break;
-            }
+    async fn stop(&self) {
+        while let Err(printed) = try_ctl(self.world, &["log", "stop"]).await
+            && !printed.contains("has no log backup")
+        {
             self.world.client.back_off().await;
         }
-        Ok(())
     }
 
     /// Returns the moments that the log says it can restore.
@@ -215,17 +215,21 @@ impl Log<'_> {
             let span = table.all_rows();
             let pairs = target.scan(&span).await;
 
-            // A later raw write may have taken an earlier timestamp from its store's cache.
-            let (ts, interval) = match table.mode {
-                KeyMode::Txn => (moment.ts, moment.interval),
-                KeyMode::Raw => (u64::MAX, world.since(moment.interval.began)),
+            let Interval { began, ended } = moment.interval;
+            let (ts, ended) = match table.mode {
+                KeyMode::Txn => (moment.ts, ended),
+                // A value goes on expiring in the second cluster.
+                KeyMode::Raw if world.profile.has(Operation::RawWriteWithTtl) => {
+                    (u64::MAX, world.now())
+                }
+                KeyMode::Raw => (u64::MAX, ended + RAW_TS_AGE_MAX),
             };
             let read = Read {
                 source: LOG_SOURCE.to_owned(),
                 values: values_of(world, &span, pairs),
                 span,
                 ts,
-                interval,
+                interval: Interval { began, ended },
             };
             world.history.lock().reads.push(read);
         }

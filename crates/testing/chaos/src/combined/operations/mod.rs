@@ -5,6 +5,7 @@
 mod application;
 mod backup;
 mod backup_chain;
+mod careless;
 pub(super) mod compaction;
 mod http;
 mod ingest;
@@ -17,6 +18,7 @@ pub(super) mod reads;
 pub(super) mod regions;
 mod tool;
 mod transactions;
+mod undo;
 mod watch;
 
 use std::time::Duration;
@@ -66,6 +68,10 @@ pub(super) enum Operation {
     LogBackup,
     /// A watch that keeps a replica of a table.
     Watch,
+    /// `tikv-ctl undo` of a span.
+    Undo,
+    /// Wrong timestamps, abandoned locks and range deletions, on keys beside the tables.
+    CarelessTenant,
     Flashback,
     Gc,
     Compaction,
@@ -83,7 +89,7 @@ pub(super) enum Operation {
 
 impl Operation {
     /// All operations, in their order.
-    pub(super) const ALL: [Operation; 27] = [
+    pub(super) const ALL: [Operation; 29] = [
         Operation::TwoPhaseCommit,
         Operation::OnePhaseCommit,
         Operation::AsyncCommit,
@@ -101,6 +107,8 @@ impl Operation {
         Operation::BackupChain,
         Operation::LogBackup,
         Operation::Watch,
+        Operation::Undo,
+        Operation::CarelessTenant,
         Operation::Flashback,
         Operation::Gc,
         Operation::Compaction,
@@ -126,6 +134,8 @@ impl Operation {
             | Operation::Restore
             | Operation::LogBackup
             | Operation::Watch
+            | Operation::Undo
+            | Operation::CarelessTenant
             | Operation::Flashback
             | Operation::Gc => api != Api::V1Ttl,
             Operation::RawWriteWithTtl => api != Api::V1,
@@ -148,6 +158,7 @@ impl Operation {
             Operation::Ingest | Operation::Flashback | Operation::TransferLeader => 2_000,
             Operation::DestroyRange | Operation::Compaction | Operation::MoveReplica => 3_000,
             Operation::DeleteRange | Operation::IngestOld | Operation::Restore => 4_000,
+            Operation::Undo | Operation::CarelessTenant => 5_000,
             Operation::BackupChain | Operation::LogBackup => 8_000,
             Operation::LogPurge | Operation::Recovery | Operation::Upgrade => return None,
         };
@@ -173,6 +184,8 @@ impl Operation {
             Operation::BackupChain => backup_chain::run(world, rng).await,
             Operation::LogBackup => log_backup::run(world, rng).await,
             Operation::Watch => watch::run(world, rng).await,
+            Operation::Undo => undo::run(world, rng).await,
+            Operation::CarelessTenant => careless::run(world, rng).await,
             Operation::Gc => compaction::collect_garbage(world).await,
             Operation::Compaction => compaction::compact_a_store(world, rng).await,
             Operation::Split => regions::split(world, rng).await,

@@ -8,28 +8,44 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use integration_tests::{Process, TikvServer, binaries};
 use kvproto::kvrpcpb::KvPair;
-use rand::SeedableRng as _;
-use rand::rngs::StdRng;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 
 use super::reads::send_scan;
 use crate::POLL_INTERVAL;
 use crate::combined::client::{Client, pause};
-use crate::combined::layout::{Layout, Span};
+use crate::combined::layout::Span;
 use crate::combined::pd::Route;
 use crate::combined::rpc::Failure;
 use crate::combined::world::World;
+use crate::identity::Identity;
 
 /// A job gives up after six of these, which is shorter than some faults. It is resumed then.
 pub(super) const TIMEOUT: &str = "--timeout=1s";
 
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(super) fn ctl(pd_endpoints: &str) -> anyhow::Result<Command> {
-    let mut command = Command::new(binaries::tikv_ctl()?);
-    command.args(["--pd", pd_endpoints]);
-    Ok(command)
+pub(super) fn ctl(world: &World) -> anyhow::Result<Command> {
+    world.tenants.admin.ctl(&world.pd_endpoints)
+}
+
+/// Runs a command in the keyspace of the tables. The error is what it has printed.
+pub(super) async fn try_ctl(world: &World, words: &[&str]) -> Result<(), String> {
+    let mut command = ctl(world).expect("the cluster has started with this tool");
+    command
+        .args(world.profile.api.keyspace_flag())
+        .arg(TIMEOUT)
+        .args(words);
+
+    let output = spawn_blocking(move || command.output()).await;
+    let output = output.expect("it does not panic").expect("the tool starts");
+    if output.status.success() {
+        return Ok(());
+    }
+
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    world.client.note_failure("tikv-ctl", printed.clone());
+    Err(printed)
 }
 
 /// Runs a command to its end, and returns whether it has succeeded. Its output goes to `log`.
@@ -76,7 +92,8 @@ impl RestoredCluster {
         let server = TikvServer::builder().config(&config).start().await?;
         let pd_endpoints = server.pd_endpoints();
 
-        let mut command = ctl(&pd_endpoints.join(","))?;
+        let anonymous = Identity::default();
+        let mut command = anonymous.ctl(&pd_endpoints.join(","))?;
         command.arg("restore").args(arguments);
 
         let mut restore = Process::spawn_command("tikv-ctl", command, &home.join("restore.log"))?;
@@ -84,10 +101,8 @@ impl RestoredCluster {
             bail!("the restore has failed: {}", restore.log_tail());
         }
 
-        // Only its keys are used, which do not depend on the seed.
-        let layout = Layout::new(world.profile.api, &mut StdRng::seed_from_u64(0));
         Ok(RestoredCluster {
-            reader: Client::new(layout, &[pd_endpoints[0].parse()?]),
+            reader: Client::for_keys(world.profile.api, &[pd_endpoints[0].parse()?], &anonymous),
             _server: server,
         })
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use integration_tests::{Response, request};
+use integration_tests::Response;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::Value as Json;
@@ -85,7 +85,9 @@ impl<'a> Exchange<'a> {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> Result<Response, Outcome> {
-        let (outcome, reason) = match request(server, method, path, headers, body).await {
+        let tenant = &self.world.tenants.application;
+
+        let (outcome, reason) = match tenant.request(server, method, path, headers, body).await {
             Ok(response) if response.status == 200 || is_absent_key(&response) => {
                 return Ok(response);
             }

@@ -93,7 +93,9 @@ impl Exchange<'_> {
         let mut replica = None;
 
         while world.now() < end && !world.is_stopping() {
-            let opened = EventStream::open(self.pick_server(rng).await, &path, position);
+            let trust = world.tenants.application.trust();
+            let opened =
+                EventStream::open_with(trust, self.pick_server(rng).await, &path, position);
             let Ok(Ok(mut stream)) = timeout(WATCH_LENGTH_MAX, opened).await else {
                 pause(BACKOFF).await;
                 continue;
@@ -101,6 +103,7 @@ impl Exchange<'_> {
 
             while world.now() < end {
                 let event = match timeout(POLL_INTERVAL, stream.next_event()).await {
+                    Ok(Ok(Some(event))) if event.name == "stalled" => continue,
                     Ok(Ok(Some(event))) => event,
                     Ok(_) => break,
                     Err(_) => continue,

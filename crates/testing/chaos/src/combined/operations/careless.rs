@@ -1,0 +1,174 @@
+//! A tenant that misuses its own keys, which share regions and logs with the tables.
+//!
+//! Nothing of this goes into the history, because it must not affect the tables.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use kvproto::kvrpcpb::{
+    DeleteRangeRequest, Mutation, PrewriteRequest, ScanLockRequest, ScanRequest,
+};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+
+use super::tool::try_ctl;
+use super::{Operation, locks, random_pause};
+use crate::combined::layout::{KeyMode, memcomparable};
+use crate::combined::pd::LOGICAL_BITS;
+use crate::combined::rpc::Request;
+use crate::combined::world::World;
+
+/// Some are within a store's tolerance, and the others are rejected.
+const CLOCK_ERRORS_MS: [u64; 5] = [20, 90, 500, 50_000, 86_400_000];
+const KEYS: usize = 16;
+const SHORT_TTL_MS: u64 = 500;
+const ENDLESS_TTL_MS: u64 = 1 << 40;
+/// An admin removes the locks that are left after this time.
+const NEGLECT_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy)]
+enum Mistake {
+    WrongClock,
+    AbandonedLocks,
+    EndlessTtl,
+    RangeDeletions,
+}
+
+const MISTAKES: [Mistake; 4] = [
+    Mistake::WrongClock,
+    Mistake::AbandonedLocks,
+    Mistake::EndlessTtl,
+    Mistake::RangeDeletions,
+];
+
+struct Tenant<'a> {
+    world: &'a World,
+    prefix: String,
+}
+
+pub(super) async fn run(world: &World, rng: &mut StdRng) {
+    // A released store trusts the timestamps of its clients.
+    if world.release.is_running() {
+        return;
+    }
+
+    let table = world.client.layout.random_table(KeyMode::Txn, rng);
+    let tenant = Tenant {
+        world,
+        prefix: table.careless_prefix(),
+    };
+
+    // The test's GC resolves only the locks in the tables.
+    let gc_hold = world.snapshot().await;
+    world.careless_client.refresh().await;
+
+    match MISTAKES.choose(rng).expect("there are mistakes") {
+        Mistake::WrongClock => tenant.use_wrong_clock(rng).await,
+        Mistake::AbandonedLocks => {
+            join_all((0..KEYS).map(|number| tenant.lock(number, SHORT_TTL_MS))).await;
+        }
+        Mistake::EndlessTtl => tenant.lock(0, ENDLESS_TTL_MS).await,
+        Mistake::RangeDeletions => {
+            join_all((0..KEYS).map(|number| tenant.delete_range(number))).await;
+        }
+    }
+
+    random_pause(NEGLECT_MAX, rng).await;
+    world
+        .repeat_after_recovery(async || tenant.remove_locks().await)
+        .await;
+    world.note_activity(Operation::CarelessTenant, &[table], gc_hold.requested);
+}
+
+impl Tenant<'_> {
+    /// Regions split only at rows, so one region has all these keys.
+    fn key(&self, number: usize) -> Vec<u8> {
+        let name = format!("{}{number:03}", self.prefix);
+        self.world.client.layout.named_key(KeyMode::Txn, name)
+    }
+
+    /// The tenant looks at no result.
+    async fn send_once(&self, request: impl Request) {
+        let client = &self.world.careless_client;
+
+        let route = client.locate(&memcomparable(&self.key(0))).await;
+        let _ = client.send_to_leader(&route, request).await;
+    }
+
+    fn prewrite(&self, number: usize, start_ts: u64, ttl_ms: u64) -> PrewriteRequest {
+        let mut mutation = Mutation::default();
+        mutation.set_key(self.key(number));
+        mutation.set_value(b"careless".to_vec());
+
+        let mut request = PrewriteRequest::default();
+        request.mut_mutations().push(mutation);
+        request.set_primary_lock(self.key(number));
+        request.set_start_version(start_ts);
+        request.set_lock_ttl(ttl_ms);
+        request
+    }
+
+    async fn use_wrong_clock(&self, rng: &mut StdRng) {
+        for error_ms in CLOCK_ERRORS_MS {
+            let ts = self.world.client.timestamp().await + (error_ms << LOGICAL_BITS);
+
+            if rng.random() {
+                let mut scan = ScanRequest::default();
+                scan.set_start_key(self.key(0));
+                scan.set_end_key(self.key(KEYS));
+                scan.set_limit(1);
+                scan.set_version(ts);
+                self.send_once(scan).await;
+            } else {
+                let mut commit = self.prewrite(rng.random_range(0..KEYS), ts, SHORT_TTL_MS);
+                commit.set_try_one_pc(true);
+                self.send_once(commit).await;
+            }
+        }
+    }
+
+    /// It retries, so that no lock arrives after `remove_locks`.
+    async fn lock(&self, number: usize, ttl_ms: u64) {
+        let client = &self.world.careless_client;
+
+        let prewrite = self.prewrite(number, client.timestamp().await, ttl_ms);
+        locks::call(client, &self.key(number), prewrite).await;
+    }
+
+    async fn delete_range(&self, number: usize) {
+        let mut request = DeleteRangeRequest::default();
+        request.set_start_key(self.key(number));
+        request.set_end_key(self.key(number + 1));
+
+        self.send_once(request).await;
+    }
+
+    /// The admin does this.
+    async fn remove_locks(&self) {
+        let admin = &self.world.client;
+
+        let mut request = ScanLockRequest::default();
+        request.set_start_key(self.key(0));
+        request.set_end_key(self.key(KEYS));
+        request.set_max_version(u64::MAX);
+
+        loop {
+            let response = locks::call(admin, &self.key(0), request.clone()).await;
+            if response.locks.is_empty() && !response.has_error() {
+                return;
+            }
+
+            for lock in response.get_locks() {
+                if lock.lock_ttl == SHORT_TTL_MS {
+                    locks::resolve(admin, lock).await;
+                } else {
+                    // The next scan shows whether it has worked.
+                    let _ =
+                        try_ctl(self.world, &["abort-txn", &lock.lock_version.to_string()]).await;
+                }
+            }
+            admin.back_off().await;
+        }
+    }
+}
