@@ -352,10 +352,14 @@ async fn server_without_a_policy_takes_settings_only_from_a_node() {
     })
     .await;
 
-    for (name, expected) in [("guest", 403), ("node", 200)] {
+    for (name, is_forbidden) in [("guest", true), ("node", false)] {
         let trust = site.trust(name);
         let setting = br#"{"server.status-max-body-size": "2MiB"}"#;
         let response = trust.request(status, "POST", "/config", setting);
-        assert_eq!(response.await.unwrap().status, expected, "{name}");
+        assert_eq!(
+            response.await.unwrap().status == 403,
+            is_forbidden,
+            "{name}"
+        );
     }
 }

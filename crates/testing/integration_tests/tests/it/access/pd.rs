@@ -254,10 +254,9 @@ async fn tenant_stores_little_in_pd_and_uses_no_foreign_lease() {
     renewal.set_ID(lease);
     let leases = LeaseClient::new(channel("ticdc"));
     let (mut requests, mut responses) = leases.lease_keep_alive().unwrap();
-    requests
-        .send((renewal, WriteFlags::default()))
-        .await
-        .unwrap();
+
+    // The rejection may end the call before the send has completed.
+    let _ = requests.send((renewal, WriteFlags::default())).await;
     assert!(is_denied(responses.next().await.unwrap()));
 }
 

@@ -139,8 +139,7 @@ async fn long_value_from_before_the_task_is_in_the_log() {
 
 #[tokio::test]
 async fn range_deletion_during_a_pause_costs_only_the_times_before_it() {
-    let source = Source::start("").await;
-    let wire = Wire::connect(&source.server).await;
+    let mut source = Source::start("").await;
     source.run("log start DEST");
 
     let before = commit(&source.client, &[("a", "1"), ("m", "1")]).await;
@@ -148,7 +147,13 @@ async fn range_deletion_during_a_pause_costs_only_the_times_before_it() {
 
     // No store records meanwhile, so the log learns of the deletion from PD.
     source.run("log pause");
+
+    // A running store notices the pause only at its next poll.
+    source.server.stop().await.unwrap();
+    source.server.restart().await.unwrap();
+
     let destroyed = commit(&source.client, &[("a", "2")]).await;
+    let wire = Wire::connect(&source.server).await;
     delete_range(&wire, ["a", "c"]).await;
     let after = commit(&source.client, &[("m", "2")]).await;
     source.run("log resume");
