@@ -237,7 +237,8 @@ impl StoreGaps {
 
     /// Steps 1 to 3, after the registration.
     async fn begin(&self, id: u64) -> pd_client::Result<Gap> {
-        let ts = self.log.pd.get_tso(1).await?;
+        // A 1PC or an async commit may have taken the next timestamp already.
+        let ts = self.log.pd.get_tso(2).await?;
         let (done, caught_up) = oneshot::channel();
 
         let gap = {
