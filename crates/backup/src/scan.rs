@@ -6,6 +6,7 @@ use api_version::{ApiV2, ApiVersion, KvFormat as _, RawValue};
 use cluster_control::internal::{Contents, DigestRequest};
 use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
+use mvcc::internal::POINTER_DISTANCE_MIN;
 use mvcc::{IsolationLevel, ReplicaRead, check_lock_conflict};
 use txn_types::{
     Key, KeyRange, LastChange, Lock, LockValue, TimeStamp, TsSet, WriteRef, WriteType,
@@ -15,9 +16,6 @@ use crate::error::{Error, Result};
 
 /// After this many steps over the old versions of a key, a seek is cheaper.
 const STEPS_MAX: usize = 8;
-
-/// From this distance on, a client's read follows the last-change pointer of a record.
-const POINTER_DISTANCE_MIN: u64 = 8;
 
 /// The prefix of raw keys in the default keyspace.
 pub(crate) const DEFAULT_RAW_PREFIX: &[u8] = b"r\0\0\0";

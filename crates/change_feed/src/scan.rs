@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use engine_traits::internal::{EngineRange, NewerEntries};
 use engine_traits::{Cf, ReadOptions, Snapshot};
+use mvcc::internal::POINTER_DISTANCE_MIN;
 use txn_types::{Key, KeyRange, LastChange, LockType, TimeStamp, Write, WriteType};
 
 use crate::event::{End, KeyKinds, RangeRead, ReadPurpose, Request, Scanned};
@@ -16,9 +17,6 @@ use crate::lock_tracker::writing_lock;
 /// A chunk ends after this many bytes of results, or this many entries read.
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_ENTRIES: usize = 4096;
-
-/// From this distance on, a client's read follows the last-change pointer of a record.
-const POINTER_DISTANCE_MIN: u64 = 8;
 
 /// The first byte of each raw key under API V2.
 const RAW_PREFIX: &[u8] = b"r";

@@ -27,6 +27,9 @@ pub use view::{ReadView, ValueEntry};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::scanner::ranges::{RangesScanner, ScanRange};
+
+    /// From this distance on, a client's read follows the last-change pointer of a record.
+    pub const POINTER_DISTANCE_MIN: u64 = crate::SEEK_BOUND;
 }
 
 /// Number of steps that a cursor takes before it seeks, and the distance from which a reader
