@@ -163,16 +163,6 @@ impl LockCollector {
 
         let is_committed = match self.resolver.status_of(&prewritten, None).await {
             Ok(status) => matches!(status, Status::Ended(Outcome::Committed(_))),
-            // The locks of a faulty client name each other, so no check would ever end them.
-            Err(Error::Rejected(reason))
-                if reason.contains("primary mismatch") && !is_pessimistic(&group.lock) =>
-            {
-                let start_ts = prewritten.lock_version.into();
-                self.resolver
-                    .release(start_ts, Outcome::RolledBack, &[prewritten.primary_lock])
-                    .await?;
-                false
-            }
             // A pessimistic lock may name a key that is no longer the primary.
             Err(Error::Rejected(_)) => false,
             Err(error) => return Err(error),
@@ -185,8 +175,24 @@ impl LockCollector {
         Ok(collected)
     }
 
+    async fn release_unless_alive(&self, group: &LockGroup) -> Result<Status> {
+        let resolver = &self.resolver;
+        let status = resolver.resolve_group(group, None).await;
+
+        if matches!(status, Err(Error::Rejected(_)))
+            && resolver.is_in_expired_cycle(&group.lock).await?
+        {
+            let start_ts = group.lock.lock_version.into();
+            resolver
+                .release(start_ts, Outcome::RolledBack, &group.keys)
+                .await?;
+            return Ok(Status::Ended(Outcome::RolledBack));
+        }
+        status
+    }
+
     async fn resolve_group(&self, group: LockGroup) -> Result<Collected> {
-        let outcome = match self.resolver.resolve_group(&group, None).await {
+        let outcome = match self.release_unless_alive(&group).await {
             Ok(Status::Alive | Status::Pushed) => LockOutcome::Alive,
             Ok(Status::Abandoned) => LockOutcome::Removed,
             Ok(Status::Ended(_)) if is_pessimistic(&group.lock) => LockOutcome::Removed,

@@ -12,7 +12,7 @@
 //!
 //! Only timestamps from PD judge a TTL, never the local clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -195,12 +195,7 @@ impl LockResolver {
             return Ok(Status::Ended(*outcome));
         }
 
-        let mut now = self.router.timestamp().await?.into_inner();
-        if let Some(age_max) = self.age_max
-            && is_expired(lock.lock_version, age_max.as_millis() as u64, now)
-        {
-            now = u64::MAX;
-        }
+        let now = self.now_for(lock).await?;
 
         let mut request = status_request(lock.lock_version, &lock.primary_lock, now);
         request.set_caller_start_ts(read_ts.map_or(0, TimeStamp::into_inner));
@@ -212,6 +207,42 @@ impl LockResolver {
             self.remember(lock.lock_version.into(), &lock.primary_lock, outcome);
         }
         Ok(status)
+    }
+
+    /// Returns the timestamp against which the TTL of a lock counts.
+    async fn now_for(&self, lock: &LockInfo) -> Result<u64> {
+        let now = self.router.timestamp().await?.into_inner();
+
+        let is_reached = |age: Duration| is_expired(lock.lock_version, age.as_millis() as u64, now);
+        Ok(if self.age_max.is_some_and(is_reached) {
+            u64::MAX
+        } else {
+            now
+        })
+    }
+
+    /// Returns whether `lock` has expired, and the locks of its faulty client name each other as
+    /// primary. No status check would ever end them.
+    pub(crate) async fn is_in_expired_cycle(&self, lock: &LockInfo) -> Result<bool> {
+        let now = self.now_for(lock).await?;
+        if !is_expired(lock.lock_version, lock.lock_ttl, now) {
+            return Ok(false);
+        }
+
+        let mut visited = BTreeSet::new();
+        let mut primary = lock.primary_lock.clone();
+
+        while visited.insert(primary.clone()) {
+            let request = || status_request(lock.lock_version, &primary, now);
+            let attempts = &mut self.router.attempts();
+            let response = self.router.call(&primary, attempts, request).await?;
+
+            let Some(mismatch) = response.get_error().primary_mismatch.as_ref() else {
+                return Ok(false);
+            };
+            primary = mismatch.get_lock_info().primary_lock.clone();
+        }
+        Ok(true)
     }
 
     /// Ends a transaction of this client now, whatever its TTL, and returns how it has ended.

@@ -1,9 +1,11 @@
 //! `tikv-ctl undo`, and reads of the past.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use client::{TransactionOptions, Ttl};
-use integration_tests::TikvServer;
+use integration_tests::{TikvServer, binaries};
 
 use super::{Source, run};
 use crate::change_feed::protocol::delete_range;
@@ -203,4 +205,55 @@ async fn locks_that_name_each_other_are_aborted() {
 
     source.run(&format!("abort-txn {start_ts}"));
     assert!(source.pairs().await.is_empty());
+}
+
+#[tokio::test]
+async fn expired_locks_that_name_each_other_do_not_hold_the_log() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let start_ts = source.now().await.into_inner();
+    wire.prewrite(b"a", &[b"b"], start_ts, 1000).await;
+    wire.prewrite(b"b", &[b"a"], start_ts, 1000).await;
+
+    let end = commit(&source.client, &[("c", "v")]).await;
+    source.until_restorable(end).await;
+    assert_eq!(source.assert_restores(end).await.len(), 1);
+}
+
+#[tokio::test]
+async fn raw_undo_fails_if_a_client_has_written_since_its_preview() {
+    let server = TikvServer::builder().config(API_V2).start().await.unwrap();
+    let raw = connect_to_keyspace(&server).await.raw();
+    let run = |words: &str| run(&server, &format!("--keyspace DEFAULT {words}")).unwrap();
+    let home = tempfile::TempDir::new().unwrap();
+
+    raw.put("kept", "v").await.unwrap();
+    run(&format!("log start {}/log", home.path().display()));
+    let before = run("timestamp");
+    raw.put("new", "v").await.unwrap();
+
+    let mut undo = Command::new(binaries::tikv_ctl().unwrap())
+        .args(["--pd", &server.pd_endpoints()[0], "--keyspace", "DEFAULT"])
+        .args([
+            "undo",
+            "--raw",
+            "--to-time",
+            before.split(' ').next().unwrap(),
+        ])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(undo.stderr.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("delete 1 and keep 1")));
+
+    raw.put("kept", "changed").await.unwrap();
+    undo.stdin.take().unwrap().write_all(b"yes\n").unwrap();
+
+    assert!(lines.any(|line| line.contains("still differs")));
+    assert!(!undo.wait().unwrap().success());
 }
