@@ -27,17 +27,27 @@ impl Gateway {
         snapshot.get_versioned(&self.request_key(key)).await
     }
 
-    /// Returns those of `keys` that have a value at `ts`, which is not in the future.
+    /// Returns those of `keys` that have a value at `ts`, which is not in the future. Returns
+    /// `None` instead of pairs that exceed `pair_bytes_max` on average.
     pub async fn batch_get(
         &self,
         keys: &[&[u8]],
         ts: TimeStamp,
-    ) -> Result<BTreeMap<Vec<u8>, Versioned>> {
-        let snapshot = Snapshot::new(self.0.clone(), ts);
+        pair_bytes_max: Option<usize>,
+    ) -> Result<Option<BTreeMap<Vec<u8>, Versioned>>> {
+        let mut snapshot = Snapshot::new(self.0.clone(), ts);
+        snapshot.pair_bytes_max = pair_bytes_max;
         let keys = self.0.keyspace().request_keys(keys);
 
-        let pairs = snapshot.batch_get_versioned(&keys).await?;
-        Ok(pairs.collect())
+        match snapshot.batch_get_versioned(&keys).await {
+            Ok(pairs) => Ok(Some(pairs.collect())),
+            Err(Error::Rejected(reason))
+                if pair_bytes_max.is_some() && reason.contains("max read size exceeded") =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// A transaction of a gateway begins and ends within one request of its caller.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kvproto::kvrpcpb::{BatchGetRequest, Context, GetRequest, KeyError, KvPair, LockInfo};
 use txn_types::TimeStamp;
+use txn_types::internal::set_read_limit;
 
 use crate::attempts::Attempts;
 use crate::batches::concurrently;
@@ -44,6 +45,8 @@ pub struct Snapshot {
     client: Client,
     ts: TimeStamp,
     read_from: ReadFrom,
+    /// A batch get fails if its pairs are larger than this on average.
+    pub(crate) pair_bytes_max: Option<usize>,
 }
 
 impl Snapshot {
@@ -52,6 +55,7 @@ impl Snapshot {
             client,
             ts,
             read_from: ReadFrom::Leader,
+            pair_bytes_max: None,
         }
     }
 
@@ -176,6 +180,10 @@ impl Snapshot {
                 request.set_keys(keys.into());
                 request.set_need_commit_ts(true);
                 request.set_version(self.ts.into_inner());
+
+                if let Some(bytes) = self.pair_bytes_max {
+                    set_read_limit(request.mut_context(), bytes * keys.len());
+                }
                 request
             };
             let (mut response, rest) = router.call_first(keys, &mut attempts, request).await?;

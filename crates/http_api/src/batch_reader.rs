@@ -11,6 +11,8 @@ const FIRST_BATCH_KEYS: usize = 2;
 const BATCH_KEYS_MAX: usize = 64;
 /// What a batch should return, judged by the largest value so far.
 const BATCH_BYTES: usize = 1 << 20;
+/// The stores reject a batch of several keys that would return more.
+const BATCH_BYTES_MAX: usize = 2 * BATCH_BYTES;
 
 pub(crate) struct BatchReader<'a> {
     gateway: &'a Gateway,
@@ -35,13 +37,24 @@ impl<'a> BatchReader<'a> {
     /// Returns the next keys in their order, each with its item unless it is absent. The result is
     /// empty at the end.
     pub(crate) async fn next_batch(&mut self) -> Result<Vec<(&'a [u8], Option<Item>)>> {
-        let (keys, rest) = self.unread.split_at(self.batch_keys.min(self.unread.len()));
-        if keys.is_empty() {
+        if self.unread.is_empty() {
             return Ok(Vec::new());
         }
 
-        let mut values = self.gateway.batch_get(keys, self.ts).await?;
-        self.unread = rest;
+        let (keys, mut values) = loop {
+            let (keys, rest) = self.unread.split_at(self.batch_keys.min(self.unread.len()));
+            let pair_bytes_max = (keys.len() > 1).then(|| BATCH_BYTES_MAX / keys.len());
+
+            if let Some(values) = self
+                .gateway
+                .batch_get(keys, self.ts, pair_bytes_max)
+                .await?
+            {
+                self.unread = rest;
+                break (keys, values);
+            }
+            self.batch_keys = 1;
+        };
 
         let mut batch = Vec::new();
         for key in keys {

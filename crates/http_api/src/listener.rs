@@ -186,7 +186,7 @@ impl Connections {
                 allowed_hosts,
                 body_bytes_max: limits.body_bytes_max,
                 memory: MemoryBudget::new(IN_FLIGHT_BYTES_MAX),
-                shares: Shares::new(limits.watches_max),
+                shares: Shares::new(limits),
                 lists: Semaphore::new(LISTS_MAX),
                 watches: Arc::new(watches),
                 runtime: runtime.clone(),
@@ -273,6 +273,16 @@ impl Connections {
 
         // No server forwards requests to this port.
         let caller = self.gate.http_caller(identity_of(&accepted, address), None);
+
+        // A connection that waited for its name's share would keep a slot of the server.
+        let share = caller
+            .as_ref()
+            .and_then(|caller| self.api.shares.of(caller));
+        let own_slot = share.as_ref().map(|share| share.connections.try_acquire());
+        let _own_slot = own_slot
+            .transpose()
+            .map_err(|_| io::Error::other("its name has too many connections"))?;
+
         self.serve_requests(accepted.stream, caller).await
     }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use security::internal::Caller;
 use tokio::sync::Semaphore;
 
-use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX};
+use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX, Limits};
 
 /// A name may use each limit divided by this.
 const SHARES: usize = 4;
@@ -19,18 +19,19 @@ pub(crate) struct Share {
     /// For lists and for the catch-ups of watches.
     pub(crate) turns: Semaphore,
     pub(crate) watches: Arc<Semaphore>,
+    pub(crate) connections: Semaphore,
 }
 
 pub(crate) struct Shares {
-    watches_max: usize,
+    limits: Limits,
     /// Only the CA can add names.
     by_name: Mutex<HashMap<String, Arc<Share>>>,
 }
 
 impl Shares {
-    pub(crate) fn new(watches_max: usize) -> Shares {
+    pub(crate) fn new(limits: Limits) -> Shares {
         Shares {
-            watches_max,
+            limits,
             by_name: Mutex::default(),
         }
     }
@@ -46,7 +47,8 @@ impl Shares {
             Arc::new(Share {
                 bytes: part_of(IN_FLIGHT_BYTES_MAX).into(),
                 turns: part_of(LISTS_MAX),
-                watches: part_of(self.watches_max).into(),
+                watches: part_of(self.limits.watches_max).into(),
+                connections: part_of(self.limits.connections_max),
             })
         };
 

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use access::internal::Role;
 use axum::response::Response;
 use client::Transaction;
-use client::internal::Gateway;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use txn_types::TimeStamp;
@@ -202,11 +201,8 @@ async fn run(
     call: &Call,
     transaction: &mut Transaction,
 ) -> Result<(TxnResponse, Reservation)> {
-    let gateway = call.gateway();
-
     let mut view = View::at(transaction.start_timestamp());
-    view.load(gateway, request.compared_keys().collect())
-        .await?;
+    view.load(call, request.compared_keys().collect()).await?;
 
     let holds = |comparison: &Comparison| comparison.holds(view.get(&comparison.key.0));
     let succeeded = request.compare.iter().all(holds);
@@ -217,7 +213,7 @@ async fn run(
 
     let gets = operations.iter().filter(|operation| !operation.is_write());
     let read_keys = Vec::from_iter(gets.map(Operation::key));
-    view.load(gateway, read_keys).await?;
+    view.load(call, read_keys).await?;
 
     if operations.iter().any(Operation::is_write) {
         transaction.lock(view.keys()).await?;
@@ -255,6 +251,7 @@ struct View {
     /// `None` for an absent key.
     items: BTreeMap<Vec<u8>, Option<Item>>,
     loaded_bytes: usize,
+    reservations: Vec<Reservation>,
 }
 
 impl View {
@@ -263,6 +260,7 @@ impl View {
             ts,
             items: BTreeMap::new(),
             loaded_bytes: 0,
+            reservations: Vec::new(),
         }
     }
 
@@ -275,23 +273,27 @@ impl View {
     }
 
     /// Reads those of `keys` that it does not have yet.
-    async fn load(&mut self, gateway: &Gateway, mut keys: Vec<&[u8]>) -> Result<()> {
+    async fn load(&mut self, call: &Call, mut keys: Vec<&[u8]>) -> Result<()> {
         keys.retain(|key| !self.items.contains_key(*key));
         keys.sort_unstable();
         keys.dedup();
 
-        let mut reader = BatchReader::new(gateway, &keys, self.ts);
+        let mut reader = BatchReader::new(call.gateway(), &keys, self.ts);
         loop {
             let batch = reader.next_batch().await?;
             if batch.is_empty() {
                 return Ok(());
             }
 
+            let mut batch_bytes = 0;
             for (key, item) in batch {
-                self.loaded_bytes += item.as_ref().map_or(0, Item::bytes);
+                batch_bytes += item.as_ref().map_or(0, Item::bytes);
                 self.items.insert(key.to_vec(), item);
             }
+
+            self.loaded_bytes += batch_bytes;
             check_read_size(self.loaded_bytes)?;
+            self.reservations.push(call.memory.reserve(batch_bytes)?);
         }
     }
 

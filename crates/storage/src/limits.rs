@@ -203,6 +203,12 @@ impl ReadBudget {
         }
     }
 
+    /// Lowers the size limit, if the client has asked for that.
+    pub(crate) fn at_most(mut self, limit: Option<usize>) -> Self {
+        self.limit = self.limit.min(limit.unwrap_or(usize::MAX));
+        self
+    }
+
     /// Adds a pair of `bytes` bytes. Fails if the result exceeds the size limit or the quota.
     pub(crate) fn take(&mut self, bytes: usize) -> Result<()> {
         let bytes = bytes.saturating_add(PAIR_OVERHEAD);

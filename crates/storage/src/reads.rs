@@ -25,11 +25,14 @@ use mvcc::{
     SnapshotReader, Statistics, Stop, ValueEntry,
 };
 use tracker::TrackerHandle;
+use txn_types::internal::read_limit_of;
 use txn_types::{Key, TimeStamp, TsSet};
 
 use crate::api::check_txn_range;
 use crate::get_runs::GetCommand;
-use crate::limits::{check_key_range, error_bytes, lock_bytes, pair_bytes, request_bytes};
+use crate::limits::{
+    ReadBudget, check_key_range, error_bytes, lock_bytes, pair_bytes, request_bytes,
+};
 use crate::txn::leader_view::to_leader;
 use crate::{Error, Result, Storage, statistics};
 
@@ -244,13 +247,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 need_commit_ts,
                 ..read_view(&ctx, ts)
             };
+            let budget = this.read_budget().at_most(read_limit_of(&ctx));
             let ranges = key_ranges(&keys);
             let snapshot = this.read_snapshot(ctx, ts, ranges, &tracker).await?;
             let metered = MeteredRead::begin(&snapshot);
             let mut getter = PointGetter::new(snapshot, view);
-            let pairs = this
-                .get_each(&mut getter, keys, need_commit_ts, metered)
-                .await;
+            let pairs = Self::get_each(&mut getter, keys, need_commit_ts, budget, metered).await;
             statistics::record(KIND, &getter.take_statistics(), &tracker);
             this.end_reading_at(span, ts)?;
             pairs
@@ -258,13 +260,12 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     }
 
     async fn get_each<S: kv::Snapshot>(
-        &self,
         getter: &mut PointGetter<S>,
         keys: Vec<Key>,
         need_commit_ts: bool,
+        mut budget: ReadBudget,
         mut metered: MeteredRead,
     ) -> Result<Vec<Result<KvPair>>> {
-        let mut budget = self.read_budget();
         let mut pairs = Vec::new();
         for (at, key) in keys.iter().enumerate() {
             if at % YIELD_LOOKUPS == YIELD_LOOKUPS - 1 {

@@ -10,6 +10,7 @@ mod last_change;
 mod lock;
 mod lock_value;
 mod mutation;
+mod read_limit;
 mod timestamp;
 mod write;
 
@@ -27,6 +28,7 @@ pub use write::{Protected, Write, WriteRef, WriteType};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::boundary::{first_key_from, hull, user_keys_in};
+    pub use crate::read_limit::{read_limit_of, set_read_limit};
 
     /// Stores cache the timestamps of raw writes. A write that begins this long after PD has
     /// allocated a timestamp gets a higher one.

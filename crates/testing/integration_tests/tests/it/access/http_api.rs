@@ -179,3 +179,35 @@ async fn unfinished_requests_and_watches_of_one_name_leave_room_for_others() {
         "200"
     );
 }
+
+#[tokio::test]
+async fn idle_connections_of_one_name_leave_room_for_others() {
+    // RocksDB may take all files, so the API has its minimum of 16 connections.
+    let mut site = Site::new();
+    let server = site
+        .server("node", "[rocksdb]\nmax-open-files = 2000000000\n")
+        .with_api();
+    site.servers.push(server.start().await.unwrap());
+    site.enforce(&GRANTS);
+
+    let connect = async |name: &str| {
+        let mut connection = site
+            .trust(name)
+            .connect(site.servers[0].api_address())
+            .await
+            .ok()?;
+
+        let probe = b"GET /v1/health HTTP/1.1\r\nHost: localhost\r\n\r\n";
+        connection.write_all(probe).await.ok()?;
+        connection.read_u8().await.ok()?;
+        Some(connection)
+    };
+
+    let mut served = Vec::new();
+    for _ in 0..16 {
+        served.extend(connect("guest").await);
+    }
+
+    assert_eq!(served.len(), 4);
+    assert!(connect("writer").await.is_some());
+}

@@ -307,3 +307,35 @@ async fn long_key_and_a_probe_get_plain_responses() {
             .await,
     );
 }
+
+#[tokio::test]
+async fn large_values_after_small_ones_cost_a_list_about_its_page() {
+    const LISTS: u64 = 8;
+    const LARGE_VALUES: u64 = 64;
+    const VALUE_BYTES: u64 = 1 << 20;
+
+    // After these, the next batch has its greatest number of keys.
+    let (server, api) = start("").await;
+    for number in 0..42 {
+        api.put(&format!("k/a{number}"), "v").await;
+    }
+    for number in 0..LARGE_VALUES {
+        api.put(&format!("k/b{number}"), vec![b'v'; VALUE_BYTES as usize])
+            .await;
+    }
+    let peak_before = server.peak_resident_bytes().unwrap();
+
+    let lists = (0..LISTS).map(|_| api.get("/v1/kv?prefix=k/&limit=1000"));
+    for response in futures::future::join_all(lists).await {
+        assert_eq!(success(&response)["items"].as_array().unwrap().len(), 46);
+    }
+
+    let added_bytes = server
+        .peak_resident_bytes()
+        .unwrap()
+        .saturating_sub(peak_before);
+    assert!(
+        added_bytes < LISTS * LARGE_VALUES * VALUE_BYTES / 3,
+        "{added_bytes}"
+    );
+}
