@@ -1,6 +1,6 @@
 //! A log in its storage: whether it is whole, and which times it can restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -173,11 +173,21 @@ impl StoredLog {
         let flushes = flushes::read(&archive, &catalog, &latest.last_flushes, monitor)?;
         let (gaps, digests) = read_annexes(&archive, &flushes.intact)?;
 
+        // If the checkpoints are lost, each flush still knows one that earlier flushes had reached.
+        let mut checkpoint = latest.ts;
+        if checkpoint.is_zero() {
+            let priors = flushes
+                .intact
+                .iter()
+                .map(|flush| prior_checkpoint_of(&flush.metadata));
+            checkpoint = priors.max().unwrap_or_default();
+        }
+
         Ok(StoredLog {
             location: location.clone(),
             archive,
             catalog,
-            checkpoint: latest.ts,
+            checkpoint,
             store_ids,
             flushes: flushes.intact,
             leftovers: flushes.leftovers,
@@ -189,6 +199,14 @@ impl StoredLog {
 
     /// Fails with the first lost object and with the times that are left, if any is lost.
     pub(crate) fn require_whole(&self) -> Result<()> {
+        if self.store_ids.is_empty() && !self.catalog.bases.is_empty() {
+            let available = describe_windows(&self.windows(&self.all_gaps()));
+            return Err(Error::Damaged(format!(
+                "{}: its checkpoints are lost; {available}",
+                self.archive.name
+            )));
+        }
+
         match self.losses.iter().min_by_key(|loss| loss.complete_until) {
             Some(loss) => Err(self.damaged_by(loss)),
             None => Ok(()),
@@ -239,8 +257,14 @@ impl StoredLog {
         let storage = &self.archive.storage;
         let mut by_id = BTreeMap::new();
 
+        let writers = self
+            .flushes
+            .iter()
+            .map(|flush| u64::from(flush.id.chain.store));
+        let store_ids = BTreeSet::from_iter(writers.chain(self.store_ids.iter().copied()));
+
         // Each store has them all. If none is readable, a restore rejects the keys without a name.
-        for store_id in &self.store_ids {
+        for store_id in store_ids {
             let sealed = storage.read_all(&format!("{KEYSPACE_DIRECTORY}/{store_id}"))?;
             let logged: Option<Vec<(KeyspaceDefinition, u64)>> =
                 sealed.and_then(|sealed| unseal_document(&sealed, &self.archive.cipher));

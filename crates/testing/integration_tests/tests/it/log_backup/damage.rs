@@ -144,6 +144,23 @@ async fn lost_first_flush_after_a_restart_costs_no_earlier_time() {
 }
 
 #[tokio::test]
+async fn lost_checkpoint_costs_only_the_times_since_the_last_flush() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+    let before = commit(&source.client, &[("before", "v")]).await;
+    source.until_restorable(before).await;
+
+    commit(&source.client, &[("after", "v")]).await;
+    source.run("log stop");
+
+    fs::remove_dir_all(source.directory().join("v1/global_checkpoint")).unwrap();
+    assert_eq!(source.assert_restores(before).await.len(), 1);
+
+    let error = source.fail("log verify DEST");
+    assert!(error.contains("checkpoints are lost"), "{error}");
+}
+
+#[tokio::test]
 async fn earlier_base_stands_in_for_a_damaged_one_and_is_not_truncated() {
     let source = Source::start("").await;
     for key in ["1", "2"] {
