@@ -352,14 +352,17 @@ async fn server_without_a_policy_takes_settings_only_from_a_node() {
     })
     .await;
 
-    for (name, is_forbidden) in [("guest", true), ("node", false)] {
+    for (name, expected) in [("guest", 403), ("node", 200)] {
         let trust = site.trust(name);
-        let setting = br#"{"server.status-max-body-size": "2MiB"}"#;
-        let response = trust.request(status, "POST", "/config", setting);
-        assert_eq!(
-            response.await.unwrap().status == 403,
-            is_forbidden,
-            "{name}"
-        );
+        let setting = br#"{"log.level": "warn"}"#;
+
+        let response = trust
+            .request(status, "POST", "/config", setting)
+            .await
+            .unwrap();
+        assert_eq!(response.status, expected, "{name}: {}", response.body);
+
+        let is_saved = fs::read_to_string(&config).unwrap().contains("warn");
+        assert_eq!(is_saved, expected == 200, "{name}");
     }
 }

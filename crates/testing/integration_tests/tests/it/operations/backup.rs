@@ -495,3 +495,22 @@ fn a_backup_passes_through_s3_and_no_log_has_the_secret() {
     output.extend(machines.map(|it| it.log()));
     assert!(!output.contains(SECRET));
 }
+
+/// The CRCs of sequential keys cancel each other out in BR's checksum.
+#[test]
+fn backups_of_different_sequential_pairs_print_different_digests() {
+    let site = cluster(1, "");
+
+    let [first, second] = ["1", "2"].map(|value| {
+        let pairs = (0..100).map(|number| (format!("key{number:02}"), value.to_owned()));
+        write(&site, &pairs.collect());
+
+        let (_directory, destination) = directory();
+        let output = site.run(&format!("backup {destination}"));
+        assert!(!output.contains("0000000000000000"), "{output}");
+
+        let digest = output.lines().find(|line| line.starts_with("digest"));
+        digest.expect(&output).to_owned()
+    });
+    assert_ne!(first, second);
+}
