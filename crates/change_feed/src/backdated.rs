@@ -1,7 +1,8 @@
 //! Finds the commits that a client with a slow clock has placed below a resolved timestamp. No IO.
 //!
 //! They change a past that the log has recorded already. So the log leaves them out, and copies
-//! their keys as after an ingest.
+//! their keys as after an ingest. One that is also below the global checkpoint gets this far only on a
+//! secondary key: the store rejects it on the primary.
 
 use cluster_control::internal::gap_records::whole_keys;
 use engine_traits::Cf;

@@ -30,6 +30,7 @@ use raftkv::internal::{Announcement, GapAnnouncer};
 use runtime::{Instant, Runtime, Timer};
 use txn_types::{KeyRange, TimeStamp};
 
+use crate::destroyed::Destroyed;
 use crate::gap_log::GapLog;
 use crate::inbox::Inbox;
 
@@ -77,6 +78,7 @@ struct InFlight {
 struct State {
     in_flight: BTreeMap<u64, InFlight>,
     last_id: u64,
+    destroyed: Destroyed,
     inboxes: Vec<Weak<Inbox>>,
     catch_ups: Option<mpsc::UnboundedSender<CatchUp>>,
 }
@@ -96,7 +98,7 @@ impl State {
 
 /// The gaps of one store.
 pub(crate) struct StoreGaps {
-    log: Arc<GapLog>,
+    pub(crate) log: Arc<GapLog>,
     api_version: ApiVersion,
     runtime: Runtime,
     state: Mutex<State>,
@@ -172,6 +174,10 @@ impl StoreGaps {
 
         let pushed = state.in_flight.values().filter(|entry| entry.is_pushed);
         pushed.map(|entry| entry.gap.clone()).collect()
+    }
+
+    pub(crate) fn destroyed_within(&self, range: &KeyRange) -> Destroyed {
+        self.state.lock().destroyed.within(range)
     }
 
     /// Reads the gaps in `ranges` that have not ended by `ts`, and retries until that succeeds.
@@ -318,6 +324,11 @@ impl GapAnnouncer for StoreGaps {
         // Without API V2, a write to the default column family alone is about raw keys, or about
         // values that no record points to yet.
         cf != Cf::Default || self.api_version == ApiVersion::V2
+    }
+
+    fn note_destroyed(&self, range: KeyRange) {
+        let now = self.runtime.clock.now();
+        self.state.lock().destroyed.add(range, now);
     }
 
     fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, kv::Result<Announcement>> {

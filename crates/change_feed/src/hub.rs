@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use api_version::ApiVersion;
 use cluster_control::internal::feeds::{FeedKind, FeedStatus};
+use cluster_control::internal::gap_records::Gap;
 use concurrency_manager::ConcurrencyManager;
+use concurrency_manager::internal::commit_floor;
 use engine_traits::KvEngine;
 use futures::channel::mpsc::UnboundedSender;
 use parking_lot::Mutex;
@@ -150,6 +152,11 @@ impl<E: KvEngine> Hub<E> {
         self.0.gaps.send_catch_ups_to(sender);
     }
 
+    /// Rejects the further commits in encoded `ranges` up to `checkpoint`, and no others.
+    pub fn set_commit_floor(&self, checkpoint: TimeStamp, ranges: &[KeyRange]) {
+        commit_floor(&self.parts().concurrency).set(checkpoint, ranges);
+    }
+
     /// Returns the consumers that have subscriptions, the slowest first, and updates the metrics.
     pub fn report(&self) -> Vec<FeedStatus> {
         let now_ms = self.parts().runtime.clock.unix_millis();
@@ -190,13 +197,26 @@ impl<E: KvEngine> Hub<E> {
     // The calls to PD below are tasks of their own. A consumer may stop polling at any time, and a
     // call that is left halfway could hold up the store's other calls.
 
-    pub(crate) fn close(&self) -> JoinHandle<Option<Closed>> {
+    /// Steps 1 to 3 of a round. Then it reads the gaps that have not ended by `gaps_after`.
+    pub(crate) fn close(
+        &self,
+        gaps_after: Option<TimeStamp>,
+    ) -> JoinHandle<Option<(Closed, Vec<Gap>)>> {
         let parts = self.parts();
+        let gaps = self.0.gaps.clone();
         let pd = parts.pd.clone();
         let concurrency = parts.concurrency.clone();
         let causal_ts = parts.causal_ts.clone();
 
-        let close = async move { round::close(&*pd, &concurrency, causal_ts.as_ref()).await };
+        let close = async move {
+            let closed = round::close(&*pd, &concurrency, causal_ts.as_ref()).await?;
+
+            let recorded = match gaps_after {
+                Some(ts) => gaps.log.after(ts).await.ok()?,
+                None => Vec::new(),
+            };
+            Some((closed, recorded))
+        };
         parts.runtime.spawner.spawn(close)
     }
 

@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 
 mod backdated;
+mod destroyed;
 mod event;
 mod gap_log;
 mod gaps;

@@ -3,6 +3,7 @@
 //! Nothing happens between two steps except that the inbox fills. So a consumer that is blocked
 //! delays no other, and its scans wait for it. Each step does a bounded amount of work.
 
+mod gap_checks;
 mod range_reads;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +20,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use raftkv::internal::{Unobservable, confirm_leader, observe, read_observed};
 use runtime::{Instant, JoinHandle, Sleep};
-use txn_types::{Key, KeyRange, TimeStamp};
+use txn_types::{Key, TimeStamp};
 
 use self::range_reads::Reading;
 use crate::event::{End, Event, Gaps, KeyKinds, ReadPurpose, Request, SubscriptionId};
@@ -55,9 +56,9 @@ enum Round {
     /// The next one begins at this time.
     Idle(Instant),
     /// Steps 1 to 3 are running.
-    Closing(JoinHandle<Option<Closed>>),
-    /// Step 4 is next.
-    Closed(Closed),
+    Closing(JoinHandle<Option<(Closed, Vec<Gap>)>>),
+    /// Step 4 is next. The gaps are for [`crate::destroyed`].
+    Closed(Closed, Vec<Gap>),
     /// Step 5 ends before this item.
     Draining(Closed, Sequence),
     /// The consumer delivers the resolved timestamps. That may take longer than the interval, so
@@ -230,7 +231,7 @@ impl<E: KvEngine> Subscriber<E> {
             || !self.waiting.is_empty()
             || !self.scanning.is_empty()
             || self.reading.is_some()
-            || matches!(self.round, Round::Closed(_) | Round::Draining(..))
+            || matches!(self.round, Round::Closed(..) | Round::Draining(..))
             || matches!(self.gap_check, GapCheck::Read(..));
         if has_work {
             return Poll::Ready(());
@@ -269,7 +270,7 @@ impl<E: KvEngine> Subscriber<E> {
             && let Poll::Ready(closed) = task.poll_unpin(cx)
         {
             self.round = match closed.ok().flatten() {
-                Some(closed) => Round::Closed(closed),
+                Some((closed, recorded)) => Round::Closed(closed, recorded),
                 None => self.next_round(),
             };
         }
@@ -287,6 +288,7 @@ impl<E: KvEngine> Subscriber<E> {
 
     /// Does some work, and returns what has happened. It may read from disk.
     pub fn step(&mut self) -> Events {
+        self.find_late_destructions();
         self.confirm_leaders();
         self.take_items();
         self.start_subscription();
@@ -416,6 +418,14 @@ impl<E: KvEngine> Subscriber<E> {
         let mut subscription =
             Subscription::new(request, observed, first_item, self.inbox.account());
 
+        if let Some(range) = subscription
+            .range
+            .as_ref()
+            .filter(|_| self.gaps != Gaps::Ignored)
+        {
+            subscription.destroyed = self.hub.gaps().destroyed_within(range);
+        }
+
         let term = subscription.observation.term();
         self.events.push((id, Event::Started { term }));
 
@@ -452,60 +462,6 @@ impl<E: KvEngine> Subscriber<E> {
         }
     }
 
-    fn check_gaps(&mut self) {
-        match std::mem::replace(&mut self.gap_check, GapCheck::Idle) {
-            GapCheck::Idle => {}
-            GapCheck::Read(ids, gaps) => self.initialize(&ids, &gaps),
-            reading => {
-                self.gap_check = reading;
-                return;
-            }
-        }
-
-        let ids = std::mem::take(&mut self.unchecked);
-        let subscriptions = ids.iter().filter_map(|id| self.started.get(id));
-        let ranges = subscriptions
-            .clone()
-            .filter_map(|subscription| subscription.range.clone());
-        let checkpoints = subscriptions.map(|subscription| subscription.checkpoint);
-
-        if let Some(oldest) = checkpoints.min() {
-            let read = self.hub.read_gap_log(oldest, ranges.collect());
-            self.gap_check = GapCheck::Reading(ids, read);
-        }
-    }
-
-    fn initialize(&mut self, ids: &[SubscriptionId], recorded: &Recorded) {
-        for id in ids {
-            let Some(subscription) = self.started.get_mut(id) else {
-                continue;
-            };
-            let checkpoint = subscription.checkpoint;
-
-            // Any key may differ from what a watch has seen in another history. The checkpoint of
-            // the log is in PD, and so goes back with the cluster.
-            let resumed_at = recorded.tso_pauses.end_of_foreign(checkpoint);
-            let resumed_at = resumed_at.filter(|_| self.gaps == Gaps::Reported);
-            let other_history = resumed_at.map(|ts| Gap {
-                range: KeyRange::default(),
-                ts,
-                end: Some(ts),
-            });
-
-            let gaps = other_history.iter().chain(&recorded.gaps);
-            for gap in gaps.filter(|gap| gap.end > Some(checkpoint)) {
-                let event = subscription.handle_gap(gap, self.gaps);
-                self.events.extend(event.map(|event| (*id, event)));
-            }
-            if subscription.is_spoiled {
-                continue;
-            }
-
-            subscription.phase = Phase::Live;
-            self.events.push((*id, Event::Initialized));
-        }
-    }
-
     fn next_round(&self) -> Round {
         let interval_min = match self.is_hurried {
             true => HURRIED_ROUND_INTERVAL,
@@ -522,13 +478,15 @@ impl<E: KvEngine> Subscriber<E> {
 
         if is_due && !self.started.is_empty() {
             self.update_status();
-            self.round = Round::Closing(self.hub.close());
+
+            let gaps_after = self.oldest_position_in_destroyed_ranges();
+            self.round = Round::Closing(self.hub.close(gaps_after));
         }
     }
 
     /// Step 4 of a round.
     fn confirm_leaders(&mut self) {
-        let Round::Closed(closed) = self.round else {
+        let Round::Closed(closed, _) = self.round else {
             return;
         };
 

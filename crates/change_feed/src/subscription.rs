@@ -12,6 +12,7 @@ use txn_types::internal::user_keys_in;
 use txn_types::{Key, KeyRange, TimeStamp};
 
 use crate::backdated;
+use crate::destroyed::Destroyed;
 use crate::event::{
     End, Event, Gaps, KeyKinds, RangeRead, ReadPurpose, Request, Scanned, puts_and_deletes,
 };
@@ -56,6 +57,8 @@ pub(crate) struct Subscription<S> {
     /// records that `Apply` writes meanwhile would look like commits without a prewrite.
     pub(crate) is_spoiled: bool,
     pub(crate) uncopied: Uncopied,
+    /// What this store had destroyed at the start, and no gap has covered since.
+    pub(crate) destroyed: Destroyed,
 }
 
 impl<S: Snapshot> Subscription<S> {
@@ -91,6 +94,7 @@ impl<S: Snapshot> Subscription<S> {
             confirmed_until: None,
             is_spoiled: false,
             uncopied: Uncopied::default(),
+            destroyed: Destroyed::default(),
         }
     }
 
@@ -122,6 +126,8 @@ impl<S: Snapshot> Subscription<S> {
 
     /// Notes the start or the end of a gap, and returns what the consumer must know of it.
     pub(crate) fn handle_gap(&mut self, gap: &Gap, gaps: Gaps) -> Option<Event> {
+        self.destroyed.remove_covered(&gap.range);
+
         let gap = gap.within(&self.whole_keys()?)?;
         let complete_until = self.complete_until();
 
@@ -143,6 +149,21 @@ impl<S: Snapshot> Subscription<S> {
                 complete_until,
             }),
         }
+    }
+
+    /// Handles a record of the gap log, if another store has destroyed a range after this one.
+    pub(crate) fn handle_late_destruction(&mut self, gap: &Gap, gaps: Gaps) -> Option<Event> {
+        let is_news = self.is_live() && gap.end.is_none_or(|end| end > self.checkpoint);
+        if !is_news || !self.destroyed.remove_covered(&gap.range) {
+            return None;
+        }
+
+        // The keys are gone here already, so the end on the other store does not matter.
+        let ended = Gap {
+            end: gap.end.or(Some(gap.ts)),
+            ..gap.clone()
+        };
+        self.handle_gap(&ended, gaps)
     }
 
     /// Removes the backdated commits from a command, and returns the gap that stands for them.

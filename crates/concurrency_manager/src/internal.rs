@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use txn_types::TimeStamp;
 
+pub use crate::commit_floor::CommitFloor;
 pub use crate::tso_view::{LocalTso, TsOrigin, TsoView};
 use crate::{ConcurrencyManager, InvalidMaxTsUpdate, LockGuard};
 
@@ -51,4 +52,10 @@ pub fn update_max_ts_for_peer(
 #[must_use]
 pub fn published_commit_ts(guard: &LockGuard) -> TimeStamp {
     guard.min_commit_ts
+}
+
+/// Returns the lower bound of the store's commit timestamps.
+#[must_use]
+pub fn commit_floor(manager: &ConcurrencyManager) -> &CommitFloor {
+    &manager.shared.commit_floor
 }

@@ -3,6 +3,7 @@
 //! Must never: lower `max_ts`, or raise it to `u64::MAX`.
 #![doc = include_str!("../README.md")]
 
+mod commit_floor;
 mod deprecated;
 #[cfg(test)]
 mod interleavings;
@@ -22,6 +23,7 @@ pub use safe_point::{BelowSafePoint, KeySpan, SafePoint, SafePoints};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use commit_floor::CommitFloor;
 use limit::Oracle;
 use lock_table::LockTable;
 use sync::AtomicU64;
@@ -56,6 +58,7 @@ struct Shared {
     max_ts: AtomicU64,
     /// Zero: no limit known yet.
     limit: AtomicU64,
+    commit_floor: CommitFloor,
     oracle: Oracle,
     tso_view: OnceLock<Arc<TsoView>>,
     action: InvalidMaxTsAction,
@@ -122,6 +125,7 @@ impl ConcurrencyManager {
             shared: Arc::new(Shared {
                 max_ts: AtomicU64::new(initial.into_inner()),
                 limit: AtomicU64::new(0),
+                commit_floor: CommitFloor::default(),
                 oracle: Oracle::default(),
                 tso_view: OnceLock::new(),
                 action,

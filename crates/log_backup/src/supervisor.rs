@@ -144,6 +144,14 @@ impl Duty {
         let pd = &shared.parts.pd;
         let checkpoint = self.task.global_checkpoint(pd).await?;
 
+        // Until the checkpoint first advances, it has waited for no lock.
+        if self.task.is_own() && checkpoint.into_inner() > self.task.info.start_ts {
+            shared
+                .parts
+                .hub
+                .set_commit_floor(checkpoint, &self.task.ranges);
+        }
+
         if let Activity::Recording(recording) = &mut self.activity
             && let Some(ended) = (&mut recording.ended).now_or_never()
         {
@@ -326,6 +334,7 @@ impl Duty {
 
     async fn end<E: KvEngine>(&mut self, shared: &Shared<E>) -> Result<()> {
         self.stop_recording(shared);
+        shared.parts.hub.set_commit_floor(TimeStamp::zero(), &[]);
 
         let name = &self.task.name;
         for id in [

@@ -44,6 +44,9 @@ pub trait GapAnnouncer: Send + Sync {
 
     /// Records that a range of encoded keys is about to change. After an error it must not.
     fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, Result<Announcement>>;
+
+    /// Notes that an announced range was deleted on this store alone.
+    fn note_destroyed(&self, range: KeyRange);
 }
 
 /// Sets the announcer of a store. Only the first call has an effect.
@@ -194,9 +197,10 @@ impl<E: KvEngine> RaftEngine<E> {
         };
 
         let task = self.inner.spawner.spawn(async move {
-            let announcement = announcer.announce(range).await?;
+            let announcement = announcer.clone().announce(range.clone()).await?;
             let destroyed = destroy.push(start, end)?.await;
 
+            announcer.note_destroyed(range);
             announcement.await;
             destroyed.unwrap_or(Err(Error::Closed))
         });

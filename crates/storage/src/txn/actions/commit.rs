@@ -49,6 +49,31 @@ pub fn commit_key<S: Snapshot>(
     }
 }
 
+/// Asks the client for a timestamp from `min_commit_ts` on, if the commit of `key` would decide its
+/// transaction. Any other key must follow a decision that has been made.
+pub(in crate::txn) fn reject_if_commit_point<S: Snapshot>(
+    txn: &mut MvccTxn,
+    reader: &mut SnapshotReader<S>,
+    key: &Key,
+    commit_ts: TimeStamp,
+    min_commit_ts: TimeStamp,
+) -> Result<()> {
+    let Some(LockValue::Exclusive(mut lock)) = current_lock(txn, reader, key)? else {
+        return Ok(());
+    };
+
+    // Other locks hold no checkpoint back, so a correct client may be below it.
+    let writes_data = matches!(lock.lock_type, LockType::Put | LockType::Delete);
+    let is_commit_point =
+        lock.ts == txn.start_ts && lock.primary == raw_key(key)? && !lock.use_async_commit;
+    if !writes_data || !is_commit_point {
+        return Ok(());
+    }
+
+    lock.min_commit_ts = lock.min_commit_ts.max(min_commit_ts);
+    check_min_commit_ts(reader, &lock, key, commit_ts)
+}
+
 fn put_commit_record(
     txn: &mut MvccTxn,
     key: &Key,

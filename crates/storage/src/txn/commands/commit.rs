@@ -5,6 +5,7 @@
 //! Must never: commit below a lock's `min_commit_ts`, which readers rely on.
 
 use concurrency_manager::ConcurrencyManager;
+use concurrency_manager::internal::commit_floor;
 use kv::Snapshot;
 use kvproto_core::kvrpcpb::{self, CommitRole};
 use mvcc::{MvccTxn, SnapshotReader};
@@ -13,7 +14,7 @@ use txn_types::TimeStamp;
 use super::reject_txn_file;
 use super::txn_keys::TxnKeys;
 use crate::limits::check_ts;
-use crate::txn::actions::commit::commit_key;
+use crate::txn::actions::commit::{commit_key, reject_if_commit_point};
 use crate::txn::command::{KeyedCommand, TxnTarget};
 use crate::txn::confirmation::ts_before;
 use crate::{Error, Result};
@@ -98,9 +99,12 @@ impl KeyedCommand for Commit {
         &self,
         txn: &mut MvccTxn,
         reader: &mut SnapshotReader<S>,
-        _: &ConcurrencyManager,
+        manager: &ConcurrencyManager,
     ) -> Result<TimeStamp> {
         for key in &self.target.keys {
+            if let Some(floor) = commit_floor(manager).above(self.commit_ts, key) {
+                reject_if_commit_point(txn, reader, key, self.commit_ts, floor)?;
+            }
             commit_key(txn, reader, key, self.commit_ts, self.role)?;
         }
         Ok(self.commit_ts)

@@ -78,8 +78,8 @@ async fn store_that_was_restored_from_an_old_copy_gets_new_replicas(directories:
     assert_survives_a_failure(&mut servers, &endpoint, "new").await;
 }
 
-/// Deletes the key of `write` on one store only.
-async fn diverge(server: &TikvServer) {
+/// Deletes the keys with the prefix `k`, such as that of `write`, on one store only.
+pub(crate) async fn diverge(server: &TikvServer) {
     let mut request = UnsafeDestroyRangeRequest::default();
     request.set_start_key(b"k".to_vec());
     request.set_end_key(b"l".to_vec());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kvproto::kvrpcpb::{
-    DeleteRangeRequest, Mutation, PrewriteRequest, ScanLockRequest, ScanRequest,
+    CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, ScanLockRequest, ScanRequest,
 };
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -29,14 +29,16 @@ const NEGLECT_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy)]
 enum Mistake {
-    WrongClock,
+    FastClock,
+    SlowClock,
     AbandonedLocks,
     EndlessTtl,
     RangeDeletions,
 }
 
-const MISTAKES: [Mistake; 4] = [
-    Mistake::WrongClock,
+const MISTAKES: [Mistake; 5] = [
+    Mistake::FastClock,
+    Mistake::SlowClock,
     Mistake::AbandonedLocks,
     Mistake::EndlessTtl,
     Mistake::RangeDeletions,
@@ -64,7 +66,8 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
     world.careless_client.refresh().await;
 
     match MISTAKES.choose(rng).expect("there are mistakes") {
-        Mistake::WrongClock => tenant.use_wrong_clock(rng).await,
+        Mistake::FastClock => tenant.use_fast_clock(rng).await,
+        Mistake::SlowClock => tenant.commit_in_the_past(rng).await,
         Mistake::AbandonedLocks => {
             join_all((0..KEYS).map(|number| tenant.lock(number, SHORT_TTL_MS))).await;
         }
@@ -109,7 +112,7 @@ impl Tenant<'_> {
         request
     }
 
-    async fn use_wrong_clock(&self, rng: &mut StdRng) {
+    async fn use_fast_clock(&self, rng: &mut StdRng) {
         for error_ms in CLOCK_ERRORS_MS {
             let ts = self.world.client.timestamp().await + (error_ms << LOGICAL_BITS);
 
@@ -125,6 +128,24 @@ impl Tenant<'_> {
                 commit.set_try_one_pc(true);
                 self.send_once(commit).await;
             }
+        }
+    }
+
+    async fn commit_in_the_past(&self, rng: &mut StdRng) {
+        let client = &self.world.careless_client;
+
+        for error_ms in CLOCK_ERRORS_MS {
+            let number = rng.random_range(0..KEYS);
+            let start_ts = client.timestamp().await - (error_ms << LOGICAL_BITS);
+
+            let prewrite = self.prewrite(number, start_ts, SHORT_TTL_MS);
+            locks::call(client, &self.key(number), prewrite).await;
+
+            let mut commit = CommitRequest::default();
+            commit.mut_keys().push(self.key(number));
+            commit.set_start_version(start_ts);
+            commit.set_commit_version(start_ts + 1);
+            self.send_once(commit).await;
         }
     }
 

@@ -4,6 +4,7 @@ use std::fs;
 
 use client::{Error, WatchOptions};
 use integration_tests::TikvServer;
+use kvproto::kvrpcpb::CommitRequest;
 use log_format::internal::{decode_metadata, encode_metadata};
 
 use super::{FREQUENT_FLUSHES, Source, run};
@@ -64,6 +65,11 @@ async fn return_to_a_copy_ends_the_log_and_resets_the_watches() {
     })
     .await;
     assert!(source.fail("log resume").contains("another history"));
+
+    let error = source.fail(&format!("undo --prefix k --to-time {abandoned} --yes"));
+    assert!(error.contains("the log has reached only"), "{error}");
+    assert_eq!(source.run("txn get k"), "shared\n");
+
     assert_eq!(
         Vec::from_iter(source.restored("latest").await.into_values()),
         ["abandoned"]
@@ -175,18 +181,49 @@ async fn log_and_watch_of_the_last_release_continue() {
 }
 
 #[tokio::test]
-async fn commit_from_a_slow_clock_is_restored() {
+async fn secondary_key_from_a_slow_clock_is_restored() {
     let source = Source::start("digest-interval = '1s'\n").await;
     let wire = Wire::connect(&source.server).await;
 
     let start_ts = source.now().await.into_inner();
     commit(&source.client, &[("base", "v")]).await;
+    wire.prewrite(b"primary", &[b"primary"], start_ts, 60_000)
+        .await;
+    commit_lock(&wire, "primary", start_ts, start_ts + 1).await;
     source.run("log start DEST");
 
-    wire.prewrite(b"slow", &[b"slow"], start_ts, 60_000).await;
+    wire.prewrite(b"primary", &[b"slow"], start_ts, 60_000)
+        .await;
     commit_lock(&wire, "slow", start_ts, start_ts + 1).await;
 
     let end = source.now().await;
     source.until_restorable(end).await;
-    assert_eq!(source.assert_restores(end).await.len(), 2);
+    assert_eq!(source.assert_restores(end).await.len(), 3);
+}
+
+#[tokio::test]
+async fn commit_below_the_checkpoint_of_a_paused_log_needs_a_new_timestamp() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+
+    let start_ts = source.now().await.into_inner();
+    source.run("log start DEST");
+    source.run("log pause");
+    wire.prewrite(b"slow", &[b"slow"], start_ts, 3_600_000)
+        .await;
+
+    let mut request = CommitRequest::default();
+    request.mut_keys().push(b"slow".to_vec());
+    request.set_start_version(start_ts);
+    request.set_commit_version(start_ts + 1);
+
+    let response = wire.call(request).await;
+    assert!(response.get_error().has_commit_ts_expired(), "{response:?}");
+
+    let commit_ts = source.now().await;
+    commit_lock(&wire, "slow", start_ts, commit_ts.into_inner()).await;
+
+    source.run("log resume");
+    source.until_restorable(commit_ts).await;
+    assert_eq!(source.assert_restores(commit_ts).await.len(), 1);
 }

@@ -46,7 +46,10 @@ impl Source {
         let builder = builder
             .one_region()
             .config(&[FREQUENT_FLUSHES, config].concat());
-        let server = builder.start().await.unwrap();
+        Source::of(builder.start().await.unwrap()).await
+    }
+
+    async fn of(server: TikvServer) -> Source {
         let home = TempDir::new().unwrap();
 
         Source {

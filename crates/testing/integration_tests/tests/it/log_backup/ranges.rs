@@ -5,13 +5,17 @@ use std::fs;
 use client::{Error, TimeStamp, WatchOptions};
 use cluster_control::internal::gap_records;
 use futures::{StreamExt as _, stream};
+use integration_tests::TikvServer;
 use kvproto::etcdserverpb::{KvClient, RangeRequest};
 
-use super::Source;
+use super::{FREQUENT_FLUSHES, Source, run};
+use crate::catch_up::three_stores;
 use crate::change_feed::commit;
 use crate::change_feed::protocol::delete_range;
 use crate::change_feed::watch::lines_until;
 use crate::failures::eventually;
+use crate::healing::diverge;
+use crate::pd_ctl::Admin;
 use crate::wire::Wire;
 
 #[tokio::test]
@@ -123,4 +127,47 @@ async fn restore_that_keeps_its_timestamps_is_in_the_log() {
     source.run(&format!("restore {}", backup.display()));
     source.run("log stop");
     assert_eq!(source.restored("latest").await.len(), 2);
+}
+
+#[tokio::test]
+async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
+    let (pd, mut others) = three_stores(FREQUENT_FLUSHES).await;
+    let admin = Admin::http_only(pd.address());
+    let source = Source::of(others.remove(0)).await;
+
+    let region = admin.send("GET v1/region/key/k").await;
+    let move_leader_to = async |server: &TikvServer| {
+        let transfer = format!(
+            "transfer-leader {} {} --wait 5s",
+            region["id"],
+            admin.store_id(server).await
+        );
+        eventually("the leader has moved", || run(server, &transfer).is_ok()).await;
+    };
+
+    move_leader_to(&source.server).await;
+    let before = commit(&source.client, &[("k", "v")]).await;
+    source.run("log start DEST");
+
+    let watch = source.client.watch("k".."m", WatchOptions::after(before));
+    let mut watch = watch.await.unwrap();
+    let mut catch_up = async || {
+        let now = source.now().await;
+        source.until_restorable(now).await;
+        lines_until(&mut watch, now).await
+    };
+
+    // Both consumers pass the follower's gap, and then subscribe there.
+    diverge(&others[0]).await;
+    catch_up().await.unwrap();
+    move_leader_to(&others[0]).await;
+    catch_up().await.unwrap();
+
+    diverge(&source.server).await;
+    diverge(&others[1]).await;
+    let end = commit(&source.client, &[("l", "v")]).await;
+
+    let result = catch_up().await;
+    assert!(matches!(result, Err(Error::Reset { .. })), "{result:?}");
+    assert_eq!(source.assert_restores(end).await.len(), 1);
 }
