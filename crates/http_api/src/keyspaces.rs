@@ -87,7 +87,7 @@ impl Keyspaces {
             Arc::new(Keyspace {
                 gateway: Gateway(client.clone()),
                 group_committer: GroupCommitter::new(client),
-                feeds: SharedFeeds::default(),
+                feeds: SharedFeeds::new(),
             })
         };
         let mut opened = self.opened.lock();

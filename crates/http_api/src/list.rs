@@ -123,7 +123,8 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
         None => call.gateway().0.snapshot().await?,
     };
 
-    let _turn = take_turn(call.share.as_deref(), turns).await;
+    let own_turns = call.share.as_ref().map(|share| &share.lists);
+    let _turn = take_turn(own_turns, turns).await;
     let page = read_page(call.gateway(), &snapshot, &range, direction, limit).await?;
     if let Some(ts) = read_ts {
         call.require_no_gap_since(&range, ts).await?;

@@ -9,15 +9,21 @@ use security::internal::Caller;
 use tokio::sync::Semaphore;
 
 use crate::limits::{IN_FLIGHT_BYTES_MAX, LISTS_MAX, Limits};
+use crate::watch::FeedQuota;
 
 /// A name may use each limit divided by this.
 const SHARES: usize = 4;
 
+/// The feeds and the catch-ups of a name's watches. Each has a buffer.
+const FEEDS_MAX: usize = 3;
+const CATCH_UPS_MAX: usize = 4;
+
 /// The permits of one name. It takes them before those of the server.
 pub(crate) struct Share {
     pub(crate) bytes: Arc<Semaphore>,
-    /// For lists and for the catch-ups of watches.
-    pub(crate) turns: Semaphore,
+    pub(crate) lists: Semaphore,
+    pub(crate) catch_ups: Semaphore,
+    pub(crate) feeds: FeedQuota,
     pub(crate) watches: Arc<Semaphore>,
     pub(crate) connections: Semaphore,
 }
@@ -46,7 +52,9 @@ impl Shares {
         let new_share = || {
             Arc::new(Share {
                 bytes: part_of(IN_FLIGHT_BYTES_MAX).into(),
-                turns: part_of(LISTS_MAX),
+                lists: part_of(LISTS_MAX),
+                catch_ups: Semaphore::new(CATCH_UPS_MAX),
+                feeds: FeedQuota::new(FEEDS_MAX),
                 watches: part_of(self.limits.watches_max).into(),
                 connections: part_of(self.limits.connections_max),
             })
@@ -60,11 +68,11 @@ impl Shares {
 
 /// Waits for a turn of the caller's share, and then for one of the server.
 pub(crate) async fn take_turn<'a>(
-    share: Option<&'a Share>,
+    own_turns: Option<&'a Semaphore>,
     turns: &'a Semaphore,
 ) -> impl Send + 'a {
-    let own_turn = match share {
-        Some(share) => Some(share.turns.acquire().await),
+    let own_turn = match own_turns {
+        Some(own_turns) => Some(own_turns.acquire().await),
         None => None,
     };
 

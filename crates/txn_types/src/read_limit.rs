@@ -1,4 +1,4 @@
-//! A field of `kvrpcpb.Context` with which a client lowers `storage.max-read-size` for one batch get.
+//! A field of `kvrpcpb.Context` that lowers `storage.max-read-size` for one batch get.
 
 use kvproto_core::kvrpcpb::Context;
 

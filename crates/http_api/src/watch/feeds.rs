@@ -12,7 +12,7 @@ use client::internal::Gateway;
 use client::{Error, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use txn_types::{KeyRange, TimeStamp};
 
 use super::events::EncodedChange;
@@ -21,6 +21,8 @@ use crate::query::span_of;
 
 /// Beyond this many feeds, a new one covers all that its watcher's bounds allow.
 const REGIONAL_FEEDS_MAX: usize = 16;
+/// The feeds of the callers without a share.
+const COMMON_FEEDS_MAX: usize = 32;
 
 /// The changes that a watch of the `client` crate may buffer, and also those by which a subscriber
 /// may lag behind its feed.
@@ -262,40 +264,89 @@ impl Feed {
     }
 }
 
-/// The feeds of one keyspace.
-#[derive(Default)]
-pub(crate) struct SharedFeeds {
-    /// The oldest first.
-    feeds: Mutex<Vec<Arc<Feed>>>,
+/// What some callers may start, beside one feed for each range of their grants.
+pub(crate) struct FeedQuota {
+    slots: Arc<Semaphore>,
     /// Held while a feed starts, so that the watchers that arrive meanwhile share it.
     starting: tokio::sync::Mutex<()>,
 }
 
+impl FeedQuota {
+    pub(crate) fn new(feeds_max: usize) -> FeedQuota {
+        FeedQuota {
+            slots: Arc::new(Semaphore::new(feeds_max)),
+            starting: tokio::sync::Mutex::default(),
+        }
+    }
+}
+
+/// The keys of a watcher. Each range contains the one before it.
+pub(super) struct Scope {
+    pub(super) range: KeyRange,
+    /// Its feed should have no keys outside of these.
+    pub(super) bounds: KeyRange,
+    pub(super) granted: KeyRange,
+}
+
+/// The feeds of one keyspace.
+pub(crate) struct SharedFeeds {
+    /// The oldest first.
+    feeds: Mutex<Vec<Arc<Feed>>>,
+    common_quota: FeedQuota,
+}
+
 impl SharedFeeds {
-    /// Subscribes to a feed within `bounds` that covers `range`, and starts one if necessary.
+    pub(crate) fn new() -> SharedFeeds {
+        SharedFeeds {
+            feeds: Mutex::default(),
+            common_quota: FeedQuota::new(COMMON_FEEDS_MAX),
+        }
+    }
+
+    /// Subscribes to a feed that covers the range, and starts one if necessary.
     pub(super) async fn subscribe(
         &self,
         gateway: &Gateway,
-        range: &KeyRange,
-        bounds: &KeyRange,
+        scope: &Scope,
+        own_quota: Option<&FeedQuota>,
     ) -> Result<Subscription> {
+        let Scope {
+            range,
+            bounds,
+            granted,
+        } = scope;
         if let Some(subscription) = self.join(range, bounds) {
             return Ok(subscription);
         }
 
-        let _starting = self.starting.lock().await;
+        let quota = own_quota.unwrap_or(&self.common_quota);
+        let starting = quota.starting.lock().await;
         if let Some(subscription) = self.join(range, bounds) {
+            return Ok(subscription);
+        }
+
+        let slot = quota.slots.clone().try_acquire_owned().ok();
+        if slot.is_none()
+            && let Some(mut subscription) = self.join(range, granted)
+        {
+            drop(starting);
+
+            // That feed may be held up, so the watcher catches up to the present by itself.
+            subscription.start_ts = subscription.start_ts.max(gateway.0.timestamp().await?);
             return Ok(subscription);
         }
 
         let running = self.feeds.lock().len();
-        let covered = match running < REGIONAL_FEEDS_MAX {
-            true => gateway.widen_to_regions(range).await?,
-            false => KeyRange::default(),
+        let covered = if slot.is_none() {
+            granted.clone()
+        } else if running < REGIONAL_FEEDS_MAX {
+            let regions = gateway.widen_to_regions(range).await?;
+            regions
+                .intersection(bounds)
+                .expect("both contain the range")
+        } else {
+            bounds.clone()
         };
-        let covered = covered
-            .intersection(bounds)
-            .expect("both contain the range");
 
         let options = WatchOptions::now().buffer_bytes(BUFFER_BYTES);
         let watch = gateway.watch(span_of(&covered), options).await?;
@@ -306,7 +357,10 @@ impl SharedFeeds {
         let subscription = feed.subscribe(range).expect("a new feed covers its range");
 
         self.feeds.lock().push(feed.clone());
-        tokio::spawn(feed.follow(watch));
+        tokio::spawn(async move {
+            feed.follow(watch).await;
+            drop(slot);
+        });
         Ok(subscription)
     }
 

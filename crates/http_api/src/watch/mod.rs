@@ -13,7 +13,8 @@
 //!    only an error of the private watch goes to the caller.
 //!
 //! A watcher joins only feeds within its bounds, which are the caller's grant at first. It narrows
-//! them when a key outside its range holds its feed up.
+//! them when a key outside its range holds its feed up. If the caller may start no more feeds, the
+//! watcher shares one of the whole grant, and returns to step 2 whenever that is held up.
 
 mod events;
 mod feeds;
@@ -31,7 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use txn_types::TimeStamp;
 
 pub(crate) use self::events::{ChangesEvent, ProgressEvent, StalledEvent};
-pub(crate) use self::feeds::SharedFeeds;
+pub(crate) use self::feeds::{FeedQuota, SharedFeeds};
 use self::watcher::Watcher;
 use crate::call::{Attempt, Call};
 use crate::error::{Code, Result, invalid};

@@ -10,7 +10,7 @@ use txn_types::{KeyRange, TimeStamp};
 
 use super::Watches;
 use super::events::{self, EncodedChange, Event};
-use super::feeds::{BUFFER_BYTES, Batch, Cause, Delivery, Lock, Subscription};
+use super::feeds::{BUFFER_BYTES, Batch, Cause, Delivery, Lock, Scope, Subscription};
 use crate::call::{Attempt, Authorizer, Call};
 use crate::error::{Code, Result};
 use crate::keyspaces::Keyspace;
@@ -50,10 +50,8 @@ pub(super) struct Watcher {
     keyspace: Arc<Keyspace>,
     authorizer: Authorizer,
     share: Option<Arc<Share>>,
-    range: KeyRange,
-    /// Its feed has no keys outside of these.
-    bounds: KeyRange,
-    /// How often they have shrunk since the last heartbeat.
+    scope: Scope,
+    /// How often its bounds have shrunk since the last heartbeat.
     narrowings: u8,
     /// All changes up to here have been sent.
     position: TimeStamp,
@@ -64,11 +62,15 @@ pub(super) struct Watcher {
 async fn subscribe(
     watches: &Watches,
     keyspace: &Keyspace,
-    range: &KeyRange,
-    bounds: &KeyRange,
+    scope: &Scope,
+    share: Option<&Share>,
 ) -> Result<Subscription> {
+    let own_quota = share.map(|share| &share.feeds);
+
     // Feeds start one at a time, so the client's own timeouts would add up.
-    let subscribed = keyspace.feeds.subscribe(&keyspace.gateway, range, bounds);
+    let subscribed = keyspace
+        .feeds
+        .subscribe(&keyspace.gateway, scope, own_quota);
 
     match watches.timer.timeout(CLUSTER_TIMEOUT, subscribed).await {
         Ok(subscription) => subscription,
@@ -91,8 +93,13 @@ impl Watcher {
             ..
         } = call;
 
-        let bounds = authorizer.granted_around(&range);
-        let subscription = subscribe(&watches, &keyspace, &range, &bounds).await?;
+        let granted = authorizer.granted_around(&range);
+        let scope = Scope {
+            range,
+            bounds: granted.clone(),
+            granted,
+        };
+        let subscription = subscribe(&watches, &keyspace, &scope, share.as_deref()).await?;
 
         // A timestamp from after the subscription needs no catching up.
         let position = match after {
@@ -105,8 +112,7 @@ impl Watcher {
             keyspace,
             authorizer,
             share,
-            range,
-            bounds,
+            scope,
             narrowings: 0,
             position,
             subscription,
@@ -119,7 +125,7 @@ impl Watcher {
         loop {
             if let Some(event) = self.take_event() {
                 self.authorizer
-                    .check_range(&self.range, Attempt::Repeated)?;
+                    .check_range(&self.scope.range, Attempt::Repeated)?;
                 return Ok(event);
             }
 
@@ -161,14 +167,15 @@ impl Watcher {
     /// Collects the changes after the position. The turn ends before any is sent, and at a stall,
     /// so neither a slow client nor a lock keeps other watchers from catching up.
     async fn catch_up(&self) -> Result<Phase> {
-        let turn = take_turn(self.share.as_deref(), &self.watches.catch_ups);
+        let own_turns = self.share.as_ref().map(|share| &share.catch_ups);
+        let turn = take_turn(own_turns, &self.watches.catch_ups);
         let Ok(_turn) = self.watches.timer.timeout(HEARTBEAT_INTERVAL, turn).await else {
             return Ok(Phase::Reporting);
         };
 
         let options = WatchOptions::after(self.position).buffer_bytes(BUFFER_BYTES);
         let client = &self.keyspace.gateway.0;
-        let mut watch = client.watch(span_of(&self.range), options).await?;
+        let mut watch = client.watch(span_of(&self.scope.range), options).await?;
 
         let mut collected = Vec::new();
         loop {
@@ -201,7 +208,7 @@ impl Watcher {
             match self.subscription.take() {
                 Delivery::Batch(batch) => return Ok(self.sending(batch, None)),
                 Delivery::Idle(ts) => self.position = self.position.max(ts),
-                Delivery::Stalled((key, start_ts)) if self.range.contains(&key) => {
+                Delivery::Stalled((key, start_ts)) if self.scope.range.contains(&key) => {
                     return Ok(Phase::Stalled((key, start_ts)));
                 }
                 Delivery::Stalled((key, _)) => {
@@ -213,7 +220,7 @@ impl Watcher {
 
                     match cause {
                         Cause::Gap(key) => self.exclude(key),
-                        Cause::Backlog => self.bounds = self.range.clone(),
+                        Cause::Backlog => self.scope.bounds = self.scope.range.clone(),
                         Cause::Other => {}
                     }
                     return Box::pin(self.resubscribe()).await;
@@ -237,19 +244,19 @@ impl Watcher {
         self.narrowings = self.narrowings.saturating_add(1);
 
         if self.narrowings >= NARROWINGS_MAX {
-            self.bounds = self.range.clone();
-        } else if key < self.range.start {
+            self.scope.bounds = self.scope.range.clone();
+        } else if key < self.scope.range.start {
             key.push(0);
-            self.bounds.start = key;
-        } else if !self.range.ends_after(&key) {
-            self.bounds.end = key;
+            self.scope.bounds.start = key;
+        } else if !self.scope.range.ends_after(&key) {
+            self.scope.bounds.end = key;
         }
     }
 
     fn sending(&self, batch: Arc<Batch>, reservation: Option<Reservation>) -> Phase {
         let mut commits = BTreeMap::<TimeStamp, Vec<usize>>::new();
 
-        for index in batch.indexes_in(&self.range) {
+        for index in batch.indexes_in(&self.scope.range) {
             let commit_ts = batch.changes[index].commit_ts;
 
             if commit_ts > self.position {
@@ -267,8 +274,13 @@ impl Watcher {
     async fn resubscribe(&mut self) -> Result<Phase> {
         self.watches.timer.sleep(RESUBSCRIBE_PAUSE).await;
 
-        self.subscription =
-            subscribe(&self.watches, &self.keyspace, &self.range, &self.bounds).await?;
+        self.subscription = subscribe(
+            &self.watches,
+            &self.keyspace,
+            &self.scope,
+            self.share.as_deref(),
+        )
+        .await?;
         Ok(Phase::Reporting)
     }
 }

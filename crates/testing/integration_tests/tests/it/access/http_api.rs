@@ -2,9 +2,11 @@
 
 use integration_tests::{Trust, get};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
+use super::locks::hold_lock;
 use super::site::{ROOT, Site, reference_table};
+use crate::failures::eventually;
 
 const GRANTS: [&str; 3] = [
     "writer write --prefix a/",
@@ -210,4 +212,48 @@ async fn idle_connections_of_one_name_leave_room_for_others() {
 
     assert_eq!(served.len(), 4);
     assert!(connect("writer").await.is_some());
+}
+
+#[tokio::test]
+async fn watches_of_one_name_share_few_feeds_and_pass_the_locks_between_them() {
+    const WATCHES: usize = 12;
+
+    let site = start_site().await;
+    let server = &site.servers[0];
+    let keys = Vec::from_iter((0..WATCHES).map(|number| format!("a/{number:02}")));
+
+    let mut watches = Vec::new();
+    for key in &keys {
+        let mut connection = site
+            .trust("watcher")
+            .connect(server.api_address())
+            .await
+            .unwrap();
+
+        let request = format!("GET /v1/watch?key={key} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        connection.write_all(request.as_bytes()).await.unwrap();
+        connection.read_u8().await.unwrap();
+        watches.push(BufReader::new(connection).lines());
+    }
+
+    for key in &keys {
+        hold_lock(&site, &format!("{key}/locked")).await;
+    }
+
+    for (key, lines) in keys.iter().zip(&mut watches) {
+        site.run("writer", &format!("txn put {key} changed"));
+        while !lines
+            .next_line()
+            .await
+            .unwrap()
+            .unwrap()
+            .contains("changed")
+        {}
+    }
+
+    // Each feed and each catch-up has a GC barrier.
+    eventually("fewer feeds than watches", || {
+        (1..=8).contains(&site.run(ROOT, "--json gc").matches("watch-").count())
+    })
+    .await;
 }

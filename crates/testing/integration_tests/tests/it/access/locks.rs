@@ -241,6 +241,18 @@ impl Sender {
     }
 }
 
+/// Prewrites `key` in a transaction that stays open.
+pub(super) async fn hold_lock(site: &Site, key: &str) {
+    let sender = Sender::new(site, ROOT).await;
+    let txn = Txn {
+        start_ts: sender.now().await,
+        primary: key.to_owned(),
+        secondary: String::new(),
+    };
+
+    sender.prewrite(&txn, key, LIVE_TTL_MS, None).await;
+}
+
 struct Txn {
     start_ts: u64,
     primary: String,
