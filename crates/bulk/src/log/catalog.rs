@@ -181,9 +181,10 @@ impl Catalog {
         let catalog = catalog.normalized();
         catalog.write(archive)?;
 
+        // A bucket may forbid deletions. The old versions then stay, and readers merge them.
         for name in replaced {
-            if name != catalog.version_name() {
-                archive.storage.delete(&name)?;
+            if name != catalog.version_name() && archive.storage.delete(&name).is_err() {
+                break;
             }
         }
         Ok(catalog)
@@ -194,7 +195,11 @@ impl Catalog {
     }
 
     fn parse(bytes: &[u8], name: &str) -> Result<Catalog> {
-        let malformed = |error| Error::Damaged(format!("{name} is malformed: {error}"));
+        let malformed = |error| {
+            Error::Damaged(format!(
+                "{name} is malformed: {error}; without it, the other versions of the catalog apply"
+            ))
+        };
 
         let Versioned { format } = serde_json::from_slice(bytes).map_err(malformed)?;
         if !(1..=FORMAT).contains(&format) {

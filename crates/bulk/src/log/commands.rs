@@ -119,6 +119,9 @@ fn replace_credentials(task: &mut Task<'_, '_>, archive: &Archive) -> Result<()>
         )));
     }
 
+    // Credentials that may only read would stop the log.
+    Catalog::update(archive, task.info.start_ts, |_| {})?;
+
     // The stores take this for a new task, and drop their barriers for a moment.
     let session = task.session;
     task.barrier()

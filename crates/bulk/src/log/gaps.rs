@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use cluster_control::internal::range_checkpoints::RangeCheckpoints;
 use log_format::internal::objects::ChainId;
 use log_format::internal::{GapReport, RangeCopy};
-use txn_types::internal::first_key_from;
+use txn_types::internal::{hull, user_keys_in};
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::range_set::RangeSet;
@@ -25,6 +25,8 @@ pub struct LogGap {
     pub copied_from: Option<TimeStamp>,
     /// The first key that it has changed, with the prefix of its keyspace.
     pub first_key: Vec<u8>,
+    /// The keys from the first to the last that it has changed, likewise.
+    pub(crate) keys: KeyRange,
     pub(crate) ended_at: u64,
 }
 
@@ -90,11 +92,13 @@ impl Gaps {
                 .map(|(part, claimed)| gap.witnessed_until.min_within(part).max(*claimed))
                 .min()?;
             let parts: RangeSet = gap.parts.into_iter().map(|(part, _)| part).collect();
+            let keys = user_keys_in(&parts.ranges().iter().cloned().reduce(hull)?);
 
             let gap = LogGap {
                 ts: ts.into(),
                 complete_until: complete_until.min(ts.into()),
-                first_key: first_key_from(&parts.ranges()[0].start),
+                first_key: keys.start.clone(),
+                keys,
                 copied_from: self.copied_from(parts, gap.ended_at),
                 ended_at: gap.ended_at,
             };

@@ -91,7 +91,7 @@ impl StoredLog {
         let gap = gaps.iter().rfind(|gap| gap.complete_until < ts);
         let cause = match gap.filter(|_| is_covered) {
             Some(gap) => format!(
-                ", because keys from \"{}\" on were deleted or ingested as a range at {}",
+                ", because keys from \"{}\" on were deleted or ingested as a range at {} (`restore --allow-gaps` gets all other keys)",
                 gap.first_key.escape_ascii(),
                 show(gap.ts)
             ),
@@ -138,12 +138,39 @@ impl<'a> Past<'a> {
     /// Returns the cuts for `keys` at `ts`, unless the log cannot restore that. A gap in other keys
     /// does not stand in the way.
     pub(crate) fn cuts(&self, keys: &RangeSet, ts: TimeStamp) -> Result<Vec<Cut>> {
-        let encoded = Vec::from_iter(keys.ranges().iter().map(KeyRange::encoded));
-        let gaps = self.log.gaps.unbridged_in(&encoded);
+        self.cuts_between(&self.gaps_in(keys), keys, ts)
+    }
 
-        let windows = self.log.windows_of(self.base, &gaps);
-        if !windows.iter().any(|window| window.contains(ts)) {
-            return Err(self.log.outside_windows(&gaps, ts));
+    /// Returns the same cuts, but only warns of the gaps that stand in the way.
+    pub(crate) fn cuts_despite_gaps(&self, keys: &RangeSet, ts: TimeStamp) -> Result<Vec<Cut>> {
+        let cuts = self.cuts_between(&[], keys, ts)?;
+
+        for gap in self.gaps_in(keys) {
+            if !self.reaches(ts, std::slice::from_ref(&gap)) {
+                self.monitor.warn(&format!(
+                    "the keys from \"{}\" to \"{}\" may lack their changes since {}",
+                    gap.keys.start.escape_ascii(),
+                    gap.keys.end.escape_ascii(),
+                    show(gap.complete_until)
+                ));
+            }
+        }
+        Ok(cuts)
+    }
+
+    fn gaps_in(&self, keys: &RangeSet) -> Vec<LogGap> {
+        let encoded = Vec::from_iter(keys.ranges().iter().map(KeyRange::encoded));
+        self.log.gaps.unbridged_in(&encoded)
+    }
+
+    fn reaches(&self, ts: TimeStamp, gaps: &[LogGap]) -> bool {
+        let windows = self.log.windows_of(self.base, gaps);
+        windows.iter().any(|window| window.contains(ts))
+    }
+
+    fn cuts_between(&self, gaps: &[LogGap], keys: &RangeSet, ts: TimeStamp) -> Result<Vec<Cut>> {
+        if !self.reaches(ts, gaps) {
+            return Err(self.log.outside_windows(gaps, ts));
         }
 
         let ranges = keys.ranges().iter().cloned();

@@ -99,7 +99,7 @@ impl Session<'_> {
 
     /// Runs a few writes to the task while no other command does. Each writes its key and then
     /// looks for others, so of two commands at least one sees the other, and steps back.
-    pub(super) fn exclusively<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub(crate) fn exclusively<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
         let locks = log_task::command_locks();
 
         let own_key = loop {

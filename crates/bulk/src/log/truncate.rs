@@ -44,6 +44,13 @@ pub fn truncate_log(
 ) -> Result<Truncation> {
     Storages::without_cluster(monitor, |storages, _| {
         let log = StoredLog::open(storages, location, monitor)?;
+
+        // Without its key, the log would seem to have gaps without copies.
+        if let Some(latest) = log.catalog.bases.last()
+            && !log.all_gaps().is_empty()
+        {
+            StoredBackup::open(storages, &location.child(&latest.path))?;
+        }
         truncate(storages, &log, until, monitor)
     })
 }

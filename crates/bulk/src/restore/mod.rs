@@ -61,6 +61,9 @@ pub struct RestoreOptions {
     /// Otherwise the files of the full backup are ingested as they are where that is safe, which is
     /// twice as fast.
     pub rewrites_all_files: bool,
+    /// Restores a time at which a log is incomplete for the keys of a range deletion or an ingest.
+    /// Those may be out of date, and a warning names them. All others are exact.
+    pub allows_gaps: bool,
 }
 
 /// The description of a finished restore.
@@ -117,22 +120,8 @@ impl<'a> Restore<'a> {
         let chain = open_chain(&session, from, options)?;
 
         let restore = Restore::of_chain(session, chain, options, EmptyKinds::LeftOut)?;
-        restore.require_no_other_replay(None)?;
+        restore.record.lock().require_time(None)?;
         Ok(restore)
-    }
-
-    /// Fails if an interrupted restore of the same base has replayed a log up to another time. The
-    /// target may then have keys that this restore would leave there.
-    fn require_no_other_replay(&self, ts: Option<TimeStamp>) -> Result<()> {
-        let interrupted = self.record.lock().replays_until.map(TimeStamp::new);
-
-        match interrupted.filter(|until| Some(*until) != ts) {
-            Some(until) => Err(Error::Invalid(format!(
-                "a restore of this log to {until} was interrupted: finish it with that timestamp, \
-                 or abandon it"
-            ))),
-            None => Ok(()),
-        }
     }
 
     fn of_chain(

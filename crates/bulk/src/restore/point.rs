@@ -14,6 +14,7 @@
 use api_version::ApiVersion;
 use txn_types::{KeyRange, TimeStamp};
 
+use super::record::Record;
 use super::zones::{Zone, zones_of};
 use super::{EmptyKinds, Restore, RestoreOptions, RestoreSummary, check_api_version, record};
 use crate::barrier::RESUME_TIME;
@@ -109,13 +110,16 @@ impl<'a> PointRestore<'a> {
         } else {
             RangeSet::from_iter([KeyRange::default()])
         };
-        let cuts = past.cuts(&keys, ts)?;
+        let cuts = match options.allows_gaps {
+            true => past.cuts_despite_gaps(&keys, ts)?,
+            false => past.cuts(&keys, ts)?,
+        };
 
         // A target that is not empty is rejected before the long reads.
         let session = Session::new(cluster);
         let chain = vec![past.backup.clone()];
         let base = Restore::of_chain(session, chain, options, EmptyKinds::Restored)?;
-        base.require_no_other_replay(Some(ts))?;
+        base.record.lock().require_time(Some(ts))?;
 
         let comparison = (!options.skips_verification).then(|| past.compare(&keys, ts));
         let comparison = comparison.transpose()?;
@@ -149,6 +153,8 @@ impl<'a> PointRestore<'a> {
     ///
     /// Those of [`Restore::run`].
     pub fn run(mut self) -> Result<PointRestoreSummary> {
+        self.claim_target()?;
+
         let base = self.base.load()?;
         self.base.record.lock().replays_until = Some(self.ts.into_inner());
 
@@ -161,6 +167,26 @@ impl<'a> PointRestore<'a> {
             ts: self.ts,
             changed_keys,
             comparison: self.comparison,
+        })
+    }
+
+    /// Another restore may have begun since this one found the target empty.
+    fn claim_target(&self) -> Result<()> {
+        let Restore {
+            session,
+            id,
+            record,
+            ..
+        } = &self.base;
+
+        let mut own = record.lock();
+        own.restores_until = Some(self.ts.into_inner());
+
+        session.exclusively(|| {
+            if let Some(other) = Record::load_recent(session, id)?.filter(|_| !own.overwrites) {
+                other.require_time(Some(self.ts))?;
+            }
+            own.save(session, id)
         })
     }
 

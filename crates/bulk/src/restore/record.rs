@@ -6,10 +6,11 @@
 use cluster_control::internal::RESTORE_PREFIX;
 use pd_client::internal::global_config_names;
 use serde::{Deserialize, Serialize};
+use txn_types::TimeStamp;
 
 use crate::barrier::{Barrier, RESUME_TIME};
 use crate::session::Session;
-use crate::{Cluster, RestoreOptions, Result};
+use crate::{Cluster, Error, RestoreOptions, Result};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -20,6 +21,9 @@ pub(super) struct Record {
     /// Whether the restore began with [`RestoreOptions::rewrites_all_files`].
     #[serde(default)]
     pub(super) rewrites_all_files: bool,
+    /// The time of a restore from a log.
+    #[serde(default)]
+    pub(super) restores_until: Option<u64>,
     /// Set once the base of a log is restored: the time up to which the log is being replayed.
     #[serde(default)]
     pub(super) replays_until: Option<u64>,
@@ -46,6 +50,23 @@ impl Record {
             u128::from(now_ms.saturating_sub(record.saved_at_ms)) < RESUME_TIME.as_millis()
         };
         Ok(record.filter(is_recent))
+    }
+
+    /// Fails if a restore of the same base goes to another time. The target may then get keys that
+    /// this restore would leave there.
+    pub(super) fn require_time(&self, ts: Option<TimeStamp>) -> Result<()> {
+        let unfinished = self
+            .replays_until
+            .or(self.restores_until)
+            .map(TimeStamp::new);
+
+        match unfinished.filter(|until| Some(*until) != ts) {
+            Some(until) => Err(Error::Invalid(format!(
+                "a restore of this log to {until} is running or was interrupted: finish it with \
+                 that timestamp, or abandon it"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn save(&self, session: &Session<'_>, id: &str) -> Result<()> {

@@ -178,7 +178,12 @@ pub fn read_heads(storage: &dyn ExternalStorage) -> Result<BTreeMap<ChainId, u32
 
         let bytes = storage.read_all(&chain.head_name())?.unwrap_or_default();
         let number = String::from_utf8_lossy(&bytes).trim().parse();
-        let malformed = |_| Error::Damaged(format!("{} is malformed", chain.head_name()));
+        let malformed = |_| {
+            Error::Damaged(format!(
+                "{} is malformed; without it, the checkpoints count the flushes",
+                chain.head_name()
+            ))
+        };
         heads.insert(chain, number.map_err(malformed)?);
     }
     Ok(heads)

@@ -198,6 +198,9 @@ pub(crate) struct RestoreArgs {
     /// Restore a log of `log start` as of this timestamp, time or age (10m), or `latest`
     #[arg(long, value_name = "TIME", conflicts_with = "abandon")]
     pub(crate) to_time: Option<String>,
+    /// Restore a time at which the log is incomplete for a deleted or ingested range, and name it
+    #[arg(long, requires = "to_time")]
+    pub(crate) allow_gaps: bool,
     /// Restore although the range has data; keys that none of the backups has stay
     #[arg(long)]
     pub(crate) overwrite: bool,

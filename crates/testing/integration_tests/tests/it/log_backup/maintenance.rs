@@ -58,6 +58,64 @@ async fn start_replaces_the_credentials() {
 }
 
 #[tokio::test]
+async fn credentials_that_may_only_read_do_not_reach_the_stores() {
+    let storage = ObjectServer::start();
+    let source = start_on(&storage, "").await;
+
+    storage.set_fault(|request| {
+        let is_reader = request.header("authorization").contains("=reader/");
+        (is_reader && request.method == "PUT").then(|| Response::error(403, "AccessDenied"))
+    });
+
+    let as_reader = source
+        .destination
+        .replace("access-key=user", "access-key=reader");
+    let error = source.fail(&format!("log start {as_reader}"));
+    assert!(!error.contains("replaced"), "{error}");
+
+    source
+        .until_restorable(commit(&source.client, &[("k", "v")]).await)
+        .await;
+}
+
+#[tokio::test]
+async fn base_needs_no_right_to_delete() {
+    let storage = ObjectServer::start();
+    storage.set_fault(|request| {
+        (request.method == "DELETE").then(|| Response::error(403, "AccessDenied"))
+    });
+
+    let source = start_on(&storage, "").await;
+    source.run("log start DEST");
+    assert!(source.run("log verify DEST").contains("2 bases"));
+}
+
+#[tokio::test]
+async fn restores_to_two_times_do_not_both_succeed() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+    let first = commit(&source.client, &[("a", "v")]).await;
+    let second = commit(&source.client, &[("b", "v")]).await;
+    source.run("log stop");
+
+    let target = Source::start("").await;
+    let restores = [first, second].map(|ts| {
+        (
+            ts,
+            target.spawn(&format!("restore {} --to-time {ts}", source.destination)),
+        )
+    });
+
+    let mut restored = Vec::new();
+    for (ts, restore) in restores {
+        if restore.await.unwrap().is_ok() {
+            restored.push(super::pairs_at(&source.client, ts).await);
+        }
+    }
+    assert_eq!(restored, [target.pairs().await]);
+}
+
+#[tokio::test]
 async fn base_that_began_first_and_ended_last_loses_no_commit_to_a_truncation() {
     let storage = ObjectServer::start();
     let source = start_on(&storage, "").await;
