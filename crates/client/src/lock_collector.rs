@@ -169,7 +169,7 @@ impl LockCollector {
         };
 
         let mut collected = self.resolve_group(group).await?;
-        if is_committed {
+        if is_committed && !matches!(collected.outcome, LockOutcome::Rejected(_)) {
             collected.outcome = LockOutcome::Committed;
         }
         Ok(collected)
@@ -180,15 +180,29 @@ impl LockCollector {
         let status = resolver.resolve_group(group, None).await;
 
         if matches!(status, Err(Error::Rejected(_)))
-            && resolver.is_in_expired_cycle(&group.lock).await?
+            && let Some(outcome) = self.outcome_of_faulty(&group.lock).await?
         {
             let start_ts = group.lock.lock_version.into();
-            resolver
-                .release(start_ts, Outcome::RolledBack, &group.keys)
-                .await?;
-            return Ok(Status::Ended(Outcome::RolledBack));
+            resolver.release(start_ts, outcome, &group.keys).await?;
+            return Ok(Status::Ended(outcome));
         }
         status
+    }
+
+    /// Returns how to end a lock whose client has broken the protocol. It would stay for good.
+    async fn outcome_of_faulty(&self, lock: &LockInfo) -> Result<Option<Outcome>> {
+        let min_commit_ts = TimeStamp::new(lock.min_commit_ts);
+
+        Ok(match self.resolver.status_of(lock, None).await {
+            // Readers may have passed the lock, so its key commits later than the primary.
+            Ok(Status::Ended(Outcome::Committed(commit_ts))) if commit_ts < min_commit_ts => {
+                Some(Outcome::Committed(min_commit_ts))
+            }
+            Err(Error::Rejected(_)) if self.resolver.is_in_expired_cycle(lock).await? => {
+                Some(Outcome::RolledBack)
+            }
+            _ => None,
+        })
     }
 
     async fn resolve_group(&self, group: LockGroup) -> Result<Collected> {

@@ -67,7 +67,7 @@ pub struct Remaining {
 
 /// Locks that share a status check: those of one kind, one transaction and one primary key.
 pub(crate) struct LockGroup {
-    /// One of the locks, with the longest TTL and the latest `for_update_ts` of all.
+    /// One of the locks, with the longest TTL and the latest timestamps of all.
     pub(crate) lock: LockInfo,
     /// Sorted.
     pub(crate) keys: Vec<Vec<u8>>,
@@ -98,6 +98,7 @@ impl LockGroup {
     fn add(&mut self, lock: LockInfo) {
         self.lock.lock_ttl = self.lock.lock_ttl.max(lock.lock_ttl);
         self.lock.lock_for_update_ts = self.lock.lock_for_update_ts.max(lock.lock_for_update_ts);
+        self.lock.min_commit_ts = self.lock.min_commit_ts.max(lock.min_commit_ts);
         self.keys.push(lock.key);
     }
 }
