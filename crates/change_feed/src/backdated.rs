@@ -1,42 +1,77 @@
 //! Finds the commits that a client with a slow clock has placed below a resolved timestamp. No IO.
 //!
 //! They change a past that the log has recorded already. So the log leaves them out, and copies
-//! their keys as after an ingest. One that is also below the global checkpoint gets this far only on a
-//! secondary key: the store rejects it on the primary.
+//! their keys as after an ingest. A paused log or a new leader would not see a commit below the
+//! global checkpoint. So the store records that one in PD as a gap, unless it can reject it.
 
 use cluster_control::internal::gap_records::whole_keys;
+use concurrency_manager::internal::CommitFloor;
 use engine_traits::Cf;
+use kv::Modify;
 use kvproto::raft_cmdpb::{RaftCmdRequest, Request};
 use txn_types::internal::hull;
 use txn_types::{Key, KeyRange, TimeStamp, Write};
 
-fn is_backdated(request: &Request, resolved_ts: TimeStamp) -> bool {
+/// A rollback writes an old record again, with a GC fence.
+fn is_new_data(write: &Write) -> bool {
+    write.write_type.is_data() && write.gc_fence.is_none()
+}
+
+fn range_of_key(versioned_key: &[u8]) -> KeyRange {
+    whole_keys(&KeyRange::new(versioned_key, versioned_key)).encoded()
+}
+
+/// Returns the range of the keys that a write commits at or below the global checkpoint.
+pub(crate) fn below_floor(modifies: &[Modify], floor: &CommitFloor) -> Option<KeyRange> {
+    let ranges = modifies.iter().filter_map(|modify| {
+        let Modify::Put(Cf::Write, key, value) = modify else {
+            return None;
+        };
+
+        floor.above(Key::decode_ts_from(key.as_encoded()).ok()?, key)?;
+        is_new_data(&Write::parse(value).ok()?).then(|| range_of_key(key.as_encoded()))
+    });
+
+    // `Apply` also writes old versions, but releases no lock, and has announced its own gap.
+    let is_unlock = |modify: &Modify| matches!(modify, Modify::Delete(Cf::Lock, _));
+    ranges
+        .reduce(hull)
+        .filter(|_| modifies.iter().any(is_unlock))
+}
+
+fn is_backdated(
+    request: &Request,
+    closed_ts: TimeStamp,
+    floor_of: impl Fn(TimeStamp) -> TimeStamp,
+) -> bool {
     let put = request.get_put();
+    if put.get_cf() != Cf::Write.name() {
+        return false;
+    }
 
-    // A rollback writes an old record again, with a GC fence.
-    let is_new_data = |write: Write| write.write_type.is_data() && write.gc_fence.is_none();
-
-    put.get_cf() == Cf::Write.name()
-        && Key::decode_ts_from(put.get_key()).is_ok_and(|ts| ts <= resolved_ts)
-        && Write::parse(put.get_value()).is_ok_and(is_new_data)
+    Key::decode_ts_from(put.get_key()).is_ok_and(|commit_ts| {
+        commit_ts <= closed_ts
+            && Write::parse(put.get_value())
+                .is_ok_and(|write| is_new_data(&write) && commit_ts <= floor_of(write.start_ts))
+    })
 }
 
 /// If a command has such commits, returns the range of their keys, and the rest of the command.
+///
+/// `floor_of` returns the timestamp above which a transaction must commit, at most `closed_ts`.
 pub(crate) fn split_off(
     command: &RaftCmdRequest,
-    resolved_ts: TimeStamp,
+    closed_ts: TimeStamp,
+    floor_of: impl Fn(TimeStamp) -> TimeStamp,
 ) -> Option<(KeyRange, RaftCmdRequest)> {
-    let range_of = |request: &Request| {
-        let key = request.get_put().get_key();
-        whole_keys(&KeyRange::new(key, key)).encoded()
-    };
+    let range_of = |request: &Request| range_of_key(request.get_put().get_key());
 
     let requests = command.get_requests().iter();
-    let backdated = requests.filter(|request| is_backdated(request, resolved_ts));
+    let backdated = requests.filter(|request| is_backdated(request, closed_ts, &floor_of));
     let range = backdated.map(range_of).reduce(hull)?;
 
     let mut rest = command.clone();
     rest.requests
-        .retain(|request| !is_backdated(request, resolved_ts));
+        .retain(|request| !is_backdated(request, closed_ts, &floor_of));
     Some((range, rest))
 }

@@ -18,19 +18,20 @@ use std::time::Duration;
 use api_version::ApiVersion;
 use cluster_control::internal::gap_records::{Gap, whole_keys};
 use cluster_control::internal::tso_pauses::TsoPauses;
-use concurrency_manager::SafePoint;
+use concurrency_manager::internal::commit_floor;
+use concurrency_manager::{ConcurrencyManager, SafePoint};
 use engine_traits::Cf;
 use fail::fail_point;
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
-use kv::region_error;
+use kv::{Modify, region_error};
 use parking_lot::Mutex;
 use raftkv::internal::{Announcement, GapAnnouncer};
 use runtime::{Instant, Runtime, Timer};
 use txn_types::{KeyRange, TimeStamp};
 
-use crate::destroyed::Destroyed;
+use crate::backdated;
 use crate::gap_log::GapLog;
 use crate::inbox::Inbox;
 
@@ -78,7 +79,6 @@ struct InFlight {
 struct State {
     in_flight: BTreeMap<u64, InFlight>,
     last_id: u64,
-    destroyed: Destroyed,
     inboxes: Vec<Weak<Inbox>>,
     catch_ups: Option<mpsc::UnboundedSender<CatchUp>>,
 }
@@ -99,6 +99,7 @@ impl State {
 /// The gaps of one store.
 pub(crate) struct StoreGaps {
     pub(crate) log: Arc<GapLog>,
+    concurrency: ConcurrencyManager,
     api_version: ApiVersion,
     runtime: Runtime,
     state: Mutex<State>,
@@ -130,18 +131,20 @@ async fn tidy_regularly(
 impl StoreGaps {
     pub(crate) fn new(
         log: GapLog,
-        safe_point: SafePoint,
+        concurrency: ConcurrencyManager,
         api_version: ApiVersion,
         runtime: Runtime,
     ) -> StoreGaps {
         let log = Arc::new(log);
         let (tidy_requests, requests) = mpsc::channel(0);
 
+        let safe_point = concurrency.safe_point().clone();
         let tidy = tidy_regularly(log.clone(), safe_point, runtime.timer.clone(), requests);
         drop(runtime.spawner.spawn(tidy));
 
         StoreGaps {
             log,
+            concurrency,
             api_version,
             runtime,
             state: Mutex::default(),
@@ -174,10 +177,6 @@ impl StoreGaps {
 
         let pushed = state.in_flight.values().filter(|entry| entry.is_pushed);
         pushed.map(|entry| entry.gap.clone()).collect()
-    }
-
-    pub(crate) fn destroyed_within(&self, range: &KeyRange) -> Destroyed {
-        self.state.lock().destroyed.within(range)
     }
 
     /// Reads the gaps in `ranges` that have not ended by `ts`, and retries until that succeeds.
@@ -326,9 +325,8 @@ impl GapAnnouncer for StoreGaps {
         cf != Cf::Default || self.api_version == ApiVersion::V2
     }
 
-    fn note_destroyed(&self, range: KeyRange) {
-        let now = self.runtime.clock.now();
-        self.state.lock().destroyed.add(range, now);
+    fn backdated_keys(&self, modifies: &[Modify]) -> Option<KeyRange> {
+        backdated::below_floor(modifies, commit_floor(&self.concurrency))
     }
 
     fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, kv::Result<Announcement>> {

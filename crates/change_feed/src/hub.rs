@@ -81,7 +81,7 @@ impl<E: KvEngine> Hub<E> {
         };
         let gaps = Arc::new(StoreGaps::new(
             gap_log,
-            parts.concurrency.safe_point().clone(),
+            parts.concurrency.clone(),
             parts.api_version,
             parts.runtime.clone(),
         ));

@@ -39,11 +39,15 @@ fn range_of(key: &[u8]) -> KeyRange {
 /// The locks of one transaction.
 struct TxnLocks {
     count: usize,
+    /// The tracker's `closed_ts` at its first lock. A correct client commits above that.
+    commit_floor: TimeStamp,
     /// The first key that it has locked here, for reports.
     first_key: Arc<[u8]>,
 }
 
 pub(crate) struct LockTracker {
+    /// What the resolved timestamp would be without locks.
+    pub(crate) closed_ts: TimeStamp,
     start_ts_by_key: HashMap<Arc<[u8]>, TimeStamp>,
     transactions: BTreeMap<TimeStamp, TxnLocks>,
     /// The transactions whose single locks are not tracked. Each range has all their locks.
@@ -54,6 +58,7 @@ pub(crate) struct LockTracker {
 impl LockTracker {
     pub(crate) fn new(account: &Arc<Account>) -> LockTracker {
         LockTracker {
+            closed_ts: TimeStamp::zero(),
             start_ts_by_key: HashMap::new(),
             transactions: BTreeMap::new(),
             large: BTreeMap::new(),
@@ -79,6 +84,7 @@ impl LockTracker {
             .entry(start_ts)
             .or_insert_with(|| TxnLocks {
                 count: 0,
+                commit_floor: self.closed_ts,
                 first_key: key.clone(),
             });
         transaction.count += 1;
@@ -127,6 +133,12 @@ impl LockTracker {
         if self.transactions.is_empty() && self.start_ts_by_key.capacity() > IDLE_CAPACITY_MAX {
             self.start_ts_by_key = HashMap::new();
         }
+    }
+
+    /// Returns zero for a transaction without tracked locks.
+    pub(crate) fn commit_floor(&self, start_ts: TimeStamp) -> TimeStamp {
+        let transaction = self.transactions.get(&start_ts);
+        transaction.map_or(TimeStamp::zero(), |transaction| transaction.commit_floor)
     }
 
     /// Returns the start timestamp of the oldest transaction that may have a lock in `range`.

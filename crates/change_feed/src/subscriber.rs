@@ -418,14 +418,6 @@ impl<E: KvEngine> Subscriber<E> {
         let mut subscription =
             Subscription::new(request, observed, first_item, self.inbox.account());
 
-        if let Some(range) = subscription
-            .range
-            .as_ref()
-            .filter(|_| self.gaps != Gaps::Ignored)
-        {
-            subscription.destroyed = self.hub.gaps().destroyed_within(range);
-        }
-
         let term = subscription.observation.term();
         self.events.push((id, Event::Started { term }));
 

@@ -49,15 +49,12 @@ pub(crate) struct Subscription<S> {
     tracker: LockTracker,
     /// Zero before the first round.
     resolved_ts: TimeStamp,
-    /// What that would be without locks.
-    closed_ts: TimeStamp,
     /// How far the current round may take it, if step 4 has succeeded.
     pub(crate) confirmed_until: Option<TimeStamp>,
     /// Whether a gap has begun that will reset its consumer. It only waits to report the end: the
     /// records that `Apply` writes meanwhile would look like commits without a prewrite.
     pub(crate) is_spoiled: bool,
     pub(crate) uncopied: Uncopied,
-    /// What this store had destroyed at the start, and no gap has covered since.
     pub(crate) destroyed: Destroyed,
 }
 
@@ -90,7 +87,6 @@ impl<S: Snapshot> Subscription<S> {
             held_back: Vec::new(),
             tracker: LockTracker::new(account),
             resolved_ts: TimeStamp::zero(),
-            closed_ts: TimeStamp::zero(),
             confirmed_until: None,
             is_spoiled: false,
             uncopied: Uncopied::default(),
@@ -124,6 +120,14 @@ impl<S: Snapshot> Subscription<S> {
         (range.end.is_empty() || user_keys.start < user_keys.end).then(|| user_keys.encoded())
     }
 
+    /// The lock of a neighbour must not cost the keys of a gap their past.
+    fn resolved_within(&self, range: &KeyRange) -> TimeStamp {
+        let oldest_lock = self.tracker.oldest_within(range);
+        self.tracker
+            .closed_ts
+            .min(oldest_lock.unwrap_or(TimeStamp::max()))
+    }
+
     /// Notes the start or the end of a gap, and returns what the consumer must know of it.
     pub(crate) fn handle_gap(&mut self, gap: &Gap, gaps: Gaps) -> Option<Event> {
         self.destroyed.remove_covered(&gap.range);
@@ -134,10 +138,7 @@ impl<S: Snapshot> Subscription<S> {
         match (gaps, gap.end) {
             (Gaps::Ignored, _) => None,
             (Gaps::Copied, _) => {
-                // The lock of a neighbour must not cost the gap's keys their past.
-                let oldest_lock = self.tracker.oldest_within(&gap.range);
-                let resolved_ts = self.closed_ts.min(oldest_lock.unwrap_or(TimeStamp::max()));
-
+                let resolved_ts = self.resolved_within(&gap.range);
                 Some(self.uncopied.add(gap, complete_until.max(resolved_ts)))
             }
             (Gaps::Reported, None) => {
@@ -158,20 +159,26 @@ impl<S: Snapshot> Subscription<S> {
             return None;
         }
 
-        // The keys are gone here already, so the end on the other store does not matter.
+        // Nothing changes on this store now, so the consumer keeps all that it has got.
+        let ts = self.complete_until().max(self.tracker.closed_ts).next();
         let ended = Gap {
-            end: gap.end.or(Some(gap.ts)),
-            ..gap.clone()
+            range: gap.range.clone(),
+            ts,
+            end: Some(ts),
         };
         self.handle_gap(&ended, gaps)
     }
 
     /// Removes the backdated commits from a command, and returns the gap that stands for them.
     pub(crate) fn replace_backdated(&mut self, applied: &mut AppliedItem) -> Option<Event> {
-        let (range, rest) = backdated::split_off(&applied.command, self.resolved_ts)?;
+        let closed_ts = self.tracker.closed_ts;
+        let floor_of = |start_ts| self.resolved_ts.max(self.tracker.commit_floor(start_ts));
+
+        let (range, rest) = backdated::split_off(&applied.command, closed_ts, floor_of)?;
         applied.command = rest.into();
 
-        let ts = self.complete_until().next();
+        // The copy must be later than all earlier ones, which a lock elsewhere has not held back.
+        let ts = self.checkpoint.max(closed_ts).next();
         let end = Some(ts);
         let gap = Gap { range, ts, end }.within(&self.whole_keys()?)?;
 
@@ -179,11 +186,13 @@ impl<S: Snapshot> Subscription<S> {
     }
 
     pub(crate) fn due_copy(&self) -> Option<RangeRead> {
-        self.uncopied.due(self.resolved_ts)
+        self.uncopied
+            .due(|range, ts| ts <= self.resolved_ts || ts <= self.resolved_within(range))
     }
 
     pub(crate) fn digest_read(&self) -> Option<RangeRead> {
-        let is_settled = self.resolved_ts > self.checkpoint && self.uncopied.limit().is_none();
+        let is_settled =
+            self.resolved_ts > self.checkpoint && self.uncopied.is_intact_at(self.resolved_ts);
 
         Some(RangeRead {
             purpose: ReadPurpose::Digest,
@@ -318,7 +327,7 @@ impl<S: Snapshot> Subscription<S> {
         if self.has_raw_keys || !self.kinds.has_transactional() {
             ts = ts.min(closed.raw);
         }
-        self.closed_ts = ts;
+        self.tracker.closed_ts = self.tracker.closed_ts.max(ts);
 
         if let Some((start_ts, _)) = self.tracker.oldest().filter(|_| respects_tracked_locks()) {
             ts = ts.min(start_ts);

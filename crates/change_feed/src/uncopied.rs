@@ -1,11 +1,11 @@
 //! The gaps of one subscription whose ranges the log backup has yet to copy. No IO.
 //!
-//! A copy is taken once the gap has ended and all commits up to its end are applied. Until the copy
-//! is complete, the resolved timestamp stays below the gap. So if the subscription ends first, the
-//! next one finds the gap again.
+//! A copy is taken once the gap has ended and all its keys have their commits up to then. Until the
+//! copy is complete, the resolved timestamp stays below the gap. So if the subscription ends first,
+//! the next one finds the gap again.
 
 use cluster_control::internal::gap_records::Gap;
-use txn_types::TimeStamp;
+use txn_types::{KeyRange, TimeStamp};
 
 use crate::event::{Event, RangeRead, ReadPurpose};
 
@@ -28,7 +28,11 @@ impl Entry {
 }
 
 #[derive(Default)]
-pub(crate) struct Uncopied(Vec<Entry>);
+pub(crate) struct Uncopied {
+    entries: Vec<Entry>,
+    /// The latest end of a gap that was copied.
+    copied_until: TimeStamp,
+}
 
 impl Uncopied {
     /// Notes the start or the end of a gap. The consumer has all commits up to `delivered_until`.
@@ -36,7 +40,7 @@ impl Uncopied {
         let is_same = |entry: &&mut Entry| {
             entry.announced_at == gap.ts && entry.gap.range == gap.range && entry.gap.end.is_none()
         };
-        if let Some(entry) = self.0.iter_mut().find(is_same) {
+        if let Some(entry) = self.entries.iter_mut().find(is_same) {
             entry.gap.end = gap.end.map(|end| end.max(entry.gap.ts));
             return entry.event();
         }
@@ -54,7 +58,7 @@ impl Uncopied {
             valid_from: ts,
         };
 
-        for other in &mut self.0 {
+        for other in &mut self.entries {
             if other.gap.within(&added.gap.range).is_some() {
                 other.valid_from = other.valid_from.max(ts);
                 added.valid_from = added.valid_from.max(other.gap.ts);
@@ -63,37 +67,56 @@ impl Uncopied {
         }
 
         let event = added.event();
-        self.0.push(added);
+        self.entries.push(added);
         event
     }
 
     /// Returns the highest resolved timestamp that the consumer may get, if there is a limit.
     pub(crate) fn limit(&self) -> Option<TimeStamp> {
-        self.0.iter().map(|entry| entry.gap.ts.prev()).min()
+        self.entries.iter().map(|entry| entry.gap.ts.prev()).min()
     }
 
-    /// Returns the next copy, if all commits up to `resolved_ts` are applied.
-    pub(crate) fn due(&self, resolved_ts: TimeStamp) -> Option<RangeRead> {
-        let entry = self.0.first()?;
+    /// Returns whether no gap has changed what a read at `ts` finds.
+    pub(crate) fn is_intact_at(&self, ts: TimeStamp) -> bool {
+        self.entries.is_empty() && ts >= self.copied_until
+    }
 
-        Some(RangeRead {
-            purpose: ReadPurpose::Copy,
-            range: entry.gap.range.clone(),
-            from: entry.valid_from,
-            until: entry.gap.end.filter(|end| *end <= resolved_ts)?,
-        })
+    /// Returns the first copy whose range is resolved up to the end of its gap.
+    pub(crate) fn due(
+        &self,
+        is_resolved: impl Fn(&KeyRange, TimeStamp) -> bool,
+    ) -> Option<RangeRead> {
+        self.entries.iter().find_map(
+            |Entry {
+                 gap, valid_from, ..
+             }| {
+                let until = gap.end.filter(|end| is_resolved(&gap.range, *end))?;
+
+                Some(RangeRead {
+                    purpose: ReadPurpose::Copy,
+                    range: gap.range.clone(),
+                    from: *valid_from,
+                    until,
+                })
+            },
+        )
     }
 
     /// Ends that copy, and returns from when it is valid. Further gaps may have begun meanwhile.
-    pub(crate) fn finish(&mut self) -> TimeStamp {
-        self.0.remove(0).valid_from
+    pub(crate) fn finish(&mut self, copy: &RangeRead) -> TimeStamp {
+        self.copied_until = self.copied_until.max(copy.until);
+
+        let is_copied =
+            |entry: &Entry| entry.gap.range == copy.range && entry.gap.end == Some(copy.until);
+        let index = self.entries.iter().position(is_copied);
+        self.entries
+            .remove(index.expect("a copy has its gap"))
+            .valid_from
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use txn_types::KeyRange;
-
     use super::*;
 
     fn gap(prefix: &[u8], ts: u64, end: Option<u64>) -> Gap {
@@ -104,19 +127,38 @@ mod tests {
         }
     }
 
+    fn due_at(uncopied: &Uncopied, resolved_ts: u64) -> Option<RangeRead> {
+        uncopied.due(|_, end| end <= resolved_ts.into())
+    }
+
+    #[test]
+    fn locked_range_delays_no_other_copy() {
+        let mut uncopied = Uncopied::default();
+        uncopied.add(gap(b"a", 10, Some(20)), 9.into());
+        uncopied.add(gap(b"b", 30, Some(40)), 29.into());
+
+        let copy = uncopied.due(|range, _| !range.contains(b"a")).unwrap();
+        assert_eq!(uncopied.finish(&copy), 30.into());
+        assert_eq!(uncopied.limit(), Some(9.into()));
+
+        uncopied.finish(&due_at(&uncopied, 20).unwrap());
+        assert!(!uncopied.is_intact_at(39.into()));
+        assert!(uncopied.is_intact_at(40.into()));
+    }
+
     #[test]
     fn copy_waits_for_the_end_and_holds_the_resolved_timestamp() {
         let mut uncopied = Uncopied::default();
 
         uncopied.add(gap(b"a", 10, None), 9.into());
-        assert!(uncopied.due(100.into()).is_none());
+        assert!(due_at(&uncopied, 100).is_none());
 
         uncopied.add(gap(b"a", 10, Some(20)), 9.into());
-        assert!(uncopied.due(19.into()).is_none());
-        assert_eq!(uncopied.due(20.into()).unwrap().until, 20.into());
+        assert!(due_at(&uncopied, 19).is_none());
+        assert_eq!(due_at(&uncopied, 20).unwrap().until, 20.into());
 
         assert_eq!(uncopied.limit(), Some(9.into()));
-        assert_eq!(uncopied.finish(), 10.into());
+        assert_eq!(uncopied.finish(&due_at(&uncopied, 20).unwrap()), 10.into());
         assert_eq!(uncopied.limit(), None);
     }
 
@@ -128,6 +170,6 @@ mod tests {
         uncopied.add(gap(b"ab", 30, None), 29.into());
         uncopied.add(gap(b"b", 40, None), 29.into());
 
-        assert_eq!(uncopied.finish(), 30.into());
+        assert_eq!(uncopied.finish(&due_at(&uncopied, 20).unwrap()), 30.into());
     }
 }

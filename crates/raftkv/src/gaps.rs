@@ -45,8 +45,8 @@ pub trait GapAnnouncer: Send + Sync {
     /// Records that a range of encoded keys is about to change. After an error it must not.
     fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, Result<Announcement>>;
 
-    /// Notes that an announced range was deleted on this store alone.
-    fn note_destroyed(&self, range: KeyRange);
+    /// Returns the keys that a write commits below the checkpoint of the log backup, if any.
+    fn backdated_keys(&self, modifies: &[Modify]) -> Option<KeyRange>;
 }
 
 /// Sets the announcer of a store. Only the first call has an effect.
@@ -87,7 +87,7 @@ fn encoded_keys_between(start: &Key, end: &Key) -> Option<KeyRange> {
 }
 
 impl<E: KvEngine> RaftEngine<E> {
-    /// Returns the range that a write deletes, if that must be announced.
+    /// Returns the range that a write deletes or backdates, if that must be announced.
     pub(crate) fn gap_of_write(&self, modifies: &[Modify]) -> Option<KeyRange> {
         let announcer = self.inner.gap_announcer.get()?;
 
@@ -97,7 +97,9 @@ impl<E: KvEngine> RaftEngine<E> {
             }
             _ => None,
         });
-        ranges.reduce(hull)
+        ranges
+            .chain(announcer.backdated_keys(modifies))
+            .reduce(hull)
     }
 
     /// Returns the range that an ingest replaces, if that must be announced.
@@ -197,10 +199,9 @@ impl<E: KvEngine> RaftEngine<E> {
         };
 
         let task = self.inner.spawner.spawn(async move {
-            let announcement = announcer.clone().announce(range.clone()).await?;
+            let announcement = announcer.announce(range).await?;
             let destroyed = destroy.push(start, end)?.await;
 
-            announcer.note_destroyed(range);
             announcement.await;
             destroyed.unwrap_or(Err(Error::Closed))
         });

@@ -5,6 +5,7 @@ use engine_traits::KvEngine;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::{GapCheck, Round, Subscriber};
+use crate::destroyed::{Destroyed, repeatable_after};
 use crate::event::{Event, Gaps, SubscriptionId};
 use crate::gaps::Recorded;
 use crate::subscription::Phase;
@@ -28,7 +29,9 @@ impl<E: KvEngine> Subscriber<E> {
         let checkpoints = subscriptions.map(|subscription| subscription.checkpoint);
 
         if let Some(oldest) = checkpoints.min() {
-            let read = self.hub.read_gap_log(oldest, ranges.collect());
+            let read = self
+                .hub
+                .read_gap_log(repeatable_after(oldest), ranges.collect());
             self.gap_check = GapCheck::Reading(ids, read);
         }
     }
@@ -39,6 +42,9 @@ impl<E: KvEngine> Subscriber<E> {
                 continue;
             };
             let checkpoint = subscription.checkpoint;
+            if let Some(range) = &subscription.range {
+                subscription.destroyed = Destroyed::new(&recorded.gaps, range, checkpoint);
+            }
 
             // Any key may differ from what a watch has seen in another history. The checkpoint of
             // the log is in PD, and so goes back with the cluster.
@@ -66,9 +72,8 @@ impl<E: KvEngine> Subscriber<E> {
 
     /// Returns from where the next round must read the gap log, if it must.
     pub(super) fn oldest_position_in_destroyed_ranges(&mut self) -> Option<TimeStamp> {
-        let now = self.hub.now();
         for subscription in self.started.values_mut() {
-            subscription.destroyed.expire(now);
+            subscription.destroyed.expire(subscription.complete_until());
         }
 
         let subscriptions = self.started.values();
@@ -85,9 +90,9 @@ impl<E: KvEngine> Subscriber<E> {
 
         // The store's own gaps come through the inbox, in order with the commands.
         let own_gaps = self.hub.gaps().in_flight();
-        let is_foreign = |gap: &&Gap| own_gaps.iter().all(|own| own.ts != gap.ts);
+        let is_elsewhere = |gap: &&Gap| own_gaps.iter().all(|own| own.within(&gap.range).is_none());
 
-        for gap in recorded.iter().filter(is_foreign) {
+        for gap in recorded.iter().filter(is_elsewhere) {
             for (id, subscription) in &mut self.started {
                 if let Some(event) = subscription.handle_late_destruction(gap, self.gaps) {
                     self.events.push((*id, event));

@@ -85,7 +85,7 @@ impl<E: KvEngine> Subscriber<E> {
 
         let mut read = reading.read;
         if read.purpose == ReadPurpose::Copy {
-            read.from = subscription.uncopied.finish();
+            read.from = subscription.uncopied.finish(&read);
         }
         self.events.push((id, Event::ReadDone(read)));
         self.start_due_copy();

@@ -180,9 +180,11 @@ async fn log_and_watch_of_the_last_release_continue() {
     assert_eq!(source.assert_restores(new).await.len(), 1);
 }
 
+#[test_case::test_case(false; "running")]
+#[test_case::test_case(true; "paused")]
 #[tokio::test]
-async fn secondary_key_from_a_slow_clock_is_restored() {
-    let source = Source::start("digest-interval = '1s'\n").await;
+async fn secondary_key_from_a_slow_clock_is_restored(is_paused: bool) {
+    let mut source = Source::start("digest-interval = '1s'\n").await;
     let wire = Wire::connect(&source.server).await;
 
     let start_ts = source.now().await.into_inner();
@@ -192,9 +194,20 @@ async fn secondary_key_from_a_slow_clock_is_restored() {
     commit_lock(&wire, "primary", start_ts, start_ts + 1).await;
     source.run("log start DEST");
 
+    // A store learns of a pause only with its next poll.
+    if is_paused {
+        source.run("log pause");
+        source.server.stop().await.unwrap();
+        source.server.restart().await.unwrap();
+        commit(&source.client, &[("base", "again")]).await;
+    }
+
     wire.prewrite(b"primary", &[b"slow"], start_ts, 60_000)
         .await;
     commit_lock(&wire, "slow", start_ts, start_ts + 1).await;
+    if is_paused {
+        source.run("log resume");
+    }
 
     let end = source.now().await;
     source.until_restorable(end).await;

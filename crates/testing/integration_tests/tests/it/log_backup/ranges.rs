@@ -156,9 +156,12 @@ async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
         source.until_restorable(now).await;
         lines_until(&mut watch, now).await
     };
+    catch_up().await.unwrap();
 
     // Both consumers pass the follower's gap, and then subscribe there.
     diverge(&others[0]).await;
+    others[0].stop().await.unwrap();
+    others[0].restart().await.unwrap();
     catch_up().await.unwrap();
     move_leader_to(&others[0]).await;
     catch_up().await.unwrap();
@@ -170,4 +173,26 @@ async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
     let result = catch_up().await;
     assert!(matches!(result, Err(Error::Reset { .. })), "{result:?}");
     assert_eq!(source.assert_restores(end).await.len(), 1);
+}
+
+#[tokio::test]
+async fn deletion_of_a_locked_key_leaves_the_other_keys_restorable() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let start_ts = source.now().await.into_inner();
+    wire.prewrite(b"a/x", &[b"a/x"], start_ts, 3_600_000).await;
+    let written = commit(&source.client, &[("b/1", "v")]).await;
+
+    delete_range(&wire, ["a/", "a0"]).await;
+    source.run("log stop");
+
+    let target = Source::start("").await;
+    let restore = format!("restore {} --to-time {written}", source.destination);
+    assert!(target.fail(&restore).contains("--allow-gaps"));
+
+    let output = target.run(&format!("{restore} --allow-gaps"));
+    assert!(output.contains(r#"from "a/" to "a0" may lack"#), "{output}");
+    assert_eq!(target.pairs().await, source.pairs().await);
 }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use client::{TransactionOptions, Ttl};
 use integration_tests::{TikvServer, binaries};
+use kvproto::kvrpcpb::PrewriteRequest;
 
 use super::{Source, run};
-use crate::change_feed::protocol::delete_range;
+use crate::change_feed::protocol::{commit_lock, delete_range};
 use crate::change_feed::{API_V2, commit, connect_to_keyspace};
-use crate::wire::Wire;
+use crate::wire::{Wire, put};
 
 const LONG_TTL_MS: u64 = 3_600_000;
 
@@ -172,6 +173,10 @@ async fn lock_of_a_neighbour_costs_a_deleted_range_no_time() {
     wire.prewrite(b"a/x", &[b"a/x"], start_ts, LONG_TTL_MS)
         .await;
 
+    // The deletion in between waits for the log, which copies the first one meanwhile.
+    delete_range(&wire, ["b/0", "b/1"]).await;
+    delete_range(&wire, ["c/", "c0"]).await;
+
     let before = commit(&source.client, &[("b/1", "v")]).await;
     delete_range(&wire, ["b/", "b0"]).await;
     source.run(&format!("abort-txn {start_ts}"));
@@ -220,6 +225,31 @@ async fn expired_locks_that_name_each_other_do_not_hold_the_log() {
     let end = commit(&source.client, &[("c", "v")]).await;
     source.until_restorable(end).await;
     assert_eq!(source.assert_restores(end).await.len(), 1);
+}
+
+#[tokio::test]
+async fn secondary_that_forbids_the_commit_timestamp_of_its_primary_is_committed_later() {
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+
+    let start_ts = source.now().await.into_inner();
+    wire.prewrite(b"a", &[b"a"], start_ts, LONG_TTL_MS).await;
+    let commit_ts = source.now().await.into_inner();
+
+    let mut secondary = PrewriteRequest::default();
+    secondary.mut_mutations().push(put(b"b", b"v"));
+    secondary.set_primary_lock(b"a".to_vec());
+    secondary.set_start_version(start_ts);
+    secondary.set_min_commit_ts(commit_ts + 1);
+    assert!(wire.call(secondary).await.errors.is_empty());
+    commit_lock(&wire, "a", start_ts, commit_ts).await;
+
+    assert!(
+        source
+            .fail(&format!("abort-txn {start_ts}"))
+            .contains("is committed")
+    );
+    assert_eq!(source.run("txn get b"), "v\n");
 }
 
 #[tokio::test]
