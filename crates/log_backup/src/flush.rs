@@ -81,6 +81,10 @@ pub(crate) async fn begin_chain<E: KvEngine>(
     }
 }
 
+fn final_error(reason: &str) -> Error {
+    external_storage::Error::Invalid(reason.to_owned()).into()
+}
+
 fn is_final(error: &Error) -> bool {
     matches!(error, Error::Storage(external_storage::Error::Invalid(_)))
 }
@@ -103,23 +107,42 @@ pub(crate) async fn write<E: KvEngine>(
     stop: Shutdown,
 ) -> Result<()> {
     let runtime = shared.runtime();
+    let costs_times = buffer
+        .annex
+        .gaps
+        .iter()
+        .any(|gap| gap.complete_until + 1 < gap.ts);
     let objects = encode(&task, shared.store_id, id, buffer, progress, &runtime.rng)?;
 
-    let attempt = || {
+    let attempt = || async {
         let storage = open_storage(&shared, &task)?;
         check_destination(&task, &*storage)?;
 
-        for (name, bytes) in &objects {
-            storage.write_all(name, bytes)?;
+        if costs_times {
+            history::check_all_stores(&shared, &task, &*storage).await?;
         }
-        id.write_head(&*storage)
+
+        for (name, bytes) in &objects {
+            storage.write_all(name, bytes).map_err(Error::from)?;
+        }
+        Ok(id.write_head(&*storage)?)
     };
 
-    for attempts in 1.. {
-        let Err(error) = attempt() else {
-            break;
+    let mut attempts = 0;
+    while let Err(obstacle) = attempt().await {
+        let error = match obstacle {
+            Obstacle::Storage(error) => error,
+            Obstacle::Diverged => return Err(final_error(history::DIVERGED)),
+            Obstacle::PdUnavailable if stop.is_triggered() => {
+                return Err(final_error("the log has stopped while PD was unavailable"));
+            }
+            Obstacle::PdUnavailable => {
+                runtime.timer.sleep(RETRY_PAUSE).await;
+                continue;
+            }
         };
         metrics::FAILURES.inc();
+        attempts += 1;
 
         if is_final(&error) || attempts == ATTEMPTS_MAX || stop.is_triggered() {
             return Err(error);
@@ -143,7 +166,7 @@ pub(crate) async fn write<E: KvEngine>(
     while let Err(error) = task.record_flush(&shared.parts.pd, id).await {
         if let Either::Left(_) = select(stop.wait(), runtime.timer.sleep(RETRY_PAUSE)).await {
             let reason = format!("the log has stopped before PD recorded a flush: {error}");
-            return Err(external_storage::Error::Invalid(reason).into());
+            return Err(final_error(&reason));
         }
     }
     Ok(())

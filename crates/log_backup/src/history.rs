@@ -59,3 +59,21 @@ pub(crate) async fn check<E: KvEngine>(
     }
     Ok(())
 }
+
+/// Compares the checkpoints of all stores with PD. It blocks.
+///
+/// A recovery may leave a PD that is behind the lost stores. The report of its gap would then take
+/// the times from the log that only the log still has.
+pub(crate) async fn check_all_stores<E: KvEngine>(
+    shared: &Shared<E>,
+    task: &Task,
+    storage: &dyn ExternalStorage,
+) -> Result<(), Obstacle> {
+    let stored = objects::read_checkpoints(storage)?;
+    let checkpoint = task.global_checkpoint(&shared.parts.pd).await?;
+
+    match stored.values().any(|stored| stored.ts > checkpoint) {
+        true => Err(Obstacle::Diverged),
+        false => Ok(()),
+    }
+}

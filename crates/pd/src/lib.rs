@@ -45,7 +45,7 @@ pub use service::Service;
 pub mod internal {
     pub use crate::http::http_rules;
     pub use crate::instance::latest_timestamp;
-    pub use crate::old_copy::catch_up_with_stores;
+    pub use crate::old_copy::{catch_up_with_stores, hold_health_checks};
     pub use crate::recipient::guard_routes;
 }
 

@@ -16,6 +16,7 @@ use pd_core::internal::ID_MARGIN;
 use pd_core::state::PdState;
 use pd_core::stores::is_gone;
 
+use crate::recovery::record_gap;
 use crate::service::Shared;
 use crate::{PdInstance, Result};
 
@@ -24,6 +25,11 @@ const LOGICAL_BITS: u32 = 18;
 
 /// A store that hangs delays the start of PD by this much.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Delays the health checks while the result lives. Their probes raise the floors of the stores.
+pub async fn hold_health_checks(instance: &PdInstance) -> impl Send {
+    instance.service.shared.monitor.start_gate.lock().await
+}
 
 /// Continues above the floors of all stores that respond. The instance's frontend must be open.
 pub async fn catch_up_with_stores(instance: &PdInstance) {
@@ -38,6 +44,12 @@ pub async fn catch_up_with_stores(instance: &PdInstance) {
         .map(|store| floors::of_store(control, store, STORE_TIMEOUT));
     let responses = join_all(Vec::from_iter(calls)).await;
 
+    let pauses = shared.oracle.pauses();
+    let has_forgotten = responses
+        .iter()
+        .flatten()
+        .any(|floors| pauses.is_forgotten(floors.tso_ms));
+
     for (store, response) in stores.iter().zip(responses) {
         let store_id = store.get_id();
 
@@ -49,6 +61,16 @@ pub async fn catch_up_with_stores(instance: &PdInstance) {
                 %error,
                 "store has not reported its ids and timestamps: PD checks them at its first heartbeat"
             ),
+        }
+    }
+
+    // A store that is not running does the same at its start.
+    if has_forgotten {
+        match record_gap(shared).await {
+            Ok(()) => {
+                tracing::warn!("PD's data is an old copy: watches from before now get a reset")
+            }
+            Err(error) => tracing::error!(%error, "failed to reset the watches of an old copy"),
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::metrics::{TSO_EVENTS, TSO_TIMESTAMPS};
 use crate::tso::{self, Allocation, BoundWrite, TICK_MS, Timestamp, Tso};
 
 pub(crate) const BOUND_KEY: &[u8] = b"tso_bound";
-const PAUSES_KEY: &[u8] = b"tso_pauses";
+pub(crate) const PAUSES_KEY: &[u8] = b"tso_pauses";
 
 /// See [`first_timestamp`].
 const LOGICAL_PER_MS: u64 = 16;

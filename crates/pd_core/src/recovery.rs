@@ -4,6 +4,7 @@
 //! above every known value, by a margin that exceeds what a survivor can have missed.
 
 use cluster_control::Floors;
+use cluster_control::internal::tso_pauses::TsoPauses;
 use kvproto::metapb::Cluster;
 use pd_meta::meta_store::{MetaBatch, MetaStore, number_value, parse_number};
 use pd_meta::{Error, Result};
@@ -11,9 +12,9 @@ use pd_meta::{Error, Result};
 use crate::change::{CLUSTER, Change, ID_WINDOW};
 use crate::internal::ID_MARGIN;
 use crate::keyspaces::default_keyspace;
-use crate::oracle::BOUND_KEY;
+use crate::oracle::{BOUND_KEY, PAUSES_KEY};
 use crate::state::MAX_PEER_COUNT;
-use crate::tso::{BOUND_AHEAD_MS, PHYSICAL_MAX};
+use crate::tso::{BOUND_AHEAD_MS, LOGICAL_END, PHYSICAL_MAX};
 
 /// The lost leader's bound was ahead of its clock, which may have been ahead of the others.
 const TSO_MARGIN_MS: u64 = 2 * BOUND_AHEAD_MS;
@@ -44,6 +45,11 @@ pub fn plan(
     Change::IdWindow(id + ID_MARGIN).encode(&mut batch)?;
     let bound = tso_ms.max(unix_ms) + TSO_MARGIN_MS;
     batch.put(BOUND_KEY.to_vec(), number_value(bound));
+
+    // The records of range deletions may be lost, so no watch or read may trust an earlier time.
+    let pauses = TsoPauses::all_before(bound * LOGICAL_END);
+    batch.put(PAUSES_KEY.to_vec(), pauses.encode());
+
     if store.get(CLUSTER)?.is_none() {
         let mut cluster = Cluster::default();
         cluster.set_id(cluster_id);

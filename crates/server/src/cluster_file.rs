@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_control::Floors;
@@ -28,6 +29,9 @@ const STORES_EVERY: u64 = 10;
 
 /// The file is not rewritten for less progress of the TSO than this.
 const TSO_STEP_MS: u64 = 60_000;
+
+/// A burst of range deletions or ingests rewrites it at this interval.
+const GAP_STEP_MS: u64 = 100;
 
 /// A start of PD moves the TSO ahead of the clock by less than this.
 const USUAL_LEAD_MAX_MS: u64 = 10_000;
@@ -87,6 +91,8 @@ pub(crate) struct ClusterFile {
     identity: Mutex<Option<(u64, u64)>>,
     current: Mutex<Contents>,
     saved: Mutex<Contents>,
+    /// The time of the last gap for which the file was written.
+    last_gap_ms: AtomicU64,
     /// They have a file of their own, because they are more than a hint.
     pub(crate) generations: Arc<Generations>,
 }
@@ -98,6 +104,7 @@ impl ClusterFile {
             identity: Mutex::default(),
             current: Mutex::default(),
             saved: Mutex::default(),
+            last_gap_ms: AtomicU64::new(0),
             generations: Arc::new(Generations::new(dir)),
         }
     }
@@ -141,12 +148,30 @@ impl ClusterFile {
         self.raise(floors);
 
         if floors.tso_ms > earlier_ms + USUAL_LEAD_MAX_MS && self.is_tso_ahead(&runtime.clock) {
-            let file = Arc::clone(self);
-            let write = async move { file.write_changes(0) };
-
-            // The thread fails only if the server is stopping.
-            let _ = runtime.spawner.spawn_dedicated("floors", write).await;
+            self.write_on_a_thread(runtime).await;
         }
+    }
+
+    /// Raises the timestamp floor to the time of a gap, and waits until that is durable.
+    pub(crate) async fn remember_time(self: &Arc<Self>, tso_ms: u64, runtime: &Runtime) {
+        self.raise_tso(tso_ms);
+
+        let advance = |last_ms| (tso_ms >= last_ms + GAP_STEP_MS).then_some(tso_ms);
+        if self
+            .last_gap_ms
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, advance)
+            .is_ok()
+        {
+            self.write_on_a_thread(runtime).await;
+        }
+    }
+
+    async fn write_on_a_thread(self: &Arc<Self>, runtime: &Runtime) {
+        let file = Arc::clone(self);
+        let write = async move { file.write_changes(0) };
+
+        // The thread fails only if the server is stopping.
+        let _ = runtime.spawner.spawn_dedicated("floors", write).await;
     }
 
     /// Updates the addresses of the members, and writes the file if it has changed.

@@ -10,7 +10,7 @@
 //! 3. PD keeps the reports in its global configuration, which TiKV's PD has too. Embedded PD
 //!    members also tell each other, because they must decide before PD has a leader.
 //! 4. A starting store that learns of a higher generation quarantines all its replicas, and PD
-//!    replaces them.
+//!    replaces them. The only store of a cluster serves nevertheless, and begins a new history.
 //!
 //! Copies of all servers and of PD that were taken while all were stopped agree with each other.
 
@@ -27,7 +27,7 @@ use runtime::Timer;
 use serde::{Deserialize, Serialize};
 
 use crate::format_mark::replace_file;
-use crate::{Error, Result};
+use crate::{Error, Result, history};
 
 const FILE_NAME: &str = "generation.json";
 
@@ -47,6 +47,14 @@ struct State {
     contents: Contents,
     /// Whether the start-up check is over.
     is_checked: bool,
+}
+
+/// Where a server's PD keeps its data.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum PdLocation {
+    /// A copy of the only server has PD's data too, so the generation would show nothing.
+    Embedded,
+    Separate,
 }
 
 /// The generation of a data directory, and those that it knows of other stores.
@@ -115,29 +123,51 @@ impl Generations {
         store_id: u64,
         engine: &impl KvEngine,
         pd: &RpcClient,
+        location: PdLocation,
     ) -> Result<()> {
-        // The only store of a cluster has no other replica to contradict, or to heal from. But a PD
-        // that was recovered without its data knows no other store yet.
-        if self.is_old_copy(store_id) || has_other_stores(pd, store_id).await? {
-            self.record(store_id, generation_in_pd(pd, store_id).await?);
-
-            if self.is_old_copy(store_id) {
-                raftstore::internal::old_copy::distrust_peers_below(engine, pd.alloc_id(1).await?)?;
-                tracing::warn!(
-                    store_id,
-                    "data directory is an old copy; its replicas neither vote nor serve until PD has replaced them"
-                );
-            }
-
-            match self.advance(store_id, pd).await {
-                Err(Error::Pd(error)) if error.is_transient() => return Err(error.into()),
-                // A store with a full disk must still start.
-                Err(error) => tracing::warn!(%error, "failed to advance the generation"),
-                Ok(()) => {}
-            }
+        if location == PdLocation::Separate
+            || self.is_old_copy(store_id)
+            || has_other_stores(pd, store_id).await?
+        {
+            self.compare_and_advance(store_id, engine, pd).await?;
         }
 
         self.state.lock().is_checked = true;
+        Ok(())
+    }
+
+    async fn compare_and_advance(
+        &self,
+        store_id: u64,
+        engine: &impl KvEngine,
+        pd: &RpcClient,
+    ) -> Result<()> {
+        let reported = generation_in_pd(pd, store_id).await?;
+        let is_behind_pd = reported > self.state.lock().contents.own;
+
+        // The only store of a cluster has no other replica to contradict, or to heal from. But a PD
+        // that was recovered without its data knows no other store yet.
+        if self.is_old_copy(store_id) || (is_behind_pd && has_other_stores(pd, store_id).await?) {
+            raftstore::internal::old_copy::distrust_peers_below(engine, pd.alloc_id(1).await?)?;
+            tracing::warn!(
+                store_id,
+                "data directory is an old copy; its replicas neither vote nor serve until PD has replaced them"
+            );
+        } else if is_behind_pd {
+            history::begin_new(pd).await?;
+            tracing::warn!(
+                store_id,
+                "data directory is an old copy; watches from before now get a reset"
+            );
+        }
+        self.record(store_id, reported);
+
+        match self.advance(store_id, pd).await {
+            Err(Error::Pd(error)) if error.is_transient() => return Err(error.into()),
+            // A store with a full disk must still start.
+            Err(error) => tracing::warn!(%error, "failed to advance the generation"),
+            Ok(()) => {}
+        }
         Ok(())
     }
 
@@ -146,9 +176,10 @@ impl Generations {
         self: Arc<Self>,
         store_id: u64,
         pd: RpcClient,
+        location: PdLocation,
         timer: Timer,
     ) {
-        let mut is_alone = true;
+        let mut is_alone = location == PdLocation::Embedded;
         loop {
             timer.sleep(ADVANCE_INTERVAL).await;
 

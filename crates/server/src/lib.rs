@@ -26,6 +26,7 @@ mod gc;
 mod generation;
 mod grpc_threads;
 mod heartbeat;
+mod history;
 mod keyspace_data;
 mod load_split;
 pub mod metrics;

@@ -79,7 +79,7 @@ pub fn why_past_is_gone(
         if key == tso_pauses::KEY {
             let resumed_at = TsoPauses::decode(value)?.end_of_foreign(ts)?;
             return Some(format!(
-                "that time lies in a downtime or in an abandoned history, which has ended at {resumed_at}"
+                "that time lies in a downtime, in an abandoned history or before a recovery of PD: the cluster has gone on at {resumed_at}"
             ));
         }
 
@@ -104,6 +104,16 @@ pub fn whole_keys(range: &KeyRange) -> KeyRange {
 }
 
 impl Gap {
+    /// Returns a gap of all keys. PD has just allocated `end`, and the timestamp before it.
+    #[must_use]
+    pub fn of_all_keys(end: TimeStamp) -> Gap {
+        Gap {
+            range: KeyRange::default(),
+            ts: end.prev(),
+            end: Some(end),
+        }
+    }
+
     /// Returns the part of the gap in an encoded range.
     #[must_use]
     pub fn within(&self, range: &KeyRange) -> Option<Gap> {

@@ -45,6 +45,28 @@ impl TsoPauses {
         self.0.push(Pause { after, before });
     }
 
+    /// Returns one pause over the whole past, for a PD that may have lost any record of it.
+    #[must_use]
+    pub fn all_before(ts: u64) -> TsoPauses {
+        TsoPauses(vec![Pause {
+            after: 0,
+            before: ts,
+        }])
+    }
+
+    /// Returns whether a store that has seen the TSO at this time proves PD's data an old copy.
+    #[must_use]
+    pub fn is_forgotten(&self, physical_ms: u64) -> bool {
+        // A store rounds up, and a run may begin in the middle of a millisecond.
+        let contains = |pause: &Pause| {
+            let first_ms = TimeStamp::new(pause.after).physical() + 2;
+            (first_ms..TimeStamp::new(pause.before).physical()).contains(&physical_ms)
+        };
+
+        // A recovered PD knows of its loss already.
+        self.0.iter().filter(|pause| pause.after > 0).any(contains)
+    }
+
     /// If `position` comes from another history, returns the timestamp at which this one went on.
     #[must_use]
     pub fn end_of_foreign(&self, position: TimeStamp) -> Option<TimeStamp> {
@@ -58,6 +80,18 @@ impl TsoPauses {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn floor_from_either_side_of_a_restart_proves_no_old_copy() {
+        let mut pauses = TsoPauses::default();
+        pauses.push(
+            TimeStamp::compose(10, 0).into_inner(),
+            TimeStamp::compose(15, 7).into_inner(),
+        );
+
+        let forgotten = (0..20).filter(|physical_ms| pauses.is_forgotten(*physical_ms));
+        assert_eq!(Vec::from_iter(forgotten), [12, 13, 14]);
+    }
 
     /// A tool may save a time of day as its position.
     #[test]

@@ -53,6 +53,8 @@ pub(crate) struct Monitor {
     store: Arc<dyn MetaStore>,
     /// `None` until it is loaded. No check is recorded before that.
     history: Mutex<Option<History>>,
+    /// The periodic checks begin once this is free.
+    pub(crate) start_gate: futures::lock::Mutex<()>,
 }
 
 impl Monitor {
@@ -60,6 +62,7 @@ impl Monitor {
         Monitor {
             store,
             history: Mutex::default(),
+            start_gate: futures::lock::Mutex::default(),
         }
     }
 
@@ -141,6 +144,8 @@ async fn save_history(monitor: &Monitor) {
 
 /// Checks periodically until PD stops, and saves the history.
 pub(crate) async fn watch(shared: Arc<Shared>) {
+    drop(shared.monitor.start_gate.lock().await);
+
     let checks = async {
         let history = load_history(&shared).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to load the dashboard's history");

@@ -294,6 +294,8 @@ async fn run(shared: &Shared, assessment: &Assessment, last: &mut String) -> Res
             (),
         ))
     };
+
+    // A region that loses commits has no leader now, so its next subscription begins below this.
     record_gap(shared).await?;
     shared.cluster.mutate(bury).await?;
     let (mut steps, mut proposed, mut summary) = (Steps::new(), None, Vec::new());
@@ -345,15 +347,10 @@ async fn run(shared: &Shared, assessment: &Assessment, last: &mut String) -> Res
     }
 }
 
-/// Tells watches and the log backup that any key may lose commits. A region that does has no leader
-/// now, so its next subscription begins below this gap.
-async fn record_gap(shared: &Shared) -> Result<()> {
+/// Tells watches and the log backup that any key may differ from what its versions say.
+pub(crate) async fn record_gap(shared: &Shared) -> Result<()> {
     let end = shared.oracle.timestamps(2).await?.to_u64();
-    let gap = Gap {
-        range: txn_types::KeyRange::default(),
-        ts: (end - 1).into(),
-        end: Some(end.into()),
-    };
+    let gap = Gap::of_all_keys(end.into());
 
     let mut put = PutRequest::default();
     put.set_key(gap.key());

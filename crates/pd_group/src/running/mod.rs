@@ -385,6 +385,7 @@ impl<E: KvEngine> Running<E> {
         instance: &PdInstance,
         roster: &Arc<Roster<E>>,
     ) -> Result<()> {
+        let _held = pd::internal::hold_health_checks(instance).await;
         let handlers = frontend.open(instance, roster.me()).await?;
 
         // Only a start can bring an old copy back, and a failover must not wait for any store.

@@ -55,6 +55,7 @@ use crate::data_dir::DataDir;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
 use crate::gc::{GarbageCollection, load_safe_point};
+use crate::generation::PdLocation;
 use crate::grpc_threads::GrpcThreads;
 use crate::heartbeat::{FeedReports, Heartbeats, Intervals, first_max_ts_limit, store_description};
 use crate::load_split;
@@ -68,7 +69,7 @@ use crate::scrub::Scrub;
 use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, access_control, floors, pessimistic};
+use crate::{Error, Result, access_control, floors, history, pessimistic};
 
 /// How long startup waits for the regions that need no other store.
 const OPEN_MAX: Duration = Duration::from_secs(10);
@@ -193,9 +194,8 @@ impl Components {
         let mut identity = self
             .admit(&config, &engine, pd.as_ref(), &mut store)
             .await?;
-        let generations = &self.state.cluster_file.generations;
-        let check_generation = || generations.check(identity.store_id, &engine, &client);
-        retry_until_pd_responds(&self.runtime, check_generation).await?;
+        self.check_for_old_copies(identity.store_id, &engine, &client)
+            .await?;
         let concurrency = retry_until_pd_responds(&self.runtime, || {
             self.concurrency_manager(&config, pd.as_ref())
         })
@@ -497,6 +497,30 @@ impl Components {
         Ok(())
     }
 
+    /// Either the data directory or PD may have returned to a copy.
+    async fn check_for_old_copies(
+        &self,
+        store_id: u64,
+        engine: &impl KvEngine,
+        pd: &RpcClient,
+    ) -> Result<()> {
+        let file = &self.state.cluster_file;
+        let location = self.pd_location();
+
+        let check_store = || file.generations.check(store_id, engine, pd, location);
+        retry_until_pd_responds(&self.runtime, check_store).await?;
+
+        let check_pd = || history::check_pd(file, pd, &self.runtime);
+        retry_until_pd_responds(&self.runtime, check_pd).await
+    }
+
+    fn pd_location(&self) -> PdLocation {
+        match self.pd_server {
+            Some(_) => PdLocation::Embedded,
+            None => PdLocation::Separate,
+        }
+    }
+
     /// The last steps of the startup, when nothing can reject the server any more.
     async fn enter_service(&mut self, store_id: u64, pd: RpcClient, regions: impl NodeEngine) {
         let file = Arc::clone(&self.state.cluster_file);
@@ -504,7 +528,7 @@ impl Components {
         let (stop, timer) = (self.heartbeat_shutdown(), self.runtime.timer.clone());
         let generations = Arc::clone(&file.generations);
         let updates = join(
-            generations.keep_advancing(store_id, pd.clone(), timer.clone()),
+            generations.keep_advancing(store_id, pd.clone(), self.pd_location(), timer.clone()),
             file.keep_current(pd.clone(), timer),
         );
         let updates = select(Box::pin(updates), stop.wait()).map(drop);

@@ -187,7 +187,7 @@ impl Guide<'_> {
         let loss = match state.has_metadata {
             true => "PD's last changes may be lost, if only the missing members had them.",
             false => {
-                "No server has PD's data. Stores and regions register again; PD's settings, keyspaces, GC safe points and etcd keys are lost."
+                "No server has PD's data. Stores and regions register again; PD's settings, keyspaces, GC safe points and etcd keys are lost. A log backup ends: start a new one."
             }
         };
         let running: Vec<_> = survivors.pds.keys().map(String::as_str).collect();

@@ -15,6 +15,7 @@ use super::Components;
 use crate::access_control::own_client_config;
 use crate::builder::ServiceFactory;
 use crate::config::Config;
+use crate::history::RememberedGaps;
 use crate::node_engine::NodeEngine;
 use crate::storage_builder::StorageBuilder;
 use crate::{Result, sys};
@@ -45,7 +46,11 @@ impl Components {
             api_version,
             causal_ts: (api_version == ApiVersion::V2).then(|| causal_ts.clone()),
             pd: storage_builder.pd.clone(),
-            gap_store: Arc::new(pd.clone()),
+            gap_store: Arc::new(RememberedGaps {
+                pd: pd.clone(),
+                file: self.state.cluster_file.clone(),
+                runtime: self.runtime.clone(),
+            }),
             runtime: self.runtime.clone(),
         };
         let controller = self.state.config();

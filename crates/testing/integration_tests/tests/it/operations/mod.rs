@@ -9,6 +9,7 @@ mod br;
 mod damage_sweep;
 mod deployment;
 mod dns_outage;
+mod histories;
 mod import;
 mod membership;
 mod misplaced_data;

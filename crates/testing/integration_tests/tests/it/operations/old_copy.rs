@@ -18,14 +18,14 @@ fn site(pds: usize) -> Site {
     site
 }
 
-fn take_copy(site: &Site, number: usize) {
+pub(super) fn take_copy(site: &Site, number: usize) {
     let dir = &site.machines[number].dir;
     let copy = dir.with_extension("copy");
     let status = Command::new("cp").arg("-a").arg(dir).arg(copy).status();
     assert!(status.unwrap().success());
 }
 
-fn restore_copy(site: &mut Site, number: usize) {
+pub(super) fn restore_copy(site: &mut Site, number: usize) {
     site.wipe(number);
     let dir = &site.machines[number].dir;
     fs::rename(dir.with_extension("copy"), dir).unwrap();
@@ -286,10 +286,10 @@ fn restored_pd_repeats_no_id_and_no_timestamp() {
     site.assert_values("1");
 }
 
-const ONLY_PD: usize = 0;
-const ONLY_STORE: usize = 1;
+pub(super) const ONLY_PD: usize = 0;
+pub(super) const ONLY_STORE: usize = 1;
 
-fn start_pd_and_store() -> Site {
+pub(super) fn start_pd_and_store() -> Site {
     let mut site = Site::new(1, 1);
     site.start(ONLY_PD, "");
 
@@ -299,7 +299,7 @@ fn start_pd_and_store() -> Site {
     site
 }
 
-fn copy_pd(site: &mut Site) {
+pub(super) fn copy_pd(site: &mut Site) {
     site.stop(ONLY_PD);
     take_copy(site, ONLY_PD);
 
