@@ -11,6 +11,7 @@
 
 mod api_port;
 mod change_feeds;
+mod old_copies;
 mod services;
 mod stored_data;
 
@@ -55,7 +56,6 @@ use crate::data_dir::DataDir;
 use crate::disk_watch::DiskWatch;
 use crate::engines::Engines;
 use crate::gc::{GarbageCollection, load_safe_point};
-use crate::generation::PdLocation;
 use crate::grpc_threads::GrpcThreads;
 use crate::heartbeat::{FeedReports, Heartbeats, Intervals, first_max_ts_limit, store_description};
 use crate::load_split;
@@ -69,7 +69,7 @@ use crate::scrub::Scrub;
 use crate::server::Server;
 use crate::status::{HeapProfiler, StatusOptions, StatusServer};
 use crate::storage_builder::StorageBuilder;
-use crate::{Error, Result, access_control, floors, history, pessimistic};
+use crate::{Error, Result, access_control, floors, pessimistic};
 
 /// How long startup waits for the regions that need no other store.
 const OPEN_MAX: Duration = Duration::from_secs(10);
@@ -495,30 +495,6 @@ impl Components {
             wait_for_split(identity, pd_server, pd, timer).await?;
         }
         Ok(())
-    }
-
-    /// Either the data directory or PD may have returned to a copy.
-    async fn check_for_old_copies(
-        &self,
-        store_id: u64,
-        engine: &impl KvEngine,
-        pd: &RpcClient,
-    ) -> Result<()> {
-        let file = &self.state.cluster_file;
-        let location = self.pd_location();
-
-        let check_store = || file.generations.check(store_id, engine, pd, location);
-        retry_until_pd_responds(&self.runtime, check_store).await?;
-
-        let check_pd = || history::check_pd(file, pd, &self.runtime);
-        retry_until_pd_responds(&self.runtime, check_pd).await
-    }
-
-    fn pd_location(&self) -> PdLocation {
-        match self.pd_server {
-            Some(_) => PdLocation::Embedded,
-            None => PdLocation::Separate,
-        }
     }
 
     /// The last steps of the startup, when nothing can reject the server any more.
