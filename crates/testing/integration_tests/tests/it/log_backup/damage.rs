@@ -59,6 +59,22 @@ async fn last_flush_that_vanishes_with_its_head_is_noticed() {
 }
 
 #[tokio::test]
+async fn empty_head_is_reported_with_advice_that_works() {
+    let source = Source::start("").await;
+    source.run("log start DEST");
+    commit(&source.client, &[("k", "v")]).await;
+    source.run("log stop");
+
+    let head = source.objects("head").remove(0);
+    fs::write(&head, "").unwrap();
+    let error = source.fail("log verify DEST");
+    assert!(error.contains("is malformed; without it"), "{error}");
+
+    fs::remove_file(head).unwrap();
+    assert_eq!(source.restored("latest").await, source.pairs().await);
+}
+
+#[tokio::test]
 async fn flush_waits_while_the_destination_is_a_bare_mount_point() {
     let source = Source::start("").await;
     source.run("log start DEST");

@@ -326,6 +326,11 @@ async fn encrypted_log_of_a_keyspace_has_raw_keys_with_their_ttl() {
         Ttl::Forever
     );
 
+    // Without the key, the deleted range would seem to have no copy.
+    let truncate = format!("log truncate {} --until now", destination.display());
+    let error = run(&server, &truncate).unwrap_err();
+    assert!(error.contains("may be encrypted"), "{error}");
+
     for path in files_below(&destination) {
         let bytes = fs::read(&path).unwrap_or_default();
 
