@@ -37,6 +37,8 @@ pub(crate) const STAGING_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// A store may ask for this many pauses before one ingest, while it compacts.
 const BUSY_PAUSES: usize = 3000;
+/// After this many, the user gets the reason.
+const SILENT_BUSY_PAUSES: usize = 25;
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A store is left out after it has been unreachable for this long, which outlasts a restart.
@@ -322,7 +324,15 @@ impl<'a> Loader<'a> {
         let error = loop {
             match session.on_store(located.leader().get_store_id(), call) {
                 Ok(None) => return Ingest::Done,
-                Ok(Some(error)) if error.has_server_is_busy() && pauses < BUSY_PAUSES => {}
+                Ok(Some(error)) if error.has_server_is_busy() && pauses < BUSY_PAUSES => {
+                    if pauses >= SILENT_BUSY_PAUSES {
+                        let reason = error.get_server_is_busy().get_reason();
+                        session
+                            .storages
+                            .warnings
+                            .report(&format!("a store delays the ingest: {reason}"));
+                    }
+                }
                 Ok(Some(error)) => break error,
                 Err(failure) => {
                     session.client().invalidate(located);

@@ -2,7 +2,8 @@
 //!
 //! 1. The gap is registered as in flight, and gets its start from PD. Until step 6, the resolved
 //!    timestamps of the overlapping subscriptions of this store stay below that.
-//! 2. The log backup gets a moment to record all earlier commits, which the gap may destroy.
+//! 2. The log backup gets a moment to record all earlier commits, which the gap may destroy. If an
+//!    old lock in the range prevents that, the gap is rejected.
 //! 3. The gap is written to the gap log as open, and pushed to the consumers of this store.
 //! 4. The store executes it.
 //! 5. It gets its end from PD, and the gap log records that.
@@ -12,6 +13,7 @@
 //! the gap in flight. A later one reads the gaps that have ended after its checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use kv::{Modify, region_error};
 use parking_lot::Mutex;
-use raftkv::internal::{Announcement, GapAnnouncer};
+use raftkv::internal::{Announcement, GapAnnouncer, IfLocked};
 use runtime::{Instant, Runtime, Timer};
 use txn_types::{KeyRange, TimeStamp};
 
@@ -40,6 +42,9 @@ use crate::inbox::Inbox;
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit of step 2.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+/// A younger lock does not reject a gap, although it costs the log the times since then. A range
+/// under load always has one, and no command can release it while a deletion is in flight.
+const TOLERATED_LOCK_AGE_MS: u64 = 3000;
 
 /// The pause before PD is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -56,8 +61,10 @@ pub struct CatchUp {
     pub range: KeyRange,
     /// The checkpoint to reach there.
     pub ts: TimeStamp,
-    /// The gap goes ahead when this is dropped.
-    pub done: oneshot::Sender<()>,
+    /// A lock in the range that has lasted since before this time rejects the gap.
+    pub oldest_tolerated_lock: TimeStamp,
+    /// The gap goes ahead when this is dropped. The start timestamp of a lock rejects it.
+    pub done: oneshot::Sender<TimeStamp>,
 }
 
 /// What PD knows of the time since some checkpoints.
@@ -104,6 +111,19 @@ pub(crate) struct StoreGaps {
     runtime: Runtime,
     state: Mutex<State>,
     tidy_requests: Mutex<mpsc::Sender<()>>,
+}
+
+fn unrecorded_error(failure: impl Display) -> kv::Error {
+    let reason = format!("PD must record a range deletion or an ingest first: {failure}");
+    region_error::server_is_busy(&reason).into()
+}
+
+fn locked_error(start_ts: TimeStamp) -> kv::Error {
+    let reason = format!(
+        "the log backup needs the outcome of a transaction that has a lock in the range: wait for \
+         it, or run `tikv-ctl abort-txn {start_ts}`"
+    );
+    region_error::server_is_busy(&reason).into()
 }
 
 /// Runs until the sender of `requests` is dropped.
@@ -241,38 +261,52 @@ impl StoreGaps {
     }
 
     /// Steps 1 to 3, after the registration.
-    async fn begin(&self, id: u64) -> pd_client::Result<Gap> {
+    async fn begin(&self, id: u64, if_locked: IfLocked) -> kv::Result<Gap> {
         // A 1PC or an async commit may have taken the next timestamp already.
-        let ts = self.log.pd.get_tso(2).await?;
-        let (done, caught_up) = oneshot::channel();
+        let ts = self.log.pd.get_tso(2).await.map_err(unrecorded_error)?;
 
         let gap = {
             let mut state = self.state.lock();
             state.entry(id).gap.ts = ts;
-            let gap = state.entry(id).gap.clone();
-
-            // Without a running log the request is dropped, which ends the wait.
-            let request = CatchUp {
-                range: gap.range.clone(),
-                ts: ts.prev(),
-                done,
-            };
-            if let Some(sender) = &state.catch_ups {
-                let _ = sender.unbounded_send(request);
-            }
-            gap
+            state.entry(id).gap.clone()
         };
 
-        // If the log is too slow, it reports the times that it cannot restore.
-        let timer = &self.runtime.timer;
-        let _ = timer.timeout(CATCH_UP_TIME_MAX, caught_up).await;
-
-        self.log.open(&gap).await?;
+        self.wait_for_log_backup(&gap, if_locked).await?;
+        self.log.open(&gap).await.map_err(unrecorded_error)?;
 
         let mut state = self.state.lock();
         state.entry(id).is_pushed = true;
         state.push(&gap);
         Ok(gap)
+    }
+
+    /// Step 2.
+    async fn wait_for_log_backup(&self, gap: &Gap, if_locked: IfLocked) -> kv::Result<()> {
+        let oldest_tolerated_ms = match if_locked {
+            IfLocked::Reject => gap.ts.physical().saturating_sub(TOLERATED_LOCK_AGE_MS),
+            IfLocked::Proceed => 0,
+        };
+
+        let (done, caught_up) = oneshot::channel();
+        let request = CatchUp {
+            range: gap.range.clone(),
+            ts: gap.ts.prev(),
+            oldest_tolerated_lock: TimeStamp::compose(oldest_tolerated_ms, 0),
+            done,
+        };
+
+        let sender = self.state.lock().catch_ups.clone();
+        let is_log_running = sender.is_some_and(|sender| sender.unbounded_send(request).is_ok());
+        if !is_log_running {
+            return Ok(());
+        }
+
+        // If the log is too slow, it reports the times that it cannot restore.
+        let timer = &self.runtime.timer;
+        match timer.timeout(CATCH_UP_TIME_MAX, caught_up).await {
+            Ok(Ok(start_ts)) => Err(locked_error(start_ts)),
+            Ok(Err(_)) | Err(_) => Ok(()),
+        }
     }
 
     /// Steps 5 and 6.
@@ -294,7 +328,8 @@ impl StoreGaps {
     async fn run(
         self: Arc<Self>,
         range: KeyRange,
-        begun: oneshot::Sender<pd_client::Result<()>>,
+        if_locked: IfLocked,
+        begun: oneshot::Sender<kv::Result<()>>,
         executed: oneshot::Receiver<()>,
     ) {
         let id = self.register(range);
@@ -304,7 +339,7 @@ impl StoreGaps {
         }
 
         // The caller may have timed out.
-        match self.begin(id).await {
+        match self.begin(id, if_locked).await {
             Ok(gap) => {
                 let _ = begun.send(Ok(()));
                 let _ = executed.await;
@@ -329,7 +364,11 @@ impl GapAnnouncer for StoreGaps {
         backdated::below_floor(modifies, commit_floor(&self.concurrency))
     }
 
-    fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, kv::Result<Announcement>> {
+    fn announce(
+        self: Arc<Self>,
+        range: KeyRange,
+        if_locked: IfLocked,
+    ) -> BoxFuture<'static, kv::Result<Announcement>> {
         let runtime = self.runtime.clone();
         let (begun_sender, begun) = oneshot::channel();
         let (executing, executed) = oneshot::channel();
@@ -338,7 +377,7 @@ impl GapAnnouncer for StoreGaps {
         let range = whole_keys(&range).encoded();
         let task = runtime
             .spawner
-            .spawn(self.run(range, begun_sender, executed));
+            .spawn(self.run(range, if_locked, begun_sender, executed));
 
         let timer = runtime.timer.clone();
         let announcement = async move {
@@ -349,15 +388,11 @@ impl GapAnnouncer for StoreGaps {
         };
 
         async move {
-            let failure = match runtime.timer.timeout(ANNOUNCE_TIMEOUT, begun).await {
-                Ok(Ok(Ok(()))) => return Ok(announcement.boxed()),
-                Ok(Ok(Err(error))) => error.to_string(),
-                Ok(Err(_)) => return Err(kv::Error::Closed),
-                Err(_) => "it does not respond".to_owned(),
-            };
-
-            let reason = format!("PD must record a range deletion or an ingest first: {failure}");
-            Err(region_error::server_is_busy(&reason).into())
+            match runtime.timer.timeout(ANNOUNCE_TIMEOUT, begun).await {
+                Ok(Ok(begun)) => begun.map(|()| announcement.boxed()),
+                Ok(Err(_)) => Err(kv::Error::Closed),
+                Err(_) => Err(unrecorded_error("it does not respond")),
+            }
         }
         .boxed()
     }

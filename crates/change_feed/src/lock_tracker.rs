@@ -143,13 +143,25 @@ impl LockTracker {
 
     /// Returns the start timestamp of the oldest transaction that may have a lock in `range`.
     pub(crate) fn oldest_within(&self, range: &KeyRange) -> Option<TimeStamp> {
+        self.owners_within(range).min()
+    }
+
+    /// Returns the start timestamp of a transaction that has had locks since before `ts`, and may
+    /// have one in `range`.
+    pub(crate) fn held_since_before(&self, ts: TimeStamp, range: &KeyRange) -> Option<TimeStamp> {
+        self.owners_within(range)
+            .filter(|start_ts| self.commit_floor(*start_ts).max(*start_ts) < ts)
+            .min()
+    }
+
+    fn owners_within(&self, range: &KeyRange) -> impl Iterator<Item = TimeStamp> {
         let small = self.start_ts_by_key.iter();
         let small = small.filter_map(|(key, start_ts)| range.contains(key).then_some(*start_ts));
 
         let large = self.large.iter();
         let large =
             large.filter_map(|(start_ts, keys)| keys.intersection(range).and(Some(*start_ts)));
-        small.chain(large).min()
+        small.chain(large)
     }
 
     /// Returns the start timestamp of the oldest transaction, and a key that it has locked.

@@ -20,7 +20,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use raftkv::internal::{Unobservable, confirm_leader, observe, read_observed};
 use runtime::{Instant, JoinHandle, Sleep};
-use txn_types::{Key, TimeStamp};
+use txn_types::{Key, KeyRange, TimeStamp};
 
 use self::range_reads::Reading;
 use crate::event::{End, Event, Gaps, KeyKinds, ReadPurpose, Request, SubscriptionId};
@@ -182,6 +182,16 @@ impl<E: KvEngine> Subscriber<E> {
             self.round = Round::Idle(self.hub.now());
         }
         self.is_hurried = is_hurried;
+    }
+
+    /// Returns the start timestamp of a transaction that has locked `range` since before `ts`.
+    #[must_use]
+    pub fn lock_held_since_before(&self, ts: TimeStamp, range: &KeyRange) -> Option<TimeStamp> {
+        let subscriptions = self.started.values();
+
+        subscriptions
+            .filter(|subscription| subscription.overlaps(range))
+            .find_map(|subscription| subscription.tracker.held_since_before(ts, range))
     }
 
     /// Returns a reader for the old values of a subscription.

@@ -46,7 +46,7 @@ pub(crate) struct Subscription<S> {
     pub(crate) first_item: Sequence,
     /// The commands that have arrived while the scan reads the locks.
     held_back: Vec<AppliedItem>,
-    tracker: LockTracker,
+    pub(crate) tracker: LockTracker,
     /// Zero before the first round.
     resolved_ts: TimeStamp,
     /// How far the current round may take it, if step 4 has succeeded.

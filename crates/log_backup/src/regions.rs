@@ -118,10 +118,21 @@ impl<E: KvEngine> Regions<E> {
         self.led.iter().any(|region| region.start_key.is_empty())
     }
 
-    /// Keeps a gap waiting until the log has the commits before it.
+    /// Keeps a gap waiting until the log has the commits before it, or rejects it for an old lock.
     pub(crate) fn add_catch_up(&mut self, catch_up: CatchUp) {
-        if self.task.hull_within(&catch_up.range).is_some() {
-            self.catch_ups.push(catch_up);
+        if self.task.hull_within(&catch_up.range).is_none() {
+            return;
+        }
+
+        let old_lock = self
+            .subscriber
+            .lock_held_since_before(catch_up.oldest_tolerated_lock, &catch_up.range);
+        match old_lock {
+            Some(start_ts) => {
+                // The gap may have stopped waiting.
+                let _ = catch_up.done.send(start_ts);
+            }
+            None => self.catch_ups.push(catch_up),
         }
     }
 
@@ -132,12 +143,16 @@ impl<E: KvEngine> Regions<E> {
         }
         self.reconcile(global_checkpoint);
 
-        self.catch_ups.retain(|CatchUp { range, ts, done }| {
-            let is_behind = |followed: &Followed| {
-                followed.checkpoint < *ts && followed.bounds.intersection(range).is_some()
-            };
-            !done.is_canceled() && self.followed.values().any(is_behind)
-        });
+        self.catch_ups.retain(
+            |CatchUp {
+                 range, ts, done, ..
+             }| {
+                let is_behind = |followed: &Followed| {
+                    followed.checkpoint < *ts && followed.bounds.intersection(range).is_some()
+                };
+                !done.is_canceled() && self.followed.values().any(is_behind)
+            },
+        );
         self.subscriber.set_hurried(!self.catch_ups.is_empty());
     }
 

@@ -37,13 +37,26 @@ fn no_announcement() -> Announcement {
     futures::future::ready(()).boxed()
 }
 
+/// What becomes of a gap if an old lock in its range keeps the log backup from catching up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfLocked {
+    /// Its sender gets `ServerIsBusy`, and retries.
+    Reject,
+    /// The log loses the times since the lock, for that range.
+    Proceed,
+}
+
 /// Records range deletions and ingests for the consumers of a store's changes.
 pub trait GapAnnouncer: Send + Sync {
     /// Returns whether a write to `cf` can change what a consumer follows.
     fn is_followed(&self, cf: Cf) -> bool;
 
     /// Records that a range of encoded keys is about to change. After an error it must not.
-    fn announce(self: Arc<Self>, range: KeyRange) -> BoxFuture<'static, Result<Announcement>>;
+    fn announce(
+        self: Arc<Self>,
+        range: KeyRange,
+        if_locked: IfLocked,
+    ) -> BoxFuture<'static, Result<Announcement>>;
 
     /// Returns the keys that a write commits below the checkpoint of the log backup, if any.
     fn backdated_keys(&self, modifies: &[Modify]) -> Option<KeyRange>;
@@ -61,7 +74,9 @@ pub async fn announce_gap<E: KvEngine>(
     ctx: &Context,
     range: KeyRange,
 ) -> Result<(NonZeroU64, Announcement)> {
-    engine.announce_in_region(ctx, range).await
+    engine
+        .announce_in_region(ctx, range, IfLocked::Reject)
+        .await
 }
 
 /// Returns the keys that an SST declares. The end counts as inclusive whatever the SST says: a
@@ -123,6 +138,7 @@ impl<E: KvEngine> RaftEngine<E> {
         &self,
         ctx: &Context,
         range: KeyRange,
+        if_locked: IfLocked,
     ) -> Result<(NonZeroU64, Announcement)> {
         let view = self.inner.regions.get(ctx.get_region_id());
         let Some(view) = view.filter(|view| view.matches_context(ctx)) else {
@@ -133,15 +149,15 @@ impl<E: KvEngine> RaftEngine<E> {
         let region = view.region();
         let bounds = KeyRange::new(region.get_start_key(), region.get_end_key());
         let announcement = match range.intersection(&bounds) {
-            Some(range) => self.announce(range).await?,
+            Some(range) => self.announce(range, if_locked).await?,
             None => no_announcement(),
         };
         Ok((term, announcement))
     }
 
-    async fn announce(&self, range: KeyRange) -> Result<Announcement> {
+    async fn announce(&self, range: KeyRange, if_locked: IfLocked) -> Result<Announcement> {
         match self.inner.gap_announcer.get() {
-            Some(announcer) => announcer.clone().announce(range).await,
+            Some(announcer) => announcer.clone().announce(range, if_locked).await,
             None => Ok(no_announcement()),
         }
     }
@@ -157,9 +173,17 @@ impl<E: KvEngine> RaftEngine<E> {
         let (sender, events) = unbounded();
         let engine = self.clone();
 
+        // A backdated commit would wait for the lock that it releases.
+        let is_deletion = |modify: &Modify| matches!(modify, Modify::DeleteRange(..));
+        let if_locked = match data.modifies.iter().any(is_deletion) {
+            true => IfLocked::Reject,
+            false => IfLocked::Proceed,
+        };
+
         // The task outlives a caller that gives up, because the write does too.
         drop(self.inner.spawner.spawn(async move {
-            let (term, announcement) = match engine.announce_in_region(&ctx, range).await {
+            let announced = engine.announce_in_region(&ctx, range, if_locked).await;
+            let (term, announcement) = match announced {
                 Ok(announced) => announced,
                 Err(error) => {
                     let _ = sender.unbounded_send(WriteEvent::Finished(Err(error)));
@@ -199,7 +223,8 @@ impl<E: KvEngine> RaftEngine<E> {
         };
 
         let task = self.inner.spawner.spawn(async move {
-            let announcement = announcer.announce(range).await?;
+            // The followers destroy the range in any case.
+            let announcement = announcer.announce(range, IfLocked::Proceed).await?;
             let destroyed = destroy.push(start, end)?.await;
 
             announcement.await;

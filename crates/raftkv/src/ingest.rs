@@ -17,6 +17,7 @@ use txn_types::KeyRange;
 
 use crate::commands::Command;
 use crate::engine::RaftEngine;
+use crate::gaps::announce_gap;
 use crate::regions::Regions;
 
 /// A replica of this store.
@@ -69,7 +70,7 @@ pub fn ingest_keys<E: KvEngine>(
     let spawner = &engine.inner.spawner;
     let engine = engine.clone();
     let task = spawner.spawn(async move {
-        let (term, announcement) = engine.announce_in_region(&ctx, range).await?;
+        let (term, announcement) = announce_gap(&engine, &ctx, range).await?;
 
         let ingested = engine.submit_ingest(ctx, ssts, Some(term));
         drop(engine);

@@ -71,7 +71,15 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
         Mistake::AbandonedLocks => {
             join_all((0..KEYS).map(|number| tenant.lock(number, SHORT_TTL_MS))).await;
         }
-        Mistake::EndlessTtl => tenant.lock(0, ENDLESS_TTL_MS).await,
+        Mistake::EndlessTtl => {
+            tenant.lock(0, ENDLESS_TTL_MS).await;
+
+            if rng.random() {
+                // Beside a log, the age of the lock decides whether the store rejects this.
+                random_pause(2 * NEGLECT_MAX, rng).await;
+                tenant.delete_range(0).await;
+            }
+        }
         Mistake::RangeDeletions => {
             join_all((0..KEYS).map(|number| tenant.delete_range(number))).await;
         }

@@ -7,8 +7,10 @@ use cluster_control::internal::gap_records;
 use futures::{StreamExt as _, stream};
 use integration_tests::TikvServer;
 use kvproto::etcdserverpb::{KvClient, RangeRequest};
+use kvproto::kvrpcpb::DeleteRangeRequest;
 
 use super::{FREQUENT_FLUSHES, Source, run};
+use crate::bulk::store::until;
 use crate::catch_up::three_stores;
 use crate::change_feed::commit;
 use crate::change_feed::protocol::delete_range;
@@ -176,7 +178,43 @@ async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
 }
 
 #[tokio::test]
-async fn deletion_of_a_locked_key_leaves_the_other_keys_restorable() {
+async fn deletion_waits_for_an_old_lock_in_its_range_and_costs_no_time() {
+    const TOLERATED_LOCK_AGE_MS: u64 = 3000;
+
+    let source = Source::start("").await;
+    let wire = Wire::connect(&source.server).await;
+    source.run("log start DEST");
+
+    let start_ts = source.now().await.into_inner();
+    wire.prewrite(b"a/x", &[b"a/x"], start_ts, 3_600_000).await;
+    let written = commit(&source.client, &[("a/1", "v"), ("b/1", "v")]).await;
+
+    until("the lock is old", async || {
+        source.now().await.physical() > written.physical() + TOLERATED_LOCK_AGE_MS
+    })
+    .await;
+
+    let mut deletion = DeleteRangeRequest::default();
+    deletion.set_start_key(b"a/".to_vec());
+    deletion.set_end_key(b"a0".to_vec());
+    let response = wire.call(deletion).await;
+
+    let advice = format!("abort-txn {start_ts}");
+    let busy = response.get_region_error().get_server_is_busy();
+    assert!(busy.reason.contains(&advice), "{response:?}");
+
+    source.run(&advice);
+    source.until_restorable(written).await;
+    let pairs = source.pairs().await;
+    assert_eq!(pairs.len(), 2);
+
+    delete_range(&wire, ["a/", "a0"]).await;
+    source.run("log stop");
+    assert_eq!(source.restored(written).await, pairs);
+}
+
+#[tokio::test]
+async fn destruction_of_a_locked_key_leaves_the_other_keys_restorable() {
     let source = Source::start("").await;
     let wire = Wire::connect(&source.server).await;
     source.run("log start DEST");
@@ -185,7 +223,7 @@ async fn deletion_of_a_locked_key_leaves_the_other_keys_restorable() {
     wire.prewrite(b"a/x", &[b"a/x"], start_ts, 3_600_000).await;
     let written = commit(&source.client, &[("b/1", "v")]).await;
 
-    delete_range(&wire, ["a/", "a0"]).await;
+    source.run("unsafe-destroy-range a/ a0 --yes");
     source.run("log stop");
 
     let target = Source::start("").await;
