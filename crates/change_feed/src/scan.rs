@@ -21,56 +21,68 @@ const CHUNK_ENTRIES: usize = 4096;
 /// The first byte of each raw key under API V2.
 const RAW_PREFIX: &[u8] = b"r";
 
+/// The older versions of a key that are still wanted.
+#[derive(Clone, Copy)]
+enum Older {
+    All,
+    /// A pointer names the next one.
+    At(TimeStamp),
+    None,
+}
+
 /// Selects among the versions of each key, which come from the newest to the oldest.
 struct Versions {
     checkpoint: TimeStamp,
     until: TimeStamp,
-    /// `None` if no version up to the checkpoint is wanted. Otherwise the last key that has had
-    /// one.
-    completed_key: Option<Vec<u8>>,
-    /// The one version of that key that is still wanted, because a pointer names it.
-    pointer_target: Option<TimeStamp>,
+    /// The last key that has had a wanted version. `None` if only the versions above the checkpoint
+    /// are wanted, and not the one that a read there finds.
+    last_key: Option<(Vec<u8>, Older)>,
 }
 
 impl Versions {
     fn wants(&self, key: &[u8], ts: TimeStamp) -> bool {
-        if ts > self.checkpoint {
-            return ts <= self.until;
+        if ts > self.until {
+            return false;
         }
-        self.completed_key
-            .as_ref()
-            .is_some_and(|last| last != key || self.pointer_target == Some(ts))
+
+        match &self.last_key {
+            None => ts > self.checkpoint,
+            Some((last, Older::At(target))) if last == key => ts == *target,
+            Some((last, Older::None)) if last == key => false,
+            Some(_) => true,
+        }
+    }
+
+    fn continue_with(&mut self, key: &[u8], wanted: Older) {
+        if let Some((last, older)) = &mut self.last_key {
+            key.clone_into(last);
+            *older = wanted;
+        }
     }
 
     /// Notes that a wanted version was a put or a deletion.
     fn found(&mut self, key: &[u8], ts: TimeStamp) {
-        if let Some(last) = self
-            .completed_key
-            .as_mut()
-            .filter(|_| ts <= self.checkpoint)
-        {
-            key.clone_into(last);
-            self.pointer_target = None;
+        match ts > self.checkpoint {
+            true => self.continue_with(key, Older::All),
+            false => self.continue_with(key, Older::None),
         }
     }
 
     /// Notes that a wanted version was a lock or a rollback. Its pointer hides the versions that
     /// were ingested below it from clients and from a base, and so from copies and digests too.
-    fn follow_pointer(&mut self, key: &[u8], record_ts: TimeStamp, pointer: LastChange) {
-        let target = match pointer {
-            _ if record_ts > self.checkpoint => return,
-            LastChange::NotExist => None,
-            LastChange::Exist { ts, versions } if versions >= POINTER_DISTANCE_MIN => Some(ts),
-            LastChange::Exist { .. } | LastChange::Unknown => return,
-        };
-
-        self.found(key, record_ts);
-        self.pointer_target = target;
+    fn follow_pointer(&mut self, key: &[u8], pointer: LastChange) {
+        match pointer {
+            LastChange::NotExist => self.continue_with(key, Older::None),
+            LastChange::Exist { ts, versions } if versions >= POINTER_DISTANCE_MIN => {
+                self.continue_with(key, Older::At(ts));
+            }
+            LastChange::Exist { .. } | LastChange::Unknown => {}
+        }
     }
 
     /// Returns the timestamp up to which no version is wanted.
     fn floor(&self) -> u64 {
-        match self.completed_key {
+        match self.last_key {
             Some(_) => 0,
             None => self.checkpoint.into_inner(),
         }
@@ -101,8 +113,7 @@ impl<S: Snapshot> IncrementalScan<S> {
         let versions = Versions {
             checkpoint: request.checkpoint,
             until: request.until,
-            completed_key: None,
-            pointer_target: None,
+            last_key: None,
         };
 
         IncrementalScan::new(snapshot, range, request.kinds, versions)
@@ -115,8 +126,7 @@ impl<S: Snapshot> IncrementalScan<S> {
                 ReadPurpose::Copy => TimeStamp::max(),
                 ReadPurpose::Digest => read.from,
             },
-            completed_key: Some(Vec::new()),
-            pointer_target: None,
+            last_key: Some((Vec::new(), Older::All)),
         };
 
         let mut scan = IncrementalScan::new(snapshot, Some(&read.range), kinds, versions);
@@ -251,7 +261,7 @@ fn scanned_commit(
 
     let write = Write::parse(value).map_err(End::unreadable)?;
     if !write.write_type.is_data() {
-        versions.follow_pointer(key, commit_ts, write.last_change);
+        versions.follow_pointer(key, write.last_change);
         return Ok(None);
     }
     versions.found(key, commit_ts);
@@ -317,7 +327,7 @@ mod tests {
     use super::*;
 
     /// The key has puts at 10 and 20, and a rollback with this pointer at 30.
-    fn versions_in_digest(pointer: LastChange) -> Vec<u64> {
+    fn versions_in(purpose: ReadPurpose, from: u64, pointer: LastChange) -> Vec<u64> {
         let put = Write::new(WriteType::Put, 1.into(), Some(b"v".to_vec()));
         let mut rollback = Write::new(WriteType::Rollback, 30.into(), None);
         rollback.last_change = pointer;
@@ -335,9 +345,9 @@ mod tests {
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
 
         let read = RangeRead {
-            purpose: ReadPurpose::Digest,
+            purpose,
             range: KeyRange::default(),
-            from: 40.into(),
+            from: from.into(),
             until: 40.into(),
         };
         let mut scan = IncrementalScan::of_read(engine.snapshot(), &read, KeyKinds::Transactional);
@@ -354,15 +364,20 @@ mod tests {
     }
 
     #[test]
-    fn digest_has_the_version_that_a_client_reads() {
+    fn digest_and_copy_have_the_version_that_a_client_reads() {
         let to_first_put = |versions| LastChange::Exist {
             ts: 10.into(),
             versions,
         };
 
-        assert_eq!(versions_in_digest(LastChange::Unknown), [20]);
-        assert_eq!(versions_in_digest(to_first_put(7)), [20]);
-        assert_eq!(versions_in_digest(to_first_put(8)), [10]);
-        assert!(versions_in_digest(LastChange::NotExist).is_empty());
+        // For the copy, the rollback has come between the start of an ingest and its effect.
+        for (purpose, from) in [(ReadPurpose::Digest, 40), (ReadPurpose::Copy, 25)] {
+            let versions_below = |pointer| versions_in(purpose, from, pointer);
+
+            assert_eq!(versions_below(LastChange::Unknown), [20]);
+            assert_eq!(versions_below(to_first_put(7)), [20]);
+            assert_eq!(versions_below(to_first_put(8)), [10]);
+            assert!(versions_below(LastChange::NotExist).is_empty());
+        }
     }
 }
