@@ -3,7 +3,11 @@
 //! `UnsafeDestroyRange` reaches each store by itself. If a follower executes it and becomes the
 //! leader, its gap has ended below positions at which the old leader still had the keys. The old
 //! leader's gap comes later, and is pushed to no consumer of this store. So a subscription that
-//! starts shortly after a gap looks for its repetition in the gap log, in each round.
+//! starts shortly after a destruction takes care of it:
+//!
+//! - The log backup copies the range again, because the old leader may be gone for good.
+//! - A watch looks for the old leader's gap in the gap log, in each round. Otherwise every move of
+//!   the leader would reset it.
 
 use cluster_control::internal::gap_records::Gap;
 use txn_types::{KeyRange, TimeStamp};
@@ -16,13 +20,15 @@ pub(crate) fn repeatable_after(ts: TimeStamp) -> TimeStamp {
     TimeStamp::compose(ts.physical().saturating_sub(ARRIVAL_TIME_MAX_MS), 0)
 }
 
-/// The gaps below the checkpoint that no later one has covered.
+/// The destructions below the checkpoint that no later gap has covered.
 #[derive(Default)]
 pub(crate) struct Destroyed(Vec<Gap>);
 
 impl Destroyed {
     pub(crate) fn new(recorded: &[Gap], range: &KeyRange, checkpoint: TimeStamp) -> Destroyed {
-        let passed = recorded.iter().filter(|gap| gap.end <= Some(checkpoint));
+        let passed = recorded
+            .iter()
+            .filter(|gap| gap.is_destruction && gap.end <= Some(checkpoint));
         Destroyed(passed.filter_map(|gap| gap.within(range)).collect())
     }
 
@@ -33,6 +39,14 @@ impl Destroyed {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Removes one range, with the records of all stores that have destroyed it.
+    pub(crate) fn pop(&mut self) -> Option<KeyRange> {
+        let range = self.0.pop()?.range;
+
+        self.remove_covered(&range);
+        Some(range)
     }
 
     /// Removes the gaps that lie within a range. Returns whether there were any.

@@ -149,6 +149,7 @@ impl GapLog {
         let merged = gaps.reduce(|left, right| Gap {
             ts: left.ts.max(right.ts),
             end: left.end.max(right.end),
+            is_destruction: left.is_destruction || right.is_destruction,
             range: hull(left.range, right.range),
         });
         let merged = merged.expect("a group has records");
@@ -222,6 +223,7 @@ mod tests {
                 range: KeyRange::with_prefix(prefix.as_bytes()).encoded(),
                 ts: 1.into(),
                 end: Some(2.into()),
+                is_destruction: false,
             },
             key: prefix.into_bytes(),
         };

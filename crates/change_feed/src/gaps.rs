@@ -29,7 +29,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use kv::{Modify, region_error};
 use parking_lot::Mutex;
-use raftkv::internal::{Announcement, GapAnnouncer, IfLocked};
+use raftkv::internal::{Announcement, GapAnnouncer, GapCause};
 use runtime::{Instant, Runtime, Timer};
 use txn_types::{KeyRange, TimeStamp};
 
@@ -242,11 +242,12 @@ impl StoreGaps {
         Ok(Some(Recorded { gaps, tso_pauses }))
     }
 
-    fn register(&self, range: KeyRange) -> u64 {
+    fn register(&self, range: KeyRange, cause: GapCause) -> u64 {
         let gap = Gap {
             range,
             ts: TimeStamp::zero(),
             end: None,
+            is_destruction: cause == GapCause::Destruction,
         };
         let entry = InFlight {
             gap,
@@ -261,7 +262,7 @@ impl StoreGaps {
     }
 
     /// Steps 1 to 3, after the registration.
-    async fn begin(&self, id: u64, if_locked: IfLocked) -> kv::Result<Gap> {
+    async fn begin(&self, id: u64, cause: GapCause) -> kv::Result<Gap> {
         // A 1PC or an async commit may have taken the next timestamp already.
         let ts = self.log.pd.get_tso(2).await.map_err(unrecorded_error)?;
 
@@ -271,7 +272,7 @@ impl StoreGaps {
             state.entry(id).gap.clone()
         };
 
-        self.wait_for_log_backup(&gap, if_locked).await?;
+        self.wait_for_log_backup(&gap, cause).await?;
         self.log.open(&gap).await.map_err(unrecorded_error)?;
 
         let mut state = self.state.lock();
@@ -281,10 +282,11 @@ impl StoreGaps {
     }
 
     /// Step 2.
-    async fn wait_for_log_backup(&self, gap: &Gap, if_locked: IfLocked) -> kv::Result<()> {
-        let oldest_tolerated_ms = match if_locked {
-            IfLocked::Reject => gap.ts.physical().saturating_sub(TOLERATED_LOCK_AGE_MS),
-            IfLocked::Proceed => 0,
+    async fn wait_for_log_backup(&self, gap: &Gap, cause: GapCause) -> kv::Result<()> {
+        let oldest_tolerated_ms = match cause {
+            GapCause::RangeWrite => gap.ts.physical().saturating_sub(TOLERATED_LOCK_AGE_MS),
+            // The commit releases that lock, and the followers destroy the range in any case.
+            GapCause::BackdatedCommit | GapCause::Destruction => 0,
         };
 
         let (done, caught_up) = oneshot::channel();
@@ -328,18 +330,18 @@ impl StoreGaps {
     async fn run(
         self: Arc<Self>,
         range: KeyRange,
-        if_locked: IfLocked,
+        cause: GapCause,
         begun: oneshot::Sender<kv::Result<()>>,
         executed: oneshot::Receiver<()>,
     ) {
-        let id = self.register(range);
+        let id = self.register(range, cause);
         if id.is_multiple_of(GAPS_PER_TIDYING) {
             // A full channel has a request already.
             let _ = self.tidy_requests.lock().try_send(());
         }
 
         // The caller may have timed out.
-        match self.begin(id, if_locked).await {
+        match self.begin(id, cause).await {
             Ok(gap) => {
                 let _ = begun.send(Ok(()));
                 let _ = executed.await;
@@ -367,7 +369,7 @@ impl GapAnnouncer for StoreGaps {
     fn announce(
         self: Arc<Self>,
         range: KeyRange,
-        if_locked: IfLocked,
+        cause: GapCause,
     ) -> BoxFuture<'static, kv::Result<Announcement>> {
         let runtime = self.runtime.clone();
         let (begun_sender, begun) = oneshot::channel();
@@ -377,7 +379,7 @@ impl GapAnnouncer for StoreGaps {
         let range = whole_keys(&range).encoded();
         let task = runtime
             .spawner
-            .spawn(self.run(range, if_locked, begun_sender, executed));
+            .spawn(self.run(range, cause, begun_sender, executed));
 
         let timer = runtime.timer.clone();
         let announcement = async move {

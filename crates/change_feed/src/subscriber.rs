@@ -536,6 +536,10 @@ impl<E: KvEngine> Subscriber<E> {
         for (id, subscription) in &mut self.started {
             if let Some(ts) = subscription.resolve(closed) {
                 self.events.push((*id, Event::Resolved(ts)));
+
+                if self.gaps == Gaps::Copied {
+                    subscription.copy_destroyed_ranges();
+                }
             }
         }
         self.start_due_copy();

@@ -152,8 +152,8 @@ impl<S: Snapshot> Subscription<S> {
         }
     }
 
-    /// Handles a record of the gap log, if another store has destroyed a range after this one.
-    pub(crate) fn handle_late_destruction(&mut self, gap: &Gap, gaps: Gaps) -> Option<Event> {
+    /// Resets a watch if a record says that another store has destroyed a range after this one.
+    pub(crate) fn handle_late_destruction(&mut self, gap: &Gap) -> Option<Event> {
         let is_news = self.is_live() && gap.end.is_none_or(|end| end > self.checkpoint);
         if !is_news || !self.destroyed.remove_covered(&gap.range) {
             return None;
@@ -161,12 +161,27 @@ impl<S: Snapshot> Subscription<S> {
 
         // Nothing changes on this store now, so the consumer keeps all that it has got.
         let ts = self.complete_until().max(self.tracker.closed_ts).next();
-        let ended = Gap {
-            range: gap.range.clone(),
-            ts,
-            end: Some(ts),
-        };
-        self.handle_gap(&ended, gaps)
+        self.handle_gap(&Gap::at(gap.range.clone(), ts), Gaps::Reported)
+    }
+
+    /// Plans copies of the ranges in which this store may differ from the last leader.
+    pub(crate) fn copy_destroyed_ranges(&mut self) {
+        // They would make an overlapping copy valid only from now.
+        if !self.uncopied.is_empty() {
+            return;
+        }
+
+        while let Some(range) = self.destroyed.pop() {
+            let ts = self.checkpoint.max(self.tracker.closed_ts).next();
+            let gap = self
+                .whole_keys()
+                .and_then(|keys| Gap::at(range, ts).within(&keys));
+
+            // The log gets no report of this gap, which has destroyed no commit that it lacks.
+            if let Some(gap) = gap {
+                self.uncopied.add(gap, ts.prev());
+            }
+        }
     }
 
     /// Removes the backdated commits from a command, and returns the gap that stands for them.
@@ -179,8 +194,7 @@ impl<S: Snapshot> Subscription<S> {
 
         // The copy must be later than all earlier ones, which a lock elsewhere has not held back.
         let ts = self.checkpoint.max(closed_ts).next();
-        let end = Some(ts);
-        let gap = Gap { range, ts, end }.within(&self.whole_keys()?)?;
+        let gap = Gap::at(range, ts).within(&self.whole_keys()?)?;
 
         Some(self.uncopied.add(gap, ts.prev()))
     }

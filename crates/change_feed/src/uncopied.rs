@@ -50,9 +50,9 @@ impl Uncopied {
         let mut added = Entry {
             announced_at: gap.ts,
             gap: Gap {
-                range: gap.range,
                 ts,
                 end: gap.end.map(|end| end.max(ts)),
+                ..gap
             },
             complete_until: delivered_until,
             valid_from: ts,
@@ -69,6 +69,10 @@ impl Uncopied {
         let event = added.event();
         self.entries.push(added);
         event
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
     /// Returns the highest resolved timestamp that the consumer may get, if there is a limit.
@@ -124,6 +128,7 @@ mod tests {
             range: KeyRange::with_prefix(prefix),
             ts: ts.into(),
             end: end.map(TimeStamp::new),
+            is_destruction: false,
         }
     }
 

@@ -37,13 +37,15 @@ fn no_announcement() -> Announcement {
     futures::future::ready(()).boxed()
 }
 
-/// What becomes of a gap if an old lock in its range keeps the log backup from catching up.
+/// The kind of write that a gap stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IfLocked {
-    /// Its sender gets `ServerIsBusy`, and retries.
-    Reject,
-    /// The log loses the times since the lock, for that range.
-    Proceed,
+pub enum GapCause {
+    /// A range deletion or an ingest, through the Raft log.
+    RangeWrite,
+    /// A commit below the checkpoint of the log backup.
+    BackdatedCommit,
+    /// An `UnsafeDestroyRange`, which each store executes by itself.
+    Destruction,
 }
 
 /// Records range deletions and ingests for the consumers of a store's changes.
@@ -55,7 +57,7 @@ pub trait GapAnnouncer: Send + Sync {
     fn announce(
         self: Arc<Self>,
         range: KeyRange,
-        if_locked: IfLocked,
+        cause: GapCause,
     ) -> BoxFuture<'static, Result<Announcement>>;
 
     /// Returns the keys that a write commits below the checkpoint of the log backup, if any.
@@ -75,7 +77,7 @@ pub async fn announce_gap<E: KvEngine>(
     range: KeyRange,
 ) -> Result<(NonZeroU64, Announcement)> {
     engine
-        .announce_in_region(ctx, range, IfLocked::Reject)
+        .announce_in_region(ctx, range, GapCause::RangeWrite)
         .await
 }
 
@@ -138,7 +140,7 @@ impl<E: KvEngine> RaftEngine<E> {
         &self,
         ctx: &Context,
         range: KeyRange,
-        if_locked: IfLocked,
+        cause: GapCause,
     ) -> Result<(NonZeroU64, Announcement)> {
         let view = self.inner.regions.get(ctx.get_region_id());
         let Some(view) = view.filter(|view| view.matches_context(ctx)) else {
@@ -149,15 +151,15 @@ impl<E: KvEngine> RaftEngine<E> {
         let region = view.region();
         let bounds = KeyRange::new(region.get_start_key(), region.get_end_key());
         let announcement = match range.intersection(&bounds) {
-            Some(range) => self.announce(range, if_locked).await?,
+            Some(range) => self.announce(range, cause).await?,
             None => no_announcement(),
         };
         Ok((term, announcement))
     }
 
-    async fn announce(&self, range: KeyRange, if_locked: IfLocked) -> Result<Announcement> {
+    async fn announce(&self, range: KeyRange, cause: GapCause) -> Result<Announcement> {
         match self.inner.gap_announcer.get() {
-            Some(announcer) => announcer.clone().announce(range, if_locked).await,
+            Some(announcer) => announcer.clone().announce(range, cause).await,
             None => Ok(no_announcement()),
         }
     }
@@ -173,16 +175,15 @@ impl<E: KvEngine> RaftEngine<E> {
         let (sender, events) = unbounded();
         let engine = self.clone();
 
-        // A backdated commit would wait for the lock that it releases.
         let is_deletion = |modify: &Modify| matches!(modify, Modify::DeleteRange(..));
-        let if_locked = match data.modifies.iter().any(is_deletion) {
-            true => IfLocked::Reject,
-            false => IfLocked::Proceed,
+        let cause = match data.modifies.iter().any(is_deletion) {
+            true => GapCause::RangeWrite,
+            false => GapCause::BackdatedCommit,
         };
 
         // The task outlives a caller that gives up, because the write does too.
         drop(self.inner.spawner.spawn(async move {
-            let announced = engine.announce_in_region(&ctx, range, if_locked).await;
+            let announced = engine.announce_in_region(&ctx, range, cause).await;
             let (term, announcement) = match announced {
                 Ok(announced) => announced,
                 Err(error) => {
@@ -223,8 +224,7 @@ impl<E: KvEngine> RaftEngine<E> {
         };
 
         let task = self.inner.spawner.spawn(async move {
-            // The followers destroy the range in any case.
-            let announcement = announcer.announce(range, IfLocked::Proceed).await?;
+            let announcement = announcer.announce(range, GapCause::Destruction).await?;
             let destroyed = destroy.push(start, end)?.await;
 
             announcement.await;

@@ -56,7 +56,7 @@ pub use traffic::LoadThresholds;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::gaps::{Announcement, GapAnnouncer, IfLocked, announce_gap, set_gap_announcer};
+    pub use crate::gaps::{Announcement, GapAnnouncer, GapCause, announce_gap, set_gap_announcer};
     pub use crate::ingest::ingest_keys;
     pub use crate::observation::{
         Observation, Observed, RegionListener, Unobservable, checked_snapshot, confirm_leader,

@@ -50,11 +50,7 @@ impl<E: KvEngine> Subscriber<E> {
             // the log is in PD, and so goes back with the cluster.
             let resumed_at = recorded.tso_pauses.end_of_foreign(checkpoint);
             let resumed_at = resumed_at.filter(|_| self.gaps == Gaps::Reported);
-            let other_history = resumed_at.map(|ts| Gap {
-                range: KeyRange::default(),
-                ts,
-                end: Some(ts),
-            });
+            let other_history = resumed_at.map(|ts| Gap::at(KeyRange::default(), ts));
 
             let gaps = other_history.iter().chain(&recorded.gaps);
             for gap in gaps.filter(|gap| gap.end > Some(checkpoint)) {
@@ -72,6 +68,10 @@ impl<E: KvEngine> Subscriber<E> {
 
     /// Returns from where the next round must read the gap log, if it must.
     pub(super) fn oldest_position_in_destroyed_ranges(&mut self) -> Option<TimeStamp> {
+        if self.gaps != Gaps::Reported {
+            return None;
+        }
+
         for subscription in self.started.values_mut() {
             subscription.destroyed.expire(subscription.complete_until());
         }
@@ -94,7 +94,7 @@ impl<E: KvEngine> Subscriber<E> {
 
         for gap in recorded.iter().filter(is_elsewhere) {
             for (id, subscription) in &mut self.started {
-                if let Some(event) = subscription.handle_late_destruction(gap, self.gaps) {
+                if let Some(event) = subscription.handle_late_destruction(gap) {
                     self.events.push((*id, event));
                 }
             }

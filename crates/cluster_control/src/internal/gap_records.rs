@@ -7,8 +7,8 @@
 //! | `END/ID` | several that have ended, merged into one |
 //!
 //! Timestamps have 20 decimal digits, so one scan finds all gaps that a position has not passed.
-//! A value is the range of encoded keys, as a `kvrpcpb.KeyRange` with the start in an extra field.
-//! A record never changes.
+//! A value is the range of encoded keys, as a `kvrpcpb.KeyRange` with extra fields for the start
+//! and for `UnsafeDestroyRange`. A record never changes.
 
 use kvproto::kvrpcpb;
 use protobuf::Message as _;
@@ -23,6 +23,7 @@ const TS_DIGITS: usize = 20;
 
 /// Far above the field numbers of kvproto.
 const START_TS_FIELD: u32 = 20_160;
+const DESTRUCTION_FIELD: u32 = 20_161;
 
 /// A record with a longer bound covers a wider range instead.
 const BOUND_BYTES_MAX: usize = 256;
@@ -37,6 +38,8 @@ pub struct Gap {
     /// It has taken effect, or never will, before PD has allocated this one. It equals `ts` in a
     /// record of a store that knows no ends.
     pub end: Option<TimeStamp>,
+    /// Whether it is an `UnsafeDestroyRange`, which has changed only the replicas of one store.
+    pub is_destruction: bool,
 }
 
 fn key_of(ts: TimeStamp) -> Vec<u8> {
@@ -104,13 +107,23 @@ pub fn whole_keys(range: &KeyRange) -> KeyRange {
 }
 
 impl Gap {
+    /// Returns a gap that begins and ends at `ts`.
+    #[must_use]
+    pub fn at(range: KeyRange, ts: TimeStamp) -> Gap {
+        Gap {
+            range,
+            ts,
+            end: Some(ts),
+            is_destruction: false,
+        }
+    }
+
     /// Returns a gap of all keys. PD has just allocated `end`, and the timestamp before it.
     #[must_use]
     pub fn of_all_keys(end: TimeStamp) -> Gap {
         Gap {
-            range: KeyRange::default(),
             ts: end.prev(),
-            end: Some(end),
+            ..Gap::at(KeyRange::default(), end)
         }
     }
 
@@ -149,9 +162,12 @@ impl Gap {
         let mut message = kvrpcpb::KeyRange::default();
         message.set_start_key(range.start);
         message.set_end_key(range.end);
-        message
-            .mut_unknown_fields()
-            .add_varint(START_TS_FIELD, self.ts.into_inner());
+
+        let extra_fields = message.mut_unknown_fields();
+        extra_fields.add_varint(START_TS_FIELD, self.ts.into_inner());
+        if self.is_destruction {
+            extra_fields.add_varint(DESTRUCTION_FIELD, 1);
+        }
 
         message.write_to_bytes().expect("it has no required field")
     }
@@ -167,13 +183,15 @@ impl Gap {
         let message = kvrpcpb::KeyRange::parse_from_bytes(value).unwrap_or_default();
         let range = KeyRange::new(&message.start_key, &message.end_key);
 
-        let field = message.get_unknown_fields().get(START_TS_FIELD);
+        let extra_fields = message.get_unknown_fields();
+        let field = extra_fields.get(START_TS_FIELD);
         let start_ts = field.and_then(|field| field.varint.last().copied());
 
         Some(Gap {
             range: whole_keys(&range).encoded(),
             ts: start_ts.map_or(key_ts, TimeStamp::new),
             end: (!name.starts_with(OPEN)).then_some(key_ts),
+            is_destruction: extra_fields.get(DESTRUCTION_FIELD).is_some(),
         })
     }
 }
@@ -189,6 +207,7 @@ mod tests {
             range: KeyRange::new(start, end).encoded(),
             ts: 10.into(),
             end: end_ts.map(TimeStamp::new),
+            is_destruction: false,
         }
     }
 

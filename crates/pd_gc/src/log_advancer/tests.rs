@@ -146,6 +146,7 @@ fn log_still_needs_a_base_after_gc_has_deleted_the_gap_record() {
         range: task_range().encoded(),
         ts: GAP_TS,
         end: Some(GAP_TS.next()),
+        is_destruction: false,
     };
     world.put(gap.key(), gap.value());
     assert!(!world.needs_base(), "the store copies that range");

@@ -168,6 +168,11 @@ async fn range_that_a_new_leader_has_destroyed_first_is_not_missed() {
     move_leader_to(&others[0]).await;
     catch_up().await.unwrap();
 
+    // The old leader may never execute it.
+    let now = source.now().await;
+    source.until_restorable(now).await;
+    assert!(source.assert_restores(now).await.is_empty());
+
     diverge(&source.server).await;
     diverge(&others[1]).await;
     let end = commit(&source.client, &[("l", "v")]).await;
