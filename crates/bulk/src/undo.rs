@@ -7,12 +7,16 @@
 //! 3. It writes the differences as a client does. So watches and the log see ordinary commits, and
 //!    the undo can itself be undone.
 //! 4. It reads the range again, and compares it with the past.
+//!
+//! GC barriers keep the retained versions from step 1 on, so an interrupted undo can be repeated.
 
 use client::{Pair, Ttl};
 use cluster_control::internal::Digest;
+use external_storage::sha256;
 use serde::Serialize;
 use txn_types::{KeyRange, TimeStamp};
 
+use crate::barrier::{Barrier, RESUME_TIME};
 use crate::changes::{Batcher, Change, EXPIRY_SLACK_SECONDS, Pass};
 use crate::export::{Reader, Selection};
 use crate::import::{Sorted, Sorter, temporary_file_error};
@@ -69,10 +73,24 @@ pub struct Undo<'a> {
     /// A deletion has an empty value. Any other has the expiry in 8 bytes, and then the value.
     differences: Sorted,
     past_digest: Digest,
+    /// `None` if the past comes from a log.
+    preview_hold: Option<PreviewHold<'a>>,
     /// What it will do.
     pub counts: UndoCounts,
     /// The log that has the past, or `None` for the retained versions.
     pub log_name: Option<String>,
+}
+
+/// Holds GC back until it is dropped, while the user decides.
+struct PreviewHold<'a> {
+    cluster: &'a Cluster,
+    barrier: Barrier,
+}
+
+impl Drop for PreviewHold<'_> {
+    fn drop(&mut self) {
+        self.barrier.release(&Session::new(self.cluster));
+    }
 }
 
 /// Receives the pairs of the past in key order, without the prefix of their keyspace.
@@ -193,6 +211,7 @@ impl<'a> Planner<'a, '_> {
                     .map_err(temporary_file_error)?,
                 past_digest: comparison.past_digest,
                 counts: comparison.counts,
+                preview_hold: None,
                 log_name: None,
             })
         })
@@ -207,7 +226,15 @@ impl<'a> Planner<'a, '_> {
         }
         self.selection.require_no_gap_since(ts)?;
 
-        self.compare(|take| {
+        let session = self.session;
+        let id = format!("tikv-ctl-undo-preview-{}", session.timestamp()?);
+        let hold = PreviewHold {
+            cluster: session.cluster,
+            barrier: Barrier::new(session, id, self.selection.keyspace_id),
+        };
+        hold.barrier.hold(session, ts)?;
+
+        let mut undo = self.compare(|take| {
             self.selection.read(ts, |past| {
                 while let Some((key, value)) = past.next_pair()? {
                     take(Change {
@@ -221,7 +248,10 @@ impl<'a> Planner<'a, '_> {
                 // The reader's barrier also keeps the records of gaps.
                 self.selection.require_no_gap_since(ts)
             })
-        })
+        })?;
+
+        undo.preview_hold = Some(hold);
+        Ok(undo)
     }
 
     fn with_log(&self, location: &Location) -> Result<Undo<'a>> {
@@ -344,11 +374,22 @@ impl<'a> Undo<'a> {
     }
 
     /// Steps 3 and 4. After an error, a new undo to the same time does the rest.
-    pub fn run(self) -> Result<()> {
+    pub fn run(mut self) -> Result<()> {
         let session = Session::new(self.cluster);
         let selection = Selection::new(&session, self.options.kind, &self.options.range)?;
 
-        self.write(&session, &selection)?;
+        // This barrier outlasts a failure.
+        let barrier = Barrier::new(&session, self.barrier_id(), selection.keyspace_id);
+        let preview_hold = self.preview_hold.take();
+        let needs_versions = preview_hold.is_some();
+        let hold_gc = || match needs_versions {
+            true => barrier.hold(&session, self.options.ts),
+            false => Ok(()),
+        };
+        hold_gc()?;
+        drop(preview_hold);
+
+        self.write(&session, &selection, hold_gc)?;
 
         let mut found = Digest::default();
         selection.export(session.timestamp()?, |key, value| {
@@ -369,13 +410,39 @@ impl<'a> Undo<'a> {
                 "the range still differs from that time: a client has written to it meanwhile";
             return Err(Error::Mismatch(text.to_owned()));
         }
+
+        barrier.release(&session);
         Ok(())
     }
 
-    fn write(&self, session: &Session<'_>, selection: &Selection<'_>) -> Result<()> {
+    /// Returns a name that only a repetition of this undo has.
+    fn barrier_id(&self) -> String {
+        const HASH_BYTES: usize = 8;
+
+        let UndoOptions {
+            kind, range, ts, ..
+        } = self.options;
+        let identity = (self.cluster.client.keyspace_name(), kind, range, ts);
+        let hash = sha256(format!("{identity:?}").as_bytes());
+
+        format!("tikv-ctl-undo-{}", hex::encode(&hash[..HASH_BYTES]))
+    }
+
+    fn write(
+        &self,
+        session: &Session<'_>,
+        selection: &Selection<'_>,
+        hold_gc: impl Fn() -> Result<()>,
+    ) -> Result<()> {
         let mut batcher = Batcher::new(session, Pass::Write);
+        let mut held_at = session.now();
 
         self.differences.for_each(|key, difference| {
+            if session.now() - held_at >= RESUME_TIME / 4 {
+                hold_gc()?;
+                held_at = session.now();
+            }
+
             let (expiry, value) = difference.split_first_chunk().unzip();
             let expires_at = expiry.copied().map(u64::from_be_bytes);
 

@@ -94,7 +94,7 @@ pub(super) fn run(console: &Console, target: &Target, args: &UndoArgs) -> anyhow
 
     undo.run().with_context(|| {
         format!(
-            "the undo is incomplete; repeat it with --to-time {}",
+            "the undo is incomplete; repeat it within an hour with --to-time {}",
             options.ts
         )
     })?;

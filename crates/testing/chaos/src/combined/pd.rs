@@ -187,7 +187,7 @@ impl Pd {
         let mut ids = BTreeSet::new();
         for barrier in barriers.context("PD lists no barriers")? {
             let id = barrier["service_id"].as_str().unwrap_or_default();
-            let is_left_over = ["backup-", "export-", "watch-", "pause"]
+            let is_left_over = ["backup-", "export-", "undo-", "watch-", "pause"]
                 .iter()
                 .any(|part| id.contains(part));
 

@@ -1,7 +1,7 @@
 //! `tikv-ctl undo`, and reads of the past.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use client::{TransactionOptions, Ttl};
@@ -252,6 +252,43 @@ async fn secondary_that_forbids_the_commit_timestamp_of_its_primary_is_committed
     assert_eq!(source.run("txn get b"), "v\n");
 }
 
+/// Returns the process, which waits for its input, and the lines of its standard error.
+fn start_ctl(server: &TikvServer, words: &str) -> (Child, impl Iterator<Item = String> + use<>) {
+    let mut process = Command::new(binaries::tikv_ctl().unwrap())
+        .args(["--pd", &server.pd_endpoints()[0]])
+        .args(words.split(' '))
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+
+    let lines = BufReader::new(process.stderr.take().unwrap()).lines();
+    (process, lines.map(Result::unwrap))
+}
+
+#[tokio::test]
+async fn undo_holds_gc_back_from_its_preview_until_it_succeeds() {
+    let source = Source::start("").await;
+    let before = commit(&source.client, &[("a/kept", "v")]).await;
+    commit(&source.client, &[("a/new", "v")]).await;
+
+    let command = format!("undo --prefix a/ --to-time {before}");
+    let (mut undo, mut lines) = start_ctl(&source.server, &command);
+    assert!(lines.any(|line| line.contains("delete 1 and keep 1")));
+    assert_eq!(source.barriers().await.len(), 1);
+
+    commit(&source.client, &[("a/kept", "changed")]).await;
+    undo.stdin.take().unwrap().write_all(b"yes\n").unwrap();
+    assert!(lines.any(|line| line.contains("incomplete")));
+    assert!(!undo.wait().unwrap().success());
+
+    source.run(&format!("{command} --dry-run"));
+    assert_eq!(source.barriers().await.len(), 1);
+
+    source.run(&format!("{command} --yes"));
+    assert!(source.barriers().await.is_empty());
+}
+
 #[tokio::test]
 async fn raw_undo_fails_if_a_client_has_written_since_its_preview() {
     let server = TikvServer::builder().config(API_V2).start().await.unwrap();
@@ -264,21 +301,11 @@ async fn raw_undo_fails_if_a_client_has_written_since_its_preview() {
     let before = run("timestamp");
     raw.put("new", "v").await.unwrap();
 
-    let mut undo = Command::new(binaries::tikv_ctl().unwrap())
-        .args(["--pd", &server.pd_endpoints()[0], "--keyspace", "DEFAULT"])
-        .args([
-            "undo",
-            "--raw",
-            "--to-time",
-            before.split(' ').next().unwrap(),
-        ])
-        .stdin(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(undo.stderr.take().unwrap())
-        .lines()
-        .map(Result::unwrap);
+    let before = before.split(' ').next().unwrap();
+    let (mut undo, mut lines) = start_ctl(
+        &server,
+        &format!("--keyspace DEFAULT undo --raw --to-time {before}"),
+    );
     assert!(lines.any(|line| line.contains("delete 1 and keep 1")));
 
     raw.put("kept", "changed").await.unwrap();
