@@ -282,7 +282,9 @@ impl Cluster {
         let location = task.location();
         let archive = Archive::open(&session.storages, &location)?;
 
-        if task.is_own() && archive.storage.read_all(own_task::CATALOG)?.is_none() {
+        // It does not wait out an outage, about which the caller may be asking.
+        let catalog = archive.optional_storage.read_all(own_task::CATALOG)?;
+        if task.is_own() && catalog.is_none() {
             return Err(Error::Damaged(format!(
                 "{} is missing in {}: the log is lost, or this machine does not share that \
                  directory",
@@ -354,11 +356,25 @@ impl Cluster {
         status.checkpoint = task.stored_checkpoint()?;
         if status.checkpoint < status.now {
             let end = show(status.checkpoint);
-            self.monitor
-                .warn(&format!("the log lacks the changes after {end}"));
+            let mut warning = format!("the log lacks the changes of this cluster after {end}");
+
+            let in_storage = checkpoint_in_storage(&session, &task);
+            if let Some(later) = in_storage.filter(|ts| *ts > status.checkpoint) {
+                warning += "; it has later times, which may be from another history";
+                status.checkpoint = later;
+            }
+            self.monitor.warn(&warning);
         }
 
         task.change(|| task.stop())?;
         Ok(status)
     }
+}
+
+/// A PD that has gone back knows only an earlier one. Returns `None` if the storage is unreadable.
+fn checkpoint_in_storage(session: &Session<'_>, task: &Task<'_, '_>) -> Option<TimeStamp> {
+    let archive = Archive::open(&session.storages, &task.location()).ok()?;
+    let checkpoints = objects::read_checkpoints(&*archive.optional_storage).ok()?;
+
+    checkpoints.values().map(|checkpoint| checkpoint.ts).max()
 }

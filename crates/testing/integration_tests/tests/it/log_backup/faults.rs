@@ -56,6 +56,17 @@ async fn failed_upload_is_repeated_and_the_checkpoint_waits_for_it() {
 }
 
 #[tokio::test]
+async fn status_describes_the_task_during_an_outage_of_the_storage() {
+    let storage = ObjectServer::start();
+    let source = start_on(&storage, "").await;
+    storage.set_fault(|_| Some(Response::error(503, "SlowDown")));
+
+    let status = source.run("log status");
+    assert!(status.contains("restorable times are unknown"), "{status}");
+    assert!(!status.contains("retrying"), "{status}");
+}
+
+#[tokio::test]
 async fn storage_that_hangs_costs_bounded_memory_and_loses_nothing() {
     const QUOTA_BYTES: u64 = 4 << 20;
 
