@@ -57,9 +57,10 @@ impl TsoPauses {
     /// Returns whether a store that has seen the TSO at this time proves PD's data an old copy.
     #[must_use]
     pub fn is_forgotten(&self, physical_ms: u64) -> bool {
-        // A store rounds up, and a run may begin in the middle of a millisecond.
+        // A store rounds up, at most to the bound of the earlier run. A forgotten run may have
+        // stood still in the millisecond after it.
         let contains = |pause: &Pause| {
-            let first_ms = TimeStamp::new(pause.after).physical() + 2;
+            let first_ms = TimeStamp::new(pause.after).physical() + 1;
             (first_ms..TimeStamp::new(pause.before).physical()).contains(&physical_ms)
         };
 
@@ -90,7 +91,7 @@ mod tests {
         );
 
         let forgotten = (0..20).filter(|physical_ms| pauses.is_forgotten(*physical_ms));
-        assert_eq!(Vec::from_iter(forgotten), [12, 13, 14]);
+        assert_eq!(Vec::from_iter(forgotten), [11, 12, 13, 14]);
     }
 
     /// A tool may save a time of day as its position.

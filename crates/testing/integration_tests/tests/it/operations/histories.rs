@@ -39,15 +39,16 @@ fn range_deletion_that_pd_forgets_still_ends_the_past(loss: PdLoss) {
     site.run("txn put c/1 v");
     let before = site.timestamp();
 
-    // All runs from one copy begin at its saved bound, until the clock has passed that.
     copy_pd(&mut site);
-    let resumed_ms = site.timestamp() >> LOGICAL_BITS;
-    site.until("the TSO follows the clock", || {
-        Clock::system().unix_millis() > resumed_ms + 2
-    });
-
     assert_eq!(site.run(&format!("txn get c/1 --at {before}")).trim(), "v");
     site.run("unsafe-destroy-range c/ c0 --yes");
+    let destroyed_ms = site.timestamp() >> LOGICAL_BITS;
+
+    // All runs from one copy begin at its saved bound, until the clock has passed that.
+    site.kill(ONLY_PD);
+    site.until("the clock has passed the TSO", || {
+        Clock::system().unix_millis() > destroyed_ms + 2
+    });
 
     match loss {
         PdLoss::CopyBesideTheStore => {
@@ -116,10 +117,8 @@ fn writes_that_a_recovery_has_lost_stay_in_the_log() {
 
     site.stop(SURVIVOR);
     site.run("txn put c/1 lost");
-    let undo = format!(
-        "undo --prefix c/ --log {log} --to-time {} --yes",
-        site.timestamp()
-    );
+    let written = site.timestamp();
+    let undo = format!("undo --prefix c/ --log {log} --to-time {written} --yes");
     assert!(site.run(&undo).contains("keep 1"));
 
     (0..SURVIVOR).for_each(|number| site.kill(number));
@@ -127,6 +126,11 @@ fn writes_that_a_recovery_has_lost_stay_in_the_log() {
     site.until_logged(SURVIVOR, "waiting for other PD members");
     site.run("recover --yes");
     site.until_status("another history");
+
+    let stopped = site.run("log stop");
+    let (_, end) = stopped.split_once("it ends at ").expect(&stopped);
+    let end: u64 = end.split(' ').next().unwrap().parse().unwrap();
+    assert!(end >= written, "{stopped}");
 
     assert!(site.run(&undo).contains("add 1"));
     assert_eq!(site.run("txn get c/1").trim(), "lost");
