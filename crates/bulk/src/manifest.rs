@@ -227,16 +227,16 @@ pub(crate) fn main_kind_of(meta: &BackupMeta) -> KeyKind {
 }
 
 /// A range as its two bounds in hexadecimal.
-mod hex_range {
+pub(crate) mod hex_range {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
     use txn_types::KeyRange;
 
-    pub(super) fn serialize<S: Serializer>(range: &KeyRange, output: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(range: &KeyRange, output: S) -> Result<S::Ok, S::Error> {
         [hex::encode(&range.start), hex::encode(&range.end)].serialize(output)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<KeyRange, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<KeyRange, D::Error> {
         let [start, end] = <[String; 2]>::deserialize(input)?;
 
         Ok(KeyRange {

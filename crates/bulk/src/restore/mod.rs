@@ -1,7 +1,7 @@
 //! A restore of a chain of backups.
 //!
 //! 1. It checks the chain and its files, and that the range is empty. Nothing has changed so far.
-//! 2. It creates the missing keyspaces.
+//! 2. It creates the missing keyspaces, claims the range in PD, and checks again that it is empty.
 //! 3. If it is resumed, it compares the target with the last backup, to find what is missing.
 //! 4. It loads that. Each backup gets a new timestamp from the target: the old ones could lie ahead
 //!    of its clock, or below a deletion in a range that looks empty. Where neither is the case, the
@@ -29,12 +29,12 @@ use txn_types::{KeyRange, TimeStamp};
 
 use self::keyspaces::KeyspaceIds;
 pub use self::point::{PointRestore, PointRestoreSummary};
-use self::record::Record;
+use self::record::{Claim, Record};
 use self::target::{Target, Unit};
 use self::zones::{Rewrite, Zone};
 use crate::check::{Caveat, OtherKeys, Verdict, mismatch};
 use crate::manifest::{Section, WRITER};
-use crate::range_set::overlapping;
+use crate::range_set::{RangeSet, overlapping};
 use crate::session::Session;
 use crate::stored::StoredBackup;
 use crate::workers::Phase;
@@ -149,7 +149,6 @@ impl<'a> Restore<'a> {
             new_record.overwrites = true;
             new_record.replays_until = record.replays_until;
         }
-        let must_be_empty = !new_record.overwrites;
 
         // A restore that has loaded nothing starts anew, because any key in the range is a
         // client's. So does one that is now to overwrite: it must ignore the other keys.
@@ -175,9 +174,7 @@ impl<'a> Restore<'a> {
             empty_kinds,
             record: Mutex::new(interrupted.unwrap_or(new_record)),
         };
-        if !restore.is_resumed && must_be_empty {
-            restore.require_empty()?;
-        }
+        restore.require_free_target()?;
         Ok(restore)
     }
 
@@ -214,13 +211,41 @@ impl<'a> Restore<'a> {
             .collect()
     }
 
-    /// A keyspace that is yet to be created needs no check: PD gives it an id without data.
-    fn require_empty(&self) -> Result<()> {
-        for section in self.sections() {
-            let zones = self.placed_zones(section);
-            let target_of = |(zone, rewrite): &(&Zone, Rewrite)| rewrite.apply(&zone.source);
-            let ranges: Vec<KeyRange> = zones.iter().map(target_of).collect();
+    /// A keyspace that is yet to be created has none. PD will give it an id without data.
+    fn target_ranges(&self, section: &Section) -> Vec<KeyRange> {
+        let zones = self.placed_zones(section).into_iter();
+        zones
+            .map(|(zone, rewrite)| rewrite.apply(&zone.source))
+            .collect()
+    }
 
+    fn claims(&self) -> Vec<Claim> {
+        let mut claims = Vec::new();
+
+        for section in self.sections() {
+            let kind = section.kind;
+            let merged = RangeSet::from_iter(self.target_ranges(section));
+
+            claims.extend(
+                merged
+                    .ranges()
+                    .iter()
+                    .cloned()
+                    .map(|range| Claim { kind, range }),
+            );
+        }
+        claims
+    }
+
+    /// A restore that neither resumes nor overwrites needs an empty range for itself.
+    fn require_free_target(&self) -> Result<()> {
+        if self.is_resumed || self.record.lock().overwrites {
+            return Ok(());
+        }
+        record::require_unclaimed(&self.session, &self.id, &self.claims())?;
+
+        for section in self.sections() {
+            let ranges = self.target_ranges(section);
             let keys = self.session.cluster.keys(section.kind)?;
             self.session
                 .require_empty(keys, &ranges, section.skips_txn_values)?;
@@ -252,7 +277,7 @@ impl<'a> Restore<'a> {
             keyspaces::create_missing(&self.session, &self.zones, &mut self.keyspace_ids)?;
 
         let began_at = self.session.timestamp()?;
-        self.renew(began_at)?;
+        self.claim_range(began_at)?;
 
         let mut check = Check::default();
         for section in self.sections() {
@@ -269,6 +294,21 @@ impl<'a> Restore<'a> {
             created_keyspaces,
             check,
         })
+    }
+
+    /// The checks of a log can take long. Each restore saves its claims before it looks again, so
+    /// of two at least one sees the other's claims or its keys.
+    fn claim_range(&self, began_at: TimeStamp) -> Result<()> {
+        self.record.lock().claims = self.claims();
+        self.renew(began_at)?;
+
+        let checked = self.require_free_target();
+        if checked.is_err() {
+            // It has loaded nothing. The failed check has stopped its session, so this needs a new
+            // one. After a failure the record expires by itself.
+            let _ = record::end(&Session::new(self.session.cluster), &self.id);
+        }
+        checked
     }
 
     fn totals_in_zones(&self, backup: &StoredBackup) -> Totals {

@@ -153,7 +153,7 @@ impl<'a> PointRestore<'a> {
     ///
     /// Those of [`Restore::run`].
     pub fn run(mut self) -> Result<PointRestoreSummary> {
-        self.claim_target()?;
+        self.claim_time()?;
 
         let base = self.base.load()?;
         self.base.record.lock().replays_until = Some(self.ts.into_inner());
@@ -170,8 +170,8 @@ impl<'a> PointRestore<'a> {
         })
     }
 
-    /// Another restore may have begun since this one found the target empty.
-    fn claim_target(&self) -> Result<()> {
+    /// Restores of one base share a record, and another may have begun since this one read it.
+    fn claim_time(&self) -> Result<()> {
         let Restore {
             session,
             id,

@@ -1,16 +1,32 @@
 //! The record of an unfinished restore in the target's PD.
 //!
 //! It lets the same restore go on in a range that is no longer empty. It says nothing of progress:
-//! the data that was loaded may have been deleted since.
+//! the data that was loaded may have been deleted since. It also keeps other restores out of
+//! that range.
 
 use cluster_control::internal::RESTORE_PREFIX;
 use pd_client::internal::global_config_names;
 use serde::{Deserialize, Serialize};
-use txn_types::TimeStamp;
+use txn_types::{KeyRange, TimeStamp};
 
 use crate::barrier::{Barrier, RESUME_TIME};
+use crate::manifest::hex_range;
 use crate::session::Session;
-use crate::{Cluster, Error, RestoreOptions, Result};
+use crate::{Cluster, Error, KeyKind, RestoreOptions, Result};
+
+/// A range of the target that a restore writes to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) kind: KeyKind,
+    #[serde(with = "hex_range")]
+    pub(super) range: KeyRange,
+}
+
+impl Claim {
+    fn overlaps(&self, other: &Claim) -> bool {
+        self.kind == other.kind && self.range.intersection(&other.range).is_some()
+    }
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -27,6 +43,8 @@ pub(super) struct Record {
     /// Set once the base of a log is restored: the time up to which the log is being replayed.
     #[serde(default)]
     pub(super) replays_until: Option<u64>,
+    #[serde(default)]
+    pub(super) claims: Vec<Claim>,
     saved_at_ms: u64,
 }
 
@@ -55,18 +73,27 @@ impl Record {
     /// Fails if a restore of the same base goes to another time. The target may then get keys that
     /// this restore would leave there.
     pub(super) fn require_time(&self, ts: Option<TimeStamp>) -> Result<()> {
-        let unfinished = self
-            .replays_until
-            .or(self.restores_until)
-            .map(TimeStamp::new);
-
-        match unfinished.filter(|until| Some(*until) != ts) {
-            Some(until) => Err(Error::Invalid(format!(
-                "a restore of this log to {until} is running or was interrupted: finish it with \
-                 that timestamp, or abandon it"
-            ))),
-            None => Ok(()),
+        match self.restored_time() {
+            Some(until) if Some(until) != ts => Err(self.unfinished_error()),
+            _ => Ok(()),
         }
+    }
+
+    fn restored_time(&self) -> Option<TimeStamp> {
+        self.replays_until
+            .or(self.restores_until)
+            .map(TimeStamp::new)
+    }
+
+    fn unfinished_error(&self) -> Error {
+        let advice = match self.restored_time() {
+            Some(until) => format!("finish it with --to-time {until}"),
+            None => "repeat its command".to_owned(),
+        };
+
+        Error::Invalid(format!(
+            "another restore into this range is running or was interrupted: {advice}, or abandon it"
+        ))
     }
 
     pub(super) fn save(&self, session: &Session<'_>, id: &str) -> Result<()> {
@@ -78,6 +105,25 @@ impl Record {
 
         session.retry(|| session.wait(session.pd().set_global_config(id, Some(bytes.clone()))))
     }
+}
+
+fn all_ids(session: &Session<'_>) -> Result<Vec<String>> {
+    session.retry(|| session.wait(global_config_names(session.pd(), RESTORE_PREFIX)))
+}
+
+/// Fails if a restore of other backups has claimed any of these keys.
+pub(super) fn require_unclaimed(session: &Session<'_>, own_id: &str, own: &[Claim]) -> Result<()> {
+    let is_contested = |claim: &Claim| own.iter().any(|own_claim| own_claim.overlaps(claim));
+
+    for id in all_ids(session)? {
+        if id != own_id
+            && let Some(other) = Record::load_recent(session, &id)?
+            && other.claims.iter().any(is_contested)
+        {
+            return Err(other.unfinished_error());
+        }
+    }
+    Ok(())
 }
 
 /// Returns the barrier of a restore. GC must not remove a deletion of an incremental backup before
@@ -100,8 +146,7 @@ impl Cluster {
     pub fn abandon_restores(&self) -> Result<usize> {
         let session = Session::new(self);
 
-        let ids =
-            session.retry(|| session.wait(global_config_names(session.pd(), RESTORE_PREFIX)))?;
+        let ids = all_ids(&session)?;
         for id in &ids {
             end(&session, id)?;
         }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bulk::{
     Backup, BackupOptions, Cluster, Error, Event, KeyRange, Location, LogOptions, Monitor, Restore,
@@ -19,27 +19,36 @@ use crate::fixture::{config, start, stop};
 const KEY: &str = "k";
 const VALUE: &str = "v";
 
+/// A prepared restore checks again that its range is empty, and then loads it.
+const PHASES_UNTIL_LOADED: usize = 2;
+
 /// Interrupts the jobs that use its monitor.
 #[derive(Default)]
 struct Interrupter {
-    is_armed: Arc<AtomicBool>,
+    /// Zero unless an interruption is planned.
+    phases_left: Arc<AtomicUsize>,
 }
 
 impl Interrupter {
     fn monitor(&self) -> Monitor {
-        let is_armed = Arc::clone(&self.is_armed);
+        let phases_left = Arc::clone(&self.phases_left);
         let should_stop = Arc::new(AtomicBool::new(false));
         let monitor = Monitor::new().stop_when(Arc::clone(&should_stop));
 
         monitor.on_event(move |event| {
-            if event == Event::PhaseEnded && is_armed.load(Ordering::Relaxed) {
+            let count_down = |left: usize| left.checked_sub(1);
+
+            if event == Event::PhaseEnded
+                && phases_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down)
+                    == Ok(1)
+            {
                 should_stop.store(true, Ordering::Relaxed);
             }
         })
     }
 
-    fn interrupt_after_next_phase(&self) {
-        self.is_armed.store(true, Ordering::Relaxed);
+    fn interrupt_after_phases(&self, count: usize) {
+        self.phases_left.store(count, Ordering::Relaxed);
     }
 }
 
@@ -77,7 +86,7 @@ fn resumed_backup_copies_a_range_again_if_its_file_is_missing() {
 
     // The backup copies the transactional keys, and stops before the raw ones.
     let interrupter = Interrupter::default();
-    interrupter.interrupt_after_next_phase();
+    interrupter.interrupt_after_phases(1);
     let result = back_up(&node, &location, interrupter.monitor());
     assert_eq!(result, Err(Error::Interrupted));
 
@@ -110,7 +119,7 @@ fn resumed_restore_loads_a_key_that_a_client_has_deleted_meanwhile() {
     let interrupter = Interrupter::default();
     let cluster = connect(&target, interrupter.monitor());
     let restore = Restore::prepare(&cluster, &chain, &options).unwrap();
-    interrupter.interrupt_after_next_phase();
+    interrupter.interrupt_after_phases(PHASES_UNTIL_LOADED);
     assert_eq!(restore.run(), Err(Error::Interrupted));
     drop(cluster);
 
@@ -125,6 +134,51 @@ fn resumed_restore_loads_a_key_that_a_client_has_deleted_meanwhile() {
     assert_eq!(block_on(client.get(KEY)).unwrap(), expected);
 
     block_on(client.close());
+    drop(cluster);
+    stop(target);
+}
+
+#[test]
+fn prepared_restore_yields_to_one_that_has_come_first() {
+    let backup_dir = tempfile::tempdir().unwrap();
+    let chain_of = |name| {
+        [Location::new(
+            backup_dir.path().join(name).to_str().unwrap(),
+        )]
+    };
+    let fast_chain = chain_of("fast");
+    let slow_chain = chain_of("slow");
+
+    let source_dir = tempfile::tempdir().unwrap();
+    let source = start_with_one_key(source_dir.path());
+    for [location] in [&fast_chain, &slow_chain] {
+        back_up(&source, location, Monitor::new()).unwrap();
+    }
+    stop(source);
+
+    let target_dir = tempfile::tempdir().unwrap();
+    let target = start(target_dir.path());
+    let options = RestoreOptions::default();
+
+    let cluster = connect(&target, Monitor::new());
+    let prepare = |chain| Restore::prepare(&cluster, chain, &options).unwrap();
+    let beside_fast = prepare(&slow_chain);
+    let after_fast = prepare(&slow_chain);
+
+    let interrupter = Interrupter::default();
+    let interrupted_cluster = connect(&target, interrupter.monitor());
+    let fast = Restore::prepare(&interrupted_cluster, &fast_chain, &options).unwrap();
+    interrupter.interrupt_after_phases(PHASES_UNTIL_LOADED);
+    assert_eq!(fast.run(), Err(Error::Interrupted));
+    drop(interrupted_cluster);
+
+    let error = beside_fast.run().unwrap_err().to_string();
+    assert!(error.contains("another restore"), "{error}");
+
+    prepare(&fast_chain).run().unwrap();
+    assert_eq!(after_fast.run(), Err(Error::TargetNotEmpty));
+    assert_eq!(cluster.abandon_restores(), Ok(0));
+
     drop(cluster);
     stop(target);
 }

@@ -37,7 +37,7 @@ pub(super) fn after_failure_of(job: Job, error: Error) -> anyhow::Error {
     };
 
     let outcome = match error {
-        Error::Invalid(_) => format!("the {name} has failed"),
+        Error::Invalid(_) | Error::TargetNotEmpty => format!("the {name} has failed"),
         _ if is_denied(&error) => match job {
             Job::Backup => "the backup has failed; with a grant on a prefix, pass --txn or --raw",
             Job::Restore => "the restore has failed; it needs the role admin",

@@ -70,11 +70,21 @@ fn restore_point(
     }
 
     // An age, or the latest time, would name another timestamp in the next run.
+    print_notice(&format!(
+        "restoring the time {}",
+        timestamp::show(restore.ts().into_inner())
+    ));
     let incomplete = format!(
         "the restore is incomplete; repeat it within an hour with --to-time {}",
         restore.ts()
     );
-    let restored = restore.run().context(incomplete)?;
+    let restored = match restore.run() {
+        // A repetition would not help: another restore or a client has come first.
+        Err(error @ (bulk::Error::Invalid(_) | bulk::Error::TargetNotEmpty)) => {
+            return Err(error.into());
+        }
+        restored => restored.context(incomplete)?,
+    };
 
     let mut replay = format!(
         "replayed the log up to {}: {} keys, all read back",

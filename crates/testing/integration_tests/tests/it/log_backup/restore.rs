@@ -412,6 +412,7 @@ async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
     commit(&source.client, &[("base", "v")]).await;
     source.run("log start DEST");
     let end = commit(&source.client, &[(&"k".repeat(2000), "v")]).await;
+    source.run("log start DEST");
     source.run("log stop");
 
     // This target takes the base, and rejects the key of the log.
@@ -431,6 +432,11 @@ async fn restore_that_fails_in_the_replay_is_unfinished_and_resumes() {
             .unwrap_err()
             .contains("was interrupted")
     );
+
+    // The latest time has another base by now.
+    let latest = format!("restore {} --to-time latest", source.destination);
+    let error = run(&target, &latest).unwrap_err();
+    assert!(error.contains(&format!("--to-time {end}")), "{error}");
 
     target.stop().await.unwrap();
     let config = fs::read_to_string(target.config_file()).unwrap();
