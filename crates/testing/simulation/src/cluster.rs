@@ -233,11 +233,6 @@ impl Cluster {
         store_id <= self.without_liveness
     }
 
-    /// Returns whether some stores have store liveness, and others lack it.
-    pub(crate) fn is_mixed(&self) -> bool {
-        (1..STORES).contains(&self.without_liveness)
-    }
-
     /// Increments the coverage counter of an event.
     pub(crate) fn count(&self, what: &'static str) {
         *self.reached.lock().entry(what).or_default() += 1;

@@ -13,7 +13,6 @@ use txn_types::TimeStamp;
 
 use crate::application::Application;
 use crate::client::Client;
-use crate::cluster::Cluster;
 use crate::pessimistic::Held;
 use crate::transactions::{TTL_MS, TxnOutcome, Writes};
 
@@ -27,28 +26,13 @@ struct Increment {
     outcome: TxnOutcome,
 }
 
-struct Holder {
-    start: TimeStamp,
-    /// The result of [`lease_fallbacks`] before it asked for the lock.
-    earlier_fallbacks: usize,
-}
-
-/// Counts the terms that leaders may have begun to fall back to a time-based lease, after PD has
-/// moved voters to stores without liveness. Like any election, that loses the in-memory locks.
-fn lease_fallbacks(cluster: &Cluster) -> usize {
-    match cluster.is_mixed() {
-        true => cluster.network.elections.lock().renewed_terms(),
-        false => 0,
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct Counters {
     /// Increments by the marker key that the transaction writes along with the counters.
     increments: Mutex<BTreeMap<Vec<u8>, Increment>>,
     /// The transaction that holds each counter's lock, during the phase in which no lock may be
     /// lost.
-    holders: Mutex<BTreeMap<usize, Holder>>,
+    holders: Mutex<BTreeMap<usize, TimeStamp>>,
 }
 
 fn incremented(value: &[u8]) -> Vec<u8> {
@@ -152,11 +136,6 @@ impl Counters {
     pub(crate) async fn hold(&self, client: &Client) {
         let which = client.cluster.rng.below(COUNTERS.len() as u64) as usize;
         let mut held = Held::begin(client, LONG_TTL_MS).await;
-        let holder = Holder {
-            start: held.start,
-            earlier_fallbacks: lease_fallbacks(&client.cluster),
-        };
-
         let locked = client.lock_key(&mut held, COUNTERS[which]).await;
         assert!(
             locked.is_some(),
@@ -168,22 +147,13 @@ impl Counters {
         client
             .cluster
             .log_event(format!("{start} has locked {key}"));
-
-        let other = self.holders.lock().insert(which, holder);
-        if let Some(other) = other
-            && other.earlier_fallbacks == lease_fallbacks(&client.cluster)
-        {
-            panic!(
-                "{start} acquired the lock of {key}, which {} holds",
-                other.start
-            );
+        let other = self.holders.lock().insert(which, held.start);
+        if let Some(other) = other {
+            panic!("{start} acquired the lock of {key}, which {other} holds");
         }
-
         client.pause(500).await;
         client.cluster.log_event(format!("{start} releases {key}"));
-        self.holders
-            .lock()
-            .retain(|_, holder| holder.start != start);
+        self.holders.lock().remove(&which);
         client.release_locks(&held).await;
         client.cluster.count("lock held to the end");
     }

@@ -36,15 +36,6 @@ impl Elections {
         );
     }
 
-    /// Returns how often a leader has won the term after its own.
-    pub(crate) fn renewed_terms(&self) -> usize {
-        let is_renewed = |((region_id, term), store_id): &(&(u64, u64), &u64)| {
-            self.leaders.get(&(*region_id, term + 1)) == Some(store_id)
-        };
-
-        self.leaders.iter().filter(is_renewed).count()
-    }
-
     /// Records that a store has won an election.
     pub(crate) fn won(&mut self, region_id: u64, term: u64, store_id: u64) {
         let first = *self.leaders.entry((region_id, term)).or_insert(store_id);
