@@ -12,9 +12,11 @@
 //! 3. A group waits for no lock. The write of a key that is locked or in conflict leaves the group,
 //!    and commits alone.
 //! 4. After any other error that may concern only one key, all writes commit alone.
+//! 5. A group commits only with 1PC. Its locks would tie the keys together: a range deletion or a
+//!    flashback of one would roll back the others, after their responses. So the writes also
+//!    commit alone if the region has just split, or if the store declines 1PC.
 //!
-//! A group normally commits with 1PC. If its region has just split, it spans both halves, and an
-//! outage of one half fails all of its writes.
+//! Just after a split, an outage of one half can still fail all writes of a group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -232,7 +234,7 @@ async fn commit_group(client: &Client, mut group: Vec<QueuedWrite>) {
             result @ (Ok(_) | Err(Error::Undetermined(_) | Error::Unavailable(_))) => {
                 return reply_to(group, &Reply::Finished(result));
             }
-            // Such as a key that is too long. The error does not say which one.
+            // Rules 4 and 5. The error for a key that is too long does not say which one.
             Err(_) => break,
         }
 
@@ -244,7 +246,9 @@ async fn commit_group(client: &Client, mut group: Vec<QueuedWrite>) {
 }
 
 async fn attempt_commit(client: &Client, group: &[QueuedWrite]) -> Result<TimeStamp> {
-    let options = Gateway::transaction_options().giving_way_to_locks();
+    let options = Gateway::transaction_options()
+        .giving_way_to_locks()
+        .with_independent_keys();
     let mut transaction = client.begin_with(options).await?;
 
     for write in group {

@@ -146,9 +146,14 @@ impl Committer {
 
     /// Takes the transaction to its outcome.
     async fn decide(&self) -> (Result<TimeStamp>, Cleanup) {
+        let needs_one_phase = self.options.has_independent_keys && self.mutations.len() > 1;
+
         let reached = match self.prewrite_all().await {
             Ok(Prewritten::Committed(commit_ts)) => return (Ok(commit_ts), Cleanup::None),
             Ok(Prewritten::AsyncLocked(commit_ts)) => Ok(commit_ts),
+            Ok(Prewritten::Locked) if needs_one_phase => Err(Error::Rejected(
+                "the keys cannot commit in one phase".to_owned(),
+            )),
             Ok(Prewritten::Locked) => self.commit_in_second_phase().await,
             Err(error) => Err(error),
         };

@@ -31,6 +31,7 @@ pub struct TransactionOptions {
     allows_async_commit: bool,
     is_ordered_by_start: bool,
     gives_way_to_locks: bool,
+    has_independent_keys: bool,
 }
 
 impl Default for TransactionOptions {
@@ -49,6 +50,7 @@ impl TransactionOptions {
             allows_async_commit: true,
             is_ordered_by_start: false,
             gives_way_to_locks: false,
+            has_independent_keys: false,
         }
     }
 
@@ -87,6 +89,12 @@ impl TransactionOptions {
     pub(crate) fn giving_way_to_locks(mut self) -> TransactionOptions {
         self.gives_way_to_locks = true;
         self
+    }
+
+    /// Commits several keys only with 1PC, and otherwise fails with [`Error::Rejected`].
+    pub(crate) fn with_independent_keys(mut self) -> TransactionOptions {
+        self.has_independent_keys = true;
+        self.without_async_commit()
     }
 }
 

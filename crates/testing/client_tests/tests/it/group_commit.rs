@@ -11,6 +11,7 @@ use futures::future::{join, join_all, select};
 use online_config::ReadableSize;
 use parking_lot::Mutex;
 use test_case::test_case;
+use txn_types::Key;
 
 use crate::world::{Delivery, LOCK_TTL, TIMEOUT, World, text_of};
 
@@ -123,6 +124,25 @@ fn locked_key_delays_only_its_own_write() {
 
     let holder_ts = world.run(holder.commit()).unwrap().unwrap();
     assert!(world.run(blocked).unwrap() > holder_ts);
+}
+
+#[test]
+fn write_survives_the_deletion_of_a_key_that_was_in_its_group() {
+    let world = World::new(1, &[]);
+    let committer = GroupCommitter::new(world.client_with(|request| match request {
+        Request::Commit(_) => Delivery::NotSent,
+        _ => Delivery::Served,
+    }));
+
+    // The committer still takes both halves for one region.
+    world.run(put(&committer, "first")).unwrap();
+    world.split(Key::from_raw(b"m"));
+
+    let (deleted, kept) = world.run(join(put(&committer, "a"), put(&committer, "z")));
+    deleted.unwrap();
+    world.delete_range("a", "b");
+
+    assert_eq!(value_at(&world, "z", kept.unwrap()).unwrap(), b"z");
 }
 
 #[test]
