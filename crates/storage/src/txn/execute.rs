@@ -25,7 +25,7 @@ use lock_manager::LockManager;
 use mvcc::Statistics;
 use runtime::Instant;
 use tracker::TrackerHandle;
-use txn_types::Key;
+use txn_types::{Key, KeyRange};
 
 use super::command::{Stamp, WriteCommand, WriteContext, WriteResult};
 use super::confirmation::{Claim, Confirmation, Effect};
@@ -285,7 +285,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         self.stamp(stamp, &mut modifies, &mut guard).await?;
         let _registration = match modifies.first() {
             Some(Modify::DeleteRange(_, start, end)) if env.kind == DELETE_RANGE => {
-                let range = start.clone()..end.clone();
+                let range = KeyRange::new(start.as_encoded(), end.as_encoded());
                 Some(self.shared.range_deletions.register(range))
             }
             _ => None,

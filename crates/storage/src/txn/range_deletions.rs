@@ -12,14 +12,16 @@
 //!
 //! Step 3 excludes the registration of step 2. So a write that passes the check reaches the engine
 //! before the write of any deletion that it has not seen.
+//!
+//! A flashback does not latch the keys that it finds unchanged, so its end counts as a deletion of
+//! its range. A command that has waited through all of it would otherwise commit below it.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv::{Modify, region_error};
 use parking_lot::RwLock;
-use txn_types::Key;
+use txn_types::KeyRange;
 
 use crate::Result;
 
@@ -35,9 +37,9 @@ pub(super) struct Generation(u64);
 
 #[derive(Default)]
 struct Ranges {
-    in_flight: Vec<Range<Key>>,
+    in_flight: Vec<KeyRange>,
     /// From the newest to the oldest.
-    finished: VecDeque<Range<Key>>,
+    finished: VecDeque<KeyRange>,
 }
 
 /// The recent range deletions of a store.
@@ -51,7 +53,7 @@ pub(super) struct RangeDeletions {
 /// A registered deletion. It counts as finished when this is dropped.
 pub(super) struct Registration<'a> {
     deletions: &'a RangeDeletions,
-    range: Range<Key>,
+    range: KeyRange,
 }
 
 impl RangeDeletions {
@@ -59,7 +61,8 @@ impl RangeDeletions {
         Generation(self.generation.load(Ordering::Acquire))
     }
 
-    pub(super) fn register(&self, range: Range<Key>) -> Registration<'_> {
+    /// Registers a range of encoded keys.
+    pub(super) fn register(&self, range: KeyRange) -> Registration<'_> {
         self.ranges.write().in_flight.push(range.clone());
         Registration {
             deletions: self,
@@ -79,8 +82,11 @@ impl RangeDeletions {
 
         let unseen = ranges.finished.iter().take(unseen_count);
         let mut candidates = ranges.in_flight.iter().chain(unseen);
-        let has_a_key =
-            |range: &Range<Key>| modifies.iter().any(|modify| range.contains(modify.key()));
+        let has_a_key = |range: &KeyRange| {
+            modifies
+                .iter()
+                .any(|modify| range.contains(modify.key().as_encoded()))
+        };
 
         if unseen_count > ranges.finished.len() || candidates.any(has_a_key) {
             return Err(kv::Error::from(region_error::stale_command()).into());
@@ -92,7 +98,7 @@ impl RangeDeletions {
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut ranges = self.deletions.ranges.write();
-        let is_own = |range: &Range<Key>| *range == self.range;
+        let is_own = |range: &KeyRange| *range == self.range;
         let position = ranges.in_flight.iter().position(is_own);
         let range = ranges
             .in_flight
@@ -107,11 +113,12 @@ impl Drop for Registration<'_> {
 #[cfg(test)]
 mod tests {
     use engine_traits::Cf;
+    use txn_types::Key;
 
     use super::*;
 
-    fn range(start: &[u8], end: &[u8]) -> Range<Key> {
-        Key::from_raw(start)..Key::from_raw(end)
+    fn range(start: &[u8], end: &[u8]) -> KeyRange {
+        KeyRange::new(start, end).encoded()
     }
 
     fn admits(deletions: &RangeDeletions, since: Generation, key: &[u8]) -> bool {

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Poll;
 
 use api_version::ApiV1;
+use concurrency_manager::internal::{TsoView, set_tso_view};
 use engine_mem::MemEngine;
 use futures::FutureExt as _;
 use futures::future::{Either, ready, select};
@@ -140,6 +141,10 @@ async fn writer(storage: Store, ctx: kvrpcpb::Context, rng: Rng, outside: Arc<Ou
                 "a write slipped into a flashback"
             ),
             Err(Error::Mvcc(_)) => {}
+            Err(Error::Kv(kv::Error::Region(error))) if error.has_stale_command() => assert!(
+                outside.prepared.load(Ordering::SeqCst),
+                "only the end of a flashback makes a command stale"
+            ),
             Err(error) => assert!(is_in_progress(&error), "{error}"),
         }
     }
@@ -415,6 +420,39 @@ fn flashback_commits_above_server_chosen_commit_timestamps() {
     let ctx = world.context();
     let now = state(&world.storage, &ctx, 200);
     assert_eq!(world.run(now), Some(State::new()));
+}
+
+#[test]
+fn write_that_waits_through_a_whole_flashback_is_rejected() {
+    let world = World::new(1);
+    let manager = world.storage.concurrency_manager();
+    let tso_view = Arc::new(TsoView::new(90.into(), None, &world.stepper.runtime()));
+    set_tso_view(manager, tso_view.clone());
+
+    // The 1PC will commit at 101, and first waits for a PD that does not respond.
+    manager.update_max_ts(100.into(), "test").unwrap();
+    manager.set_limit_source(Arc::new(|| ready(None).boxed()));
+
+    let mut request = PrewriteRequest::default();
+    request.set_context(world.context());
+    request.set_start_version(90);
+    request.set_primary_lock(b"k".to_vec());
+    request.set_try_one_pc(true);
+    request
+        .mut_mutations()
+        .push_default()
+        .set_key(b"k".to_vec());
+
+    let prewrite = Prewrite::try_from(request).unwrap();
+    let prewrite = world.start(world.storage.sched_txn_command(prewrite, tracker()));
+    world.stepper.run_until_stalled();
+
+    tso_view.observe(120.into());
+    set_back_at_last(&world, (110, 80), 120).unwrap();
+
+    let prewritten = world.run(prewrite);
+    let restored = world.run(state(&world.storage, &world.context(), 120));
+    assert_eq!(restored, Some(State::new()), "{prewritten:?}");
 }
 
 /// Its client has given up, and the next flashback has begun.

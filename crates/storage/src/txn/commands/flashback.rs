@@ -3,7 +3,7 @@
 //!
 //! *Prepare* excludes all other writers:
 //! 1. The region enters the flashback state: commands that were processed earlier but are not
-//!    written yet will be rejected.
+//!    written yet will be rejected, even after the flashback has ended (`range_deletions.rs`).
 //! 2. All locks of other transactions are rolled back, including in-memory locks.
 //! 3. The first changed key is locked. Its lock shows that the flashback is in progress, and its
 //!    commit that it is complete.
@@ -36,7 +36,7 @@ use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
 use mvcc::{ChangedKeys, ScannedLocks, SnapshotReader};
 use tracker::TrackerHandle;
-use txn_types::{Key, LockValue, TimeStamp, Write};
+use txn_types::{Key, KeyRange, LockValue, TimeStamp, Write};
 
 use super::flashback_steps::{CommitFirst, LockFirst, RewriteKeys, RollbackLocks};
 use super::take_context;
@@ -73,6 +73,12 @@ pub(super) struct Target {
 impl Target {
     fn span(&self) -> KeySpan {
         KeySpan::of_range(self.start.as_ref(), self.end.as_ref())
+    }
+
+    fn encoded_range(&self) -> KeyRange {
+        let start = self.start.as_ref().map(Key::as_encoded);
+        let end = self.end.as_ref().map(Key::as_encoded);
+        KeyRange::new(start.unwrap_or_default(), end.unwrap_or_default())
     }
 
     fn new(
@@ -333,6 +339,11 @@ impl<E: Engine, L: LockManager> Work<E, L> {
                 return Err(error);
             }
         }
+
+        // The region's state is about to stop rejecting the commands from before the flashback.
+        let deletions = &self.scheduler.shared.range_deletions;
+        drop(deletions.register(self.target.encoded_range()));
+
         let Target { ctx, start_ts, .. } = self.target;
         let engine = self.scheduler.engine();
         Ok(engine.finish_flashback(ctx, start_ts).await?)
