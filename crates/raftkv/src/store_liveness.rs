@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_traits::KvEngine;
+use futures::channel::oneshot;
 use liveness::{Liveness, STUCK_TIMEOUT, Watchdog};
 use raft_log_engine::RaftLog;
 use raftstore::Store;
+use raftstore::internal::{TermRenewalHook, set_term_renewal_hook};
 use runtime::{Instant, Shutdown};
 
 use crate::commands::{Command, CommandQueue};
@@ -33,12 +35,29 @@ pub(crate) fn start<E: KvEngine, L: RaftLog>(
     let liveness = Arc::new(Liveness::new(shards[0].store_id(), incarnation, settings));
     let notify = commands.clone();
     liveness.listen(move || notify.broadcast(|| Command::Liveness));
+    set_term_renewal_hook(shards[0].meta(), renewal_by_transfer(commands.clone()));
+
     for store in shards {
         store.enable_liveness(&liveness, now)?;
     }
     let heartbeats = liveness::run(liveness.clone(), links, threads.runtime.clone(), stop);
     threads.spawn("store-liveness", heartbeats);
     Ok(Some(liveness))
+}
+
+/// A leader whose quorum lacks liveness needs a new term. A transfer keeps its in-memory locks.
+fn renewal_by_transfer(commands: CommandQueue) -> TermRenewalHook {
+    Box::new(move |region_id, peer_id| {
+        // After a failure, the leader asks again at its next tick.
+        let (responder, _response) = oneshot::channel();
+
+        let transfer = Command::TransferLeader {
+            region_id,
+            peer_id,
+            responder,
+        };
+        commands.submit(transfer, 0);
+    })
 }
 
 /// Watches one shard. If it hangs or its disk is full, the store stops its heartbeats, and the

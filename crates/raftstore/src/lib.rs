@@ -51,7 +51,9 @@ pub use tasks::{LogWrite, RegionHasher, Task, TaskKind, TaskResult, hash_all_dat
 /// Items that only the workspace needs. They are not part of the public API.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::meta::{SpaceMeasurement, StalePeerCheck, StallReport};
+    pub use crate::meta::{
+        SpaceMeasurement, StalePeerCheck, StallReport, TermRenewalHook, set_term_renewal_hook,
+    };
     pub use crate::unapplied_puts::{PutVisitor, visit_unapplied_puts};
 
     /// What a store records about a data directory that was restored from an old copy.

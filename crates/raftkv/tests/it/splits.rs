@@ -42,8 +42,12 @@ pub(crate) fn context(region: &Region, store_id: u64) -> kvproto::kvrpcpb::Conte
 
 /// Starts three stores that all have a peer of the first region.
 pub(crate) fn three() -> (Stepper, Arc<Network>) {
+    three_on(Network::default())
+}
+
+pub(crate) fn three_on(network: Network) -> (Stepper, Arc<Network>) {
     let stepper = Stepper::new(1);
-    let network = Arc::new(Network::default());
+    let network = Arc::new(network);
     let mut region = LocalRegion::all_keys(2, 1, 3).region;
     for store_id in 2..=STORES {
         let mut peer = Peer::default();

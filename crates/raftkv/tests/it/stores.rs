@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, FutureExt as _, ready};
 use kv::{Result, conformance};
 use kvproto::metapb::Region;
 use kvproto::raft_serverpb::RaftMessage;
+use liveness::{Heartbeat, HeartbeatError, HeartbeatResponse};
 use parking_lot::Mutex;
 use raft_log_engine::MemoryLog;
 use raftkv::{Inbox, RaftEngine, SplitConfig, SplitId, SplitIds, Start, Transport};
@@ -73,9 +74,12 @@ pub(crate) struct Network {
     pub(crate) stores: Mutex<BTreeMap<u64, Connected>>,
     /// If set, snapshots are added to this list instead of being delivered.
     pub(crate) stuck_snapshots: Mutex<Option<Vec<RaftMessage>>>,
+    pub(crate) stores_with_liveness: Vec<u64>,
 }
 
+#[derive(Clone)]
 struct TestTransport {
+    has_liveness: bool,
     network: Weak<Network>,
     runtime: Runtime,
 }
@@ -91,7 +95,29 @@ impl TestTransport {
     }
 }
 
+impl liveness::Transport for TestTransport {
+    fn ask(
+        &self,
+        store_id: u64,
+        heartbeat: Heartbeat,
+    ) -> BoxFuture<'static, std::result::Result<HeartbeatResponse, HeartbeatError>> {
+        let respond = || {
+            let store = self.store(store_id).ok_or(HeartbeatError::Lost)?;
+            let liveness = store.engine.liveness().ok_or(HeartbeatError::Foreign)?;
+            Ok(liveness.handle_heartbeat(&heartbeat, self.runtime.clock.now()))
+        };
+        ready(respond()).boxed()
+    }
+}
+
 impl Transport for TestTransport {
+    fn liveness(&self) -> Option<(liveness::Settings, Arc<dyn liveness::Transport>)> {
+        match self.has_liveness {
+            true => Some((liveness::Settings::default(), Arc::new(self.clone()))),
+            false => None,
+        }
+    }
+
     fn send(&self, messages: Vec<RaftMessage>) {
         for message in messages {
             if let Some(store) = self.store(message.get_to_peer().get_store_id()) {
@@ -187,6 +213,7 @@ pub(crate) fn parameters(
         max_pending_bytes: 64 << 20,
         inbox: Inbox::new(64 << 20),
         transport: Arc::new(TestTransport {
+            has_liveness: network.stores_with_liveness.contains(&store_id),
             network: Arc::downgrade(network),
             runtime: stepper.runtime(),
         }),

@@ -53,6 +53,17 @@ pub use stalls::{StalePeerCheck, StallReport};
 /// Groups of store ids, the best first.
 type StoreOrder = Arc<[BTreeSet<u64>]>;
 
+/// Takes the ids of a region and of its leader, which needs a new term.
+///
+/// The caller of the store writes the state that would end with the term, and then transfers the
+/// leadership to that same peer. The hook runs on a Raft thread, at every tick until then.
+pub type TermRenewalHook = Box<dyn Fn(u64, u64) + Send + Sync>;
+
+/// Installs the hook, unless the store has one. Without it, a leader renews its term at once.
+pub fn set_term_renewal_hook(meta: &StoreMeta, hook: TermRenewalHook) {
+    meta.term_renewal_hook.get_or_init(|| hook);
+}
+
 /// Returns the shard that runs a region, on a store with `shards` of them.
 #[must_use]
 pub fn shard_of(region_id: u64, shards: usize) -> usize {
@@ -88,6 +99,7 @@ pub struct StoreMeta {
     pub(crate) guard_marker: Mutex<GuardMarker>,
     pub(crate) observer: OnceLock<Arc<dyn ApplyObserver>>,
     pub(crate) lock_checker: OnceLock<Arc<dyn ReadLockChecker>>,
+    pub(crate) term_renewal_hook: OnceLock<TermRenewalHook>,
     merge_hook: OnceLock<MergeHook>,
     staged_ssts: OnceLock<Arc<StagedSsts>>,
     destroy_queue: OnceLock<Arc<DestroyQueue>>,
@@ -153,6 +165,7 @@ impl StoreMeta {
             guard_marker: Mutex::default(),
             observer: OnceLock::new(),
             lock_checker: OnceLock::new(),
+            term_renewal_hook: OnceLock::new(),
             merge_hook: OnceLock::new(),
             staged_ssts: OnceLock::new(),
             destroy_queue: OnceLock::new(),

@@ -45,27 +45,43 @@ pub(super) fn check(
     Ok(())
 }
 
+/// When a leader should campaign for a new term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Renewal {
+    AtOnce,
+    /// The leader may have in-memory locks, and can still write them.
+    AfterLocks,
+}
+
 /// Returns whether a leader should campaign for a new term, and can expect to win it.
 ///
 /// It should if it can have no lease in this term: a transfer has failed, or too many voters have
 /// turned out to lack store liveness. Every read would need read index, and change feeds would
 /// stand still. Likewise after an undetermined write is applied, because writes that are based on
 /// this term are rejected.
-pub(super) fn needs_new_term(
+pub(super) fn due_renewal(
     facts: &Facts<'_>,
     lease: &Lease,
     proposals: &Proposals,
     membership: &Membership,
-) -> bool {
+) -> Option<Renewal> {
     let has_transfer_failed = lease.has_ended() && facts.transferee.is_none();
     let is_undetermined_applied = proposals
         .undetermined_in(facts.term)
         .is_some_and(|index| index <= facts.applied.index);
 
-    (has_transfer_failed || lease.lacks_supporting_stores(facts) || is_undetermined_applied)
-        && facts.has_own_entry_applied()
+    let renewal = if has_transfer_failed || is_undetermined_applied {
+        Renewal::AtOnce
+    } else if lease.lacks_supporting_stores(facts) {
+        Renewal::AfterLocks
+    } else {
+        return None;
+    };
+
+    let can_win = facts.has_own_entry_applied()
         && !facts.has_pending_conf_change
-        && membership.has_responsive_quorum(facts, facts.region)
+        && membership.has_responsive_quorum(facts, facts.region);
+    can_win.then_some(renewal)
 }
 
 /// Returns the response to a TiKV leader's `MsgTransferLeader`, unless that is stale.
@@ -127,7 +143,7 @@ mod tests {
             ..fixture.leader()
         };
         let needs_term = |lease: &Lease| {
-            needs_new_term(&facts, lease, &Proposals::default(), &Membership::default())
+            due_renewal(&facts, lease, &Proposals::default(), &Membership::default()).is_some()
         };
 
         let mut lease = Lease::new(facts.config.lease());
@@ -148,7 +164,7 @@ mod tests {
         let fixture = Fixture::new();
         let mut lease = Lease::new(fixture.leader().config.lease());
         let needs_term = |facts: &Facts<'_>, lease: &Lease| {
-            needs_new_term(facts, lease, &Proposals::default(), &Membership::default())
+            due_renewal(facts, lease, &Proposals::default(), &Membership::default()).is_some()
         };
 
         lease.begin_term(&fixture.leader());

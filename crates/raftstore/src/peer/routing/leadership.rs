@@ -7,6 +7,7 @@ use runtime::Instant;
 
 use crate::command::Rejection;
 use crate::output::{Event, Output};
+use crate::peer::transfer::Renewal;
 use crate::peer::{Flow, OutgoingSnapshot, Peer, VoteGuard, transfer};
 
 impl<L: RaftLog> Peer<L> {
@@ -37,12 +38,38 @@ impl<L: RaftLog> Peer<L> {
     }
 
     /// Starts a leader transfer to `peer_id`. `Ok` does not mean that it succeeds: the caller must
-    /// check which peer leads.
+    /// check which peer leads. A transfer to the leader itself begins a new term, if it needs one.
     pub fn transfer_leader(&mut self, peer_id: u64) -> Result<(), Rejection> {
+        if self.is_leader() && peer_id == self.me().get_id() && self.due_renewal().is_some() {
+            self.group.renew_term();
+            return Ok(());
+        }
+
         transfer::check(&self.group.facts(), &self.membership, peer_id)?;
 
         self.group.transfer_leader(peer_id);
         Ok(())
+    }
+
+    fn due_renewal(&self) -> Option<Renewal> {
+        let facts = self.group.facts();
+
+        transfer::due_renewal(&facts, &self.lease, &self.proposals, &self.membership)
+            .filter(|_| self.can_campaign() && self.can_lead())
+    }
+
+    pub(super) fn begin_due_renewal(&mut self) {
+        let Some(renewal) = self.due_renewal() else {
+            return;
+        };
+
+        let facts = self.group.facts();
+        let hook = facts.meta.and_then(|meta| meta.term_renewal_hook.get());
+
+        match (renewal, hook) {
+            (Renewal::AfterLocks, Some(hook)) => hook(facts.region_id(), facts.peer_id()),
+            _ => self.group.renew_term(),
+        }
     }
 
     /// Campaigns on the leader's `MsgTimeoutNow`, at once or when apply has caught up.

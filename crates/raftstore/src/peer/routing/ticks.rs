@@ -4,7 +4,7 @@ use raft_log_engine::RaftLog;
 use runtime::Instant;
 
 use crate::peer::membership::ApplyProgress;
-use crate::peer::{Flow, Notice, Peer, hibernation, transfer};
+use crate::peer::{Flow, Notice, Peer, hibernation};
 
 impl<L: RaftLog> Peer<L> {
     /// Advances the peer by one tick.
@@ -99,14 +99,7 @@ impl<L: RaftLog> Peer<L> {
         let outbox = &mut self.outbox;
         self.consistency.tick(&facts, &self.membership, outbox);
         self.finish_check_if_complete(now);
-
-        let facts = self.group.facts();
-        if transfer::needs_new_term(&facts, &self.lease, &self.proposals, &self.membership)
-            && self.can_campaign()
-            && self.can_lead()
-        {
-            self.group.renew_term();
-        }
+        self.begin_due_renewal();
     }
 
     fn tick_followers(&mut self, now: Instant) {
