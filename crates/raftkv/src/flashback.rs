@@ -50,10 +50,11 @@ pub(crate) fn request(
     let mut request = AdminRequest::default();
     match change {
         Change::Begin(start_ts) if start_ts < now => return Err(in_progress().into()),
+        // Another region of this store may have finished the same flashback.
+        Change::Begin(start_ts) if start_ts == now => return Ok(None),
         Change::Begin(start_ts) if start_ts <= finished => {
             return Err(region_error::flashback_not_prepared(region.get_id()).into());
         }
-        Change::Begin(start_ts) if start_ts == now => return Ok(None),
         Change::Begin(start_ts) => {
             request.set_cmd_type(AdminCmdType::PrepareFlashback);
             let prepare = request.mut_prepare_flashback();

@@ -113,3 +113,25 @@ fn partitioned_store_leads_all_parts_after_missed_splits() {
         assert_eq!(found.map(|lock| lock.is_none()), Ok(true), "{region:?}");
     }
 }
+
+#[test]
+fn flashback_is_prepared_again_after_another_part_has_finished_it() {
+    let (stepper, network) = three();
+    let engine = network.stores.lock()[&1].engine.clone();
+    let context_at = |key| context(&lead(&stepper, &network, 1, key), 1);
+
+    let split = engine.split_region(context_at("a"), vec![Key::from_raw(b"m")]);
+    stepper.block_on(split).unwrap();
+
+    let start_ts = 100.into();
+    let prepare = |key| stepper.block_on(engine.prepare_flashback(context_at(key), start_ts));
+    prepare("a").unwrap();
+    prepare("z").unwrap();
+
+    let finish = engine.finish_flashback(context_at("a"), start_ts);
+    stepper.block_on(finish).unwrap();
+
+    // A client does this if the flashback's lock is lost. The region could never leave otherwise.
+    prepare("z").unwrap();
+    prepare("a").unwrap_err();
+}

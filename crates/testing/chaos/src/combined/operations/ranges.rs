@@ -106,6 +106,10 @@ pub(super) async fn destroy(world: &World, rng: &mut StdRng) {
     complete_wipe(world, &span, WipeKind::Destruction, began).await;
 }
 
+fn is_unprepared(failure: &Failure) -> bool {
+    failure.is_region_error(errorpb::Error::has_FlashbackNotPrepared)
+}
+
 /// Prepares all regions of a span, and only then flashes them back, as TiDB does.
 pub(super) async fn flash_back(world: &World, rng: &mut StdRng) {
     let client = &world.client;
@@ -144,10 +148,12 @@ pub(super) async fn flash_back(world: &World, rng: &mut StdRng) {
         match client.send_to_leader(route, request).await {
             Ok(response) => Failure::of_text(&response.error),
             // A destruction has removed the flashback's lock, or a recovery has lost it.
-            Err(failure) if failure.is_region_error(errorpb::Error::has_FlashbackNotPrepared) => {
-                prepare(route, rows).await?;
-                Err(failure)
-            }
+            Err(failure) if is_unprepared(&failure) => match prepare(route, rows).await {
+                // The region is not in the flashback, and its store has finished that elsewhere.
+                // The model accepts the missing writes only beside a recovery.
+                Err(rejection) if is_unprepared(&rejection) => Ok(()),
+                prepared => prepared.and(Err(failure)),
+            },
             Err(failure) => Err(failure),
         }
     };
