@@ -239,7 +239,7 @@ impl<'a> Restore<'a> {
 
     /// A restore that neither resumes nor overwrites needs an empty range for itself.
     fn require_free_target(&self) -> Result<()> {
-        if self.is_resumed || self.record.lock().overwrites {
+        if !self.needs_free_target() {
             return Ok(());
         }
         record::require_unclaimed(&self.session, &self.id, &self.claims())?;
@@ -249,6 +249,22 @@ impl<'a> Restore<'a> {
             let keys = self.session.cluster.keys(section.kind)?;
             self.session
                 .require_empty(keys, &ranges, section.skips_txn_values)?;
+        }
+        Ok(())
+    }
+
+    fn needs_free_target(&self) -> bool {
+        !self.is_resumed && !self.record.lock().overwrites
+    }
+
+    /// Fails if another run of the same restore has loaded data since this one was prepared. This
+    /// one must then neither replace nor end their common record.
+    fn require_no_other_run(&self) -> Result<()> {
+        if self.needs_free_target()
+            && let Some(other) = Record::load_recent(&self.session, &self.id)?
+            && (!other.timestamps.is_empty() || other.replays_until.is_some())
+        {
+            return Err(other.unfinished_error());
         }
         Ok(())
     }
@@ -299,6 +315,8 @@ impl<'a> Restore<'a> {
     /// The checks of a log can take long. Each restore saves its claims before it looks again, so
     /// of two at least one sees the other's claims or its keys.
     fn claim_range(&self, began_at: TimeStamp) -> Result<()> {
+        self.require_no_other_run()?;
+
         self.record.lock().claims = self.claims();
         self.renew(began_at)?;
 

@@ -153,6 +153,7 @@ impl<'a> PointRestore<'a> {
     ///
     /// Those of [`Restore::run`].
     pub fn run(mut self) -> Result<PointRestoreSummary> {
+        self.base.require_no_other_run()?;
         self.claim_time()?;
 
         let base = self.base.load()?;

@@ -85,7 +85,7 @@ impl Record {
             .map(TimeStamp::new)
     }
 
-    fn unfinished_error(&self) -> Error {
+    pub(super) fn unfinished_error(&self) -> Error {
         let advice = match self.restored_time() {
             Some(until) => format!("finish it with --to-time {until}"),
             None => "repeat its command".to_owned(),

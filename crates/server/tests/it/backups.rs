@@ -164,6 +164,7 @@ fn prepared_restore_yields_to_one_that_has_come_first() {
     let prepare = |chain| Restore::prepare(&cluster, chain, &options).unwrap();
     let beside_fast = prepare(&slow_chain);
     let after_fast = prepare(&slow_chain);
+    let twin_of_fast = prepare(&fast_chain);
 
     let interrupter = Interrupter::default();
     let interrupted_cluster = connect(&target, interrupter.monitor());
@@ -172,8 +173,10 @@ fn prepared_restore_yields_to_one_that_has_come_first() {
     assert_eq!(fast.run(), Err(Error::Interrupted));
     drop(interrupted_cluster);
 
-    let error = beside_fast.run().unwrap_err().to_string();
-    assert!(error.contains("another restore"), "{error}");
+    for restore in [twin_of_fast, beside_fast] {
+        let error = restore.run().unwrap_err().to_string();
+        assert!(error.contains("another restore"), "{error}");
+    }
 
     prepare(&fast_chain).run().unwrap();
     assert_eq!(after_fast.run(), Err(Error::TargetNotEmpty));
