@@ -143,16 +143,13 @@ impl<E: KvEngine> Regions<E> {
         }
         self.reconcile(global_checkpoint);
 
-        self.catch_ups.retain(
-            |CatchUp {
-                 range, ts, done, ..
-             }| {
-                let is_behind = |followed: &Followed| {
-                    followed.checkpoint < *ts && followed.bounds.intersection(range).is_some()
-                };
-                !done.is_canceled() && self.followed.values().any(is_behind)
-            },
-        );
+        self.catch_ups.retain(|catch_up| {
+            let is_behind = |followed: &Followed| {
+                followed.checkpoint < catch_up.ts
+                    && followed.bounds.intersection(&catch_up.range).is_some()
+            };
+            !catch_up.done.is_canceled() && self.followed.values().any(is_behind)
+        });
         self.subscriber.set_hurried(!self.catch_ups.is_empty());
     }
 
