@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use futures::FutureExt as _;
+use futures::executor::block_on;
 use kvproto::etcdserverpb::KvClient;
 use kvproto::kvrpcpb::{PessimisticLockRequest, PessimisticLockResponse};
 use kvproto::tikvpb::TikvClient;
@@ -183,8 +184,12 @@ pub(crate) fn increments(tikv: &Rc<Tikv>, clients: usize) -> Load<'static> {
     Load::new(name, move |timing| {
         let stubs = tikv.connections.stubs(TikvClient::new);
         let keyspace = tikv.keyspace.clone();
+        let tso = tikv.tso.clone();
         let op = move |number, _: &mut Random| {
-            let (client, keyspace) = (of(&stubs, number).clone(), keyspace.clone());
+            let client = of(&stubs, number).clone();
+            let keyspace = keyspace.clone();
+            let tso = tso.clone();
+
             async move {
                 let (lock, value) = lock_counter(&client, &keyspace).await?;
                 let set = keyspace.set_locked(&lock, incremented(&value)?);
@@ -194,7 +199,9 @@ pub(crate) fn increments(tikv: &Rc<Tikv>, clients: usize) -> Load<'static> {
                     set.get_one_pc_commit_ts() > 0,
                     "the transaction did not use 1PC"
                 );
-                keyspace.advance_past(set.get_one_pc_commit_ts());
+                keyspace
+                    .advance_past(set.get_one_pc_commit_ts(), &tso)
+                    .await?;
                 Ok(1)
             }
         };
@@ -259,7 +266,7 @@ pub(crate) fn prepare_rolled_back(
     for key in [&crowded, &plain] {
         let response = client.kv_prewrite(&keyspace.one_phase(key.clone()))?;
         check_prewritten(&response)?;
-        keyspace.advance_past(response.get_one_pc_commit_ts());
+        block_on(keyspace.advance_past(response.get_one_pc_commit_ts(), &tikv.tso))?;
     }
     for _ in 0..count {
         let start_ts = keyspace.timestamp();

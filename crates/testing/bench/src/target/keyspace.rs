@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kvproto::{kvrpcpb, metapb};
 
+use super::tso::Tso;
 use crate::random::Random;
 
 /// The default number of keys. They fit into every cache, so reads hit cached values.
@@ -97,8 +98,14 @@ impl Keyspace {
 
     /// Makes all later timestamps greater than `commit_ts`, as PD's would be. The server derives a
     /// 1PC commit timestamp from its `max_ts`, which may be newer than this counter.
-    pub(crate) fn advance_past(&self, commit_ts: u64) {
-        self.next_ts.fetch_max(commit_ts + 1, Ordering::Relaxed);
+    pub(crate) async fn advance_past(&self, commit_ts: u64, tso: &Tso) -> anyhow::Result<()> {
+        let passed_ts = match commit_ts > self.next_ts.load(Ordering::Relaxed) {
+            true => tso.reserve().await?,
+            false => commit_ts,
+        };
+
+        self.next_ts.fetch_max(passed_ts + 1, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Returns a random key of the initial transactional data.

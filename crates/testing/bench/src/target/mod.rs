@@ -22,6 +22,7 @@ mod system_calls;
 mod tidb;
 mod tikv;
 mod trio;
+mod tso;
 
 pub use alone::Alone;
 pub(crate) use bulk::{BULK_PREFIX, BULK_ROW_BYTES, Usage, write_bulk_csv};

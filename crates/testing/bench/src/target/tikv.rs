@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::executor::block_on;
-use futures::{SinkExt as _, StreamExt as _};
-use grpcio::{Environment, WriteFlags};
+use grpcio::Environment;
 use integration_tests::{ServerBuilder, TikvServer};
 use kvproto::kvrpcpb::PrewriteRequest;
 use kvproto::pdpb;
@@ -21,6 +20,7 @@ use txn_types::TimeStamp;
 use super::keyspace::{Keyspace, VALUE_BYTES, key};
 use super::ready::until;
 use super::replicated::NO_LOAD_SPLITS;
+use super::tso::Tso;
 use crate::client::{CONNECTIONS, Connections, connect};
 use crate::random::Random;
 
@@ -55,6 +55,7 @@ pub(crate) struct Tikv {
     pub(crate) pd: Connections,
     pub(crate) cluster_id: u64,
     pub(crate) keyspace: Keyspace,
+    pub(crate) tso: Tso,
     /// Whether the server has a single region that never splits.
     has_one_region: bool,
 }
@@ -221,7 +222,7 @@ impl Tikv {
     /// Advances the GC safe point in PD beyond all writes so far.
     pub(crate) fn move_safe_point(&self) -> anyhow::Result<TimeStamp> {
         let client = pdpb::PdClient::new(self.pd.channel(0));
-        let safe_point = block_on(timestamp(&client, self.cluster_id))?;
+        let safe_point = TimeStamp::new(block_on(self.tso.reserve())?);
         let now = safe_point.into_inner();
         let mut request = pdpb::UpdateGCSafePointRequest::default();
         request.mut_header().set_cluster_id(self.cluster_id);
@@ -262,10 +263,12 @@ impl Tikv {
             })
         })?;
         let peer = region.take_leader();
-        let now = block_on(timestamp(&client, cluster_id))?;
+        let tso = Tso { client, cluster_id };
+        let now = block_on(tso.reserve())?;
         let address = server.client_address().to_string();
         Ok(Tikv {
-            keyspace: Keyspace::new(region.get_region(), peer, now.into_inner()),
+            keyspace: Keyspace::new(region.get_region(), peer, now),
+            tso,
             connections: Connections::open(env, &address, CONNECTIONS),
             server,
             others: Vec::new(),
@@ -354,22 +357,6 @@ fn metric(text: &str, series: &str) -> anyhow::Result<f64> {
         .trim()
         .parse()
         .context("failed to parse a metric value")
-}
-
-async fn timestamp(client: &pdpb::PdClient, cluster_id: u64) -> anyhow::Result<TimeStamp> {
-    let (mut sink, mut responses) = client.tso()?;
-    let mut request = pdpb::TsoRequest::default();
-    request.mut_header().set_cluster_id(cluster_id);
-    request.set_count(1);
-    let sent = sink.send((request, WriteFlags::default())).await;
-    sent.context("failed to request a timestamp")?;
-    let response = responses.next().await.context("no timestamp")?;
-    let response = response.context("failed to receive a timestamp")?;
-    // The server may end the stream first.
-    let _ = sink.close().await;
-    let physical = u64::try_from(response.get_timestamp().get_physical())?;
-    let logical = u64::try_from(response.get_timestamp().get_logical())?;
-    Ok(TimeStamp::compose(physical, logical))
 }
 
 pub(super) fn load(client: &TikvClient, keyspace: &Keyspace) -> anyhow::Result<()> {
