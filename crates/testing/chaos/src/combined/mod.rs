@@ -68,6 +68,9 @@ use world::World;
 /// The time that the cluster has to become healthy, and to finish each step at the end.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long replicas keep moving during a wait for health. On a slow machine, the test removes
+/// replicas as fast as PD replaces them, so some region always lacks one.
+const REPLICA_MOVE_PERIOD: Duration = Duration::from_secs(15);
 /// The number of splits before the clients start.
 const FIRST_SPLITS: usize = 10;
 /// The time that the clients have to write data before the first fault or maintenance.
@@ -470,15 +473,21 @@ impl<'a> Run<'a> {
     }
 
     async fn until_healthy(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        let began = Instant::now();
         while let Some(problem) = self.cluster.problem(self.cluster.servers.len())? {
             self.check_healed().await?;
             ensure!(
-                Instant::now() < deadline,
+                began.elapsed() < CATCH_UP_TIMEOUT,
                 "the cluster is not healthy: {problem}"
             );
+
+            if began.elapsed() >= REPLICA_MOVE_PERIOD {
+                self.world.pause_replica_moves();
+            }
             pause(HEALTH_POLL_INTERVAL).await;
         }
+
+        self.world.resume_replica_moves();
         Ok(())
     }
 

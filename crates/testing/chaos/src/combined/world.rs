@@ -78,6 +78,7 @@ pub(super) struct World {
     /// The span that an operation on a range has picked last.
     last_span: Mutex<Option<Span>>,
     holds: Mutex<Holds>,
+    are_replica_moves_paused: AtomicBool,
     is_stopping: AtomicBool,
     began: Instant,
 }
@@ -113,6 +114,7 @@ impl World {
             violation: Mutex::default(),
             last_span: Mutex::default(),
             holds: Mutex::default(),
+            are_replica_moves_paused: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             began: Instant::now(),
         }
@@ -124,6 +126,18 @@ impl World {
 
     pub(super) fn is_victim(&self, store_id: u64) -> bool {
         self.client.stores().get(&store_id) == Some(&self.victim_address)
+    }
+
+    pub(super) fn are_replica_moves_paused(&self) -> bool {
+        self.are_replica_moves_paused.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn pause_replica_moves(&self) {
+        self.are_replica_moves_paused.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn resume_replica_moves(&self) {
+        self.are_replica_moves_paused.store(false, Ordering::SeqCst);
     }
 
     pub(super) fn since(&self, began: Time) -> Interval {
