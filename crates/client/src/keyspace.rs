@@ -8,6 +8,7 @@
 //!
 //! Raw keys under API V1 are the exception: they are region keys as they are.
 
+use client_types::internal::bounds_of;
 use kvproto::kvrpcpb::{APIVersion, Context};
 use txn_types::{Key, KeyRange};
 
@@ -79,14 +80,16 @@ impl Keyspace {
 
     /// Returns the request keys in `span`, or `None` if it is empty.
     pub(crate) fn request_range(&self, span: &KeySpan) -> Option<KeyRange> {
-        let end = match &span.end {
-            Some(end) if *end <= span.start => return None,
+        let (start, end) = bounds_of(span);
+
+        let end = match end {
+            Some(end) if end <= start => return None,
             Some(end) => self.request_key(end),
             None => self.whole_range().end,
         };
 
         Some(KeyRange {
-            start: self.request_key(&span.start),
+            start: self.request_key(start),
             end,
         })
     }

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
+use client_types::internal::{Direction, parts_of, successor};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kvproto::kvrpcpb::{KvPair, RawScanRequest, ScanRequest};
 use txn_types::KeyRange;
 
 use crate::attempts::Attempts;
-use crate::key_span::successor;
 use crate::region_cache::Route;
 use crate::router::{Router, Sent};
 use crate::snapshot::{Reader, locks_in};
 use crate::transaction::{Overlay, Writes};
-use crate::{Error, KeySpan, RawClient, Result};
+use crate::{Error, RawClient, Result, Scan};
 
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
@@ -35,77 +35,6 @@ const PAGE_BYTES: usize = 1 << 20;
 /// TiKV takes an empty upper bound of a reverse scan for the smallest key. So an unbounded one
 /// starts at this key, above all keys of the default maximum size of 8 KiB.
 const ABOVE_ALL_KEYS: &[u8] = &[0xff; (8 << 10) + 1];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Direction {
-    Forward,
-    Reverse,
-}
-
-/// What a scan reads. A Rust range or a [`KeySpan`] converts to a forward scan of all its pairs.
-///
-/// ```
-/// use client::Scan;
-///
-/// let ten_newest = Scan::prefix("event/").reverse().limit(10);
-/// let names = Scan::from("a".."n").keys_only();
-/// ```
-#[derive(Clone, Debug)]
-pub struct Scan {
-    span: KeySpan,
-    direction: Direction,
-    keys_only: bool,
-    fills_cache: bool,
-    limit: usize,
-}
-
-impl<S: Into<KeySpan>> From<S> for Scan {
-    fn from(span: S) -> Scan {
-        Scan {
-            span: span.into(),
-            direction: Direction::Forward,
-            keys_only: false,
-            fills_cache: true,
-            limit: usize::MAX,
-        }
-    }
-}
-
-impl Scan {
-    /// Scans the keys that start with `prefix`.
-    pub fn prefix(prefix: impl AsRef<[u8]>) -> Scan {
-        Scan::from(KeySpan::prefix(prefix))
-    }
-
-    /// Starts at the largest key.
-    #[must_use]
-    pub fn reverse(mut self) -> Scan {
-        self.direction = Direction::Reverse;
-        self
-    }
-
-    /// Returns each key with an empty value, which saves reading the values.
-    #[must_use]
-    pub fn keys_only(mut self) -> Scan {
-        self.keys_only = true;
-        self
-    }
-
-    /// Keeps the pairs out of the stores' block caches, where a large scan would displace the data
-    /// of other reads.
-    #[must_use]
-    pub fn bypass_cache(mut self) -> Scan {
-        self.fills_cache = false;
-        self
-    }
-
-    /// Ends after `limit` pairs.
-    #[must_use]
-    pub fn limit(mut self, limit: usize) -> Scan {
-        self.limit = limit;
-        self
-    }
-}
 
 /// Where the pairs come from.
 pub(crate) enum Source<'a> {
@@ -131,6 +60,8 @@ impl<'a> Source<'a> {
 }
 
 pub(crate) fn stream(source: Source<'_>, scan: Scan) -> Pairs<'_> {
+    let scan = parts_of(scan);
+
     let mut unread = source.router().keyspace().request_range(&scan.span);
     if scan.direction == Direction::Reverse {
         unread = unread.and_then(|range| match range.end.is_empty() {

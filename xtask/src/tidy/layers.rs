@@ -16,6 +16,7 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("kvproto_core", "txn_types"),
     ("kvproto_core", "api_version"),
     ("txn_types", "api_version"),
+    ("txn_types", "client_types"),
     ("txn_types", "access"),
     ("access", "security"),
     ("engine_traits", "engine_rocks"),

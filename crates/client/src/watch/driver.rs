@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use client_types::internal::span_above;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use runtime::{Instant, Runtime, Sleep};
@@ -19,7 +20,6 @@ use super::options::{Delivery, Start};
 use super::stall::{Finding, Suspect, check_leader, check_locks};
 use super::wire::WatchHeaders;
 use super::{Stall, Watch, WatchEvent, WatchOptions};
-use crate::key_span::successor;
 use crate::keyspace::KeyMode;
 use crate::{Client, Error, KeySpan, Pairs, Result, Scan, Snapshot};
 
@@ -245,7 +245,7 @@ impl Driver {
         }
     }
 
-    async fn read_page(&mut self, mut unread: KeySpan) -> Result<()> {
+    async fn read_page(&mut self, unread: KeySpan) -> Result<()> {
         let client = &self.subject.client;
         let snapshot = Snapshot::new(client.clone(), self.position);
         let raw = client.raw();
@@ -267,10 +267,7 @@ impl Driver {
 
         let is_full = pairs.len() == PAGE_PAIRS || bytes >= PAGE_BYTES;
         self.phase = match pairs.last() {
-            Some((last_key, _)) if is_full => {
-                unread.start = successor(last_key);
-                Phase::Scanning(unread)
-            }
+            Some((last_key, _)) if is_full => Phase::Scanning(span_above(unread, last_key)),
             _ => Phase::Confirming,
         };
 

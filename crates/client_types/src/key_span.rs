@@ -7,16 +7,16 @@ use txn_types::KeyRange;
 /// A range of keys, made from a Rust range or from a prefix.
 ///
 /// ```
-/// use client::KeySpan;
+/// use client_types::KeySpan;
 ///
 /// assert_eq!(KeySpan::prefix("user/"), KeySpan::from("user/".."user0"));
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeySpan {
     /// The first key.
-    pub(crate) start: Vec<u8>,
+    start: Vec<u8>,
     /// The first key after the range, if there is one.
-    pub(crate) end: Option<Vec<u8>>,
+    end: Option<Vec<u8>>,
 }
 
 impl KeySpan {
@@ -36,8 +36,21 @@ impl KeySpan {
     }
 }
 
+/// Returns the first key of `span`, and the first key after it if there is one.
+pub fn bounds_of(span: &KeySpan) -> (&[u8], Option<&[u8]>) {
+    (&span.start, span.end.as_deref())
+}
+
+/// Returns the part of `span` above one of its keys.
+pub fn span_above(span: KeySpan, key: &[u8]) -> KeySpan {
+    KeySpan {
+        start: successor(key),
+        end: span.end,
+    }
+}
+
 /// Returns the smallest key above `key`.
-pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
+pub fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
