@@ -92,6 +92,21 @@ const UNREACHABLE: &[Unreachable] = &[
         reason: "the transaction layer must build without native libraries",
     },
     Unreachable {
+        from: "embedded",
+        to: "grpcio",
+        reason: "an embedded database has no network",
+    },
+    Unreachable {
+        from: "embedded",
+        to: "openssl-sys",
+        reason: "an embedded database has no network",
+    },
+    Unreachable {
+        from: "embedded",
+        to: "raft",
+        reason: "an embedded database has no replication",
+    },
+    Unreachable {
         from: "client",
         to: "librocksdb-sys",
         reason: "an application must not compile a storage engine",
@@ -187,6 +202,7 @@ mod tests {
         ("storage", Layer::Level(4)),
         ("client", Layer::Level(4)),
         ("pd_scheduler", Layer::Level(4)),
+        ("embedded", Layer::Level(5)),
         ("service", Layer::Level(6)),
     ];
 

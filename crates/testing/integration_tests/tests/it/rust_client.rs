@@ -1,5 +1,8 @@
 //! The `client` crate over gRPC. `client_tests` covers its protocols without a process.
 
+#[path = "../../../../embedded/tests/it/portable.rs"]
+mod portable;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,6 +16,9 @@ use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
 use crate::router::encode;
+
+/// The name under which `portable` uses the client.
+type Db = Client;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -289,4 +295,13 @@ async fn replicas_serve_reads(cluster: &Cluster, snapshot: client::Snapshot, key
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn program_of_an_embedded_database_runs_on_a_cluster() {
+    let server = TikvServer::start().await.unwrap();
+    let pd = server.pd_endpoints().remove(0);
+    split_at(&pd, &["k"]).await;
+
+    portable::run(&Client::connect(&pd).await.unwrap()).await;
 }

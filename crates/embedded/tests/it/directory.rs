@@ -1,0 +1,159 @@
+//! Which directories `Db::open` accepts, and that it leaves the others as they are.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use embedded::{Config, Db, Error, Pair, TryStreamExt as _, block_on};
+use flate2::read::GzDecoder;
+use tempfile::{TempDir, tempdir};
+use test_case::test_case;
+use walkdir::WalkDir;
+
+use crate::put;
+
+/// Returns every path below `root`, with the contents of each file.
+pub(crate) fn contents_of(root: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut contents = BTreeMap::new();
+
+    for entry in WalkDir::new(root) {
+        let path = entry.unwrap().into_path();
+        let bytes = path.is_file().then(|| fs::read(&path).unwrap());
+        contents.insert(path, bytes.unwrap_or_default());
+    }
+    contents
+}
+
+/// Returns the error of an open that must change nothing.
+fn rejection_of(path: &Path) -> Error {
+    let before = contents_of(path);
+    let error = Db::open(path).unwrap_err();
+
+    assert!(contents_of(path) == before, "changed despite: {error}");
+    error
+}
+
+fn closed_database() -> TempDir {
+    let directory = tempdir().unwrap();
+    put(&Db::open(&directory).unwrap(), b"key", b"value").unwrap();
+    directory
+}
+
+#[test]
+fn directory_is_in_use_until_the_last_snapshot_is_dropped() {
+    let parent = tempdir().unwrap();
+    let path = parent.path().join("not/yet/there");
+
+    let db = Db::open(&path).unwrap();
+    put(&db, b"key", b"value").unwrap();
+    let snapshot = block_on(db.snapshot()).unwrap();
+    block_on(db.close());
+
+    let error = Db::open(&path).unwrap_err();
+    assert!(matches!(error, Error::DirectoryInUse { .. }), "{error}");
+    assert_eq!(block_on(snapshot.get("key")), Ok(Some(b"value".to_vec())));
+
+    drop(snapshot);
+    let db = Db::open(&path).unwrap();
+    assert_eq!(block_on(db.get("key")), Ok(Some(b"value".to_vec())));
+}
+
+#[test]
+fn locked_directory_is_unchanged() {
+    let directory = closed_database();
+    let holder = fs::File::open(&directory).unwrap();
+    holder.lock().unwrap();
+
+    let error = rejection_of(directory.path());
+    assert!(matches!(error, Error::DirectoryInUse { .. }), "{error}");
+}
+
+#[test_case("notes.txt", "mine"; "another file")]
+#[test_case("FORMAT", "format = 2"; "another marker")]
+#[test_case("FORMAT", ""; "an empty marker")]
+fn foreign_directory_is_unchanged(name: &str, text: &str) {
+    let directory = tempdir().unwrap();
+    let file = directory.path().join(name);
+    fs::write(&file, text).unwrap();
+
+    for path in [directory.path(), &file] {
+        let error = rejection_of(path);
+        assert!(matches!(error, Error::ForeignDirectory { .. }), "{error}");
+    }
+}
+
+#[test]
+fn rocksdb_without_a_marker_is_foreign() {
+    let directory = closed_database();
+    fs::remove_file(directory.path().join("FORMAT")).unwrap();
+
+    for path in [directory.path(), &directory.path().join("rocksdb")] {
+        let error = rejection_of(path);
+        assert!(matches!(error, Error::ForeignDirectory { .. }), "{error}");
+    }
+}
+
+#[test]
+fn newer_directory_is_unchanged() {
+    let directory = closed_database();
+    let marker = "embedded database, format 2\nand more\n";
+    fs::write(directory.path().join("FORMAT"), marker).unwrap();
+
+    let error = rejection_of(directory.path());
+    assert!(matches!(error, Error::NewerFormat { format: 2, .. }));
+}
+
+#[test]
+fn lost_rocksdb_is_not_replaced_with_an_empty_one() {
+    let directory = closed_database();
+    fs::remove_dir_all(directory.path().join("rocksdb")).unwrap();
+
+    let error = rejection_of(directory.path());
+    assert!(matches!(error, Error::Corrupt(_)), "{error}");
+}
+
+#[test]
+fn interrupted_creation_on_a_new_volume_is_repeated() {
+    let directory = tempdir().unwrap();
+    fs::create_dir(directory.path().join("lost+found")).unwrap();
+    fs::write(directory.path().join("FORMAT.embedded"), "embed").unwrap();
+    fs::create_dir(directory.path().join("rocksdb")).unwrap();
+
+    put(&Db::open(&directory).unwrap(), b"key", b"value").unwrap();
+
+    let db = Db::open(&directory).unwrap();
+    assert_eq!(block_on(db.get("key")), Ok(Some(b"value".to_vec())));
+}
+
+#[test]
+fn invalid_setting_creates_no_directory() {
+    let parent = tempdir().unwrap();
+    let path = parent.path().join("db");
+
+    let config = Config::default().block_cache_bytes(1);
+    let error = Db::open_with(&path, &config).unwrap_err();
+
+    assert!(matches!(error, Error::Invalid(_)), "{error}");
+    assert!(!path.exists());
+}
+
+#[test]
+fn format_1_opens_with_all_its_data() {
+    let directory = tempdir().unwrap();
+    let sample = include_bytes!("../../testdata/format-1.tar.gz");
+    let mut archive = tar::Archive::new(GzDecoder::new(sample.as_slice()));
+    archive.unpack(&directory).unwrap();
+
+    let db = Db::open(&directory).unwrap();
+    put(&db, b"new", b"3").unwrap();
+
+    let snapshot = block_on(db.snapshot()).unwrap();
+    let pairs: Vec<Pair> = block_on(snapshot.scan(..).try_collect()).unwrap();
+
+    let expected = [
+        (b"long".to_vec(), vec![b'x'; 1000]),
+        (b"new".to_vec(), b"3".to_vec()),
+        (b"overwritten".to_vec(), b"2".to_vec()),
+    ];
+    assert_eq!(pairs, expected);
+}
