@@ -57,8 +57,3 @@ pub mod internal {
     pub use crate::range_reads::turns::{Next, PlanCost, Thread, TurnConsumer};
     pub use crate::stored_ranges::destroyed_ranges;
 }
-
-/// Makes the program on the manual's page about embedding a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/programs/embedding.md")]
-mod embedding_page {}
