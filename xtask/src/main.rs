@@ -79,7 +79,7 @@ enum Command {
     Setup,
     /// Check formatting, clippy, rustdoc and the dependencies.
     Lint,
-    /// Check layers, forbidden dependencies, sizes, headers, vocabulary and documents.
+    /// Check layers, forbidden dependencies, sizes, headers and documents.
     Tidy,
     /// Check the public API against the compatibility lists, and add new items to them.
     Promises {

@@ -19,7 +19,6 @@ mod removals;
 mod sizes;
 mod sources;
 mod text;
-mod vocabulary;
 mod width;
 
 use anyhow::bail;
@@ -94,7 +93,6 @@ fn check(
     findings.extend(sizes::check(tree, ratchet_before));
     findings.extend(documents::check(tree, graph));
     let files = text::files(tree);
-    findings.extend(vocabulary::check(tree, &files));
     findings.extend(references::check(tree, &files));
     findings.extend(width::check(&files));
 

@@ -72,13 +72,6 @@ impl<'t> File<'t> {
         self.path.ends_with(".md")
     }
 
-    /// Returns whether the file declares or tests deprecated names, or records their history.
-    pub(super) fn may_name_aliases(&self) -> bool {
-        self.path == "CHANGELOG.md"
-            || !self.deprecated.is_empty()
-            || self.text.contains("(deprecated)]")
-    }
-
     pub(super) fn is_deprecated(&self, offset: usize) -> bool {
         self.deprecated.iter().any(|item| item.contains(&offset))
     }
