@@ -1,8 +1,9 @@
 """Checks the chart and the Compose file without a container engine.
 
-docs/operate/kubernetes.md says what the check covers. This file finds the programs, and then runs
-itself again in new network, mount and PID namespaces. So no server can be reached from outside,
-and the kernel removes every process, link and mount when that second process ends, in any way.
+docs/internals/outside-programs.md says what the check covers. This file finds the programs, and
+then runs itself again in new network, mount and PID namespaces. So no server can be reached from
+outside, and the kernel removes every process, link and mount when that second process ends, in any
+way.
 """
 
 import argparse
