@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 mod bench;
+mod book;
 mod chaos;
 mod ci;
 mod codegen;
@@ -18,6 +19,7 @@ mod compile;
 mod dist;
 mod fuzz;
 mod lint;
+mod markdown;
 mod optimize;
 mod process;
 mod promises;
@@ -81,6 +83,8 @@ enum Command {
     Lint,
     /// Check layers, forbidden dependencies, sizes, headers and documents.
     Tidy,
+    /// Render the manual as a website, with mdBook.
+    Book,
     /// Check the public API against the compatibility lists, and add new items to them.
     Promises {
         /// Write nothing; fail if a listed item is gone or has changed, or an item is not listed.
@@ -107,7 +111,7 @@ enum Command {
     Optimize,
     /// Make a Debian package and a tarball of the three programs.
     Dist(dist::Plan),
-    /// Run every check of .ci/run: setup, tidy, promises --check, lint, codegen --check, test.
+    /// Run the checks of .ci/run: setup, tidy, promises --check, book, lint, codegen --check, test.
     Ci(ci::Checks),
 }
 
@@ -140,6 +144,7 @@ fn execute(repo: &Repo, command: Command) -> anyhow::Result<()> {
         Command::Test(selection) => test::test(repo, &selection),
         Command::Setup => for_libraries(Profile::Release).map(drop),
         Command::Lint => lint::lint(&for_libraries(Profile::Dev)?, lint::Deny::IfInstalled),
+        Command::Book => book::book(&Machine::unchanged(repo)),
         Command::Tidy => tidy::tidy(repo),
         Command::Promises { check } => {
             let mode = if check {

@@ -9,7 +9,7 @@ use clap::Args;
 
 use crate::repo::Repo;
 use crate::timings::{Timings, timed};
-use crate::{codegen, lint, process, promises, setup, test, tidy};
+use crate::{book, codegen, lint, process, promises, setup, test, tidy};
 
 /// The checks to run.
 #[derive(Args)]
@@ -41,6 +41,7 @@ fn steps(repo: &Repo, checks: &Checks, timings: &mut Timings) -> anyhow::Result<
         promises::promises(repo, promises::Mode::Check)
     })?;
     timings.step("tools", || tools::install_linters(&machine));
+    timings.step("book", || book::book_if_installed(&machine))?;
     timings.step("lint", || lint::lint(&machine, lint::Deny::Install))?;
     timings.step("codegen --check", || {
         codegen::codegen(&machine, codegen::Mode::Check)

@@ -8,6 +8,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::book;
 use crate::lint::{self, SCRIPT_CHECKS, Source};
 use crate::process::{self, ask};
 use crate::setup::{self, Machine};
@@ -121,12 +122,17 @@ fn install_from_apt(machine: &Machine, programs: &[AptProgram], tools: &mut Test
     }
 }
 
-/// Installs the programs that `lint` runs, as far as the machine has npm and micromamba.
+/// Installs the programs of `lint` and `book`, as far as the machine has npm and micromamba.
 pub(super) fn install_linters(machine: &Machine) {
     for check in SCRIPT_CHECKS {
         if check.find(machine).is_none() {
             install(check.source, check.package, &check.prefix(machine));
         }
+    }
+
+    if book::find_mdbook(machine).is_none() {
+        let prefix = book::mdbook_prefix(machine);
+        install(Source::CondaForge, book::MDBOOK_PACKAGE, &prefix);
     }
 
     if lint::find_deny(machine).is_none() {

@@ -7,6 +7,7 @@ use super::Finding;
 use super::graph::Graph;
 use super::layers::WITHIN;
 use crate::tree::Tree;
+use crate::{book, markdown};
 
 const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
 
@@ -14,6 +15,7 @@ pub(super) fn check(tree: &Tree, graph: &Graph) -> Vec<Finding> {
     let mut findings = code_map(tree.get(ARCHITECTURE).unwrap_or_default(), graph);
     findings.extend(arrows(tree.get(ARCHITECTURE).unwrap_or_default(), WITHIN));
     findings.extend(links(tree));
+    findings.extend(unreachable_pages(tree));
     findings.extend(adrs(tree));
     findings
 }
@@ -96,54 +98,43 @@ fn arrows(text: &str, allowed: &[(&str, &str)]) -> Vec<Finding> {
         .collect()
 }
 
-/// Checks that relative links in Markdown point to a file or directory of the tree.
+/// Checks that each relative link in Markdown points to a file, and to one of its headings if it
+/// has an anchor. A directory would have no page in the book.
 fn links(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
+
     for (path, text) in tree.files().filter(|(path, _)| path.ends_with(".md")) {
-        let mut fenced = false;
-        for (index, line) in text.lines().enumerate() {
-            if line.trim_start().starts_with("```") {
-                fenced = !fenced;
-            }
-            if fenced {
-                continue;
-            }
-            for target in line
-                .split("](")
-                .skip(1)
-                .filter_map(|rest| rest.split(')').next())
-            {
-                let target = target.split('#').next().unwrap_or(target);
-                if target.is_empty() || target.contains("://") || target.contains(' ') {
-                    continue;
-                }
-                if resolve(path, target).is_none_or(|target| !tree.exists(&target)) {
-                    let place = format!("{path}:{}", index + 1);
-                    findings.push(Finding::new(
-                        place,
-                        format!("the link to {target} is broken"),
-                    ));
-                }
-            }
+        for link in markdown::links(path, text) {
+            let target_text = link.path.and_then(|path| tree.get(&path));
+
+            let problem = match (target_text, link.anchor) {
+                (None, _) => "is broken",
+                (Some(text), Some(anchor)) if !has_anchor(text, anchor) => "names no heading",
+                _ => continue,
+            };
+
+            let place = format!("{path}:{}", link.line_number);
+            let message = format!("the link to {} {problem}", link.target);
+            findings.push(Finding::new(place, message));
         }
     }
     findings
 }
 
-/// Resolves `target` relative to the file `from`. Returns `None` if it leaves the tree.
-pub(super) fn resolve(from: &str, target: &str) -> Option<String> {
-    let mut parts: Vec<&str> = from.split('/').collect();
-    parts.pop();
-    for part in target.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                parts.pop()?;
-            }
-            part => parts.push(part),
-        }
-    }
-    Some(parts.join("/"))
+fn has_anchor(text: &str, anchor: &str) -> bool {
+    markdown::headings(text).any(|heading| markdown::anchor_of(heading) == anchor)
+}
+
+/// Checks that a reader of the book can reach every page in `docs`.
+fn unreachable_pages(tree: &Tree) -> Vec<Finding> {
+    let reachable = book::linked_files(tree);
+
+    let paths = tree.files().map(|(path, _)| path);
+    paths
+        .filter(|path| path.starts_with("docs/") && path.ends_with(".md"))
+        .filter(|path| !reachable.contains(*path))
+        .map(|path| Finding::new(path, "no page of the manual links to this one"))
+        .collect()
 }
 
 /// Checks that each ADR in `docs/adr` has a unique four-digit number in its file name and title.
@@ -151,7 +142,10 @@ fn adrs(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut numbers = BTreeSet::new();
     for (path, text) in tree.files() {
-        let Some(name) = path.strip_prefix("docs/adr/") else {
+        let Some(name) = path
+            .strip_prefix("docs/adr/")
+            .filter(|name| *name != "README.md")
+        else {
             continue;
         };
         let number = name
@@ -200,10 +194,11 @@ mod tests {
             files.push((ARCHITECTURE, MAP));
         }
         let findings = check(&Tree::of(&files), &workspace());
-        // The fixtures have no arrows, which have their own test.
+        // The fixtures have neither arrows nor an index, which have their own tests.
         let messages = findings.into_iter().map(|finding| finding.message);
         messages
             .filter(|message| !message.starts_with("the arrow "))
+            .filter(|message| !message.starts_with("no page "))
             .collect()
     }
 
@@ -246,8 +241,9 @@ mod tests {
 
     #[test]
     fn only_broken_relative_links_are_found() {
-        let text = "[a](../ok.md#part) [b](https://x.y/z) [c](#here)\n```\n[d](nowhere)\n```\n";
-        assert!(found(&[("docs/x.md", text), ("ok.md", "")]).is_empty());
+        let text =
+            "# Here\n[a](../ok.md#part) [b](https://x.y/z) [c](#here)\n```\n[d](nowhere)\n```\n";
+        assert!(found(&[("docs/x.md", text), ("ok.md", "## Part")]).is_empty());
         let dead = found(&[("docs/x.md", "[a](ok.md) [b](../../out.md)"), ("ok.md", "")]);
         assert_eq!(
             dead,
@@ -256,6 +252,33 @@ mod tests {
                 "the link to ../../out.md is broken"
             ]
         );
+    }
+
+    #[test]
+    fn anchor_needs_a_heading_outside_code() {
+        let text = "## TiKV's `PD`\n```\n# comment\n```\n[a](#tikvs-pd) [b](#comment) [c](../docs)";
+
+        assert_eq!(
+            found(&[("docs/x.md", text)]),
+            [
+                "the link to #comment names no heading",
+                "the link to ../docs is broken"
+            ]
+        );
+    }
+
+    #[test]
+    fn page_that_the_index_does_not_lead_to_is_found() {
+        let tree = Tree::of(&[
+            ("docs/README.md", "[a](a.md)"),
+            ("docs/a.md", "[b](b.md)"),
+            ("docs/b.md", "[a](a.md)"),
+            ("docs/c.md", "[c](c.md)"),
+        ]);
+
+        let findings = unreachable_pages(&tree);
+        let paths = Vec::from_iter(findings.iter().map(Finding::path));
+        assert_eq!(paths, ["docs/c.md"]);
     }
 
     #[test]

@@ -12,8 +12,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::Finding;
 use super::code::{Kind, is_identifier_byte};
-use super::documents::resolve;
 use super::text::{File, identifiers};
+use crate::markdown::resolve;
 use crate::tree::Tree;
 use external::EXTERNAL;
 
