@@ -17,7 +17,10 @@ pub(crate) const DOCUMENTS: &[(&[&str], &str)] = &[
         "docs/reference/rpc-coverage.md",
     ),
     (&["config_reference"], "docs/reference/config.md"),
-    (&["config_sample"], "crates/tikv-server/package/tikv.toml"),
+    (
+        &["config_sample"],
+        "crates/bin/tikv-server/package/tikv.toml",
+    ),
     (&["roles_reference"], "docs/reference/roles.md"),
     (&["openapi_document"], "docs/reference/openapi.json"),
     (&["metrics_reference"], "docs/reference/metrics.md"),

@@ -18,16 +18,19 @@ const DOCUMENTED_BINARIES: [&str; 4] = ["tikv-server", "pd-server", "tikv-ctl", 
 
 /// Their types are JSDoc comments.
 const JAVASCRIPT: &[&str] = &[
-    "crates/pd/dashboard/app.js",
-    "crates/pd/dashboard/elements.js",
-    "crates/pd/dashboard/format.js",
-    "crates/pd/dashboard/plots.js",
-    "crates/pd/dashboard/types.js",
-    "crates/pd/dashboard/view.js",
-    "crates/http_api/examples/tour.mjs",
+    "crates/pd/pd/dashboard/app.js",
+    "crates/pd/pd/dashboard/elements.js",
+    "crates/pd/pd/dashboard/format.js",
+    "crates/pd/pd/dashboard/plots.js",
+    "crates/pd/pd/dashboard/types.js",
+    "crates/pd/pd/dashboard/view.js",
+    "crates/node/http_api/examples/tour.mjs",
 ];
 
-const PYTHON: &[&str] = &["crates/http_api/examples/tour.py", "scripts/deploy/check"];
+const PYTHON: &[&str] = &[
+    "crates/node/http_api/examples/tour.py",
+    "scripts/deploy/check",
+];
 
 /// Where the program of a check comes from.
 #[derive(Clone, Copy)]

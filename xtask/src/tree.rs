@@ -61,13 +61,12 @@ impl Tree {
         self.files.get(path).map(String::as_str)
     }
 
-    /// Returns the directory of the crate `name`.
-    pub(crate) fn crate_directory(&self, name: &str) -> String {
-        let testing = format!("{TESTING}{name}");
-        match self.exists(&testing) {
-            true => testing,
-            false => format!("crates/{name}"),
-        }
+    /// Returns the Rust files in `src` of the crate `name`.
+    pub(crate) fn sources_of(&self, name: &str) -> impl Iterator<Item = (&str, &str)> {
+        self.rust().filter(move |(path, _)| {
+            split_crate_path(path)
+                .is_some_and(|(owner, file)| owner == name && file.starts_with("src/"))
+        })
     }
 
     /// Returns whether `path` is a file or a non-empty directory.
@@ -94,11 +93,15 @@ impl Tree {
     }
 }
 
+/// Splits `crates/<subsystem>/<rest>` into the subsystem and the rest.
+pub(crate) fn split_subsystem(path: &str) -> Option<(&str, &str)> {
+    path.strip_prefix("crates/")?.split_once('/')
+}
+
 /// Splits `path` into the name of its crate and the path inside that crate.
 pub(crate) fn split_crate_path(path: &str) -> Option<(&str, &str)> {
-    path.strip_prefix(TESTING)
-        .or_else(|| path.strip_prefix("crates/"))?
-        .split_once('/')
+    let (_, in_subsystem) = split_subsystem(path)?;
+    in_subsystem.split_once('/')
 }
 
 /// Returns whether `path` is a Rust file of a downstream crate: a program for one release, which

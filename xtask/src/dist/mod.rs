@@ -1,6 +1,6 @@
 //! `cargo xtask dist`: the programs as a Debian package and as a tarball.
 //!
-//! `package.metadata.deb` in `crates/tikv-server/Cargo.toml` lists the files, and cargo-deb builds
+//! `package.metadata.deb` in the manifest of `tikv-server` lists the files, and cargo-deb builds
 //! the package. The tarball holds the files of the unpacked package, without the leading "usr".
 
 mod notices;

@@ -11,9 +11,8 @@ use crate::tree::Tree;
 
 /// Returns the commands, arguments and flags of the binary in the package `program`.
 pub(super) fn accepted(tree: &Tree, program: &str) -> anyhow::Result<BTreeSet<String>> {
-    let directory = format!("crates/{program}/src/");
     let mut types = BTreeMap::new();
-    for (path, text) in tree.rust().filter(|(path, _)| path.starts_with(&directory)) {
+    for (path, text) in tree.sources_of(program) {
         let file = syn::parse_file(text).with_context(|| format!("failed to parse {path}"))?;
         for item in file.items {
             match &item {
@@ -260,7 +259,7 @@ enum Read { Get { #[arg(default_value_t = 1)] id: u64 } }
 
     #[test]
     fn commands_arguments_and_flags_are_listed() {
-        let tree = Tree::of(&[("crates/tool/src/main.rs", PROGRAM)]);
+        let tree = Tree::of(&[("crates/base/tool/src/main.rs", PROGRAM)]);
         let lines = accepted(&tree, "tool").expect("a program");
         let expected = [
             "tool --config-file: value",

@@ -155,7 +155,7 @@ fn provided(tree: &Tree) -> anyhow::Result<Provided> {
 /// The lists of test crates are checked but never extended.
 fn libraries(tree: &Tree) -> anyhow::Result<Provided> {
     let api = library::api(tree)?;
-    let is_test_crate = |name: &str| tree.crate_directory(name).starts_with(TESTING);
+    let is_test_crate = |name: &str| tree.exists(&format!("{TESTING}{name}"));
     let mut lists = BTreeMap::new();
 
     for (name, mut lines) in api.lines {

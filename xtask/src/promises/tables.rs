@@ -44,9 +44,8 @@ pub(super) fn settings(document: &str) -> BTreeSet<String> {
 
 /// Returns the configuration keys that a binary lists in a constant named `KEYS`.
 pub(super) fn listed_settings(tree: &Tree, program: &str) -> anyhow::Result<BTreeSet<String>> {
-    let directory = format!("crates/{program}/src/");
     let mut lines = BTreeSet::new();
-    for (path, text) in tree.rust().filter(|(path, _)| path.starts_with(&directory)) {
+    for (path, text) in tree.sources_of(program) {
         let file = syn::parse_file(text).with_context(|| format!("failed to parse {path}"))?;
         for item in &file.items {
             if let Item::Const(list) = item
@@ -100,9 +99,8 @@ pub(super) fn rpcs(document: &str) -> BTreeSet<String> {
 /// Returns the HTTP methods and paths that a crate serves, from its `route("/path", …)` calls.
 pub(super) fn routes(tree: &Tree, package: &str) -> BTreeSet<String> {
     const METHODS: [&str; 5] = ["get", "post", "put", "delete", "patch"];
-    let directory = format!("crates/{package}/src/");
     let mut lines = BTreeSet::new();
-    for (_, text) in tree.rust().filter(|(path, _)| path.starts_with(&directory)) {
+    for (_, text) in tree.sources_of(package) {
         for call in text.split("route(").skip(1) {
             let Some((path, rest)) = call
                 .trim_start()
@@ -196,7 +194,7 @@ mod tests {
             ]
         );
         let list = "//! x\nconst KEYS: &[&str] = &[\"name\", \"log.level\"];\n";
-        let tree = Tree::of(&[("crates/pd-server/src/settings.rs", list)]);
+        let tree = Tree::of(&[("crates/bin/pd-server/src/settings.rs", list)]);
         let listed = listed_settings(&tree, "pd-server").expect("a list");
         assert_eq!(to_vec(listed), ["pd-server log.level", "pd-server name"]);
     }
@@ -231,7 +229,7 @@ mod tests {
         let text = "fn r() {\n    Router::new()\n        .route(\"/config\", get(config::get).post(config::post))\n\
                     \x20       .route(\n            \"/x\", put(x))\n        .route_layer(get(y));\n}\nfn z() { delete(1) }\n\
                     const ROUTES: &[R] = &[route(\"/t\", \"GET, DELETE\", \"words\", || { post(q) })];\n";
-        let tree = Tree::of(&[("crates/server/src/status.rs", text)]);
+        let tree = Tree::of(&[("crates/node/server/src/status.rs", text)]);
         assert_eq!(
             to_vec(routes(&tree, "server")),
             [

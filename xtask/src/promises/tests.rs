@@ -44,15 +44,15 @@ One = 1, Two = 2, }
 
 fn library(engine: &str) -> Tree {
     Tree::of(&[
-        ("crates/kv/src/lib.rs", LIBRARY),
-        ("crates/kv/src/engine.rs", engine),
-        ("crates/kv/src/keys/mod.rs", KEYS),
+        ("crates/engine/kv/src/lib.rs", LIBRARY),
+        ("crates/engine/kv/src/engine.rs", engine),
+        ("crates/engine/kv/src/keys/mod.rs", KEYS),
     ])
 }
 
 /// Returns a tree with the one library `kv`.
 pub(super) fn library_of(source: &str) -> Tree {
-    Tree::of(&[("crates/kv/src/lib.rs", source)])
+    Tree::of(&[("crates/engine/kv/src/lib.rs", source)])
 }
 
 /// Returns the complete lists for `tree`, with the lines that must be added by hand.
@@ -118,11 +118,11 @@ u64 is Read";
 fn item_of_another_crate_is_listed_under_its_re_exported_name() {
     let tree = Tree::of(&[
         (
-            "crates/kv/src/lib.rs",
+            "crates/engine/kv/src/lib.rs",
             "//! x\npub use words::Key as Name;\n",
         ),
         (
-            "crates/words/src/lib.rs",
+            "crates/base/words/src/lib.rs",
             "//! x\n#[derive(Clone)]\npub struct Key { pub id: u64 }\npub struct KeyRange;\n",
         ),
     ]);
@@ -144,8 +144,8 @@ fn generated_item_is_listed_by_its_macro_arguments() {
     let root = "//! x\nmod kinds;\npub use kinds::Kind;\n";
     let kinds = "//! x\nkinds! {\n    /// One.\n    One = \"1\",\n    Two = \"2\",\n}\n";
     let tree = Tree::of(&[
-        ("crates/kv/src/lib.rs", root),
-        ("crates/kv/src/kinds.rs", kinds),
+        ("crates/engine/kv/src/lib.rs", root),
+        ("crates/engine/kv/src/kinds.rs", kinds),
     ]);
     let lines = &lists(&tree)["crates/kv"];
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();

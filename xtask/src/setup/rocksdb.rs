@@ -38,7 +38,7 @@ const DEBUG_FLAGS: &[&str] = &["-Og", "-DXXH_NO_INLINE_HINTS=1"];
 /// Room for the objects, the archive and the temporary files of the compiler.
 const SPACE_BYTES: u64 = resources::GIB / 2;
 
-/// The names of the libraries. `crates/engine_rocks/build.rs` has those of RocksDB too.
+/// The names of the libraries. `crates/engine/engine_rocks/build.rs` has those of RocksDB too.
 const RELEASE_LIBRARY: &str = "rocksdb_release";
 const DEBUG_LIBRARY: &str = "rocksdb_debug";
 const EMPTY_LIBRARY: &str = "rocksdb";

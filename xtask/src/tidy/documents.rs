@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Finding;
 use super::graph::Graph;
 use super::layers::WITHIN;
-use crate::tree::Tree;
+use crate::tree::{Tree, split_subsystem};
 use crate::{book, markdown};
 
 const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
@@ -20,56 +20,69 @@ pub(super) fn check(tree: &Tree, graph: &Graph) -> Vec<Finding> {
     findings
 }
 
-/// Compares the rows of the code map (layer, crate, description) with the crates and the layers
-/// that they declare. A row with an empty first cell has the layer of the row above.
+/// Where the code map puts a crate.
+struct MapEntry<'t> {
+    subsystem: &'t str,
+    layer: &'t str,
+}
+
+/// Reads the code map: for each subsystem, a heading with its folder and a table with the rows
+/// (layer, crate, description).
+fn read_code_map(text: &str) -> BTreeMap<&str, MapEntry<'_>> {
+    let mut entries = BTreeMap::new();
+    let mut subsystem = "";
+
+    for line in text.lines() {
+        if let Some(heading) = line.strip_prefix("### ") {
+            subsystem = heading.trim_matches(['`', '/']);
+        }
+
+        let cells = Vec::from_iter(line.split('|').map(str::trim));
+        if let ["", layer, name, _, ""] = cells[..]
+            && name.starts_with('`')
+        {
+            entries.insert(name.trim_matches('`'), MapEntry { subsystem, layer });
+        }
+    }
+    entries
+}
+
+/// Compares the code map with the crates, their folders and the layers that they declare.
 fn code_map(text: &str, graph: &Graph) -> Vec<Finding> {
-    let mut mapped: BTreeMap<&str, String> = BTreeMap::new();
-    let mut layer = String::new();
-    for line in text.lines().filter(|line| line.starts_with('|')) {
-        let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        let [first, second, _] = cells[..] else {
+    let mut entries = read_code_map(text);
+    let mut problems = Vec::new();
+
+    for (name, member) in graph.members() {
+        let Some((subsystem, _)) = split_subsystem(&member.directory) else {
             continue;
         };
-        let Some(name) = second
-            .strip_prefix('`')
-            .and_then(|rest| rest.strip_suffix('`'))
-        else {
+        let Some(entry) = entries.remove(name) else {
+            problems.push(format!("lacks {name}"));
             continue;
         };
-        if !first.is_empty() {
-            layer = first.split(' ').next().unwrap_or(first).to_owned();
+
+        if entry.subsystem != subsystem {
+            problems.push(format!("must list {name} under {subsystem}/"));
         }
-        mapped.insert(name, layer.clone());
-    }
-    let mut findings = Vec::new();
-    let crates = graph
-        .members()
-        .filter(|(_, member)| member.directory.starts_with("crates/"));
-    for (name, member) in crates {
-        match mapped.remove(name) {
-            None => {
-                let message = format!("the code map lacks {name}");
-                findings.push(Finding::new(ARCHITECTURE, message));
-            }
-            Some(layer) => {
-                let declared = member
-                    .layer
-                    .map(|layer| layer.to_string())
-                    .unwrap_or_default();
-                if layer != declared {
-                    let message = format!(
-                        "the code map puts {name} in layer {layer}, its manifest in {declared}"
-                    );
-                    findings.push(Finding::new(ARCHITECTURE, message));
-                }
-            }
+
+        let declared = member.layer.map(|layer| layer.to_string());
+        let declared = declared.unwrap_or_default();
+        if entry.layer != declared {
+            let mapped = entry.layer;
+            problems.push(format!(
+                "puts {name} in layer {mapped}, its manifest in {declared}"
+            ));
         }
     }
-    for name in mapped.keys() {
-        let message = format!("the code map lists {name}, which is not a crate");
-        findings.push(Finding::new(ARCHITECTURE, message));
+
+    for name in entries.keys() {
+        problems.push(format!("lists {name}, which is not a crate"));
     }
-    findings
+
+    problems
+        .into_iter()
+        .map(|problem| Finding::new(ARCHITECTURE, format!("the code map {problem}")))
+        .collect()
 }
 
 /// Compares the chains `lower → middle → upper` in the rows of the code map with the edges that are
@@ -172,10 +185,11 @@ mod tests {
     use super::*;
 
     const MAP: &str = "\
+### `base/`
 | layer | crate | what it is |
 |---|---|---|
-| 0 ground | `codec` | Bytes. |
-| | `runtime` | Seams. |
+| 0 | `codec` | Bytes. |
+| 0 | `runtime` | Seams. |
 | test | `integration_tests` | Processes. |
 ";
 
@@ -209,7 +223,7 @@ mod tests {
 
     #[test]
     fn missing_unknown_or_misplaced_crate_in_the_map_is_found() {
-        let lacks = MAP.replace("| | `runtime` | Seams. |\n", "");
+        let lacks = MAP.replace("| 0 | `runtime` | Seams. |\n", "");
         assert_eq!(
             found(&[(ARCHITECTURE, &lacks)]),
             ["the code map lacks runtime"]
@@ -217,11 +231,17 @@ mod tests {
         let invents = format!("{MAP}| 9 | `roof` | x |\n");
         let invented = found(&[(ARCHITECTURE, &invents)]);
         assert_eq!(invented, ["the code map lists roof, which is not a crate"]);
-        let misplaces = MAP.replace("| | `runtime`", "| 3 | `runtime`");
+        let misplaces = MAP.replace("| 0 | `runtime`", "| 3 | `runtime`");
         let misplaced = found(&[(ARCHITECTURE, &misplaces)]);
         assert_eq!(
             misplaced,
             ["the code map puts runtime in layer 3, its manifest in 0"]
+        );
+
+        let other_folder = MAP.replace("| test |", "### `raft/`\n| test |");
+        assert_eq!(
+            found(&[(ARCHITECTURE, &other_folder)]),
+            ["the code map must list integration_tests under base/"]
         );
     }
 

@@ -169,13 +169,13 @@ impl Graph {
 
 #[cfg(test)]
 impl Graph {
-    /// Builds a graph of the members `(name, layer)` in `crates/<name>`, with edges between any
-    /// crates.
+    /// Builds a graph of the members `(name, layer)` in `crates/base/<name>`, with edges between
+    /// any crates.
     pub(super) fn of(members: &[(&str, Layer)], edges: &[(&str, &str, Purpose)]) -> Graph {
         let mut graph = Graph::default();
         for (name, layer) in members {
             let member = Member {
-                directory: format!("crates/{name}"),
+                directory: format!("crates/base/{name}"),
                 layer: Some(*layer),
             };
             graph.members.insert((*name).to_owned(), member);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::Finding;
-use super::graph::{Graph, Layer};
-use crate::tree::{TESTING, Tree};
+use super::graph::{Graph, Layer, Member};
+use crate::tree::{TESTING, Tree, split_subsystem};
 
 /// The allowed top-level entries, besides dot files.
 const TOP: &[&str] = &[
@@ -41,16 +41,10 @@ pub(super) fn check(tree: &Tree, graph: &Graph) -> Vec<Finding> {
     let mut findings = top_level(tree);
     for (name, member) in graph.members() {
         let directory = &member.directory;
-        let expected = match member.layer {
-            Some(Layer::Test) => format!("{TESTING}{name}"),
-            _ => format!("crates/{name}"),
-        };
-        if directory.starts_with("crates/") && *directory != expected {
-            findings.push(Finding::new(
-                directory,
-                format!("holds {name}, which belongs in {expected}"),
-            ));
+        if let Some(problem) = misplacement(name, member) {
+            findings.push(Finding::new(directory, problem));
         }
+
         readme(tree, directory, &mut findings);
         let roots = ["src/lib.rs", "src/main.rs"].map(|root| format!("{directory}/{root}"));
         let mut roots = roots
@@ -68,6 +62,30 @@ pub(super) fn check(tree: &Tree, graph: &Graph) -> Vec<Finding> {
         unit_tests(tree, directory, &mut findings);
     }
     findings
+}
+
+/// Returns why the crate `name` is in the wrong directory, if it is.
+fn misplacement(name: &str, member: &Member) -> Option<String> {
+    let directory = &member.directory;
+    if !directory.starts_with("crates/") {
+        return None;
+    }
+
+    let is_test_crate = member.layer == Some(Layer::Test);
+    let is_in_testing = directory.starts_with(TESTING);
+    let has_its_name = split_subsystem(directory).is_some_and(|(_, folder)| folder == name);
+    if has_its_name && is_test_crate == is_in_testing {
+        return None;
+    }
+
+    let subsystem = if is_test_crate {
+        "testing"
+    } else {
+        "<subsystem>"
+    };
+    Some(format!(
+        "holds {name}, which belongs in crates/{subsystem}/{name}"
+    ))
 }
 
 fn top_level(tree: &Tree) -> Vec<Finding> {
@@ -177,7 +195,6 @@ fn doctests(tree: &Tree, directory: &str, findings: &mut Vec<Finding>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::graph::{Layer, Member};
     use super::*;
 
     const README: &str = "# kv\n\n**Purpose.** x\n\n**Dependencies.** x\n\n**Entry points.** x\n\n\
@@ -193,21 +210,21 @@ mod tests {
     #[test]
     fn conforming_crate_is_accepted() {
         let files = [
-            ("crates/kv/README.md", README),
-            ("crates/kv/src/lib.rs", ROOT),
-            ("crates/kv/tests/it/main.rs", ""),
+            ("crates/base/kv/README.md", README),
+            ("crates/base/kv/src/lib.rs", ROOT),
+            ("crates/base/kv/tests/it/main.rs", ""),
             (".gitignore", ""),
             ("Cargo.toml", ""),
         ];
         assert!(found(&files).is_empty());
         let headings = README.replace("**Tests.** x", "## Tests\nx");
-        assert!(found(&[("crates/kv/README.md", &headings)]).is_empty());
+        assert!(found(&[("crates/base/kv/README.md", &headings)]).is_empty());
     }
 
     #[test]
     fn unknown_top_level_entries_are_found() {
         let files = [
-            ("crates/kv/README.md", README),
+            ("crates/base/kv/README.md", README),
             ("notes.txt", ""),
             ("src/main.rs", ""),
         ];
@@ -216,74 +233,93 @@ mod tests {
 
     #[test]
     fn a_readme_without_a_topic_is_found() {
-        assert_eq!(found(&[]), ["crates/kv/README.md"]);
+        assert_eq!(found(&[]), ["crates/base/kv/README.md"]);
         for topic in TOPICS {
             let text = README.replace(&format!("**{topic}.**"), "x");
-            assert_eq!(found(&[("crates/kv/README.md", &text)]).len(), 1, "{topic}");
+            assert_eq!(
+                found(&[("crates/base/kv/README.md", &text)]).len(),
+                1,
+                "{topic}"
+            );
         }
     }
 
     #[test]
     fn a_root_that_hides_the_readme_is_found() {
         let files = [
-            ("crates/kv/README.md", README),
-            ("crates/kv/src/lib.rs", "//! x\n"),
+            ("crates/base/kv/README.md", README),
+            ("crates/base/kv/src/lib.rs", "//! x\n"),
         ];
-        assert_eq!(found(&files), ["crates/kv/src/lib.rs"]);
+        assert_eq!(found(&files), ["crates/base/kv/src/lib.rs"]);
     }
 
     #[test]
     fn a_second_integration_binary_is_found() {
         let files = [
-            ("crates/kv/README.md", README),
-            ("crates/kv/tests/more.rs", ""),
+            ("crates/base/kv/README.md", README),
+            ("crates/base/kv/tests/more.rs", ""),
         ];
-        assert_eq!(found(&files), ["crates/kv/tests/more.rs"]);
+        assert_eq!(found(&files), ["crates/base/kv/tests/more.rs"]);
     }
 
     #[test]
     fn example_in_a_crate_without_doctests_is_found() {
         let found_with = |manifest, source| {
             found(&[
-                ("crates/kv/README.md", README),
-                ("crates/kv/Cargo.toml", manifest),
-                ("crates/kv/src/a.rs", source),
+                ("crates/base/kv/README.md", README),
+                ("crates/base/kv/Cargo.toml", manifest),
+                ("crates/base/kv/src/a.rs", source),
             ])
         };
         let (example, disabled) = ("/// ```\n/// f();\n/// ```\n", "[lib]\ndoctest = false\n");
-        assert_eq!(found_with(disabled, example), ["crates/kv/src/a.rs"]);
+        assert_eq!(found_with(disabled, example), ["crates/base/kv/src/a.rs"]);
         assert!(found_with("", example).is_empty());
         assert!(found_with(disabled, "//! ```text\n//! x\n//! ```\n").is_empty());
     }
 
     #[test]
-    fn directory_not_named_after_its_crate_is_found() {
-        let mut graph = Graph::default();
-        graph.insert(
-            "kv",
-            Member {
-                directory: "crates/store".into(),
-                layer: None,
-            },
-        );
-        let findings = check(&Tree::of(&[("crates/store/README.md", README)]), &graph);
-        assert_eq!(findings.len(), 1);
+    fn crate_belongs_in_a_folder_of_its_name_within_a_subsystem() {
+        let is_misplaced = |directory: &str, layer| {
+            let member = Member {
+                directory: directory.into(),
+                layer: Some(layer),
+            };
+            misplacement("kv", &member).is_some()
+        };
+        let product = Layer::Level(3);
+
+        assert!(!is_misplaced("crates/engine/kv", product));
+        assert!(!is_misplaced("crates/testing/kv", Layer::Test));
+
+        assert!(is_misplaced("crates/engine/store", product));
+        assert!(is_misplaced("crates/kv", product));
+        assert!(is_misplaced("crates/testing/kv", product));
+        assert!(is_misplaced("crates/engine/kv", Layer::Test));
     }
 
     #[test]
     fn unit_test_of_an_untested_target_is_reported() {
         let reported = |manifest, path| {
-            let files = [("crates/kv/Cargo.toml", manifest), (path, "#[cfg(test)]")];
+            let files = [
+                ("crates/base/kv/Cargo.toml", manifest),
+                (path, "#[cfg(test)]"),
+            ];
             let mut findings = Vec::new();
-            unit_tests(&Tree::of(&files), "crates/kv", &mut findings);
+            unit_tests(&Tree::of(&files), "crates/base/kv", &mut findings);
             findings.len()
         };
 
-        assert_eq!(reported("[lib]\ntest = false", "crates/kv/src/a.rs"), 1);
         assert_eq!(
-            reported("[[bin]]\ntest = false", "crates/kv/src/main.rs"),
+            reported("[lib]\ntest = false", "crates/base/kv/src/a.rs"),
             1
         );
-        assert_eq!(reported("[[bin]]\ntest = false", "crates/kv/src/a.rs"), 0);
+        assert_eq!(
+            reported("[[bin]]\ntest = false", "crates/base/kv/src/main.rs"),
+            1
+        );
+        assert_eq!(
+            reported("[[bin]]\ntest = false", "crates/base/kv/src/a.rs"),
+            0
+        );
     }
 }

@@ -6,8 +6,8 @@ use super::Finding;
 use super::code::{block_lines, code_only};
 use crate::tree::Tree;
 
-const SOURCES: &str = "crates/raftstore/src/";
-const DEFINITION: &str = "crates/raftstore/src/peer/mod.rs";
+const SOURCES: &str = "crates/raft/raftstore/src/";
+const DEFINITION: &str = "crates/raft/raftstore/src/peer/mod.rs";
 
 /// The lines of code in all `impl` blocks of `Peer`.
 const IMPL_LINES: usize = 2000;
@@ -76,7 +76,7 @@ mod tests {
     fn findings_with(text: &str) -> usize {
         let tree = Tree::of(&[
             (DEFINITION, "pub struct Peer<L> { lease: Lease }"),
-            ("crates/raftstore/src/peer/lease.rs", text),
+            ("crates/raft/raftstore/src/peer/lease.rs", text),
         ]);
 
         check(&tree).len()

@@ -11,15 +11,15 @@ const BANNED: [&str; 3] = ["remove_dir", "remove_dir_all", "remove_file"];
 
 /// The beginnings of the paths that may use those functions.
 const ALLOWED: [&str; 7] = [
-    "crates/data_files/src/removal.rs",
+    "crates/security/data_files/src/removal.rs",
     // Test code.
-    "crates/engine_traits/src/conformance/",
+    "crates/engine/engine_traits/src/conformance/",
     "crates/testing/",
     // Their files are not among a server's data.
-    "crates/bulk/src/import/sort.rs",
-    "crates/external_storage/src/local.rs",
-    "crates/logger/src/rotate.rs",
-    "crates/tikv-ctl/src/playground/secure.rs",
+    "crates/client/bulk/src/import/sort.rs",
+    "crates/backup/external_storage/src/local.rs",
+    "crates/base/logger/src/rotate.rs",
+    "crates/bin/tikv-ctl/src/playground/secure.rs",
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
@@ -55,11 +55,14 @@ mod tests {
     #[test]
     fn removal_is_reported_only_in_product_code() {
         let removal = "use std::fs::remove_dir_all as wipe;\n";
-        assert_eq!(count("crates/kv/src/a.rs", removal), 1);
-        assert_eq!(count("crates/kv/tests/it/a.rs", removal), 0);
+        assert_eq!(count("crates/engine/kv/src/a.rs", removal), 1);
+        assert_eq!(count("crates/engine/kv/tests/it/a.rs", removal), 0);
 
         let unit_test = format!("#[cfg(test)]\nmod tests {{\n{removal}}}\n");
-        assert_eq!(count("crates/kv/src/a.rs", &unit_test), 0);
-        assert_eq!(count("crates/kv/src/a.rs", "fn remove_files() {}\n"), 0);
+        assert_eq!(count("crates/engine/kv/src/a.rs", &unit_test), 0);
+        assert_eq!(
+            count("crates/engine/kv/src/a.rs", "fn remove_files() {}\n"),
+            0
+        );
     }
 }

@@ -192,17 +192,22 @@ fn newest(path: &Path) -> anyhow::Result<u128> {
 }
 
 /// Returns the modification time of the newest source that the servers can depend on. Tests and
-/// this crate are excluded, so that a change there does not trigger a cargo run.
+/// test crates are excluded, so that a change there does not trigger a cargo run.
 fn newest_of_the_product() -> anyhow::Result<u128> {
     let root = workspace_root()?;
     let mut newest_source = newest(&root.join("Cargo.lock"))?;
-    for entry in fs::read_dir(root.join("crates")).context("list crates")? {
-        let entry = entry?;
-        if entry.file_name() == "integration_tests" {
+
+    for subsystem in fs::read_dir(root.join("crates")).context("list crates")? {
+        let subsystem = subsystem?;
+        if subsystem.file_name() == "testing" {
             continue;
         }
-        for part in ["src", "proto", "build.rs", "Cargo.toml"] {
-            newest_source = newest_source.max(newest(&entry.path().join(part))?);
+
+        for package in fs::read_dir(subsystem.path()).context("list crates")? {
+            let package = package?.path();
+            for part in ["src", "proto", "build.rs", "Cargo.toml"] {
+                newest_source = newest_source.max(newest(&package.join(part))?);
+            }
         }
     }
     Ok(newest_source)

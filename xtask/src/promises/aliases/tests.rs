@@ -47,8 +47,8 @@ pub fn start(view: &plan::View<u8>, run: impl plan::operators::Execute) {}
 
 fn tree(plan: &str, user: &str) -> Tree {
     Tree::of(&[
-        ("crates/plan/src/lib.rs", plan),
-        ("crates/user/src/lib.rs", user),
+        ("crates/base/plan/src/lib.rs", plan),
+        ("crates/base/user/src/lib.rs", user),
     ])
 }
 
@@ -131,27 +131,30 @@ fn real_break_behind_an_alias_is_reported() {
 fn item_moved_to_another_crate_holds_only_while_it_is_re_exported() {
     let listed = lists(&Tree::of(&[
         (
-            "crates/pd/src/lib.rs",
+            "crates/pd/pd/src/lib.rs",
             "pub enum Error { Io }
              pub mod ids { pub struct Id; impl Id { pub fn next() -> crate::Error {} } }
              pub mod etcd { pub fn put(id: crate::ids::Id) -> crate::Error {} }",
         ),
-        ("crates/server/src/lib.rs", "pub fn start() -> pd::Error {}"),
+        (
+            "crates/node/server/src/lib.rs",
+            "pub fn start() -> pd::Error {}",
+        ),
     ]));
     let split = |pd: &str| {
         let tree = Tree::of(&[
-            ("crates/pd/src/lib.rs", pd),
+            ("crates/pd/pd/src/lib.rs", pd),
             (
-                "crates/pd_core/src/lib.rs",
+                "crates/pd/pd_core/src/lib.rs",
                 "pub enum Error { Io }
                  pub mod ids { pub struct Id; impl Id { pub fn next() -> crate::Error {} } }",
             ),
             (
-                "crates/pd_etcd/src/lib.rs",
+                "crates/pd/pd_etcd/src/lib.rs",
                 "pub fn put(id: pd_core::ids::Id) -> pd_core::Error {}",
             ),
             (
-                "crates/server/src/lib.rs",
+                "crates/node/server/src/lib.rs",
                 "pub fn start() -> pd_core::Error {}",
             ),
         ]);
@@ -196,7 +199,7 @@ fn hidden_items_and_test_crates_are_checked_but_not_added() {
         pub use inner::Hook;";
     let tree = |fixture| {
         Tree::of(&[
-            ("crates/kv/src/lib.rs", library),
+            ("crates/engine/kv/src/lib.rs", library),
             ("crates/testing/fixture/src/lib.rs", fixture),
         ])
     };

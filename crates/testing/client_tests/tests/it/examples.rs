@@ -2,11 +2,11 @@
 
 #![allow(dead_code, reason = "each example has a `main`")]
 
-#[path = "../../../../client/examples/bank_transfer.rs"]
+#[path = "../../../../client/client/examples/bank_transfer.rs"]
 mod bank_transfer;
-#[path = "../../../../client/examples/queue.rs"]
+#[path = "../../../../client/client/examples/queue.rs"]
 mod queue;
-#[path = "../../../../client/examples/secondary_index.rs"]
+#[path = "../../../../client/client/examples/secondary_index.rs"]
 mod secondary_index;
 
 use crate::world::World;

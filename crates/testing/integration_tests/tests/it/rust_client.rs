@@ -1,6 +1,6 @@
 //! The `client` crate over gRPC. `client_tests` covers its protocols without a process.
 
-#[path = "../../../../embedded/tests/it/portable.rs"]
+#[path = "../../../../client/embedded/tests/it/portable.rs"]
 mod portable;
 
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use tipb::{DAGRequest, ExprType};
 use crate::cluster::Cluster;
 use test_tools::mysql::Connection;
 
-const DIRECTORY: &str = "../../coprocessor/testdata/functions";
+const DIRECTORY: &str = "../../sql/coprocessor/testdata/functions";
 
 struct Oracle {
     cluster: Cluster,

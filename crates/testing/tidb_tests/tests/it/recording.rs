@@ -15,7 +15,7 @@ use tipb::{DAGRequest, Expr};
 
 use crate::cluster::Cluster;
 
-const PATH: &str = "../../coprocessor/testdata/recorded.txt.gz";
+const PATH: &str = "../../sql/coprocessor/testdata/recorded.txt.gz";
 const CALLS_PER_SIGNATURE: usize = 8;
 
 fn add_signatures(expr: &Expr, names: &mut BTreeSet<String>) {

@@ -71,7 +71,7 @@ fn every_code_point_has_tidbs_weight() {
             .flat_map(|it| weights_of(&mut sql, collation, it));
         let text = runs(&Vec::from_iter(all.iter().copied().zip(weights)));
         let path = format!(
-            "../../sql_types/weights/{}.txt",
+            "../../sql/sql_types/weights/{}.txt",
             collation.trim_start_matches("utf8mb4_")
         );
         if std::env::var_os("BLESS").is_some() {

@@ -24,7 +24,7 @@ async fn run_example(interpreter: &str, file: &str) {
     }
     let (mut server, api) = start("").await;
 
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../http_api/examples");
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../node/http_api/examples");
     let mut command = Command::new(interpreter);
     command
         .arg(examples.join(file))

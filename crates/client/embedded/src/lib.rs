@@ -1,0 +1,33 @@
+//! Crate root: the modules and what they export. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod backoff;
+mod config;
+mod db;
+mod directory;
+mod error;
+mod garbage;
+mod instance;
+mod oracle;
+mod records;
+mod scan;
+mod snapshot;
+mod store;
+mod transaction;
+
+pub use client_types::{KeySpan, Scan};
+pub use config::Config;
+pub use db::Db;
+pub use error::{Error, Result};
+// With these two, a program needs no other dependency.
+pub use futures::TryStreamExt;
+pub use futures::executor::block_on;
+pub use scan::{Pair, Pairs};
+pub use snapshot::Snapshot;
+pub use transaction::{Transaction, TransactionOptions};
+pub use txn_types::TimeStamp;
+
+/// Makes the program on the manual's page about embedding a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/programs/embedding.md")]
+mod embedding_page {}
