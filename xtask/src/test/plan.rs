@@ -18,7 +18,7 @@ const FAIL_POINT_TESTS: &str = "failpoints::";
 
 /// The crates whose doctests only `--full` runs. They instantiate a whole store or transaction
 /// layer, and cargo compiles doctests again in every run.
-const SLOW_DOCTESTS: [&str; 3] = ["raftkv", "server", "storage"];
+const SLOW_DOCTESTS: [&str; 4] = ["node_config", "raftkv", "server", "storage"];
 
 /// The examples that check their own results, each with its crate.
 const EXAMPLES: [&str; 3] = [

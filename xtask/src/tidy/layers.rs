@@ -44,6 +44,12 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("raftkv", "pd_group"),
     ("raftkv", "change_feed"),
     ("external_storage", "log_format"),
+    ("node_config", "data_dir"),
+    ("node_config", "store_tasks"),
+    ("node_config", "server"),
+    ("data_dir", "store_tasks"),
+    ("data_dir", "server"),
+    ("store_tasks", "server"),
     // The load generator starts servers as the tests do.
     ("integration_tests", "bench"),
     ("chaos", "bench"),

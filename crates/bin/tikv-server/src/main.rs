@@ -118,14 +118,14 @@ fn run(flags: Flags) -> anyhow::Result<i32> {
         return Ok(SUCCESS);
     }
 
-    let log = logger::init(config.base.logger()).context("cannot open the log")?;
+    let log = logger::init(config.logger()).context("cannot open the log")?;
     let log = Arc::new(log);
     logger::log_panics();
     runtime::abort_on_panic();
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let log_is_elsewhere = !config.base.log.file.filename.is_empty();
+    let log_is_elsewhere = !config.log.file.filename.is_empty();
     if let Err(error) = serve(config, config_file, log) {
         let error = logger::with_causes(&*error);
         tracing::error!(error, "failed to run the server");
@@ -176,8 +176,8 @@ fn serve(
     config_file: Option<PathBuf>,
     log: Arc<logger::Guard>,
 ) -> anyhow::Result<()> {
-    let stop_within = config.base.server.graceful_shutdown_timeout.0 * 2 + Duration::from_secs(1);
-    let data_dir = config.base.storage.data_dir.clone();
+    let stop_within = config.server.graceful_shutdown_timeout.0 * 2 + Duration::from_secs(1);
+    let data_dir = config.storage.data_dir.clone();
     server::raise_open_file_limit();
     // TiDB finds restarts in the log by these words.
     tracing::info!("Welcome to tikv-server");
@@ -189,8 +189,7 @@ fn serve(
     );
     let (starting, started) = mpsc::channel();
     let signals = watch_signals(started).context("cannot handle signals")?;
-    let mut builder = NodeBuilder::new(config.base)
-        .extra_config(config.extra)
+    let mut builder = NodeBuilder::from(config)
         .log(log)
         .heap_profiler(Arc::new(heap::Heap));
     if let Some(path) = config_file {

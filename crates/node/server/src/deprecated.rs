@@ -7,11 +7,12 @@ use api_version::KvFormat;
 use grpcio::Environment;
 use kv::Engine;
 use lock_manager::LockManager;
+use node_config::Result;
 use runtime::Runtime;
 use service::{HealthService, Service};
 
-use crate::config::Config;
-use crate::{EngineContext, Result, Server, ServerOptions};
+use crate::regions::EngineContext;
+use crate::{Server, ServerOptions};
 
 #[doc(hidden)]
 #[deprecated(note = "renamed to `EngineContext`")]
@@ -28,14 +29,6 @@ impl<E> EngineContext<E> {
     #[deprecated(note = "renamed to `snapshot_transfer_dir`")]
     pub fn moving_folder(&self) -> PathBuf {
         self.snapshot_transfer_dir()
-    }
-}
-
-impl Config {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `effective`")]
-    pub fn in_force(&self) -> Config {
-        self.effective()
     }
 }
 

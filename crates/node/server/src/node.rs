@@ -1,38 +1,29 @@
 //! A complete node as one object: [`NodeBuilder::start`] and [`Node::shutdown`].
 //!
-//! Only metrics are global, so two nodes can run in one process. `node/components.rs` defines the
-//! components of a node and their startup and shutdown order.
-
-mod admission;
-mod components;
-mod duplicate_store;
-mod embedded_pd;
-mod first_region;
-mod pd_link;
-mod peer_port;
+//! Only metrics are global, so two nodes can run in one process. `startup` has the stages of the
+//! start, and `ShutdownPhase` the order of the shutdown.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
+use data_dir::internal::{ClusterFile, check_nothing_is_missing};
+use data_dir::{DataDir, Identity};
+use futures::executor::block_on;
 use kv::OnFatal;
+use node_config::internal::ConfigController;
+use node_config::{Config, Error, ExtraConfig, NodeConfig, Result};
 use runtime::Runtime;
 use security::Security;
+use store_tasks::NodeEngine;
+use store_tasks::internal::{NodeContext, ShutdownSequence};
 
-use self::components::Components;
-use crate::bootstrap::Identity;
-use crate::builder::ServiceFactory;
-use crate::cluster_file::ClusterFile;
-use crate::config::{Config, ExtraConfig, NodeConfig};
-use crate::data_dir::DataDir;
-use crate::engines::{Engines, FencedRocks};
-use crate::grpc_threads::GrpcThreads;
-use crate::node_engine::{self, EngineContext, NodeEngine};
-use crate::node_state::NodeState;
-use crate::online::ConfigController;
-use crate::raft_engine::replicated;
-use crate::status::HeapProfiler;
-use crate::{Error, Result, access_control};
+use crate::features::{Services, access_control};
+use crate::grpc::ServiceFactory;
+use crate::regions::{self, EngineContext, Engines, FencedRocks, replicated};
+use crate::startup::{self, Extensions, Started};
+use crate::status::{HeapProfiler, NodeState};
 
 /// The addresses of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,13 +95,30 @@ pub struct Addrs {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct NodeBuilder {
-    config: Config,
-    extra_config: ExtraConfig,
-    services: Vec<ServiceFactory>,
-    on_fatal: OnFatal,
-    log: Option<Arc<logger::Guard>>,
+    config: NodeConfig,
     config_file: Option<PathBuf>,
-    heap: Option<Arc<dyn HeapProfiler>>,
+    extensions: Extensions,
+}
+
+/// Like [`NodeBuilder::new`], with all settings.
+impl From<NodeConfig> for NodeBuilder {
+    fn from(config: NodeConfig) -> Self {
+        let on_fatal: OnFatal = Arc::new(|reason: &str| {
+            tracing::error!(reason, "storage engine failed, aborting the process");
+            std::process::abort();
+        });
+
+        NodeBuilder {
+            config,
+            config_file: None,
+            extensions: Extensions {
+                services: Services::default(),
+                on_fatal,
+                log: None,
+                heap: None,
+            },
+        }
+    }
 }
 
 impl NodeBuilder {
@@ -119,26 +127,14 @@ impl NodeBuilder {
     /// By default a failed disk write or sync aborts the process: what reached the disk is unknown,
     /// so neither success nor failure could be reported safely. See [`on_fatal`](Self::on_fatal).
     pub fn new(config: Config) -> Self {
-        let on_fatal: OnFatal = Arc::new(|reason: &str| {
-            tracing::error!(reason, "storage engine failed, aborting the process");
-            std::process::abort();
-        });
-        NodeBuilder {
-            config,
-            extra_config: ExtraConfig::default(),
-            services: Vec::new(),
-            on_fatal,
-            log: None,
-            config_file: None,
-            heap: None,
-        }
+        NodeBuilder::from(NodeConfig::from(config))
     }
 
     /// Sets the settings that [`Config`] has no field for, which otherwise have their defaults.
-    /// [`NodeConfig`] reads both from one file, and has an example.
+    /// [`NodeConfig`] reads both from one file.
     #[must_use]
     pub fn extra_config(mut self, extra_config: ExtraConfig) -> Self {
-        self.extra_config = extra_config;
+        self.config.extra = extra_config;
         self
     }
 
@@ -146,7 +142,7 @@ impl NodeBuilder {
     /// it these keys cannot change online.
     #[must_use]
     pub fn log(mut self, log: Arc<logger::Guard>) -> Self {
-        self.log = Some(log);
+        self.extensions.log = Some(log);
         self
     }
 
@@ -160,21 +156,21 @@ impl NodeBuilder {
     /// Enables the heap profiling endpoints of the status server.
     #[must_use]
     pub fn heap_profiler(mut self, heap: Arc<dyn HeapProfiler>) -> Self {
-        self.heap = Some(heap);
+        self.extensions.heap = Some(heap);
         self
     }
 
     /// Replaces the default handler for fatal engine errors, which aborts the process.
     #[must_use]
     pub fn on_fatal(mut self, on_fatal: OnFatal) -> Self {
-        self.on_fatal = on_fatal;
+        self.extensions.on_fatal = on_fatal;
         self
     }
 
     /// Registers another gRPC service on the node's port.
     #[must_use]
     pub fn service(mut self, factory: ServiceFactory) -> Self {
-        self.services.push(factory);
+        self.extensions.services.0.push(factory);
         self
     }
 
@@ -188,12 +184,9 @@ impl NodeBuilder {
     /// Returns the errors of [`start_with`](Self::start_with), and [`Error::RaftLog`] if the Raft
     /// logs or the persisted region state cannot be loaded.
     pub fn start(self) -> Result<Node> {
-        crate::data_dir::check_nothing_is_missing(&self.config)?;
+        check_nothing_is_missing(&self.config)?;
 
-        let min_blob_bytes = self
-            .extra_config
-            .rocksdb
-            .min_blob_bytes(&self.config.storage);
+        let min_blob_bytes = self.config.min_blob_bytes();
         self.start_with(FencedRocks { min_blob_bytes }, replicated)
     }
 
@@ -247,7 +240,7 @@ impl NodeBuilder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn start_on<E: Engines>(self, engines: E) -> Result<Node> {
-        self.start_with(engines, node_engine::local)
+        self.start_with(engines, regions::local)
     }
 
     /// Starts the node on `engines`, with the [`NodeEngine`] that `open` creates. Returns the
@@ -306,44 +299,82 @@ impl NodeBuilder {
         E: Engines,
         N: NodeEngine<Kv = E::Kv>,
     {
-        let config = NodeConfig {
-            base: self.config.clone(),
-            extra: self.extra_config.clone(),
-        };
-        let problems = config.validate();
+        let problems = self.config.validate();
         if !problems.is_empty() {
             return Err(Error::Config(problems));
         }
 
-        let security = Security::new(&self.config.security.tls)?;
-        let data_dir = DataDir::open(&self.config.storage.data_dir)?;
-        access_control::open_gate(&security, &config, &data_dir)?;
+        let process = Process::open(self.config, self.config_file)?;
+        let start = startup::start(
+            &process.context,
+            &process.state,
+            self.extensions,
+            engines,
+            open,
+        );
 
-        let threads = self.config.server.background_thread_count;
-        let runtime = Runtime::system("node", threads).map_err(Error::Thread)?;
-        let config = ConfigController::new(config, self.config_file.clone());
-        let state = NodeState::new(config, ClusterFile::new(data_dir.path()));
-        let threads = GrpcThreads::new(self.config.server.grpc_threads());
-        let mut components = Components::new(runtime, security, data_dir, state, threads);
-        match futures::executor::block_on(components.start(self, engines, open)) {
-            Ok((addrs, identity)) => Ok(Node {
-                addrs,
-                identity,
-                components: Some(components),
+        match block_on(start) {
+            Ok(started) => Ok(Node {
+                started,
+                process: Some(process),
             }),
             Err(error) => {
-                futures::executor::block_on(components.stop());
+                block_on(process.stop());
                 Err(error)
             }
         }
     }
 }
 
+/// All that a node holds, from the beginning of its start.
+struct Process {
+    state: Arc<NodeState>,
+    /// Dropped last, which unlocks the data directory.
+    context: NodeContext,
+}
+
+impl Process {
+    /// Loads the certificates, and locks the data directory. It opens no port.
+    fn open(config: NodeConfig, config_file: Option<PathBuf>) -> Result<Process> {
+        let security = Security::new(&config.security.tls)?;
+        let data_dir = DataDir::open(&config.storage.data_dir)?;
+        access_control::open_gate(&security, &config, &data_dir)?;
+
+        let threads = config.server.background_thread_count;
+        let context = NodeContext {
+            runtime: Runtime::system("node", threads).map_err(Error::Thread)?,
+            security,
+            controller: Arc::new(ConfigController::new(config, config_file)),
+            cluster_file: Arc::new(ClusterFile::new(data_dir.path())),
+            shutdown: ShutdownSequence::default(),
+            registered_keys: OnceLock::new(),
+            data_dir,
+        };
+
+        Ok(Process {
+            state: Arc::new(NodeState::new(&context)),
+            context,
+        })
+    }
+
+    /// Stops all that has started.
+    async fn stop(self) {
+        self.state.serving.store(false, Ordering::Relaxed);
+        self.state.standing.lock().take();
+
+        // The handlers of online changes hold the parts that are about to stop.
+        self.context.controller.close();
+
+        self.context.shutdown.run().await;
+        self.context.runtime.shutdown();
+    }
+}
+
 /// A running node. Dropping it blocks until it has shut down.
 pub struct Node {
-    addrs: Addrs,
-    identity: Identity,
-    components: Option<Components>,
+    started: Started,
+    /// `None` once the node shuts down.
+    process: Option<Process>,
 }
 
 impl Node {
@@ -358,32 +389,32 @@ impl Node {
 
     /// Returns the node's addresses.
     pub fn addrs(&self) -> &Addrs {
-        &self.addrs
+        &self.started.addrs
     }
 
     /// Returns the address on which the HTTP API listens, or `None` if it is off.
     pub fn api_addr(&self) -> Option<SocketAddr> {
-        self.components.as_ref()?.api_addr()
+        self.started.api_addr
     }
 
     /// Returns the node's cluster id, store id and first region.
     pub fn identity(&self) -> &Identity {
-        &self.identity
+        &self.started.identity
     }
 
     /// Transfers the node's leaders to other stores, drains requests and stops all components. Each
     /// of the first two steps waits for at most `server.graceful-shutdown-timeout`.
     pub async fn shutdown(mut self) {
-        if let Some(components) = self.components.take() {
-            components.stop().await;
+        if let Some(process) = self.process.take() {
+            process.stop().await;
         }
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if let Some(components) = self.components.take() {
-            futures::executor::block_on(components.stop());
+        if let Some(process) = self.process.take() {
+            block_on(process.stop());
         }
     }
 }

@@ -272,9 +272,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> AsRef<HealthFeedback> for Service<E
     }
 }
 
-/// Generates the handlers of the `Tikv` trait, each from its name, the function that creates its
-/// future, and its messages.
-macro_rules! handle_requests {
+/// Generates the handler of the `Tikv` trait for each entry: its name, the function that creates
+/// its future, and its messages.
+macro_rules! handle_request {
     ($(
         $handler:ident = $future:path: $request:ident => $response:ident $(, batch $case:ident)?;
     )*) => {$(
@@ -294,7 +294,7 @@ macro_rules! handle_requests {
 /// That default does not work for client streams, so those are implemented at the end. RPCs from
 /// other stores go to [`RaftService`].
 impl<E: Engine, L: LockManager, F: KvFormat> Tikv for Service<E, L, F> {
-    live_rpcs!(handle_requests);
+    live_rpcs!(handle_request);
 
     fn coprocessor_stream(
         &mut self,

@@ -1,6 +1,6 @@
 //! Configuration files.
 
-use server::config::NodeConfig;
+use node_config::NodeConfig;
 
 /// Fuzzes the configuration parser: an accepted file round-trips, and a valid one can be used.
 pub fn config(data: &[u8]) {

@@ -22,8 +22,8 @@ use raft_log_engine::{CachedLog, Durability, LogBatch, LogChange, MemoryLog, Raf
 use raftkv::{Inbox, Options, Pools, RaftEngine, SplitConfig, Start};
 use raftstore::{StagedSsts, states};
 use runtime::{Rng, Runtime, ShutdownTrigger, Stepper, shutdown_pair};
-use server::{ControlHandler, PdSplitIds, PdWiring};
 use storage::Storage;
+use store_tasks::{ControlHandler, PdSplitIds, PdWiring};
 use tempfile::TempDir;
 use txn_types::TimeStamp;
 
@@ -608,8 +608,8 @@ impl Cluster {
 }
 
 /// Returns the settings of a store's heartbeats to PD.
-fn server_config() -> server::config::Config {
-    let mut config = server::config::Config::default();
+fn server_config() -> node_config::Config {
+    let mut config = node_config::Config::default();
     let interval = ReadableDuration(Duration::from_secs(1));
     config.raftstore.pd_heartbeat_tick_interval = interval;
     config.raftstore.pd_store_heartbeat_tick_interval = interval;

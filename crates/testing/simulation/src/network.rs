@@ -16,7 +16,7 @@ use raft_transport::RaftClient;
 use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
 use runtime::Runtime;
-use server::RegionEvent;
+use store_tasks::RegionEvent;
 use tempfile::TempDir;
 
 use crate::cluster::{Cluster, Incarnation, STORES};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kvproto::eraftpb::MessageType;
 use kvproto::raft_serverpb::RaftMessage;
+use node_config::COMPATIBLE_VERSION;
 use raftkv::Pools;
 use raftstore::{Config, store_version};
 use runtime::Rng;
-use server::COMPATIBLE_VERSION;
 
 /// The bytes in flight to a store, in clusters with small limits.
 const SMALL_WINDOW: u64 = 1_024;

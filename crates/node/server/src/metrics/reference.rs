@@ -379,7 +379,7 @@ mod tests {
 
     /// The source files that declare metrics.
     const SOURCES: &[&str] = &[
-        include_str!("../metrics.rs"),
+        include_str!("../../../store_tasks/src/metrics.rs"),
         include_str!("../../../../engine/kv/src/metrics.rs"),
         include_str!("../../../../txn/storage/src/metrics.rs"),
         include_str!("../../../../txn/gc/src/metrics.rs"),

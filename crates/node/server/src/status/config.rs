@@ -3,12 +3,12 @@
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
+use node_config::Error;
+use node_config::internal::Persist;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::{Node, Shared, body, error_response, json as json_response, parameters};
-use crate::Error;
-use crate::online::Persist;
 
 #[derive(Deserialize)]
 struct GetParameters {

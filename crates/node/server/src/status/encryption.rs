@@ -5,10 +5,10 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use encryption::internal::MasterKeyChange;
+use node_config::Error;
 use serde_json::{Value, json};
 
 use super::{Node, error_response, json as json_response};
-use crate::Error;
 
 /// `GET /encryption`. The body is `null` if the directory has no data keys.
 pub(super) async fn status(State(shared): Node) -> Response {

@@ -14,7 +14,9 @@ mod config;
 mod connection;
 mod encryption;
 mod heap;
+mod node_state;
 mod pages;
+mod readiness;
 mod region;
 mod routes;
 mod symbols;
@@ -29,15 +31,17 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
+use node_config::internal::ConfigController;
+use node_config::{Error, Result};
 use runtime::Runtime;
 use security::HttpAcceptor;
 use security::internal::Gate;
 
+pub(crate) use self::node_state::NodeState;
+pub(crate) use self::readiness::Readiness;
+
 pub use self::heap::HeapProfiler;
 pub(crate) use self::routes::rules;
-use crate::node_state::NodeState;
-use crate::online::ConfigController;
-use crate::{Error, Result};
 
 /// Timeout for receiving a request body.
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -134,12 +138,12 @@ impl StatusServer {
 
 /// Returns the limit on request bodies, which follows online changes.
 fn watch_body_limit(controller: &ConfigController) -> Arc<AtomicU64> {
-    let initial = controller.config().extra.server.status_max_body_size;
+    let initial = controller.config().status_max_body_size();
     let limit = Arc::new(AtomicU64::new(initial.0));
 
     let shared_limit = limit.clone();
     controller.subscribe(&["server.status-max-body-size"], move |config| {
-        let size = config.extra.server.status_max_body_size;
+        let size = config.status_max_body_size();
         shared_limit.store(size.0, Ordering::Relaxed);
     });
 

@@ -9,9 +9,9 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use prometheus::{Encoder as _, TextEncoder};
 use serde::Deserialize;
+use store_tasks::internal::metrics;
 
 use super::{Node, error_response, json, parameters};
-use crate::metrics;
 
 /// `/status`
 pub(super) async fn status(State(shared): Node) -> Response {

@@ -12,8 +12,8 @@ use axum::routing::{MethodRouter, get, post, put};
 use security::Peer;
 use security::internal::{Gate, Identity};
 
+use super::node_state::NodeState;
 use super::{Shared, config, encryption, error_response, heap, pages, region, symbols};
-use crate::node_state::NodeState;
 
 /// The characters of a path that go into the audit log.
 const SHOWN_CHARS_MAX: usize = 200;

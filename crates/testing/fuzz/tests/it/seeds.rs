@@ -226,10 +226,7 @@ fn config() -> Seeds {
     let deep = format!("a = {}", "[".repeat(2_000));
     named([
         ("empty", Vec::new()),
-        (
-            "default",
-            text(&server::config::Config::default().to_toml()),
-        ),
+        ("default", text(&node_config::Config::default().to_toml())),
         (
             "usual",
             text(

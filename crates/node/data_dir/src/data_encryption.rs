@@ -1,0 +1,180 @@
+//! Encryption at rest for a node's data directory: the start, the rotation of keys, and the status.
+//!
+//! At the start, in this order:
+//!
+//! 1. The master key is checked. A wrong or missing one changes nothing.
+//! 2. The format of the directory is raised, so that no earlier version opens it.
+//! 3. The directory is registered with `data_files`, and the Raft logs and PD's data are verified.
+//!    A file with a damaged header can pass for a plain one, and must not be encrypted again.
+//! 4. Those and the staged SSTs are rewritten unless they have the current key. Only then does any
+//!    engine open the directory.
+//!
+//! The SSTs and blob files of the store are left to compactions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_control::store_warnings::EncryptionStatus;
+use data_files::internal::Registration;
+use encryption::internal::{Encryption, Layout, MasterKeyChange};
+use node_config::internal::{ConfigController, encryption_problems};
+use node_config::{Error, NodeConfig, Problem, Result};
+use parking_lot::Mutex;
+use runtime::{Clock, Elapsed, Shutdown, Timer};
+
+use crate::directory::DataDir;
+use crate::format_mark;
+
+/// The subdirectories with keys or values.
+const SUBDIRECTORIES: [&str; 7] = ["db", "import", "moving", "pd", "pd-member", "raft", "snap"];
+
+/// A measurement opens every file.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The keys of a directory that is or was encrypted.
+pub struct DataEncryption {
+    keys: Encryption,
+    /// The last measurement.
+    status: Mutex<EncryptionStatus>,
+    /// Held during a rotation, so that the key file and the reported configuration agree.
+    rotation: Mutex<()>,
+}
+
+impl DataEncryption {
+    /// Returns whether this start turns encryption on in a directory that has plain data.
+    pub fn is_turned_on(data_dir: &DataDir, config: &NodeConfig) -> bool {
+        let path = data_dir.path();
+
+        config.encryption().is_enabled()
+            && data_dir.kv().exists()
+            && !Layout::below(path, &SUBDIRECTORIES).key_file.exists()
+            && format_mark::allows_encryption(path) == Ok(false)
+    }
+
+    /// Returns `None` if no file is encrypted and none will be. Otherwise the caller keeps the
+    /// registration until it unlocks the directory.
+    pub fn open(
+        data_dir: &DataDir,
+        config: &NodeConfig,
+        clock: Clock,
+    ) -> Result<Option<(Arc<DataEncryption>, Registration)>> {
+        let path = data_dir.path();
+        let rejected = |reason: String| Error::DataDir {
+            path: path.to_owned(),
+            reason,
+        };
+        let failed = |error: encryption::internal::Error| rejected(error.to_string());
+
+        let settings = config.encryption();
+        let layout = Layout::below(path, &SUBDIRECTORIES);
+        let was_used =
+            layout.key_file.exists() || format_mark::allows_encryption(path).map_err(rejected)?;
+        if !settings.is_enabled() && !was_used {
+            return Ok(None);
+        }
+
+        let keys = Encryption::open(layout, settings, clock).map_err(failed)?;
+        let Some(registration) = keys.register(path) else {
+            return Ok(None);
+        };
+        format_mark::raise_for_encryption(path).map_err(rejected)?;
+
+        let method = settings.data_encryption_method.name();
+        tracing::info!(method, "opened the data keys");
+
+        if settings.is_enabled() && config.security.redact_mode() == logger::RedactMode::Off {
+            tracing::warn!(
+                "the log is not encrypted, and may have keys: set security.redact-info-log"
+            );
+        }
+
+        let status = EncryptionStatus {
+            is_enabled: keys.is_enabled(),
+            ..EncryptionStatus::default()
+        };
+        let encryption = DataEncryption {
+            keys,
+            status: Mutex::new(status),
+            rotation: Mutex::new(()),
+        };
+        Ok(Some((Arc::new(encryption), registration)))
+    }
+
+    /// Brings the small files under the current key. No engine may be open.
+    pub fn rewrite_outdated(&self, data_dir: &DataDir) -> Result<()> {
+        let rewritten = self.keys.rewrite_outdated(Some(&data_dir.kv()));
+        let rewritten_files = rewritten.map_err(|error| Error::DataDir {
+            path: data_dir.path().to_owned(),
+            reason: error.to_string(),
+        })?;
+
+        tracing::info!(rewritten_files, "checked the data key of each file");
+        Ok(())
+    }
+
+    /// Returns the last measurement.
+    pub fn status(&self) -> EncryptionStatus {
+        *self.status.lock()
+    }
+
+    /// Reads the header of every file, and blocks meanwhile.
+    pub fn measure(&self) -> encryption::internal::Result<EncryptionStatus> {
+        let usage = self.keys.usage()?;
+
+        let status = EncryptionStatus {
+            is_enabled: self.keys.is_enabled(),
+            plain_bytes: usage.plain_bytes,
+            current_key_bytes: usage.current_key_bytes,
+            old_key_bytes: usage.old_key_bytes,
+        };
+        *self.status.lock() = status;
+        Ok(status)
+    }
+
+    /// Keeps the status fresh until `stop`, on a thread that may block.
+    pub async fn measure_until(self: Arc<Self>, timer: Timer, stop: Shutdown) {
+        loop {
+            if let Err(error) = self.measure() {
+                tracing::warn!(%error, "failed to measure the encrypted data");
+            }
+            if timer.timeout(MEASURE_INTERVAL, stop.wait()).await != Err(Elapsed) {
+                return;
+            }
+        }
+    }
+
+    /// Gives new files a new data key, and wraps all data keys with the master key that the
+    /// configuration file names now. It blocks for as long as a key program runs.
+    pub fn rotate(&self, controller: &ConfigController) -> Result<MasterKeyChange> {
+        let _rotation = self.rotation.lock();
+
+        let config = controller
+            .read_file()?
+            .unwrap_or_else(|| controller.config());
+        let settings = config.encryption().clone();
+        let mut problems = encryption_problems(&settings);
+
+        // The WAL and the Raft log would go on appending to their files as they are.
+        if settings.is_enabled() != self.keys.is_enabled() {
+            problems.push(Problem::new(
+                "security.encryption.data-encryption-method",
+                settings.data_encryption_method.name(),
+                "encryption is turned on and off by a restart",
+            ));
+        }
+        if !problems.is_empty() {
+            return Err(Error::Config(problems));
+        }
+
+        let failed = |error: encryption::internal::Error| Error::Rejected(error.to_string());
+        let change = self.keys.reconfigure(&settings).map_err(failed)?;
+        controller.record_encryption(settings);
+
+        // A new master key has come with a new data key.
+        if change == MasterKeyChange::Kept {
+            self.keys.rotate_data_key().map_err(failed)?;
+        }
+        tracing::info!(master_key = ?change, "rotated the encryption keys");
+        Ok(change)
+    }
+}

@@ -1,0 +1,41 @@
+//! Reads the Raft log of a data directory before the regions start.
+
+use std::path::Path;
+
+use engine_traits::KvEngine;
+use node_config::{Error, Result};
+use raft_log_engine::DiskLog;
+
+use crate::format_mark;
+
+/// Converts an error of the Raft log.
+pub fn raft_log_error(error: raft_log_engine::Error) -> Error {
+    Error::RaftLog(error.to_string())
+}
+
+/// Converts an error of loading the stored regions.
+pub fn raftstore_error(error: raftstore::Error) -> Error {
+    match error {
+        raftstore::Error::Engine(error) => error.into(),
+        raftstore::Error::Log(error) => raft_log_error(error),
+        raftstore::Error::Corrupt { .. } => Error::RaftLog(error.to_string()),
+    }
+}
+
+/// Visits the puts that only the Raft log of a data directory has. The log must not be open.
+pub(crate) fn visit_unapplied_puts(
+    engine: &impl KvEngine,
+    data_dir: &Path,
+    visit: &mut raftstore::internal::PutVisitor<'_>,
+) -> Result<()> {
+    let config = raft_log_engine::Config {
+        dir: data_dir.join(format_mark::RAFT),
+        ..raft_log_engine::Config::default()
+    };
+    if !config.dir.exists() {
+        return Ok(());
+    }
+
+    let log = DiskLog::open(&config).map_err(raft_log_error)?;
+    raftstore::internal::visit_unapplied_puts(engine, &log, visit).map_err(raftstore_error)
+}

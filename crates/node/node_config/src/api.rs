@@ -1,0 +1,89 @@
+//! The settings of the HTTP API.
+
+use api_version::ApiVersion;
+use http_api::internal::is_host_pattern;
+use online_config::ReadableSize;
+use serde::{Deserialize, Serialize};
+
+use super::sections::{Empty, address, within};
+use super::{Problem, StorageConfig};
+
+/// `[api]`: the HTTP API for keys, transactions and watches.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ApiConfig {
+    /// Address on which the HTTP API listens, such as "127.0.0.1:20280". Empty means that it is
+    /// off. Without TLS, every program that reaches it can read and write all keys.
+    pub addr: String,
+    /// Host names by which clients may call the API, such as "kv.example.com" or "*.example.com".
+    /// IP addresses, `localhost` and the server's own names always work, and with TLS any name
+    /// does. This keeps out web pages that point a name of theirs at the server. "*" allows all.
+    pub allowed_hosts: Vec<String>,
+    /// Maximum size of a request body, from 1 KiB to 64 MiB. A larger request fails with status
+    /// 413, and so does a value beyond `storage.max-write-size`.
+    pub max_body_size: ReadableSize,
+    /// Maximum number of open watches on this server. A further one fails with status 429. A low
+    /// limit of open files lowers it, which the log says at the start.
+    pub max_watches: usize,
+}
+
+impl Default for ApiConfig {
+    fn default() -> Self {
+        ApiConfig {
+            addr: String::new(),
+            allowed_hosts: Vec::new(),
+            max_body_size: ReadableSize::mb(4),
+            max_watches: 20_000,
+        }
+    }
+}
+
+impl ApiConfig {
+    pub(crate) fn validate(&self, storage: &StorageConfig, problems: &mut Vec<Problem>) {
+        address(problems, "api.addr", &self.addr, Empty::Allowed);
+
+        if !self.addr.is_empty() && storage.format() == ApiVersion::V1ttl {
+            let reason = "the API needs transactions, which API V1 lacks with storage.enable-ttl";
+            problems.push(Problem::new("api.addr", &self.addr, reason));
+        }
+
+        for host in &self.allowed_hosts {
+            if !is_host_pattern(host) {
+                let reason = "must be a host name without a scheme or a port";
+                problems.push(Problem::new("api.allowed-hosts", host, reason));
+            }
+        }
+
+        within(
+            problems,
+            "api.max-body-size",
+            &self.max_body_size,
+            &ReadableSize::kb(1),
+            &ReadableSize::mb(64),
+        );
+        within(
+            problems,
+            "api.max-watches",
+            &self.max_watches,
+            &0,
+            &1_000_000,
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_case::test_case;
+
+    use crate::NodeConfig;
+
+    #[test_case("api.addr = '127.0.0.1:0'\napi.allowed-hosts = ['kv', '*.example.com']" => 0; "valid")]
+    #[test_case("api.addr = '20280'" => 1; "only a port")]
+    #[test_case("api.allowed-hosts = ['kv:80', 'http://kv']" => 2; "port and scheme")]
+    #[test_case("api.addr = '127.0.0.1:0'\nstorage.enable-ttl = true" => 1; "no transactions")]
+    fn problems(file: &str) -> usize {
+        let config = NodeConfig::from_toml(file).unwrap().config;
+        config.validate().len()
+    }
+}

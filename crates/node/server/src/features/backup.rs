@@ -1,0 +1,56 @@
+//! Backups of the store's regions.
+
+use std::sync::Arc;
+
+use backup::{BackupParts, BackupService};
+use futures::FutureExt as _;
+use raftkv::RaftEngine;
+use raftstore::StagedSsts;
+use security::internal::Gate;
+use store_tasks::NodeEngine;
+
+use super::{FeatureContext, Services};
+
+pub(super) fn start<N: NodeEngine>(
+    context: &FeatureContext<'_, N>,
+    engine: &RaftEngine<N::Kv>,
+    staged_ssts: &Arc<StagedSsts>,
+    services: &mut Services,
+) {
+    let store = context.store;
+    let config = store.config;
+
+    // A raw write in flight may lie below the backup's timestamp, where no watch looks for it.
+    let causal_ts = context.causal_ts.clone();
+    let settle_raw_writes = move || {
+        let causal_ts = causal_ts.clone();
+        async move { causal_ts.settle().await }.boxed()
+    };
+
+    let parts = BackupParts {
+        engine: engine.clone(),
+        concurrency: store.concurrency.clone(),
+        pd: store.pd.clone(),
+        temp: staged_ssts.clone(),
+        api_version: config.storage.format(),
+        policy: context.storage_policy(),
+        threads: config.backup.num_threads,
+        part_bytes: config.backup.sst_max_size.0,
+        runtime: store.node.runtime.clone(),
+    };
+    let backup = BackupService::new(parts)
+        .with_shutdown(store.node.tasks_stop())
+        .with_before_raw_scan(settle_raw_writes)
+        .with_gate(Gate::of(&store.node.security))
+        .with_background_limits(context.background_limits.clone());
+
+    let resized = backup.clone();
+    let controller = &store.node.controller;
+    controller.subscribe_prefix("backup.", move |config| {
+        resized.set_threads(config.backup.num_threads);
+    });
+
+    let pull = backup.clone();
+    services.add(move || backup.service());
+    services.add(move || pull.pull_service());
+}

@@ -1,0 +1,41 @@
+//! Imports and restores by SST ingest.
+
+use std::sync::Arc;
+
+use data_dir::internal::format_mark;
+use raftkv::RaftEngine;
+use raftstore::StagedSsts;
+use sst_importer::{Importer, ImporterParts};
+use store_tasks::NodeEngine;
+
+use super::{FeatureContext, Services};
+
+pub(super) fn start<N: NodeEngine>(
+    context: &FeatureContext<'_, N>,
+    engine: &RaftEngine<N::Kv>,
+    staged_ssts: &Arc<StagedSsts>,
+    services: &mut Services,
+) {
+    let config = context.store.config;
+    let node = context.store.node;
+
+    let parts = ImporterParts {
+        engine: engine.clone(),
+        staged: staged_ssts.clone(),
+        api_version: config.storage.format(),
+        policy: context.storage_policy(),
+        before_staging: format_mark::merge_hook(node.data_dir.path()),
+        runtime: node.runtime.clone(),
+    };
+
+    // Under API V2, a raw put with a cached timestamp would stay below an ingested version.
+    let causal_ts = context.causal_ts.clone();
+    let importer = Importer::with_threads(parts, config.import.num_threads)
+        .with_before_ingest(move || causal_ts.flush())
+        .with_shutdown(node.tasks_stop())
+        .with_background_limits(context.background_limits.clone());
+
+    let push = importer.clone();
+    services.add(move || importer.service());
+    services.add(move || push.push_service());
+}

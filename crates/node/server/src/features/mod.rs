@@ -1,0 +1,93 @@
+//! What a store offers beside the key-value service, one feature to a file.
+//!
+//! A feature's `start` does all for it: it reads its settings and subscribes to their changes, adds
+//! its gRPC services, and adds its steps to the shutdown sequence. To add a feature, write such a
+//! file, and call it from [`start_all`].
+
+pub(crate) mod access_control;
+mod backup;
+mod change_feed;
+pub(crate) mod consistency;
+mod debug;
+pub(crate) mod floors;
+pub(crate) mod http_api;
+mod import;
+mod keyspace_data;
+mod log_backup;
+pub(crate) mod pessimistic;
+mod range_count;
+
+use std::sync::Arc;
+
+use external_storage::Policy;
+use node_config::Result;
+use resource_control::BackgroundLimits;
+use storage::CausalTs;
+use store_tasks::NodeEngine;
+use store_tasks::internal::{FeedReports, StoreContext};
+
+use crate::grpc::ServiceFactory;
+use crate::status::NodeState;
+
+/// What a feature may use.
+pub(crate) struct FeatureContext<'a, N> {
+    pub(crate) store: &'a StoreContext<'a, N>,
+    /// What the status server reports.
+    pub(crate) state: &'a Arc<NodeState>,
+    /// The source of versions for the raw writes of API V2.
+    pub(crate) causal_ts: &'a CausalTs,
+    pub(crate) background_limits: &'a BackgroundLimits,
+    pub(crate) feed_reports: &'a FeedReports,
+}
+
+impl<N> FeatureContext<'_, N> {
+    /// Returns the external storages that clients may name.
+    fn storage_policy(&self) -> Policy {
+        Policy {
+            allowed: self.store.config.backup.allowed_storage.clone(),
+            data_dir: Some(self.store.node.data_dir.path().to_owned()),
+        }
+    }
+}
+
+/// The gRPC services of a port, beside the key-value service.
+#[derive(Default)]
+pub(crate) struct Services(pub(crate) Vec<ServiceFactory>);
+
+impl Services {
+    pub(crate) fn add(&mut self, factory: impl Fn() -> grpcio::Service + Send + 'static) {
+        self.0.push(Box::new(factory));
+    }
+}
+
+/// Starts the features, and adds their services to those of the client port. The store accepts no
+/// request yet.
+pub(crate) fn start_all<N: NodeEngine>(
+    context: &FeatureContext<'_, N>,
+    services: &mut Services,
+) -> Result<()> {
+    let store = context.store;
+
+    let runtime = store.node.runtime.clone();
+    services.add(move || diagnostics::service(&runtime));
+
+    access_control::start(store, services);
+    debug::start(store, services);
+    floors::start(context, services);
+    range_count::start(store, services);
+
+    // The other features need replicated regions.
+    let Some(engine) = store.regions.raft_engine() else {
+        return Ok(());
+    };
+
+    if let Some(staged_ssts) = engine.meta().staged_ssts() {
+        import::start(context, engine, staged_ssts, services);
+        backup::start(context, engine, staged_ssts, services);
+        keyspace_data::start(store, services);
+    }
+
+    let changes = change_feed::start(context, engine, services)?;
+    log_backup::start(context, changes, services);
+    Ok(())
+}

@@ -1,0 +1,154 @@
+//! The stage that reads the data directory, before the node joins its cluster.
+//!
+//! Opening a database or a log replaces some of its files. So all are verified before the first is
+//! opened, and an operator can still put a damaged file back.
+
+use std::sync::atomic::Ordering;
+
+use cluster_control::Floors;
+use data_dir::internal::{
+    ClusterFile, DataEncryption, Generations, check_format, format_mark, highest_id,
+    raft_log_error, read_ident,
+};
+use engine_traits::KvEngine;
+use node_config::internal::ConfigController;
+use node_config::{Error, Result};
+use pd_group::Host as _;
+use pd_group::internal::verify_member_log;
+use raft_log_engine::internal::{LogOwner, verify_log};
+use store_tasks::internal::ShutdownPhase;
+
+use super::Startup;
+use super::cluster::pd_link;
+use crate::regions::Engines;
+
+/// Must precede the opening of any engine, which would take encrypted bytes for a torn write.
+pub(super) async fn open_data_keys(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
+    let node = startup.node;
+
+    // After a start with the configuration of another cluster, the data must not need its key.
+    if DataEncryption::is_turned_on(&node.data_dir, startup.config) {
+        check_before_encryption(startup, engines).await?;
+    }
+
+    let opened = DataEncryption::open(&node.data_dir, startup.config, node.runtime.clock.clone())?;
+
+    if let Some((encryption, registration)) = opened {
+        startup.state.encryption.get_or_init(|| encryption);
+        node.registered_keys.get_or_init(|| registration);
+    }
+    Ok(())
+}
+
+/// Checks that the plain data suits the configuration, and belongs to its PD.
+async fn check_before_encryption(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
+    let config = startup.config;
+    verify_files(startup, engines)?;
+
+    let engine = engines.open_kv(&startup.node.data_dir.kv(), config)?;
+    check_data(startup, &engine)?;
+    load_identity(&startup.node.cluster_file, &engine)?;
+
+    if !config.pd.endpoints.is_empty() {
+        tracing::info!("asking PD for its cluster id before turning encryption on");
+        let link = pd_link(startup, &config.pd.endpoints, None);
+        link.connect().await?.close();
+    }
+    Ok(())
+}
+
+/// Opens the key-value engine, if the directory is intact and suits the configuration.
+pub(super) async fn open_kv_engine<E: Engines>(
+    startup: &Startup<'_>,
+    engines: &E,
+) -> Result<E::Kv> {
+    let node = startup.node;
+    let state = startup.state;
+
+    verify_files(startup, engines)?;
+    if let Some(encryption) = state.encryption.get() {
+        encryption.rewrite_outdated(&node.data_dir)?;
+    }
+
+    let engine = engines.open_kv(&node.data_dir.kv(), startup.config)?;
+    follow_engine_settings(&node.controller, engines, &engine);
+    check_data(startup, &engine)?;
+
+    // A recovery of PD asks for the stored timestamps, also while this start waits for PD.
+    let stored_timestamps = &state.stored_timestamps;
+    stored_timestamps
+        .attach(engine.clone(), node.data_dir.path())
+        .await;
+    let holder = state.clone();
+    node.shutdown.on(ShutdownPhase::StopTasks, async move {
+        holder.stored_timestamps.release_engine().await;
+    });
+
+    load_identity(&node.cluster_file, &engine)?;
+    state.engine.store(true, Ordering::Relaxed);
+    Ok(engine)
+}
+
+/// Makes the block cache and the background jobs of `engine` follow online changes.
+fn follow_engine_settings<E: Engines>(controller: &ConfigController, engines: &E, engine: &E::Kv) {
+    if let Some(resize) = engines.resize_cache(engine) {
+        controller.subscribe(&["storage.block-cache.capacity"], move |config| {
+            resize(config.memory_plan().block_cache);
+        });
+    }
+
+    if let Some(resize) = engines.resize_background_jobs(engine) {
+        controller.subscribe(&["rocksdb.max-background-jobs"], move |config| {
+            resize(config.kv_engine().max_background_jobs);
+        });
+    }
+}
+
+/// Verifies all but the key-value engine, which is opened first and verifies itself.
+fn verify_files(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
+    let dir = &startup.node.data_dir;
+
+    Generations::new(dir.path()).load()?;
+    verify_log(&dir.path().join(format_mark::RAFT)).map_err(raft_log_error)?;
+
+    if startup.config.pd.endpoints.is_empty() {
+        verify_member_log(&dir.pd_member()).map_err(raft_log_error)?;
+        engines.verify_pd(&dir.pd())?;
+    }
+    Ok(())
+}
+
+/// Checks the database against the Raft log beside it, and both against the configuration.
+fn check_data(startup: &Startup<'_>, engine: &impl KvEngine) -> Result<()> {
+    let data_dir = startup.node.data_dir.path();
+
+    let owner = read_ident(engine)?.map(|ident| LogOwner {
+        cluster_id: ident.get_cluster_id(),
+        server_id: ident.get_store_id(),
+    });
+    LogOwner::check(&data_dir.join(format_mark::RAFT), owner).map_err(|reason| Error::DataDir {
+        path: data_dir.to_owned(),
+        reason,
+    })?;
+
+    check_format(engine, data_dir, startup.config.storage.format())
+}
+
+/// Reads what the data directory knows of its cluster, if it belongs to one.
+fn load_identity(file: &ClusterFile, engine: &impl KvEngine) -> Result<()> {
+    let Some(ident) = read_ident(engine)? else {
+        return Ok(());
+    };
+
+    file.set_identity(ident.get_cluster_id(), ident.get_store_id());
+    file.load();
+    file.generations.load()?;
+
+    if file.floors().id == 0 {
+        file.raise(Floors {
+            id: highest_id(engine)?.max(ident.get_store_id()),
+            tso_ms: 0,
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! Connects a starting node to PD. It waits without a limit, and logs what it waits for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use grpcio::Environment;
+use node_config::{Error, Result};
+use pd_client::{PdClient as _, RpcClient};
+use runtime::Runtime;
+use security::Security;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A shorter wait, such as an election, is not logged.
+const FIRST_REMINDER: Duration = Duration::from_secs(2);
+
+/// Repeats a step of the startup for as long as it fails for lack of a PD leader.
+pub(super) async fn retry_until_pd_responds<T, F: Future<Output = Result<T>>>(
+    runtime: &Runtime,
+    step: impl Fn() -> F,
+) -> Result<T> {
+    let mut reminder = runtime.clock.now() + FIRST_REMINDER;
+    loop {
+        match step().await {
+            Err(Error::Pd(error)) if error.is_transient() => {
+                if runtime.clock.now() >= reminder {
+                    reminder = runtime.clock.now() + REMINDER_INTERVAL;
+                    tracing::warn!(%error, "waiting for PD");
+                }
+                runtime.timer.sleep(RETRY_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+pub(super) struct PdLink<'a> {
+    /// The cluster of the stored data, if there is any.
+    pub(super) cluster_id: Option<u64>,
+    /// The cluster of the embedded PD, if the server has one.
+    pub(super) embedded_cluster_id: Option<u64>,
+    pub(super) configured: &'a [String],
+    pub(super) remembered: Vec<String>,
+    pub(super) security: &'a Security,
+    pub(super) env: Arc<Environment>,
+    pub(super) runtime: &'a Runtime,
+}
+
+impl PdLink<'_> {
+    pub(super) async fn connect(&self) -> Result<RpcClient> {
+        retry_until_pd_responds(self.runtime, || self.attempt()).await
+    }
+
+    async fn attempt(&self) -> Result<RpcClient> {
+        let error = match self.dial(self.configured.to_vec(), self.cluster_id).await {
+            Ok(client) => return Ok(client),
+            // The other members have lost their data and founded a new cluster. This server keeps
+            // running: its member's greetings make that cluster report the conflict.
+            Err(pd_client::Error::ClusterIdMismatch {
+                endpoint,
+                expected,
+                got,
+            }) if self.embedded_cluster_id == Some(expected) => pd_client::Error::Unreachable {
+                endpoints: vec![endpoint],
+                detail: format!(
+                    "this PD belongs to cluster {got}; keep this data directory, which may have the only copy of cluster {expected}; if the other servers have lost their data, stop them and run: tikv-ctl recover"
+                ),
+            },
+            Err(pd_client::Error::ClusterIdMismatch {
+                endpoint,
+                expected,
+                got,
+            }) => {
+                if self.is_bootstrapped_at(&endpoint, got).await? {
+                    return Err(Error::ClusterIdMismatch {
+                        stored: expected,
+                        pd: got,
+                    });
+                }
+                pd_client::Error::Unreachable {
+                    endpoints: vec![endpoint],
+                    detail: format!(
+                        "this PD is empty, and the data directory belongs to cluster {expected}; use the PD of that cluster, or if all its data is lost, run: tikv-ctl recover"
+                    ),
+                }
+            }
+            Err(error) => error,
+        };
+        // Certificates decide on encryption, and may have been turned off since.
+        let plain = self
+            .remembered
+            .iter()
+            .map(|it| it.replace("https://", "http://"));
+        let others: Vec<_> = plain.filter(|it| !self.configured.contains(it)).collect();
+        if !error.is_transient() || others.is_empty() {
+            return Err(error.into());
+        }
+        let client = self
+            .dial(others, self.cluster_id)
+            .await
+            .map_err(|_| error.clone())?;
+        tracing::warn!(%error, "connected to PD at a remembered address instead");
+        Ok(client)
+    }
+
+    /// Returns whether the PD of another cluster is bootstrapped. A recovery may replace that PD at
+    /// any moment, so every failure of this question is transient.
+    async fn is_bootstrapped_at(&self, endpoint: &str, cluster_id: u64) -> pd_client::Result<bool> {
+        let endpoints = vec![endpoint.to_owned()];
+
+        let question = async {
+            let client = self.dial(endpoints.clone(), Some(cluster_id)).await?;
+            client.is_bootstrapped().await
+        };
+
+        let response = question.await;
+        response.map_err(|error| pd_client::Error::Unreachable {
+            endpoints,
+            detail: error.to_string(),
+        })
+    }
+
+    async fn dial(
+        &self,
+        endpoints: Vec<String>,
+        cluster_id: Option<u64>,
+    ) -> pd_client::Result<RpcClient> {
+        let config = pd_client::Config {
+            connect_timeout: Duration::ZERO,
+            ..pd_client::Config::new(endpoints)
+        };
+        RpcClient::connect_to(
+            cluster_id,
+            config,
+            self.security.clone(),
+            Arc::clone(&self.env),
+            self.runtime,
+        )
+        .await
+    }
+}

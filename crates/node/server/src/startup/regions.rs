@@ -1,0 +1,185 @@
+//! The stage that starts the regions of a store, registers the store with PD, and keeps PD
+//! informed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_control::GrpcControl;
+use futures::FutureExt as _;
+use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use node_config::{Config, Result};
+use pd_client::{PdClient as _, RpcClient};
+use raft_transport::SnapshotLimits;
+use security::internal::Gate;
+use store_tasks::internal::{
+    FeedReports, HeartbeatSources, ShutdownPhase, StoreContext, start_disk_watch, start_heartbeats,
+    start_stale_peer_checks,
+};
+use store_tasks::{NodeEngine, RegionEvent};
+
+use super::cluster::{Member, Pd};
+use super::pd_link::retry_until_pd_responds;
+use super::ports::GrpcPorts;
+use super::{Startup, admission};
+use crate::features::{access_control, floors};
+use crate::regions::EngineContext;
+
+/// How long shutdown waits for the engine to complete admitted writes. Without a quorum they may
+/// never complete.
+const CLOSE_MAX: Duration = Duration::from_secs(10);
+
+/// A store whose regions run, but which serves no request yet.
+pub(super) struct RunningRegions<'a, N> {
+    pub(super) store: StoreContext<'a, N>,
+    pub(super) events: UnboundedReceiver<RegionEvent>,
+    /// The change feed fills it in, and the heartbeats read it.
+    pub(super) feed_reports: FeedReports,
+}
+
+pub(super) async fn start_regions<'a, N: NodeEngine>(
+    startup: &Startup<'a>,
+    pd: &Pd,
+    member: Member,
+    engine: N::Kv,
+    ports: &GrpcPorts,
+    open: impl FnOnce(EngineContext<N::Kv>) -> Result<N>,
+) -> Result<RunningRegions<'a, N>> {
+    let node = startup.node;
+
+    // The search for stored timestamps reads the Raft log, which the regions are about to open.
+    floors::cover_stored_timestamps(startup.state, &node.runtime.clock).await;
+    startup.state.stored_timestamps.release_log().await;
+
+    let (event_sender, events) = unbounded();
+    let raft_threads = match &ports.peer {
+        Some(port) => &port.threads,
+        None => &startup.threads,
+    };
+    let regions = open(EngineContext {
+        engine,
+        identity: member.identity.clone(),
+        config: Config::clone(startup.config),
+        concurrency: member.concurrency.clone(),
+        pd: Arc::new(pd.client.clone()),
+        runtime: node.runtime.clone(),
+        on_fatal: startup.on_fatal.clone(),
+        events: event_sender,
+        data_dir: node.data_dir.path().to_owned(),
+        security: node.security.clone(),
+        env: Arc::downgrade(&raft_threads.env()),
+        transport: node.tasks_stop(),
+        snapshots: snapshot_limits(startup),
+    })?;
+    close_at_shutdown(startup, &regions);
+    show_in_status(startup, &regions);
+
+    let register = || async { Ok(pd.client.put_store(member.description.clone()).await?) };
+    retry_until_pd_responds(&node.runtime, register)
+        .await
+        .map_err(admission::explain)?;
+    catch_up_on_access_policy(startup, &pd.client).await?;
+
+    let store = StoreContext {
+        node,
+        config: startup.config,
+        identity: member.identity,
+        regions,
+        concurrency: member.concurrency,
+        pd: pd.client.clone(),
+    };
+    start_disk_watch(&store);
+    start_stale_peer_checks(&store);
+
+    let feed_reports = FeedReports::default();
+    let sources = HeartbeatSources {
+        registered: member.description,
+        feed_reports: feed_reports.clone(),
+        encryption: startup.state.encryption.get().cloned(),
+        local_tso: pd.local_tso(),
+    };
+    start_heartbeats(&store, sources);
+
+    Ok(RunningRegions {
+        store,
+        events,
+        feed_reports,
+    })
+}
+
+/// Returns the limits for outgoing snapshots, which follow online changes.
+fn snapshot_limits(startup: &Startup<'_>) -> Arc<SnapshotLimits> {
+    let server = &startup.config.server;
+    let limits = Arc::new(SnapshotLimits::new(
+        server.concurrent_send_snap_limit,
+        server.snap_io_max_bytes_per_sec.0,
+        startup.node.runtime.clone(),
+    ));
+
+    let changed = limits.clone();
+    let keys = &[
+        "server.concurrent-send-snap-limit",
+        "server.snap-io-max-bytes-per-sec",
+    ];
+    startup.node.controller.subscribe(keys, move |config| {
+        let server = &config.server;
+        changed.set(
+            server.concurrent_send_snap_limit,
+            server.snap_io_max_bytes_per_sec.0,
+        );
+    });
+    limits
+}
+
+/// Makes the shutdown transfer the leaders of `regions`, and later close them.
+fn close_at_shutdown(startup: &Startup<'_>, regions: &impl NodeEngine) {
+    let node = startup.node;
+
+    let leaving = regions.clone();
+    let timer = node.runtime.timer.clone();
+    let limit = startup.config.server.graceful_shutdown_timeout.0;
+    node.shutdown.on(ShutdownPhase::Leave, async move {
+        match timer.timeout(limit, leaving.hand_all_over()).await {
+            Ok(0) => {}
+            Ok(regions) => tracing::info!(regions, "transferred leaders to other stores"),
+            Err(_) => tracing::info!(
+                ?limit,
+                "timed out transferring leaders, continuing shutdown"
+            ),
+        }
+    });
+
+    let closing = regions.clone();
+    let timer = node.runtime.timer.clone();
+    node.shutdown.on(ShutdownPhase::CloseRegions, async move {
+        if timer.timeout(CLOSE_MAX, closing.close()).await.is_err() {
+            tracing::warn!(limit = ?CLOSE_MAX, "timed out closing the engine, continuing shutdown");
+        }
+    });
+}
+
+/// Lets the status server look up `regions` until they are closed.
+fn show_in_status(startup: &Startup<'_>, regions: &impl NodeEngine) {
+    let regions = regions.clone();
+    startup.state.set_regions(move |id| {
+        let region = regions.region_by_id(id)?;
+        Some((region, regions.region_status(id).boxed()))
+    });
+
+    let state = startup.state.clone();
+    let forget = async move { state.forget_regions() };
+    startup.node.shutdown.on(ShutdownPhase::StopTasks, forget);
+}
+
+async fn catch_up_on_access_policy(startup: &Startup<'_>, pd: &RpcClient) -> Result<()> {
+    let node = startup.node;
+    if !node.security.is_enabled() {
+        return Ok(());
+    }
+
+    let gate = Gate::of(&node.security);
+    let env = startup.threads.env();
+    let control = GrpcControl::new(pd.cluster_id(), node.security.clone(), &env);
+
+    let attempt = || access_control::catch_up(&gate, pd, &control, &node.runtime);
+    retry_until_pd_responds(&node.runtime, attempt).await
+}

@@ -1,0 +1,294 @@
+//! The stage that builds the transaction layer on the regions, and serves it over gRPC.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use api_version::{ApiV1, ApiV1Ttl, ApiV2, ApiVersion, KvFormat};
+use engine_traits::KvEngine as _;
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use lock_manager::Detector;
+use node_config::Result;
+use node_config::internal::sys;
+use pd_client::PdClient as _;
+use raft_transport::internal::gated_liveness_service;
+use security::internal::Gate;
+use service::{HealthService, ServiceIdentity, SlowLog};
+use storage::{CausalTs, Storage, TsoSource};
+use store_tasks::internal::{
+    NodeContext, ShutdownPhase, StoreContext, control_handler, follow_resource_groups, start_gc,
+    start_load_split, start_region_watch, start_resolved_ts,
+};
+use store_tasks::{ControlHandler, NodeEngine};
+use yatp::Pool;
+
+use super::Startup;
+use super::ports::GrpcPorts;
+use super::regions::RunningRegions;
+use crate::features::{self, FeatureContext, Services, access_control, pessimistic};
+use crate::grpc::{ClusterLinks, ClusterStores, PeerPortSetup, Server, ServerOptions, ServerSetup};
+
+/// Serves `regions` at `ports`, with `services` beside the store's own.
+pub(super) fn serve<'a, N: NodeEngine>(
+    startup: &Startup<'_>,
+    regions: RunningRegions<'a, N>,
+    ports: GrpcPorts,
+    services: Services,
+    slow_log: SlowLog,
+) -> Result<StoreContext<'a, N>> {
+    let serve_format = match startup.config.storage.format() {
+        ApiVersion::V1ttl => serve_format::<N, ApiV1Ttl>,
+        ApiVersion::V2 => serve_format::<N, ApiV2>,
+        // No configuration selects V3.
+        ApiVersion::V1 | ApiVersion::V3 => serve_format::<N, ApiV1>,
+    };
+    let store = serve_format(startup, regions, &ports, services, slow_log)?;
+
+    startup.state.set_identity(store.identity.clone());
+    Ok(store)
+}
+
+/// `F` is the API version of the data.
+fn serve_format<'a, N: NodeEngine, F: KvFormat>(
+    startup: &Startup<'_>,
+    regions: RunningRegions<'a, N>,
+    ports: &GrpcPorts,
+    mut services: Services,
+    slow_log: SlowLog,
+) -> Result<StoreContext<'a, N>> {
+    let store = regions.store;
+    let node = store.node;
+
+    let causal_ts = causal_ts(&store);
+    let background_limits = startup
+        .state
+        .background_limits
+        .get_or_init(|| follow_resource_groups(node, &store.pd));
+    let context = FeatureContext {
+        store: &store,
+        state: startup.state,
+        causal_ts: &causal_ts,
+        background_limits,
+        feed_reports: &regions.feed_reports,
+    };
+    features::start_all(&context, &mut services)?;
+    start_gc::<N, F>(&store)?;
+
+    let detector = pessimistic::detector(&store, startup.threads.env());
+    let storage = open_storage::<N, F>(&store, detector.clone(), causal_ts)?
+        .with_background_limits(background_limits.clone());
+    follow_storage_settings(node, &storage);
+    pessimistic::follow_settings(&store, &storage, &detector);
+
+    start_resolved_ts(&store, &storage);
+    start_region_watch(&store, &storage, &detector, regions.events);
+
+    let port_options = PortOptions {
+        store: &store,
+        detector,
+        control: control_handler(&store, &storage),
+        slow_log,
+    };
+    let setup = server_setup(startup, &port_options, ports, services);
+
+    let identity = service_identity(&store);
+    let env = startup.threads.env();
+    let server = Server::new(
+        setup,
+        identity,
+        storage,
+        HealthService::new(),
+        env,
+        &node.runtime,
+    )?;
+    run_until_shutdown(node, server);
+
+    Ok(store)
+}
+
+/// Returns a source of versions for the raw writes of API V2. It asks PD only when it is used.
+fn causal_ts<N>(store: &StoreContext<'_, N>) -> CausalTs {
+    let pd = store.pd.clone();
+    let source: TsoSource = Arc::new(move |count| {
+        let request = pd.get_tso(count);
+        async move { request.await.map_err(|error| error.to_string()) }.boxed()
+    });
+
+    CausalTs::new(source, &store.node.runtime)
+}
+
+/// Builds the transaction layer, with its thread pools.
+fn open_storage<N: NodeEngine, F: KvFormat>(
+    store: &StoreContext<'_, N>,
+    detector: Detector,
+    causal_ts: CausalTs,
+) -> Result<Storage<N, Detector, F>> {
+    let node = store.node;
+    let settings = store.config.storage();
+
+    let read_pool = start_read_pool(store)?;
+    start_load_split(store, &read_pool);
+    let scheduler_pool = node.pool("sched-worker", settings.scheduler_threads(sys::cpu_count()))?;
+
+    let mut storage = Storage::new(
+        store.regions.clone(),
+        detector,
+        store.concurrency.clone(),
+        &node.runtime,
+        read_pool,
+        scheduler_pool,
+        &settings,
+    );
+    if F::HAS_VERSIONS {
+        storage = storage.with_causal_ts(causal_ts);
+    }
+
+    // The task ends with the runtime, and holds the engine until then.
+    let engine = store.regions.kv_engine().clone();
+    let flow_control = storage.flow_control().clone();
+    let watch = flow_control.watch(move || engine.write_pressure());
+    drop(node.runtime.spawner.spawn(watch));
+
+    Ok(storage)
+}
+
+/// Starts the pool for reads, whose size follows online changes.
+fn start_read_pool<N>(store: &StoreContext<'_, N>) -> Result<Pool> {
+    let node = store.node;
+    let pool = node.pool("unified-read", store.config.readpool.threads())?;
+
+    let resized = pool.clone();
+    node.controller
+        .subscribe_prefix("readpool.", move |config| {
+            if let Err(error) = resized.set_threads(config.readpool.threads()) {
+                tracing::error!(%error, "the read pool keeps its previous size");
+            }
+        });
+    Ok(pool)
+}
+
+/// Makes online changes reach `storage` and its regions.
+fn follow_storage_settings<N: NodeEngine, F: KvFormat>(
+    node: &NodeContext,
+    storage: &Storage<N, Detector, F>,
+) {
+    let changed = storage.clone();
+    node.controller.subscribe_prefix("storage.", move |config| {
+        let bounds = config.local_engine();
+        let regions = changed.engine();
+
+        regions.set_write_limits(bounds.max_write_bytes, bounds.max_pending_bytes);
+        changed.reconfigure(&config.storage());
+    });
+
+    for section in ["coprocessor.", "raftstore."] {
+        let regions = storage.engine().clone();
+        node.controller.subscribe_prefix(section, move |config| {
+            regions.set_split_config(config.split());
+        });
+    }
+}
+
+fn service_identity<N>(store: &StoreContext<'_, N>) -> ServiceIdentity {
+    ServiceIdentity {
+        cluster_id: store.identity.cluster_id,
+        store_id: store.identity.store_id,
+    }
+}
+
+/// What the client port and the peer port have in common.
+struct PortOptions<'a, N> {
+    store: &'a StoreContext<'a, N>,
+    detector: Detector,
+    control: ControlHandler,
+    slow_log: SlowLog,
+}
+
+impl<N: NodeEngine> PortOptions<'_, N> {
+    /// Returns the options of a port with `services`, and with those that PD and other stores call.
+    fn at(&self, addr: SocketAddr, mut services: Services) -> ServerOptions {
+        let store = self.store;
+        let identity = service_identity(store);
+
+        pessimistic::add_service(&self.detector, &mut services);
+
+        let control = self.control.clone();
+        services.add(move || {
+            let control = control.clone();
+            let ids = (identity.cluster_id, identity.store_id);
+            cluster_control::service(ids, move |request| control(request))
+        });
+
+        if let Some(liveness) = store.regions.liveness() {
+            let clock = store.node.runtime.clock.clone();
+            let gate = Gate::of(&store.node.security);
+            services.add(move || {
+                gated_liveness_service(liveness.clone(), identity, clock.clone(), gate.clone())
+            });
+        }
+
+        ServerOptions {
+            config: store.config.server.clone(),
+            memory_quota: store.config.memory_plan().grpc,
+            addr,
+            security: store.node.security.clone(),
+            more: services.0,
+            slow_log: self.slow_log.clone(),
+        }
+    }
+}
+
+fn server_setup<N: NodeEngine>(
+    startup: &Startup<'_>,
+    port_options: &PortOptions<'_, N>,
+    ports: &GrpcPorts,
+    client_services: Services,
+) -> ServerSetup {
+    let store = port_options.store;
+    let node = store.node;
+
+    let other_stores = ClusterStores {
+        own_address: ports.advertised(store.config),
+        pd: store.dyn_pd(),
+        security: node.security.clone(),
+        env: Arc::downgrade(&startup.threads.env()),
+        config: store.config.server.clone(),
+        runtime: node.runtime.clone(),
+    };
+    let cluster = ClusterLinks {
+        forward_targets: other_stores.into_targets(),
+        access_control: access_control::for_service(&node.security, store.config, store.pd.clone()),
+        grpc_yield: startup.threads.grpc_yield(),
+        raft_inbox: store.regions.raft_inbox(),
+        snapshot_inbox: store.regions.snapshot_inbox(),
+        snapshot_dir: node.data_dir.snapshots(),
+        controller: node.controller.clone(),
+    };
+
+    let peer_port = ports.peer.as_ref().map(|port| PeerPortSetup {
+        options: port_options.at(port.reserved.addr(), Services::default()),
+        threads: port.threads.clone(),
+    });
+
+    ServerSetup {
+        options: port_options.at(ports.client.addr(), client_services),
+        cluster: Some(cluster),
+        peer_port,
+    }
+}
+
+/// Starts `server`. It drains early in a shutdown, but carries Raft messages until the regions have
+/// closed.
+fn run_until_shutdown(node: &NodeContext, mut server: Server) {
+    server.start();
+
+    let (hand_over, drained_server) = oneshot::channel();
+    node.shutdown.on(ShutdownPhase::Drain, async move {
+        server.drain().await;
+        drop(hand_over.send(server));
+    });
+    node.shutdown.on(ShutdownPhase::CloseGrpcPorts, async move {
+        let server = drained_server.await.expect("the drain has ended");
+        server.shutdown().await;
+    });
+}
