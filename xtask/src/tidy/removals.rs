@@ -19,7 +19,7 @@ const ALLOWED: [&str; 7] = [
     "crates/client/bulk/src/import/sort.rs",
     "crates/backup/external_storage/src/local.rs",
     "crates/base/logger/src/rotate.rs",
-    "crates/bin/tikv-ctl/src/playground/secure.rs",
+    "crates/bin/tikv-ctl/src/commands/cluster/playground/secure.rs",
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {

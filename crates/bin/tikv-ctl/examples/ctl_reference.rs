@@ -31,11 +31,7 @@ fn main() -> io::Result<()> {
     tool.build();
     let out = &mut io::stdout().lock();
     writeln!(out, "{HEAD}\n\n{}\n", description(&tool))?;
-    writeln!(out, "| command | purpose |\n|---|---|")?;
-    for command in subcommands(&tool) {
-        let (name, about) = (command.get_name(), summary(command));
-        writeln!(out, "| [`{name}`](#tikv-ctl-{name}) | {about} |")?;
-    }
+    write_overview(out, &tool)?;
     writeln!(out, "\n## Global options\n\nEvery command accepts these.")?;
     write_arguments(out, tool.get_arguments().filter(|arg| arg.is_global_set()))?;
     writeln!(out, "\n{EXIT_CODES}")?;
@@ -43,6 +39,24 @@ fn main() -> io::Result<()> {
         write_command(out, command, "tikv-ctl", "##")?;
     }
     write_shell_commands(out)
+}
+
+fn write_overview(out: &mut impl Write, tool: &Command) -> io::Result<()> {
+    writeln!(out, "| group | command | purpose |\n|---|---|---|")?;
+
+    for (title, names) in flags::groups::GROUPS {
+        let commands = names
+            .split(' ')
+            .filter_map(|name| tool.find_subcommand(name));
+
+        for (row, command) in commands.enumerate() {
+            let group = if row == 0 { title } else { "" };
+            let name = command.get_name();
+            let about = summary(command);
+            writeln!(out, "| {group} | [`{name}`](#tikv-ctl-{name}) | {about} |")?;
+        }
+    }
+    Ok(())
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {

@@ -14,6 +14,8 @@ pub(crate) mod cluster;
 pub(crate) mod data;
 #[path = "flags/encryption.rs"]
 pub(crate) mod encryption;
+#[path = "flags/groups.rs"]
+pub(crate) mod groups;
 #[path = "flags/watch.rs"]
 pub(crate) mod watch;
 

@@ -4,76 +4,44 @@
 //! clap's default.
 #![doc = include_str!("../README.md")]
 
-mod abort;
-mod access;
-mod boundaries;
-mod bulk;
-mod cert;
-mod cluster;
-mod collector;
-mod consistency;
-mod data;
-mod decimal;
-mod decommission;
-mod destroy_range;
-mod drain;
-mod encryption;
-mod escape;
-mod explain;
-mod explain_region;
+mod commands;
+mod connect;
 mod flags;
-mod hot;
-mod inspect;
-mod key;
-mod lock_view;
-mod locks;
-mod maintenance;
-mod members;
-mod operator;
-mod output;
-mod pd_api;
-mod pd_http;
-mod placement;
-mod playground;
-mod progress;
-mod recover;
-mod region_change;
-mod region_table;
-mod regions;
-mod shell;
-mod status;
-mod survey;
-mod tidb_key;
-mod timestamp;
-mod verdict;
-mod versions;
-mod watch;
+mod text;
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
-use clap::{CommandFactory as _, Parser as _};
+use clap::FromArgMatches as _;
 
-use crate::boundaries::Boundaries;
-use crate::cluster::Cluster;
-use crate::data::Data;
-use crate::explain::Explanation;
-use crate::explain_region::RegionExplanation;
+use crate::commands::bulk;
+use crate::commands::cluster::placement::{RegionReport, StoreReport, StoresReport};
+use crate::commands::cluster::{decommission, drain, members, playground, recover, verdict};
+use crate::commands::data::operations::{self, Data};
+use crate::commands::data::{shell, watch};
+use crate::commands::regions::explain_region::RegionExplanation;
+use crate::commands::regions::hot::HotReport;
+use crate::commands::regions::list;
+use crate::commands::regions::operator::run_operator;
+use crate::commands::regions::region_change::Change;
+use crate::commands::security::{access, cert, encryption};
+use crate::commands::storage::{collector, consistency, destroy_range, maintenance};
+use crate::commands::transactions::abort;
+use crate::commands::transactions::explain::Explanation;
+use crate::commands::transactions::inspect::Inspector;
+use crate::commands::transactions::lock_view::{LockView, LocksReport};
+use crate::commands::transactions::locks::LockSearch;
+use crate::commands::transactions::versions::VersionsReport;
+use crate::connect::cluster::Cluster;
+use crate::connect::pd_api::PdApi;
+use crate::connect::status::Status;
 use crate::flags::cluster::WaitArgs;
 use crate::flags::{Command, Flags, Style, Target};
-use crate::hot::HotReport;
-use crate::inspect::Inspector;
-use crate::key::KeyReport;
-use crate::lock_view::{LockView, LocksReport};
-use crate::locks::LockSearch;
-use crate::operator::run_operator;
-use crate::output::Output;
-use crate::pd_api::PdApi;
-use crate::placement::{RegionReport, StoreReport, StoresReport};
-use crate::region_change::Change;
-use crate::status::Status;
-use crate::versions::VersionsReport;
+use crate::text::boundaries::Boundaries;
+use crate::text::key::{self, KeyReport};
+use crate::text::output::Output;
+use crate::text::timestamp;
 
 /// An import allocates several times for each pair.
 #[global_allocator]
@@ -85,14 +53,25 @@ fn main() -> ExitCode {
     unsafe {
         security::use_system_resolver();
     }
-    match run(Flags::parse()) {
+    match run(parse_command_line()) {
         Ok(code) => code,
         Err(error) => {
             // A failure to write to stderr cannot be reported.
-            let _ = writeln!(std::io::stderr(), "tikv-ctl: {}", data::describe(&error));
+            let _ = writeln!(
+                std::io::stderr(),
+                "tikv-ctl: {}",
+                operations::describe(&error)
+            );
             ExitCode::FAILURE
         }
     }
+}
+
+/// Exits after printing the help or a usage error.
+fn parse_command_line() -> Flags {
+    let matches = flags::groups::command().get_matches();
+
+    Flags::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
 /// Prints a line to stdout. Exits quietly if the reader has closed the pipe, as `head` does.
@@ -117,14 +96,14 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     if let Command::Completions { shell } = command {
         clap_complete::generate(
             shell,
-            &mut Flags::command(),
+            &mut flags::groups::command(),
             "tikv-ctl",
             &mut std::io::stdout(),
         );
         return Ok(ExitCode::SUCCESS);
     }
     if let Command::WriteManual { directory } = &command {
-        manual::write(Flags::command(), directory)
+        manual::write(flags::groups::command(), directory)
             .with_context(|| format!("failed to write to {}", directory.display()))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -150,7 +129,7 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         if let Command::Regions(args) = command {
-            regions::run(&args, style, &target).await?;
+            list::run(&args, style, &target).await?;
             return Ok(ExitCode::SUCCESS);
         }
         if let Command::Decommission(args) = command {

@@ -1,0 +1,106 @@
+//! `tikv-ctl undo`: its options, its preview and its confirmation.
+
+use anyhow::{Context as _, ensure};
+use bulk::internal::{Undo, UndoCounts, UndoOptions};
+use bulk::{ApiVersion, TimeStamp};
+use serde_json::json;
+
+use super::backup::location_of;
+use super::connection::Console;
+use super::{kind_of, range_of};
+use crate::commands::storage::maintenance::is_confirmed;
+use crate::flags::Target;
+use crate::flags::bulk::{RangeArgs, UndoArgs};
+use crate::print_notice;
+use crate::text::output::Output;
+use crate::text::timestamp;
+
+fn options_of(console: &Console, target: &Target, args: &UndoArgs) -> anyhow::Result<UndoOptions> {
+    let RangeArgs { prefix, from, to } = &args.range;
+    ensure!(
+        [prefix, from, to, &target.keyspace]
+            .iter()
+            .any(|flag| flag.is_some()),
+        "name the keys with --prefix, --from, --to or --keyspace; --from '' names all"
+    );
+    ensure!(
+        prefix.as_deref() != Some(""),
+        "the prefix is empty; --from '' names all keys"
+    );
+    ensure!(
+        args.log.is_some() || args.key.key_file.is_none(),
+        "--key-file needs --log: the cluster has the key of its running log"
+    );
+
+    let log = args.log.as_ref().map(|url| location_of(url, &args.key));
+    Ok(UndoOptions {
+        kind: kind_of(args.raw),
+        range: range_of(&args.range, console.style)?,
+        ts: timestamp::parse_for_read(&args.to_time)?,
+        skips_verification: args.skip_verify,
+        log: log.transpose()?,
+    })
+}
+
+fn show(ts: TimeStamp) -> String {
+    timestamp::show(ts.into_inner())
+}
+
+pub(super) fn run(console: &Console, target: &Target, args: &UndoArgs) -> anyhow::Result<Output> {
+    let options = options_of(console, target, args)?;
+    let cluster = console.connect()?;
+    let undo = Undo::prepare(&cluster, &options).context("nothing was changed")?;
+
+    let UndoCounts {
+        add,
+        change,
+        delete,
+        keep,
+    } = undo.counts;
+    let source = undo.log_name.as_deref().unwrap_or("the retained versions");
+
+    let mut preview = format!(
+        "undo to {}, from {source}: add {add}, change {change}, delete {delete} and keep {keep} {} keys",
+        show(options.ts),
+        options.kind
+    );
+    if !args.raw && cluster.api_version() == ApiVersion::V2 {
+        preview += "\nleft out: raw keys, which need --raw";
+    }
+
+    let mut json = json!({
+        "result": "nothing was changed",
+        "ts": options.ts.to_string(),
+        "log": undo.log_name,
+        "keys": undo.counts,
+    });
+    if args.dry_run || undo.counts.differences() == 0 {
+        return Ok(Output::both(
+            format!("{preview}\nnothing was changed"),
+            json,
+        ));
+    }
+
+    print_notice(&preview);
+    ensure!(
+        args.yes || is_confirmed(&mut std::io::stdin().lock(), &mut std::io::stderr())?,
+        "nothing was changed; pass --yes to skip the confirmation"
+    );
+
+    let previous_ts = undo.present()?;
+    print_notice(&format!(
+        "the state before the undo is at {}",
+        show(previous_ts)
+    ));
+
+    undo.run().with_context(|| {
+        format!(
+            "the undo is incomplete; repeat it within an hour with --to-time {}",
+            options.ts
+        )
+    })?;
+
+    json["previous-ts"] = previous_ts.to_string().into();
+    json["result"] = "undone".into();
+    Ok(Output::both("undone, and read back".to_owned(), json))
+}

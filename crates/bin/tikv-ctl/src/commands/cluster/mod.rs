@@ -1,0 +1,9 @@
+//! Commands that check a cluster, and change or repair its servers.
+
+pub(crate) mod decommission;
+pub(crate) mod drain;
+pub(crate) mod members;
+pub(crate) mod placement;
+pub(crate) mod playground;
+pub(crate) mod recover;
+pub(crate) mod verdict;
