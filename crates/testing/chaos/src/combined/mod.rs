@@ -68,9 +68,9 @@ use world::World;
 /// The time that the cluster has to become healthy, and to finish each step at the end.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long replicas keep moving during a wait for health. On a slow machine, the test removes
-/// replicas as fast as PD replaces them, so some region always lacks one.
-const REPLICA_MOVE_PERIOD: Duration = Duration::from_secs(15);
+/// How long the operations that degrade a cluster go on during a wait for health. On a slow
+/// machine one of them is always in flight, so `status` would never find the cluster healthy.
+const DEGRADING_PERIOD: Duration = Duration::from_secs(15);
 /// The number of splits before the clients start.
 const FIRST_SPLITS: usize = 10;
 /// The time that the clients have to write data before the first fault or maintenance.
@@ -481,13 +481,13 @@ impl<'a> Run<'a> {
                 "the cluster is not healthy: {problem}"
             );
 
-            if began.elapsed() >= REPLICA_MOVE_PERIOD {
-                self.world.pause_replica_moves();
+            if began.elapsed() >= DEGRADING_PERIOD {
+                self.world.pause_degrading_operations();
             }
             pause(HEALTH_POLL_INTERVAL).await;
         }
 
-        self.world.resume_replica_moves();
+        self.world.resume_degrading_operations();
         Ok(())
     }
 

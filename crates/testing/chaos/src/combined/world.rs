@@ -78,7 +78,7 @@ pub(super) struct World {
     /// The span that an operation on a range has picked last.
     last_span: Mutex<Option<Span>>,
     holds: Mutex<Holds>,
-    are_replica_moves_paused: AtomicBool,
+    are_degrading_operations_paused: AtomicBool,
     is_stopping: AtomicBool,
     began: Instant,
 }
@@ -114,7 +114,7 @@ impl World {
             violation: Mutex::default(),
             last_span: Mutex::default(),
             holds: Mutex::default(),
-            are_replica_moves_paused: AtomicBool::new(false),
+            are_degrading_operations_paused: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             began: Instant::now(),
         }
@@ -128,16 +128,18 @@ impl World {
         self.client.stores().get(&store_id) == Some(&self.victim_address)
     }
 
-    pub(super) fn are_replica_moves_paused(&self) -> bool {
-        self.are_replica_moves_paused.load(Ordering::SeqCst)
+    pub(super) fn are_degrading_operations_paused(&self) -> bool {
+        self.are_degrading_operations_paused.load(Ordering::SeqCst)
     }
 
-    pub(super) fn pause_replica_moves(&self) {
-        self.are_replica_moves_paused.store(true, Ordering::SeqCst);
+    pub(super) fn pause_degrading_operations(&self) {
+        self.are_degrading_operations_paused
+            .store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn resume_replica_moves(&self) {
-        self.are_replica_moves_paused.store(false, Ordering::SeqCst);
+    pub(super) fn resume_degrading_operations(&self) {
+        self.are_degrading_operations_paused
+            .store(false, Ordering::SeqCst);
     }
 
     pub(super) fn since(&self, began: Time) -> Interval {

@@ -165,6 +165,15 @@ impl Operation {
         Some(Duration::from_millis(millis))
     }
 
+    /// Returns whether `status` is right to report a problem for as long as the operation runs: a
+    /// region lacks a replica, or a log lacks its base, for which each flashback makes it wait.
+    fn degrades(self) -> bool {
+        matches!(
+            self,
+            Operation::MoveReplica | Operation::LogBackup | Operation::Flashback
+        )
+    }
+
     async fn run_once(self, world: &World, rng: &mut StdRng) {
         match self {
             Operation::TwoPhaseCommit
@@ -215,7 +224,10 @@ pub(super) async fn run_clients(world: &World, mut rng: StdRng) {
         writers.push(async move {
             random_pause(pause_max, &mut rng).await;
             while !world.is_stopping() {
-                operation.run_once(world, &mut rng).await;
+                let is_paused = operation.degrades() && world.are_degrading_operations_paused();
+                if !is_paused {
+                    operation.run_once(world, &mut rng).await;
+                }
                 random_pause(pause_max, &mut rng).await;
             }
         });

@@ -91,10 +91,6 @@ pub(super) async fn merge(world: &World, rng: &mut StdRng) {
 /// Moves a replica to a store that has none. Without such a store it removes a replica, which PD
 /// then adds again.
 pub(super) async fn move_replica(world: &World, rng: &mut StdRng) {
-    if world.are_replica_moves_paused() {
-        return;
-    }
-
     world.client.refresh().await;
     let routes = world.client.routes();
     let Some(route) = routes.choose(rng) else {
