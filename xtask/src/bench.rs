@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn flags_are_passed_on() {
         let plan = Plan {
-            only: vec!["kv-get".to_owned(), "txn".to_owned()],
+            only: vec!["counts".to_owned(), "txn".to_owned()],
             headline: false,
             quick: true,
             optimized: false,
@@ -148,7 +148,7 @@ mod tests {
         };
         assert_eq!(
             arguments(&plan).join(" "),
-            "--mode quick --only kv-get --only txn"
+            "--mode quick --only counts --only txn"
         );
     }
 }

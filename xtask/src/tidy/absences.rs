@@ -42,10 +42,10 @@ const RESERVED: &[Reserved] = &[
             "tikv-ctl",
         ],
     },
-    // The published client is there to test compatibility with it, and to be compared with ours.
+    // The published client is there to test compatibility with it.
     Reserved {
         library: "tikv-client",
-        users: &["bench", "chaos"],
+        users: &["chaos"],
     },
     Reserved {
         library: "grpcio-compiler",
@@ -65,7 +65,7 @@ const RESERVED: &[Reserved] = &[
     },
     Reserved {
         library: "raft-engine",
-        users: &["bench", "raft_log_engine"],
+        users: &["raft_log_engine"],
     },
     Reserved {
         library: "getrandom",

@@ -52,8 +52,6 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("store_tasks", "server"),
     // The load generator starts servers as the tests do.
     ("integration_tests", "bench"),
-    ("chaos", "bench"),
-    ("sql_scripts", "bench"),
     ("test_tools", "bench"),
     ("test_tools", "test_support"),
     ("test_tools", "integration_tests"),

@@ -17,7 +17,7 @@ use crate::progress::Progress;
 use crate::sample::Sample;
 use crate::scenario::{Line, Run, Target};
 use crate::sequential::{self, Estimate, ROUNDS_MAX, ROUNDS_PER_LOOK};
-use crate::target::{Fsync, KEYS, Redis, Rocks, Tikv};
+use crate::target::{KEYS, Redis, Rocks, Tikv};
 use crate::window::Timing;
 
 /// The longest run within a round. Short runs keep both sides of a ratio close in time.
@@ -241,7 +241,7 @@ impl Lab {
         if self.redis.is_none()
             && let Some(program) = &self.programs.redis
         {
-            let redis = Redis::start(program, Fsync::Never, &self.tokio)?;
+            let redis = Redis::start(program, &self.tokio)?;
             self.redis = Some(Rc::new(redis));
         }
         Ok(self.redis.clone())

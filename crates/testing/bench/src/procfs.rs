@@ -26,35 +26,6 @@ pub(crate) fn cpu_time_since(pid: u32, earlier: Duration) -> anyhow::Result<Dura
     Ok(cpu_time(pid)? - earlier + duration_of(1))
 }
 
-/// Returns the time for which the live threads of a process have run, as the scheduler counts it.
-/// Unlike [`cpu_time`], it shows amounts below a tick.
-pub(crate) fn scheduled_time(pid: u32) -> anyhow::Result<Duration> {
-    let mut total = Duration::ZERO;
-
-    for thread in fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
-        let path = thread.path().join("schedstat");
-
-        // A thread may end during the scan.
-        let Ok(statistics) = fs::read_to_string(&path) else {
-            continue;
-        };
-        let nanos = statistics.split(' ').next().unwrap_or_default().parse();
-        let nanos = nanos.with_context(|| format!("failed to parse {}", path.display()))?;
-        total += Duration::from_nanos(nanos);
-    }
-
-    ensure!(!total.is_zero(), "this kernel has no scheduler statistics");
-    Ok(total)
-}
-
-/// Sets the peak of a process's resident memory back to its current value.
-pub(crate) fn reset_peak_memory(pid: u32) -> anyhow::Result<()> {
-    const RESET_PEAK: &str = "5";
-
-    let path = format!("/proc/{pid}/clear_refs");
-    fs::write(&path, RESET_PEAK).with_context(|| format!("failed to write {path}"))
-}
-
 /// Returns the CPU ticks of each thread of a process, by thread id and name.
 pub(crate) fn thread_ticks(pid: u32) -> anyhow::Result<BTreeMap<String, u64>> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();

@@ -52,11 +52,3 @@ pub(crate) fn check_committed(response: &kvrpcpb::CommitResponse) -> anyhow::Res
     ensure!(!response.has_error(), "KvCommit: {response:?}");
     Ok(1)
 }
-
-/// Checks that the scan returned rows.
-pub(crate) fn check_scanned(response: &kvrpcpb::ScanResponse) -> anyhow::Result<u64> {
-    accepted("KvScan", response.region_error.as_ref())?;
-    ensure!(!response.has_error(), "KvScan: {response:?}");
-    ensure!(!response.get_pairs().is_empty(), "KvScan found nothing");
-    Ok(1)
-}

@@ -6,7 +6,6 @@ mod batched;
 mod checks;
 mod closed;
 pub(crate) mod http;
-mod mux;
 mod open;
 mod program;
 mod redis;
@@ -14,19 +13,17 @@ mod rows;
 pub(crate) mod sql;
 mod stream;
 mod threads;
-pub(crate) mod tpch;
 mod tso;
 pub(crate) mod ycsb;
 
 pub(crate) use batched::{Batched, batched};
 pub(crate) use checks::{
-    check_committed, check_kv_get, check_prewritten, check_raw_get, check_raw_put, check_scanned,
+    check_committed, check_kv_get, check_prewritten, check_raw_get, check_raw_put,
 };
 pub(crate) use closed::{closed_loop, closed_loop_with_rest};
-pub(crate) use mux::Mux;
-pub(crate) use open::{OpenLoop, OpenSample, open_loop};
+pub(crate) use open::{OpenLoop, open_loop};
 pub(crate) use program::Completed;
-pub(crate) use redis::{RedisCommand, encode, exchange, redis};
+pub(crate) use redis::{encode, exchange, redis};
 pub(crate) use rows::scan_rows;
 pub(crate) use threads::threads;
 pub(crate) use tso::timestamps;

@@ -31,7 +31,7 @@ const SHARDS: usize = 8;
 pub(crate) struct OpenLoop {
     /// Requests per second.
     pub(crate) rate: f64,
-    /// A response that arrives later than this after its due time does not count as goodput.
+    /// How long the loop waits for the last responses.
     pub(crate) timeout: Duration,
     /// The minimum sleep between requests. Requests that became due meanwhile are sent together. At
     /// 10,000 requests per second, a wake-up costs more than the send, and takes CPU time from a
@@ -41,59 +41,30 @@ pub(crate) struct OpenLoop {
     pub(crate) server: Option<u32>,
 }
 
-/// The result of an open loop.
-#[derive(Clone, Debug)]
-pub(crate) struct OpenSample {
-    /// All requests that were due in the window and got a response, however late.
-    pub(crate) sample: Sample,
-    /// The requests that succeeded within the timeout.
-    pub(crate) good: u64,
-}
-
-impl OpenSample {
-    /// Returns the successful, timely responses per second.
-    pub(crate) fn goodput(&self) -> f64 {
-        self.good as f64 / self.sample.seconds.max(f64::MIN_POSITIVE)
-    }
-}
-
-#[derive(Default)]
-struct Tally {
-    recorder: Option<Recorder>,
-    good: u64,
-}
-
 struct Shared {
-    shards: [Mutex<Tally>; SHARDS],
+    shards: [Mutex<Option<Recorder>>; SHARDS],
     in_flight: AtomicUsize,
-    timeout: Duration,
 }
 
 impl Shared {
     fn count(&self, number: u64, latency: Duration, outcome: anyhow::Result<u64>) {
-        let mut tally = self.shards[number as usize % SHARDS].lock();
+        let mut shard = self.shards[number as usize % SHARDS].lock();
+        let recorder = shard.get_or_insert_with(Recorder::new);
+
         match outcome {
-            Ok(items) => {
-                if latency <= self.timeout {
-                    tally.good += 1;
-                }
-                let recorder = tally.recorder.get_or_insert_with(Recorder::new);
-                recorder.done(latency, items);
-            }
-            Err(error) => {
-                let recorder = tally.recorder.get_or_insert_with(Recorder::new);
-                recorder.failed(&error);
-            }
+            Ok(items) => recorder.done(latency, items),
+            Err(error) => recorder.failed(&error),
         }
     }
 }
 
-/// Sends `op` at the times of `plan`. `op` gets the number of the request.
+/// Sends `op` at the times of `plan`. `op` gets the number of the request. The sample has all
+/// requests that were due in the window and got a response, however late.
 pub(crate) fn open_loop<Op, Fut>(
     connections: &Connections,
     plan: OpenLoop,
     op: Op,
-) -> anyhow::Result<OpenSample>
+) -> anyhow::Result<Sample>
 where
     Op: Fn(usize, &mut Random) -> Fut,
     Fut: Future<Output = anyhow::Result<u64>> + Send + 'static,
@@ -104,7 +75,6 @@ where
     let shared = Arc::new(Shared {
         shards: Default::default(),
         in_flight: AtomicUsize::new(0),
-        timeout: plan.timeout,
     });
     let mut random = Random::fresh();
     let start = Instant::now();
@@ -152,18 +122,14 @@ where
         // The window is closed, so the polling delay does not affect the measurement.
         std::thread::sleep(NAP_MAX);
     }
-    let (mut all, mut good) = (Recorder::new(), 0);
+
+    let mut all = Recorder::new();
     for shard in &shared.shards {
-        let tally = shard.lock();
-        good += tally.good;
-        if let Some(recorder) = &tally.recorder {
+        if let Some(recorder) = &*shard.lock() {
             all.merge(recorder);
         }
     }
-    Ok(OpenSample {
-        sample: sample.with(all),
-        good,
-    })
+    Ok(sample.with(all))
 }
 
 /// Paces the loop with short sleeps, because the kernel may wake up later from longer ones.

@@ -14,36 +14,9 @@ use crate::sample::Sample;
 use crate::target::{self, KEYS, VALUE_BYTES};
 use crate::window::{Timing, Worker, measure};
 
-/// The command to send.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RedisCommand {
-    Get,
-    Set,
-}
-
-impl RedisCommand {
-    fn write(self, request: &mut Vec<u8>, value: &[u8], random: &mut Random) {
-        let key = target::key(b'r', random.below(KEYS));
-        request.clear();
-        match self {
-            RedisCommand::Get => encode(request, &[b"GET", &key]),
-            RedisCommand::Set => encode(request, &[b"SET", &key, value]),
-        }
-    }
-
-    fn response_bytes(self) -> usize {
-        match self {
-            RedisCommand::Get => format!("${VALUE_BYTES}\r\n").len() + VALUE_BYTES + 2,
-            RedisCommand::Set => b"+OK\r\n".len(),
-        }
-    }
-
-    fn sign(self) -> u8 {
-        match self {
-            RedisCommand::Get => b'$',
-            RedisCommand::Set => b'+',
-        }
-    }
+/// Returns the length of the response to a GET.
+fn response_bytes() -> usize {
+    format!("${VALUE_BYTES}\r\n").len() + VALUE_BYTES + "\r\n".len()
 }
 
 /// Encodes a command in the Redis protocol.
@@ -56,13 +29,12 @@ pub(crate) fn encode(request: &mut Vec<u8>, words: &[&[u8]]) {
     }
 }
 
-/// Keeps `in_flight` commands going, each on a connection of its own.
+/// Keeps `in_flight` GETs going, each on a connection of its own.
 pub(crate) fn redis(
     address: SocketAddr,
     in_flight: usize,
     timing: Timing,
     server: u32,
-    command: RedisCommand,
 ) -> anyhow::Result<Sample> {
     let events = tokio::runtime::Builder::new_current_thread()
         .enable_io()
@@ -74,7 +46,7 @@ pub(crate) fn redis(
             .name("bench-redis".to_owned())
             .spawn(move || {
                 let connections = all.into_iter().enumerate().map(|(number, worker)| {
-                    events.spawn(connection(address, number as u64 + 1, command, worker))
+                    events.spawn(connection(address, number as u64 + 1, worker))
                 });
                 let connections: Vec<_> = connections.collect();
                 events.block_on(futures::future::join_all(connections));
@@ -83,30 +55,27 @@ pub(crate) fn redis(
     })
 }
 
-async fn connection(address: SocketAddr, seed: u64, command: RedisCommand, mut worker: Worker) {
-    let outcome = talk(address, seed, command, &mut worker).await;
+async fn connection(address: SocketAddr, seed: u64, mut worker: Worker) {
+    let outcome = talk(address, seed, &mut worker).await;
     if let Err(error) = outcome {
         worker.done(Instant::now(), Err(error));
     }
 }
 
-async fn talk(
-    address: SocketAddr,
-    seed: u64,
-    command: RedisCommand,
-    worker: &mut Worker,
-) -> anyhow::Result<()> {
+async fn talk(address: SocketAddr, seed: u64, worker: &mut Worker) -> anyhow::Result<()> {
     let stream = TcpStream::connect(address).await.context("connect")?;
     stream.set_nodelay(true)?;
     let mut random = Random::new(seed);
-    let value = random.bytes(VALUE_BYTES);
     let mut request = Vec::new();
-    let mut response = vec![0; command.response_bytes()];
+    let mut response = vec![0; response_bytes()];
     while worker.goes_on() {
-        command.write(&mut request, &value, &mut random);
+        let key = target::key(b'r', random.below(KEYS));
+        request.clear();
+        encode(&mut request, &[b"GET", &key]);
+
         let started = Instant::now();
         write_all(&stream, &request).await?;
-        read_exact(&stream, &mut response, command.sign()).await?;
+        read_exact(&stream, &mut response, b'$').await?;
         worker.done(started, Ok(1));
     }
     Ok(())
@@ -169,6 +138,6 @@ mod tests {
         let mut request = Vec::new();
         encode(&mut request, &[b"GET", b"k1"]);
         assert_eq!(request, b"*2\r\n$3\r\nGET\r\n$2\r\nk1\r\n");
-        assert_eq!(RedisCommand::Get.response_bytes(), 6 + 100 + 2);
+        assert_eq!(response_bytes(), 6 + 100 + 2);
     }
 }

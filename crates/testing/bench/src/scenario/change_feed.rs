@@ -89,10 +89,7 @@ impl Side {
 
     fn start_log(&self, destination: &TempDir) -> anyhow::Result<()> {
         let destination = destination.path().join("log").display().to_string();
-        self.tikv
-            .ctl(&["log", "start", &destination])?
-            .wait()
-            .map(drop)
+        self.tikv.ctl(&["log", "start", &destination])
     }
 }
 
@@ -175,8 +172,7 @@ pub(super) fn cost(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     // With the default interval, most flushes would fall between the measurements.
     let destination = TempDir::with_prefix("bench-log-")?;
     ours.tikv
-        .ctl(&["config", "set", "log-backup.max-flush-interval=500ms"])?
-        .wait()?;
+        .ctl(&["config", "set", "log-backup.max-flush-interval=500ms"])?;
     ours.start_log(&destination)?;
     let logged = compare(logged, "with a log backup")?;
 

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use chaos::SlowDisk;
 use integration_tests::TikvServer;
 
 use super::line::{Line, Target};
@@ -85,36 +84,8 @@ pub(super) fn rolling_restart(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     Ok(vec![given_up, slow])
 }
 
-pub(super) fn slow_disks(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let (tokio, env, settings) = (&lab.tokio, &lab.env, lab.settings);
-    let regions = settings.amount(LED) as usize;
-    let took = lab.progress.during(
-        "slow-disks: start three servers, slow their fsyncs down, kill the leader",
-        || {
-            let disk = SlowDisk::new()?;
-            let server = || TikvServer::builder().environment(disk.environment());
-            let mut trio = Trio::start_of(tokio, env, regions, &server)?;
-            trio.write_for(tokio, (8, 100), settings.settle)?;
-            disk.slow_down()?;
-            trio.write_for(tokio, (8, 100), settings.settle)?;
-            trio.time_to_elect_all()
-        },
-        |took| format!("all regions served after {took:.1?}"),
-    )?;
-    let what = format!("time until {regions} regions serve after a kill, with 200 ms per fsync");
-    let line = Line::new("slow-disks", what).value(took.as_secs_f64(), "s");
-    Ok(vec![line.target(Target::AtMost(5.0))])
-}
-
 pub(super) fn idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     idle(lab, "idle-regions", IDLE, 0.5)
-}
-
-pub(super) fn many_idle_regions(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let mut lines = idle(lab, "many-idle-regions", 10 * IDLE, 3.0)?;
-    // The latencies of first requests are judged in `idle-regions`, which is repeated.
-    lines.truncate(2);
-    Ok(lines)
 }
 
 /// Measures idle regions. `cpu_goal` is a percentage of one core.

@@ -189,5 +189,5 @@ fn write_at_rate(side: &Side, rate: f64, timing: Timing, writes: &Writes) -> any
     };
 
     let outcome = open_loop(&side.tikv.connections, plan, write)?;
-    outcome.sample.clean().map(drop)
+    outcome.clean().map(drop)
 }

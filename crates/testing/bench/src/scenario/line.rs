@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::compare::Repeats;
 use crate::sample::Sample;
 use crate::sequential::Estimate;
 
@@ -106,12 +105,6 @@ impl Line {
         self
     }
 
-    pub(crate) fn repeats(self, repeats: Repeats, unit: &str) -> Line {
-        let mut line = self.value(repeats.value, unit);
-        line.noise = Some(repeats.noise);
-        line
-    }
-
     pub(crate) fn estimate(self, estimate: Estimate, unit: &str) -> Line {
         let mut line = self.value(estimate.value, unit);
         line.noise = Some(estimate.margin);
@@ -204,9 +197,11 @@ mod tests {
     use super::*;
 
     fn line(value: f64, target: Target, noise: f64) -> Line {
-        Line::new("x", "y")
-            .repeats(Repeats { value, noise }, "")
-            .target(target)
+        Line {
+            value: Some(value),
+            noise: Some(noise),
+            ..Line::new("x", "y").target(target)
+        }
     }
 
     #[test]

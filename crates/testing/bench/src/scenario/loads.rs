@@ -3,18 +3,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use anyhow::anyhow;
 use futures::future::{Either, ready};
 use futures::{Future, FutureExt as _, TryFutureExt as _};
 use grpcio::{Client, ClientUnaryReceiver};
-use kvproto::etcdserverpb::KvClient;
-use kvproto::healthpb::{HealthCheckRequest, HealthClient};
 use kvproto::tikvpb::TikvClient;
 
 use crate::lab::Load;
-use crate::load::{self, Batched, RedisCommand};
+use crate::load::{self, Batched};
 use crate::random::Random;
-use crate::target::{self, Etcd, Keyspace, PlainFile, RaftLog, Redis, Rocks, Tikv, key};
+use crate::target::{Keyspace, Redis, Rocks, Tikv, key};
 
 /// Returns the response of a call, or the error from sending it.
 pub(crate) fn response<T: Send + Unpin + 'static>(
@@ -29,18 +26,6 @@ pub(crate) fn response<T: Send + Unpin + 'static>(
 /// The stub of worker `number`.
 pub(crate) fn of<C>(stubs: &[C], number: usize) -> &C {
     &stubs[number % stubs.len()]
-}
-
-pub(crate) fn empty_rpc(tikv: &Rc<Tikv>, in_flight: usize) -> Load<'static> {
-    let tikv = tikv.clone();
-    Load::new(format!("empty RPC, {in_flight} in flight"), move |timing| {
-        let stubs = tikv.connections.stubs(HealthClient::new);
-        let op = move |number, _: &mut _| {
-            let sent = of(&stubs, number).check_async(&HealthCheckRequest::default());
-            response(sent).map_ok(|_| 1)
-        };
-        load::closed_loop(&tikv.connections, in_flight, timing, Some(tikv.pid()), op)
-    })
 }
 
 pub(crate) fn raw_get(tikv: &Rc<Tikv>, in_flight: usize) -> Load<'static> {
@@ -63,28 +48,6 @@ pub(crate) fn kv_get(tikv: &Rc<Tikv>, in_flight: usize) -> Load<'static> {
         let keyspace = tikv.keyspace.clone();
         let op = move |number, random: &mut _| {
             let sent = of(&stubs, number).kv_get_async(&keyspace.kv_get(random));
-            response(sent).map(|response| load::check_kv_get(&response?))
-        };
-        load::closed_loop(&tikv.connections, in_flight, timing, Some(tikv.pid()), op)
-    })
-}
-
-/// Reads of the newest version of the first `count` keys of a family.
-pub(crate) fn kv_get_family(
-    tikv: &Rc<Tikv>,
-    (prefix, count): (u8, u64),
-    in_flight: usize,
-) -> Load<'static> {
-    let tikv = tikv.clone();
-    let name = format!("KvGet of the newest version, {in_flight} in flight");
-    Load::new(name, move |timing| {
-        let stubs = tikv.connections.stubs(TikvClient::new);
-        let keyspace = tikv.keyspace.clone();
-        let op = move |number, random: &mut Random| {
-            let mut request = keyspace.get_latest(key(prefix, random.below(count)));
-            // Our own timestamps may lie below the safe point.
-            request.set_version(u64::MAX);
-            let sent = of(&stubs, number).kv_get_async(&request);
             response(sent).map(|response| load::check_kv_get(&response?))
         };
         load::closed_loop(&tikv.connections, in_flight, timing, Some(tikv.pid()), op)
@@ -227,53 +190,11 @@ pub(crate) fn timestamps(tikv: &Rc<Tikv>, streams: usize, batch: u32) -> Load<'s
     })
 }
 
-pub(crate) fn redis(redis: &Rc<Redis>, in_flight: usize, command: RedisCommand) -> Load<'static> {
+pub(crate) fn redis(redis: &Rc<Redis>, in_flight: usize) -> Load<'static> {
     let redis = redis.clone();
-    let name = match command {
-        RedisCommand::Get => "GET",
-        RedisCommand::Set => "SET",
-    };
-    let name = format!("Redis {name}, {in_flight} connections");
+    let name = format!("Redis GET, {in_flight} connections");
     Load::new(name, move |timing| {
-        load::redis(redis.address(), in_flight, timing, redis.pid(), command)
-    })
-}
-
-pub(crate) fn etcd_put(etcd: &Rc<Etcd>, in_flight: usize) -> Load<'static> {
-    let etcd = etcd.clone();
-    Load::new(format!("etcd Put, {in_flight} in flight"), move |timing| {
-        let stubs = etcd.connections.stubs(KvClient::new);
-        let op = move |number, random: &mut _| {
-            let sent = of(&stubs, number).put_async(&target::etcd_put(random));
-            response(sent).map_ok(|_| 1)
-        };
-        load::closed_loop(&etcd.connections, in_flight, timing, Some(etcd.pid()), op)
-    })
-}
-
-/// Linearizable reads, which are etcd's default.
-pub(crate) fn etcd_get(etcd: &Rc<Etcd>, in_flight: usize) -> Load<'static> {
-    let etcd = etcd.clone();
-    let name = format!("linearizable read of etcd, {in_flight} in flight");
-    Load::new(name, move |timing| {
-        let stubs = etcd.connections.stubs(KvClient::new);
-        let op = move |number, random: &mut Random| {
-            let request = target::etcd_get(&key(b'p', random.below(target::KEYS)));
-            let sent = of(&stubs, number).range_async(&request);
-            response(sent).map(|response| match response?.get_kvs() {
-                [_] => Ok(1),
-                found => Err(anyhow!("{} values of one key", found.len())),
-            })
-        };
-        load::closed_loop(&etcd.connections, in_flight, timing, Some(etcd.pid()), op)
-    })
-}
-
-pub(crate) fn rocks_get(rocks: &Arc<Rocks>, threads: usize) -> Load<'static> {
-    let rocks = rocks.clone();
-    Load::new(format!("RocksDB get, {threads} threads"), move |timing| {
-        let rocks = rocks.clone();
-        load::threads(threads, timing, move |_, random| rocks.get(random))
+        load::redis(redis.address(), in_flight, timing, redis.pid())
     })
 }
 
@@ -283,33 +204,5 @@ pub(crate) fn rocks_scan(rocks: &Arc<Rocks>, threads: usize) -> Load<'static> {
     Load::new(name, move |timing| {
         let rocks = rocks.clone();
         load::threads(threads, timing, move |_, random| rocks.scan(random))
-    })
-}
-
-pub(crate) fn rocks_put(rocks: &Arc<Rocks>, threads: usize) -> Load<'static> {
-    let rocks = rocks.clone();
-    let name = format!("RocksDB synced put, {threads} threads");
-    Load::new(name, move |timing| {
-        let rocks = rocks.clone();
-        load::threads(threads, timing, move |_, random| rocks.put_synced(random))
-    })
-}
-
-pub(crate) fn raft_append(log: &Arc<RaftLog>, threads: usize) -> Load<'static> {
-    let log = log.clone();
-    let name = format!("raft-engine synced append, {threads} threads");
-    Load::new(name, move |timing| {
-        let log = log.clone();
-        load::threads(threads, timing, move |number, random| {
-            log.append_synced(number, random)
-        })
-    })
-}
-
-pub(crate) fn fdatasync(file: &Arc<PlainFile>) -> Load<'static> {
-    let file = file.clone();
-    Load::new("append of 4 KiB and fdatasync", move |timing| {
-        let file = file.clone();
-        load::threads(1, timing, move |_, _| file.append_synced())
     })
 }

@@ -3,28 +3,18 @@
 //! Goals are ratios within one run on one machine, or absolute sizes, durations and rates. A
 //! scenario that needs a program that is not installed reports this in its line.
 
-mod backup;
 mod bulk_load;
 mod change_feed;
-mod cluster;
 mod counts;
 mod experiment;
 mod failover;
 mod feed_latency;
-mod filters;
-mod flow_control;
-mod garbage;
 mod http_api;
-mod large_store;
-mod latency;
 mod line;
 mod loads;
 mod lock_memory;
 mod mode_loads;
 mod modes;
-mod overload;
-mod pd_scale;
-mod pipeline;
 mod pushdown;
 mod reads;
 mod region_layer;
@@ -32,13 +22,9 @@ mod regions;
 mod release;
 mod replication;
 mod rivals;
-mod rust_client;
 mod security;
 mod service;
-mod slow_filters;
 mod sql;
-mod three_nodes;
-mod tpch;
 mod writes;
 mod ycsb;
 
@@ -105,21 +91,6 @@ pub const SCENARIOS: &[Scenario] = &[
         run: sql::tpcc,
     },
     Scenario {
-        name: "tpch",
-        about: "the 22 queries of TPC-H through TiDB, against the last release",
-        run: tpch::tpch,
-    },
-    Scenario {
-        name: "kv-get",
-        about: "KvGet of cached values against an empty RPC",
-        run: reads::kv_get,
-    },
-    Scenario {
-        name: "raw-get",
-        about: "RawGet of cached values against an empty RPC",
-        run: reads::raw_get,
-    },
-    Scenario {
         name: "batch-kv-get",
         about: "KvGet through BatchCommands against unary KvGet",
         run: reads::batch_kv_get,
@@ -145,44 +116,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: pushdown::coprocessor,
     },
     Scenario {
-        name: "filters",
-        about: "JSON paths, collations and backward scans against their simplest kind",
-        run: filters::filters,
-    },
-    Scenario {
-        name: "slow-filters",
-        about: "point reads beside costly filters, their cancellation, and their memory",
-        run: |lab| repeated(lab, slow_filters::slow_filters),
-    },
-    Scenario {
         name: "tso",
         about: "TSO throughput of PD, in batches",
         run: service::tso,
-    },
-    Scenario {
-        name: "overload",
-        about: "goodput at an offered load of twice the capacity",
-        run: overload::overload,
-    },
-    Scenario {
-        name: "latency",
-        about: "latencies at half of the capacity, in an open loop",
-        run: latency::latency,
-    },
-    Scenario {
-        name: "raw-put-group",
-        about: "synced RawPuts per fsync",
-        run: writes::raw_put_group,
-    },
-    Scenario {
-        name: "raw-put-etcd",
-        about: "synced RawPut against etcd",
-        run: writes::raw_put_etcd,
-    },
-    Scenario {
-        name: "raw-put-single",
-        about: "one RawPut at a time against fdatasync",
-        run: writes::raw_put_single,
     },
     Scenario {
         name: "txn",
@@ -190,19 +126,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: writes::txn,
     },
     Scenario {
-        name: "rust-client",
-        about: "gets and small transactions of our Rust client against tikv-client",
-        run: rust_client::rust_client,
-    },
-    Scenario {
         name: "replication",
         about: "Raft overhead: a server with one replica against one without replication",
         run: replication::replication,
-    },
-    Scenario {
-        name: "three-nodes",
-        about: "three servers with three replicas, against etcd with three members",
-        run: three_nodes::three_nodes,
     },
     Scenario {
         name: "release",
@@ -215,49 +141,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: |lab| repeated(lab, release::release_failover),
     },
     Scenario {
-        name: "threads",
-        about: "the busiest thread's share of a store's CPU under writes",
-        run: |lab| repeated(lab, pipeline::threads),
-    },
-    Scenario {
-        name: "large-store",
-        about: "write pauses and periodic work with 5,000 regions and 10,000 SSTs",
-        run: large_store::large_store,
-    },
-    Scenario {
-        name: "catch-up",
-        about: "memory and write latency while a follower catches up on 2 GiB",
-        run: |lab| repeated(lab, pipeline::catch_up),
-    },
-    Scenario {
-        name: "pd-scale",
-        about: "memory and failover of PD with 1,000,000 regions",
-        run: |lab| repeated(lab, pd_scale::pd_scale),
-    },
-    Scenario {
         name: "failover",
         about: "region unavailability when the leader store is killed or paused",
         run: |lab| repeated(lab, failover::failover),
-    },
-    Scenario {
-        name: "slow-disks",
-        about: "time until all regions have leaders after a kill, with 200 ms per fsync",
-        run: |lab| repeated(lab, failover::slow_disks),
-    },
-    Scenario {
-        name: "pd-failover",
-        about: "TSO outage when the PD leader is killed",
-        run: |lab| repeated(lab, cluster::pd_failover),
-    },
-    Scenario {
-        name: "idle-member",
-        about: "memory of an idle server in a cluster, and the time until it is ready",
-        run: |lab| repeated(lab, cluster::idle_member),
-    },
-    Scenario {
-        name: "playground",
-        about: "startup time of the playground cluster",
-        run: |lab| repeated(lab, cluster::playground),
     },
     Scenario {
         name: "rolling-restart",
@@ -270,29 +156,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: |lab| repeated(lab, failover::idle_regions),
     },
     Scenario {
-        name: "many-idle-regions",
-        about: "CPU and memory usage of 100,000 idle regions",
-        run: failover::many_idle_regions,
-    },
-    Scenario {
-        name: "splits",
-        about: "split rate of empty regions",
-        run: |lab| repeated(lab, regions::splits),
-    },
-    Scenario {
-        name: "merges",
-        about: "time to merge 2,000 empty regions, and the write pause of a merge",
-        run: |lab| repeated(lab, region_layer::merges),
-    },
-    Scenario {
         name: "replica-reads",
         about: "CPU of follower reads and stale reads, against leader reads",
         run: region_layer::replica_reads,
-    },
-    Scenario {
-        name: "safe-ts",
-        about: "lag and CPU cost of the safe timestamp",
-        run: region_layer::safe_ts,
     },
     Scenario {
         name: "hot-range",
@@ -300,19 +166,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: |lab| repeated(lab, region_layer::hot_range),
     },
     Scenario {
-        name: "restart",
-        about: "recovery time after a crash with a long Raft log",
-        run: |lab| repeated(lab, regions::restart),
-    },
-    Scenario {
         name: "crash-under-load",
         about: "recovery time after a crash with full memtables",
         run: |lab| repeated(lab, regions::crash_under_load),
-    },
-    Scenario {
-        name: "snapshot",
-        about: "snapshot throughput for a large region, against sequential disk writes",
-        run: |lab| repeated(lab, regions::snapshot),
     },
     Scenario {
         name: "bulk-load",
@@ -320,39 +176,14 @@ pub const SCENARIOS: &[Scenario] = &[
         run: bulk_load::bulk_load,
     },
     Scenario {
-        name: "backup",
-        about: "speed and memory of backup, restore and import of 2 GB, and latency during a backup",
-        run: backup::backup,
-    },
-    Scenario {
-        name: "large-backup",
-        about: "memory of import, backup and restore of 20 GB; needs 35 GB of disk space",
-        run: backup::large_backup,
-    },
-    Scenario {
         name: "one-phase",
         about: "single-key 1PC against RawPut",
         run: modes::one_phase,
     },
     Scenario {
-        name: "async-commit",
-        about: "latency of async commit against 2PC",
-        run: modes::async_commit,
-    },
-    Scenario {
         name: "pessimistic-lock",
         about: "latency of a pessimistic lock against a point get",
         run: modes::pessimistic_lock,
-    },
-    Scenario {
-        name: "one-hot-key",
-        about: "clients that increment one key, against etcd",
-        run: modes::one_hot_key,
-    },
-    Scenario {
-        name: "rolled-back",
-        about: "a point get among transactions that were rolled back",
-        run: modes::rolled_back,
     },
     Scenario {
         name: "feed-latency",
@@ -395,24 +226,9 @@ pub const SCENARIOS: &[Scenario] = &[
         run: http_api::idle_watches,
     },
     Scenario {
-        name: "garbage",
-        about: "space reclaimed by GC, and read latency during GC",
-        run: |lab| repeated(lab, garbage::garbage),
-    },
-    Scenario {
-        name: "flow-control",
-        about: "write stalls of RocksDB under a flood, with flow control and without",
-        run: |lab| repeated(lab, flow_control::flow_control),
-    },
-    Scenario {
         name: "lock-memory",
         about: "memory of in-memory locks and of lock waiters",
         run: |lab| repeated(lab, lock_memory::lock_memory),
-    },
-    Scenario {
-        name: "floors",
-        about: "baselines without a goal: RocksDB, raft-engine, fdatasync and Redis",
-        run: writes::baselines,
     },
 ];
 

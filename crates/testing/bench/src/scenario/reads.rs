@@ -3,7 +3,7 @@
 use super::line::{Line, Target};
 use super::loads;
 use crate::lab::{Lab, Load};
-use crate::load::{Batched, RedisCommand};
+use crate::load::Batched;
 use crate::sample::Sample;
 use crate::sequential::Estimate;
 
@@ -13,34 +13,6 @@ const UNARY: usize = 64;
 const BATCHED: usize = 128;
 /// Scans in flight: enough for every core, few enough that none waits long.
 const SCANS: usize = 4;
-
-pub(super) fn kv_get(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let tikv = lab.tikv()?;
-    against_empty(lab, "kv-get", "KvGet", &loads::kv_get(&tikv, UNARY))
-}
-
-pub(super) fn raw_get(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let tikv = lab.tikv()?;
-    against_empty(lab, "raw-get", "RawGet", &loads::raw_get(&tikv, UNARY))
-}
-
-fn against_empty(
-    lab: &mut Lab,
-    scenario: &'static str,
-    what: &str,
-    load: &Load<'_>,
-) -> anyhow::Result<Vec<Line>> {
-    let tikv = lab.tikv()?;
-    let empty = loads::empty_rpc(&tikv, UNARY);
-    let what = format!("unary {what} throughput ÷ empty RPC, {UNARY} in flight");
-    let line = Line::new(scenario, what).target(Target::AtLeast(0.70));
-    Ok(vec![lab.compare(
-        line,
-        load,
-        &empty,
-        Sample::ops_per_second,
-    )?])
-}
 
 pub(super) fn batch_kv_get(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let tikv = lab.tikv()?;
@@ -83,7 +55,7 @@ pub(super) fn batch_redis(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     };
     let tikv = lab.tikv()?;
     let batched = loads::batched(&tikv, BATCHED, Batched::RawGet);
-    let get = loads::redis(&redis, BATCHED, RedisCommand::Get);
+    let get = loads::redis(&redis, BATCHED);
     Ok(vec![lab.compare(
         line,
         &batched,

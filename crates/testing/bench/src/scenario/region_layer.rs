@@ -1,11 +1,9 @@
-//! Merges, replica reads, the safe timestamp and hot ranges.
+//! Replica reads and hot ranges.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::failover::quantile;
 use super::line::{Line, Target};
-use super::loads;
 use crate::client::Connections;
 use crate::lab::{Lab, Load};
 use crate::load::{self, Batched};
@@ -22,31 +20,6 @@ fn at_most(scenario: &str, what: impl Into<String>, goal: f64) -> Line {
 
 fn cpu(sample: &Sample) -> f64 {
     sample.server_cpu_us_per_op().unwrap_or(f64::NAN)
-}
-
-pub(super) fn merges(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let (on, regions) = ((&lab.tokio, &lab.env), lab.settings.amount(2000) as usize);
-    let (took, paused) = lab.progress.during(
-        "merges: start three servers, split regions, let PD merge them",
-        || Trio::start(on.0, on.1, regions)?.merge_down_to(on, 10),
-        |(took, _)| format!("{took:.1?}"),
-    )?;
-    let time = at_most(
-        "merges",
-        format!("time until {regions} empty regions are at most 10"),
-        120.0,
-    );
-    let pause = at_most(
-        "merges",
-        "p99 latency of the writes that meet a merge, with retries",
-        50.0,
-    );
-    let pause = pause.remark(format!("{} writes", paused.len()));
-    let p99 = quantile(paused, 0.99).unwrap_or_default();
-    Ok(vec![
-        time.value(took.as_secs_f64(), "s"),
-        pause.value(p99.as_secs_f64() * 1e3, "ms"),
-    ])
 }
 
 /// Batched gets, with the CPU time of all servers.
@@ -92,39 +65,6 @@ pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         lab.compare(at_most("replica-reads", what, goal), &load, &leader, cpu)
     };
     rows.into_iter().map(compare).collect()
-}
-
-pub(super) fn safe_ts(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    const SCENARIO: &str = "safe-ts";
-    let (tokio, env, settings) = (&lab.tokio, &lab.env, lab.settings);
-    let regions = settings.amount(10_000) as usize;
-    let (lag, share) = lab.progress.during(
-        "safe-ts: start three servers, split regions, let them idle",
-        || {
-            let trio = Trio::start(tokio, env, regions)?;
-            trio.safe_ts_lag(tokio, Duration::from_secs(10))?;
-            trio.safe_ts_lag(tokio, Duration::from_secs(20))
-        },
-        |(lag, _)| format!("{lag:.1?}"),
-    )?;
-    let start = |config| Tikv::start_with(tokio, env, config).map(Rc::new);
-    let (with, without) = (start("")?, start("[resolved-ts]\nenable = false")?);
-    let (with, mut without) = (
-        loads::txn(&with, IN_FLIGHT),
-        loads::txn(&without, IN_FLIGHT),
-    );
-    without.name.push_str(", no resolved ts");
-    let what = format!("CPU usage (of one core) to advance it for {regions} idle regions");
-    let cost = at_most(
-        SCENARIO,
-        "CPU per transaction ÷ that without the resolved timestamp",
-        1.03,
-    );
-    Ok(vec![
-        at_most(SCENARIO, "longest lag of the safe timestamp", 2.0).value(lag.as_secs_f64(), "s"),
-        at_most(SCENARIO, what, 0.5).value(share * 100.0, "%"),
-        lab.compare(cost, &with, &without, cpu)?,
-    ])
 }
 
 pub(super) fn hot_range(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {

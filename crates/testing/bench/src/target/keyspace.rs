@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use kvproto::{kvrpcpb, metapb};
 
-use super::tso::Tso;
 use crate::random::Random;
 
 /// The default number of keys. They fit into every cache, so reads hit cached values.
@@ -54,12 +52,6 @@ impl Keyspace {
         }
     }
 
-    /// Returns a copy whose requests have this maximum execution duration, queueing included.
-    pub(crate) fn within(&self, max_execution: Duration) -> Keyspace {
-        let millis = u64::try_from(max_execution.as_millis()).unwrap_or(u64::MAX);
-        self.with_context(|it| it.set_max_execution_duration_ms(millis))
-    }
-
     /// Returns a copy whose requests have a changed context.
     pub(crate) fn with_context(&self, change: impl FnOnce(&mut kvrpcpb::Context)) -> Keyspace {
         let mut context = self.context();
@@ -94,18 +86,6 @@ impl Keyspace {
     /// than PD's clock advances.
     pub(crate) fn timestamp(&self) -> u64 {
         self.next_ts.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Makes all later timestamps greater than `commit_ts`, as PD's would be. The server derives a
-    /// 1PC commit timestamp from its `max_ts`, which may be newer than this counter.
-    pub(crate) async fn advance_past(&self, commit_ts: u64, tso: &Tso) -> anyhow::Result<()> {
-        let passed_ts = match commit_ts > self.next_ts.load(Ordering::Relaxed) {
-            true => tso.reserve().await?,
-            false => commit_ts,
-        };
-
-        self.next_ts.fetch_max(passed_ts + 1, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Returns a random key of the initial transactional data.
@@ -156,18 +136,6 @@ impl Keyspace {
         request.set_start_key(key(b't', random.below(self.keys - SCAN_ROWS)));
         request.set_limit(u32::try_from(SCAN_ROWS).unwrap_or(u32::MAX));
         request.set_version(self.read_ts);
-        request
-    }
-
-    /// Builds a scan that reads `rows` rows and returns 3: expensive for the server, cheap for the
-    /// client.
-    pub(crate) fn kv_sample(&self, random: &mut Random, rows: u64) -> kvrpcpb::ScanRequest {
-        let mut request = self.kv_scan(random);
-        request.set_start_key(key(b't', random.below(self.keys - rows)));
-        // Every client reads at its own timestamp, which the server uses to distinguish clients.
-        request.set_version(self.timestamp());
-        request.set_limit(3);
-        request.set_sample_step(u32::try_from(rows / 2).unwrap_or(u32::MAX));
         request
     }
 

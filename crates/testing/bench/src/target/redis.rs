@@ -1,5 +1,4 @@
-//! Redis as Debian ships it, without snapshots. The AOF is either synced on every write or
-//! disabled.
+//! Redis as Debian ships it, without snapshots and without the AOF.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,15 +17,6 @@ use crate::random::Random;
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The durability of a write that Redis has acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fsync {
-    /// The write is on disk.
-    Always,
-    /// The write is in memory only.
-    Never,
-}
-
 /// A running Redis. Dropping it kills it and removes its data.
 pub(crate) struct Redis {
     process: Process,
@@ -36,21 +26,16 @@ pub(crate) struct Redis {
 
 impl Redis {
     /// Starts Redis and loads all keys.
-    pub(crate) fn start(program: &Path, fsync: Fsync, tokio: &Runtime) -> anyhow::Result<Redis> {
+    pub(crate) fn start(program: &Path, tokio: &Runtime) -> anyhow::Result<Redis> {
         let home = TempDir::with_prefix("bench-redis-").context("failed to create a directory")?;
         let address = free_address();
-        let log_writes = match fsync {
-            Fsync::Always => "yes",
-            Fsync::Never => "no",
-        };
         let arguments = [
             ("--port", address.port().to_string()),
             ("--bind", address.ip().to_string()),
             ("--dir", home.path().display().to_string()),
             ("--daemonize", "no".to_owned()),
             ("--save", String::new()),
-            ("--appendonly", log_writes.to_owned()),
-            ("--appendfsync", "always".to_owned()),
+            ("--appendonly", "no".to_owned()),
         ]
         .into_iter()
         .flat_map(|(flag, value)| [flag.to_owned(), value])

@@ -15,14 +15,12 @@ use kvproto::kvrpcpb::PrewriteRequest;
 use kvproto::pdpb;
 use kvproto::tikvpb::TikvClient;
 use tokio::runtime::Runtime;
-use txn_types::TimeStamp;
 
-use super::keyspace::{Keyspace, VALUE_BYTES, key};
+use super::keyspace::{Keyspace, key};
 use super::ready::until;
 use super::replicated::NO_LOAD_SPLITS;
 use super::tso::Tso;
 use crate::client::{CONNECTIONS, Connections, connect};
-use crate::random::Random;
 
 /// Keys of one request while loading.
 pub(super) const LOAD_BATCH: u64 = 1000;
@@ -33,7 +31,7 @@ pub(super) const CONFIG: &str = "[pd.embedded]\ngc-life-time = \"1d\"";
 /// One client saturates a server under Valgrind, which would split its only region. With a
 /// threshold of 0, the server might also save the work of counting reads.
 const NEVER_HOT: &str = "[split]\nqps-threshold = 100_000_000";
-/// The value size of every other key in [`Tikv::write_version`]: too long for a short value.
+/// The size of a value that is too long for a short value.
 pub(super) const LONG_VALUE_BYTES: usize = 1024;
 
 /// The total seconds spent in prewrites and commits since the server started.
@@ -55,7 +53,6 @@ pub(crate) struct Tikv {
     pub(crate) pd: Connections,
     pub(crate) cluster_id: u64,
     pub(crate) keyspace: Keyspace,
-    pub(crate) tso: Tso,
     /// Whether the server has a single region that never splits.
     has_one_region: bool,
 }
@@ -158,29 +155,6 @@ impl Tikv {
         Ok(restarted)
     }
 
-    /// Writes a version of the keys `g` below `keys`, `batch` at a time. The values of every other
-    /// key are long, and none compresses.
-    pub(crate) fn write_version(&self, version: u64, keys: u64, batch: u64) -> anyhow::Result<()> {
-        let client = TikvClient::new(self.connections.channel(0));
-        for first in (0..keys).step_by(batch as usize) {
-            let numbers = first..first + batch;
-            let keys: Vec<_> = numbers.clone().map(|number| key(b'g', number)).collect();
-            let start_ts = self.keyspace.timestamp();
-            let mut prewrite = self.keyspace.prewrite(keys.clone(), start_ts);
-            for (mutation, number) in prewrite.mut_mutations().iter_mut().zip(numbers) {
-                let bytes = if number % 2 == 0 {
-                    VALUE_BYTES
-                } else {
-                    LONG_VALUE_BYTES
-                };
-                let mut random = Random::new((version << 32) + number);
-                mutation.set_value(random.bytes(bytes));
-            }
-            write(&client, &self.keyspace, &prewrite, keys)?;
-        }
-        Ok(())
-    }
-
     /// Writes rows into the region of the keyspace.
     pub(crate) fn write_rows(
         &self,
@@ -194,45 +168,6 @@ impl Tikv {
         )? > 0
         {}
         Ok(())
-    }
-
-    /// Returns the total size of the engine's SSTs.
-    pub(crate) fn sst_bytes(&self) -> anyhow::Result<u64> {
-        let mut bytes = 0;
-        let directory = self.server.data_dir().join("db");
-        for entry in std::fs::read_dir(&directory).context("failed to list the SSTs")? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "sst") {
-                bytes += integration_tests::allocated_bytes(&path)?;
-            }
-        }
-        Ok(bytes)
-    }
-
-    /// Returns the number of versions that GC passes have removed.
-    pub(crate) fn removed_versions(&self, tokio: &Runtime) -> anyhow::Result<u64> {
-        self.metric(tokio, "tikv_gc_versions_total{type=\"removed\"}")
-    }
-
-    /// Returns the safe point of the last completed GC pass, in Unix milliseconds.
-    pub(crate) fn collected_until(&self, tokio: &Runtime) -> anyhow::Result<u64> {
-        self.metric(tokio, "tikv_gc_collected_safe_point")
-    }
-
-    /// Advances the GC safe point in PD beyond all writes so far.
-    pub(crate) fn move_safe_point(&self) -> anyhow::Result<TimeStamp> {
-        let client = pdpb::PdClient::new(self.pd.channel(0));
-        let safe_point = TimeStamp::new(block_on(self.tso.reserve())?);
-        let now = safe_point.into_inner();
-        let mut request = pdpb::UpdateGCSafePointRequest::default();
-        request.mut_header().set_cluster_id(self.cluster_id);
-        request.set_safe_point(now);
-        let response = client.update_gc_safe_point(&request)?;
-        ensure!(
-            response.get_new_safe_point() == now,
-            "the safe point did not advance: {response:?}"
-        );
-        Ok(safe_point)
     }
 
     pub(super) fn over(
@@ -268,7 +203,6 @@ impl Tikv {
         let address = server.client_address().to_string();
         Ok(Tikv {
             keyspace: Keyspace::new(region.get_region(), peer, now),
-            tso,
             connections: Connections::open(env, &address, CONNECTIONS),
             server,
             others: Vec::new(),
@@ -312,19 +246,6 @@ impl Tikv {
         Ok(channel)
     }
 
-    /// Returns the number of log syncs for client writes.
-    pub(crate) fn log_syncs(&self, tokio: &Runtime) -> anyhow::Result<u64> {
-        self.metric(tokio, "tikv_engine_wal_file_synced{db=\"raft\"}")
-    }
-
-    /// Returns the number of RawPuts served.
-    pub(crate) fn raw_puts(&self, tokio: &Runtime) -> anyhow::Result<u64> {
-        self.metric(
-            tokio,
-            "tikv_grpc_msg_duration_seconds_count{type=\"raw_put\"}",
-        )
-    }
-
     /// Returns the time spent in prewrites and commits.
     pub(crate) fn command_times(&self, tokio: &Runtime) -> anyhow::Result<CommandTimes> {
         let metrics = self.metrics(tokio)?;
@@ -336,10 +257,6 @@ impl Tikv {
             waited_for_latches: seconds("tikv_scheduler_latch_wait_duration_seconds")?,
             took: seconds("tikv_scheduler_command_duration_seconds")?,
         })
-    }
-
-    fn metric(&self, tokio: &Runtime, series: &str) -> anyhow::Result<u64> {
-        Ok(metric(&self.metrics(tokio)?, series)? as u64)
     }
 
     fn metrics(&self, tokio: &Runtime) -> anyhow::Result<String> {

@@ -15,21 +15,14 @@ fn every_load_produces_a_result() {
     let names = [
         "idle-server",
         "idle-connections",
-        "kv-get",
+        "batch-kv-get",
         "batch-raw-get",
         "kv-scan",
         "tso",
-        "raw-put-group",
-        "raw-put-single",
         "txn",
-        "rust-client",
         "bulk-load",
         "one-phase",
         "pessimistic-lock",
-        "rolled-back",
-        "floors",
-        "idle-member",
-        "playground",
         "log-age",
         "http-api",
     ];
@@ -84,19 +77,6 @@ fn idle_watches_produce_results() {
     }
 }
 
-/// A smoke run is too short for a write stall, so the values may be zero.
-#[test]
-fn flood_produces_results() {
-    let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
-
-    let lines = run_scenario(&mut lab, "flow-control").unwrap();
-
-    assert_eq!(lines.len(), 4);
-    for line in lines {
-        assert!(line.value.is_some_and(f64::is_finite), "{line:?}");
-    }
-}
-
 /// Our own server stands in for the last release.
 #[test]
 fn published_load_generator_produces_results() {
@@ -137,15 +117,10 @@ fn locks_and_waiters_meet_their_memory_goals() {
 #[test]
 fn missing_baseline_is_not_measured() {
     let mut lab = Lab::new(Settings::SMOKE, Programs::default(), Progress::silent()).unwrap();
-    for name in ["raw-put-etcd", "batch-redis"] {
-        let lines = run_scenario(&mut lab, name).unwrap();
-        assert_eq!(lines[0].verdict(), Verdict::NotMeasured);
-        assert!(lines[0].remark.contains("not installed"));
-    }
-    let [faster, fair] = &run_scenario(&mut lab, "one-hot-key").unwrap()[..] else {
-        panic!("two lines were expected");
-    };
-    assert_eq!(faster.verdict(), Verdict::NotMeasured);
-    assert!(fair.value.is_some_and(|value| value > 0.0));
+
+    let lines = run_scenario(&mut lab, "batch-redis").unwrap();
+    assert_eq!(lines[0].verdict(), Verdict::NotMeasured);
+    assert!(lines[0].remark.contains("not installed"));
+
     assert!(run_scenario(&mut lab, "no-such").is_err());
 }

@@ -1,9 +1,7 @@
 //! A cluster of three servers with many regions, each with a peer on every store.
 
-mod files;
 mod moving;
 mod restarts;
-mod writes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,15 +19,13 @@ use tokio::runtime::Runtime;
 use super::ready::until;
 use super::replicated::{NO_SPLITS, until_replicated};
 use super::tikv::CONFIG;
-use crate::client::{Connections, connect};
+use crate::client::connect;
 use crate::procfs;
 
 /// How long the cluster may take for each step.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Split keys per SplitRegion request.
 const SPLIT_KEYS: usize = 500;
-/// As many as four clients open. gRPC serves a connection on one thread.
-const WRITER_CONNECTIONS: usize = 16;
 /// How long a client waits for a response before it tries another server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The timeout of a request, including retries.
@@ -49,8 +45,6 @@ struct Member {
 pub(crate) struct Trio {
     members: BTreeMap<u64, Member>,
     leader: u64,
-    /// The connections to the leader that steady writes are spread over.
-    writers: Arc<Vec<TikvClient>>,
     regions: Vec<metapb::Region>,
 }
 
@@ -161,11 +155,9 @@ impl Trio {
             response.status == 200,
             "PD rejected the setting: {response:?}"
         );
-        let address = members[&leader].server.client_address().to_string();
         let mut trio = Trio {
             members,
             leader,
-            writers: Connections::open(env, &address, WRITER_CONNECTIONS).stubs(TikvClient::new),
             regions: vec![region],
         };
         for first in (1..regions).step_by(SPLIT_KEYS) {
@@ -240,29 +232,6 @@ impl Trio {
             ensure!(!response.has_region_error(), "RawPut: {response:?}");
         }
         Ok((gets, puts))
-    }
-
-    /// Kills the leader of all regions. Returns the time until each has served a read again.
-    pub(crate) fn time_to_elect_all(&mut self) -> anyhow::Result<Duration> {
-        let mut killed = self.members.remove(&self.leader).context("no leader")?;
-        let began = Instant::now();
-        killed.server.kill()?;
-        for (number, region) in self.regions.iter().enumerate() {
-            until(TIMEOUT, || {
-                for (store_id, member) in &self.members {
-                    let mut get = kvrpcpb::RawGetRequest::default();
-                    get.set_context(context(region, *store_id)?);
-                    get.set_key(key(number));
-                    let option = CallOption::default().timeout(REQUEST_MAX);
-                    let response = member.client.raw_get_opt(&get, option);
-                    if response.is_ok_and(|it| !it.has_region_error()) {
-                        return Ok(Ok(()));
-                    }
-                }
-                Ok(Err(format!("region {} has no leader", region.get_id())))
-            })?;
-        }
-        Ok(began.elapsed())
     }
 
     /// Returns the settings with which the `client` crate finds the cluster.
