@@ -2,8 +2,9 @@
 
 use engine_traits::Cf;
 use engine_traits::internal::CorruptFile;
+use txn_types::KeyRange;
 
-use super::{KeyRange, StoreMeta};
+use super::StoreMeta;
 
 /// No region has this id, so a search that excludes it finds every claim.
 const NO_REGION: u64 = 0;

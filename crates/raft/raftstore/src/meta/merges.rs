@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use kvproto_messages::metapb::Region;
+use txn_types::KeyRange;
 
-use super::{KeyRange, StoreMeta};
+use super::{StoreMeta, range_of};
 
 /// Runs before a store writes the state of a merge, which versions without merges would misread. An
 /// error stops the store like a failed write.
@@ -67,7 +68,7 @@ impl StoreMeta {
         let ranges = &mut self.regions.lock().ranges;
 
         ranges.set(source_id, None);
-        ranges.add(target.get_id(), KeyRange::of(target));
+        ranges.add(target.get_id(), range_of(target));
     }
 
     /// Returns the other regions that have claimed a part of `range`.

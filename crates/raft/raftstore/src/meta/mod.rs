@@ -34,6 +34,7 @@ use kvproto_messages::pdpb::StoreStats;
 use liveness::{Liveness, SupportChanges};
 use parking_lot::Mutex;
 use runtime::Instant;
+use txn_types::KeyRange;
 
 use crate::features::{Feature, Features};
 use crate::observer::ApplyObserver;
@@ -46,8 +47,8 @@ use free_space::FreeSpace;
 pub use free_space::SpaceMeasurement;
 pub(crate) use free_space::{COPIES_IN_ENGINE, COPIES_ON_DISK};
 pub use merges::MergeHook;
-pub(crate) use ranges::KeyRange;
 use ranges::RangeIndex;
+pub(crate) use ranges::{covers, range_of};
 pub use stalls::{StalePeerCheck, StallReport};
 
 /// Groups of store ids, the best first.
@@ -343,7 +344,7 @@ impl StoreMeta {
     pub(crate) fn split(&self, parent: &Region, created: &[Region]) {
         let mut regions = self.regions.lock();
         for region in created.iter().chain([parent]) {
-            let range = KeyRange::of(region);
+            let range = range_of(region);
             regions.ranges.set(region.get_id(), Some(range));
         }
     }
@@ -375,7 +376,7 @@ impl StoreMeta {
             regions.ranges.set(source, None);
         }
         for region in created {
-            let range = KeyRange::of(region);
+            let range = range_of(region);
             regions.ranges.set(region.get_id(), Some(range));
         }
     }

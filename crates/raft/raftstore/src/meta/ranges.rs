@@ -10,40 +10,28 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use kvproto_messages::metapb::Region;
+use txn_types::KeyRange;
 
-/// A key range. An empty end is unbounded.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeyRange {
-    pub(crate) start: Vec<u8>,
-    pub(crate) end: Vec<u8>,
+pub(crate) fn range_of(region: &Region) -> KeyRange {
+    KeyRange::new(region.get_start_key(), region.get_end_key())
 }
 
-impl KeyRange {
-    pub(crate) fn new(start: &[u8], end: &[u8]) -> Self {
-        KeyRange {
-            start: start.to_vec(),
-            end: end.to_vec(),
-        }
-    }
+/// Returns whether all keys of `inner` are in `outer`.
+pub(crate) fn covers(outer: &KeyRange, inner: &KeyRange) -> bool {
+    hull(outer.clone(), inner.clone()) == *outer
+}
 
-    pub(crate) fn of(region: &Region) -> Self {
-        KeyRange::new(region.get_start_key(), region.get_end_key())
-    }
+/// Returns the smallest range that contains both.
+fn hull(left: KeyRange, right: KeyRange) -> KeyRange {
+    let is_unbounded = left.end.is_empty() || right.end.is_empty();
 
-    pub(crate) fn contains(&self, other: &KeyRange) -> bool {
-        self.clone().hull(other.clone()) == *self
-    }
-
-    /// Returns the smallest range that contains both.
-    fn hull(self, other: KeyRange) -> Self {
-        let is_unbounded = self.end.is_empty() || other.end.is_empty();
-        KeyRange {
-            start: self.start.min(other.start),
-            end: match is_unbounded {
-                true => Vec::new(),
-                false => self.end.max(other.end),
-            },
-        }
+    KeyRange {
+        start: left.start.min(right.start),
+        end: if is_unbounded {
+            Vec::new()
+        } else {
+            left.end.max(right.end)
+        },
     }
 }
 
@@ -55,7 +43,7 @@ fn coalesce(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     for range in ranges {
         let touches = |last: &mut KeyRange| last.end.is_empty() || range.start <= last.end;
         match disjoint.pop_if(touches) {
-            Some(last) => disjoint.push(last.hull(range)),
+            Some(last) => disjoint.push(hull(last, range)),
             None => disjoint.push(range),
         }
     }
@@ -173,7 +161,7 @@ mod tests {
 
     #[test]
     fn hull_keeps_an_unbounded_end() {
-        assert_eq!(range("b", "c").hull(range("a", "b")), range("a", "c"));
-        assert_eq!(range("b", "").hull(range("c", "d")), range("b", ""));
+        assert_eq!(hull(range("b", "c"), range("a", "b")), range("a", "c"));
+        assert_eq!(hull(range("b", ""), range("c", "d")), range("b", ""));
     }
 }

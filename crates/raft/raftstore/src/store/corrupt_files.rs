@@ -13,69 +13,89 @@
 use engine_traits::{Cf, KvEngine};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
+use txn_types::KeyRange;
 
-use super::Store;
-use crate::meta::KeyRange;
+use super::{PeerTable, Shard};
+use crate::StoreMeta;
+use crate::peer::Peer;
 use crate::tasks::{DeleteCorruptFiles, Job};
 
 /// The shard that polls the engine for corrupt files, and deletes them.
 const HEALING_SHARD: usize = 0;
 
 /// A shard's state for deleting corrupt files.
-#[derive(Clone)]
 pub(super) struct FileHealing {
+    shard: Shard,
     /// The value of [`keys::STORE_IDENT_KEY`], read at the start because its block may be the one
     /// that becomes corrupt.
     store_ident: Option<Vec<u8>>,
     /// Whether a [`DeleteCorruptFiles`] task is in flight.
-    pub(super) is_deleting: bool,
+    is_deleting: bool,
 }
 
 impl FileHealing {
-    pub(super) fn new(engine: &impl KvEngine) -> engine_traits::Result<Self> {
+    pub(super) fn new(shard: &Shard, engine: &impl KvEngine) -> engine_traits::Result<Self> {
         Ok(FileHealing {
+            shard: shard.clone(),
             store_ident: engine.get(Cf::Default, keys::STORE_IDENT_KEY)?,
             is_deleting: false,
         })
     }
-}
 
-impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    pub(super) fn tick_corrupt_files(&mut self, now: Instant) {
-        if self.shard == HEALING_SHARD {
-            self.meta.set_corrupt_files(self.engine.corrupt_files());
+    /// Tells the peers that overlap a corrupt file. Returns the job that deletes the files which no
+    /// replica overlaps any more.
+    pub(super) fn tick<E: KvEngine>(
+        &mut self,
+        peers: &mut PeerTable<impl RaftLog>,
+        engine: &E,
+        now: Instant,
+    ) -> Option<Job<E>> {
+        let meta = self.shard.meta();
+        let is_healing_shard = self.shard.index() == HEALING_SHARD;
+
+        if is_healing_shard {
+            meta.set_corrupt_files(engine.corrupt_files());
         }
 
         let mut unused = Vec::new();
-        for file in self.meta.corrupt_files() {
-            let regions = self.meta.regions_affected_by(&file);
+        for file in meta.corrupt_files() {
+            let regions = meta.regions_affected_by(&file);
             for region_id in &regions {
-                if let Some(peer) = self.wake(*region_id) {
+                if let Some(peer) = peers.wake(*region_id) {
                     peer.report_corrupt_data(now);
                 }
             }
+
             if regions.is_empty() && file.cf != Cf::Raft {
                 unused.push(file);
             }
         }
 
-        if self.shard == HEALING_SHARD && !unused.is_empty() && !self.file_healing.is_deleting {
-            self.file_healing.is_deleting = true;
-            self.pipeline
-                .submit(Job::DeleteCorruptFiles(DeleteCorruptFiles {
-                    files: unused,
-                    meta: self.meta.clone(),
-                    store_ident: self.file_healing.store_ident.clone(),
-                }));
+        if !is_healing_shard || unused.is_empty() || self.is_deleting {
+            return None;
         }
+
+        self.is_deleting = true;
+        Some(Job::DeleteCorruptFiles(DeleteCorruptFiles {
+            files: unused,
+            meta: meta.clone(),
+            store_ident: self.store_ident.clone(),
+        }))
     }
 
-    /// Returns whether a snapshot of `range` must wait until a corrupt file is deleted. A replica
-    /// that has data still takes snapshots, because its region may need it for a quorum.
-    pub(super) fn snapshot_waits_for_healing(&self, region_id: u64, range: &KeyRange) -> bool {
-        let has_data = self
-            .peer(region_id)
-            .is_some_and(|peer| peer.is_initialized());
-        !has_data && self.meta.overlaps_corrupt_file(range)
+    pub(super) fn deletion_done(&mut self) {
+        self.is_deleting = false;
     }
+}
+
+/// Returns whether a snapshot of `range` for `replica` must wait until a corrupt file is deleted. A
+/// replica that has data still takes snapshots, because its region may need it for a quorum.
+pub(super) fn delays_snapshot(
+    meta: &StoreMeta,
+    replica: Option<&Peer<impl RaftLog>>,
+    range: &KeyRange,
+) -> bool {
+    let has_data = replica.is_some_and(Peer::is_initialized);
+
+    !has_data && meta.overlaps_corrupt_file(range)
 }

@@ -6,13 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use engine_traits::KvEngine;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::Store;
+use super::{Failover, PeerTable, Shard};
 use crate::command::{ReadCommand, WriteCommand};
-use crate::peer::Peer;
 
 /// Longer than most elections, and shorter than client timeouts.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(700);
@@ -20,7 +18,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(700);
 /// Maximum number of held requests. Further requests get `NotLeader` at once.
 const HELD_MAX: usize = 10_000;
 
-enum Request {
+pub(super) enum Request {
     Read(ReadCommand),
     Write(WriteCommand),
 }
@@ -30,92 +28,106 @@ struct Waiting {
     requests: Vec<Request>,
 }
 
-/// The held requests, by region.
-#[derive(Default)]
-pub(super) struct Held {
+pub(super) struct HeldRequests {
+    shard: Shard,
     by_region: BTreeMap<u64, Waiting>,
     count: usize,
 }
 
-impl Held {
-    fn add(&mut self, region_id: u64, request: Request, now: Instant) {
-        self.count += 1;
+impl HeldRequests {
+    pub(super) fn new(shard: &Shard) -> Self {
+        HeldRequests {
+            shard: shard.clone(),
+            by_region: BTreeMap::new(),
+            count: 0,
+        }
+    }
+
+    /// Returns whether a request for the region should wait for its leader.
+    pub(super) fn should_hold(
+        &self,
+        region_id: u64,
+        peers: &PeerTable<impl RaftLog>,
+        failover: &Failover,
+    ) -> bool {
+        if self.count >= HELD_MAX {
+            return false;
+        }
+
+        match peers.get(region_id) {
+            Some(peer) => failover.expects_leader(peer),
+            // The client can learn of a split before the new region's shard does.
+            None => self.shard.meta().is_splitting(region_id),
+        }
+    }
+
+    pub(super) fn hold(&mut self, region_id: u64, request: Request, now: Instant) {
         let waiting = self.by_region.entry(region_id).or_insert(Waiting {
             until: now + HOLD_TIMEOUT,
             requests: Vec::new(),
         });
+
         waiting.requests.push(request);
+        self.count += 1;
     }
 
-    pub(super) fn next_end(&self) -> Option<Instant> {
-        self.by_region.values().map(|it| it.until).min()
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.by_region.values().map(|waiting| waiting.until).min()
+    }
+
+    /// Returns the requests whose region has a leader or whose timeout has expired, each with the
+    /// id of its region.
+    pub(super) fn release(
+        &mut self,
+        peers: &PeerTable<impl RaftLog>,
+        now: Instant,
+    ) -> Vec<(u64, Request)> {
+        let is_over = |region_id: &u64, waiting: &mut Waiting| {
+            let is_settled = match peers.get(*region_id) {
+                Some(peer) => peer.has_leader(),
+                None => !self.shard.meta().is_splitting(*region_id),
+            };
+            is_settled || waiting.until <= now
+        };
+
+        let mut released = Vec::new();
+        for (region_id, waiting) in self.by_region.extract_if(.., is_over) {
+            let requests = waiting.requests.into_iter();
+            released.extend(requests.map(|request| (region_id, request)));
+        }
+
+        self.count -= released.len();
+        released
     }
 }
 
-impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    /// Returns whether a request for the region should wait for its leader.
-    fn holds(&self, region_id: u64) -> bool {
-        let has_election = |peer: &Peer<L>| {
-            self.failover.has_pending_election(region_id)
-                && !peer.has_leader()
-                && !peer.is_quarantined()
-                && !self.failover.partition.leaves_no_quorum(peer.region())
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::fixture::{Fixture, start};
+
+    #[test]
+    fn request_for_a_pending_split_is_held_until_its_timeout() {
+        let store = Fixture::new();
+        let failover = Failover::new(&store.shard, start());
+        let mut held = HeldRequests::new(&store.shard);
+        assert!(!held.should_hold(7, &store.peers, &failover));
+
+        store.shard.meta().reserve_for_split(7, 1);
+        assert!(held.should_hold(7, &store.peers, &failover));
+
+        let read = ReadCommand {
+            envelope: Default::default(),
+            start_ts: 0,
+            reply: Box::new(drop),
         };
-        // The client can learn of a split before the new region's shard does.
-        let is_new = || self.meta.is_splitting(region_id);
-        self.held.count < HELD_MAX
-            && self
-                .peers
-                .get(&region_id)
-                .map(|it| &**it)
-                .map_or_else(is_new, has_election)
-    }
+        held.hold(7, Request::Read(read), start());
 
-    /// Holds a write if it has to wait, and returns it otherwise.
-    pub(super) fn hold_write(
-        &mut self,
-        region_id: u64,
-        command: WriteCommand,
-        now: Instant,
-    ) -> Option<WriteCommand> {
-        if !self.holds(region_id) {
-            return Some(command);
-        }
-        self.held.add(region_id, Request::Write(command), now);
-        None
-    }
-
-    /// Holds a read if it has to wait, and returns it otherwise.
-    pub(super) fn hold_read(
-        &mut self,
-        region_id: u64,
-        command: ReadCommand,
-        now: Instant,
-    ) -> Option<ReadCommand> {
-        if !self.holds(region_id) {
-            return Some(command);
-        }
-        self.held.add(region_id, Request::Read(command), now);
-        None
-    }
-
-    /// Passes on the requests whose region has a leader or whose timeout has expired.
-    pub(super) fn release_held(&mut self, now: Instant) {
-        let (peers, meta) = (&self.peers, &self.meta);
-        let is_over = |region_id: &u64, waiting: &mut Waiting| {
-            let peer = peers.get(region_id);
-            let is_missing = || !meta.is_splitting(*region_id);
-            waiting.until <= now || peer.map_or_else(is_missing, |peer| peer.has_leader())
-        };
-        let released = self.held.by_region.extract_if(.., is_over);
-        for (region_id, waiting) in released.collect::<Vec<_>>() {
-            self.held.count -= waiting.requests.len();
-            for request in waiting.requests {
-                match request {
-                    Request::Read(command) => self.read_now(region_id, command, now),
-                    Request::Write(command) => self.write_now(region_id, command, now),
-                }
-            }
-        }
+        assert_eq!(
+            held.release(&store.peers, start() + HOLD_TIMEOUT / 2).len(),
+            0
+        );
+        assert_eq!(held.release(&store.peers, start() + HOLD_TIMEOUT).len(), 1);
+        assert_eq!(held.next_timeout(), None);
     }
 }

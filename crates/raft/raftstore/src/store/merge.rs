@@ -9,19 +9,21 @@
 //! A source that is known to be merged stays for as long as the local target can take it over. It
 //! is destroyed earlier only when a newer region needs its range for a snapshot.
 
+use std::collections::BTreeSet;
+
 use engine_traits::{KvEngine, Peekable};
 use kvproto_messages::metapb::{Region, RegionEpoch};
 use kvproto_messages::raft_cmdpb::CommitMergeRequest;
 use kvproto_messages::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
 use raft_log_engine::RaftLog;
 use runtime::Instant;
+use txn_types::KeyRange;
 
-use super::incoming::tombstone_message;
-use super::{Store, stale_peer};
-use crate::command::AdminCommand;
+use super::stale_peer::{self, tombstone_message};
+use super::{PeerTable, Shard};
 use crate::epoch::is_older;
-use crate::meta::KeyRange;
-use crate::{Feature, Result, TakeLocks, members, states};
+use crate::peer::Peer;
+use crate::{Feature, Result, members, states};
 
 /// A source asks its target to cancel the merge after this many election timeouts. The store of the
 /// target's leader may have no working replica of the source, and then never proposes the commit.
@@ -47,11 +49,34 @@ enum Step {
     /// For the source, whose data the target has taken over.
     Taken,
     /// For a region whose range another one needs.
-    Overlapped {
-        by: u64,
-        version: u64,
-        has_snapshot: bool,
-    },
+    Overlapped(Overlap),
+}
+
+/// A region that cannot claim its range on this store.
+#[derive(Clone, Copy, Debug)]
+struct Overlap {
+    region_id: u64,
+    version: u64,
+    need: Need,
+}
+
+/// What a region needs a range for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// An uninitialized peer, which would wait for a snapshot.
+    NewPeer,
+    Snapshot,
+}
+
+/// What the store must do for a region after a step of a merge.
+pub(super) enum Action {
+    None,
+    /// Sends these stale peer checks: the region may be merged without knowing it.
+    Send(Vec<RaftMessage>),
+    /// Destroys the peer with its data, which no local target will take over.
+    DestroySource,
+    /// Removes the peer, whose data belongs to its target now.
+    RemoveSource,
 }
 
 impl MergeTask {
@@ -59,6 +84,11 @@ impl MergeTask {
     #[must_use]
     pub fn region_id(&self) -> u64 {
         self.region_id
+    }
+
+    /// Returns whether a target needs the region, its source, to catch up.
+    pub(super) fn is_catch_up(&self) -> bool {
+        matches!(self.step, Step::CatchUp(..))
     }
 }
 
@@ -94,244 +124,256 @@ fn rolls_back_without_proof() -> bool {
     false
 }
 
-impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    /// Submits a `PrepareMerge` command to the source region. Its reply is called when the merge is
-    /// prepared; the stores then commit it or roll it back on their own.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read.
-    pub fn prepare_merge(
-        &mut self,
-        region_id: u64,
-        (command, take_locks): (AdminCommand, TakeLocks),
-        now: Instant,
-    ) -> Result<()> {
-        let target_id = command.request.get_prepare_merge().get_target().get_id();
-        let state = states::region_state(&self.engine, target_id)?;
-        let state = state.filter(|it| it.get_state() == PeerState::Normal);
-        let target = state.map(|mut it| it.take_region());
-        match self.serving(region_id) {
-            Some(peer) => peer.prepare_merge(command, target, take_locks, now),
-            None => {
-                let error = self.missing(&command.envelope);
-                command.reply.finish(Err(error));
-            }
+/// Returns the local replica of a merge target, if it can take part in a merge.
+pub(super) fn local_target(engine: &impl KvEngine, target_id: u64) -> Result<Option<Region>> {
+    let state = states::region_state(engine, target_id)?;
+    let normal = state.filter(|state| state.get_state() == PeerState::Normal);
+
+    Ok(normal.map(|mut state| state.take_region()))
+}
+
+fn version_of(region: &Region) -> u64 {
+    region.get_region_epoch().get_version()
+}
+
+pub(super) struct Merges {
+    shard: Shard,
+    /// The regions whose merges may be able to advance.
+    due: BTreeSet<u64>,
+    tasks: Vec<MergeTask>,
+    for_other_shards: Vec<MergeTask>,
+}
+
+impl Merges {
+    pub(super) fn new(shard: &Shard) -> Self {
+        Merges {
+            shard: shard.clone(),
+            due: BTreeSet::new(),
+            tasks: Vec::new(),
+            for_other_shards: Vec::new(),
         }
-        Ok(())
     }
 
-    /// Takes a task from another shard. It is executed in the next [`run`](Store::run).
-    ///
-    /// # Panics
-    ///
-    /// Panics if the region belongs to another shard.
-    pub fn add_merge_task(&mut self, task: MergeTask) {
-        assert_eq!(self.meta.shard_of(task.region_id), self.shard);
-        self.lifecycle.merge_tasks.push(task);
+    fn submit(&mut self, region_id: u64, step: Step) {
+        let task = MergeTask { region_id, step };
+
+        if self.shard.owns(region_id) {
+            self.tasks.push(task);
+        } else {
+            self.for_other_shards.push(task);
+        }
     }
 
-    fn submit_merge_step(&mut self, region_id: u64, step: Step) {
-        let tasks = match self.meta.shard_of(region_id) == self.shard {
-            true => &mut self.lifecycle.merge_tasks,
-            false => &mut self.pipeline.work.merge_tasks,
-        };
-        tasks.push(MergeTask { region_id, step });
+    /// Queues a task that another shard has passed on.
+    pub(super) fn receive(&mut self, task: MergeTask) {
+        assert!(self.shard.owns(task.region_id), "task of another shard");
+        self.tasks.push(task);
     }
 
-    /// Tells the regions that keep the sender's region from claiming `range`. They may be merged
-    /// without knowing it.
+    pub(super) fn take_due(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.due)
+    }
+
+    pub(super) fn take_tasks(&mut self) -> Vec<MergeTask> {
+        std::mem::take(&mut self.tasks)
+    }
+
+    pub(super) fn take_for_other_shards(&mut self) -> Vec<MergeTask> {
+        std::mem::take(&mut self.for_other_shards)
+    }
+
+    /// Tells the regions that keep the region of `message` from claiming `range`. They may be
+    /// merged without knowing it.
     pub(super) fn notify_overlapped(
         &mut self,
         message: &RaftMessage,
         range: &KeyRange,
-        has_snapshot: bool,
+        need: Need,
     ) {
-        let (by, version) = (
-            message.get_region_id(),
-            message.get_region_epoch().get_version(),
-        );
-        for region_id in self.meta.overlapping(by, range) {
-            let step = Step::Overlapped {
-                by,
-                version,
-                has_snapshot,
-            };
-            self.submit_merge_step(region_id, step);
-        }
-    }
+        let overlap = Overlap {
+            region_id: message.get_region_id(),
+            version: message.get_region_epoch().get_version(),
+            need,
+        };
 
-    pub(super) fn receive_merge_notice(&mut self, message: &RaftMessage) {
-        if let Some(peer) = self.wake_receiver(message) {
-            peer.set_merged_into(message.get_merge_target().clone());
+        for region_id in self.shard.meta().overlapping(overlap.region_id, range) {
+            self.submit(region_id, Step::Overlapped(overlap));
         }
     }
 
     /// Notes what the merge of a region needs after its round.
-    pub(super) fn follow_up_merge(&mut self, region_id: u64) {
-        let Some(peer) = self.peers.get_mut(&region_id) else {
-            return;
-        };
+    pub(super) fn follow_up(&mut self, peer: &mut Peer<impl RaftLog>) {
         if peer.take_merge_due() || peer.merge_source().awaited_index().is_some() {
-            self.lifecycle.merges_due.insert(region_id);
+            self.due.insert(peer.region().get_id());
         }
+
         if let Some(source_id) = peer.merge_target().take_merged_source() {
-            self.submit_merge_step(source_id, Step::Taken);
+            self.submit(source_id, Step::Taken);
         }
     }
 
-    /// Advances the merges of this shard. Returns whether there was anything to do.
-    pub(super) fn run_merges(&mut self, now: Instant) -> Result<bool> {
-        let due = std::mem::take(&mut self.lifecycle.merges_due);
-        for region_id in &due {
-            self.advance_target(*region_id);
-            self.advance_source(*region_id, now)?;
-        }
-        let tasks = std::mem::take(&mut self.lifecycle.merge_tasks);
-        let has_work = !due.is_empty() || !tasks.is_empty();
-        for task in tasks {
-            self.run_merge_task(task, now)?;
-        }
-        Ok(has_work)
-    }
-
-    fn advance_target(&mut self, region_id: u64) {
-        let Some(peer) = self.peers.get_mut(&region_id) else {
+    /// Advances a region as the target of a merge.
+    pub(super) fn advance_target(&mut self, region_id: u64, peers: &mut PeerTable<impl RaftLog>) {
+        let Some(peer) = peers.get_mut(region_id) else {
             return;
         };
         peer.request_snapshot_if_source_is_lost();
 
-        let awaited = peer.merge_target().awaited_source().cloned();
-        let catch_up = awaited
-            .filter(|_| !peer.is_quarantined())
-            .map(|request| (Box::new(peer.region().clone()), Box::new(request)));
-        if peer.has_work() {
-            self.wake(region_id);
+        if !peer.is_quarantined()
+            && let Some(request) = peer.merge_target().awaited_source().cloned()
+        {
+            let source_id = request.get_source().get_id();
+            let target = Box::new(peer.region().clone());
+            self.submit(source_id, Step::CatchUp(target, Box::new(request)));
         }
-        if let Some((target, request)) = catch_up {
-            self.submit_merge_step(
-                request.get_source().get_id(),
-                Step::CatchUp(target, request),
-            );
+
+        if peer.has_work() {
+            peers.wake(region_id);
         }
     }
 
-    fn advance_source(&mut self, region_id: u64, now: Instant) -> Result<()> {
-        let Some(peer) = self.peers.get_mut(&region_id) else {
-            return Ok(());
+    /// Advances a region as the source of a merge.
+    pub(super) fn advance_source(
+        &mut self,
+        region_id: u64,
+        peers: &mut PeerTable<impl RaftLog>,
+        engine: &impl KvEngine,
+        now: Instant,
+    ) -> Result<Action> {
+        let Some(peer) = peers.get_mut(region_id) else {
+            return Ok(Action::None);
         };
-        if let Some(target) = peer.merge_source().merged_into().cloned() {
-            if let Some(commit) = peer.freeze_for_merge(now) {
-                self.meta.offer_merge_source(region_id, commit);
-                self.wake(region_id);
-                self.submit_merge_step(target.get_id(), Step::SourceReady(region_id));
-                return Ok(());
+
+        let Some(target) = peer.merge_source().merged_into().cloned() else {
+            if self.advance_prepared(peer, engine, now)? {
+                peers.wake(region_id);
             }
-            return self.remove_if_useless(region_id, &target);
-        }
-        let state = peer.merge_state().filter(|_| !peer.is_quarantined());
-        let Some(named) = state.map(|it| it.get_target().clone()) else {
-            return Ok(());
+            return Ok(Action::None);
         };
-        let view = self.engine.snapshot();
+
+        let Some(commit) = peer.freeze_for_merge(now) else {
+            return self.destroy_if_useless(peer, &target, engine);
+        };
+
+        self.shard.meta().offer_merge_source(region_id, commit);
+        self.submit(target.get_id(), Step::SourceReady(region_id));
+        peers.wake(region_id);
+        Ok(Action::None)
+    }
+
+    /// Asks the local target to commit or to cancel a prepared merge. Returns `true` if `source`
+    /// has requested the rollback instead.
+    fn advance_prepared(
+        &mut self,
+        source: &mut Peer<impl RaftLog>,
+        engine: &impl KvEngine,
+        now: Instant,
+    ) -> Result<bool> {
+        let merge = source.merge_state().filter(|_| !source.is_quarantined());
+        let Some(named) = merge.map(|merge| merge.get_target().clone()) else {
+            return Ok(false);
+        };
+
+        let view = engine.snapshot();
         let local = states::region_state(&view, named.get_id())?.unwrap_or_default();
         if has_moved_on(&view, &named, local.get_region())? {
-            peer.request_rollback(now);
-            self.wake(region_id);
-        } else if peer.merging_timeouts() >= MERGING_TIMEOUTS_MAX
-            && self.meta.supports(Feature::CancelMerge)
+            source.request_rollback(now);
+            return Ok(true);
+        }
+
+        let epoch = named.get_region_epoch().clone();
+        if source.merging_timeouts() >= MERGING_TIMEOUTS_MAX
+            && self.shard.meta().supports(Feature::CancelMerge)
         {
-            let step = Step::Cancel(named.get_region_epoch().clone());
-            self.submit_merge_step(named.get_id(), step);
+            self.submit(named.get_id(), Step::Cancel(epoch));
         } else if local.get_region().region_epoch == named.region_epoch
-            && let Some(request) = peer.commit_merge_request()
+            && let Some(request) = source.commit_merge_request()
         {
+            self.submit(named.get_id(), Step::Commit(epoch, Box::new(request)));
+
             if rolls_back_without_proof() {
-                peer.request_rollback(now);
-                self.wake(region_id);
+                source.request_rollback(now);
+                return Ok(true);
             }
-            let step = Step::Commit(named.get_region_epoch().clone(), Box::new(request));
-            self.submit_merge_step(named.get_id(), step);
         }
-        Ok(())
+        Ok(false)
     }
 
-    /// Removes a merged source that its target has taken over, or never will.
-    fn remove_if_useless(&mut self, region_id: u64, target: &Region) -> Result<()> {
-        let view = self.engine.snapshot();
-        let own = states::region_state(&view, region_id)?.unwrap_or_default();
-        let local = states::region_state(&view, target.get_id())?;
-        let version = |region: &Region| region.get_region_epoch().get_version();
-        let can_take_over = local.is_some_and(|it| {
-            it.get_state() != PeerState::Tombstone && version(it.get_region()) <= version(target)
+    /// Decides on a merged source that cannot be offered: it goes if its target will never take it.
+    fn destroy_if_useless(
+        &self,
+        source: &Peer<impl RaftLog>,
+        target: &Region,
+        engine: &impl KvEngine,
+    ) -> Result<Action> {
+        let source_id = source.region().get_id();
+
+        let view = engine.snapshot();
+        let source_state = states::region_state(&view, source_id)?.unwrap_or_default();
+        let target_state = states::region_state(&view, target.get_id())?;
+
+        // `Step::Taken` follows once the target has the source's claim.
+        let is_taken =
+            source.merge_source().is_frozen() && source_state.get_state() == PeerState::Tombstone;
+        let can_be_taken = target_state.is_some_and(|state| {
+            state.get_state() != PeerState::Tombstone
+                && version_of(state.get_region()) <= version_of(target)
         });
-        if self.peers[&region_id].merge_source().is_frozen()
-            && own.get_state() == PeerState::Tombstone
-        {
-            // `Step::Taken` follows once the target has the source's claim.
-            return Ok(());
+        if is_taken || can_be_taken {
+            return Ok(Action::None);
         }
-        if !can_take_over {
-            self.meta.forget_merge_source(region_id);
-            self.destroy_stale_peer(region_id)?;
-        }
-        Ok(())
+
+        self.shard.meta().forget_merge_source(source_id);
+        Ok(Action::DestroySource)
     }
 
-    fn run_merge_task(
+    pub(super) fn run_task(
         &mut self,
-        MergeTask { region_id, step }: MergeTask,
+        task: MergeTask,
+        peers: &mut PeerTable<impl RaftLog>,
         now: Instant,
-    ) -> Result<()> {
-        // A recovery may fence a target before its source. Without the source, the target would
-        // give up the rest of its log.
-        if let Step::CatchUp(..) = step {
-            self.load_old_copy(region_id, now)?;
-        }
+    ) -> Action {
+        let MergeTask { region_id, step } = task;
 
-        let peer = self.peers.get_mut(&region_id);
-        match (step, peer) {
-            (Step::Commit(epoch, request), Some(peer)) if peer.is_leader() => {
-                peer.propose_commit_merge(&epoch, *request, now);
+        match (step, peers.get_mut(region_id)) {
+            (Step::Commit(epoch, request), Some(target)) if target.is_leader() => {
+                target.propose_commit_merge(&epoch, *request, now);
             }
-            (Step::Cancel(epoch), Some(peer)) => peer.cancel_merge(&epoch, now),
-            (Step::CatchUp(target, request), peer) => {
+            (Step::Cancel(epoch), Some(target)) => target.cancel_merge(&epoch, now),
+            (Step::CatchUp(target, request), source) => {
                 let target_id = target.get_id();
                 let can_catch_up =
-                    peer.is_some_and(|peer| peer.catch_up_for_merge(*target, &request, now));
-                if !can_catch_up && !self.meta.is_splitting(region_id) {
-                    self.submit_merge_step(target_id, Step::SourceLost(region_id));
+                    source.is_some_and(|source| source.catch_up_for_merge(*target, &request, now));
+
+                if !can_catch_up && !self.shard.meta().is_splitting(region_id) {
+                    self.submit(target_id, Step::SourceLost(region_id));
                 }
             }
-            (Step::SourceReady(source_id), Some(peer)) => {
-                peer.merge_target().source_ready(source_id);
+            (Step::SourceReady(source_id), Some(target)) => {
+                target.merge_target().source_ready(source_id);
             }
-            (Step::SourceLost(source_id), Some(peer)) => peer.merge_source_lost(source_id, now),
-            (Step::Taken, Some(_)) => self.remove_merged_peer(region_id),
-            (
-                Step::Overlapped {
-                    by,
-                    version,
-                    has_snapshot,
-                },
-                Some(peer),
-            ) => {
-                let is_newer = version > peer.region().get_region_epoch().get_version();
-                match peer.merge_source().merged_into().map(Region::get_id) {
-                    None if is_newer => self
-                        .output
-                        .messages
-                        .extend(stale_peer::checks_for_peers(peer)),
-                    Some(target_id) if is_newer && (has_snapshot || target_id == by) => {
-                        self.destroy_stale_peer(region_id)?;
-                    }
-                    _ => {}
-                }
-                return Ok(());
-            }
-            _ => return Ok(()),
+            (Step::SourceLost(source_id), Some(target)) => target.merge_source_lost(source_id, now),
+            (Step::Taken, Some(_)) => return Action::RemoveSource,
+            (Step::Overlapped(overlap), Some(peer)) => return make_way(peer, overlap),
+            _ => return Action::None,
         }
-        self.wake(region_id);
-        Ok(())
+
+        peers.wake(region_id);
+        Action::None
+    }
+}
+
+/// Decides what `peer` does about a region that needs its range.
+fn make_way(peer: &Peer<impl RaftLog>, overlap: Overlap) -> Action {
+    if overlap.version <= version_of(peer.region()) {
+        return Action::None;
+    }
+
+    match peer.merge_source().merged_into() {
+        None => Action::Send(stale_peer::checks_for_peers(peer)),
+        Some(target) if overlap.need == Need::Snapshot || target.get_id() == overlap.region_id => {
+            Action::DestroySource
+        }
+        Some(_) => Action::None,
     }
 }

@@ -1,107 +1,186 @@
-//! The peers of one store, or of one of its shards, run by one thread.
+//! The peers of one store, or of one of its shards, and the parts that each own one piece of the
+//! store's state.
 //!
 //! The store takes messages, commands and ticks at any time, and processes them in
 //! [`run`](Store::run). It handles region events between two rounds, so peers are created and
 //! destroyed while none is in a round. Shards coordinate through their [`StoreMeta`].
+//!
+//! A part has private fields, and works on the [`PeerTable`] that it is given. [`Store`] only
+//! routes: it passes each input to the parts, and carries out what concerns several (`routing`).
 
 mod append_limits;
-mod async_apply;
 mod catch_up;
-mod consistency;
+mod claims;
 mod corrupt_files;
-mod deferred_deletions;
-mod election_backoff;
 mod failover;
+#[cfg(test)]
+mod fixture;
 mod held_requests;
 mod hibernate_checks;
-mod incoming;
-mod invariants;
-mod lifecycle;
+mod loading;
 mod log_gc;
 mod merge;
-mod open;
+mod new_peers;
+mod peer_table;
 mod pipeline;
 mod precheck;
+mod quarantine;
 mod recovery;
-mod rounds;
-mod snapshots;
+mod removals;
+mod routing;
+mod shard;
+mod snapshot_slots;
 mod stale_peer;
 mod stalls;
-mod step_down;
+mod unknown_region;
+mod vote_delay;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engine_traits::KvEngine;
-use kv::region_check::missing_region;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use crate::command::{
-    AdminCommand, FollowerRead, IngestCommand, ReadCommand, Rejection, RequestContext, WriteCommand,
-};
 use crate::output::Output;
 use crate::peer::{Peer, StoreContext};
-use crate::{RegionHasher, StoreMeta};
+use crate::{RegionHasher, Result, StoreMeta, hash_all_data, snapshot};
+use append_limits::AppendLimits;
 use catch_up::CatchUpQueues;
+use claims::Claims;
 use corrupt_files::FileHealing;
-use failover::{Failover, TURN};
-use held_requests::Held;
-use hibernate_checks::HibernateChecks;
-use lifecycle::Lifecycle;
-pub use lifecycle::NewPeer;
+use failover::Failover;
+use held_requests::HeldRequests;
 use log_gc::LogGc;
 pub use merge::MergeTask;
+use merge::Merges;
+pub use new_peers::NewPeer;
+use new_peers::NewPeers;
+use peer_table::PeerTable;
 use pipeline::Pipeline;
 pub use pipeline::{Offload, Work};
 use precheck::Admissions;
 pub use recovery::RecoveryStep;
-use snapshots::SnapshotSlots;
+use removals::Removals;
+use shard::Shard;
+use snapshot_slots::SnapshotSlots;
 pub(crate) use stale_peer::stale_peer_response;
 use stalls::StuckNotices;
+use vote_delay::VoteDelay;
 
 /// All peers of one store, or of one of its shards. It routes their input, runs their Ready rounds,
 /// and creates and destroys them.
 pub struct Store<E: KvEngine, L: RaftLog> {
     context: StoreContext<L>,
     engine: E,
-    meta: Arc<StoreMeta>,
-    shard: usize,
-    /// Boxed, because peers are large and lookups touch only the ids.
-    peers: BTreeMap<u64, Box<Peer<L>>>,
-    /// Regions with work for the next round.
-    awake: BTreeSet<u64>,
-    /// Regions that are not hibernated.
-    ticking: BTreeSet<u64>,
-    hibernate_checks: HibernateChecks,
+    shard: Shard,
+    hasher: RegionHasher<E::Snapshot>,
     ticks: u64,
-    lifecycle: Lifecycle,
+    output: Output,
+
+    peers: PeerTable<L>,
+    new_peers: NewPeers,
+    removals: Removals,
+    claims: Claims,
+    merges: Merges,
+
     failover: Failover,
-    held: Held,
+    vote_delay: VoteDelay,
+    held_requests: HeldRequests,
+
     pipeline: Pipeline<E>,
+    append_limits: AppendLimits,
     catch_up: CatchUpQueues,
     log_gc: LogGc,
     snapshot_slots: SnapshotSlots,
     admissions: Admissions,
+
     file_healing: FileHealing,
     stuck_notices: StuckNotices,
-    /// The regions of which an append was dropped since the disk became low on space.
-    interrupted_appends: BTreeSet<u64>,
-    hasher: RegionHasher<E::Snapshot>,
-    output: Output,
 }
 
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
+    /// Loads all regions of the store. A corrupt region does not serve, and is reported by an event
+    /// of the first [`run`](Store::run).
+    pub fn open(context: StoreContext<L>, engine: E, now: Instant) -> Result<Self> {
+        Ok(Store::open_shards(context, engine, 1, now)?.remove(0))
+    }
+
+    /// Like [`open`](Store::open), but divides the regions among `count` shards, which can run on
+    /// different threads. [`shard_of`](crate::shard_of) gives the shard for a region's input, and
+    /// the caller must pass on the new peers in each shard's [`Work`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if `count` is 0.
+    pub fn open_shards(
+        context: StoreContext<L>,
+        engine: E,
+        count: usize,
+        now: Instant,
+    ) -> Result<Vec<Self>> {
+        let meta = Arc::new(StoreMeta::new(context.store_id, count));
+
+        let mut shards = Vec::new();
+        for index in 0..count {
+            let shard = Shard::new(&context, meta.clone(), index);
+            shards.push(Store::empty(context.clone(), engine.clone(), shard, now)?);
+        }
+
+        loading::load_all(&context, &engine, &meta, |region_id, loaded| {
+            shards[meta.shard_of(region_id)].add_loaded(loaded);
+        })?;
+
+        let is_sound = |store: &Self| {
+            store.output.events.is_empty() && !store.peers.iter().any(Peer::is_quarantined)
+        };
+        if shards.iter().all(is_sound) {
+            // No region is corrupt, so none needs the remaining snapshot files.
+            snapshot::remove_unused(&context.snapshots);
+        }
+        Ok(shards)
+    }
+
+    fn empty(context: StoreContext<L>, engine: E, shard: Shard, now: Instant) -> Result<Self> {
+        Ok(Store {
+            hasher: Arc::new(|view, region, _| hash_all_data(view, region).map(Some)),
+            ticks: 0,
+            output: Output::default(),
+            peers: PeerTable::new(),
+            new_peers: NewPeers::new(&shard),
+            removals: Removals::new(&shard),
+            claims: Claims::new(&shard),
+            merges: Merges::new(&shard),
+            failover: Failover::new(&shard, now),
+            vote_delay: VoteDelay::new(&shard, &context.log, now),
+            held_requests: HeldRequests::new(&shard),
+            pipeline: Pipeline::new(&shard),
+            append_limits: AppendLimits::new(&shard),
+            catch_up: CatchUpQueues::new(&shard),
+            log_gc: LogGc::new(&shard),
+            snapshot_slots: SnapshotSlots::new(&shard),
+            admissions: Admissions::new(&shard),
+            file_healing: FileHealing::new(&shard, &engine)?,
+            stuck_notices: StuckNotices::new(&shard),
+            context,
+            engine,
+            shard,
+        })
+    }
+
     /// Returns the store's peer of a region, unless its persisted state is corrupt.
     pub fn peer(&self, region_id: u64) -> Option<&Peer<L>> {
-        let peer = self.peers.get(&region_id).map(|peer| &**peer);
-        peer.filter(|peer| !is_stand_in(peer))
+        self.peers.replica(region_id)
     }
 
     /// Returns all peers, ordered by region id.
     pub fn peers(&self) -> impl Iterator<Item = &Peer<L>> {
-        let peers = self.peers.values().map(|peer| &**peer);
-        peers.filter(|peer| !is_stand_in(peer))
+        self.peers.replicas()
+    }
+
+    /// Wakes up a region's peer, schedules it for the next round and returns it, for operations
+    /// that have no callback.
+    pub fn wake(&mut self, region_id: u64) -> Option<&mut Peer<L>> {
+        self.peers.wake(region_id)
     }
 
     /// Returns the store's id.
@@ -111,7 +190,7 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
 
     /// Returns the state that all shards of the store share.
     pub fn meta(&self) -> &Arc<StoreMeta> {
-        &self.meta
+        self.shard.meta()
     }
 
     /// Returns the KV engine.
@@ -119,137 +198,26 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         &self.engine
     }
 
-    /// Submits a write to a region.
-    pub fn write(&mut self, region_id: u64, command: WriteCommand, now: Instant) {
-        if let Some(command) = self.hold_write(region_id, command, now) {
-            self.write_now(region_id, command, now);
+    /// Sets how replicas are hashed. All stores of a cluster must hash alike.
+    pub fn set_hasher(&mut self, hasher: RegionHasher<E::Snapshot>) {
+        self.hasher = hasher;
+    }
+
+    /// Checks the state of the store and of all its peers after a [`run`](Store::run). It takes
+    /// time in proportion to the number of regions.
+    ///
+    /// # Panics
+    ///
+    /// Panics if an invariant does not hold.
+    pub fn check_invariants(&self, now: Instant) {
+        if self.is_stalled() {
+            return;
         }
+
+        self.peers.check_invariants(&self.shard, now);
+        self.claims.check_invariants(&self.peers);
+        self.snapshot_slots.check_invariants(&self.peers);
+        self.pipeline.check_invariants(&self.peers, &self.log_gc);
+        self.failover.check_invariants();
     }
-
-    fn write_now(&mut self, region_id: u64, command: WriteCommand, now: Instant) {
-        match self.serving(region_id) {
-            Some(peer) => peer.write(command, now),
-            None => {
-                let error = self.missing(&command.envelope);
-                command.reply.finish(Err(error));
-            }
-        }
-    }
-
-    /// Submits an admin command to a region.
-    pub fn administer(&mut self, region_id: u64, command: AdminCommand, now: Instant) {
-        match self.serving(region_id) {
-            Some(peer) => peer.administer(command, now),
-            None => {
-                let error = self.missing(&command.envelope);
-                command.reply.finish(Err(error));
-            }
-        }
-    }
-
-    /// Submits the ingest of staged SSTs to a region.
-    pub fn ingest(&mut self, region_id: u64, command: IngestCommand, now: Instant) {
-        match self.serving(region_id) {
-            Some(peer) => peer.ingest(command, now),
-            None => {
-                let error = self.missing(&command.envelope);
-                command.reply.finish(Err(error));
-            }
-        }
-    }
-
-    /// Submits a read to a region.
-    pub fn read(&mut self, region_id: u64, read: ReadCommand, now: Instant) {
-        if let Some(read) = self.hold_read(region_id, read, now) {
-            self.read_now(region_id, read, now);
-        }
-    }
-
-    fn read_now(&mut self, region_id: u64, read: ReadCommand, now: Instant) {
-        match self.serving(region_id) {
-            Some(peer) => peer.read(read, now),
-            None => {
-                let error = self.missing(&read.envelope);
-                (read.reply)(Err(error));
-            }
-        }
-    }
-
-    /// Submits a read that a follower may serve.
-    pub fn follower_read(&mut self, region_id: u64, read: FollowerRead, now: Instant) {
-        match self.serving(region_id) {
-            Some(peer) => peer.follower_read(read, now),
-            None => self.read(region_id, read.read, now),
-        }
-    }
-
-    /// Like [`wake`](Self::wake), but a quarantined peer counts as missing.
-    fn serving(&mut self, region_id: u64) -> Option<&mut Peer<L>> {
-        self.wake(region_id).filter(|peer| !peer.is_quarantined())
-    }
-
-    fn missing(&self, context: &RequestContext) -> Rejection {
-        missing_region(self.context.store_id, &context.ctx).into()
-    }
-
-    /// Wakes up a region's peer, schedules it for the next round and returns it, for operations
-    /// that have no callback.
-    pub fn wake(&mut self, region_id: u64) -> Option<&mut Peer<L>> {
-        let peer = self.peers.get_mut(&region_id)?;
-        self.awake.insert(region_id);
-        self.ticking.insert(region_id);
-        Some(peer)
-    }
-
-    /// Ticks all regions that are not hibernated.
-    pub fn tick(&mut self, now: Instant) {
-        self.ticks += 1;
-        self.update_heartbeat_targets(now);
-        self.tick_corrupt_files(now);
-        self.retry_removals();
-        self.expire_admissions();
-        self.report_stalls();
-        let period = self.hibernate_checks.period();
-        let due = self.hibernate_checks.due(self.ticks);
-        let hibernated = due.filter(|id| !self.ticking.contains(id));
-        for region_id in hibernated.collect::<Vec<_>>() {
-            if let Some(peer) = self.wake(region_id) {
-                peer.check_hibernated(period as usize);
-            }
-        }
-        // A candidate votes for itself.
-        let may_campaign = self.may_vote(now);
-        let can_hibernate = self.failover.liveness.is_some();
-        for region_id in std::mem::take(&mut self.ticking) {
-            let Some(peer) = self.peers.get_mut(&region_id) else {
-                continue;
-            };
-            peer.tick_on_store(now, may_campaign && !self.failover.defers(region_id, now));
-            if peer.misses_leader() {
-                self.output
-                    .messages
-                    .extend(stale_peer::checks_for_peers(peer));
-                self.meta
-                    .queue_stale_peer_check(stale_peer::check_for_pd(peer));
-            }
-            if !can_hibernate || !peer.tick_hibernation() {
-                self.ticking.insert(region_id);
-            }
-            if peer.has_work() || peer.is_merge_due() {
-                self.awake.insert(region_id);
-            }
-            if may_campaign && let Some(incarnation) = peer.drop_unsupported_leader() {
-                // The store's first liveness heartbeat may be in flight. Once it gets support, its
-                // leader sends a Raft heartbeat again.
-                self.schedule_election(region_id, incarnation.0, Some(incarnation), now + TURN * 3);
-            }
-        }
-    }
-}
-
-/// Returns whether a peer only stands in for a replica that has no usable state.
-fn is_stand_in<L: RaftLog>(peer: &Peer<L>) -> bool {
-    let (applied_index, _) = peer.applied();
-
-    peer.is_quarantined() && applied_index == 0
 }

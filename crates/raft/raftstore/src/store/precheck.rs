@@ -9,20 +9,27 @@ use engine_traits::KvEngine;
 use kvproto_messages::disk_usage::DiskUsage;
 use kvproto_messages::raft_serverpb::{ExtraMessageType, RaftMessage};
 use raft_log_engine::RaftLog;
+use txn_types::KeyRange;
 
-use super::Store;
-use crate::meta::KeyRange;
-use crate::peer::{approximate_size, extra_message};
+use super::peer_table::is_receiver;
+use super::{PeerTable, Shard, claims, corrupt_files};
+use crate::peer::{Peer, approximate_size, extra_message};
 
 /// A request or an admission expires after this many ticks.
 const TICKS_MAX: u64 = 3;
 
-#[derive(Default)]
 pub(super) struct Admissions {
-    /// The requests that wait for a slot, each with the tick of its last repetition.
-    waiting: VecDeque<(RaftMessage, u64)>,
+    shard: Shard,
+    /// The requests that wait for a slot, the oldest first.
+    waiting: VecDeque<Waiting>,
     /// The admitted snapshots, by region id.
     admitted: BTreeMap<u64, Admission>,
+}
+
+struct Waiting {
+    request: RaftMessage,
+    /// The tick of its last repetition.
+    tick: u64,
 }
 
 struct Admission {
@@ -31,144 +38,240 @@ struct Admission {
     bytes: u64,
 }
 
+/// The response to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Passed,
+    Rejected,
+}
+
 impl Admissions {
+    pub(super) fn new(shard: &Shard) -> Self {
+        Admissions {
+            shard: shard.clone(),
+            waiting: VecDeque::new(),
+            admitted: BTreeMap::new(),
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.admitted.len()
     }
 
-    /// Returns the size of the admitted snapshots of all regions but one.
-    fn bytes_without(&self, region_id: u64) -> u64 {
-        let others = self.admitted.iter().filter(|(id, _)| **id != region_id);
-        others
-            .map(|(_, admission)| admission.bytes)
-            .fold(0, u64::saturating_add)
+    /// Handles a leader's request. Returns `None` if it gets no response now.
+    pub(super) fn receive(
+        &mut self,
+        request: &RaftMessage,
+        peers: &PeerTable<impl RaftLog>,
+        engine: &impl KvEngine,
+        tick: u64,
+    ) -> Option<Verdict> {
+        let region_id = request.get_region_id();
+        if let Some(admission) = self.admitted.get_mut(&region_id) {
+            admission.tick = tick;
+        }
+
+        // During the transfer, the leader repeats its request only to keep the admission.
+        if request.get_extra_msg().get_wait_data() {
+            return None;
+        }
+
+        let verdict = self.judge(request, peers, engine);
+        if verdict == Verdict::Rejected || self.admitted.contains_key(&region_id) {
+            return Some(verdict);
+        }
+
+        let repeated = Waiting {
+            request: request.clone(),
+            tick,
+        };
+        let is_earlier = |waiting: &&mut Waiting| waiting.request.get_region_id() == region_id;
+        match self.waiting.iter_mut().find(is_earlier) {
+            Some(earlier) => *earlier = repeated,
+            None => self.waiting.push_back(repeated),
+        }
+        None
     }
 
+    /// Gives the free slots to the requests that have waited longest. Returns the responses.
+    pub(super) fn admit_waiting(
+        &mut self,
+        peers: &PeerTable<impl RaftLog>,
+        engine: &impl KvEngine,
+        tick: u64,
+    ) -> Vec<RaftMessage> {
+        let mut responses = Vec::new();
+
+        while self.len() < self.shard.snapshots_max()
+            && let Some(Waiting { request, .. }) = self.waiting.pop_front()
+        {
+            let verdict = self.judge(&request, peers, engine);
+            if verdict == Verdict::Passed {
+                let bytes = snapshot_bytes(&request);
+                let admission = Admission { tick, bytes };
+                self.admitted.insert(request.get_region_id(), admission);
+            }
+
+            responses.extend(response(&request, verdict, peers));
+        }
+        responses
+    }
+
+    /// Drops what leaders have stopped repeating, unless the snapshot has arrived.
+    pub(super) fn expire(&mut self, peers: &PeerTable<impl RaftLog>, tick: u64) {
+        let is_recent = |last_tick: u64| tick - last_tick <= TICKS_MAX;
+        let has_arrived = |region_id| {
+            peers
+                .get(region_id)
+                .and_then(Peer::incoming_region)
+                .is_some()
+        };
+
+        self.waiting.retain(|waiting| is_recent(waiting.tick));
+        self.admitted
+            .retain(|region_id, admission| is_recent(admission.tick) || has_arrived(*region_id));
+    }
+
+    /// Frees the slot of a region whose restore has ended.
     pub(super) fn end(&mut self, region_id: u64) {
         self.admitted.remove(&region_id);
+    }
+
+    fn judge(
+        &self,
+        request: &RaftMessage,
+        peers: &PeerTable<impl RaftLog>,
+        engine: &impl KvEngine,
+    ) -> Verdict {
+        let meta = self.shard.meta();
+        let region_id = request.get_region_id();
+        let range = snapshot_range(request);
+
+        if let Some(range) = &range
+            && corrupt_files::delays_snapshot(meta, peers.replica(region_id), range)
+        {
+            return Verdict::Rejected;
+        }
+
+        let peer = peers.get(region_id);
+        let Some(peer) = peer.filter(|peer| is_receiver(peer, request)) else {
+            return Verdict::Rejected;
+        };
+
+        if let Some(range) = &range
+            && meta.conflicts(region_id, range)
+        {
+            claims::log_overlap(&self.shard, region_id, range);
+            return Verdict::Rejected;
+        }
+
+        if peer.takes_snapshot() && self.has_space(snapshot_bytes(request), peer, engine) {
+            Verdict::Passed
+        } else {
+            Verdict::Rejected
+        }
+    }
+
+    /// Returns whether the disk has space for a snapshot for `peer`, beside the admitted ones.
+    fn has_space(&self, bytes: u64, peer: &Peer<impl RaftLog>, engine: &impl KvEngine) -> bool {
+        let meta = self.shard.meta();
+        let all_bytes = self
+            .admitted
+            .iter()
+            .filter(|(region_id, _)| **region_id != peer.region().get_id())
+            .map(|(_, admission)| admission.bytes)
+            .fold(bytes, u64::saturating_add);
+
+        if meta.disk_usage() != DiskUsage::AlreadyFull && all_bytes <= meta.space_until_full() {
+            return true;
+        }
+
+        // A snapshot may use the reserve only if it replaces much more data.
+        let replaced_bytes = if peer.is_initialized() {
+            approximate_size(engine, peer.region())
+        } else {
+            0
+        };
+        (1..=replaced_bytes / 2).contains(&bytes) && all_bytes <= meta.free_space()
     }
 }
 
 /// Returns the approximate size of the snapshot, or 0 if the leader has not sent it.
-fn bytes_of(request: &RaftMessage) -> u64 {
+fn snapshot_bytes(request: &RaftMessage) -> u64 {
     request.get_extra_msg().get_index()
 }
 
 /// Returns the range of the snapshot. TiKV sends none, which looks like the range of all keys.
-fn range_of(request: &RaftMessage) -> Option<KeyRange> {
+pub(super) fn snapshot_range(request: &RaftMessage) -> Option<KeyRange> {
     let range = KeyRange::new(request.get_start_key(), request.get_end_key());
-    (range != KeyRange::new(b"", b"")).then_some(range)
+
+    (range != KeyRange::default()).then_some(range)
 }
 
-impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    pub(super) fn receive_precheck(&mut self, request: &RaftMessage) {
-        let region_id = request.get_region_id();
-        let admitted = self.admissions.admitted.get_mut(&region_id);
-        let is_admitted = admitted
-            .map(|admission| admission.tick = self.ticks)
-            .is_some();
-        if request.get_extra_msg().get_wait_data() {
-            return;
-        }
-        let can_take = self.can_take_snapshot(request);
-        if let Some(range) = range_of(request).filter(|_| !can_take) {
-            self.notify_overlapped(request, &range, true);
-        }
-        if is_admitted || !can_take {
-            return self.respond_to_precheck(request, can_take);
-        }
-        let repeated = (request.clone(), self.ticks);
-        let waiting = &mut self.admissions.waiting;
-        match waiting
-            .iter_mut()
-            .find(|(it, _)| it.get_region_id() == region_id)
-        {
-            Some(earlier) => *earlier = repeated,
-            None => waiting.push_back(repeated),
-        }
-    }
+/// Builds the response to `request`. Without a peer there is none, and the request times out.
+pub(super) fn response(
+    request: &RaftMessage,
+    verdict: Verdict,
+    peers: &PeerTable<impl RaftLog>,
+) -> Option<RaftMessage> {
+    let region = peers.get(request.get_region_id())?.region();
+    let kind = ExtraMessageType::MsgSnapGenPrecheckResponse;
 
-    pub(super) fn admit_incoming_snapshots(&mut self) {
-        while self.admissions.len() < self.snapshots_max()
-            && let Some((request, _)) = self.admissions.waiting.pop_front()
-        {
-            let can_take = self.can_take_snapshot(&request);
-            if can_take {
-                let admission = Admission {
-                    tick: self.ticks,
-                    bytes: bytes_of(&request),
-                };
-                self.admissions
-                    .admitted
-                    .insert(request.get_region_id(), admission);
-            }
-            self.respond_to_precheck(&request, can_take);
-        }
-    }
+    let mut response = extra_message(region, request.get_to_peer(), request.get_from_peer(), kind);
+    response
+        .mut_extra_msg()
+        .set_snap_gen_precheck_passed(verdict == Verdict::Passed);
+    Some(response)
+}
 
-    pub(super) fn expire_admissions(&mut self) {
-        let is_recent = |tick: u64| self.ticks - tick <= TICKS_MAX;
-        let has_arrived = |id: &u64| {
-            self.peers
-                .get(id)
-                .is_some_and(|it| it.incoming_region().is_some())
-        };
-        let Admissions { waiting, admitted } = &mut self.admissions;
-        waiting.retain(|(_, tick)| is_recent(*tick));
-        admitted.retain(|id, admission| is_recent(admission.tick) || has_arrived(id));
-    }
+#[cfg(test)]
+mod tests {
+    use kvproto_messages::eraftpb::MessageType;
 
-    fn can_take_snapshot(&self, request: &RaftMessage) -> bool {
-        let region_id = request.get_region_id();
-        if range_of(request).is_some_and(|range| self.snapshot_waits_for_healing(region_id, &range))
-        {
-            return false;
-        }
+    use super::*;
+    use crate::store::fixture::{self, Fixture};
 
-        let peer = self.peers.get(&region_id);
-        let Some(peer) = peer.filter(|it| it.me().get_id() == request.get_to_peer().get_id())
-        else {
-            return false;
-        };
-
-        if let Some(range) = range_of(request)
-            && self.meta.conflicts(region_id, &range)
-        {
-            let overlapping = self.meta.overlapping(region_id, &range);
-            tracing::info!(
-                region_id,
-                ?overlapping,
-                "snapshot rejected, its range is in use"
+    /// Sends a request for each region, and returns the regions that are admitted.
+    fn request(
+        admissions: &mut Admissions,
+        store: &Fixture,
+        regions: &[u64],
+        tick: u64,
+    ) -> Vec<u64> {
+        for region_id in regions {
+            let request = fixture::message(*region_id, MessageType::MsgHup);
+            assert_eq!(
+                admissions.receive(&request, &store.peers, &store.engine, tick),
+                None
             );
-            return false;
         }
 
-        let bytes = bytes_of(request);
-        let all_bytes = bytes.saturating_add(self.admissions.bytes_without(region_id));
-        let fits = self.meta.disk_usage() != DiskUsage::AlreadyFull
-            && all_bytes <= self.meta.space_until_full();
-
-        // A snapshot may use the reserve only if it replaces much more data.
-        let frees_space = || {
-            let local = peer
-                .is_initialized()
-                .then(|| approximate_size(&self.engine, peer.region()));
-            (1..=local.unwrap_or(0) / 2).contains(&bytes) && all_bytes <= self.meta.free_space()
-        };
-        peer.takes_snapshot() && (fits || frees_space())
+        let responses = admissions.admit_waiting(&store.peers, &store.engine, tick);
+        responses.iter().map(RaftMessage::get_region_id).collect()
     }
 
-    fn respond_to_precheck(&mut self, request: &RaftMessage, has_passed: bool) {
-        // Without a peer, the leader's request times out.
-        let Some(peer) = self.peers.get(&request.get_region_id()) else {
-            return;
-        };
-        let (from, to) = (request.get_to_peer(), request.get_from_peer());
-        let kind = ExtraMessageType::MsgSnapGenPrecheckResponse;
-        let mut response = extra_message(peer.region(), from, to, kind);
-        response
-            .mut_extra_msg()
-            .set_snap_gen_precheck_passed(has_passed);
-        self.output.messages.push(response);
+    #[test]
+    fn request_waits_for_a_free_slot() {
+        let regions: Vec<u64> = (1..=9).collect();
+        let store = Fixture::with_regions(&regions);
+        let mut admissions = Admissions::new(&store.shard);
+
+        assert_eq!(request(&mut admissions, &store, &regions, 0), regions[..8]);
+
+        admissions.end(3);
+        assert_eq!(request(&mut admissions, &store, &[], 0), [9]);
+    }
+
+    #[test]
+    fn admission_expires_unless_it_is_repeated() {
+        let store = Fixture::with_regions(&[7]);
+        let mut admissions = Admissions::new(&store.shard);
+        request(&mut admissions, &store, &[7], 0);
+
+        admissions.expire(&store.peers, TICKS_MAX);
+        assert_eq!(admissions.len(), 1);
+
+        admissions.expire(&store.peers, TICKS_MAX + 1);
+        assert_eq!(admissions.len(), 0);
     }
 }

@@ -9,14 +9,12 @@ use engine_traits::{KvEngine, WriteOptions};
 use kvproto_messages::metapb::{PeerRole, Region};
 use kvproto_messages::raft_serverpb::{PeerState, RegionLocalState};
 use raft_log_engine::RaftLog;
-use runtime::Instant;
 
-use super::{Store, is_stand_in};
-use crate::meta::KeyRange;
-use crate::output::Event;
+use super::{PeerTable, Shard};
+use crate::meta::range_of;
 use crate::peer::{Peer, ReplicaReport};
 use crate::tasks::unless_full;
-use crate::{Error, Result, old_copy, snapshot, states};
+use crate::{Result, snapshot, states};
 
 /// One step of an unsafe recovery.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,176 +48,159 @@ impl RecoveryStep {
     }
 }
 
-impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    /// Returns the state of every peer, and whether the list may be incomplete because peers are
-    /// being created, restored or destroyed.
-    pub fn replica_reports(&self) -> (Vec<ReplicaReport>, bool) {
-        // The log that a fenced peer applies may have splits and merges.
-        let is_replaying = |peer: &Peer<L>| {
-            peer.is_fenced() && !peer.is_quarantined() && (peer.is_applying() || peer.has_work())
-        };
+pub(super) fn report_of(peer: &Peer<impl RaftLog>, engine: &impl KvEngine) -> ReplicaReport {
+    let mut report = peer.replica_report();
 
-        let peers = self.peers.values();
-        let is_changing = self.meta.has_reservations()
-            || !self.lifecycle.stale_peers.is_empty()
-            || peers
-                .clone()
-                .any(|peer| peer.is_restoring() || is_replaying(peer));
+    // A recovery gets only what a quarantined replica has applied. Applied entries are committed,
+    // so their indexes compare without a term.
+    if report.is_quarantined {
+        let state = states::apply_state(engine, peer.region().get_id());
+        let state = state.ok().flatten().unwrap_or_default();
 
-        (
-            peers.map(|peer| self.report_of(peer)).collect(),
-            is_changing,
-        )
+        report.last_entry = (0, state.get_applied_index());
+    }
+    report
+}
+
+/// Returns whether the range of `peer` may be about to change.
+pub(super) fn is_changing(peer: &Peer<impl RaftLog>) -> bool {
+    // The log that a fenced peer applies may have splits and merges.
+    let is_replaying =
+        peer.is_fenced() && !peer.is_quarantined() && (peer.is_applying() || peer.has_work());
+
+    peer.is_restoring() || is_replaying
+}
+
+/// New regions that take over the data of `source`, or that are empty without one.
+pub(super) struct Rebuild {
+    pub(super) source: Option<u64>,
+    pub(super) regions: Vec<Region>,
+}
+
+/// The rebuilds that one synced write makes durable.
+pub(super) struct RebuildBatch<E: KvEngine> {
+    shard: Shard,
+    engine: E,
+    batch: E::WriteBatch,
+    rebuilds: Vec<Rebuild>,
+}
+
+impl<E: KvEngine> RebuildBatch<E> {
+    pub(super) fn new(shard: &Shard, engine: &E) -> Self {
+        RebuildBatch {
+            shard: shard.clone(),
+            engine: engine.clone(),
+            batch: engine.write_batch(),
+            rebuilds: Vec::new(),
+        }
     }
 
-    fn report_of(&self, peer: &Peer<L>) -> ReplicaReport {
-        let mut report = peer.replica_report();
-
-        // A recovery gets only what a quarantined replica has applied. Applied entries are
-        // committed, so their indexes compare without a term.
-        if report.is_quarantined {
-            let state = states::apply_state(&self.engine, peer.region().get_id());
-            let state = state.ok().flatten().unwrap_or_default();
-
-            report.last_entry = (0, state.get_applied_index());
-        }
-        report
+    pub(super) fn has_source(&self, region_id: u64) -> bool {
+        self.rebuilds
+            .iter()
+            .any(|rebuild| rebuild.source == Some(region_id))
     }
 
-    /// Replaces the stand-in for a replica of an old copy with the fenced replica itself.
-    ///
-    /// Such a replica must not vote, but its log is as valid as that of a lagging follower. After a
-    /// crash, only the log has the writes that the engine had not flushed.
-    pub(super) fn load_old_copy(&mut self, region_id: u64, now: Instant) -> Result<()> {
-        let peer = self.peers.get(&region_id);
-        let Some(stand_in) = peer.filter(|peer| is_stand_in(peer) && peer.is_initialized()) else {
-            return Ok(());
-        };
-        if !old_copy::is_distrusted(&self.engine, stand_in.me().get_id())? {
+    /// Reserves the ids of the new regions and adds their states, unless the rebuild is invalid.
+    pub(super) fn add(&mut self, rebuild: Rebuild, peers: &PeerTable<impl RaftLog>) -> Result<()> {
+        let source = rebuild.source.and_then(|region_id| peers.get(region_id));
+        if rebuild.source.is_some() && !source.is_some_and(is_idle_and_fenced) {
             return Ok(());
         }
-        let Some(state) = states::region_state(&self.engine, region_id)? else {
+
+        let whole = source.map_or_else(Region::default, |peer| peer.region().clone());
+        let Some(rest) = rest_of(&whole, &rebuild.regions) else {
             return Ok(());
         };
 
-        match Peer::load_fenced(self.context.clone(), &self.engine, state, now) {
-            Ok(peer) => self.insert(peer),
-            Err(Error::Corrupt { what, .. }) => {
-                tracing::warn!(region_id, error = what, "log of an old copy is not applied");
+        for region in &rebuild.regions {
+            let region_id = region.get_id();
+            let is_new = region_id != 0
+                && peers.get(region_id).is_none()
+                && states::region_state(&self.engine, region_id)?.is_none();
+
+            if !is_new || !self.is_sole_voter_of(region) {
+                return Ok(());
             }
-            Err(error) => return Err(error),
         }
+
+        let ranges = rebuild
+            .regions
+            .iter()
+            .map(|region| (region.get_id(), range_of(region)));
+        if !self
+            .shard
+            .meta()
+            .begin_rebuild(rebuild.source, ranges.collect())
+        {
+            return Ok(());
+        }
+
+        for region in &rebuild.regions {
+            states::put_new_region(&mut self.batch, region)?;
+        }
+        if rebuild.source.is_some() {
+            self.retire_source(whole, &rest)?;
+        }
+
+        self.rebuilds.push(rebuild);
         Ok(())
     }
 
-    /// Executes the steps of an unsafe recovery, and skips those that do not apply at the moment.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine cannot be read or written.
-    pub fn recover(&mut self, steps: Vec<RecoveryStep>, now: Instant) -> Result<()> {
-        let mut batch = self.engine.write_batch();
-        let mut rebuilt: Vec<(Option<u64>, Vec<Region>)> = Vec::new();
-        for step in steps {
-            let region_id = step.region_id();
-            if rebuilt.iter().any(|(source, _)| *source == Some(region_id)) {
-                continue;
-            }
-            match step {
-                RecoveryStep::Fence(_) => {
-                    self.load_old_copy(region_id, now)?;
+    /// Writes the tombstone of `source`, and deletes the `rest` of its data, which no new region
+    /// takes over.
+    fn retire_source(&mut self, mut source: Region, rest: &[Region]) -> Result<()> {
+        for range in rest {
+            snapshot::clear(range, &mut self.batch);
+        }
 
-                    if let Some(peer) = self.wake(region_id) {
-                        peer.fence(now);
-                    }
-                }
-                RecoveryStep::ApplyLog(_) => self.wake(region_id).map_or((), Peer::commit_log),
-                RecoveryStep::Destroy(_) => {
-                    if self.peers.get(&region_id).is_some_and(|it| it.is_fenced()) {
-                        self.destroy_peer_when_idle(region_id)?;
-                    }
-                }
-                RecoveryStep::Rebuild { source, regions } => {
-                    if self.begin_rebuild(source, &regions, &mut batch)? {
-                        rebuilt.push((source, regions));
-                    }
-                }
-            }
-        }
-        if rebuilt.is_empty() {
-            return Ok(());
-        }
-        let written = self.engine.write(batch, &WriteOptions::SYNCED);
-        let is_written = unless_full(written.map_err(Into::into))?;
-        for (source, regions) in rebuilt {
-            if !is_written {
-                self.meta.cancel_rebuild(&regions);
-                continue;
-            }
-            self.meta.finish_rebuild(source, &regions);
-            if let Some(region_id) = source {
-                self.output.events.push(Event::Removed { region_id });
-                self.forget_peer(region_id);
-            }
-            let ids: Vec<u64> = regions.iter().map(Region::get_id).collect();
-            tracing::info!(source, ?ids, "unsafe recovery has created regions");
-            self.queue_new_peers(&regions, true);
-        }
+        let source_id = source.get_id();
+        source.clear_region_epoch();
+
+        let mut tombstone = RegionLocalState::default();
+        tombstone.set_state(PeerState::Tombstone);
+        tombstone.set_region(source);
+
+        states::put_region_state(&mut self.batch, &tombstone)?;
+        states::delete_apply_state(&mut self.batch, source_id);
         Ok(())
     }
 
-    /// Reserves the ids of the new regions and adds the rebuild to `batch`, unless it is invalid.
-    fn begin_rebuild(
-        &self,
-        source: Option<u64>,
-        regions: &[Region],
-        batch: &mut E::WriteBatch,
-    ) -> Result<bool> {
-        let is_idle = |peer: &&Peer<L>| {
-            peer.is_fenced()
-                && peer.is_initialized()
-                && !peer.is_applying()
-                && !peer.is_restoring()
-                && peer.incoming_region().is_none()
-                && (peer.is_quarantined() || !peer.has_work())
+    fn is_sole_voter_of(&self, region: &Region) -> bool {
+        let [member] = region.get_peers() else {
+            return false;
         };
-        let peer = source.and_then(|id| self.peers.get(&id).map(|it| &**it).filter(is_idle));
-        let whole = peer.map_or_else(Region::default, |it| it.region().clone());
-        let is_valid = peer.is_some() == source.is_some()
-            && regions.iter().all(|it| self.is_new_sole_peer(it));
-        let Some(rest) = rest_of(&whole, regions).filter(|_| is_valid) else {
-            return Ok(false);
-        };
-        for region in regions {
-            if states::region_state(&self.engine, region.get_id())?.is_some() {
-                return Ok(false);
-            }
-        }
-        let ranges = regions.iter().map(|it| (it.get_id(), KeyRange::of(it)));
-        if !self.meta.begin_rebuild(source, ranges.collect()) {
-            return Ok(false);
-        }
-        for region in regions {
-            states::put_new_region(batch, region)?;
-        }
-        if let Some(peer) = peer {
-            rest.iter().for_each(|it| snapshot::clear(it, batch));
-            let mut tombstone = RegionLocalState::default();
-            tombstone.set_state(PeerState::Tombstone);
-            tombstone.set_region(whole);
-            tombstone.mut_region().clear_region_epoch();
-            states::put_region_state(batch, &tombstone)?;
-            states::delete_apply_state(batch, peer.region().get_id());
-        }
-        Ok(true)
+
+        member.get_id() != 0
+            && member.get_store_id() == self.shard.store_id()
+            && member.get_role() == PeerRole::Voter
     }
 
-    fn is_new_sole_peer(&self, region: &Region) -> bool {
-        let is_here = matches!(region.get_peers(), [peer] if peer.get_id() != 0
-            && peer.get_store_id() == self.context.store_id
-            && peer.get_role() == PeerRole::Voter);
-        is_here && region.get_id() != 0 && !self.peers.contains_key(&region.get_id())
+    /// Writes the batch, and returns its rebuilds. On a full disk they are cancelled instead.
+    pub(super) fn write(self) -> Result<Vec<Rebuild>> {
+        if self.rebuilds.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let written = self.engine.write(self.batch, &WriteOptions::SYNCED);
+        if unless_full(written.map_err(Into::into))? {
+            return Ok(self.rebuilds);
+        }
+
+        for rebuild in &self.rebuilds {
+            self.shard.meta().cancel_rebuild(&rebuild.regions);
+        }
+        Ok(Vec::new())
     }
+}
+
+fn is_idle_and_fenced(peer: &Peer<impl RaftLog>) -> bool {
+    peer.is_fenced()
+        && peer.is_initialized()
+        && !peer.is_applying()
+        && !peer.is_restoring()
+        && peer.incoming_region().is_none()
+        && (peer.is_quarantined() || !peer.has_work())
 }
 
 /// Returns the ranges of `whole` that `parts` leave out, or `None` unless there are parts and they

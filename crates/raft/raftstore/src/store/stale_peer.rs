@@ -5,19 +5,47 @@
 //! current peers, which the stale peer can ask next. All their stores may be gone, so it asks PD
 //! too.
 
+use engine_traits::KvEngine;
 use kvproto_messages::metapb::{self, Region};
 use kvproto_messages::raft_serverpb::{ExtraMessageType, PeerState, RaftMessage};
 use raft_log_engine::RaftLog;
-use runtime::Instant;
 
-use engine_traits::KvEngine;
-
-use super::Store;
-use super::incoming::tombstone_message;
 use super::merge::merge_notice;
 use crate::epoch::is_older;
-use crate::peer::{Notice, Peer, extra_message};
+use crate::peer::{Peer, extra_message};
 use crate::{Result, members, states};
+
+/// What the epoch of a message says about its receiver and its sender.
+pub(super) enum Staleness {
+    /// Both are members, as far as either knows.
+    None,
+    /// The receiver was removed from its region.
+    Receiver,
+    /// The sender was removed from its region.
+    Sender,
+    /// It is a tombstone message that the receiver's epoch has overtaken.
+    Message,
+}
+
+pub(super) fn staleness(peer: &Peer<impl RaftLog>, message: &RaftMessage) -> Staleness {
+    let own_epoch = peer.region().get_region_epoch();
+    let sender_epoch = message.get_region_epoch();
+
+    if message.get_is_tombstone() {
+        return if is_older(own_epoch, sender_epoch) {
+            Staleness::Receiver
+        } else {
+            Staleness::Message
+        };
+    }
+
+    let sender_store_id = message.get_from_peer().get_store_id();
+    let is_member = members::on_store(peer.region(), sender_store_id).is_some();
+    if peer.is_initialized() && !is_member && is_older(sender_epoch, own_epoch) {
+        return Staleness::Sender;
+    }
+    Staleness::None
+}
 
 /// Returns a peer's `MsgCheckStalePeer` without a recipient.
 pub(super) fn check_for_pd<L: RaftLog>(peer: &Peer<L>) -> RaftMessage {
@@ -37,73 +65,24 @@ fn check_for<L: RaftLog>(peer: &Peer<L>, to: &metapb::Peer) -> RaftMessage {
     extra_message(peer.region(), peer.me(), to, kind)
 }
 
-impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    /// Handles an extra message, which is not for raft-rs.
-    pub(super) fn receive_extra_message(
-        &mut self,
-        message: &RaftMessage,
-        now: Instant,
-    ) -> Result<()> {
-        self.receive_tag(message, now);
-        let (region_id, from) = (message.get_region_id(), message.get_from_peer());
-
-        let notice = Notice::from_bytes(message.get_extra_ctx());
-        if notice == Some(Notice::Stuck) {
-            self.receive_stuck_notice(message);
-        }
-        if let Some(notice) = notice
-            && let Some(peer) = self.wake_receiver(message)
-        {
-            peer.receive_notice(message, notice, now);
-        }
-        match message.get_extra_msg().get_field_type() {
-            // A peer that tries to wake up its leader has none.
-            ExtraMessageType::MsgCheckStalePeer | ExtraMessageType::MsgRegionWakeUp => {
-                let response = self.respond_to_stale_check(message)?;
-                self.output.messages.extend(response);
-            }
-            ExtraMessageType::MsgWantRollbackMerge => {
-                if let Some(peer) = self.wake_receiver(message) {
-                    peer.receive_rollback_request(message, now);
-                }
-            }
-            ExtraMessageType::MsgCheckStalePeerResponse => {
-                let peer = self.peers.get_mut(&region_id);
-                if let Some(peer) = peer.filter(|peer| peer.me() == message.get_to_peer()) {
-                    peer.cache_peers(message.get_extra_msg().get_check_peers());
-                }
-            }
-            ExtraMessageType::MsgSnapGenPrecheckRequest => self.receive_precheck(message),
-            ExtraMessageType::MsgSnapGenPrecheckResponse => {
-                let has_passed = message.get_extra_msg().get_snap_gen_precheck_passed();
-                if let Some(peer) = self.wake_receiver(message) {
-                    peer.precheck_responded(from.get_id(), has_passed);
-                }
-            }
-            // The other types belong to features that this store lacks, and need no response.
-            _ => {}
-        }
-        Ok(())
+/// Compares the sender of `check` with the local peer or, without one, with its tombstone.
+pub(super) fn respond_to_check(
+    check: &RaftMessage,
+    peer: Option<&Peer<impl RaftLog>>,
+    engine: &impl KvEngine,
+) -> Result<Option<RaftMessage>> {
+    if let Some(peer) = peer {
+        let region = peer.is_initialized().then(|| peer.region());
+        return Ok(region.and_then(|region| stale_peer_response(check, region)));
     }
 
-    /// Returns the peer to which a message is addressed, and schedules it for the next round.
-    pub(super) fn wake_receiver(&mut self, message: &RaftMessage) -> Option<&mut Peer<L>> {
-        let peer = self.wake(message.get_region_id());
-        peer.filter(|peer| peer.me().get_id() == message.get_to_peer().get_id())
-    }
+    let state = states::region_state(engine, check.get_region_id())?;
+    let Some(tombstone) = state.filter(|state| state.get_state() == PeerState::Tombstone) else {
+        return Ok(None);
+    };
 
-    /// Compares the sender with the local peer or its tombstone.
-    fn respond_to_stale_check(&self, check: &RaftMessage) -> Result<Option<RaftMessage>> {
-        if let Some(peer) = self.peers.get(&check.get_region_id()) {
-            let region = peer.is_initialized().then(|| peer.region());
-            return Ok(region.and_then(|region| stale_peer_response(check, region)));
-        }
-        let state = states::region_state(&self.engine, check.get_region_id())?;
-        let state = state.filter(|state| state.get_state() == PeerState::Tombstone);
-        Ok(state.and_then(|state| {
-            merge_notice(check, &state).or_else(|| stale_peer_response(check, state.get_region()))
-        }))
-    }
+    let notice = merge_notice(check, &tombstone);
+    Ok(notice.or_else(|| stale_peer_response(check, tombstone.get_region())))
 }
 
 /// Builds the response to a peer with a stale epoch: a tombstone message, or the current peers.
@@ -111,12 +90,25 @@ pub(crate) fn stale_peer_response(check: &RaftMessage, region: &Region) -> Optio
     if !is_older(check.get_region_epoch(), region.get_region_epoch()) {
         return None;
     }
+
     let mut response = tombstone_message(check, region);
     if members::by_id(region, check.get_from_peer().get_id()).is_some() {
         response.set_is_tombstone(false);
+
         let extra = response.mut_extra_msg();
         extra.set_field_type(ExtraMessageType::MsgCheckStalePeerResponse);
         extra.set_check_peers(region.get_peers().into());
     }
     Some(response)
+}
+
+/// Builds the tombstone message that notifies the sender of its removal from the region.
+pub(super) fn tombstone_message(message: &RaftMessage, region: &Region) -> RaftMessage {
+    let mut notice = RaftMessage::default();
+    notice.set_region_id(region.get_id());
+    notice.set_from_peer(message.get_to_peer().clone());
+    notice.set_to_peer(message.get_from_peer().clone());
+    notice.set_region_epoch(region.get_region_epoch().clone());
+    notice.set_is_tombstone(true);
+    notice
 }

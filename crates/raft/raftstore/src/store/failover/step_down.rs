@@ -8,15 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use engine_traits::KvEngine;
 use fail::fail_point;
 use kvproto_messages::metapb::Region;
 use liveness::Liveness;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
 
-use super::Store;
+use super::Neighbors;
 use crate::members;
+use crate::store::PeerTable;
 
 /// Support that returns within this time fails no request. After it, redirected clients find the
 /// new leader.
@@ -74,42 +74,44 @@ impl Partition {
                 lost > 0 && lost * 2 >= set.len()
             })
     }
-}
 
-impl<E: KvEngine, L: RaftLog> Store<E, L> {
-    /// When a grace period ends, makes the peers without a reachable quorum step down.
-    pub(super) fn step_down_without_quorum(&mut self, liveness: &Liveness, now: Instant) {
-        let partition = &mut self.failover.partition;
-        if partition.next_end().is_none_or(|end| now < end) {
-            return;
+    /// When a grace period ends, makes the leaders without a reachable quorum step down. Returns
+    /// their regions.
+    pub(super) fn step_down(
+        &mut self,
+        neighbors: &Neighbors,
+        peers: &mut PeerTable<impl RaftLog>,
+        liveness: &Liveness,
+        now: Instant,
+    ) -> Vec<u64> {
+        if self.next_end().is_none_or(|end| now < end) {
+            return Vec::new();
         }
-        partition.in_grace.retain(|_, end| now < *end);
-        fail_point!("raftstore_partitioned_leader_stays", |_| ());
-        partition.unreachable = liveness.missing_supporters();
-        partition
-            .unreachable
-            .retain(|it| !partition.in_grace.contains_key(it));
-        let mut led = Vec::new();
-        let partition = &self.failover.partition;
-        for region_id in self.failover.regions_on(&partition.unreachable) {
-            if let Some(peer) = self.peers.get_mut(&region_id)
-                && partition.leaves_no_quorum(peer.region())
+
+        self.in_grace.retain(|_, end| now < *end);
+        fail_point!("raftstore_partitioned_leader_stays", |_| Vec::new());
+
+        self.unreachable = liveness.missing_supporters();
+        self.unreachable
+            .retain(|store_id| !self.in_grace.contains_key(store_id));
+
+        let mut regions = Vec::new();
+        for region_id in neighbors.regions_on(&self.unreachable) {
+            if let Some(peer) = peers.get_mut(region_id)
+                && self.leaves_no_quorum(peer.region())
                 && peer.step_down(now)
             {
-                led.push(region_id);
+                regions.push(region_id);
             }
         }
-        if !led.is_empty() {
+
+        if !regions.is_empty() {
             tracing::warn!(
-                stores = ?partition.unreachable,
-                regions = led.len(),
+                stores = ?self.unreachable,
+                regions = regions.len(),
                 "leaders stepped down because these stores do not respond; check that they are running and reachable"
             );
         }
-        for region_id in led {
-            // The other stores may be down rather than partitioned, and then only this peer has all
-            // entries.
-            self.schedule_election(region_id, self.context.store_id, None, now);
-        }
+        regions
     }
 }

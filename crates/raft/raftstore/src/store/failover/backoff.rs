@@ -13,7 +13,7 @@ use std::time::Duration;
 use fail::fail_point;
 use runtime::Instant;
 
-use super::failover::TURN;
+use super::TURN;
 
 /// The campaigns that follow each other at the shortest interval. One lost message or split vote
 /// does not mean that anything is slow.
