@@ -151,7 +151,7 @@ fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         if matches!(command, Command::Status) {
             let report = verdict::fetch_if_permitted(&target)?;
             print(&Output::of(&report)?.show(style.json));
-            return Ok(report.verdict.exit_code().into());
+            return Ok(report.exit_code().into());
         }
         let output = output(command, target, style).await?;
         print(&output.show(style.json));

@@ -114,7 +114,7 @@ pub(crate) struct StoreInfo {
     labels: Vec<Label>,
     /// Available space and capacity in bytes, from the store's status.
     #[serde(skip)]
-    space: Option<(u64, u64)>,
+    pub(crate) space: Option<(u64, u64)>,
     /// Number of regions with a replica on this store.
     #[serde(skip)]
     pub(crate) regions: u64,
@@ -153,14 +153,6 @@ impl StoreInfo {
             .iter()
             .map(|it| format!("{}={}", it.key, it.value));
         labels.collect::<Vec<_>>().join(",")
-    }
-
-    /// Returns the free disk space in percent, if the store has reported it.
-    pub(crate) fn space_left(&self) -> Option<u64> {
-        let (available, capacity) = self.space?;
-        (u128::from(available) * 100)
-            .checked_div(u128::from(capacity))
-            .and_then(|percent| u64::try_from(percent).ok())
     }
 
     /// Returns whether PD has missed the store's heartbeats for a while.

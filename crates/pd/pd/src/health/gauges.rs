@@ -4,9 +4,10 @@ use cluster_control::internal::SCOPED_BACKUP_PREFIX;
 use cluster_control::last_backup;
 use kvproto::metapb::StoreState;
 use pd_etcd::EtcdState;
+use pd_health::internal::{Reach, StoreHealth, Survey};
+use pd_health::{Condition, Report, Verdict};
 use prometheus::GaugeVec;
 
-use super::{Condition, Reach, Report, StoreHealth, Survey, Verdict};
 use crate::metrics::{
     CLUSTER_STATUS, LAST_BACKUP, LAST_SCOPED_BACKUP, PROBLEMS, REGIONS_STATUS, VERDICT,
 };

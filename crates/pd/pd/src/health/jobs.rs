@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use cluster_control::internal::RESTORE_PREFIX;
-use serde::Serialize;
+use pd_health::internal::{Job, StoreStatus, Survey};
 
-use super::{StoreStatus, Survey};
 use crate::service::Shared;
 use crate::service::global_config::values_under;
 
@@ -21,13 +20,6 @@ const BARRIER_JOBS: [(&str, &str); 6] = [
     ("br-", "a job of BR"),
     ("lightning-", "an import by Lightning"),
 ];
-
-/// Work that has begun and not ended. A tool that was killed counts until its mark expires.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Job {
-    pub(super) id: String,
-    pub(super) title: String,
-}
 
 pub(crate) fn running_jobs(shared: &Shared, survey: &Survey) -> Vec<Job> {
     let now = shared.oracle.moment();

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use cluster_control::internal::RESTORE_PREFIX;
 use pd_core::gc::FOREVER;
+use pd_core::state::PdState;
+use pd_gc::internal::LogTask;
+use pd_health::internal::{BlockingBarrier, Leftovers, LogBackup};
 use pd_scheduler::internal::evictions;
 
-use super::feeds::LogBackup;
 use crate::service::{Shared, global_config};
 
 /// The bits of a timestamp below its milliseconds.
@@ -14,24 +16,6 @@ const LOGICAL_BITS: u32 = 18;
 
 /// TiDB's default, for a cluster in which PD does not run GC.
 const DEFAULT_GC_LIFE_TIME: Duration = Duration::from_secs(600);
-
-/// A GC barrier that is older than the GC life time.
-#[derive(Clone, Debug)]
-pub(crate) struct BlockingBarrier {
-    pub(crate) service_id: String,
-    /// How far the safe point would advance without it.
-    pub(crate) delay: Duration,
-    pub(crate) never_expires: bool,
-}
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Leftovers {
-    pub(crate) barriers: Vec<BlockingBarrier>,
-    pub(crate) unfinished_restores: u64,
-    /// The stores that are drained without a time limit.
-    pub(crate) drained_stores: Vec<u64>,
-    pub(crate) log_backup: Option<LogBackup>,
-}
 
 pub(super) fn collect(shared: &Shared) -> Leftovers {
     let now = shared.oracle.moment();
@@ -65,7 +49,20 @@ pub(super) fn collect(shared: &Shared) -> Leftovers {
             barriers: barriers.collect(),
             unfinished_restores: global_config::count_names(state.etcd(), RESTORE_PREFIX),
             drained_stores: drained_stores.unwrap_or_default(),
-            log_backup: LogBackup::of(state),
+            log_backup: log_backup(state),
         }
+    })
+}
+
+fn log_backup(state: &PdState) -> Option<LogBackup> {
+    let task = LogTask::of(state)?;
+
+    Some(LogBackup {
+        errors: task.errors(state),
+        needs_base: task.needs_base(state),
+        problem: task.problem(state),
+        name: task.name.0,
+        checkpoint: task.checkpoint.into_inner(),
+        is_paused: task.is_paused,
     })
 }

@@ -1,18 +1,12 @@
-//! The health of the cluster: the verdict of `tikv-ctl status`, the dashboard and the alerts.
+//! Runs PD's health checks, and publishes their results. `pd_health` has the rules.
 //!
 //! Heartbeats are too old to say whether a server may be stopped now. So each check probes all
-//! stores and members (`survey`), and a pure function judges their responses (`verdict`). A check
-//! is never older than the request that gets it.
+//! stores and members (`survey`). A check is never older than the request that gets it.
 
-mod condition;
-mod feeds;
 mod gauges;
-mod history;
 mod jobs;
 mod leftovers;
-mod stalls;
 mod survey;
-mod verdict;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -20,15 +14,13 @@ use std::time::Duration;
 
 use futures::future::select;
 use parking_lot::Mutex;
+use pd_health::internal::{Check, HISTORY_PREFIX, History, Sample, View, evaluate};
+pub use pd_health::{Condition, Report, Verdict};
 use pd_meta::meta_store::MetaStore;
 
-pub use self::condition::{Condition, Verdict};
-use self::history::History;
-pub(crate) use self::history::{KEPT_MS, Sample, View};
-pub(crate) use self::jobs::{Job, running_jobs};
+pub(crate) use self::jobs::running_jobs;
 use self::survey::Scope;
-pub(crate) use self::survey::{Reach, StoreHealth, StoreStatus, Survey, holes};
-pub use self::verdict::Report;
+pub(crate) use self::survey::holes;
 use crate::Result;
 use crate::service::Shared;
 
@@ -41,12 +33,6 @@ const FIRST_INTERVALS: [u64; 4] = [0, 1, 2, 4];
 /// other tasks in between.
 const LOAD_PAGE: usize = 512;
 const LOAD_PAUSE: Duration = Duration::from_millis(1);
-
-/// The result of one check.
-pub(crate) struct Check {
-    pub(crate) survey: Survey,
-    pub(crate) report: Report,
-}
 
 /// The state that the checks of one PD leader share.
 pub(crate) struct Monitor {
@@ -87,7 +73,7 @@ pub(crate) async fn check(shared: &Shared) -> Result<Check> {
 async fn run(shared: &Shared, scope: Scope) -> Result<Check> {
     let began = shared.runtime.clock.now();
     let survey = survey::collect(shared, scope).await?;
-    let report = verdict::evaluate(&survey);
+    let report = evaluate(&survey);
     if !shared.stop.is_triggered() {
         gauges::publish(&survey, &report);
         shared
@@ -111,11 +97,11 @@ pub(crate) async fn spread_floors(shared: &Shared) {
 
 async fn load_history(shared: &Shared) -> Result<History> {
     let mut history = History::default();
-    let mut from = history::PREFIX.to_vec();
+    let mut from = HISTORY_PREFIX.to_vec();
 
     loop {
         let mut page = shared.monitor.store.scan_page(&from, LOAD_PAGE)?;
-        page.retain(|(key, _)| key.starts_with(history::PREFIX));
+        page.retain(|(key, _)| key.starts_with(HISTORY_PREFIX));
 
         let Some((last_key, _)) = page.last() else {
             return Ok(history);

@@ -10,23 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cluster_control::extension::{Extension as _, StoreProfile};
-use cluster_control::store_warnings::{ProcessUsage, StoreWarnings};
-use cluster_control::{Error as CallError, Floors, Probe, ProbeRequest, RegionGroup, id_digest};
+use cluster_control::{Error as CallError, Floors, ProbeRequest, RegionGroup, id_digest};
 use futures::future::{join, join_all};
-use kvproto::metapb::{Peer, Store, StoreState};
-use kvproto::pdpb::StoreStats;
+use kvproto::metapb::Peer;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
 use pd_core::stores::{Condition as StoreCondition, is_gone, is_removed};
-use pd_scheduler::internal::{
-    CorruptDocument, Error as SchedulerError, RuleStatus, placement_settings,
-};
-use placement::Settings;
-use serde::{Deserialize, Serialize};
+use pd_health::internal::{Reach, RegionGroups, StoreHealth, Survey};
+use pd_scheduler::internal::{CorruptDocument, Error as SchedulerError, placement_settings};
 
-use super::leftovers::{self, Leftovers};
+use super::leftovers;
 use crate::service::Shared;
-use crate::{MemberHealth, Result, members};
+use crate::{Result, members};
 
 /// A store that takes longer to respond counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -42,126 +37,6 @@ pub(super) enum Scope {
     AllStores,
     /// Only those known to have the RPC. The others are judged by their store heartbeats.
     StoresWithProfile,
-}
-
-/// The outcome of a store's probe.
-#[derive(Clone, Debug)]
-pub(crate) enum Reach {
-    /// The store's response, and by how many milliseconds its clock is ahead of the cluster's.
-    Probed(Box<Probe>, i64),
-    /// The store runs, but its version has no probe.
-    Running,
-    Unreachable,
-}
-
-/// The state of a store, as the dashboard and its event log name it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum StoreStatus {
-    Up,
-    /// It runs, and its replicas are being moved away.
-    Leaving,
-    Stopping,
-    Unreachable,
-    Destroyed,
-}
-
-/// A store that is not a tombstone.
-#[derive(Clone, Debug)]
-pub(crate) struct StoreHealth {
-    pub(crate) store: Store,
-    /// The statistics of its last store heartbeat.
-    pub(crate) stats: StoreStats,
-    pub(crate) reach: Reach,
-}
-
-impl StoreHealth {
-    pub(crate) fn probe(&self) -> Option<&Probe> {
-        match &self.reach {
-            Reach::Probed(probe, _) => Some(probe),
-            Reach::Running | Reach::Unreachable => None,
-        }
-    }
-
-    /// Returns whether the store responds and is not shutting down.
-    pub(crate) fn is_live(&self) -> bool {
-        match &self.reach {
-            Reach::Probed(probe, _) => !probe.is_stopping,
-            Reach::Running => true,
-            Reach::Unreachable => false,
-        }
-    }
-
-    pub(crate) fn status(&self) -> StoreStatus {
-        match self.reach {
-            _ if self.store.get_physically_destroyed() => StoreStatus::Destroyed,
-            Reach::Unreachable => StoreStatus::Unreachable,
-            _ if !self.is_live() => StoreStatus::Stopping,
-            _ if self.store.get_state() == StoreState::Offline => StoreStatus::Leaving,
-            Reach::Probed(..) | Reach::Running => StoreStatus::Up,
-        }
-    }
-
-    /// Returns the CPU and the memory of its last heartbeat, while it is live.
-    pub(crate) fn usage(&self) -> Option<ProcessUsage> {
-        let usage = StoreWarnings::of(&self.stats).usage;
-        usage.filter(|_| self.is_live())
-    }
-
-    /// Returns the available space and the capacity in bytes.
-    pub(crate) fn space(&self) -> (u64, u64) {
-        let reported = (self.stats.get_available(), self.stats.get_capacity());
-        self.probe()
-            .map_or(reported, |it| (it.available, it.capacity))
-    }
-
-    /// Returns whether the store has only its reserve left, and so takes no new data.
-    pub(crate) fn is_full(&self) -> bool {
-        let (available, capacity) = self.space();
-        capacity > 0 && available == 0
-    }
-
-    pub(crate) fn label(&self, key: &str) -> Option<&str> {
-        let mut labels = self.store.get_labels().iter();
-        labels
-            .find(|it| it.get_key() == key)
-            .map(|it| it.get_value())
-    }
-
-    pub(crate) fn name(&self) -> String {
-        format!(
-            "server {} at {}",
-            self.store.get_id(),
-            self.store.get_address()
-        )
-    }
-}
-
-/// Everything that a verdict is based on.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Survey {
-    pub(crate) cluster_id: u64,
-    pub(crate) unix_ms: u64,
-    /// By how much the TSO is ahead of the cluster's clock.
-    pub(crate) tso_ahead_ms: u64,
-    pub(crate) settings: Settings,
-    pub(crate) stores: BTreeMap<u64, StoreHealth>,
-    pub(crate) tombstones: usize,
-    pub(crate) members: Vec<MemberHealth>,
-    /// See [`Group::displaced_cluster`](crate::Group::displaced_cluster).
-    pub(crate) displaced_cluster: Option<u64>,
-    /// The regions that have a leader.
-    pub(crate) led: Vec<RegionGroup>,
-    /// The regions that have none, as of their last heartbeats. A key range for which PD has no
-    /// region counts as one without voters.
-    pub(crate) leaderless: Vec<RegionGroup>,
-    pub(crate) is_recovering: bool,
-    pub(crate) leftovers: Leftovers,
-    /// By the last region heartbeats. `None` without placement rules.
-    pub(crate) rules: Option<RuleStatus>,
-    /// The stored documents that do not parse. `settings`, `rules` and `leftovers` have defaults in
-    /// their place, because a check must still say which servers are down.
-    pub(crate) corrupt_documents: Vec<CorruptDocument>,
 }
 
 pub(super) async fn collect(shared: &Shared, scope: Scope) -> Result<Survey> {
@@ -346,7 +221,7 @@ pub(crate) fn holes(state: &PdState) -> Vec<(&[u8], &[u8])> {
 }
 
 fn grouped<'a>(regions: impl Iterator<Item = &'a RegionInfo>) -> Vec<RegionGroup> {
-    let mut counts = BTreeMap::<RegionGroup, u64>::new();
+    let mut groups = RegionGroups::default();
     for info in regions {
         let peers = info.region.get_peers().iter();
         let mut group = RegionGroup::of(peers.map(|it| (it.get_store_id(), it.get_role())));
@@ -356,10 +231,7 @@ fn grouped<'a>(regions: impl Iterator<Item = &'a RegionInfo>) -> Vec<RegionGroup
             .map(|it| it.get_peer().get_store_id());
         group.down = down.collect();
         group.lagging = info.pending_peers.iter().map(Peer::get_store_id).collect();
-        *counts.entry(group).or_default() += 1;
+        groups.add(group);
     }
-    let counted = counts.into_iter();
-    counted
-        .map(|(group, count)| RegionGroup { count, ..group })
-        .collect()
+    groups.finish()
 }

@@ -15,6 +15,7 @@ use logger::Redacted;
 use pd_core::gc::FOREVER;
 use pd_core::regions::RegionInfo;
 use pd_core::state::PdState;
+use pd_health::internal::{Check, KEPT_MS, StoreHealth, Survey};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -22,7 +23,7 @@ use serde_json::{Value, json};
 use super::heat_map::heat_map;
 use super::regions::size_mib;
 use super::{Http, HttpResult, bad_request, gc, http_error};
-use crate::health::{self, StoreHealth, Survey};
+use crate::health;
 use crate::service::Shared;
 use crate::service::global_config::value_of;
 
@@ -137,7 +138,7 @@ struct TimeRange {
 impl TimeRange {
     fn milliseconds(&self, now_ms: u64) -> RangeInclusive<u64> {
         let seconds = self.seconds.unwrap_or(RANGE_SECONDS_DEFAULT);
-        let length_ms = seconds.clamp(1, health::KEPT_MS / 1000) * 1000;
+        let length_ms = seconds.clamp(1, KEPT_MS / 1000) * 1000;
 
         let to_ms = self.until.unwrap_or(now_ms).min(now_ms);
         to_ms.saturating_sub(length_ms)..=to_ms
@@ -146,7 +147,7 @@ impl TimeRange {
 
 async fn overview(http: &Http, range: TimeRange) -> HttpResult<Value> {
     let shared = http.shared();
-    let health::Check { survey, report } = health::check(shared).await?;
+    let Check { survey, report } = health::check(shared).await?;
     let (count, running) = shared.scheduler.with_operators(|all| {
         let shown = all.iter().take(ROWS_MAX).map(|(operator, done)| {
             json!({

@@ -4,6 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
+use kvproto::pdpb;
+use pd_health::MemberHealth;
 use runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +22,7 @@ const PING_MAX: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Deserialize)]
-struct MemberHealth {
+struct MemberRole {
     member_id: u64,
     is_voter: Option<bool>,
 }
@@ -138,7 +140,7 @@ pub(crate) fn fetch(pd: &PdEndpoints, target: &Target) -> anyhow::Result<Members
         .flat_map(|it| it.client_urls.clone())
         .collect();
     let servers = survey::pd_servers(&quick, &urls, PING_MAX)?;
-    let health: Vec<MemberHealth> = pd.read("/pd/api/v1/health").unwrap_or_default();
+    let health: Vec<MemberRole> = pd.read("/pd/api/v1/health").unwrap_or_default();
     let member = |found: MemberInfo| {
         let server = found
             .client_urls
@@ -166,17 +168,22 @@ pub(crate) fn fetch(pd: &PdEndpoints, target: &Target) -> anyhow::Result<Members
 }
 
 impl Members {
-    /// Returns the names of the unreachable members, for messages.
-    pub(crate) fn unreachable(&self) -> Vec<String> {
-        let unreachable = self.0.iter().filter(|member| !member.reachable);
-        let name = |it: &Member| format!("PD member {} at {}", it.name, it.urls.join(","));
-        unreachable.map(name).collect()
-    }
+    /// Returns the members as a health check takes them.
+    pub(crate) fn health(&self) -> Vec<MemberHealth> {
+        let health_of = |member: &Member| {
+            let mut record = pdpb::Member::default();
+            record.set_name(member.name.clone());
+            record.set_member_id(member.id);
+            record.set_client_urls(member.urls.clone().into());
 
-    /// Returns whether some members are unreachable and the quorum needs all remaining ones.
-    pub(crate) fn are_at_risk(&self) -> bool {
-        let reachable = self.0.iter().filter(|member| member.reachable).count();
-        reachable < self.0.len() && reachable <= self.0.len() / 2 + 1
+            let mut health = MemberHealth::new(record);
+            health.is_voter = !member.is_learner;
+            health.is_reachable = member.reachable;
+            health.other_cluster = member.other_cluster;
+            health
+        };
+
+        self.0.iter().map(health_of).collect()
     }
 
     fn find(&self, name: &str) -> anyhow::Result<&Member> {

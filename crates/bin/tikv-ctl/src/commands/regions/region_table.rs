@@ -57,14 +57,10 @@ impl ClusterState {
         })
     }
 
-    /// Returns the number of voters of a region, and how many of them are up.
-    pub(crate) fn voters(&self, region: &RegionInfo) -> (usize, usize) {
-        let voters = region
-            .peers
-            .iter()
-            .filter(|peer| peer.role() != Role::Learner);
-        let alive = voters.clone().filter(|peer| !self.is_down(region, peer));
-        (voters.count(), alive.count())
+    /// Returns whether the region has a leader whose store is up.
+    pub(crate) fn has_leader(&self, region: &RegionInfo) -> bool {
+        let leader = region.leader_store();
+        leader.is_some_and(|store_id| !self.is_unreachable(store_id))
     }
 
     /// Returns the achievable replica count. With too few stores it is odd, because an even count
@@ -95,8 +91,7 @@ impl ClusterState {
             Some(regions) => regions.contains(&region.id),
             None => voters < self.replicas_possible(),
         };
-        let leader = region.leader_store();
-        if leader.is_none_or(|store_id| self.is_unreachable(store_id)) {
+        if !self.has_leader(region) {
             Health::NoLeader
         } else if any(&|peer| self.is_down(region, peer)) {
             Health::PeerDown

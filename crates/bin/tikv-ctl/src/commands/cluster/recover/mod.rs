@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use pd_health::Condition;
 use runtime::Runtime;
 use serde::Deserialize;
 use serde_json::json;
@@ -302,7 +303,7 @@ impl Guide<'_> {
                 .map_err(|it| anyhow!("PD rejected the recovery: {it}"))
         };
         let health = verdict::fetch(target);
-        if health.has("two_clusters") {
+        if health.has(Condition::TWO_CLUSTERS) {
             bail!(
                 "two clusters use these PD addresses: stop the servers of the newer one, and run this command on the older one; see {} status",
                 target.call()

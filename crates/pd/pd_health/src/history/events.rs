@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::{Check, Condition, Job, StoreHealth, StoreStatus, Verdict};
+use super::{Check, Job};
+use crate::survey::{StoreHealth, StoreStatus};
+use crate::{Condition, Verdict};
 
 /// How an event bears on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +23,7 @@ enum Severity {
 /// A change that a check has noticed. It has happened since the check before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct Event {
+pub struct Event {
     pub(super) unix_ms: u64,
     severity: Severity,
     text: String,

@@ -8,7 +8,7 @@ use kvproto::pdpb::Member;
 use test_case::test_case;
 
 use super::*;
-use crate::health::leftovers::BlockingBarrier;
+use crate::survey::BlockingBarrier;
 
 /// Returns a cluster in which each of the stores has a voter of 5 regions and a PD member.
 fn cluster(stores: u64) -> Survey {

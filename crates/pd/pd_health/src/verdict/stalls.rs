@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use cluster_control::store_warnings::StoreWarnings;
 
-use super::verdict::Findings;
-use super::{Condition, Survey};
+use super::Findings;
+use crate::Condition;
+use crate::survey::Survey;
 
 /// A problem names at most this many regions.
 const NAMED_MAX: usize = 10;

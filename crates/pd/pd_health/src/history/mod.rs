@@ -14,14 +14,15 @@ use pd_meta::meta_store::MetaBatch;
 use runtime::Instant;
 use serde::Serialize;
 
-pub(crate) use self::events::Event;
+pub use self::events::Event;
 use self::events::Facts;
-pub(crate) use self::samples::Sample;
+pub use self::samples::Sample;
 use self::samples::Sampler;
-use super::{Check, Job};
+use crate::Report;
+use crate::survey::Survey;
 
 /// All keys of the history begin with this.
-pub(super) const PREFIX: &[u8] = b"history/";
+pub const PREFIX: &[u8] = b"history/";
 /// Followed by the time in big-endian milliseconds.
 const SAMPLE_PREFIX: &[u8] = b"history/sample/";
 /// Followed by the event's number, in big-endian order.
@@ -29,7 +30,7 @@ const EVENT_PREFIX: &[u8] = b"history/event/";
 const FACTS_KEY: &[u8] = b"history/facts";
 
 /// The age at which an entry is dropped.
-pub(crate) const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
+pub const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 /// Bounds the log of a condition that comes and goes all day.
 const EVENTS_MAX: usize = 5000;
 
@@ -37,21 +38,40 @@ const EVENTS_MAX: usize = 5000;
 const VIEW_SAMPLES_MAX: u64 = 360;
 const VIEW_EVENTS_MAX: usize = 200;
 
+/// The result of one check.
+pub struct Check {
+    /// What it has found.
+    pub survey: Survey,
+    /// What follows from that.
+    pub report: Report,
+}
+
+/// Work that has begun and not ended. A tool that was killed counts until its mark in PD expires.
+#[derive(Clone, Debug, Serialize)]
+pub struct Job {
+    /// Tells it from other jobs.
+    pub id: String,
+    /// What it is, such as "a backup".
+    pub title: String,
+}
+
 /// The history of a time range.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct View {
+pub struct View {
     /// Each sample stands for those of this many milliseconds.
-    pub(crate) step_ms: u64,
+    pub step_ms: u64,
     /// The oldest first.
-    pub(crate) samples: Vec<Sample>,
+    pub samples: Vec<Sample>,
     /// The latest first.
-    pub(crate) events: Vec<Event>,
-    pub(crate) event_count: usize,
+    pub events: Vec<Event>,
+    /// The number of events in the range, including those that are left out.
+    pub event_count: usize,
 }
 
+/// The samples and the events of the last day.
 #[derive(Default)]
-pub(super) struct History {
+pub struct History {
     /// By time.
     samples: BTreeMap<u64, Sample>,
     /// By number. Times would not order them, because the clocks of PD's members differ.
@@ -80,7 +100,7 @@ fn to_json(entry: &impl Serialize) -> Vec<u8> {
 
 impl History {
     /// Adds a stored entry.
-    pub(super) fn load(&mut self, key: &[u8], value: &[u8]) -> serde_json::Result<()> {
+    pub fn load(&mut self, key: &[u8], value: &[u8]) -> serde_json::Result<()> {
         if let Some(unix_ms) = number_in(key, SAMPLE_PREFIX) {
             self.samples.insert(unix_ms, serde_json::from_slice(value)?);
         } else if let Some(number) = number_in(key, EVENT_PREFIX) {
@@ -91,12 +111,13 @@ impl History {
         Ok(())
     }
 
-    pub(super) fn take_unsaved(&mut self) -> MetaBatch {
+    /// Returns the writes that PD's metadata lacks.
+    pub fn take_unsaved(&mut self) -> MetaBatch {
         std::mem::take(&mut self.unsaved)
     }
 
     /// Records a check that `leader` began at `began`.
-    pub(super) fn record(&mut self, began: Instant, check: &Check, jobs: &[Job], leader: &str) {
+    pub fn record(&mut self, began: Instant, check: &Check, jobs: &[Job], leader: &str) {
         let unix_ms = check.survey.unix_ms;
 
         // Checks run concurrently. An older one that ends late would undo the events of a newer.
@@ -171,11 +192,13 @@ impl History {
         }
     }
 
-    pub(super) fn latest_sample(&self) -> Option<Sample> {
+    /// Returns the last sample.
+    pub fn latest_sample(&self) -> Option<Sample> {
         self.samples.values().next_back().cloned()
     }
 
-    pub(super) fn view(&self, range_ms: RangeInclusive<u64>) -> View {
+    /// Returns the history between two times, in milliseconds since the Unix epoch.
+    pub fn view(&self, range_ms: RangeInclusive<u64>) -> View {
         let step_ms = (range_ms.end() - range_ms.start())
             .div_ceil(VIEW_SAMPLES_MAX)
             .max(1);

@@ -4,7 +4,9 @@
 //! stopping and has disk space. The cluster is healthy only if every quorum survives the loss of
 //! any one server.
 
+mod feeds;
 mod operations;
+mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +16,8 @@ use kvproto::metapb::StoreState;
 use pd_scheduler::internal::schedulers::SLOW_SCORE;
 use serde::Serialize;
 
-use super::{Condition, Reach, StoreHealth, Survey, Verdict};
-use crate::MemberHealth;
+use crate::survey::{Reach, StoreHealth, Survey};
+use crate::{Condition, MemberHealth, Verdict};
 
 /// Free disk space below this percentage is a problem.
 const SPACE_LEFT_MIN: u128 = 20;
@@ -55,7 +57,7 @@ pub struct Report {
 
 /// The findings so far.
 #[derive(Default)]
-pub(super) struct Findings {
+struct Findings {
     problems: Vec<(Condition, u64, String)>,
     notes: Vec<String>,
     next: Vec<String>,
@@ -63,17 +65,17 @@ pub(super) struct Findings {
 
 impl Findings {
     /// Adds a problem, unless `count` is 0. Returns whether it did.
-    pub(super) fn problem(&mut self, condition: Condition, count: u64, text: String) -> bool {
+    fn problem(&mut self, condition: Condition, count: u64, text: String) -> bool {
         self.problems
             .extend((count > 0).then_some((condition, count, text)));
         count > 0
     }
 
-    pub(super) fn note(&mut self, text: String) {
+    fn note(&mut self, text: String) {
         self.notes.push(text);
     }
 
-    pub(super) fn advise(&mut self, step: impl Into<String>) {
+    fn advise(&mut self, step: impl Into<String>) {
         let step = step.into();
         if !self.next.contains(&step) {
             self.next.push(step);
@@ -81,7 +83,8 @@ impl Findings {
     }
 }
 
-pub(super) fn evaluate(survey: &Survey) -> Report {
+/// Judges a survey.
+pub fn evaluate(survey: &Survey) -> Report {
     let mut found = Findings::default();
     check_identity(survey, &mut found);
     check_quorums(survey, &mut found);
@@ -91,8 +94,8 @@ pub(super) fn evaluate(survey: &Survey) -> Report {
         .values()
         .for_each(|it| check_store(survey, it, &mut found));
     check_replicas(survey, &mut found);
-    super::stalls::check(survey, &mut found);
-    super::feeds::check(survey, &mut found);
+    stalls::check(survey, &mut found);
+    feeds::check(survey, &mut found);
     check_rules(survey, &mut found);
     check_clocks(survey, &mut found);
     check_settings(survey, &mut found);
@@ -130,7 +133,8 @@ pub(super) fn evaluate(survey: &Survey) -> Report {
 }
 
 impl Survey {
-    pub(crate) fn is_live(&self, store_id: u64) -> bool {
+    /// Returns whether a store responds and is not shutting down.
+    pub fn is_live(&self, store_id: u64) -> bool {
         self.stores.get(&store_id).is_some_and(StoreHealth::is_live)
     }
 
@@ -148,7 +152,7 @@ impl Survey {
     }
 
     /// Returns the number of regions with a leader for which `holds` is true.
-    pub(super) fn count_led(&self, holds: impl Fn(&RegionGroup) -> bool) -> u64 {
+    pub fn count_led(&self, holds: impl Fn(&RegionGroup) -> bool) -> u64 {
         self.led
             .iter()
             .filter(|it| holds(it))
@@ -157,7 +161,7 @@ impl Survey {
     }
 
     /// Returns the number of regions with too few voters, and of those with too many.
-    pub(super) fn with_few_and_extra_voters(&self) -> (u64, u64) {
+    pub fn with_few_and_extra_voters(&self) -> (u64, u64) {
         if let Some(rules) = &self.rules {
             return (
                 rules.few_voters.len() as u64,
@@ -172,7 +176,8 @@ impl Survey {
         )
     }
 
-    pub(super) fn has_down_voter(&self, group: &RegionGroup) -> bool {
+    /// Returns whether a voter of these regions is on a store that is not live, or is down.
+    pub fn has_down_voter(&self, group: &RegionGroup) -> bool {
         group
             .voter_stores()
             .any(|id| !self.is_live(id) || group.down.contains(&id))

@@ -8,7 +8,7 @@ use cluster_control::Traffic;
 use runtime::Instant;
 use serde::{Deserialize, Serialize};
 
-use crate::health::Survey;
+use crate::survey::Survey;
 
 /// Checks that follow each other more closely share a sample, unless a store has come or gone.
 const SPACING: Duration = Duration::from_secs(5);
@@ -16,7 +16,7 @@ const SPACING: Duration = Duration::from_secs(5);
 /// The state at a check, and the client requests since the sample before.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(crate) struct Sample {
+pub struct Sample {
     pub(super) unix_ms: u64,
     pub(super) stores_up: u64,
     pub(super) leaderless_regions: u64,

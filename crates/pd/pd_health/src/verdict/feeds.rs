@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use cluster_control::internal::feeds::{FeedKind, FeedStatus};
 use cluster_control::store_warnings::StoreWarnings;
-use pd_core::state::PdState;
-use pd_gc::internal::LogTask;
 
-use super::verdict::Findings;
-use super::{Condition, Survey};
+use super::Findings;
+use crate::Condition;
+use crate::survey::{LogBackup, Survey};
 
 /// A feed that is further behind is a problem. Its report may be one heartbeat old.
 const FEED_LAG_MAX: Duration = Duration::from_secs(60);
@@ -19,33 +18,6 @@ const LOG_LAG_MAX: Duration = Duration::from_secs(10 * 60);
 const LISTED_MAX: usize = 10;
 
 const LOGICAL_BITS: u32 = 18;
-
-/// The task of the log backup.
-#[derive(Clone, Debug)]
-pub(crate) struct LogBackup {
-    pub(super) name: String,
-    checkpoint: u64,
-    is_paused: bool,
-    needs_base: bool,
-    problem: Option<String>,
-    /// What the stores have said when they paused it.
-    errors: Vec<String>,
-}
-
-impl LogBackup {
-    pub(super) fn of(state: &PdState) -> Option<LogBackup> {
-        let task = LogTask::of(state)?;
-
-        Some(LogBackup {
-            errors: task.errors(state),
-            needs_base: task.needs_base(state),
-            problem: task.problem(state),
-            name: task.name.0,
-            checkpoint: task.checkpoint.into_inner(),
-            is_paused: task.is_paused,
-        })
-    }
-}
 
 /// A consumer on the store where it is slowest.
 struct Slowest {
