@@ -7,6 +7,7 @@ use super::graph::{Graph, Layer, Purpose};
 /// `documents` checks that the code map in docs/ARCHITECTURE.md has the same arrows.
 pub(super) const WITHIN: &[(&str, &str)] = &[
     ("runtime", "yatp"),
+    ("runtime", "http_port"),
     ("kvproto_codegen", "kvproto_core"),
     ("kvproto_codegen", "kvproto_messages"),
     ("kvproto_codegen", "kvproto"),

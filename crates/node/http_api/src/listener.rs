@@ -6,15 +6,13 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
-use hyper::server::conn::http1;
+use http_port::internal::{Accepted, EventLoop, Http1Limits, accept_all};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
 use security::internal::{Caller, Gate, identity_of};
 use security::{ClientCertificate, HttpAcceptor, HttpVersions, Security};
@@ -22,7 +20,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio_io_timeout::TimeoutWriter;
 
 use crate::dispatch::Api;
 use crate::keyspaces::Keyspaces;
@@ -34,16 +31,17 @@ use crate::watch::Watches;
 
 /// The connections that wait to be accepted, as when the watches of a stopped server move here.
 const BACKLOG: u32 = 4096;
-/// The pause after a failed accept, for example because too many files are open.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a connection may be idle between requests. A load balancer should be the one to close
-/// it, commonly after 60 s: otherwise it may send a request just as this server closes.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a client may leave a response unread.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The size of a request head. Hyper limits the URL in it to 64 KiB.
-const HEAD_BYTES_MAX: usize = 128 << 10;
+const LIMITS: Http1Limits = Http1Limits {
+    // A load balancer should be the one to close an idle connection, commonly after 60 s. Otherwise
+    // it may send a request just as this server closes.
+    head_timeout: Duration::from_secs(75),
+    // Hyper limits the URL in it to 64 KiB.
+    head_bytes_max: 128 << 10,
+    read_timeout: None,
+    write_timeout: Duration::from_secs(30),
+};
+
 /// How long the rest of a rejected body is read and discarded.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,15 +95,10 @@ impl ApiServer {
         let mut threads = Vec::new();
         let mut handles = Vec::new();
         for index in 0..options.threads {
-            let mut builder = tokio::runtime::Builder::new_current_thread();
-            let event_loop = builder.enable_all().build()?;
-            handles.push(event_loop.handle().clone());
+            let event_loop = EventLoop::start(&format!("http-api-{index}"), runtime, &stopping)?;
 
-            // The future blocks its thread in tokio's event loop.
-            let stopped = stopping.wait();
-            let thread = async move { event_loop.block_on(stopped) };
-            let name = format!("http-api-{index}");
-            threads.push(runtime.spawner.spawn_dedicated(&name, thread));
+            handles.push(event_loop.handle);
+            threads.push(event_loop.thread);
         }
 
         let first_thread = handles[0].clone();
@@ -204,46 +197,32 @@ impl Connections {
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, threads: Vec<Handle>) {
-        let accepting = async {
-            for thread in threads.iter().cycle() {
-                if let Err(error) = self.accept_one(&listener, thread).await {
-                    tracing::warn!(%error, "failed to accept a connection of the HTTP API");
-                    self.api.runtime.timer.sleep(ACCEPT_PAUSE).await;
+        let mut accepted_count = 0;
+
+        let open = |accepted: Accepted| {
+            let thread = &threads[accepted_count % threads.len()];
+            accepted_count += 1;
+
+            // The socket moves to the event loop of its thread.
+            let stream = accepted.stream.into_std();
+            let connections = self.clone();
+
+            thread.spawn(async move {
+                let served = async { connections.serve(stream?, accepted.address).await };
+                if let Err(error) = served.await {
+                    tracing::debug!(%error, "connection of the HTTP API closed with an error");
                 }
-            }
+                drop(accepted.slot);
+            });
         };
 
-        tokio::select! {
-            () = self.draining.wait() => {}
-            () = accepting => {}
-        }
-    }
-
-    /// At the limit, further connections wait in the backlog.
-    async fn accept_one(
-        self: &Arc<Self>,
-        listener: &TcpListener,
-        thread: &Handle,
-    ) -> io::Result<()> {
-        let slot = self.slots.clone().acquire_owned().await;
-        let (stream, address) = listener.accept().await?;
-
-        // The socket moves to the event loop of its thread.
-        let stream = stream.into_std()?;
-        let connections = self.clone();
-
-        thread.spawn(async move {
-            if let Err(error) = connections.serve(stream, address).await {
-                tracing::debug!(%error, "connection of the HTTP API closed with an error");
-            }
-            drop(slot);
-        });
-        Ok(())
+        let slots = Some(self.slots.clone());
+        let timer = self.api.runtime.timer.clone();
+        accept_all(listener, slots, timer, self.draining.clone(), open).await;
     }
 
     async fn serve(&self, stream: std::net::TcpStream, address: SocketAddr) -> io::Result<()> {
         let mut stream = TcpStream::from_std(stream)?;
-        stream.set_nodelay(true)?;
 
         match &self.acceptor {
             None => self.serve_requests(&mut stream, None).await?,
@@ -291,31 +270,11 @@ impl Connections {
         stream: impl AsyncRead + AsyncWrite,
         caller: Option<Caller>,
     ) -> io::Result<()> {
-        let mut stream = TimeoutWriter::new(stream);
-        stream.set_timeout(Some(WRITE_TIMEOUT));
-
         let service = service_fn(|request| {
             let response = self.api.respond(caller.clone(), request);
             response.map(Ok::<_, Infallible>).boxed()
         });
 
-        // Without vectored writes hyper would copy each body: past its budget, for each watcher.
-        let connection = http1::Builder::new()
-            .writev(true)
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE_TIMEOUT)
-            .max_buf_size(HEAD_BYTES_MAX)
-            .serve_connection(TokioIo::new(Box::pin(stream)), service);
-        let mut connection = pin!(connection);
-
-        let outcome = tokio::select! {
-            biased;
-            outcome = &mut connection => outcome,
-            () = self.draining.wait() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
-        };
-        outcome.map_err(io::Error::other)
+        LIMITS.serve(stream, service, self.draining.wait()).await
     }
 }

@@ -24,13 +24,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{Either, ready, select};
+use futures::future::{Either, pending, ready, select};
+use http_port::internal::{Accepted, EventLoop, Http1Limits, accept_all};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
-use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, Shutdown, Timer};
@@ -39,7 +38,6 @@ use security::internal::{CALLER_HEADER, Caller, Gate, Identity, identity_of};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
-use tokio_io_timeout::TimeoutStream;
 
 use crate::connection_slots::{ConnectionSlots, Slot};
 use crate::port::Backend;
@@ -55,22 +53,21 @@ const FIRST_BYTES_MAX: Duration = Duration::from_secs(10);
 const BACKEND_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The pause between peeks at a preface that arrives in pieces.
 const PIECE_PAUSE: Duration = Duration::from_millis(20);
-/// The pause after a failed accept, usually for lack of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The maximum number of connections whose protocol is not yet known.
 const UNDECIDED_MAX: usize = 1024;
 /// The maximum number of HTTP/1.1 connections.
 const HTTP_MAX: usize = 256;
 /// The maximum number of TLS connections that carry gRPC.
 const TUNNELS_MAX: usize = 4096;
-/// The timeout for the head of an HTTP/1.1 request.
-const HEAD_MAX: Duration = Duration::from_secs(10);
-/// The idle timeout of an HTTP/1.1 connection.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// The longest head of a request.
-const HEAD_BYTES_MAX: usize = 64 << 10;
 /// One direction's buffer of an encrypted connection.
 const COPY_BYTES: usize = 32 << 10;
+
+const HTTP_LIMITS: Http1Limits = Http1Limits {
+    head_timeout: Duration::from_secs(10),
+    head_bytes_max: 64 << 10,
+    read_timeout: Some(Duration::from_secs(60)),
+    write_timeout: Duration::from_secs(60),
+};
 
 /// The gRPC server that connections are handed to.
 pub(crate) type SharedGrpc = Arc<Mutex<grpcio::Server>>;
@@ -91,7 +88,6 @@ struct Dispatcher {
 pub(crate) fn listen(address: &str) -> Result<(TcpListener, SocketAddr)> {
     let bind = || -> io::Result<(TcpListener, SocketAddr)> {
         let listener = TcpListener::bind(address)?;
-        listener.set_nonblocking(true)?;
         let bound = listener.local_addr()?;
         Ok((listener, bound))
     };
@@ -122,16 +118,8 @@ pub(crate) fn serve(
         address: "the event loop of the port".to_owned(),
         detail: error.to_string(),
     };
-    let event_loop = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .enable_time()
-        .build()
-        .map_err(failed)?;
-    let listeners = {
-        let _entered = event_loop.enter();
-        let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std);
-        listeners.collect::<io::Result<Vec<_>>>().map_err(failed)?
-    };
+    let event_loop = EventLoop::start("pd-port", runtime, &ends.connections).map_err(failed)?;
+
     let dispatcher = Arc::new(Dispatcher {
         backend,
         acceptor,
@@ -141,40 +129,26 @@ pub(crate) fn serve(
         http: ConnectionSlots::new(HTTP_MAX),
         tunnels: ConnectionSlots::new(TUNNELS_MAX),
     });
-    // The future blocks its thread in tokio's event loop. Connections that are still open at the
-    // end are dropped with the loop.
-    Ok(runtime.spawner.spawn_dedicated("pd-port", async move {
-        for listener in listeners {
-            let accepting = Arc::clone(&dispatcher).accept_all(listener);
-            let stop = ends.accepting.clone();
-            drop(event_loop.spawn(async move {
-                tokio::select! {
-                    () = accepting => {}
-                    () = stop.wait() => {}
-                }
-            }));
-        }
-        event_loop.block_on(ends.connections.wait());
-    }))
+
+    for listener in listeners {
+        let listener = event_loop.register(listener).map_err(failed)?;
+        let dispatcher = Arc::clone(&dispatcher);
+        let open = move |accepted| dispatcher.open(accepted);
+
+        // The dispatcher bounds the connections itself, by closing the oldest.
+        let accepting = accept_all(listener, None, runtime.timer.clone(), ends.accepting.clone(), open);
+        event_loop.handle.spawn(accepting);
+    }
+    Ok(event_loop.thread)
 }
 
 impl Dispatcher {
-    async fn accept_all(self: Arc<Self>, listener: tokio::net::TcpListener) {
-        loop {
-            match listener.accept().await {
-                Ok((stream, peer)) => self.open(stream, peer),
-                Err(error) => {
-                    tracing::debug!(%error, "failed to accept connection");
-                    self.timer.sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-    }
-
-    fn open(self: &Arc<Self>, stream: TcpStream, peer: SocketAddr) {
+    fn open(self: &Arc<Self>, accepted: Accepted) {
+        let peer = accepted.address;
         let dispatcher = Arc::clone(self);
+
         self.undecided.occupy(move |slot| async move {
-            if let Err(error) = dispatcher.dispatch(stream, peer, slot).await {
+            if let Err(error) = dispatcher.dispatch(accepted.stream, peer, slot).await {
                 tracing::debug!(%error, %peer, "connection closed before its protocol was known");
             }
         });
@@ -187,8 +161,6 @@ impl Dispatcher {
         peer: SocketAddr,
         slot: Slot,
     ) -> io::Result<()> {
-        // Responses are small and clients wait for them.
-        stream.set_nodelay(true)?;
         if let Some(acceptor) = &self.acceptor {
             let mut accepted = acceptor.accept(stream).await?;
             let is_http2 = accepted.is_http2 || self.sends_preface(&mut accepted.stream).await?;
@@ -299,9 +271,6 @@ impl Dispatcher {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let mut stream = TimeoutStream::new(stream);
-        stream.set_read_timeout(Some(SILENCE_MAX));
-        stream.set_write_timeout(Some(SILENCE_MAX));
         let backend = self.backend.clone();
         let gate = self.gate.clone();
 
@@ -330,12 +299,7 @@ impl Dispatcher {
         });
         self.http.occupy(move |slot| async move {
             let _slot = slot;
-            let serving = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_MAX)
-                .max_buf_size(HEAD_BYTES_MAX)
-                .serve_connection(TokioIo::new(Box::pin(stream)), service);
-            if let Err(error) = serving.await {
+            if let Err(error) = HTTP_LIMITS.serve(stream, service, pending()).await {
                 tracing::debug!(%error, "HTTP connection ended");
             }
         });

@@ -30,10 +30,10 @@ use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures::channel::oneshot;
+use http_port::internal::EventLoop;
 use node_config::internal::ConfigController;
 use node_config::{Error, Result};
-use runtime::Runtime;
+use runtime::{JoinHandle, Runtime, ShutdownTrigger, shutdown_pair};
 use security::HttpAcceptor;
 use security::internal::Gate;
 
@@ -62,8 +62,8 @@ struct Shared {
 /// A running status server.
 pub(crate) struct StatusServer {
     addr: SocketAddr,
-    stop: Option<oneshot::Sender<()>>,
-    ended: oneshot::Receiver<()>,
+    stop: ShutdownTrigger,
+    thread: JoinHandle<()>,
 }
 
 /// The dependencies of a status server.
@@ -91,14 +91,12 @@ impl StatusServer {
             error,
         };
         let listener = TcpListener::bind(addr).map_err(unbound)?;
-        listener.set_nonblocking(true).map_err(unbound)?;
         let addr = listener.local_addr().map_err(unbound)?;
-        let tokio = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(Error::Thread)?;
-        let (stop, stopped) = oneshot::channel();
-        let (end, ended) = oneshot::channel();
+
+        let (stop, stopped) = shutdown_pair();
+        let event_loop = EventLoop::start("status-server", runtime, &stopped).map_err(Error::Thread)?;
+        let listener = event_loop.register(listener).map_err(Error::Thread)?;
+
         let shared = Shared {
             body_bytes_max: watch_body_limit(options.node.config()),
             node: options.node,
@@ -108,19 +106,15 @@ impl StatusServer {
         let connections = connection::Connections {
             router: routes::router(shared, &options.gate),
             acceptor: options.acceptor,
-            timer: runtime.timer.clone(),
         };
-        // The future blocks its thread in tokio's event loop.
-        runtime
-            .spawner
-            .spawn_dedicated("status-server", async move {
-                tokio.block_on(connections.serve(listener, stopped));
-                let _ = end.send(());
-            });
+
+        let accepting = connections.accept(listener, runtime.timer.clone(), stopped);
+        event_loop.handle.spawn(accepting);
+
         Ok(StatusServer {
             addr,
-            stop: Some(stop),
-            ended,
+            stop,
+            thread: event_loop.thread,
         })
     }
 
@@ -130,9 +124,9 @@ impl StatusServer {
     }
 
     /// Stops the server. Responses in flight are aborted, since they are only reports.
-    pub(crate) async fn shutdown(mut self) {
-        drop(self.stop.take());
-        let _ = self.ended.await;
+    pub(crate) async fn shutdown(self) {
+        self.stop.trigger();
+        let _ = self.thread.await;
     }
 }
 
