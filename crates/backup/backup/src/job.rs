@@ -143,6 +143,7 @@ impl<'a, E: KvEngine> Job<'a, E> {
                     .then(|| storages.open_for_client(&store.policy, backend))
                     .transpose()?,
                 limiter: RateLimiter::new(runtime),
+                data_files: raftstore::internal::data_files_of(&store.temp).clone(),
             },
             store,
             request,

@@ -52,6 +52,8 @@ pub(crate) struct Output<'a> {
     /// `None` if the files go into the response stream, or if there are none.
     pub(crate) storage: Option<Arc<dyn ExternalStorage>>,
     pub(crate) limiter: RateLimiter,
+    /// Opens the temporary SSTs.
+    pub(crate) data_files: DataFiles,
 }
 
 impl Output<'_> {
@@ -63,7 +65,7 @@ impl Output<'_> {
         file: &mut File,
     ) -> Result<()> {
         let mut cipher = Cipher::new(request.get_cipher_info(), file.get_cipher_iv())?;
-        let mut source = DataFiles::at(path).open(path)?;
+        let mut source = self.data_files.open(path)?;
         let mut hash = Sha256::new();
         let mut object = self
             .storage

@@ -7,13 +7,13 @@ use std::io::Write as _;
 use cluster_control::extension::Extension as _;
 use cluster_control::internal::{StageUnchanged, UnchangedOutcome};
 use cluster_control::transfer::Frame;
-use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use external_storage::Cipher;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use grpcio::RequestStream;
 use kvproto::import_sstpb::{DownloadRequest, DownloadResponse, Range};
 use raftstore::TempFile;
+use raftstore::internal::data_files_of;
 
 use crate::error::{Error, Result};
 use crate::importer::Importer;
@@ -91,7 +91,7 @@ impl<E: KvEngine> Importer<E> {
         mut chunks: impl Stream<Item = Result<Vec<u8>>> + Unpin,
     ) -> Result<TempFile> {
         let source = target.staged.temp_file()?;
-        let mut file = DataFiles::at(source.path()).create(source.path())?;
+        let mut file = data_files_of(&target.staged).create(source.path())?;
         let mut length = 0;
 
         while let Some(chunk) = chunks.try_next().await? {

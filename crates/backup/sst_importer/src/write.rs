@@ -3,7 +3,6 @@
 use std::io::Write as _;
 
 use api_version::{ApiV2, ApiVersion, KeyMode, KvFormat as _, RawValue};
-use data_files::internal::DataFiles;
 use engine_traits::{Cf, KvEngine};
 use futures::TryStreamExt as _;
 use grpcio::RequestStream;
@@ -11,6 +10,7 @@ use kvproto::import_sstpb::{
     Pair, Pair_OP, RawWriteBatch, RawWriteRequest, SSTMeta, UploadRequest, WriteBatch, WriteRequest,
 };
 use raftstore::SstId;
+use raftstore::internal::data_files_of;
 use txn_types::{Key, TimeStamp, Write, WriteType, is_short_value};
 
 use crate::error::{Error, Result};
@@ -171,7 +171,7 @@ impl<E: KvEngine> Importer<E> {
             return Err(Error::Invalid(format!("the SST {id} is staged already")));
         }
         let temp = staged.temp_file()?;
-        let mut file = DataFiles::at(temp.path()).create(temp.path())?;
+        let mut file = data_files_of(&staged).create(temp.path())?;
         let mut crc = crc32fast::Hasher::new();
         while let Some(request) = stream.try_next().await? {
             expect_chunk(request.has_data())?;

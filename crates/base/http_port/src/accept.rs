@@ -61,7 +61,13 @@ pub async fn accept_all(
 
 async fn accept(listener: &TcpListener, slots: Option<&Arc<Semaphore>>) -> io::Result<Accepted> {
     let slot = match slots {
-        Some(slots) => Some(slots.clone().acquire_owned().await.map_err(io::Error::other)?),
+        Some(slots) => Some(
+            slots
+                .clone()
+                .acquire_owned()
+                .await
+                .map_err(io::Error::other)?,
+        ),
         None => None,
     };
     let (stream, address) = listener.accept().await?;
@@ -70,7 +76,11 @@ async fn accept(listener: &TcpListener, slots: Option<&Arc<Semaphore>>) -> io::R
     // reset the connection, which the first read reports.
     let _ = stream.set_nodelay(true);
 
-    Ok(Accepted { stream, address, slot })
+    Ok(Accepted {
+        stream,
+        address,
+        slot,
+    })
 }
 
 #[cfg(test)]
@@ -93,7 +103,13 @@ mod tests {
         let slots = Some(Arc::new(Semaphore::new(1)));
         let (sender, mut opened) = mpsc::unbounded_channel();
         let open = move |accepted| assert!(sender.send(accepted).is_ok());
-        tokio::spawn(accept_all(listener, slots, runtime.timer.clone(), stop, open));
+        tokio::spawn(accept_all(
+            listener,
+            slots,
+            runtime.timer.clone(),
+            stop,
+            open,
+        ));
 
         // Both connections were in the backlog, so without a bound one poll would accept both.
         let first = opened.recv().await.unwrap();

@@ -4,7 +4,7 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use anyhow::bail;
-use data_files::internal::{DirAccess, Registration, create_dir_durably};
+use data_files::internal::{DataFiles, DirAccess, create_dir_durably};
 use encryption::internal::{Encryption, Layout};
 use engine_rocks::internal::verify_database;
 use pd_group::internal::{check_metadata_exists, verify_member_log};
@@ -19,9 +19,10 @@ const ETCD_DATA: [&str; 2] = ["member/snap", "member/wal"];
 /// A file of the PD that a `tikv-server` embeds, and one of a store's `db` itself.
 const TIKV_SERVER_DATA: [&str; 2] = ["pd/CURRENT", "CURRENT"];
 
-/// Keeps a data directory locked, and encrypted if it has data keys.
+/// Keeps a data directory locked.
 pub(crate) struct DataDir {
-    _registration: Option<Registration>,
+    /// Encrypts its files, if it has data keys.
+    pub(crate) files: DataFiles,
     _lock: File,
 }
 
@@ -44,22 +45,19 @@ impl DataDir {
 
         let layout = Layout::below(path, &[META, MEMBER]);
         let keys = Encryption::open(layout, config, Clock::system())?;
-        let registration = keys.register(path);
+        let files = keys.data_files();
 
         // A file with a damaged header can pass for a plain one, and must not be encrypted again.
-        verify_member_log(&path.join(MEMBER))?;
-        verify_database(&path.join(META), &crate::engine_config())?;
+        verify_member_log(&path.join(MEMBER), &files)?;
+        verify_database(&path.join(META), &crate::engine_config(), files.clone())?;
 
-        if registration.is_some() {
+        if files.encryptor().is_some() {
             let rewritten_files = keys.rewrite_outdated(None)?;
             let method = config.data_encryption_method.name();
             tracing::info!(method, rewritten_files, "opened the data keys");
         }
 
-        Ok(DataDir {
-            _registration: registration,
-            _lock: lock,
-        })
+        Ok(DataDir { files, _lock: lock })
     }
 }
 

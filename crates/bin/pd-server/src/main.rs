@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
-use engine_rocks::{CfConfig, RocksEngine};
+use engine_rocks::CfConfig;
+use engine_rocks::internal::{Role, open_engine};
 use engine_traits::{Cf, KvEngine as _};
 use online_config::ReadableSize;
 use runtime::Runtime;
@@ -112,10 +113,16 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         },
     );
 
-    let _data_dir = DataDir::open(&settings.data_dir, &settings.encryption)
+    let directory = DataDir::open(&settings.data_dir, &settings.encryption)
         .with_context(|| format!("data directory {}", settings.data_dir.display()))?;
     open_gate(&pd_config.security, &settings)?;
-    let engine = RocksEngine::open(settings.data_dir.join(data_dir::META), &engine_config())?;
+    let metadata = settings.data_dir.join(data_dir::META);
+    let engine = open_engine(
+        &metadata,
+        &engine_config(),
+        Role::Standalone,
+        directory.files.clone(),
+    )?;
     let runtime = Runtime::system("pd", 1).context("cannot start threads")?;
     let options = pd_group::Options {
         config: pd_config,
@@ -130,6 +137,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
     startup.initial_cluster = settings.members.initial;
     startup.force_new_cluster = settings.members.force_new_cluster;
     startup.settings = settings.first;
+    startup.data_files = directory.files.clone();
     let has_started = Arc::new(AtomicBool::new(false));
     watch_signals(signals, Arc::clone(&has_started), report, &runtime);
     let server = pd_group::Server::start_with(options, startup, &runtime)?;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use data_files::internal::DataFiles;
 use engine_traits::internal::RangeLatches;
 use engine_traits::{Cf, CompactionFilterFactory, Error, Result};
 use rocksdb::properties::{
@@ -42,12 +43,18 @@ use crate::wal_recovery;
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
 
 /// What a database is opened for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
-    /// Data without replicas.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// Data without replicas, as in [`RocksEngine::open`](crate::RocksEngine::open).
+    #[default]
     Standalone,
-    /// Replicated regions. Values of at least `min_blob_bytes` go to blob files.
-    Replicated { min_blob_bytes: Option<u64> },
+    /// Replicated regions, as in [`RocksEngine::open_fenced`](crate::RocksEngine::open_fenced).
+    Replicated {
+        /// Values of at least this size in the default column family go to blob files. That column
+        /// family then accepts no compaction filter, and the caller must call `adjust_blob_gc`
+        /// regularly.
+        min_blob_bytes: Option<u64>,
+    },
 }
 
 impl Role {
@@ -134,7 +141,7 @@ impl BlockCache {
 
 impl Database {
     /// Opens the database, with the fence column family if it exists or the data is replicated.
-    pub(crate) fn open(path: &Path, config: &Config, role: Role) -> Result<Self> {
+    pub(crate) fn open(path: &Path, config: &Config, role: Role, files: DataFiles) -> Result<Self> {
         let fence = role != Role::Standalone;
 
         let problems = config.validate();
@@ -143,7 +150,7 @@ impl Database {
         }
 
         let lock = DirectoryLock::acquire(path)?;
-        let files = DatabaseFiles::at(path);
+        let files = DatabaseFiles::new(files);
         let verified = verify::before_open(path, &files, config, role.start_data())?;
 
         wal_recovery::create_first_wal(path)?;

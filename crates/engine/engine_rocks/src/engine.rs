@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use data_files::internal::DataFiles;
 use engine_traits::internal::{
     BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches, SpaceNeed,
     WalBypassState,
@@ -33,6 +34,18 @@ use crate::reads::{OwnedSnapshot, PinnedValue};
 #[derive(Clone)]
 pub struct RocksEngine {
     pub(crate) database: Arc<Database>,
+}
+
+/// Opens the database at `path`, and all of its files through `files`.
+pub fn open_engine(
+    path: &Path,
+    config: &Config,
+    role: Role,
+    files: DataFiles,
+) -> Result<RocksEngine> {
+    let database = Arc::new(Database::open(path, config, role, files)?);
+
+    Ok(RocksEngine { database })
 }
 
 impl RocksEngine {
@@ -65,8 +78,9 @@ impl RocksEngine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
-        let database = Arc::new(Database::open(path.as_ref(), config, Role::Standalone)?);
-        Ok(RocksEngine { database })
+        let path = path.as_ref();
+
+        open_engine(path, config, Role::Standalone, DataFiles::borrow_for(path))
     }
 
     /// Like [`RocksEngine::open`], but also fences the directory permanently against versions
@@ -77,21 +91,12 @@ impl RocksEngine {
     /// the WAL. The end of the process can then lose them as a power loss would, and a sync has to
     /// flush the memtables.
     pub fn open_fenced(path: impl AsRef<Path>, config: &Config) -> Result<Self> {
-        Self::open_fenced_with_blobs(path, config, None)
-    }
+        let path = path.as_ref();
+        let role = Role::Replicated {
+            min_blob_bytes: None,
+        };
 
-    /// Like [`RocksEngine::open_fenced`], but values of at least `min_blob_bytes` in the default
-    /// column family go to blob files. That column family then accepts no compaction filter, and
-    /// the caller must call `adjust_blob_gc` regularly.
-    #[doc(hidden)]
-    pub fn open_fenced_with_blobs(
-        path: impl AsRef<Path>,
-        config: &Config,
-        min_blob_bytes: Option<u64>,
-    ) -> Result<Self> {
-        let role = Role::Replicated { min_blob_bytes };
-        let database = Arc::new(Database::open(path.as_ref(), config, role)?);
-        Ok(RocksEngine { database })
+        open_engine(path, config, role, DataFiles::borrow_for(path))
     }
 
     /// Returns the directory.

@@ -187,7 +187,13 @@ mod tests {
 
         let directory = tempfile::tempdir().unwrap();
         let database = Arc::new(
-            Database::open(directory.path(), &Config::default(), Role::Standalone).unwrap(),
+            Database::open(
+                directory.path(),
+                &Config::default(),
+                Role::Standalone,
+                Default::default(),
+            )
+            .unwrap(),
         );
 
         // One SST starts no compaction, so the set of SSTs stays the same.

@@ -44,5 +44,7 @@ pub use iterator::RocksIterator;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::database::Role;
+    pub use crate::engine::open_engine;
     pub use crate::verify::{LiveFile, verify_database};
 }

@@ -186,8 +186,13 @@ mod tests {
     #[test]
     fn files_are_listed_again_only_after_they_have_changed() {
         let directory = tempfile::tempdir().unwrap();
-        let database =
-            Database::open(directory.path(), &Config::default(), Role::Standalone).unwrap();
+        let database = Database::open(
+            directory.path(),
+            &Config::default(),
+            Role::Standalone,
+            Default::default(),
+        )
+        .unwrap();
         let (indexes, cf) = (SstIndexes::default(), database.cf(Cf::Write));
         let get = || indexes.get(&database, Cf::Write).unwrap();
         let empty = get();

@@ -21,6 +21,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use api_version::ApiVersion;
+use data_files::internal::DataFiles;
 use engine_traits::{
     Cf, EngineIterator as _, IterOptions, KvEngine, WriteBatch as _, WriteOptions,
 };
@@ -240,7 +241,12 @@ fn adopt_format<E: KvEngine>(
 
 /// Rejects a change of the API version if stored data depends on it. After a crash, the Raft log
 /// has writes that the engine lacks. They would be applied after [`bootstrap`] has checked it.
-pub fn check_format(engine: &impl KvEngine, data_dir: &Path, format: ApiVersion) -> Result<()> {
+pub fn check_format(
+    engine: &impl KvEngine,
+    data_dir: &Path,
+    data_files: &DataFiles,
+    format: ApiVersion,
+) -> Result<()> {
     let stored = read_ident(engine)?.map_or(format, |ident| ident.get_api_version().into());
     if stored == format {
         return Ok(());
@@ -248,7 +254,7 @@ pub fn check_format(engine: &impl KvEngine, data_dir: &Path, format: ApiVersion)
 
     let ranges = incompatible_ranges(stored, format);
     let mut incompatible_cf = find_incompatible_cf(engine, stored, format)?;
-    visit_unapplied_puts(engine, data_dir, &mut |cf, key, _value| {
+    visit_unapplied_puts(engine, data_dir, data_files, &mut |cf, key, _value| {
         if ranges.iter().any(|range| range.contains(key)) {
             incompatible_cf.get_or_insert(cf);
         }

@@ -4,8 +4,8 @@
 //!
 //! 1. The master key is checked. A wrong or missing one changes nothing.
 //! 2. The format of the directory is raised, so that no earlier version opens it.
-//! 3. The directory is registered with `data_files`, and the Raft logs and PD's data are verified.
-//!    A file with a damaged header can pass for a plain one, and must not be encrypted again.
+//! 3. The Raft logs and PD's data are verified. A file with a damaged header can pass for a plain
+//!    one, and must not be encrypted again.
 //! 4. Those and the staged SSTs are rewritten unless they have the current key. Only then does any
 //!    engine open the directory.
 //!
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_control::store_warnings::EncryptionStatus;
-use data_files::internal::Registration;
+use data_files::internal::DataFiles;
 use encryption::internal::{Encryption, Layout, MasterKeyChange};
 use node_config::internal::{ConfigController, encryption_problems};
 use node_config::{Error, NodeConfig, Problem, Result};
@@ -51,13 +51,12 @@ impl DataEncryption {
             && format_mark::allows_encryption(path) == Ok(false)
     }
 
-    /// Returns `None` if no file is encrypted and none will be. Otherwise the caller keeps the
-    /// registration until it unlocks the directory.
+    /// Returns `None` if no file is encrypted and none will be.
     pub fn open(
         data_dir: &DataDir,
         config: &NodeConfig,
         clock: Clock,
-    ) -> Result<Option<(Arc<DataEncryption>, Registration)>> {
+    ) -> Result<Option<Arc<DataEncryption>>> {
         let path = data_dir.path();
         let rejected = |reason: String| Error::DataDir {
             path: path.to_owned(),
@@ -74,9 +73,9 @@ impl DataEncryption {
         }
 
         let keys = Encryption::open(layout, settings, clock).map_err(failed)?;
-        let Some(registration) = keys.register(path) else {
+        if keys.data_files().encryptor().is_none() {
             return Ok(None);
-        };
+        }
         format_mark::raise_for_encryption(path).map_err(rejected)?;
 
         let method = settings.data_encryption_method.name();
@@ -97,7 +96,12 @@ impl DataEncryption {
             status: Mutex::new(status),
             rotation: Mutex::new(()),
         };
-        Ok(Some((Arc::new(encryption), registration)))
+        Ok(Some(Arc::new(encryption)))
+    }
+
+    /// Returns the way to open the directory's files with these keys.
+    pub fn data_files(&self) -> DataFiles {
+        self.keys.data_files()
     }
 
     /// Brings the small files under the current key. No engine may be open.

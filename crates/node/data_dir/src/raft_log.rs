@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use node_config::{Error, Result};
-use raft_log_engine::DiskLog;
+use raft_log_engine::internal::open_log;
 
 use crate::format_mark;
 
@@ -26,6 +27,7 @@ pub fn raftstore_error(error: raftstore::Error) -> Error {
 pub(crate) fn visit_unapplied_puts(
     engine: &impl KvEngine,
     data_dir: &Path,
+    data_files: &DataFiles,
     visit: &mut raftstore::internal::PutVisitor<'_>,
 ) -> Result<()> {
     let config = raft_log_engine::Config {
@@ -36,6 +38,6 @@ pub(crate) fn visit_unapplied_puts(
         return Ok(());
     }
 
-    let log = DiskLog::open(&config).map_err(raft_log_error)?;
+    let log = open_log(&config, data_files).map_err(raft_log_error)?;
     raftstore::internal::visit_unapplied_puts(engine, &log, visit).map_err(raftstore_error)
 }

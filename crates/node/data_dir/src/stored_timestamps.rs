@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use api_version::ApiVersion;
+use data_files::internal::DataFiles;
 use engine_traits::{Cf, EngineIterator as _, IterOptions, KvEngine, Snapshot as _};
 use futures::lock::Mutex;
 use node_config::{Error, Result};
@@ -47,10 +48,10 @@ pub struct StoredTimestamps(Mutex<Sources>);
 
 impl StoredTimestamps {
     /// Makes `engine` and the Raft log in `data_dir` the sources of a scan.
-    pub async fn attach(&self, engine: impl KvEngine, data_dir: &Path) {
+    pub async fn attach(&self, engine: impl KvEngine, data_dir: &Path, data_files: DataFiles) {
         let scan = move |data_dir: Option<&Path>, known_ms| {
             Ok(Scanned {
-                floor_ms: scan(&engine, data_dir, known_ms)?,
+                floor_ms: scan(&engine, data_dir, &data_files, known_ms)?,
                 peer_stores: peer_stores(&engine)?,
             })
         };
@@ -83,7 +84,12 @@ impl StoredTimestamps {
     }
 }
 
-fn scan(engine: &impl KvEngine, data_dir: Option<&Path>, known_ms: u64) -> Result<u64> {
+fn scan(
+    engine: &impl KvEngine,
+    data_dir: Option<&Path>,
+    data_files: &DataFiles,
+    known_ms: u64,
+) -> Result<u64> {
     let ident = read_ident(engine)?.unwrap_or_default();
     let api_version = ApiVersion::from(ident.get_api_version());
 
@@ -97,7 +103,7 @@ fn scan(engine: &impl KvEngine, data_dir: Option<&Path>, known_ms: u64) -> Resul
     };
 
     if let Some(data_dir) = data_dir {
-        visit_unapplied_puts(engine, data_dir, &mut visit)?;
+        visit_unapplied_puts(engine, data_dir, data_files, &mut visit)?;
     }
 
     // The locks come first: one that is committed meanwhile has its record in the snapshot below.
@@ -168,7 +174,7 @@ mod tests {
         batch.put(cf, &keys::data_key(key.as_encoded()), value);
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
 
-        scan(&engine, None, KNOWN_MS).unwrap()
+        scan(&engine, None, &DataFiles::default(), KNOWN_MS).unwrap()
     }
 
     #[test_case(WriteType::Put, 900 => 901; "a newer commit")]

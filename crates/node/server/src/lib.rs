@@ -22,8 +22,8 @@ pub use node::{Addrs, Node, NodeBuilder};
 pub use node_config::{COMPATIBLE_VERSION, Error, Result, raise_open_file_limit};
 pub use raft_transport::{RaftClient, RaftReports, SnapshotEnd};
 pub use regions::{
-    EngineContext, Engines, OpenPd, ResizeBackgroundJobs, ResizeCache, RocksEngines, replicated,
-    replicated_on,
+    EngineContext, EngineOptions, Engines, OpenPd, ResizeBackgroundJobs, ResizeCache, RocksEngines,
+    replicated, replicated_on,
 };
 pub use status::HeapProfiler;
 pub use store_tasks::{ControlHandler, NodeEngine, PdSplitIds, PdWiring, RegionEvent};

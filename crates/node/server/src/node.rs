@@ -5,8 +5,8 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 
 use data_dir::internal::{ClusterFile, check_nothing_is_missing};
 use data_dir::{DataDir, Identity};
@@ -21,7 +21,7 @@ use store_tasks::internal::{NodeContext, ShutdownSequence};
 
 use crate::features::{Services, access_control};
 use crate::grpc::ServiceFactory;
-use crate::regions::{self, EngineContext, Engines, FencedRocks, replicated};
+use crate::regions::{self, EngineContext, Engines, RocksEngines, replicated};
 use crate::startup::{self, Extensions, Started};
 use crate::status::{HeapProfiler, NodeState};
 
@@ -186,8 +186,7 @@ impl NodeBuilder {
     pub fn start(self) -> Result<Node> {
         check_nothing_is_missing(&self.config)?;
 
-        let min_blob_bytes = self.config.min_blob_bytes();
-        self.start_with(FencedRocks { min_blob_bytes }, replicated)
+        self.start_with(RocksEngines, replicated)
     }
 
     /// Starts the node on `engines`, with a single unreplicated region. Returns the running node
@@ -347,7 +346,6 @@ impl Process {
             controller: Arc::new(ConfigController::new(config, config_file)),
             cluster_file: Arc::new(ClusterFile::new(data_dir.path())),
             shutdown: ShutdownSequence::default(),
-            registered_keys: OnceLock::new(),
             data_dir,
         };
 

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_version::KvFormat;
+use data_files::internal::DataFiles;
 use futures::channel::mpsc;
 use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use grpcio::{
@@ -167,6 +168,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Service<E, L, F> {
     #[must_use]
     pub fn with_raft_inbox(mut self, inbox: Arc<dyn RaftInbox>) -> Self {
         self.stores = self.stores.with_raft_inbox(inbox);
+        self
+    }
+
+    /// Writes snapshots through `data_files`. It must precede the snapshot inbox.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_data_files(mut self, data_files: DataFiles) -> Self {
+        raft_transport::internal::set_data_files(&mut self.stores, data_files);
         self
     }
 

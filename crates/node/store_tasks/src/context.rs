@@ -1,11 +1,10 @@
 //! What a node and its store offer to the tasks and features that run on them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
 use data_dir::internal::ClusterFile;
 use data_dir::{DataDir, Identity};
-use data_files::internal::Registration;
 use futures::FutureExt as _;
 use futures::future::select;
 use node_config::internal::ConfigController;
@@ -29,8 +28,6 @@ pub struct NodeContext {
     pub cluster_file: Arc<ClusterFile>,
     /// The steps that stop all that has started.
     pub shutdown: ShutdownSequence,
-    /// Keeps the data directory encrypted, if it has data keys.
-    pub registered_keys: OnceLock<Registration>,
     /// The last field, so that its lock is released last.
     pub data_dir: DataDir,
 }

@@ -85,6 +85,9 @@ pub trait NodeEngine: Engine {
     /// The key-value engine that holds the data of all regions.
     type Kv: KvEngine;
 
+    /// Whether a Raft log has every write before the key-value engine does.
+    const HAS_RAFT_LOG: bool = false;
+
     /// Resolves when every region that needs no other store is serving; other regions are not
     /// awaited. Until a region serves, the engine rejects its requests with region errors or lets
     /// them wait within their deadlines.

@@ -136,7 +136,13 @@ pub(crate) fn serve(
         let open = move |accepted| dispatcher.open(accepted);
 
         // The dispatcher bounds the connections itself, by closing the oldest.
-        let accepting = accept_all(listener, None, runtime.timer.clone(), ends.accepting.clone(), open);
+        let accepting = accept_all(
+            listener,
+            None,
+            runtime.timer.clone(),
+            ends.accepting.clone(),
+            open,
+        );
         event_loop.handle.spawn(accepting);
     }
     Ok(event_loop.thread)

@@ -8,6 +8,7 @@
 use std::path::Path;
 
 use cluster_control::Floors;
+use data_files::internal::DataFiles;
 use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 use kvproto::eraftpb::EntryType;
 use kvproto::metapb::PeerRole;
@@ -16,7 +17,8 @@ use kvproto::raft_serverpb::PeerState;
 use pd::meta_store::{EngineMetaStore, MetaStore as _, PREFIX, PREFIX_END};
 use pd::{Error, Result};
 use protobuf::Message as _;
-use raft_log_engine::{DiskLog, RaftLog as _};
+use raft_log_engine::RaftLog as _;
+use raft_log_engine::internal::open_log;
 use raftstore::states;
 use runtime::Runtime;
 
@@ -46,6 +48,7 @@ pub(crate) fn voters(engine: &impl KvEngine) -> Result<Vec<u64>> {
 pub(crate) fn new_cluster(
     engine: &impl KvEngine,
     dir: &Path,
+    data_files: &DataFiles,
     (cluster_id, floors): (u64, Floors),
     runtime: &Runtime,
 ) -> Result<()> {
@@ -55,7 +58,7 @@ pub(crate) fn new_cluster(
     if has_metadata {
         directory::remove_standalone_copy(engine)?;
         directory::copy(engine, OUTER, b"")?;
-        apply_log(engine, dir)?;
+        apply_log(engine, dir, data_files)?;
     } else if !pd::restore::is_bootstrapped(&standalone)? {
         // Otherwise this is the metadata that an earlier request has just recovered.
         directory::wipe(engine)?;
@@ -94,13 +97,13 @@ pub(crate) fn new_cluster(
 }
 
 /// Applies the entries after the applied index to the standalone copy.
-fn apply_log(engine: &impl KvEngine, dir: &Path) -> Result<()> {
+fn apply_log(engine: &impl KvEngine, dir: &Path, data_files: &DataFiles) -> Result<()> {
     let failed = |error: &dyn std::fmt::Display| Error::Refused(format!("PD Raft log: {error}"));
     let config = raft_log_engine::Config {
         dir: dir.join(member_dir::LOG),
         ..raft_log_engine::Config::default()
     };
-    let log = DiskLog::open(&config).map_err(|error| failed(&error))?;
+    let log = open_log(&config, data_files).map_err(|error| failed(&error))?;
     let applied = states::apply_state(engine, REGION).map_err(from_raft_error)?;
     let state = log.raft_state(REGION).map_err(|error| failed(&error))?;
     for index in applied.unwrap_or_default().get_applied_index() + 1

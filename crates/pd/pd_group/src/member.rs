@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_files::internal::DataFiles;
 use engine_traits::{KvEngine, WriteBatch, WriteOptions};
 use futures::future::{Either, select};
 use kvproto::metapb::{Peer, Region};
@@ -120,17 +121,21 @@ impl<E: KvEngine> Member<E> {
     /// Passes on the errors of [`RaftEngine::start`].
     pub fn start<L: RaftLog>(start: Start<E, L>, runtime: &Runtime) -> raftstore::Result<Self> {
         let on_corrupt = start.config.on_fatal.clone();
-        Member::start_with(start, on_corrupt, runtime)
+        Member::start_with(start, DataFiles::default(), on_corrupt, runtime)
     }
 
     /// Like [`Member::start`], but reports the quarantine of the Raft peer to `on_corrupt`.
     pub(crate) fn start_with<L: RaftLog>(
         start: Start<E, L>,
+        data_files: DataFiles,
         on_corrupt: pd::FatalHandler,
         runtime: &Runtime,
     ) -> raftstore::Result<Self> {
+        let mut options = raftkv::Options::default();
+        options.data_files = Some(data_files);
+
         let (led, roles) = watch::channel(None);
-        let engine = RaftEngine::start(
+        let engine = RaftEngine::start_with(
             raftkv::Start {
                 store_id: start.id,
                 engine: start.engine,
@@ -156,6 +161,7 @@ impl<E: KvEngine> Member<E> {
                 snapshots: start.snapshots,
                 on_fatal: start.config.on_fatal.clone(),
             },
+            options,
             runtime,
         )?;
         let (stop, stopped) = shutdown_pair();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use data_files::internal::{Obsolete, remove_if_empty};
+use data_files::internal::{DataFiles, Obsolete, remove_if_empty};
 use engine_traits::KvEngine;
 use pd::{Error, Result};
 use raft_log_engine::internal::{LogOwner, remove_log, verify_log};
@@ -23,8 +23,8 @@ pub(crate) const OWN_SNAPSHOTS: &str = "own-snapshots";
 const ROCKSDB_CURRENT: &str = "CURRENT";
 
 /// Verifies the Raft log in the directory of a member that is not running, and changes nothing.
-pub fn verify_member_log(dir: &Path) -> raft_log_engine::Result<()> {
-    verify_log(&dir.join(LOG))
+pub fn verify_member_log(dir: &Path, data_files: &DataFiles) -> raft_log_engine::Result<()> {
+    verify_log(&dir.join(LOG), data_files)
 }
 
 /// Fails with a reason if `dir` has a Raft log, but the RocksDB of its metadata is missing. The

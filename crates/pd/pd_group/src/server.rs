@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 
 use cluster_control::Floors;
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use futures::channel::oneshot;
 use futures::executor::block_on;
@@ -97,6 +98,9 @@ pub struct Startup {
     pub host: Option<Arc<dyn Host>>,
     /// Whether an embedded server leaves its client port closed until it becomes a member.
     pub defers_port: bool,
+    /// Opens the files of the Raft log and of snapshots.
+    #[doc(hidden)]
+    pub data_files: DataFiles,
 }
 
 /// A PD server. It runs standalone until another server joins, and as a member of a Raft group from

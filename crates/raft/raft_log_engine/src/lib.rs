@@ -25,5 +25,5 @@ pub use timed::TimedLog;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::disk::{LogOwner, remove_log, verify_log};
+    pub use crate::disk::{LogOwner, open_log, remove_log, verify_log};
 }

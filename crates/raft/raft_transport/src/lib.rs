@@ -25,6 +25,6 @@ pub use store_liveness::{BYTES, liveness_service};
 /// What only the workspace uses.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::service::set_gate;
+    pub use crate::service::{set_data_files, set_gate};
     pub use crate::store_liveness::gated_liveness_service;
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use data_files::internal::DataFiles;
 use grpcio::{
     ClientStreamingSink, DuplexSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
 };
@@ -31,6 +32,17 @@ pub struct RaftService {
     messages: Option<Arc<RaftReceiver>>,
     snapshots: Option<Arc<SnapshotReceiver>>,
     gate: Gate,
+    data_files: DataFiles,
+}
+
+/// Makes `service` write snapshots through `data_files`. It must precede
+/// [`RaftService::with_snapshot_inbox`].
+pub fn set_data_files(service: &mut RaftService, data_files: DataFiles) {
+    assert!(
+        service.snapshots.is_none(),
+        "snapshots are received already"
+    );
+    service.data_files = data_files;
 }
 
 /// Makes `service` end the stream of a caller that loses the right to it.
@@ -47,6 +59,7 @@ impl RaftService {
             messages: None,
             snapshots: None,
             gate: Gate::default(),
+            data_files: DataFiles::default(),
         }
     }
 
@@ -70,7 +83,9 @@ impl RaftService {
         dir: PathBuf,
         runtime: &Runtime,
     ) -> io::Result<Self> {
-        let receiver = SnapshotReceiver::new(inbox, self.identity, dir, runtime.clone())?;
+        let data_files = self.data_files.clone();
+        let receiver =
+            SnapshotReceiver::new(inbox, self.identity, dir, data_files, runtime.clone())?;
         self.snapshots = Some(Arc::new(receiver));
         Ok(self)
     }

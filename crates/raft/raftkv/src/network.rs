@@ -2,10 +2,11 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use data_files::internal::{DataFiles, File};
+use data_files::internal::File;
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::{InboxFull, RaftClient, RaftInbox, RaftReports, SnapshotEnd, SnapshotInbox};
 use raftstore::SnapshotFiles;
+use raftstore::internal::open_snapshot_file;
 
 use crate::Inbox;
 
@@ -77,7 +78,7 @@ impl Joined {
         while let Some(path) = self.files.paths().get(self.opened) {
             self.opened += 1;
             if let Some(path) = path {
-                let file = DataFiles::at(path).open(path)?;
+                let file = open_snapshot_file(&self.files, path)?;
                 return Ok(Some(self.open.insert(file)));
             }
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use concurrency_manager::ConcurrencyManager;
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use raftstore::{ApplyObserver, MergeHook, RegionHasher, StagedSsts};
 
@@ -51,6 +52,9 @@ pub struct Options<E: KvEngine> {
     pub staged_ssts: Option<Arc<StagedSsts>>,
     /// Checks all invariants after every round, which is too slow for anything but tests.
     pub checks_invariants: bool,
+    /// Opens the snapshot files. Without it, they have the keys that a node has lent, if any.
+    #[doc(hidden)]
+    pub data_files: Option<DataFiles>,
 }
 
 impl<E: KvEngine> Default for Options<E> {
@@ -63,6 +67,7 @@ impl<E: KvEngine> Default for Options<E> {
             merge_hook: None,
             staged_ssts: None,
             checks_invariants: false,
+            data_files: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
 use futures::channel::{mpsc, oneshot};
@@ -196,7 +197,11 @@ fn open_shards<E: KvEngine, L: RaftLog>(
         snapshots: start.snapshots.join("received"),
     };
     let (count, now) = (start.inbox.commands().shards(), runtime.clock.now());
-    let mut shards = Store::open_shards(context, start.engine.clone(), count, now)?;
+    let data_files = options.data_files.clone();
+    let data_files = data_files.unwrap_or_else(|| DataFiles::borrow_for(&start.snapshots));
+
+    let engine = start.engine.clone();
+    let mut shards = raftstore::internal::open_shards(context, engine, data_files, count, now)?;
     let (meta, mut observer) = (shards[0].meta(), options.observer.clone());
     if let Some(concurrency) = &options.concurrency {
         meta.set_lock_checker(Arc::new(MemoryLocks(concurrency.clone())));

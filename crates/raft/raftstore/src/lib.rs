@@ -54,6 +54,9 @@ pub mod internal {
     pub use crate::meta::{
         SpaceMeasurement, StalePeerCheck, StallReport, TermRenewalHook, set_term_renewal_hook,
     };
+    pub use crate::snapshot::open_snapshot_file;
+    pub use crate::staged::{data_files_of, open_staged_ssts};
+    pub use crate::store::open_shards;
     pub use crate::unapplied_puts::{PutVisitor, visit_unapplied_puts};
 
     /// What a store records about a data directory that was restored from an old copy.

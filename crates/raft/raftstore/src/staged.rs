@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use data_files::internal::Obsolete;
+use data_files::internal::{DataFiles, Obsolete};
 use engine_traits::{Cf, KvEngine};
 use kv::region_error;
 use kvproto_messages::import_sstpb::SSTMeta;
@@ -97,6 +97,7 @@ impl fmt::Display for SstId {
 /// The directory of a store's staged SSTs. It must be on the file system of the engine.
 pub struct StagedSsts {
     dir: PathBuf,
+    data_files: DataFiles,
     next_temp: AtomicU64,
     state: Mutex<State>,
 }
@@ -127,28 +128,41 @@ impl Drop for TempFile {
     }
 }
 
+/// Like [`StagedSsts::open`], for files that are opened through `data_files`.
+pub fn open_staged_ssts(dir: PathBuf, data_files: DataFiles) -> Arc<StagedSsts> {
+    if let Err(error) = Obsolete::TempFile.remove_tree(&dir.join(TEMP)) {
+        tracing::warn!(dir = %dir.display(), %error, "failed to remove unfinished files");
+    }
+
+    for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+        let is_staged = entry.file_name().to_str().and_then(SstId::parse).is_some();
+
+        // The engine links a file while it ingests it. Any other file stays, and is reported.
+        if !is_staged && entry.path().is_file() {
+            let _ = Obsolete::IngestLink.remove(&entry.path());
+        }
+    }
+
+    Arc::new(StagedSsts {
+        dir,
+        data_files,
+        next_temp: AtomicU64::new(0),
+        state: Mutex::default(),
+    })
+}
+
+/// Returns the way to open the staged and the temporary files.
+pub fn data_files_of(staged: &StagedSsts) -> &DataFiles {
+    &staged.data_files
+}
+
 impl StagedSsts {
     /// Opens the directory, which is created with the first file, and deletes unfinished files.
     #[must_use]
     pub fn open(dir: PathBuf) -> Arc<StagedSsts> {
-        if let Err(error) = Obsolete::TempFile.remove_tree(&dir.join(TEMP)) {
-            tracing::warn!(dir = %dir.display(), %error, "failed to remove unfinished files");
-        }
+        let data_files = DataFiles::borrow_for(&dir);
 
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let is_staged = entry.file_name().to_str().and_then(SstId::parse).is_some();
-
-            // The engine links a file while it ingests it. Any other file stays, and is reported.
-            if !is_staged && entry.path().is_file() {
-                let _ = Obsolete::IngestLink.remove(&entry.path());
-            }
-        }
-
-        Arc::new(StagedSsts {
-            dir,
-            next_temp: AtomicU64::new(0),
-            state: Mutex::default(),
-        })
+        open_staged_ssts(dir, data_files)
     }
 
     /// Returns the path that a staged file has.

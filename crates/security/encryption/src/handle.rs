@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, fs};
 
-use data_files::internal::{Content, Encryptor, File, NewHeader, Registration};
+use data_files::internal::{Content, DataFiles, Encryptor, File, NewHeader};
 use parking_lot::Mutex;
 use runtime::Clock;
 
@@ -100,12 +100,12 @@ impl Encryption {
         }
     }
 
-    /// Makes every user of `data_files` encrypt and decrypt below `directory`. Returns `None` if
-    /// there is nothing to do for them.
-    pub fn register(&self, directory: &Path) -> Option<Registration> {
-        let register = |_| data_files::internal::register(directory, Arc::new(self.clone()));
-
-        self.keys.as_ref().map(register)
+    /// Returns the way to open the directory's files. It has no encryptor if there are no keys.
+    pub fn data_files(&self) -> DataFiles {
+        match self.keys {
+            Some(_) => DataFiles::encrypted(Arc::new(self.clone())),
+            None => DataFiles::default(),
+        }
     }
 
     /// Creates or empties a file, and opens it for reading and writing.

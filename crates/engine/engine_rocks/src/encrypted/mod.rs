@@ -23,8 +23,7 @@ pub(crate) struct DatabaseFiles {
 }
 
 impl DatabaseFiles {
-    pub(crate) fn at(directory: &Path) -> DatabaseFiles {
-        let access = DataFiles::at(directory);
+    pub(crate) fn new(access: DataFiles) -> DatabaseFiles {
         let env = access.encryptor().map(|_| hooks::new_env(access.clone()));
 
         DatabaseFiles { access, env }

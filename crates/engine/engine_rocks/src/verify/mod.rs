@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use data_files::internal::{DirAccess, create_dir_durably};
+use data_files::internal::{DataFiles, DirAccess, create_dir_durably};
 use engine_traits::{Cf, Error, Result};
 use rocksdb::properties::MIN_LOG_NUMBER_TO_KEEP;
 use rocksdb::{DBRecoveryMode, Options};
@@ -180,13 +180,13 @@ fn with_remedy(error: Error) -> Error {
 
 /// Verifies a small, closed database with all its data, if `path` exists. Unlike an open, this
 /// replaces and deletes no file.
-pub fn verify_database(path: &Path, config: &Config) -> Result<()> {
+pub fn verify_database(path: &Path, config: &Config, files: DataFiles) -> Result<()> {
     if !path.exists() {
         return Ok(());
     }
 
     let _lock = DirectoryLock::acquire(path)?;
-    before_open(path, &DatabaseFiles::at(path), config, StartData::All).map(drop)
+    before_open(path, &DatabaseFiles::new(files), config, StartData::All).map(drop)
 }
 
 /// Makes a database record what the next verification needs to know of its manifest.

@@ -16,7 +16,7 @@ use runtime::Clock;
 
 use crate::corrupt_sst::delete_corrupt_files;
 use crate::corruption::flip;
-use crate::fixture::{Directories, files, tiny};
+use crate::fixture::{Directories, files, open_with_blobs, tiny};
 
 /// Long enough to distinguish a hang from a slow machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -25,7 +25,7 @@ const MIN_BLOB_BYTES: u64 = 32 << 10;
 const VALUE_BYTES: u64 = 64 << 10;
 
 fn open(path: &Path) -> RocksEngine {
-    RocksEngine::open_fenced_with_blobs(path, &Config::default(), Some(MIN_BLOB_BYTES)).unwrap()
+    open_with_blobs(path, &Config::default(), MIN_BLOB_BYTES).unwrap()
 }
 
 fn key(row: u32) -> [u8; 4] {
@@ -97,7 +97,7 @@ fn collect_garbage(engine: &RocksEngine) {
 #[test]
 fn conforms_with_every_value_in_a_blob_file() {
     let directories = Directories::new();
-    let open = || RocksEngine::open_fenced_with_blobs(directories.fresh(), &tiny(), Some(1));
+    let open = || open_with_blobs(&directories.fresh(), &tiny(), 1);
 
     conformance::run_reads_and_writes(|| open().unwrap(), 10);
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use data_files::internal::{DataFiles, HEADER_BYTES, Registration};
+use data_files::internal::{DataFiles, HEADER_BYTES, Loan};
 use encryption::internal::{Encryption, Layout};
 use encryption::{MasterKeyConfig, Method};
 use engine_rocks::{Config, RocksEngine};
@@ -13,7 +13,7 @@ use engine_traits::{Cf, Error, KvEngine, Peekable, WriteBatch, WriteOptions, con
 use runtime::Clock;
 use test_case::test_case;
 
-use crate::fixture::{Directories, copy_directory, files, put, tiny};
+use crate::fixture::{Directories, copy_directory, files, open_with_blobs, put, tiny};
 
 const SECRET: &[u8] = b"Zq8-what-a-client-wrote";
 const PAGE_BYTES: u64 = 4096;
@@ -22,8 +22,8 @@ const PAGE_BYTES: u64 = 4096;
 const TYPE_OFFSET: u64 = 6;
 const RECYCLED_TYPE: u8 = 5;
 
-/// Encrypts all files below `root` until the result is dropped.
-pub(crate) fn encrypt(root: &Path) -> Registration {
+/// Encrypts the engines that this thread opens below `root`, until the result is dropped.
+pub(crate) fn encrypt(root: &Path) -> Loan {
     let path = root.join("master.key");
     fs::write(&path, "a".repeat(64)).unwrap();
 
@@ -32,7 +32,7 @@ pub(crate) fn encrypt(root: &Path) -> Registration {
     config.master_key = MasterKeyConfig::File { path };
 
     let keys = Encryption::open(Layout::below(root, &[]), &config, Clock::system());
-    keys.unwrap().register(root).unwrap()
+    keys.unwrap().data_files().lend(root)
 }
 
 fn files_with_secret(directory: &Path) -> Vec<PathBuf> {
@@ -75,7 +75,7 @@ fn conforms() {
 fn plain_database_is_read_and_shows_nothing_once_it_is_compacted() {
     let directories = Directories::new();
     let path = directories.fresh();
-    let open = || RocksEngine::open_fenced_with_blobs(&path, &tiny(), Some(1024)).unwrap();
+    let open = || open_with_blobs(&path, &tiny(), 1024).unwrap();
     let blob = [SECRET, &[7; 2048]].concat();
 
     let engine = open();
@@ -127,7 +127,7 @@ fn external_sst_is_encrypted_and_ingested() {
     // A store without these keys can ingest the content.
     let elsewhere = Directories::new();
     let plain_sst = elsewhere.fresh();
-    fs::write(&plain_sst, DataFiles::at(&sst).read(&sst).unwrap()).unwrap();
+    fs::write(&plain_sst, DataFiles::borrow_for(&sst).read(&sst).unwrap()).unwrap();
     let plain_engine = RocksEngine::open(elsewhere.fresh(), &tiny()).unwrap();
 
     for (engine, sst) in [(engine, sst), (plain_engine, plain_sst)] {
@@ -206,7 +206,7 @@ fn noise_with_the_type_of_a_recycled_record_ends_the_wal() {
     let path = partly_synced(&directories);
 
     let wal = files(&path, ".log").pop().unwrap();
-    let file = DataFiles::at(&wal).open_for_repair(&wal).unwrap();
+    let file = DataFiles::borrow_for(&wal).open_for_repair(&wal).unwrap();
     file.write_all_at(&[RECYCLED_TYPE], 24 * 1024 + TYPE_OFFSET)
         .unwrap();
 
@@ -232,7 +232,7 @@ fn noise_in_the_blocks_after_a_lost_page_is_not_read_forever(
         HEADER_BYTES + 5 * PAGE_BYTES,
         &[0; PAGE_BYTES as usize],
     );
-    let file = DataFiles::at(&wal).open_for_repair(&wal).unwrap();
+    let file = DataFiles::borrow_for(&wal).open_for_repair(&wal).unwrap();
     file.write_all_at(&[RECYCLED_TYPE], 8 * PAGE_BYTES + TYPE_OFFSET)
         .unwrap();
 
@@ -260,7 +260,9 @@ fn manifest_may_end_with_pages_that_were_never_written(lost_bytes: u64) {
     let _encrypted = encrypt(directories.root());
     let path = partly_synced(&directories);
 
-    let current = DataFiles::at(&path).read(&path.join("CURRENT")).unwrap();
+    let current = DataFiles::borrow_for(&path)
+        .read(&path.join("CURRENT"))
+        .unwrap();
     let manifest = path.join(String::from_utf8(current).unwrap().trim_end());
     overwrite(&manifest, length(&manifest), &vec![0; lost_bytes as usize]);
 

@@ -4,6 +4,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use data_files::internal::DataFiles;
+use engine_rocks::internal::{Role, open_engine};
 use engine_rocks::{CfConfig, Config, RocksEngine};
 use engine_traits::{Cf, KvEngine, WriteBatch, WriteOptions};
 use online_config::ReadableSize;
@@ -108,4 +110,17 @@ pub(crate) fn contents(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     };
 
     files(path, "").into_iter().map(with_bytes).collect()
+}
+
+/// Opens a replicated engine with blob files, and with the keys that the test has lent.
+pub(crate) fn open_with_blobs(
+    path: &Path,
+    config: &Config,
+    min_blob_bytes: u64,
+) -> engine_traits::Result<RocksEngine> {
+    let role = Role::Replicated {
+        min_blob_bytes: Some(min_blob_bytes),
+    };
+
+    open_engine(path, config, role, DataFiles::borrow_for(path))
 }

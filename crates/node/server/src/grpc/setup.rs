@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_version::KvFormat;
+use data_files::internal::DataFiles;
 use kv::Engine;
 use lock_manager::LockManager;
 use node_config::internal::ConfigController;
@@ -69,6 +70,7 @@ pub(crate) struct ClusterLinks {
     /// `None` if the regions are not replicated.
     pub(crate) raft_inbox: Option<Arc<dyn RaftInbox>>,
     pub(crate) snapshot_inbox: Option<Arc<dyn SnapshotInbox>>,
+    pub(crate) data_files: DataFiles,
     /// Holds the snapshots that are being received.
     pub(crate) snapshot_dir: PathBuf,
     pub(crate) controller: Arc<ConfigController>,
@@ -86,6 +88,7 @@ impl ClusterLinks {
         if let Some(inbox) = self.snapshot_inbox {
             let path = self.snapshot_dir;
             service = service
+                .with_data_files(self.data_files)
                 .with_snapshot_inbox(inbox, path.clone(), runtime)
                 .map_err(|error| Error::DataDir {
                     path,

@@ -15,6 +15,7 @@ use std::sync::{Arc, Weak};
 use concurrency_manager::ConcurrencyManager;
 use data_dir::Identity;
 use data_dir::internal::{format_mark, local_region};
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use futures::channel::mpsc::UnboundedSender;
 use grpcio::Environment;
@@ -50,6 +51,7 @@ pub struct EngineContext<E> {
     pub events: UnboundedSender<RegionEvent>,
     /// The node's data directory.
     pub(crate) data_dir: PathBuf,
+    pub(crate) data_files: DataFiles,
     pub(crate) security: Security,
     pub(crate) env: Weak<Environment>,
     /// Stops the Raft transport.

@@ -4,12 +4,30 @@
 
 use std::path::Path;
 
+use data_files::internal::DataFiles;
 use engine_rocks::RocksEngine;
-use engine_rocks::internal::verify_database;
+use engine_rocks::internal::{Role, open_engine, verify_database};
 use engine_traits::KvEngine;
-use node_config::{Config, Result};
+use node_config::{Config, NodeConfig, Result};
+
+/// All that a node knows about an engine that it opens.
+#[non_exhaustive]
+pub struct EngineOptions<'a> {
+    /// The directory of the engine.
+    pub path: &'a Path,
+    /// The configuration at startup.
+    pub config: &'a NodeConfig,
+    /// Whether the node's regions have a Raft log, which has every write before the engine does.
+    pub has_raft_log: bool,
+    /// Encrypts the files, if the data directory has keys.
+    pub(crate) data_files: DataFiles,
+}
 
 /// Opens the engines of a node.
+///
+/// A node calls the methods that take [`EngineOptions`], which by default call those without. An
+/// implementation that wraps RocksDB should pass the options on to [`RocksEngines`], so that all
+/// settings apply.
 pub trait Engines {
     /// The key-value engine.
     type Kv: KvEngine;
@@ -29,6 +47,24 @@ pub trait Engines {
         Ok(())
     }
 
+    /// Opens the key-value engine.
+    fn open_kv_with(&self, options: &EngineOptions<'_>) -> Result<Self::Kv> {
+        let _keys = options.data_files.lend(options.path);
+        self.open_kv(options.path, options.config)
+    }
+
+    /// Opens the engine of the embedded PD.
+    fn open_pd_with(&self, options: &EngineOptions<'_>) -> Result<Self::Pd> {
+        let _keys = options.data_files.lend(options.path);
+        self.open_pd(options.path, options.config)
+    }
+
+    /// Verifies the engine of the embedded PD, as [`verify_pd`](Self::verify_pd) describes.
+    fn verify_pd_with(&self, options: &EngineOptions<'_>) -> Result<()> {
+        let _keys = options.data_files.lend(options.path);
+        self.verify_pd(options.path)
+    }
+
     /// Unused: a node opens the engine of its embedded PD at startup, with [`Engines::open_pd`].
     fn opens_pd_later(&self) -> Option<OpenPd<Self::Pd>> {
         None
@@ -46,40 +82,6 @@ pub trait Engines {
     fn resize_background_jobs(&self, engine: &Self::Kv) -> Option<ResizeBackgroundJobs> {
         let _ = engine;
         None
-    }
-}
-
-/// RocksDB for replicated regions, fenced so that versions that would ignore the Raft logs cannot
-/// open it.
-pub(crate) struct FencedRocks {
-    /// `None` keeps all values in the SSTs.
-    pub(crate) min_blob_bytes: Option<u64>,
-}
-
-impl Engines for FencedRocks {
-    type Kv = RocksEngine;
-    type Pd = RocksEngine;
-
-    fn open_kv(&self, path: &Path, config: &Config) -> Result<RocksEngine> {
-        let config = config.kv_engine();
-        let opened = RocksEngine::open_fenced_with_blobs(path, &config, self.min_blob_bytes);
-        Ok(opened?)
-    }
-
-    fn open_pd(&self, path: &Path, config: &Config) -> Result<RocksEngine> {
-        RocksEngines.open_pd(path, config)
-    }
-
-    fn verify_pd(&self, path: &Path) -> Result<()> {
-        RocksEngines.verify_pd(path)
-    }
-
-    fn resize_cache(&self, engine: &RocksEngine) -> Option<ResizeCache> {
-        RocksEngines.resize_cache(engine)
-    }
-
-    fn resize_background_jobs(&self, engine: &RocksEngine) -> Option<ResizeBackgroundJobs> {
-        RocksEngines.resize_background_jobs(engine)
     }
 }
 
@@ -109,7 +111,45 @@ impl Engines for RocksEngines {
     }
 
     fn verify_pd(&self, path: &Path) -> Result<()> {
-        Ok(verify_database(path, &Config::pd_engine())?)
+        Ok(verify_database(
+            path,
+            &Config::pd_engine(),
+            DataFiles::borrow_for(path),
+        )?)
+    }
+
+    /// With a Raft log, the engine is fenced against the versions that would ignore the log, and
+    /// keeps large values in blob files.
+    fn open_kv_with(&self, options: &EngineOptions<'_>) -> Result<RocksEngine> {
+        let role = if options.has_raft_log {
+            let min_blob_bytes = options.config.min_blob_bytes();
+            Role::Replicated { min_blob_bytes }
+        } else {
+            Role::Standalone
+        };
+
+        let config = options.config.kv_engine();
+        Ok(open_engine(
+            options.path,
+            &config,
+            role,
+            options.data_files.clone(),
+        )?)
+    }
+
+    fn open_pd_with(&self, options: &EngineOptions<'_>) -> Result<RocksEngine> {
+        let files = options.data_files.clone();
+        Ok(open_engine(
+            options.path,
+            &Config::pd_engine(),
+            Role::Standalone,
+            files,
+        )?)
+    }
+
+    fn verify_pd_with(&self, options: &EngineOptions<'_>) -> Result<()> {
+        let files = options.data_files.clone();
+        Ok(verify_database(options.path, &Config::pd_engine(), files)?)
     }
 
     fn opens_pd_later(&self) -> Option<OpenPd<RocksEngine>> {

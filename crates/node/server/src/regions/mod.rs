@@ -8,6 +8,7 @@ mod transport;
 
 pub use context::EngineContext;
 pub(crate) use context::local;
-pub(crate) use engines::FencedRocks;
-pub use engines::{Engines, OpenPd, ResizeBackgroundJobs, ResizeCache, RocksEngines};
+pub use engines::{
+    EngineOptions, Engines, OpenPd, ResizeBackgroundJobs, ResizeCache, RocksEngines,
+};
 pub use raft::{replicated, replicated_on};

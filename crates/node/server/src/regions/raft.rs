@@ -7,10 +7,10 @@ use data_dir::internal::{format_mark, raft_log_error, raftstore_error};
 use engine_traits::KvEngine;
 use node_config::internal::sys;
 use node_config::{Config, RaftEngineConfig, Result};
-use raft_log_engine::internal::LogOwner;
-use raft_log_engine::{CachedLog, DiskLog, RaftLog, TimedLog};
+use raft_log_engine::internal::{LogOwner, open_log};
+use raft_log_engine::{CachedLog, RaftLog, TimedLog};
 use raftkv::{Inbox, Options, RaftEngine, Start};
-use raftstore::StagedSsts;
+use raftstore::internal::open_staged_ssts;
 use store_tasks::PdSplitIds;
 use store_tasks::internal::metrics;
 
@@ -31,7 +31,7 @@ pub fn replicated<E: KvEngine>(context: EngineContext<E>) -> Result<RaftEngine<E
         target_file_size: sizes.target_file_size,
         ..raft_log_engine::Config::default()
     };
-    let log = DiskLog::open(&config).map_err(raft_log_error)?;
+    let log = open_log(&config, &context.data_files).map_err(raft_log_error)?;
 
     let owner = LogOwner {
         cluster_id: context.identity.cluster_id,
@@ -67,7 +67,11 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
     options.pools = pools;
     options.concurrency = Some(context.concurrency.clone());
     options.merge_hook = Some(format_mark::merge_hook(&context.data_dir));
-    options.staged_ssts = Some(StagedSsts::open(context.data_dir.join("import")));
+    options.staged_ssts = Some(open_staged_ssts(
+        context.data_dir.join("import"),
+        context.data_files.clone(),
+    ));
+    options.data_files = Some(context.data_files.clone());
     options.hasher = Some(consistency::hasher(&context));
     let config = raftstore::Config {
         log_gc_bytes: log_sizes(&context).purge_threshold.0 / 8,

@@ -68,7 +68,7 @@ pub(super) async fn connect_pd(startup: &Startup<'_>, engines: &impl Engines) ->
     let mut embedded = None;
 
     if endpoints.is_empty() {
-        let engine = engines.open_pd(&startup.node.data_dir.pd(), config)?;
+        let engine = engines.open_pd_with(&startup.engine_options(&startup.node.data_dir.pd()))?;
         let opener = EmbeddedPd { startup };
         let server = Arc::new(opener.open(engine).await?);
 

@@ -33,9 +33,8 @@ pub(super) async fn open_data_keys(startup: &Startup<'_>, engines: &impl Engines
 
     let opened = DataEncryption::open(&node.data_dir, startup.config, node.runtime.clock.clone())?;
 
-    if let Some((encryption, registration)) = opened {
+    if let Some(encryption) = opened {
         startup.state.encryption.get_or_init(|| encryption);
-        node.registered_keys.get_or_init(|| registration);
     }
     Ok(())
 }
@@ -45,7 +44,7 @@ async fn check_before_encryption(startup: &Startup<'_>, engines: &impl Engines) 
     let config = startup.config;
     verify_files(startup, engines)?;
 
-    let engine = engines.open_kv(&startup.node.data_dir.kv(), config)?;
+    let engine = engines.open_kv_with(&startup.engine_options(&startup.node.data_dir.kv()))?;
     check_data(startup, &engine)?;
     load_identity(&startup.node.cluster_file, &engine)?;
 
@@ -70,14 +69,14 @@ pub(super) async fn open_kv_engine<E: Engines>(
         encryption.rewrite_outdated(&node.data_dir)?;
     }
 
-    let engine = engines.open_kv(&node.data_dir.kv(), startup.config)?;
+    let engine = engines.open_kv_with(&startup.engine_options(&node.data_dir.kv()))?;
     follow_engine_settings(&node.controller, engines, &engine);
     check_data(startup, &engine)?;
 
     // A recovery of PD asks for the stored timestamps, also while this start waits for PD.
     let stored_timestamps = &state.stored_timestamps;
     stored_timestamps
-        .attach(engine.clone(), node.data_dir.path())
+        .attach(engine.clone(), node.data_dir.path(), startup.data_files())
         .await;
     let holder = state.clone();
     node.shutdown.on(ShutdownPhase::StopTasks, async move {
@@ -107,13 +106,14 @@ fn follow_engine_settings<E: Engines>(controller: &ConfigController, engines: &E
 /// Verifies all but the key-value engine, which is opened first and verifies itself.
 fn verify_files(startup: &Startup<'_>, engines: &impl Engines) -> Result<()> {
     let dir = &startup.node.data_dir;
+    let data_files = startup.data_files();
 
     Generations::new(dir.path()).load()?;
-    verify_log(&dir.path().join(format_mark::RAFT)).map_err(raft_log_error)?;
+    verify_log(&dir.path().join(format_mark::RAFT), &data_files).map_err(raft_log_error)?;
 
     if startup.config.pd.endpoints.is_empty() {
-        verify_member_log(&dir.pd_member()).map_err(raft_log_error)?;
-        engines.verify_pd(&dir.pd())?;
+        verify_member_log(&dir.pd_member(), &data_files).map_err(raft_log_error)?;
+        engines.verify_pd_with(&startup.engine_options(&dir.pd()))?;
     }
     Ok(())
 }
@@ -131,7 +131,12 @@ fn check_data(startup: &Startup<'_>, engine: &impl KvEngine) -> Result<()> {
         reason,
     })?;
 
-    check_format(engine, data_dir, startup.config.storage.format())
+    check_format(
+        engine,
+        data_dir,
+        &startup.data_files(),
+        startup.config.storage.format(),
+    )
 }
 
 /// Reads what the data directory knows of its cluster, if it belongs to one.

@@ -27,6 +27,7 @@ impl EmbeddedPd<'_> {
             .collect();
         founding.force_new_cluster = embedded.force_new_cluster;
         founding.settings = self.startup.config.initial_pd_settings();
+        founding.data_files = self.startup.data_files();
         founding.host = Some(node.cluster_file.clone());
         // Further servers of one machine need no addresses of their own for a PD that never runs.
         founding.defers_port = embedded.addr == EmbeddedPdConfig::default().addr;

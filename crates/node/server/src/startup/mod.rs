@@ -17,10 +17,12 @@ mod reservation;
 mod serve;
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use data_dir::Identity;
+use data_files::internal::DataFiles;
 use kv::OnFatal;
 use node_config::{NodeConfig, Result};
 use service::SlowLog;
@@ -31,7 +33,7 @@ pub(crate) use self::reservation::Reservation;
 use crate::features::{Services, http_api};
 use crate::grpc::GrpcThreads;
 use crate::node::Addrs;
-use crate::regions::{EngineContext, Engines};
+use crate::regions::{EngineContext, EngineOptions, Engines};
 use crate::status::{HeapProfiler, NodeState};
 
 /// What the program that runs a node supplies, beside the configuration and the engines.
@@ -58,6 +60,26 @@ struct Startup<'a> {
     on_fatal: OnFatal,
     /// When the start began, in seconds since 1970.
     start_time: u64,
+    has_raft_log: bool,
+}
+
+impl Startup<'_> {
+    /// Returns the way to open files with user data. It has the data keys once those are open.
+    fn data_files(&self) -> DataFiles {
+        let encryption = self.state.encryption.get();
+        encryption
+            .map(|encryption| encryption.data_files())
+            .unwrap_or_default()
+    }
+
+    fn engine_options<'a>(&'a self, path: &'a Path) -> EngineOptions<'a> {
+        EngineOptions {
+            path,
+            config: self.config,
+            has_raft_log: self.has_raft_log,
+            data_files: self.data_files(),
+        }
+    }
 }
 
 /// Starts a node on `engines`, with the regions that `open` creates. Returns when it serves.
@@ -80,6 +102,7 @@ where
         threads: GrpcThreads::start("grpc", config.server.grpc_threads(), node),
         on_fatal: extensions.on_fatal,
         start_time: node.runtime.clock.unix_millis() / 1000,
+        has_raft_log: N::HAS_RAFT_LOG,
     };
     warn_of_excess_memory(config);
     let slow_log = follow_log_settings(startup, extensions.log);

@@ -55,7 +55,7 @@ pub(super) async fn start_regions<'a, N: NodeEngine>(
         Some(port) => &port.threads,
         None => &startup.threads,
     };
-    let regions = open(EngineContext {
+    let context = EngineContext {
         engine,
         identity: member.identity.clone(),
         config: Config::clone(startup.config),
@@ -65,11 +65,17 @@ pub(super) async fn start_regions<'a, N: NodeEngine>(
         on_fatal: startup.on_fatal.clone(),
         events: event_sender,
         data_dir: node.data_dir.path().to_owned(),
+        data_files: startup.data_files(),
         security: node.security.clone(),
         env: Arc::downgrade(&raft_threads.env()),
         transport: node.tasks_stop(),
         snapshots: snapshot_limits(startup),
-    })?;
+    };
+    let regions = {
+        // A program's own `open` may call constructors that have no parameter for the keys.
+        let _keys = startup.data_files().lend(node.data_dir.path());
+        open(context)?
+    };
     close_at_shutdown(startup, &regions);
     show_in_status(startup, &regions);
 

@@ -261,6 +261,7 @@ fn server_setup<N: NodeEngine>(
         grpc_yield: startup.threads.grpc_yield(),
         raft_inbox: store.regions.raft_inbox(),
         snapshot_inbox: store.regions.snapshot_inbox(),
+        data_files: startup.data_files(),
         snapshot_dir: node.data_dir.snapshots(),
         controller: node.controller.clone(),
     };

@@ -56,7 +56,8 @@ impl Connections {
     }
 
     async fn serve(&self, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
-        let service_for = |router: Router, peer: Peer| TowerToHyperService::new(router.layer(Extension(peer)));
+        let service_for =
+            |router: Router, peer: Peer| TowerToHyperService::new(router.layer(Extension(peer)));
 
         // Without TLS every client that reaches the address is trusted.
         let Some(acceptor) = &self.acceptor else {
@@ -67,7 +68,10 @@ impl Connections {
         let accepted = acceptor.accept(stream).await?;
         let identity = identity_of(&accepted, address);
 
-        let service = service_for(self.router.clone().layer(Extension(identity)), accepted.peer);
+        let service = service_for(
+            self.router.clone().layer(Extension(identity)),
+            accepted.peer,
+        );
         LIMITS.serve(accepted.stream, service, pending()).await
     }
 }

@@ -94,7 +94,8 @@ impl StatusServer {
         let addr = listener.local_addr().map_err(unbound)?;
 
         let (stop, stopped) = shutdown_pair();
-        let event_loop = EventLoop::start("status-server", runtime, &stopped).map_err(Error::Thread)?;
+        let event_loop =
+            EventLoop::start("status-server", runtime, &stopped).map_err(Error::Thread)?;
         let listener = event_loop.register(listener).map_err(Error::Thread)?;
 
         let shared = Shared {

@@ -6,6 +6,7 @@
 )]
 
 mod backups;
+mod engines;
 mod fixture;
 mod grpc_limits;
 mod joining;

@@ -18,6 +18,8 @@ use super::NodeEngine;
 impl<E: KvEngine> NodeEngine for RaftEngine<E> {
     type Kv = E;
 
+    const HAS_RAFT_LOG: bool = true;
+
     fn liveness(&self) -> Option<Arc<Liveness>> {
         self.liveness().cloned()
     }

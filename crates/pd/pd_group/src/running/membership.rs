@@ -9,7 +9,9 @@ use engine_traits::KvEngine;
 use futures::future::{Either, FutureExt as _, pending, select};
 use pd::metrics::{HAS_LEADER, WAL_FSYNC_SECONDS};
 use pd::{Backend, Error, Frontend, PdInstance, Result};
-use raft_log_engine::{DiskLog, TimedLog};
+use raft_log_engine::TimedLog;
+use raft_log_engine::internal::open_log;
+use raft_transport::internal::set_data_files;
 use raft_transport::{
     ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
 };
@@ -210,7 +212,8 @@ impl<E: KvEngine> Running<E> {
             dir: log,
             ..raft_log_engine::Config::default()
         };
-        let log = DiskLog::open(&log).map_err(|error| failed(&error))?;
+        let data_files = &self.startup.data_files;
+        let log = open_log(&log, data_files).map_err(|error| failed(&error))?;
         let log = TimedLog::new(log, self.runtime.clock.clone(), WAL_FSYNC_SECONDS.clone());
         let inbox = Inbox::new(INBOX_BYTES_MAX);
         let tracker = Arc::new(ReachabilityTracker {
@@ -237,8 +240,10 @@ impl<E: KvEngine> Running<E> {
             reports: Arc::clone(&tracker) as _,
             snapshots: Arc::new(SnapshotLimits::new(SNAPSHOTS_MAX, 0, self.runtime.clone())),
         });
-        let service = RaftService::new(identity)
-            .with_raft_inbox(tracker)
+
+        let mut service = RaftService::new(identity).with_raft_inbox(tracker);
+        set_data_files(&mut service, data_files.clone());
+        let service = service
             .with_snapshot_inbox(Arc::new(inbox.clone()), snapshots, &self.runtime)
             .map_err(|error| failed(&error))?;
         let grpc = pd::grpc_server(config, MESSAGE_BYTES_MAX, Arc::clone(&self.env))
@@ -259,7 +264,10 @@ impl<E: KvEngine> Running<E> {
         };
         let mut runtime = self.runtime.clone();
         runtime.clock = roster.cluster_clock();
-        Member::start_with(start, self.on_corrupt(roster), &runtime).map_err(|error| failed(&error))
+
+        let member =
+            Member::start_with(start, data_files.clone(), self.on_corrupt(roster), &runtime);
+        member.map_err(|error| failed(&error))
     }
 
     /// Registers with the leader, and serves clients in this member's current role. `shutdown` ends

@@ -306,6 +306,7 @@ impl<E: KvEngine> Running<E> {
         force::new_cluster(
             &self.options.engine,
             &self.options.folder,
+            &self.startup.data_files,
             known,
             &self.runtime,
         )

@@ -93,14 +93,14 @@ pub(super) struct Listing {
 
 /// Creates the directory, or validates it and truncates a torn tail. Returns its files and the
 /// synced position.
-pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
+pub(super) fn prepare(directory: &Path, data_files: &DataFiles) -> Result<(Vec<PathBuf>, Synced)> {
     let failed = |error| io_error(directory, &error);
     create_dir_durably(directory, DirAccess::Umask).map_err(failed)?;
 
     // Held during the checks; raft-engine then takes the lock itself.
     let _lock = lock(directory)?;
     let mut synced = Synced::read(directory);
-    let listing = check(directory, &synced)?;
+    let listing = check(directory, &synced, data_files)?;
 
     if !listing.has_format {
         write_format(directory).map_err(failed)?;
@@ -120,13 +120,13 @@ pub(super) fn prepare(directory: &Path) -> Result<(Vec<PathBuf>, Synced)> {
         unsynced_offset,
     } in &listing.tails
     {
-        tail::settle(path, *unsynced_offset).map_err(|error| io_error(path, &error))?;
+        tail::settle(path, *unsynced_offset, data_files).map_err(|error| io_error(path, &error))?;
     }
     Ok((listing.files, synced))
 }
 
 /// Checks the format, the names, the headers and the lengths of the files. It writes nothing.
-pub(super) fn check(directory: &Path, synced: &Synced) -> Result<Listing> {
+pub(super) fn check(directory: &Path, synced: &Synced, data_files: &DataFiles) -> Result<Listing> {
     let has_format = check_format(directory)?;
     let queues = list(directory)?;
     if !has_format && let Some((_, path)) = queues.iter().flatten().next() {
@@ -153,7 +153,7 @@ pub(super) fn check(directory: &Path, synced: &Synced) -> Result<Listing> {
         let place = synced.place(queue);
         if let [_, .., (number, last)] = &files[..]
             && *number > place.file
-            && check_header(last, true)? == 0
+            && check_header(last, true, data_files)? == 0
         {
             listing.abandoned.push(last.clone());
             files.pop();
@@ -161,14 +161,14 @@ pub(super) fn check(directory: &Path, synced: &Synced) -> Result<Listing> {
 
         for (index, (number, path)) in files.iter().enumerate() {
             let is_last = index + 1 == files.len();
-            let header_bytes = check_header(path, is_last)?;
+            let header_bytes = check_header(path, is_last, data_files)?;
 
             let synced_bytes = if place.file == *number {
                 place.offset
             } else {
                 0
             };
-            check_length(path, synced_bytes)?;
+            check_length(path, synced_bytes, data_files)?;
 
             if is_last && header_bytes > 0 {
                 listing.tails.push(Tail {
@@ -183,8 +183,10 @@ pub(super) fn check(directory: &Path, synced: &Synced) -> Result<Listing> {
 }
 
 /// Returns the next file of each queue that ends with a plain file, if new files are encrypted.
-pub(super) fn successors_of_plain_files(directory: &Path) -> Result<Vec<PathBuf>> {
-    let data_files = DataFiles::at(directory);
+pub(super) fn successors_of_plain_files(
+    directory: &Path,
+    data_files: &DataFiles,
+) -> Result<Vec<PathBuf>> {
     let Some(encryptor) = data_files.encryptor() else {
         return Ok(Vec::new());
     };
@@ -206,8 +208,8 @@ pub(super) fn successors_of_plain_files(directory: &Path) -> Result<Vec<PathBuf>
 }
 
 /// Creates a log file without records.
-pub(super) fn create_file(path: &Path) -> io::Result<()> {
-    let mut file = DataFiles::at(path).create(path)?;
+pub(super) fn create_file(path: &Path, data_files: &DataFiles) -> io::Result<()> {
+    let mut file = data_files.create(path)?;
 
     file.write_all(&[MAGIC, &FILE_FORMAT_MAX.to_be_bytes(), &ALIGNMENT].concat())?;
     file.sync()
@@ -343,8 +345,8 @@ fn check_sequence(
 }
 
 /// Fails if a file is shorter than its synced length.
-fn check_length(path: &Path, synced: u64) -> Result<()> {
-    let length = DataFiles::at(path)
+fn check_length(path: &Path, synced: u64, data_files: &DataFiles) -> Result<()> {
+    let length = data_files
         .size(path)
         .map_err(|error| io_error(path, &error))?;
     if length >= synced {
@@ -358,8 +360,8 @@ fn check_length(path: &Path, synced: u64) -> Result<()> {
 /// Returns the length of a file's header. The header is written first, so a last file without one
 /// is empty, or all zeros after a crash before its first sync; the result is then 0. Any other
 /// content is corruption.
-fn check_header(path: &Path, is_last: bool) -> Result<u64> {
-    let mut file = DataFiles::at(path)
+fn check_header(path: &Path, is_last: bool, data_files: &DataFiles) -> Result<u64> {
+    let mut file = data_files
         .open(path)
         .map_err(|error| io_error(path, &error))?;
     let mut header = Vec::new();

@@ -23,23 +23,10 @@ impl DiskLog {
     /// [`Error::Corruption`], which names the file or the region. Except for that truncation, these
     /// leave the directory unchanged.
     pub fn open(config: &Config) -> Result<DiskLog> {
-        let log = DiskLog::open_files(config)?;
-
-        // On a full disk, the open has had no room for an encrypted copy of the last files.
-        let successors = directory::successors_of_plain_files(&config.dir)?;
-        if successors.is_empty() {
-            return Ok(log);
-        }
-
-        // Only the last file may have a torn tail or preallocated space. Both are gone after this.
-        drop(log);
-        for path in successors {
-            directory::create_file(&path).map_err(|error| directory::io_error(&path, &error))?;
-        }
-        DiskLog::open_files(config)
+        open_log(config, &DataFiles::borrow_for(&config.dir))
     }
 
-    fn open_files(config: &Config) -> Result<DiskLog> {
+    fn open_files(config: &Config, data_files: &DataFiles) -> Result<DiskLog> {
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let mut problems = config.validate();
         let text = config.dir.to_str().unwrap_or_default();
@@ -49,9 +36,9 @@ impl DiskLog {
         if !problems.is_empty() {
             return Err(Error::Config(problems));
         }
-        let (files, synced) = directory::prepare(&config.dir)?;
+        let (files, synced) = directory::prepare(&config.dir, data_files)?;
         let disk = Arc::new(DiskState::new(synced));
-        let system = Arc::new(Files::new(Arc::clone(&disk), DataFiles::at(&config.dir)));
+        let system = Arc::new(Files::new(Arc::clone(&disk), data_files.clone()));
         let open = || Engine::open_with_file_system(settings(config, text), system.clone());
         let opened = caught(open)?;
         let engine = opened.map_err(|error| open_error(error, &config.dir, &files, &system))?;
@@ -88,6 +75,25 @@ impl DiskLog {
         }
         self.commit(&mut batch, Durability::Buffered)
     }
+}
+
+/// Like [`DiskLog::open`], but opens all files through `data_files`.
+pub fn open_log(config: &Config, data_files: &DataFiles) -> Result<DiskLog> {
+    let log = DiskLog::open_files(config, data_files)?;
+
+    // On a full disk, the open has had no room for an encrypted copy of the last files.
+    let successors = directory::successors_of_plain_files(&config.dir, data_files)?;
+    if successors.is_empty() {
+        return Ok(log);
+    }
+
+    // Only the last file may have a torn tail or preallocated space. Both are gone after this.
+    drop(log);
+    for path in successors {
+        directory::create_file(&path, data_files)
+            .map_err(|error| directory::io_error(&path, &error))?;
+    }
+    DiskLog::open_files(config, data_files)
 }
 
 fn settings(config: &Config, directory: &str) -> raft_engine::Config {

@@ -20,8 +20,8 @@ const CHECKSUM_BYTES: usize = 4;
 
 /// Verifies a last file from the record at `offset` on, and truncates it at the first corrupt
 /// entries. Syncs the rest, because the log's user assumes that recovered data is durable.
-pub(super) fn settle(path: &Path, offset: u64) -> io::Result<()> {
-    let file = DataFiles::at(path).open_for_repair(path)?;
+pub(super) fn settle(path: &Path, offset: u64, data_files: &DataFiles) -> io::Result<()> {
+    let file = data_files.open_for_repair(path)?;
     let size = file.size()?;
     let mut entries = Vec::new();
     let mut offset = offset;

@@ -18,7 +18,7 @@ use crate::Result;
 
 /// Verifies the closed log in `dir`, if there is one. A torn write at its end is no damage. Like
 /// an open, this checks few entries: each is checked when it is read.
-pub fn verify_log(dir: &Path) -> Result<()> {
+pub fn verify_log(dir: &Path, data_files: &DataFiles) -> Result<()> {
     if !dir.exists() {
         return Ok(());
     }
@@ -26,11 +26,10 @@ pub fn verify_log(dir: &Path) -> Result<()> {
     let synced = Synced::read(dir);
     let listing = {
         let _lock = directory::lock(dir)?;
-        directory::check(dir, &synced)?
+        directory::check(dir, &synced, data_files)?
     };
 
     // An encrypted log copies these files whole before it appends to them.
-    let data_files = DataFiles::at(dir);
     if data_files.encryptor().is_some() {
         for tail in &listing.tails {
             let file = data_files.open(&tail.path);
@@ -40,7 +39,10 @@ pub fn verify_log(dir: &Path) -> Result<()> {
     }
 
     // This call replays the files as an open does. The gaps that it lists are those of snapshots.
-    let system = Arc::new(Files::new(Arc::new(DiskState::new(synced)), data_files));
+    let system = Arc::new(Files::new(
+        Arc::new(DiskState::new(synced)),
+        data_files.clone(),
+    ));
     match caught(|| Engine::consistency_check_with_file_system(dir, system.clone()))? {
         Ok(_) => Ok(()),
         Err(error) => Err(open_error(error, dir, &listing.files, &system)),

@@ -212,7 +212,7 @@ fn log_opens_after_a_failed_rotation_and_a_crash() {
         fs::write(config.dir.join(name), vec![0; next]).unwrap();
 
         let before = contents(&config.dir);
-        verify_log(&config.dir).unwrap();
+        verify_log(&config.dir, &Default::default()).unwrap();
         assert_eq!(contents(&config.dir), before);
 
         let log = DiskLog::open(&config).unwrap();
@@ -286,7 +286,7 @@ fn a_wrong_byte_never_goes_unnoticed() {
             &[bytes[at] ^ change],
         );
 
-        let verified = verify_log(&config.dir);
+        let verified = verify_log(&config.dir, &Default::default());
         let opened = DiskLog::open(&config);
         assert_eq!(verified.is_ok(), opened.is_ok(), "{verified:?}");
 

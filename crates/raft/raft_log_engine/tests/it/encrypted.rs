@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use data_files::internal::{
-    Content, Encryptor, File, HEADER_BYTES, NewHeader, Registration, register,
-};
+use data_files::internal::{Content, DataFiles, Encryptor, File, HEADER_BYTES, Loan, NewHeader};
 use encryption::internal::{Encryption, Layout};
 use encryption::{MasterKeyConfig, Method};
 use raft_log_engine::internal::verify_log;
@@ -18,9 +16,9 @@ use crate::fixture::{Homes, entries, files, small, write};
 
 const ENTRY_BYTES: usize = 1000;
 
-/// Encrypts all files below `root` until the result is dropped.
-fn encrypt(root: &Path) -> Registration {
-    keys(root).register(root).unwrap()
+/// Encrypts the logs that this thread opens below `root`, until the result is dropped.
+fn encrypt(root: &Path) -> Loan {
+    keys(root).data_files().lend(root)
 }
 
 fn keys(root: &Path) -> Encryption {
@@ -62,7 +60,7 @@ fn append_up_to(config: &Config, last: u64) {
 }
 
 fn assert_has_entries(config: &Config, last: u64) {
-    verify_log(&config.dir).unwrap();
+    verify_log(&config.dir, &DataFiles::borrow_for(&config.dir)).unwrap();
 
     let log = DiskLog::open(config).unwrap();
     assert_eq!(log.indexes(1), Some(1..=last));
@@ -116,7 +114,8 @@ fn plain_file_that_cannot_be_copied_gets_no_more_entries() {
     let config = small(homes.next());
     append_up_to(&config, 1);
 
-    let _encrypted = register(homes.root(), Arc::new(OnFullDisk(keys(homes.root()))));
+    let on_full_disk = DataFiles::encrypted(Arc::new(OnFullDisk(keys(homes.root()))));
+    let _encrypted = on_full_disk.lend(homes.root());
     append_up_to(&config, 2);
 
     assert!(is_visible(&config, 1));

@@ -171,7 +171,7 @@ impl Crashable {
             }
         }
 
-        verify_log(&copy).unwrap();
+        verify_log(&copy, &Default::default()).unwrap();
         Crashable::open(copy, &self.homes)
     }
 }

@@ -25,6 +25,7 @@ use std::ops::Bound;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use data_files::internal::DataFiles;
 use engine_traits::internal::CorruptFile;
 use fail::fail_point;
 use kv::space::{Deleted, DestroyQueue};
@@ -86,6 +87,7 @@ pub trait ReadLockChecker: Send + Sync {
 /// statistics for PD.
 pub struct StoreMeta {
     store_id: u64,
+    data_files: DataFiles,
     regions: Mutex<Regions>,
     corrupt_files: Mutex<Vec<CorruptFile>>,
     shards: Vec<Mutex<Shard>>,
@@ -149,10 +151,11 @@ pub(crate) struct GuardMarker {
 }
 
 impl StoreMeta {
-    pub(crate) fn new(store_id: u64, shards: usize) -> Self {
+    pub(crate) fn new(store_id: u64, shards: usize, data_files: DataFiles) -> Self {
         assert!(shards > 0, "a store has at least one shard");
         StoreMeta {
             store_id,
+            data_files,
             regions: Mutex::default(),
             corrupt_files: Mutex::default(),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
@@ -258,6 +261,11 @@ impl StoreMeta {
         let (sending, receiving) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         stats.set_sending_snap_count(u32::try_from(sending).unwrap_or(u32::MAX));
         stats.set_receiving_snap_count(u32::try_from(receiving).unwrap_or(u32::MAX));
+    }
+
+    /// Returns the way to open the store's snapshot files.
+    pub(crate) fn data_files(&self) -> &DataFiles {
+        &self.data_files
     }
 
     pub(crate) fn shard_of(&self, region_id: u64) -> usize {

@@ -51,6 +51,7 @@ mod wire;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use kvproto_messages::metapb;
 use kvproto_messages::raft_serverpb::{RaftLocalState, RegionLocalState};
@@ -148,7 +149,19 @@ impl<L: RaftLog> Peer<L> {
         engine: &impl KvEngine,
         state: RegionLocalState,
     ) -> Result<Self> {
-        let peer = Peer::new(RaftGroup::load(context, engine, state)?);
+        let data_files = DataFiles::borrow_for(&context.snapshots);
+
+        Peer::load_with(context, engine, &data_files, state)
+    }
+
+    /// Like [`load`](Self::load), and reads the files of an interrupted restore with `data_files`.
+    pub(crate) fn load_with(
+        context: StoreContext<L>,
+        engine: &impl KvEngine,
+        data_files: &DataFiles,
+        state: RegionLocalState,
+    ) -> Result<Self> {
+        let peer = Peer::new(RaftGroup::load(context, engine, data_files, state)?);
 
         if old_copy::is_distrusted(engine, peer.me().get_id())? {
             return Err(Error::corrupt(peer.region().get_id(), old_copy::DISTRUSTED));
@@ -161,10 +174,11 @@ impl<L: RaftLog> Peer<L> {
     pub(crate) fn load_fenced(
         context: StoreContext<L>,
         engine: &impl KvEngine,
+        data_files: &DataFiles,
         state: RegionLocalState,
         now: Instant,
     ) -> Result<Self> {
-        let mut peer = Peer::new(RaftGroup::load(context, engine, state)?);
+        let mut peer = Peer::new(RaftGroup::load(context, engine, data_files, state)?);
 
         // The data of this replica may be all that is left of its region.
         if peer.group.has_committed_own_removal() {

@@ -238,6 +238,10 @@ impl OutgoingSnapshot {
         Some(MakeSnapshot {
             view,
             region: facts.region.clone(),
+            data_files: facts
+                .meta
+                .map(|meta| meta.data_files().clone())
+                .unwrap_or_default(),
             applied,
             wanted: self.begin_generation(),
         })

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use data_files::internal::{DataFiles, Obsolete};
+use data_files::internal::{DataFiles, File, Obsolete};
 
 /// The size of one read, in bytes.
 const BLOCK: usize = 256 << 10;
@@ -15,6 +15,8 @@ const BLOCK: usize = 256 << 10;
 #[derive(Clone)]
 pub struct SnapshotFiles {
     paths: Arc<Vec<Option<PathBuf>>>,
+    /// Set by the store that has generated or received them.
+    pub(crate) data_files: DataFiles,
     /// Deletes the files when the last clone is dropped.
     _keeper: Arc<dyn Any + Send + Sync>,
 }
@@ -25,6 +27,7 @@ impl SnapshotFiles {
     pub fn new(paths: Vec<Option<PathBuf>>, keeper: impl Any + Send + Sync) -> Self {
         SnapshotFiles {
             paths: Arc::new(paths),
+            data_files: DataFiles::default(),
             _keeper: Arc::new(keeper),
         }
     }
@@ -34,6 +37,11 @@ impl SnapshotFiles {
     pub fn paths(&self) -> &[Option<PathBuf>] {
         &self.paths
     }
+}
+
+/// Opens the file of a snapshot at one of its [`paths`](SnapshotFiles::paths), to read its content.
+pub fn open_snapshot_file(files: &SnapshotFiles, path: &Path) -> io::Result<File> {
+    files.data_files.open(path)
 }
 
 impl std::fmt::Debug for SnapshotFiles {
@@ -69,13 +77,13 @@ impl Drop for OwnedDir {
 }
 
 /// Returns the size of a file in bytes. An empty file need not exist.
-pub(super) fn length(path: Option<&Path>) -> io::Result<u64> {
-    path.map_or(Ok(0), |path| DataFiles::at(path).size(path))
+pub(super) fn length(path: Option<&Path>, data_files: &DataFiles) -> io::Result<u64> {
+    path.map_or(Ok(0), |path| data_files.size(path))
 }
 
 /// Returns the size and the CRC32 of a file.
-pub(super) fn digest(path: &Path) -> io::Result<(u64, u32)> {
-    let mut file = DataFiles::at(path).open(path)?;
+pub(super) fn digest(path: &Path, data_files: &DataFiles) -> io::Result<(u64, u32)> {
+    let mut file = data_files.open(path)?;
     let (mut length, mut hasher) = (0, crc32fast::Hasher::new());
     let mut block = vec![0; BLOCK];
     loop {

@@ -25,6 +25,7 @@ const CANCEL_CHECK_ENTRIES: u32 = 1024;
 pub struct MakeSnapshot<E: KvEngine> {
     pub(crate) view: E::Snapshot,
     pub(crate) region: Region,
+    pub(crate) data_files: DataFiles,
     /// The region's applied position in `view`.
     pub(crate) applied: Position,
     /// Cannot be upgraded once the snapshot is cancelled.
@@ -79,10 +80,11 @@ impl<E: KvEngine> MakeSnapshot<E> {
                 if more {
                     let path = dir.path().join(format!("{}_{cf}", paths.len()));
                     match cf {
-                        Cf::Lock => write_plain(&path, &mut entries)?,
+                        Cf::Lock => write_plain(&path, &mut entries, &self.data_files)?,
                         _ => engine.write_file(cf, &path, &mut entries, FILE_BYTES_MAX)?,
                     }
-                    let (size, checksum) = files::digest(&path).map_err(failed)?;
+                    let (size, checksum) =
+                        files::digest(&path, &self.data_files).map_err(failed)?;
                     described.set_size(size);
                     described.set_checksum(checksum);
                     written = Some(path);
@@ -103,7 +105,10 @@ impl<E: KvEngine> MakeSnapshot<E> {
         metadata.term = self.applied.term;
         metadata.set_conf_state(members::conf_state(&self.region));
         snapshot.data = states::to_bytes(self.region.get_id(), &data)?.into();
-        Ok((snapshot, SnapshotFiles::new(paths, dir)))
+
+        let mut files = SnapshotFiles::new(paths, dir);
+        files.data_files = self.data_files.clone();
+        Ok((snapshot, files))
     }
 
     fn entries(&self, cf: Cf) -> Result<Cancellable<<E::Snapshot as Iterable>::Iter>> {
@@ -120,9 +125,13 @@ impl<E: KvEngine> MakeSnapshot<E> {
     }
 }
 
-fn write_plain(path: &Path, entries: &mut impl EngineIterator) -> engine_traits::Result<()> {
+fn write_plain(
+    path: &Path,
+    entries: &mut impl EngineIterator,
+    data_files: &DataFiles,
+) -> engine_traits::Result<()> {
     let failed = |error| engine_traits::Error::Io(format!("{}: {error}", path.display()));
-    let file = DataFiles::at(path).create(path).map_err(failed)?;
+    let file = data_files.create(path).map_err(failed)?;
     let mut file = BufWriter::new(file);
     let mut bytes = Vec::new();
     while entries.valid() {

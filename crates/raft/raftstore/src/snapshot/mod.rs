@@ -22,7 +22,7 @@ use kvproto_messages::eraftpb::Snapshot;
 use kvproto_messages::metapb::Region;
 use kvproto_messages::raft_serverpb::RaftSnapshotData;
 
-pub use files::SnapshotFiles;
+pub use files::{SnapshotFiles, open_snapshot_file};
 pub use make::{MadeSnapshot, MakeSnapshot};
 pub use restore::{Restore, Restored};
 pub(crate) use restore::{Unusable, resume};
@@ -55,7 +55,8 @@ pub(crate) fn check(data: &RaftSnapshotData, files: &SnapshotFiles) -> Result<()
         return Err(invalid(format!("unexpected column families {cfs:?}")));
     }
     for (described, path) in described.iter().zip(files.paths()) {
-        let found = files::length(path.as_deref()).map_err(|error| invalid(error.to_string()))?;
+        let found = files::length(path.as_deref(), &files.data_files);
+        let found = found.map_err(|error| invalid(error.to_string()))?;
         if described.get_size() != found {
             let (cf, expected) = (described.get_cf(), described.get_size());
             return Err(invalid(format!("{cf} has {found} bytes, not {expected}")));

@@ -116,7 +116,14 @@ impl Restore {
 
         let paths = kept_paths(&self.dir, &self.data);
         log.write(self.log.clone(), Durability::Synced)?;
-        match ingest_files(engine, self.state.get_region(), &self.data, &paths) {
+        let data_files = &self.files.data_files;
+        match ingest_files(
+            engine,
+            self.state.get_region(),
+            &self.data,
+            &paths,
+            data_files,
+        ) {
             Err(
                 Error::Corrupt { what, .. } | Error::Engine(engine_traits::Error::Corruption(what)),
             ) => return ended(Err(Unusable::Broken(what))),
@@ -161,10 +168,10 @@ impl Restore {
             engine.sync_file(&file)?;
             kept.push(Some(name));
         }
-        verify(engine, &self.data, &kept)?;
+        verify(engine, &self.data, &kept, &self.files.data_files)?;
         let description = self.dir.join(DESCRIPTION);
         let bytes = states::to_bytes(self.region_id(), &self.data)?;
-        let written = DataFiles::at(&description).write(&description, &bytes);
+        let written = self.files.data_files.write(&description, &bytes);
         written.map_err(failed)?;
         engine.sync_file(&File::open(&description).map_err(failed)?)?;
 
@@ -207,6 +214,7 @@ fn verify(
     engine: &impl KvEngine,
     data: &RaftSnapshotData,
     paths: &[Option<PathBuf>],
+    data_files: &DataFiles,
 ) -> Result<()> {
     let region = data.get_region();
     let region_id = region.get_id();
@@ -216,14 +224,14 @@ fn verify(
         let Some(path) = path else {
             continue;
         };
-        let found = files::digest(path).map_err(|error| io_error(path, error))?;
+        let found = files::digest(path, data_files).map_err(|error| io_error(path, error))?;
         if found != (described.get_size(), described.get_checksum()) {
             let cf = described.get_cf();
             let what = format!("invalid snapshot: checksum mismatch in {cf}");
             return Err(Error::corrupt(region_id, what));
         }
         if described.get_cf() == Cf::Lock.name() {
-            read_plain(region, path, |_, _| Ok(()))?;
+            read_plain(region, path, data_files, |_, _| Ok(()))?;
         } else {
             sorted.push(path.clone());
         }
@@ -247,6 +255,7 @@ fn ingest_files(
     region: &Region,
     data: &RaftSnapshotData,
     paths: &[Option<PathBuf>],
+    data_files: &DataFiles,
 ) -> Result<()> {
     let start = keys::data_key(region.get_start_key());
     let end = keys::data_end_key(region.get_end_key());
@@ -264,7 +273,7 @@ fn ingest_files(
         match cf {
             Cf::Lock => {
                 for path in of_cf {
-                    write_plain(engine, region, &path)?;
+                    write_plain(engine, region, &path, data_files)?;
                 }
             }
             _ => engine.ingest(cf, &of_cf)?,
@@ -280,9 +289,14 @@ fn has_data(engine: &impl KvEngine, cf: Cf, start: &[u8], end: &[u8]) -> Result<
 }
 
 /// Writes the contents of a lock file to the engine.
-fn write_plain(engine: &impl KvEngine, region: &Region, path: &Path) -> Result<()> {
+fn write_plain(
+    engine: &impl KvEngine,
+    region: &Region,
+    path: &Path,
+    data_files: &DataFiles,
+) -> Result<()> {
     let mut batch = engine.write_batch();
-    read_plain(region, path, |key, value| {
+    read_plain(region, path, data_files, |key, value| {
         batch.put(Cf::Lock, key, value);
         if batch.byte_size() >= BATCH_BYTES {
             let full = std::mem::replace(&mut batch, engine.write_batch());
@@ -298,12 +312,13 @@ fn write_plain(engine: &impl KvEngine, region: &Region, path: &Path) -> Result<(
 fn read_plain(
     region: &Region,
     path: &Path,
+    data_files: &DataFiles,
     mut take: impl FnMut(&[u8], &[u8]) -> Result<()>,
 ) -> Result<()> {
     let region_id = region.get_id();
     let broken =
         |error: codec::Error| Error::corrupt(region_id, format!("invalid snapshot: {error}"));
-    let bytes = DataFiles::at(path)
+    let bytes = data_files
         .read(path)
         .map_err(|error| io_error(path, error))?;
     let start = keys::data_key(region.get_start_key());
@@ -338,6 +353,7 @@ pub(crate) fn resume(
     engine: &impl KvEngine,
     log: &impl RaftLog,
     dir: &Path,
+    data_files: &DataFiles,
     state: RegionLocalState,
 ) -> Result<RegionLocalState> {
     let region_id = state.get_region().get_id();
@@ -363,16 +379,16 @@ pub(crate) fn resume(
     }
     // Earlier versions wrote the data and the state in one batch.
     if state.get_state() == PeerState::Applying {
-        let bytes = DataFiles::at(dir)
+        let bytes = data_files
             .read(&dir.join(DESCRIPTION))
             .map_err(|error| Error::corrupt(region_id, format!("snapshot metadata: {error}")))?;
         let data: RaftSnapshotData = states::parse(region_id, &bytes)?;
         let paths = kept_paths(dir, &data);
-        verify(engine, &data, &paths)?;
+        verify(engine, &data, &paths, data_files)?;
 
         let range = super::data_range(state.get_region());
         let _latch = engine.range_latches().latch(&[range]);
-        match ingest_files(engine, state.get_region(), &data, &paths) {
+        match ingest_files(engine, state.get_region(), &data, &paths, data_files) {
             // A corrupt SST in the range costs this replica, and must not keep the store down.
             Err(Error::Engine(engine_traits::Error::Corruption(what))) => {
                 return Err(Error::corrupt(region_id, what));

@@ -46,7 +46,7 @@ impl Fixture {
         }
         engine.write(batch, &WriteOptions::SYNCED).unwrap();
 
-        let meta = Arc::new(StoreMeta::new(STORE_ID, 1));
+        let meta = Arc::new(StoreMeta::new(STORE_ID, 1, Default::default()));
         let mut peers = PeerTable::new();
         let add = |_, loaded| match loaded {
             Loaded::Peer(peer) => peers.insert(peer),

@@ -37,6 +37,7 @@ mod vote_delay;
 
 use std::sync::Arc;
 
+use data_files::internal::DataFiles;
 use engine_traits::KvEngine;
 use raft_log_engine::RaftLog;
 use runtime::Instant;
@@ -98,6 +99,36 @@ pub struct Store<E: KvEngine, L: RaftLog> {
     stuck_notices: StuckNotices,
 }
 
+/// Like [`Store::open_shards`], and opens all snapshot files through `data_files`.
+pub fn open_shards<E: KvEngine, L: RaftLog>(
+    context: StoreContext<L>,
+    engine: E,
+    data_files: DataFiles,
+    count: usize,
+    now: Instant,
+) -> Result<Vec<Store<E, L>>> {
+    let meta = Arc::new(StoreMeta::new(context.store_id, count, data_files));
+
+    let mut shards = Vec::new();
+    for index in 0..count {
+        let shard = Shard::new(&context, meta.clone(), index);
+        shards.push(Store::empty(context.clone(), engine.clone(), shard, now)?);
+    }
+
+    loading::load_all(&context, &engine, &meta, |region_id, loaded| {
+        shards[meta.shard_of(region_id)].add_loaded(loaded);
+    })?;
+
+    let is_sound = |store: &Store<E, L>| {
+        store.output.events.is_empty() && !store.peers.iter().any(Peer::is_quarantined)
+    };
+    if shards.iter().all(is_sound) {
+        // No region is corrupt, so none needs the remaining snapshot files.
+        snapshot::remove_unused(&context.snapshots);
+    }
+    Ok(shards)
+}
+
 impl<E: KvEngine, L: RaftLog> Store<E, L> {
     /// Loads all regions of the store. A corrupt region does not serve, and is reported by an event
     /// of the first [`run`](Store::run).
@@ -118,26 +149,9 @@ impl<E: KvEngine, L: RaftLog> Store<E, L> {
         count: usize,
         now: Instant,
     ) -> Result<Vec<Self>> {
-        let meta = Arc::new(StoreMeta::new(context.store_id, count));
+        let data_files = DataFiles::borrow_for(&context.snapshots);
 
-        let mut shards = Vec::new();
-        for index in 0..count {
-            let shard = Shard::new(&context, meta.clone(), index);
-            shards.push(Store::empty(context.clone(), engine.clone(), shard, now)?);
-        }
-
-        loading::load_all(&context, &engine, &meta, |region_id, loaded| {
-            shards[meta.shard_of(region_id)].add_loaded(loaded);
-        })?;
-
-        let is_sound = |store: &Self| {
-            store.output.events.is_empty() && !store.peers.iter().any(Peer::is_quarantined)
-        };
-        if shards.iter().all(is_sound) {
-            // No region is corrupt, so none needs the remaining snapshot files.
-            snapshot::remove_unused(&context.snapshots);
-        }
-        Ok(shards)
+        open_shards(context, engine, data_files, count, now)
     }
 
     fn empty(context: StoreContext<L>, engine: E, shard: Shard, now: Instant) -> Result<Self> {

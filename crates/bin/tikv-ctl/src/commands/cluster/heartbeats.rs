@@ -24,7 +24,8 @@ pub(super) fn judge(pd_api: &PdApi, target: &Target) -> anyhow::Result<Report> {
     }
 
     let mut report = evaluate(&survey(cluster, regions, &pd_api.members(target)?));
-    let note = "this PD cannot probe the servers: the verdict is from heartbeats that may be 20 s old";
+    let note =
+        "this PD cannot probe the servers: the verdict is from heartbeats that may be 20 s old";
     report.notes.push(note.to_owned());
     Ok(report)
 }
@@ -37,11 +38,22 @@ struct Regions {
 
 impl Regions {
     fn add(&mut self, region: &RegionInfo, cluster: &ClusterState) {
-        let members = region.peers.iter().map(|peer| (peer.store_id, role_of(peer)));
+        let members = region
+            .peers
+            .iter()
+            .map(|peer| (peer.store_id, role_of(peer)));
 
         let mut placement = RegionGroup::of(members);
-        placement.down = region.down_peers.iter().map(|down| down.peer.store_id).collect();
-        placement.lagging = region.pending_peers.iter().map(|peer| peer.store_id).collect();
+        placement.down = region
+            .down_peers
+            .iter()
+            .map(|down| down.peer.store_id)
+            .collect();
+        placement.lagging = region
+            .pending_peers
+            .iter()
+            .map(|peer| peer.store_id)
+            .collect();
 
         if cluster.has_leader(region) {
             self.led.add(placement);
@@ -61,7 +73,10 @@ fn role_of(peer: &PeerInfo) -> PeerRole {
 }
 
 fn survey(cluster: ClusterState, regions: Regions, members: &Members) -> Survey {
-    let stores = cluster.stores.values().map(|store| (store.id, health_of(store)));
+    let stores = cluster
+        .stores
+        .values()
+        .map(|store| (store.id, health_of(store)));
     let rules = cluster.short_of_rules.map(|few_voters| RuleStatus {
         few_voters,
         ..RuleStatus::default()
@@ -93,8 +108,16 @@ fn health_of(info: &StoreInfo) -> StoreHealth {
         stats.set_capacity(capacity);
     }
 
-    let reach = if info.is_unreachable() { Reach::Unreachable } else { Reach::Running };
-    StoreHealth { store, stats, reach }
+    let reach = if info.is_unreachable() {
+        Reach::Unreachable
+    } else {
+        Reach::Running
+    };
+    StoreHealth {
+        store,
+        stats,
+        reach,
+    }
 }
 
 #[cfg(test)]

@@ -55,7 +55,9 @@ impl From<pd_health::Report> for Report {
             problems: report.problems,
             next: report.next,
             notes: report.notes,
-            conditions: conditions.map(|(name, count)| (name.to_owned(), count)).collect(),
+            conditions: conditions
+                .map(|(name, count)| (name.to_owned(), count))
+                .collect(),
             unreachable_stores: report.unreachable_stores,
         }
     }
@@ -199,7 +201,12 @@ impl fmt::Display for Report {
         if self.servers > 0 {
             let plural = |count| if count == 1 { "" } else { "s" };
 
-            write!(f, ": {} server{}", self.servers, plural(self.servers as u64))?;
+            write!(
+                f,
+                ": {} server{}",
+                self.servers,
+                plural(self.servers as u64)
+            )?;
             write!(f, ", {} region{}", self.regions, plural(self.regions))?;
         }
         for problem in &self.problems {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use engine_rocks::{Config, RocksEngine};
 use engine_traits::{Cf, Compression, KvEngine as _, Result, WriteBatch as _, WriteOptions};
 
-use crate::fixture::{Directories, copy_directory};
+use crate::fixture::{Directories, copy_directory, open_with_blobs};
 
 const MIN_BLOB_BYTES: usize = 200;
 
@@ -24,7 +24,7 @@ pub(super) fn open(path: &Path) -> Result<RocksEngine> {
     config.defaultcf.level0_file_num_compaction_trigger = 10;
     config.writecf.level0_file_num_compaction_trigger = 10;
 
-    RocksEngine::open_fenced_with_blobs(path, &config, Some(MIN_BLOB_BYTES as u64))
+    open_with_blobs(path, &config, MIN_BLOB_BYTES as u64)
 }
 
 /// The directory of a killed process, with flushed and ingested SSTs, blob files and two WAL files.

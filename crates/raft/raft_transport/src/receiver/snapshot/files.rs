@@ -82,6 +82,7 @@ pub(super) const SHORT: &str = "the snapshot is shorter than its message says";
 /// A snapshot that has not been received completely.
 pub(super) struct Incoming {
     files: SnapshotFiles,
+    data_files: DataFiles,
     /// Bytes received so far.
     received: u64,
     /// The files that have not been started.
@@ -91,13 +92,19 @@ pub(super) struct Incoming {
 
 impl Incoming {
     /// Prepares to write the `described` files to `dir`, which is created with the first file.
-    pub(super) fn new(dir: PathBuf, described: Vec<SnapshotCFFile>, slot: Slot) -> Self {
+    pub(super) fn new(
+        dir: PathBuf,
+        data_files: DataFiles,
+        described: Vec<SnapshotCFFile>,
+        slot: Slot,
+    ) -> Self {
         Incoming {
             files: SnapshotFiles {
                 dir,
                 paths: Vec::new(),
                 slot,
             },
+            data_files,
             received: 0,
             described: described.into_iter(),
             open: None,
@@ -154,7 +161,10 @@ impl Incoming {
     /// Creates the next non-empty file.
     fn next(&mut self) -> io::Result<Option<Open>> {
         let Incoming {
-            files, described, ..
+            files,
+            data_files,
+            described,
+            ..
         } = self;
         for described in described {
             if described.get_size() == 0 {
@@ -163,7 +173,7 @@ impl Incoming {
             }
             fs::create_dir_all(&files.dir)?;
             let path = files.dir.join(files.paths.len().to_string());
-            let file = DataFiles::at(&path).create(&path)?;
+            let file = data_files.create(&path)?;
             let start = file.content().header_bytes();
             files.paths.push(Some(path));
             return Ok(Some(Open {
@@ -197,7 +207,7 @@ mod tests {
             file
         });
         let slot = Slots::default().take(9).unwrap();
-        Incoming::new(dir.join("0"), described.into(), slot)
+        Incoming::new(dir.join("0"), DataFiles::default(), described.into(), slot)
     }
 
     fn entries(dir: &Path) -> usize {

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use data_files::internal::Obsolete;
+use data_files::internal::{DataFiles, Obsolete};
 use futures::{FutureExt as _, StreamExt as _};
 use grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode};
 use kvproto::bounded;
@@ -71,6 +71,7 @@ pub(crate) struct SnapshotReceiver {
     recipient: RecipientCheck,
     /// The directory of the files. Each snapshot has a numbered subdirectory.
     dir: PathBuf,
+    data_files: DataFiles,
     next: AtomicU64,
     slots: Slots,
     parts: Parts,
@@ -90,6 +91,7 @@ impl SnapshotReceiver {
         inbox: Arc<dyn SnapshotInbox>,
         identity: ServiceIdentity,
         dir: PathBuf,
+        data_files: DataFiles,
         runtime: Runtime,
     ) -> io::Result<Self> {
         Obsolete::Snapshot.remove_tree(&dir)?;
@@ -98,6 +100,7 @@ impl SnapshotReceiver {
             inbox,
             recipient: RecipientCheck::new(identity),
             dir,
+            data_files,
             next: AtomicU64::new(0),
             slots: Slots::default(),
             parts: Parts::default(),
@@ -224,7 +227,8 @@ impl SnapshotReceiver {
             ));
         };
         let dir = self.dir.join(number.to_string());
-        Ok((number, Incoming::new(dir, described.to_vec(), slot)))
+        let incoming = Incoming::new(dir, self.data_files.clone(), described.to_vec(), slot);
+        Ok((number, incoming))
     }
 
     /// Returns a slot for `bytes` bytes, evicting partial snapshots of disconnected senders if
@@ -362,7 +366,13 @@ mod tests {
         };
         let dir = dir.path().join("snap");
         let runtime = stepper.runtime();
-        let receiver = SnapshotReceiver::new(Arc::new(FullInbox), identity, dir.clone(), runtime);
+        let receiver = SnapshotReceiver::new(
+            Arc::new(FullInbox),
+            identity,
+            dir.clone(),
+            DataFiles::default(),
+            runtime,
+        );
         let receiver = Arc::new(receiver.unwrap());
         let message = RaftMessage::default();
         let mut described = RaftSnapshotData::default();

@@ -162,7 +162,12 @@ mod tests {
         let mut file = SnapshotCFFile::default();
         file.set_size(100);
         let slot = Slots::default().take(100).unwrap();
-        let mut incoming = Incoming::new(dir.path().join("part"), vec![file], slot);
+        let mut incoming = Incoming::new(
+            dir.path().join("part"),
+            Default::default(),
+            vec![file],
+            slot,
+        );
         incoming.write(&vec![0; bytes]).unwrap();
         (dir, incoming)
     }
