@@ -350,7 +350,7 @@ impl KvEngine for MemEngine {
 
         let shared = &self.shared;
         let deleted: Vec<_> = batch.ops.iter().filter_map(Op::deleted_range).collect();
-        let _latch = (!deleted.is_empty()).then(|| shared.range_latches.latch(&deleted));
+        let _latch = (!deleted.is_empty()).then(|| shared.range_latches.latch_deletions(&deleted));
 
         let mut state = shared.state.write();
         if !batch.is_empty() {

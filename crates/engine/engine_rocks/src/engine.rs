@@ -221,7 +221,7 @@ impl KvEngine for RocksEngine {
         }
 
         let deleted = &batch.deleted_ranges;
-        let _latch = (!deleted.is_empty()).then(|| self.range_latches().latch(deleted));
+        let _latch = (!deleted.is_empty()).then(|| self.range_latches().latch_deletions(deleted));
         self.database
             .write(batch.finish()?, opts.sync, opts.disable_wal)
     }

@@ -4,7 +4,6 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
 use crate::internal::{
     AllEntries, BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
@@ -441,9 +440,7 @@ pub trait KvEngine: Peekable + Iterable + Clone + Send + Sync + 'static {
     /// replacement that takes several calls.
     #[doc(hidden)]
     fn range_latches(&self) -> &RangeLatches {
-        // Engines that share latches only see more conflicts than they have.
-        static SHARED: LazyLock<RangeLatches> = LazyLock::new(RangeLatches::default);
-        &SHARED
+        RangeLatches::of_wrappers()
     }
 
     /// Estimates the gain and the cost of compacting a deleted range.
