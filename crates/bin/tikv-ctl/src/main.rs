@@ -241,7 +241,7 @@ async fn output(command: Command, target: Target, style: Style) -> anyhow::Resul
         Command::Timestamp => timestamp::run(&target).await,
         Command::Gc => Ok(Output::of(&collector::fetch(&target).await?)?),
         Command::Compact(args) => {
-            let range = maintenance::KeyRange {
+            let range = maintenance::CompactionRange {
                 start: bytes(&args.start)?,
                 end: args.end.as_deref().map(bytes).transpose()?,
                 raw: args.raw,

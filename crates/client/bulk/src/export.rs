@@ -4,11 +4,12 @@ use client::{Pair, Pairs, Scan};
 use cluster_control::internal::gap_records;
 use futures::{StreamExt as _, TryStreamExt as _};
 use runtime::Instant;
+use txn_types::internal::successor;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::barrier::{Barrier, RESUME_TIME};
 use crate::error::Attempt;
-use crate::keys::{span_of, successor};
+use crate::keys::span_of;
 use crate::session::Session;
 use crate::{Cluster, Error, KeyKind, Result, Totals};
 

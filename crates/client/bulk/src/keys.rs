@@ -65,11 +65,6 @@ pub(crate) fn keyspace_id_in(key: &[u8]) -> Option<u32> {
     }
 }
 
-/// Returns the smallest key above `key`.
-pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
-}
-
 /// Converts a range for the client.
 pub(crate) fn span_of(range: &KeyRange) -> KeySpan {
     match range.end.is_empty() {

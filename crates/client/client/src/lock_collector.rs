@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kvproto::kvrpcpb::{KeyError, LockInfo, Op, ScanLockRequest};
 use runtime::Runtime;
+use txn_types::internal::successor;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::attempts::Backoff;
@@ -273,10 +274,10 @@ fn page_of(locks: Vec<LockInfo>, limit: u32, range: KeyRange) -> LockPage {
     let is_full = lock_count >= limit as usize;
 
     let last_key = locks.iter().map(LockInfo::get_key).max();
-    let successor = last_key.map(|key| [key, &[0]].concat());
+    let next_key = last_key.map(successor);
 
     LockPage {
-        next_page: successor.filter(|key| is_full && range.contains(key)),
+        next_page: next_key.filter(|key| is_full && range.contains(key)),
         next_region: range.end,
         locks,
     }

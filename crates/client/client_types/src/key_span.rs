@@ -3,6 +3,7 @@
 use std::ops::{Range, RangeFrom, RangeFull, RangeInclusive, RangeTo};
 
 use txn_types::KeyRange;
+use txn_types::internal::successor;
 
 /// A range of keys, made from a Rust range or from a prefix.
 ///
@@ -47,11 +48,6 @@ pub fn span_above(span: KeySpan, key: &[u8]) -> KeySpan {
         start: successor(key),
         end: span.end,
     }
-}
-
-/// Returns the smallest key above `key`.
-pub fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }
 
 impl<K: AsRef<[u8]>> From<Range<K>> for KeySpan {

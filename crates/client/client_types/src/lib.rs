@@ -10,6 +10,6 @@ pub use scan::Scan;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::key_span::{bounds_of, span_above, successor};
+    pub use crate::key_span::{bounds_of, span_above};
     pub use crate::scan::{Direction, ScanParts, parts_of};
 }

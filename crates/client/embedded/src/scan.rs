@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use client_types::internal::{Direction, ScanParts, bounds_of, parts_of, successor};
+use client_types::internal::{Direction, ScanParts, bounds_of, parts_of};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use txn_types::KeyRange;
+use txn_types::internal::successor;
 
 use crate::transaction::Writes;
 use crate::{Error, Result, Scan, Snapshot};

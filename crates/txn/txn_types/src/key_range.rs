@@ -87,6 +87,12 @@ impl KeyRange {
     }
 }
 
+/// Returns the smallest key above `key`.
+#[must_use]
+pub fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,6 +28,7 @@ pub use write::{Protected, Write, WriteRef, WriteType};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::boundary::{first_key_from, hull, user_keys_in};
+    pub use crate::key_range::successor;
     pub use crate::read_limit::{read_limit_of, set_read_limit};
 
     /// Stores cache the timestamps of raw writes. A write that begins this long after PD has

@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use cluster_control::internal::Digest;
 use txn_types::KeyRange;
+use txn_types::internal::successor;
 
-use crate::keys::successor;
 use crate::{Result, Totals};
 
 /// Receives a key and its value.

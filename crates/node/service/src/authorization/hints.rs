@@ -31,6 +31,7 @@ use kvproto::kvrpcpb::{
 use lock_manager::LockManager;
 use storage::Storage;
 use tracker::TrackerHandle;
+use txn_types::internal::successor;
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::message::{Failure, Response};
@@ -316,10 +317,6 @@ impl Hints {
         }
         Ok(())
     }
-}
-
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }
 
 fn locks_of(mut response: ScanLockResponse) -> Result<Vec<LockInfo>, Failure> {

@@ -5,6 +5,7 @@
 
 use pd_meta::meta_store::MetaStore;
 use pd_meta::{Error, Result};
+use txn_types::internal::successor;
 
 use super::PdState;
 use crate::change::{AFTER_REGIONS, Change, REGION};
@@ -12,10 +13,6 @@ use crate::ids::IdAllocator;
 
 /// The number of keys that are read at once. It takes about 10 ms to load as many regions.
 const PAGE: usize = 4096;
-
-fn key_after(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
-}
 
 impl PdState {
     /// Loads the state from `store`.
@@ -32,7 +29,7 @@ impl PdState {
             let Some((last, _)) = page.last() else {
                 return Ok(state);
             };
-            from = key_after(last);
+            from = successor(last);
             for (key, value) in page {
                 if key.starts_with(REGION) && state.regions.len() >= regions_max {
                     (state.unloaded, from) = (Some(key), AFTER_REGIONS.to_vec());
@@ -87,7 +84,7 @@ impl PdState {
                 Err(_) => changes.push(Change::RegionDelete(region_id)),
             }
         }
-        Ok((changes, page.last().map(|(key, _)| key_after(key))))
+        Ok((changes, page.last().map(|(key, _)| successor(key))))
     }
 
     pub(crate) fn set_unloaded(&mut self, from: Option<Vec<u8>>) {

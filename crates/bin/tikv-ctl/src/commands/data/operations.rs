@@ -17,6 +17,7 @@ use client::{
 use cluster_control::internal::gap_records;
 use futures::TryStreamExt as _;
 use txn_types::KeyRange;
+use txn_types::internal::successor;
 
 use crate::connect::pd_http::why_no_leader;
 use crate::flags::data::{RawOp, ReadTime, ScanArgs, TxnOp};
@@ -243,7 +244,7 @@ impl Data {
                 time: ReadTime { at: Some(time) },
             } => {
                 let key = self.bytes(key)?;
-                let range = KeyRange::new(&key, &[&key[..], &[0]].concat());
+                let range = KeyRange::new(&key, &successor(&key));
 
                 let snapshot = self.past(time, &range).await?;
                 return Ok(Output::value(snapshot.get(key).await?.as_deref()));

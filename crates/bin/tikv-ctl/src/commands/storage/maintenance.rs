@@ -18,7 +18,7 @@ use crate::text::output::Output;
 
 /// A range of user keys.
 #[derive(Debug)]
-pub(crate) struct KeyRange {
+pub(crate) struct CompactionRange {
     pub(crate) start: Vec<u8>,
     /// `None` if unbounded.
     pub(crate) end: Option<Vec<u8>>,
@@ -26,16 +26,20 @@ pub(crate) struct KeyRange {
     pub(crate) raw: bool,
 }
 
-impl KeyRange {
+impl CompactionRange {
     /// Adds the keyspace prefix to both bounds.
-    async fn within(self, cluster: &Cluster, keyspace: Option<&str>) -> anyhow::Result<KeyRange> {
+    async fn within(
+        self,
+        cluster: &Cluster,
+        keyspace: Option<&str>,
+    ) -> anyhow::Result<CompactionRange> {
         let Some(name) = keyspace else {
             return Ok(self);
         };
         let mode = if self.raw { b'r' } else { b'x' };
         let prefix = cluster.keyspace_prefix(mode, name).await?;
         let prefixed = |key: Vec<u8>| [prefix.as_slice(), &key].concat();
-        Ok(KeyRange {
+        Ok(CompactionRange {
             start: prefixed(self.start),
             end: self.end.map(prefixed).or_else(|| prefix_end(&prefix)),
             // In API V2, raw keys are encoded too.
@@ -60,7 +64,7 @@ impl KeyRange {
 pub(crate) async fn compact(
     cluster: &Cluster,
     keyspace: Option<&str>,
-    (range, cf): (KeyRange, String),
+    (range, cf): (CompactionRange, String),
 ) -> anyhow::Result<Output> {
     let (start, end) = range.within(cluster, keyspace).await?.stored();
 
@@ -129,7 +133,7 @@ mod tests {
 
     #[test]
     fn bounds_are_encoded_like_engine_keys() {
-        let range = |raw| KeyRange {
+        let range = |raw| CompactionRange {
             start: b"a".to_vec(),
             end: None,
             raw,
