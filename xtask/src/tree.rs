@@ -118,6 +118,7 @@ pub(crate) fn is_test_code(path: &str) -> bool {
             .split('/')
             .any(|part| matches!(part, "tests" | "benches"))
         || path.starts_with("crates/testing/integration_tests/")
+        || path.starts_with("crates/testing/test_cluster/")
 }
 
 #[cfg(test)]

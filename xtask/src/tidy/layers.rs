@@ -56,7 +56,7 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("data_dir", "server"),
     ("store_tasks", "server"),
     // The load generator starts servers as the tests do.
-    ("integration_tests", "bench"),
+    ("test_cluster", "bench"),
     ("test_tools", "bench"),
     ("test_tools", "test_support"),
     ("test_tools", "integration_tests"),
@@ -64,7 +64,10 @@ pub(super) const WITHIN: &[(&str, &str)] = &[
     ("client_tests", "simulation"),
     ("integration_tests", "chaos"),
     ("test_support", "chaos"),
-    ("integration_tests", "tidb_tests"),
+    ("test_tools", "test_cluster"),
+    ("test_cluster", "integration_tests"),
+    ("test_cluster", "chaos"),
+    ("test_cluster", "tidb_tests"),
 ];
 
 /// The build tool belongs to no layer.

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use integration_tests::{Process, binaries, free_address, request};
+use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
-use serde_json::Value;
+use serde_json::{Value, json};
+use test_cluster::{Addresses, Process, binaries, free_address, pd_api};
 use tokio::time::{Instant, interval, timeout};
 
 use crate::disk::Disk;
@@ -222,13 +222,9 @@ impl Cluster {
     /// Fails if this server has exited.
     pub(crate) fn check_running_one(&mut self, number: usize) -> anyhow::Result<()> {
         let process = &mut self.servers[number].process;
-        if let Some(status) = process.exit_status()? {
-            bail!(
-                "server {number} exited with {status}:\n{}",
-                process.log_tail()
-            );
-        }
-        Ok(())
+        process
+            .check_running()
+            .with_context(|| format!("server {number}"))
     }
 
     /// Starts one more server, which joins the first. Does not wait until it is ready.
@@ -243,36 +239,32 @@ impl Cluster {
         let disk = (rig != Rig::Plain).then(mount).flatten();
         let mut page_cache = PageCache::new(&home, &data)?;
         page_cache.tracks_unsynced = self.tracks_unsynced;
-        let mut arguments = vec!["--config".to_owned(), config.display().to_string()];
-        arguments.extend([
-            "--data-dir".to_owned(),
-            home.join(DATA_DIRECTORY).display().to_string(),
-        ]);
-        let status = free_address();
-        arguments.extend(["--status-addr".to_owned(), status.to_string()]);
-        let mut addresses = Vec::new();
-        for (listen, advertise) in [
-            ("--addr", "--advertise-addr"),
-            ("--pd-addr", "--advertise-pd-addr"),
-            ("--pd-peer-addr", "--advertise-pd-peer-addr"),
-        ] {
-            let address = free_address();
-            let proxy = match rig {
-                Rig::NetworkAndDisk => self.links.proxy(number, address).await?,
-                Rig::Disk | Rig::Plain => address,
-            };
-            arguments.extend([listen, &address.to_string()].map(str::to_owned));
-            arguments.extend([advertise, &proxy.to_string()].map(str::to_owned));
-            addresses.push((address, proxy));
+
+        let listen = Addresses::unused();
+        let mut advertised = listen;
+        if rig == Rig::NetworkAndDisk {
+            for address in [
+                &mut advertised.store,
+                &mut advertised.pd,
+                &mut advertised.pd_peer,
+            ] {
+                *address = self.links.proxy(number, *address).await?;
+            }
         }
+
+        let mut arguments = vec![
+            format!("--config={}", config.display()),
+            format!("--data-dir={}", home.join(DATA_DIRECTORY).display()),
+        ];
+        arguments.extend(listen.listen_flags());
+        arguments.extend(advertised.advertise_flags());
         if let Some(first) = self.servers.first() {
             arguments.extend(["--join".to_owned(), first.pd_proxy.to_string()]);
         }
         let api = self.has_api.then(free_address);
         let process = spawn(&self.program, &arguments, api, &home, &page_cache)?;
         self.links.started(number, process.pid());
-        let (_, store_proxy) = addresses[0];
-        let (pd, pd_proxy) = addresses[1];
+
         self.servers.push(Server {
             process,
             disk,
@@ -280,11 +272,11 @@ impl Cluster {
             program: self.program.clone(),
             arguments,
             home,
-            status,
+            status: listen.status,
             api,
-            store_proxy,
-            pd,
-            pd_proxy,
+            store_proxy: advertised.store,
+            pd: listen.pd,
+            pd_proxy: advertised.pd,
         });
         Ok(())
     }
@@ -426,13 +418,9 @@ impl Cluster {
     /// Makes PD leave the leaders where they are.
     pub(crate) async fn stop_balancing_leaders(&self) -> anyhow::Result<()> {
         let leader = self.pd_leader().await.context("PD has no leader")?;
-        let (pd, setting) = (self.servers[leader].pd, br#"{"leader-schedule-limit": 0}"#);
-        let response = request(pd, "POST", "/pd/api/v1/config", &[], setting).await?;
-        ensure!(
-            response.status == 200,
-            "PD rejected the setting: {}",
-            response.body
-        );
+        let setting = json!({ "leader-schedule-limit": 0 });
+
+        pd_api::post(self.servers[leader].pd, "config", &setting).await?;
         Ok(())
     }
 

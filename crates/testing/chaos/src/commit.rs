@@ -112,7 +112,7 @@ fn is_conflict(error: &Error) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use integration_tests::{PdServer, TikvServer, get};
+    use test_cluster::{PdServer, TikvServer, get};
     use test_support::tier::time_limit;
     use tikv_client::{CheckLevel, TransactionOptions};
     use tokio::runtime::Builder;

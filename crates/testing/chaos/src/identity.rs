@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grpcio::{ChannelBuilder, ChannelCredentialsBuilder};
-use integration_tests::{Response, Trust, binaries};
+use test_cluster::{Response, Trust, binaries};
 
 #[derive(Clone)]
 struct Certificate {
@@ -97,7 +97,7 @@ impl Identity {
                     .request_with_headers(address, method, path, headers, body)
                     .await
             }
-            None => integration_tests::request(address, method, path, headers, body).await,
+            None => test_cluster::request(address, method, path, headers, body).await,
         }
     }
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::ensure;
-use integration_tests::binaries;
 use parking_lot::Mutex;
+use test_cluster::binaries;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::cluster::Cluster;

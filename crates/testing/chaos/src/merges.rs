@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use integration_tests::request;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use test_cluster::request;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 

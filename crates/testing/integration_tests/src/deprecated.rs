@@ -1,23 +1,6 @@
 //! Former names of public methods, kept as hidden aliases.
 
 use crate::history::{Bank, Counters, Registers, Timestamps};
-use crate::{Process, TikvServer};
-
-impl Process {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `resume`")]
-    pub fn go_on(&mut self) -> anyhow::Result<()> {
-        self.resume()
-    }
-}
-
-impl TikvServer {
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `resume`")]
-    pub fn go_on(&mut self) -> anyhow::Result<()> {
-        self.resume()
-    }
-}
 
 impl Bank {
     #[doc(hidden)]

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use client::{Client, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
 use futures::{FutureExt as _, TryStreamExt as _};
-use integration_tests::{ServerBuilder, TikvServer, binaries};
 use tempfile::TempDir;
+use test_cluster::{ServerBuilder, TikvServer, binaries};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 

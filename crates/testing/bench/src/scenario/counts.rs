@@ -4,7 +4,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use integration_tests::{TikvServer, binaries};
+use test_cluster::{TikvServer, binaries};
 
 use super::line::Line;
 use super::loads;

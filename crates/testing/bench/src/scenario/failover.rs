@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use integration_tests::TikvServer;
+use test_cluster::TikvServer;
 
 use super::line::{Line, Target};
 use crate::lab::Lab;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use client::{TimeStamp, WatchEvent, WatchOptions};
-use integration_tests::TikvServer;
 use parking_lot::Mutex;
+use test_cluster::TikvServer;
 
 use super::change_feed::{KEYS, Side, follow, put, stop_following};
 use super::failover::quantile;

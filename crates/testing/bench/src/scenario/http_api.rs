@@ -8,8 +8,8 @@ use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use integration_tests::{Cluster, EventStream, TikvServer, anonymous_bytes, request};
 use serde_json::json;
+use test_cluster::{Cluster, EventStream, TikvServer, anonymous_bytes, request};
 
 use super::line::{Line, Target};
 use crate::lab::{Lab, Load};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use integration_tests::{ServerBuilder, TikvServer};
+use test_cluster::{ServerBuilder, TikvServer};
 
 use super::failover::{LED, WRITTEN_REGIONS, quantile};
 use super::line::{Line, Target};

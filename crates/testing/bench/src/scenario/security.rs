@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use client::Client;
 use futures::future::try_join_all;
-use integration_tests::{ServerBuilder, TikvServer};
+use test_cluster::{ServerBuilder, TikvServer};
 use tokio::runtime::Runtime;
 
 use super::line::{Line, Target};

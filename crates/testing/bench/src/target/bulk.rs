@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use integration_tests::binaries;
 use kvproto::kvrpcpb::SplitRegionRequest;
 use kvproto::tikvpb::TikvClient;
+use test_cluster::binaries;
 
 use super::keyspace::{Keyspace, VALUE_BYTES, key};
 use super::ready::until;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use grpcio::Environment;
-use integration_tests::TikvServer;
 use tempfile::TempDir;
+use test_cluster::TikvServer;
 use tokio::runtime::Runtime;
 
 use super::tikv::Tikv;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use grpcio::{CallOption, Environment};
-use integration_tests::{Process, free_address};
 use kvproto::etcdserverpb::{KvClient, PutRequest};
 use tempfile::TempDir;
+use test_cluster::{Process, free_address};
 
 use super::keyspace::{KEYS, VALUE_BYTES, key};
 use super::ready::ready;

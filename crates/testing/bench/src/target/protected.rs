@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::ensure;
 use client::Client;
-use integration_tests::{ServerBuilder, TikvServer, Trust, binaries};
 use tempfile::TempDir;
+use test_cluster::{ServerBuilder, TikvServer, Trust, binaries};
 use tokio::runtime::Runtime;
 
 use super::replicated::NO_LOAD_SPLITS;

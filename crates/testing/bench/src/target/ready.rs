@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use integration_tests::Process;
+use test_cluster::Process;
 
 /// The polling interval: short compared with a start, long compared with one poll.
 const POLL: Duration = Duration::from_millis(20);

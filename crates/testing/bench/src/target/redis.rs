@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use integration_tests::{Process, free_address};
 use tempfile::TempDir;
+use test_cluster::{Process, free_address};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use grpcio::Environment;
-use integration_tests::TikvServer;
 use kvproto::metapb::PeerRole;
 use kvproto::pdpb;
 use kvproto::tikvpb::TikvClient;
+use test_cluster::TikvServer;
 use tokio::runtime::Runtime;
 
 use super::Keyspace;

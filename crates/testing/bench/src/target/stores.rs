@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
-use integration_tests::{Process, TikvServer, free_address, request};
+use anyhow::Context as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use test_cluster::{Cluster, Process, TikvServer, free_address, pd_api};
 use tokio::runtime::Runtime;
 
 use super::ready::{ready, until};
@@ -65,7 +65,7 @@ pub(crate) enum Layout<'a> {
 
 /// The processes of a cluster. Dropping them kills them and removes their data.
 enum Servers {
-    WithEmbeddedPd(Vec<TikvServer>),
+    WithEmbeddedPd(Cluster),
     // The processes come first: they must be dead before their directory is removed.
     WithSeparatePd {
         processes: Vec<Process>,
@@ -99,7 +99,6 @@ impl Stores {
             Build::Tikv { server, pd } => start_tikv(tokio, server, pd, &config)?,
         };
 
-        stores.until_replicated(tokio)?;
         if let Layout::Fixed(split_keys) = layout {
             stores.split(tokio, split_keys)?;
             stores.spread_leaders(tokio)?;
@@ -115,7 +114,9 @@ impl Stores {
     /// Returns the process ids of the stores and of PD.
     pub(crate) fn pids(&self) -> Vec<u32> {
         match &self.servers {
-            Servers::WithEmbeddedPd(servers) => servers.iter().map(TikvServer::pid).collect(),
+            Servers::WithEmbeddedPd(cluster) => {
+                cluster.servers.iter().map(TikvServer::pid).collect()
+            }
             Servers::WithSeparatePd { processes, .. } => {
                 processes.iter().map(Process::pid).collect()
             }
@@ -124,22 +125,11 @@ impl Stores {
 
     /// Returns the regions in key order.
     fn regions(&self, tokio: &Runtime) -> anyhow::Result<Vec<Value>> {
-        let response = call_pd(tokio, self.pd, "regions", None)?;
+        let response = tokio.block_on(pd_api::get(self.pd, "regions"))?;
 
         let mut regions = response["regions"].as_array().cloned().unwrap_or_default();
         regions.sort_by_key(|region| region["start_key"].as_str().map(str::to_owned));
         Ok(regions)
-    }
-
-    fn until_replicated(&self, tokio: &Runtime) -> anyhow::Result<()> {
-        until(TIMEOUT, || {
-            // PD fails the request until the first store has bootstrapped the cluster.
-            let regions = self.regions(tokio).unwrap_or_default();
-            let is_done = !regions.is_empty() && regions.iter().all(is_replicated);
-
-            let missing = || format!("not all regions have {STORES} voters: {regions:?}");
-            Ok(is_done.then_some(()).ok_or_else(missing))
-        })
     }
 
     fn split(&self, tokio: &Runtime, split_keys: &[Vec<u8>]) -> anyhow::Result<()> {
@@ -148,11 +138,11 @@ impl Stores {
             "leader-schedule-limit": 0,
             "hot-region-schedule-limit": 0,
         });
-        call_pd(tokio, self.pd, "config", Some(&no_scheduling))?;
+        tokio.block_on(pd_api::post(self.pd, "config", &no_scheduling))?;
 
         let hex_keys: Vec<String> = split_keys.iter().map(|key| hex(key)).collect();
         let split = json!({ "split_keys": hex_keys, "retry_limit": 5 });
-        call_pd(tokio, self.pd, "regions/split", Some(&split))?;
+        tokio.block_on(pd_api::post(self.pd, "regions/split", &split))?;
 
         until(TIMEOUT, || {
             let regions = self.regions(tokio)?;
@@ -167,7 +157,7 @@ impl Stores {
     }
 
     fn spread_leaders(&self, tokio: &Runtime) -> anyhow::Result<()> {
-        let response = call_pd(tokio, self.pd, "stores", None)?;
+        let response = tokio.block_on(pd_api::get(self.pd, "stores"))?;
         let stores = response["stores"]
             .as_array()
             .context("PD lists no stores")?;
@@ -188,7 +178,7 @@ impl Stores {
                     "region_id": region["id"],
                     "to_store_id": store_id,
                 });
-                let _ = call_pd(tokio, self.pd, "operators", Some(&transfer));
+                let _ = tokio.block_on(pd_api::post(self.pd, "operators", &transfer));
             }
 
             Ok(match misplaced {
@@ -209,18 +199,10 @@ fn start_ours(tokio: &Runtime, program: Option<&Path>, config: &str) -> anyhow::
         }
     };
 
-    let mut servers = vec![tokio.block_on(builder().start())?];
-    while servers.len() < STORES {
-        let joining = builder().join(&servers[0]);
-        servers.push(tokio.block_on(joining.start())?);
-    }
-
-    let endpoints = servers[0].pd_endpoints();
-    let pd = endpoints.first().context("no PD endpoint")?.parse()?;
-
+    let cluster = tokio.block_on(Cluster::start_from(builder))?;
     Ok(Stores {
-        servers: Servers::WithEmbeddedPd(servers),
-        pd,
+        pd: cluster.pd(),
+        servers: Servers::WithEmbeddedPd(cluster),
     })
 }
 
@@ -246,7 +228,7 @@ fn start_tikv(
 
     let mut pd_process = Process::spawn_command("PD", command, &home.path().join("pd.log"))?;
     ready("PD", &mut pd_process, TIMEOUT, || {
-        call_pd(tokio, pd, "leader", None)
+        tokio.block_on(pd_api::get(pd, "leader"))
     })?;
 
     let mut processes = vec![pd_process];
@@ -264,10 +246,11 @@ fn start_tikv(
         let log = home.path().join(format!("store-{number}.log"));
         let mut process = Process::spawn_command("TiKV", command, &log)?;
         ready("TiKV", &mut process, TIMEOUT, || {
-            tokio.block_on(integration_tests::get(status, "/status"))
+            tokio.block_on(test_cluster::get(status, "/status"))
         })?;
         processes.push(process);
     }
+    tokio.block_on(pd_api::until_replicated(pd, STORES))?;
 
     Ok(Stores {
         servers: Servers::WithSeparatePd {
@@ -276,32 +259,6 @@ fn start_tikv(
         },
         pd,
     })
-}
-
-/// Sends a `GET` to PD's API, or a `POST` if there is a body.
-fn call_pd(
-    tokio: &Runtime,
-    pd: SocketAddr,
-    path: &str,
-    body: Option<&Value>,
-) -> anyhow::Result<Value> {
-    let path = format!("/pd/api/v1/{path}");
-    let (method, body) = match body {
-        Some(body) => ("POST", body.to_string()),
-        None => ("GET", String::new()),
-    };
-
-    let response = tokio.block_on(request(pd, method, &path, &[], body.as_bytes()))?;
-    ensure!(response.status == 200, "{method} {path}: {}", response.body);
-
-    serde_json::from_str(&response.body).with_context(|| format!("{method} {path}"))
-}
-
-fn is_replicated(region: &Value) -> bool {
-    let peers = region["peers"].as_array().into_iter().flatten();
-    let voters = peers.filter(|peer| peer["role_name"] == "Voter");
-
-    voters.count() == STORES
 }
 
 /// Formats a key as PD does.

@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures::executor::block_on;
 use grpcio::Environment;
-use integration_tests::{ServerBuilder, TikvServer};
 use kvproto::kvrpcpb::PrewriteRequest;
 use kvproto::pdpb;
 use kvproto::tikvpb::TikvClient;
+use test_cluster::{ServerBuilder, TikvServer};
 use tokio::runtime::Runtime;
 
 use super::keyspace::{Keyspace, key};
@@ -261,7 +261,7 @@ impl Tikv {
 
     fn metrics(&self, tokio: &Runtime) -> anyhow::Result<String> {
         let address = self.server.status_address();
-        let metrics = tokio.block_on(integration_tests::get(address, "/metrics"))?;
+        let metrics = tokio.block_on(test_cluster::get(address, "/metrics"))?;
         Ok(metrics.body)
     }
 }

@@ -4,8 +4,8 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use integration_tests::binaries;
 use rustix::process::{Pid, Signal, kill_process};
+use test_cluster::binaries;
 
 /// Whether there is such a process, and it has not ended.
 fn is_running(pid: u32) -> bool {

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use bench::{Lab, Programs, Progress, Report, Settings, Verdict, run_scenario};
-use integration_tests::binaries;
+use test_cluster::binaries;
 
 #[test]
 fn every_load_produces_a_result() {

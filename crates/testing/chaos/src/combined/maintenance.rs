@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use integration_tests::binaries;
 use rand::seq::IteratorRandom as _;
+use test_cluster::binaries;
 use tokio::time::Instant;
 
 use super::client::pause;

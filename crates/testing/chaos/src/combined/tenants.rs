@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
-use integration_tests::binaries;
+use test_cluster::binaries;
 
 use super::layout::{Api, KeyMode, Layout};
 use crate::cluster::Cluster;

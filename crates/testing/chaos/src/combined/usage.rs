@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use integration_tests::{anonymous_bytes, binaries};
+use test_cluster::{anonymous_bytes, binaries};
 
 use super::history::Time;
 use super::operations::Operation;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use integration_tests::{Process, binaries, free_address, get};
 use serde_json::Value;
+use test_cluster::{Addresses, Process, binaries, get};
 use tokio::time::timeout;
 
 use crate::cluster::CONFIG;
@@ -25,26 +25,6 @@ pub(super) const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// No server may log a line that contains one of these.
 const FORBIDDEN_IN_LOGS: [&str; 3] = ["panicked", "is corrupt", "diverged"];
-
-/// The listen addresses of a server.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Addresses {
-    pub(super) store: SocketAddr,
-    pub(super) status: SocketAddr,
-    pub(super) pd: SocketAddr,
-    pub(super) pd_peer: SocketAddr,
-}
-
-impl Addresses {
-    pub(super) fn unused() -> Addresses {
-        Addresses {
-            store: free_address(),
-            status: free_address(),
-            pd: free_address(),
-            pd_peer: free_address(),
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signal {
@@ -87,13 +67,8 @@ impl Server {
         let config = self.home.join("config.toml");
         fs::write(&config, format!("{CONFIG}{}", self.extra_config))?;
         let discovery: Vec<_> = self.discovery.iter().map(ToString::to_string).collect();
-        let mut flags = vec![
-            format!("--addr={}", self.addresses.store),
-            format!("--status-addr={}", self.addresses.status),
-            format!("--pd-addr={}", self.addresses.pd),
-            format!("--pd-peer-addr={}", self.addresses.pd_peer),
-            format!("{}={}", self.discovery_flag, discovery.join(",")),
-        ];
+        let mut flags = self.addresses.listen_flags();
+        flags.push(format!("{}={}", self.discovery_flag, discovery.join(",")));
         flags.extend(
             self.advertise_addr
                 .map(|it| format!("--advertise-addr={it}")),
@@ -115,10 +90,7 @@ impl Server {
         let name = self.name.clone();
         let process = self.process()?;
         if signal == Signal::Term {
-            process.terminate()?;
-            let status = process.wait(EXIT_TIMEOUT).await;
-            let status = status.with_context(|| format!("{name} ignores SIGTERM"))?;
-            ensure!(status.success(), "{name} exited with {status} on SIGTERM");
+            process.stop(EXIT_TIMEOUT).await.context(name)?;
         }
         // Dropping the process kills it.
         self.process = None;
@@ -127,16 +99,10 @@ impl Server {
 
     /// Fails if the process has exited although the operator did not stop it.
     fn check_running(&mut self) -> anyhow::Result<()> {
-        if let Some(process) = &mut self.process
-            && let Some(status) = process.exit_status()?
-        {
-            bail!(
-                "{} exited with {status}:\n{}",
-                self.name,
-                process.log_tail()
-            );
+        match &mut self.process {
+            Some(process) => process.check_running().with_context(|| self.name.clone()),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Fails if the server has ever logged a panic or a corrupt replica.

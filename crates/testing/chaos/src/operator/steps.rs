@@ -8,9 +8,10 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
+use test_cluster::Addresses;
 
 use super::Operator;
-use super::deployment::{Addresses, EXIT_TIMEOUT, Signal};
+use super::deployment::{EXIT_TIMEOUT, Signal};
 
 pub(super) const SERVERS_MIN: usize = 3;
 const SERVERS_MAX: usize = 5;

@@ -2,8 +2,8 @@
 
 use chaos::SlowDisk;
 use futures::future::join_all;
-use integration_tests::{PdServer, TikvServer, anonymous_bytes, get, request};
 use serde_json::{Value, json};
+use test_cluster::{PdServer, TikvServer, anonymous_bytes, get, request};
 use tikv_client::RawClient;
 use tokio::time::{Duration, Instant, interval};
 

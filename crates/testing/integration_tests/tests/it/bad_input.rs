@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use grpcio::RpcStatusCode;
-use integration_tests::TikvServer;
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{
     BatchGetRequest, BatchRollbackRequest, BufferBatchGetRequest, CheckTxnStatusRequest,
@@ -16,6 +15,7 @@ use kvproto::kvrpcpb::{
     RawDeleteRequest, RawGetRequest, RawPutRequest, RawScanRequest, ResolveLockRequest,
     ScanLockRequest, ScanRequest, TxnHeartBeatRequest,
 };
+use test_cluster::TikvServer;
 use tokio::net::TcpStream;
 
 use crate::clients::{self, read, write};

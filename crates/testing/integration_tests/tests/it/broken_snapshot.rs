@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use integration_tests::{PdServer, TikvServer, allocated_bytes, get};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use test_cluster::{PdServer, TikvServer, allocated_bytes, get};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};

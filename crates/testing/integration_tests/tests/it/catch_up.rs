@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use integration_tests::{PdServer, SmallDisk, TikvServer, allocated_bytes, get, request};
 use tempfile::TempDir;
+use test_cluster::{PdServer, SmallDisk, TikvServer, allocated_bytes, get, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 

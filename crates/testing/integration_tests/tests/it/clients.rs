@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use integration_tests::TikvServer;
+use test_cluster::TikvServer;
 use test_tools::tier::time_limit;
 use tikv_client::{
     CheckLevel, Config, KvPair, RawClient, TimestampExt, Transaction, TransactionClient,

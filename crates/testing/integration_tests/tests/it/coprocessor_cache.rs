@@ -1,10 +1,10 @@
 //! The fields of a coprocessor response on which TiDB's cache relies.
 
-use integration_tests::TikvServer;
 use kvproto::coprocessor::Request;
 use kvproto::kvrpcpb::{CommitRequest, PrewriteRequest};
 use protobuf::Message as _;
 use test_case::test_case;
+use test_cluster::TikvServer;
 use tipb::{DAGRequest, ExecType, ExprType, ScalarFuncSig};
 
 use crate::wire::{Outcome, Wire, put};

@@ -1,8 +1,8 @@
 //! Coprocessor results at both extremes: of a region without rows, and of a full region.
 
-use integration_tests::TikvServer;
 use kvproto::coprocessor::{Request, Response};
 use protobuf::Message;
+use test_cluster::TikvServer;
 use tikv_client::TransactionClient;
 use tipb::{
     AnalyzeColumnsResp, AnalyzeReq, AnalyzeType, ChecksumRequest, ColumnInfo, DAGRequest,

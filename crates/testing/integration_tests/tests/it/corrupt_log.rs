@@ -10,8 +10,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer, get};
 use kvproto::kvrpcpb::APIVersion;
+use test_cluster::{PdServer, TikvServer, get};
 use test_tools::tier::time_limit;
 
 use crate::clients;

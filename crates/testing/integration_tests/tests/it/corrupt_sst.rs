@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use integration_tests::TikvServer;
 use test_case::test_case;
+use test_cluster::TikvServer;
 
 use crate::catch_up::{CONFIG, kill, three_stores};
 use crate::clients;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use integration_tests::{TikvServer, get};
 use kvproto::coprocessor::Request;
 use protobuf::Message as _;
 use sql_scripts::{Plan, Table};
+use test_cluster::{TikvServer, get};
 use tikv_client::TransactionClient;
 
 use crate::clients;

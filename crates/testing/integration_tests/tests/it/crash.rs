@@ -21,10 +21,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use integration_tests::TikvServer;
 use integration_tests::history::{Bank, Counters, Registers, Timestamps, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use test_cluster::TikvServer;
 use tikv_client::{KvPair, RawClient, Transaction, TransactionClient};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;

@@ -3,9 +3,9 @@
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
 
-use integration_tests::{TikvServer, binaries};
 use kvproto::kvrpcpb::{Op, PessimisticLockRequest, PrewriteRequest};
 use serde_json::{Value, json};
+use test_cluster::{TikvServer, binaries};
 use test_tools::tier::time_limit;
 
 /// The tool with the address of its cluster.

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use integration_tests::{PdServer, PollPauses, TikvServer, binaries, request};
 use serde_json::{Value, json};
+use test_cluster::{PdServer, PollPauses, TikvServer, binaries, request};
 use test_tools::tier::time_limit;
 use tokio::time::Instant;
 

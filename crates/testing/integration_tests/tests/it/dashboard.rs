@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{ChannelBuilder, Environment};
-use integration_tests::{Cluster, Process, TikvServer, binaries, get, request};
 use kvproto::pdpb::{PdClient, UpdateServiceGCSafePointRequest};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_cluster::{Cluster, Process, TikvServer, binaries, get, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 

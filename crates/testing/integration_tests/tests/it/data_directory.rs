@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use integration_tests::{TikvServer, binaries, free_address};
 use tempfile::TempDir;
+use test_cluster::{TikvServer, binaries, free_address};
 
 use crate::clients;
 

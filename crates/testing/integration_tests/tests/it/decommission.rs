@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer, binaries, free_address};
 use serde_json::Value;
+use test_cluster::{PdServer, TikvServer, binaries, free_address};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::{Instant, interval};

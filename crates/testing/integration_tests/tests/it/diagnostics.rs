@@ -1,10 +1,10 @@
 //! The `Diagnostics` service on the ports of a store, of the PD leader and of a PD follower.
 
 use futures::TryStreamExt as _;
-use integration_tests::{TikvServer, get};
 use kvproto::diagnosticspb::{
     DiagnosticsClient, SearchLogRequest, ServerInfoRequest, ServerInfoType,
 };
+use test_cluster::{TikvServer, get};
 
 use crate::wire::channel;
 

@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use integration_tests::{SmallDisk, TikvServer};
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{RawDeleteRequest, RawGetRequest, RawPutRequest, UnsafeDestroyRangeRequest};
 use test_case::test_case;
+use test_cluster::{SmallDisk, TikvServer};
 use test_tools::tier::time_limit;
 use tokio::time::Instant;
 

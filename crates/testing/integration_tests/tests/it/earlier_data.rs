@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use flate2::read::GzDecoder;
-use integration_tests::{PdServer, TikvServer, get};
 use kvproto::kvrpcpb::{
     APIVersion, GetRequest, RawGetRequest, RawScanRequest, ScanLockRequest, ScanRequest,
 };
@@ -21,6 +20,7 @@ use kvproto::pdpb::GetMembersRequest;
 use protobuf::Message as _;
 use serde_json::Value;
 use tempfile::TempDir;
+use test_cluster::{PdServer, TikvServer, get};
 use test_tools::tier;
 
 use crate::clients;

@@ -1,8 +1,8 @@
 //! Edge cases through `tikv-client`: oversized keys, the empty key, inverted ranges, responses
 //! larger than any buffer, and a clock jump.
 
-use integration_tests::{TikvServer, request};
 use serde_json::json;
+use test_cluster::{TikvServer, request};
 use tikv_client::{Timestamp, TimestampExt, TransactionClient};
 
 use crate::clients::{self, begin, optimistic, read, texts, timestamp, write};

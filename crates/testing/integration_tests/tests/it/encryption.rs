@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use integration_tests::{PdServer, ServerBuilder, TikvServer, binaries};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_case::test_case;
+use test_cluster::{PdServer, ServerBuilder, TikvServer, binaries};
 
 use crate::clients;
 use crate::failover::restart_each_under_load;
@@ -393,7 +393,7 @@ async fn no_key_is_in_the_log_or_in_the_served_configuration() {
     let mut server = builder.start().await.unwrap();
     site.run(&server.pd_endpoints()[0], &["encryption", "rotate"]);
 
-    let config = integration_tests::get(server.status_address(), "/config").await;
+    let config = test_cluster::get(server.status_address(), "/config").await;
     let config = config.unwrap().body;
     assert!(config.contains("master.key"), "{config}");
 
@@ -439,7 +439,7 @@ async fn standalone_pd_converts_its_data_at_a_start() {
         pd.restart().await.unwrap();
 
         assert_eq!(shows_label(&pd), is_visible);
-        let stores = integration_tests::get(pd.address(), "/pd/api/v1/stores").await;
+        let stores = test_cluster::get(pd.address(), "/pd/api/v1/stores").await;
         assert!(stores.unwrap().body.contains(LABEL));
     }
     pd.stop().await.unwrap();

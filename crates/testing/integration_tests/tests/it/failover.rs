@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::join_all;
-use integration_tests::{Cluster, PdServer, TikvServer, get};
 use serde_json::Value;
+use test_cluster::{Cluster, PdServer, TikvServer, get};
 use tikv_client::{CheckLevel, RawClient, TransactionClient, TransactionOptions};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};

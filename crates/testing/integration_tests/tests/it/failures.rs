@@ -3,11 +3,8 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use integration_tests::{
-    PollPauses, Process, SmallDisk, TikvServer, binaries, free_address, request,
-};
-use serde_json::Value;
-use tempfile::TempDir;
+use serde_json::{Value, json};
+use test_cluster::{Cluster, PollPauses, ServerBuilder, SmallDisk, TikvServer, binaries, pd_api};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::Instant;
@@ -18,111 +15,51 @@ use crate::replicas::{FIRST_REGIONS, until, voters};
 const PAGE: &str = include_str!("../../../../../docs/operate/failures.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Server {
-    process: Process,
-    arguments: Vec<String>,
-    address: String,
-    pd: String,
+/// With a capacity, the verdict does not depend on how full this machine's disk is.
+fn server() -> ServerBuilder {
+    TikvServer::builder().argument("--capacity=2GiB")
 }
 
-/// Servers that each have an embedded PD member.
-struct Cluster {
-    home: TempDir,
-    servers: Vec<Server>,
+async fn healthy_cluster() -> Cluster {
+    let cluster = Cluster::start_from(server).await.unwrap();
+
+    // A PD member that responds may still be a learner.
+    wait_for_status(&cluster, 0).await;
+    cluster
 }
 
-impl Cluster {
-    fn new() -> Cluster {
-        Cluster {
-            home: TempDir::with_prefix("tikv-failures-").unwrap(),
-            servers: Vec::new(),
+/// Waits until `status` exits with `code`.
+async fn wait_for_status(cluster: &Cluster, code: i32) {
+    let deadline = Instant::now() + time_limit(TIMEOUT);
+    let mut pauses = PollPauses::start();
+
+    loop {
+        let output = ctl_on(cluster, "status");
+        if output.status.code() == Some(code) {
+            return;
         }
+        assert!(Instant::now() < deadline, "not {code}: {}", text(&output));
+        pauses.pause().await;
     }
+}
 
-    /// Starts three servers, each with a PD member.
-    async fn of_three() -> Cluster {
-        let mut cluster = Cluster::new();
-        cluster.start_another();
-        eventually("the first PD member", || cluster.members().0.len() == 1).await;
-        cluster.start_another();
-        cluster.start_another();
-        eventually("three PD members", || cluster.members().0.len() == 3).await;
-        let replicated = ("three replicas", FIRST_REGIONS);
-        let first = cluster.pd_addrs()[0].clone();
-        until(&first, replicated, |region, _| voters(region) == 3).await;
-        // A PD member that responds may still be a learner.
-        cluster.wait_for_status(0).await;
-        cluster
-    }
+/// Returns the names of the reachable and of the unreachable PD members.
+fn members(cluster: &Cluster) -> (Vec<String>, Vec<String>) {
+    let reported = ctl_on(cluster, "--json members").stdout;
+    let members: Vec<Value> = serde_json::from_slice(&reported).unwrap_or_default();
 
-    /// Waits until `status` exits with `code`.
-    async fn wait_for_status(&self, code: i32) {
-        let deadline = Instant::now() + time_limit(TIMEOUT);
-        let mut pauses = PollPauses::start();
-        loop {
-            let output = self.ctl("status");
-            if output.status.code() == Some(code) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "not {code}: {}", text(&output));
-            pauses.pause().await;
-        }
-    }
+    let names = |is_reachable: bool| {
+        members
+            .iter()
+            .filter(|member| member["answers"] == is_reachable)
+            .map(|member| member["name"].as_str().unwrap().to_owned())
+            .collect()
+    };
+    (names(true), names(false))
+}
 
-    fn start_another(&mut self) {
-        let [address, status, pd, peers] = [(); 4].map(|()| free_address().to_string());
-        let name = self.servers.len().to_string();
-        let dir = self.home.path().join(&name).display().to_string();
-        let mut arguments = Vec::new();
-        for (flag, value) in [
-            ("--data-dir", &dir),
-            ("--addr", &address),
-            ("--status-addr", &status),
-            ("--pd-addr", &pd),
-            ("--pd-peer-addr", &peers),
-            // With a capacity, the verdict does not depend on how full this machine's disk is.
-            ("--capacity", &"2GiB".to_owned()),
-        ] {
-            arguments.extend([flag.to_owned(), value.clone()]);
-        }
-        if let Some(first) = self.servers.first() {
-            arguments.extend(["--join".to_owned(), first.pd.clone()]);
-        }
-        let process = self.spawn(&name, &arguments);
-        self.servers.push(Server {
-            process,
-            arguments,
-            address,
-            pd,
-        });
-    }
-
-    fn spawn(&self, name: &str, arguments: &[String]) -> Process {
-        let log = self.home.path().join(format!("{name}.log"));
-        let program = binaries::tikv_server().unwrap();
-        Process::spawn("a server", &program, arguments, &log).unwrap()
-    }
-
-    fn pd_addrs(&self) -> Vec<String> {
-        self.servers.iter().map(|it| it.pd.clone()).collect()
-    }
-
-    fn ctl(&self, words: &str) -> Output {
-        ctl(&self.pd_addrs(), words)
-    }
-
-    /// Returns the names of the reachable and of the unreachable PD members.
-    fn members(&self) -> (Vec<String>, Vec<String>) {
-        let reported = self.ctl("--json members").stdout;
-        let reported: Value = serde_json::from_slice(&reported).unwrap_or_default();
-        let members = reported.as_array().cloned().unwrap_or_default();
-        let names = |reachable: bool| {
-            let some = members.iter().filter(|it| it["answers"] == reachable);
-            some.map(|it| it["name"].as_str().unwrap().to_owned())
-                .collect()
-        };
-        (names(true), names(false))
-    }
+fn ctl_on(cluster: &Cluster, words: &str) -> Output {
+    ctl(&cluster.pd_endpoints(), words)
 }
 
 pub(crate) fn ctl(pd_addrs: &[String], words: &str) -> Output {
@@ -175,22 +112,25 @@ fn every_chapter_has_a_command() {
 
 #[tokio::test]
 async fn documented_restart_commands_work() {
-    let cluster = Cluster::of_three().await;
+    let cluster = healthy_cluster().await;
     for command in commands("A server has to be restarted") {
-        let output = cluster.ctl(&command.replace("ADDRESS", &cluster.servers[1].address));
+        let output = ctl_on(
+            &cluster,
+            &command.replace("ADDRESS", &cluster.servers[1].client_address().to_string()),
+        );
         assert!(output.status.success(), "{command}: {}", text(&output));
     }
 }
 
 /// Checks that the commands for an unreachable server work and name it.
 async fn assert_missed(cluster: &Cluster, server: usize) {
-    cluster.wait_for_status(4).await;
+    wait_for_status(cluster, 4).await;
     for command in commands("A server is unreachable") {
-        let output = cluster.ctl(command);
+        let output = ctl_on(cluster, command);
         let reported = text(&output);
         assert!(output.status.code() != Some(1), "{command}: {reported}");
         if ["status", "members"].contains(&command) {
-            let pd = &cluster.servers[server].pd;
+            let pd = &cluster.servers[server].pd_address().to_string();
             let names_it = |line: &str| line.contains(pd) && line.contains("unreachable");
             assert!(reported.lines().any(names_it), "{command}: {reported}");
         }
@@ -199,20 +139,24 @@ async fn assert_missed(cluster: &Cluster, server: usize) {
 
 #[tokio::test]
 async fn documented_commands_name_a_server_that_hangs() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.servers[2].process.pause().unwrap();
+    let mut cluster = healthy_cluster().await;
+    cluster.servers[2].pause().unwrap();
     assert_missed(&cluster, 2).await;
 }
 
 #[tokio::test]
 async fn data_commands_work_while_any_one_server_hangs() {
-    let mut cluster = Cluster::of_three().await;
+    let mut cluster = healthy_cluster().await;
     for server in 0..3 {
-        cluster.wait_for_status(0).await;
-        cluster.servers[server].process.pause().unwrap();
-        let is_written = || cluster.ctl("--timeout 3s raw put k v").status.success();
+        wait_for_status(&cluster, 0).await;
+        cluster.servers[server].pause().unwrap();
+        let is_written = || {
+            ctl_on(&cluster, "--timeout 3s raw put k v")
+                .status
+                .success()
+        };
         eventually("a write", is_written).await;
-        cluster.servers[server].process.resume().unwrap();
+        cluster.servers[server].resume().unwrap();
     }
 }
 
@@ -242,10 +186,10 @@ async fn documented_commands_name_a_full_disk() {
     let lead = format!("transfer-leader {} {}", region[0]["id"], store["id"]);
     let leads = || ctl(&pd_addrs, &lead).status.success();
     // Otherwise the leader balancer could move the leader.
-    let unbalanced = br#"{"leader-schedule-limit": 0}"#;
-    let pd_address = pd_addrs[0].parse().unwrap();
-    let set = request(pd_address, "POST", "/pd/api/v1/config", &[], unbalanced).await;
-    assert_eq!(set.unwrap().status, 200);
+    let unbalanced = json!({ "leader-schedule-limit": 0 });
+    pd_api::post(first.pd_address(), "config", &unbalanced)
+        .await
+        .unwrap();
     eventually("it leads", leads).await;
 
     assert!(!is_named());
@@ -293,49 +237,53 @@ async fn documented_commands_for_clock_skew_and_latency_spikes_work() {
 
 #[tokio::test]
 async fn documented_commands_replace_a_lost_server() {
-    let mut cluster = Cluster::of_three().await;
-    let client = RawClient::new_with_config(cluster.pd_addrs(), clients::config()).await;
+    let mut cluster = healthy_cluster().await;
+    let client = RawClient::new_with_config(cluster.pd_endpoints(), clients::config()).await;
     let client = client.unwrap();
     client.put("k".to_owned(), "1".to_owned()).await.unwrap();
 
-    cluster.servers[2].process.kill().unwrap();
+    cluster.servers[2].kill().unwrap();
     client.put("k".to_owned(), "2".to_owned()).await.unwrap();
     assert_missed(&cluster, 2).await;
 
-    let gone = cluster.servers[2].address.clone();
+    let gone = cluster.servers[2].client_address().to_string();
     for command in commands("A server is permanently lost") {
         let command = command.replace("ADDRESS", &gone);
-        let output = cluster.ctl(&command);
+        let output = ctl_on(&cluster, &command);
         assert!(output.status.success(), "{command}: {}", text(&output));
         if cluster.servers.len() == 3 {
-            cluster.start_another();
-            eventually("a new PD member", || cluster.members().0.len() == 3).await;
+            cluster.add(server()).await.unwrap();
+            eventually("a new PD member", || members(&cluster).0.len() == 3).await;
             // The lost store may already be a tombstone, so the number of stores proves nothing.
             eventually("a fourth store", || {
-                text(&cluster.ctl("store")).contains(&cluster.servers[3].address)
+                text(&ctl_on(&cluster, "store"))
+                    .contains(&cluster.servers[3].client_address().to_string())
             })
             .await;
         }
     }
 
     // The new member can name the others only once it has its replica of PD's metadata.
-    cluster.wait_for_status(0).await;
+    wait_for_status(&cluster, 0).await;
 
     // Kill two of the three remaining PD members.
     for number in [0, 1] {
-        cluster.servers[number].process.kill().unwrap();
+        cluster.servers[number].kill().unwrap();
     }
-    let output = cluster.ctl(commands("Two of three servers are unreachable")[0]);
+    let output = ctl_on(
+        &cluster,
+        commands("Two of three servers are unreachable")[0],
+    );
     let reported = text(&output);
     assert_eq!(output.status.code(), Some(5), "{reported}");
     for number in [0, 1] {
-        let pd = &cluster.servers[number].pd;
+        let pd = &cluster.servers[number].pd_address().to_string();
         assert!(reported.contains(pd), "{reported}");
     }
     // The remaining member names them too, in the error of every request.
     for command in ["status", "raw get k", "--timeout 1s store"] {
         eventually(command, || {
-            let reported = text(&ctl(&cluster.pd_addrs()[3..], command));
+            let reported = text(&ctl(&cluster.pd_endpoints()[3..], command));
             reported.contains("restart these PD members")
                 && reported.matches(" at http://").count() == 2
         })
@@ -345,33 +293,30 @@ async fn documented_commands_replace_a_lost_server() {
 
 #[tokio::test]
 async fn a_lost_pd_member_is_replaced() {
-    let mut cluster = Cluster::of_three().await;
-    cluster.start_another();
-    let stores = |cluster: &Cluster| text(&cluster.ctl("store")).matches("store ").count();
+    let mut cluster = healthy_cluster().await;
+    cluster.add(server()).await.unwrap();
+    let stores = |cluster: &Cluster| text(&ctl_on(cluster, "store")).matches("store ").count();
     eventually("a fourth store", || stores(&cluster) == 4).await;
-    assert_eq!(cluster.members().0.len(), 3);
-    let pd_address = cluster.pd_addrs()[0].parse().unwrap();
-    let soon = br#"{"max-store-down-time": "5s"}"#;
-    let set = request(pd_address, "POST", "/pd/api/v1/config", &[], soon).await;
-    assert_eq!(set.unwrap().status, 200);
+    assert_eq!(members(&cluster).0.len(), 3);
+    let soon = json!({ "max-store-down-time": "5s" });
+    pd_api::post(cluster.pd(), "config", &soon).await.unwrap();
 
-    cluster.servers[1].process.kill().unwrap();
+    cluster.servers[1].kill().unwrap();
     let is_healthy = |cluster: &Cluster| {
-        let (reachable, unreachable) = cluster.members();
+        let (reachable, unreachable) = members(cluster);
         reachable.len() == 3 && unreachable.is_empty()
     };
     eventually("the fourth runs a PD member", || is_healthy(&cluster)).await;
-    let replaced = cluster.members().0;
+    let replaced = members(&cluster).0;
 
     // The returning server has its data and runs without a PD member.
     let misses_one = |cluster: &Cluster| {
-        let reported = text(&cluster.ctl("status"));
+        let reported = text(&ctl_on(cluster, "status"));
         assert!(reported.contains("4 servers"), "{reported}");
         reported.contains("is unreachable")
     };
     eventually("it is missed", || misses_one(&cluster)).await;
-    let process = cluster.spawn("back", &cluster.servers[1].arguments);
-    cluster.servers[1].process = process;
+    cluster.servers[1].restart().await.unwrap();
     eventually("it is reachable again", || !misses_one(&cluster)).await;
-    assert_eq!(cluster.members().0, replaced);
+    assert_eq!(members(&cluster).0, replaced);
 }

@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use integration_tests::{TikvServer, binaries};
+use test_cluster::{TikvServer, binaries};
 
 const README: &str = include_str!("../../../../../README.md");
 const PROGRAMS: &str = include_str!("../../../../../docs/programs/clients.md");

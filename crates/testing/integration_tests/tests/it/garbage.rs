@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use integration_tests::{TikvServer, allocated_bytes, get, request};
 use kvproto::kvrpcpb::{APIVersion, GetRequest, MvccGetByKeyRequest, PrewriteRequest};
 use kvproto::pdpb::{AdvanceGCSafePointRequest, AdvanceTxnSafePointRequest, RequestHeader};
+use test_cluster::{TikvServer, allocated_bytes, get, request};
 use test_tools::tier::time_limit;
 use tikv_client::{ColumnFamily, TimestampExt, TransactionClient};
 use tokio::time::{Instant, interval};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer};
+use test_cluster::{PdServer, TikvServer};
 use tokio::time::timeout;
 
 use crate::clients;

@@ -3,11 +3,11 @@
 use std::cell::Cell;
 use std::fs;
 
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::UnsafeDestroyRangeRequest;
 use kvproto::metapb::{Peer, Region};
 use kvproto::tikvpb::TikvClient;
 use test_case::test_case;
+use test_cluster::TikvServer;
 
 use crate::catch_up::{CONFIG, kill, three_stores};
 use crate::clients;

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use integration_tests::{TikvServer, request};
 use serde_json::Value;
+use test_cluster::{TikvServer, request};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::clients;

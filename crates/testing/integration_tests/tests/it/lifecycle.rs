@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use grpcio::{CallOption, ChannelBuilder, EnvBuilder};
-use integration_tests::{PdServer, Process, TikvServer, binaries, free_address, get};
 use kvproto::healthpb::{HealthCheckRequest, HealthCheckResponse_ServingStatus, HealthClient};
+use test_cluster::{PdServer, Process, TikvServer, binaries, free_address, get};
 use test_tools::tier::time_limit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -185,12 +185,9 @@ async fn a_data_directory_has_one_server() {
     // Only the data directory is shared.
     let output = Command::new(binaries::tikv_server().unwrap())
         .args(["--data-dir", &server.data_dir().display().to_string()])
-        .args(["--addr", &integration_tests::free_address().to_string()])
-        .args([
-            "--status-addr",
-            &integration_tests::free_address().to_string(),
-        ])
-        .args(["--pd-addr", &integration_tests::free_address().to_string()])
+        .args(["--addr", &test_cluster::free_address().to_string()])
+        .args(["--status-addr", &test_cluster::free_address().to_string()])
+        .args(["--pd-addr", &test_cluster::free_address().to_string()])
         .output()
         .unwrap();
     assert!(!output.status.success());

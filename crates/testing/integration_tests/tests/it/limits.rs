@@ -3,10 +3,10 @@
 
 use futures::TryStreamExt as _;
 use grpcio::{ChannelBuilder, EnvBuilder, RpcStatusCode};
-use integration_tests::{TikvServer, allocated_bytes, anonymous_bytes};
 use kvproto::kvrpcpb::{BatchGetRequest, RawBatchGetRequest, RawGetRequest};
 use kvproto::tikvpb::TikvClient;
 use protobuf::Message;
+use test_cluster::{TikvServer, allocated_bytes, anonymous_bytes};
 
 use crate::clients;
 use crate::wire::{Outcome, Wire};

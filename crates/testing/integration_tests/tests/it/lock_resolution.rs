@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer, get};
 use kvproto::kvrpcpb::{
     APIVersion, CommitRequest, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
     PrewriteResponse,
 };
 use serde_json::Value;
+use test_cluster::{PdServer, TikvServer, get};
 use test_tools::tier::time_limit;
 use tikv_client::{CheckLevel, TimestampExt, TransactionClient, TransactionOptions};
 use tokio::time::{Instant, interval};

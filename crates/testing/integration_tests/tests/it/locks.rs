@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::{
     BatchRollbackRequest, CheckTxnStatusRequest, CommitRequest, CommitResponse, PrewriteRequest,
     TxnHeartBeatRequest,
 };
+use test_cluster::TikvServer;
 use tikv_client::{KvPair, Timestamp, TimestampExt, TransactionClient};
 use tokio::time::Instant;
 

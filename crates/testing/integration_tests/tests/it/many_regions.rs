@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use integration_tests::{PdServer, TikvServer};
+use test_cluster::{PdServer, TikvServer};
 use tikv_client::{Key, Value};
 
 use crate::clients;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::{APIVersion, FlashbackToVersionRequest, PrepareFlashbackToVersionRequest};
 use serde_json::{Value, json};
+use test_cluster::TikvServer;
 use tokio::time::timeout;
 
 use crate::catch_up::three_stores;

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use integration_tests::{Cluster, TikvServer};
 use serde_json::{Value, json};
+use test_cluster::{Cluster, TikvServer};
 use test_tools::tier::time_limit;
 use tikv_client::Backoff;
 use tokio::time::{Instant, interval};

@@ -1,8 +1,8 @@
 //! Servers started with the wrong data or address: each logs what to do, and the cluster is not
 //! affected.
 
-use integration_tests::{Cluster, TikvServer};
 use tempfile::TempDir;
+use test_cluster::{Cluster, TikvServer};
 
 use crate::clients;
 use crate::failures::{commands, ctl, eventually, text};

@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use integration_tests::{Cluster, Process, TikvServer, free_address, get, request};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_cluster::{Cluster, Process, TikvServer, free_address, get, request};
 use test_tools::tier::time_limit;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;

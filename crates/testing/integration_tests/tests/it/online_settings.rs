@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use integration_tests::{TikvServer, get, request};
 use serde_json::json;
+use test_cluster::{TikvServer, get, request};
 use test_tools::tier::time_limit;
 
 use crate::clients;

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use integration_tests::{TikvServer, binaries};
 use tempfile::TempDir;
+use test_cluster::{TikvServer, binaries};
 
 /// Runs a command that must succeed, and returns its output.
 fn printed(command: &mut Command) -> String {

@@ -9,9 +9,9 @@ use std::time::Duration;
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, Channel, ChannelBuilder, Client, EnvBuilder, MethodType, WriteFlags};
-use integration_tests::PdServer;
 use kvproto::etcdserverpb::{KvClient, PutRequest, WatchClient, WatchRequest};
 use kvproto::pdpb::{GetMembersRequest, PdClient, TsoRequest};
+use test_cluster::PdServer;
 use test_support::bytes_rpc::method;
 use tokio::time::Instant;
 

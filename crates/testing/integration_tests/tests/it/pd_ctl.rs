@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use integration_tests::{ServerBuilder, TikvServer, request};
 use serde_json::{Value, json};
+use test_cluster::{ServerBuilder, TikvServer, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 

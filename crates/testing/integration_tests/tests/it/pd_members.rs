@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, WriteFlags};
-use integration_tests::{PdServer, TikvServer, request};
 use kvproto::pdpb::{AllocIDRequest, GetMembersRequest, GetMembersResponse, PdClient, TsoRequest};
+use test_cluster::{PdServer, TikvServer, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 
@@ -134,7 +134,7 @@ async fn one_becomes_three_and_any_of_them_may_die() {
     }
     // A member is listed while it is still a learner.
     let (begun, mut ticks) = (Instant::now(), interval(Duration::from_millis(20)));
-    let health = || integration_tests::get(pds[0].address(), "/pd/api/v1/health");
+    let health = || test_cluster::get(pds[0].address(), "/pd/api/v1/health");
     let all_vote = |body: &str| {
         let members: Vec<serde_json::Value> = serde_json::from_str(body).unwrap_or_default();
         members.iter().filter(|it| it["is_voter"] == true).count() == 3

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures::executor::block_on;
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{Channel, ChannelBuilder, EnvBuilder, WriteFlags};
-use integration_tests::{PdServer, TikvServer, exchange, get};
 use kvproto::etcdserverpb::{
     ClusterClient, Compare, Compare_CompareTarget, KvClient, LeaseClient, LeaseGrantRequest,
     MemberListRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchClient, WatchRequest,
@@ -14,6 +13,7 @@ use kvproto::etcdserverpb::{
 use kvproto::mvccpb::Event_EventType;
 use kvproto::pdpb::{GetMembersRequest, PdClient};
 use serde_json::Value;
+use test_cluster::{PdServer, TikvServer, exchange, get};
 use tokio::task::JoinSet;
 
 fn connect(address: SocketAddr) -> Channel {

@@ -1,6 +1,6 @@
 //! Stores with a separate port for other stores.
 
-use integration_tests::{PdServer, TikvServer, free_address};
+use test_cluster::{PdServer, TikvServer, free_address};
 
 use crate::clients;
 use crate::replicas::{FIRST_REGIONS, until, voters};

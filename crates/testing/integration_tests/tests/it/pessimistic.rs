@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use grpcio::{ChannelBuilder, EnvBuilder};
-use integration_tests::{TikvServer, get};
 use kvproto::kvrpcpb::GetLockWaitInfoRequest;
 use kvproto::tikvpb::TikvClient;
+use test_cluster::{TikvServer, get};
 use test_tools::tier::time_limit;
 use tikv_client::{CheckLevel, Error, Transaction, TransactionClient, TransactionOptions};
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! The example of docs/operate/placement-rules.md on five servers in three zones.
 
-use integration_tests::TikvServer;
 use serde_json::Value;
+use test_cluster::TikvServer;
 
 use crate::clients;
 use crate::failures::{ctl, eventually, text};

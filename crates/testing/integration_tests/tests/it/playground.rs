@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use integration_tests::{Process, binaries, ports_in_a_row};
 use serde_json::Value;
 use signal_hook::consts::SIGHUP;
 use tempfile::TempDir;
+use test_cluster::{Process, binaries, ports_in_a_row};
 use test_tools::tier::time_limit;
 use tikv_client::TransactionClient;
 use tokio::time::{Instant, interval};

@@ -5,12 +5,12 @@ use std::cell::Cell;
 use std::fs;
 
 use futures::future::{join, join_all};
-use integration_tests::{PdServer, SmallDisk, TikvServer, allocated_bytes};
 use kvproto::kvrpcpb::{
     APIVersion, RawDeleteRangeRequest, RawGetRequest, UnsafeDestroyRangeRequest,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use test_cluster::{PdServer, SmallDisk, TikvServer, allocated_bytes};
 
 use crate::catch_up::{CONFIG, kill, three_stores, three_stores_with_last_in};
 use crate::failures::{commands, ctl, eventually, text};

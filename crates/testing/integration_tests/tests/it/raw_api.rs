@@ -5,8 +5,8 @@
 //! what needs a bounded range that holds less is asked over the wire.
 
 use futures::future::join_all;
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::{ChecksumAlgorithm, RawChecksumRequest, RawScanRequest};
+use test_cluster::TikvServer;
 use tikv_client::{ColumnFamily, Key, RawClient};
 
 use crate::clients::{self, owned, texts};

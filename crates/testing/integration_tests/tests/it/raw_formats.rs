@@ -7,8 +7,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use integration_tests::{TikvServer, get};
 use kvproto::kvrpcpb::{RawPutRequest, RawScanRequest, UnsafeDestroyRangeRequest};
+use test_cluster::{TikvServer, get};
 use test_tools::tier::time_limit;
 use tikv_client::{Key, KvPair, RawClient};
 use tokio::time::{Instant, interval};
@@ -240,7 +240,7 @@ async fn data_of_one_format_is_not_served_in_another() {
 }
 
 fn bytes_of(directory: &Path) -> u64 {
-    integration_tests::allocated_bytes(directory).unwrap()
+    test_cluster::allocated_bytes(directory).unwrap()
 }
 
 #[tokio::test]

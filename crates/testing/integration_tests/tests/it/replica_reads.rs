@@ -5,13 +5,13 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use grpcio::{CallOption, MetadataBuilder, RpcStatusCode};
-use integration_tests::Cluster;
 use kvproto::kvrpcpb::{
     BroadcastTxnStatusRequest, BufferBatchGetRequest, Context, FlushRequest, GetRequest,
     GetResponse, RawGetRequest, StoreSafeTSRequest, TxnHeartBeatRequest,
 };
 use kvproto::tikvpb::TikvClient;
 use serde_json::Value;
+use test_cluster::Cluster;
 use test_tools::tier::time_limit;
 
 use crate::clients;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use client::{Client, Config, Error, ReadFrom, Scan, TransactionOptions, Ttl};
 use futures::TryStreamExt as _;
 use futures::future::{join, try_join_all};
-use integration_tests::{Cluster, TikvServer, free_address, get, request};
 use serde_json::json;
+use test_cluster::{Cluster, TikvServer, free_address, get, request};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, interval};
 

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::{CallOption, ChannelBuilder, ChannelCredentialsBuilder, Environment, RpcStatusCode};
-use integration_tests::{PdServer, TikvServer, Trust, binaries, get, request};
 use kvproto::kvrpcpb;
 use kvproto::tikvpb::TikvClient;
 use tempfile::TempDir;
+use test_cluster::{PdServer, TikvServer, Trust, binaries, get, request};
 use test_tools::tier::time_limit;
 use tikv_client::{Config, RawClient, TransactionClient};
 use tokio::sync::mpsc;

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use integration_tests::{TikvServer, request};
 use tempfile::TempDir;
+use test_cluster::{TikvServer, request};
 use test_tools::tier::time_limit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;

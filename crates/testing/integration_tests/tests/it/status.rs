@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use flate2::read::GzDecoder;
 use grpcio::{ChannelBuilder, EnvBuilder};
-use integration_tests::{Response, TikvServer, exchange, get, request};
 use kvproto::etcdserverpb::{LeaseClient, LeaseGrantRequest};
 use protobuf::CodedInputStream;
 use protobuf::wire_format::WireType;
 use serde_json::{Value, json};
+use test_cluster::{Response, TikvServer, exchange, get, request};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};

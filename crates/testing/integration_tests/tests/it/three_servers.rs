@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use integration_tests::{Process, binaries, free_address};
 use kvproto::pdpb::GetMembersRequest;
 use tempfile::TempDir;
+use test_cluster::{Process, binaries, free_address};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::time::{Instant, interval};

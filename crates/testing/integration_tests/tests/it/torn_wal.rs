@@ -5,9 +5,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-use integration_tests::{PdServer, TikvServer};
 use kvproto::kvrpcpb::{APIVersion, RawGetRequest};
 use test_case::test_case;
+use test_cluster::{PdServer, TikvServer};
 
 use crate::router::Router;
 

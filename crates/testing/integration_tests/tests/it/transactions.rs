@@ -1,7 +1,7 @@
 //! Optimistic transactions through `tikv-client`.
 
 use futures::future::join_all;
-use integration_tests::TikvServer;
+use test_cluster::TikvServer;
 use tikv_client::{
     Error, Key, KvPair, Timestamp, TimestampExt, TransactionClient, TransactionOptions,
 };

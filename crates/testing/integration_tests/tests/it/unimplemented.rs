@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use grpcio::RpcStatusCode;
-use integration_tests::TikvServer;
 use protobuf::Message;
 use protobuf::descriptor::FileDescriptorSet;
+use test_cluster::TikvServer;
 
 use crate::wire::{LIVE, LIVE_STREAMS, LIVE_WITHOUT_CONTEXT, Outcome, Wire};
 
@@ -89,11 +89,11 @@ fn published_section(service: &str) -> String {
 }
 
 #[tokio::test]
-async fn import_and_backup_rpcs_are_served_as_published() {
+async fn rpcs_of_the_other_services_are_served_as_published() {
     let server = TikvServer::builder().one_region().start().await.unwrap();
     let wire = Wire::connect(&server).await;
 
-    for service in ["import_sstpb.ImportSST", "backup.Backup"] {
+    for service in ["import_sstpb.ImportSST", "backup.Backup", "debugpb.Debug"] {
         for row in published_section(service).lines() {
             let cells: Vec<&str> = row.split('|').map(str::trim).collect();
             let ["", name, _shape, state @ ("live" | "`UNIMPLEMENTED`"), ..] = cells[..] else {

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use integration_tests::{Cluster, TikvServer, binaries, free_address};
 use tempfile::TempDir;
+use test_cluster::{Cluster, TikvServer, binaries, free_address};
 
 use crate::failover::restart_each_under_load;
 use crate::healing::until_consistent;
@@ -28,17 +28,11 @@ impl Installation {
 
     /// Starts three servers, and waits until each has a replica of every region.
     pub(crate) async fn start_cluster(&self) -> Cluster {
-        let mut servers: Vec<TikvServer> = Vec::new();
-        for _ in 0..3 {
-            let mut server = TikvServer::builder().installed(self.program());
-            if let Some(first) = servers.first() {
-                server = server.join(first);
-            }
-
-            let server = server.argument(format!("--pd-peer-addr={}", free_address()));
-            servers.push(server.start().await.unwrap());
-        }
-        let cluster = Cluster { servers };
+        let builder = || {
+            let server = TikvServer::builder().installed(self.program());
+            server.argument(format!("--pd-peer-addr={}", free_address()))
+        };
+        let cluster = Cluster::start_from(builder).await.unwrap();
 
         let endpoint = cluster.pd_endpoints().remove(0);
         let three = ("three replicas", FIRST_REGIONS);

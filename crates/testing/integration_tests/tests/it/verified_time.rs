@@ -1,12 +1,12 @@
 //! Timestamps that PD has not allocated: they affect only their sender.
 
 use client::{Client, TimeStamp};
-use integration_tests::{PdServer, TikvServer};
 use kvproto::kvrpcpb::{
     CheckTxnStatusRequest, CommitRequest, GetRequest, PrewriteRequest, ResolveLockRequest,
 };
 use serde_json::Value;
 use test_case::test_case;
+use test_cluster::{PdServer, TikvServer};
 
 use crate::change_feed::{API_V2, commit, connect, connect_to_keyspace};
 use crate::failures::{ctl, text};

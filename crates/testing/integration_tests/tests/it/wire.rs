@@ -9,11 +9,11 @@ use grpcio::{
     CallOption, Channel, ChannelBuilder, Client, EnvBuilder, Marshaller, Method, MethodType,
     RpcStatus,
 };
-use integration_tests::TikvServer;
 use kvproto::errorpb;
 use kvproto::kvrpcpb::{self, Context, KeyError, Mutation, Op, PrewriteRequest};
 use kvproto::pdpb::{GetMembersRequest, GetRegionRequest, PdClient};
 use protobuf::Message;
+use test_cluster::TikvServer;
 use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
 

@@ -2,8 +2,8 @@
 
 use std::net::TcpListener;
 
-use integration_tests::TikvServer;
 use tempfile::TempDir;
+use test_cluster::TikvServer;
 
 use crate::tap::{self, Requests};
 use crate::tidb::Tidb;

@@ -6,7 +6,7 @@
 
 use std::process::Command;
 
-use integration_tests::{TikvServer, binaries};
+use test_cluster::{TikvServer, binaries};
 
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::gc;

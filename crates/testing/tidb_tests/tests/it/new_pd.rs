@@ -3,7 +3,7 @@
 
 use std::process::{Command, Output};
 
-use integration_tests::{PdServer, Process, TikvServer, binaries, free_address};
+use test_cluster::{PdServer, Process, TikvServer, binaries, free_address};
 
 use crate::dataset::{self, COLUMNS, Dataset};
 use crate::replicated::wait_until;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use integration_tests::TikvServer;
+use test_cluster::{Cluster, TikvServer};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
@@ -40,18 +40,11 @@ impl ReplicatedCluster {
             .build()
             .unwrap();
 
-        let mut servers = Vec::new();
-        for _ in 0..SERVERS {
-            let mut builder = TikvServer::builder().config(server_config);
-            if let Some(first_server) = servers.first() {
-                builder = builder.join(first_server);
-            }
-            servers.push(runtime.block_on(builder.start()).unwrap());
-        }
+        let builder = || TikvServer::builder().config(server_config);
+        let cluster = runtime.block_on(Cluster::start_from(builder)).unwrap();
+        let mut tidb = Tidb::start(&program, &cluster.pd_endpoints(), "");
 
-        let pd_endpoints = Vec::from_iter(servers.iter().flat_map(TikvServer::pd_endpoints));
-        let mut tidb = Tidb::start(&program, &pd_endpoints, "");
-
+        // TiDB has split regions for its own tables.
         let mut sql = tidb.connect();
         let under_replicated_regions = format!(
             "select region_id from information_schema.tikv_region_peers where not is_learner \
@@ -63,7 +56,7 @@ impl ReplicatedCluster {
 
         Some(ReplicatedCluster {
             tidb,
-            servers,
+            servers: cluster.servers,
             runtime,
         })
     }
@@ -94,7 +87,7 @@ impl ReplicatedCluster {
     /// Changes the settings of PD that a JSON object names.
     pub(crate) fn configure_pd(&self, settings: &str) {
         let address = self.pd_endpoints()[0].parse().unwrap();
-        let request = integration_tests::request(
+        let request = test_cluster::request(
             address,
             "POST",
             "/pd/api/v1/config",
@@ -116,7 +109,7 @@ impl ReplicatedCluster {
     /// Returns the body of a response from PD's HTTP API.
     pub(crate) fn get_from_pd(&self, path: &str) -> String {
         let address = self.servers[0].pd_endpoints()[0].parse().unwrap();
-        let response = self.runtime.block_on(integration_tests::get(address, path));
+        let response = self.runtime.block_on(test_cluster::get(address, path));
 
         response.unwrap().body
     }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use integration_tests::{Process, free_address};
 use tempfile::TempDir;
+use test_cluster::{Process, free_address};
 
 use test_tools::mysql::Connection;
 

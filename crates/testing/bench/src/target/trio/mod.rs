@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use futures::future::{join_all, try_join_all};
 use grpcio::{CallOption, Environment};
-use integration_tests::{ServerBuilder, TikvServer};
 use kvproto::tikvpb::TikvClient;
 use kvproto::{kvrpcpb, metapb, pdpb};
 use serde_json::json;
+use test_cluster::{ServerBuilder, TikvServer, pd_api};
 use tokio::runtime::Runtime;
 
 use super::ready::until;
@@ -122,22 +122,10 @@ impl Trio {
         request.set_region_key(key(0));
         let region = pd.get_region(&request)?;
         let region_id = region.get_region().get_id();
-        let order =
-            json!({ "name": "transfer-leader", "region_id": region_id, "to_store_id": leader })
-                .to_string();
-        let order = integration_tests::request(
-            endpoint.parse()?,
-            "POST",
-            "/pd/api/v1/operators",
-            &[],
-            order.as_bytes(),
-        );
         if region.get_leader().get_store_id() != leader {
-            let response = tokio.block_on(order)?;
-            ensure!(
-                response.status == 200,
-                "PD rejected the operator: {response:?}"
-            );
+            let transfer =
+                json!({ "name": "transfer-leader", "region_id": region_id, "to_store_id": leader });
+            tokio.block_on(pd_api::post(endpoint.parse()?, "operators", &transfer))?;
         }
         let region = until(TIMEOUT, || {
             let mut found = pd.get_region(&request)?;
@@ -146,15 +134,9 @@ impl Trio {
             Ok(leads.then(|| found.take_region()).ok_or_else(missing))
         })?;
         // Otherwise PD would keep balancing the leaders away.
-        let settings = json!({ "leader-schedule-limit": 0 }).to_string();
-        let path = "/pd/api/v1/config";
-        let pause =
-            integration_tests::request(endpoint.parse()?, "POST", path, &[], settings.as_bytes());
-        let response = tokio.block_on(pause)?;
-        ensure!(
-            response.status == 200,
-            "PD rejected the setting: {response:?}"
-        );
+        let settings = json!({ "leader-schedule-limit": 0 });
+        tokio.block_on(pd_api::post(endpoint.parse()?, "config", &settings))?;
+
         let mut trio = Trio {
             members,
             leader,

@@ -36,8 +36,7 @@ struct Pd {
 impl Pd {
     async fn configure(&self, settings: Value) -> anyhow::Result<()> {
         let (address, body) = (self.endpoint.parse()?, settings.to_string());
-        let set =
-            integration_tests::request(address, "POST", "/pd/api/v1/config", &[], body.as_bytes());
+        let set = test_cluster::request(address, "POST", "/pd/api/v1/config", &[], body.as_bytes());
         let response = set.await?;
         ensure!(
             response.status == 200,

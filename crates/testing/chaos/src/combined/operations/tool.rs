@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use integration_tests::{Process, TikvServer, binaries};
 use kvproto::kvrpcpb::KvPair;
 use serde_json::Value;
+use test_cluster::{Process, TikvServer, binaries};
 use tokio::task::spawn_blocking;
 
 use super::reads::send_scan;

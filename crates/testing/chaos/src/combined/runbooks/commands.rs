@@ -5,8 +5,8 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use integration_tests::Process;
 use rand::RngExt as _;
+use test_cluster::Process;
 use tokio::time::Instant;
 
 use super::{Commands, Drill};

@@ -3,8 +3,8 @@
 use std::fs;
 
 use anyhow::{Context as _, bail};
-use integration_tests::get;
 use serde_json::Value;
+use test_cluster::get;
 
 use super::commands::DOWN;
 use super::{Commands, Drill, Stop};

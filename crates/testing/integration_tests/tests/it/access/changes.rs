@@ -4,12 +4,12 @@ use std::fs;
 
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, MethodType, WriteFlags};
-use integration_tests::{PdServer, Process, TikvServer, binaries, free_address};
 use kvproto::etcdserverpb::{WatchClient, WatchRequest};
 use kvproto::kvrpcpb::GetRequest;
 use kvproto::pdpb::{GetMembersRequest, PdClient};
 use kvproto::tikvpb::TikvClient;
 use serde_json::json;
+use test_cluster::{PdServer, Process, TikvServer, binaries, free_address};
 use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
 

@@ -1,7 +1,7 @@
 //! The caller's role in the HTTP API, whose own client has the certificate of a node.
 
-use integration_tests::{Trust, get};
 use serde_json::Value;
+use test_cluster::{Trust, get};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::locks::hold_lock;

@@ -12,9 +12,9 @@ use grpcio::{
     CallOption, Channel, ChannelBuilder, ChannelCredentialsBuilder, Environment, MetadataBuilder,
     MethodType, RpcStatusCode, WriteFlags,
 };
-use integration_tests::{ServerBuilder, TikvServer, Trust, binaries};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_cluster::{ServerBuilder, TikvServer, Trust, binaries};
 use test_support::bytes_rpc;
 use test_tools::tier::time_limit;
 

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use client::{Error, KeySpan, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
-use integration_tests::{Process, binaries, ports_in_a_row};
 use serde_json::Value;
+use test_cluster::{Process, binaries, ports_in_a_row};
 use test_tools::tier::time_limit;
 use tikv_client::{RawClient, TransactionClient};
 

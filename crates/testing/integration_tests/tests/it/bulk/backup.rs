@@ -1,7 +1,7 @@
 //! The responses of `Backup.backup`: their ranges, files and errors.
 
-use integration_tests::SmallDisk;
 use kvproto::kvrpcpb::{GetRequest, SplitRegionRequest};
+use test_cluster::SmallDisk;
 
 use super::store::{Store, files_below, pair, until};
 use crate::clients;

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use integration_tests::{PdServer, TikvServer};
 use kvproto::import_sstpb::{ImportSstClient, MultiIngestRequest, SSTMeta};
 use kvproto::kvrpcpb::{APIVersion, GetRequest};
+use test_cluster::{PdServer, TikvServer};
 
 use super::store::{pair, send_all, until, write_messages};
 use crate::catch_up::{CONFIG, kill, three_stores};

@@ -128,7 +128,7 @@ async fn i13_concurrent_ingests_of_one_range_do_not_stall_writes() {
     }
     join_all(staged.iter().map(|ssts| store.ingest(ssts))).await;
     assert_eq!(store.read("a").await.unwrap(), "79");
-    let metrics = integration_tests::get(store.server.status_address(), "/metrics");
+    let metrics = test_cluster::get(store.server.status_address(), "/metrics");
     let metrics = metrics.await.unwrap().body;
     let mut stalls = metrics
         .lines()

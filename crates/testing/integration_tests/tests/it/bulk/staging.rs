@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use futures::SinkExt as _;
 use futures::future::{join_all, select_all};
 use grpcio::WriteFlags;
-use integration_tests::{SmallDisk, anonymous_bytes};
 use kvproto::brpb::CipherInfo;
 use kvproto::encryptionpb::EncryptionMethod;
 use kvproto::import_sstpb::{
     AddPartitionRangeRequest, DownloadRequest, RemovePartitionRangeRequest, UploadRequest,
 };
 use kvproto::kvrpcpb::SplitRegionRequest;
+use test_cluster::{SmallDisk, anonymous_bytes};
 
 use super::store::{Store, pair, send_all, until, write_messages};
 
@@ -209,7 +209,7 @@ async fn staging_fails_on_a_full_disk_and_works_when_it_is_freed() {
 #[tokio::test]
 async fn configuration_has_the_number_of_import_threads() {
     let store = Store::start("").await;
-    let config = integration_tests::get(store.server.status_address(), "/config");
+    let config = test_cluster::get(store.server.status_address(), "/config");
     let config: serde_json::Value = serde_json::from_str(&config.await.unwrap().body).unwrap();
     assert_eq!(config["import"]["num-threads"], 4);
 }

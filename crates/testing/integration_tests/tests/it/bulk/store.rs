@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, TryStreamExt as _};
 use grpcio::{ClientCStreamReceiver, ClientCStreamSender, WriteFlags};
-use integration_tests::{TikvServer, get};
 use kvproto::brpb::{BackupClient, BackupRequest, BackupResponse, File};
 use kvproto::errorpb;
 use kvproto::import_sstpb::{
@@ -14,6 +13,7 @@ use kvproto::import_sstpb::{
 };
 use serde_json::Value;
 use tempfile::TempDir;
+use test_cluster::{TikvServer, get};
 use test_tools::tier::time_limit;
 use tikv_client::TransactionClient;
 use tokio::time::{interval, timeout};

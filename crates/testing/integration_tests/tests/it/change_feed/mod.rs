@@ -7,8 +7,8 @@ mod stream;
 pub(crate) mod watch;
 
 use client::{Client, Config, TimeStamp, TransactionOptions};
-use integration_tests::TikvServer;
 use serde_json::Value;
+use test_cluster::TikvServer;
 
 use crate::failures::{ctl, text};
 

@@ -1,12 +1,12 @@
 //! Rows, old values, resolved timestamps and errors on the wire.
 
 use client::{Client, TransactionOptions};
-use integration_tests::TikvServer;
 use kvproto::cdcpb::ChangeDataRequest_KvAPI as KvApi;
 use kvproto::kvrpcpb::{
     BatchRollbackRequest, CleanupRequest, CommitRequest, DeleteRangeRequest,
     FlashbackToVersionRequest, PrepareFlashbackToVersionRequest, SplitRegionRequest,
 };
+use test_cluster::TikvServer;
 
 use super::stream::Stream;
 use super::{commit, commit_with, connect};

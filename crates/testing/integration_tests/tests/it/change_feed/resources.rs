@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use client::{Error, KeySpan, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
-use integration_tests::{PdServer, PollPauses, TikvServer, get, request};
 use serde_json::Value;
+use test_cluster::{PdServer, PollPauses, TikvServer, get, request};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 

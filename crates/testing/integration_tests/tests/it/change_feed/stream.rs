@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::{SinkExt as _, StreamExt as _};
 use grpcio::{CallOption, ClientDuplexReceiver, ClientDuplexSender, MetadataBuilder, WriteFlags};
-use integration_tests::TikvServer;
 use kvproto::cdcpb::{
     self, ChangeDataClient, ChangeDataEvent, ChangeDataRequest, Event_LogType as LogType,
     Event_Row, Event_oneof_event as Payload,
 };
 use kvproto::kvrpcpb::Context;
+use test_cluster::TikvServer;
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 use txn_types::Key;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use client::{Client, Error, KeySpan, TimeStamp, Watch, WatchEvent, WatchOptions};
 use futures::StreamExt as _;
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::PrewriteRequest;
+use test_cluster::TikvServer;
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
@@ -359,7 +359,7 @@ async fn hold_in_a_keyspace_with_its_own_gc_is_listed() {
 
     let pd = server.pd_endpoints()[0].parse().unwrap();
     let keyspace = br#"{"name":"shop","config":{"gc_management_type":"keyspace_level"}}"#;
-    integration_tests::request(pd, "POST", "/pd/api/v2/keyspaces", &[], keyspace)
+    test_cluster::request(pd, "POST", "/pd/api/v2/keyspaces", &[], keyspace)
         .await
         .unwrap();
 

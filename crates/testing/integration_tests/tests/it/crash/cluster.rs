@@ -6,9 +6,9 @@
 use std::future::pending;
 use std::time::Duration;
 
-use integration_tests::{PdServer, TikvServer};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use test_cluster::{PdServer, TikvServer};
 use test_tools::tier::time_limit;
 use tokio::time::{Instant, timeout};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use integration_tests::TikvServer;
+use test_cluster::TikvServer;
 
 use super::{BACKUP_CHAIN, extract};
 use crate::failures::{ctl, text};

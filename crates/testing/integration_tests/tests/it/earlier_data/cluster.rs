@@ -3,10 +3,10 @@
 use std::fs;
 
 use futures::future::try_join_all;
-use integration_tests::{FixedPorts, TikvServer};
 use kvproto::kvrpcpb::APIVersion;
 use tempfile::TempDir;
 use test_case::test_case;
+use test_cluster::{FixedPorts, TikvServer};
 
 use super::{
     FORMAT_2_CLUSTER, FORMAT_3_CLUSTER, NOTHING_IS_COLLECTED, assert_reads, assert_same_cluster,

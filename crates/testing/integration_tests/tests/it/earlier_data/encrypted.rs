@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use integration_tests::{TikvServer, get};
 use serde_json::Value;
 use test_case::test_case;
+use test_cluster::{TikvServer, get};
 
 use super::{FORMAT_4_ENCRYPTED, extract};
 use crate::failures::{ctl, text};

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, GetRequest, Mutation, Op, PessimisticLockRequest,
     PrewriteRequest, RawDeleteRequest, RawGetRequest, RawPutRequest, RawScanRequest,
@@ -14,6 +13,7 @@ use kvproto::kvrpcpb::{
 };
 use protobuf::Message as _;
 use tempfile::TempDir;
+use test_cluster::TikvServer;
 use tikv_client::TransactionClient;
 
 use super::{

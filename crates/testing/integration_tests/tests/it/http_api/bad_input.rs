@@ -1,7 +1,7 @@
 //! Mistakes, limits, and the requests of web pages. None of them may change a key.
 
-use integration_tests::{Cluster, exchange};
 use serde_json::json;
+use test_cluster::{Cluster, exchange};
 
 use super::{Api, assert_fails, failure, start, success};
 

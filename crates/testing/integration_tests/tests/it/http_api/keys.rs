@@ -2,9 +2,9 @@
 
 use client::Client;
 use futures::future::join_all;
-use integration_tests::{Cluster, TikvServer, request};
 use kvproto::kvrpcpb::PrewriteRequest;
 use serde_json::{Value, json};
+use test_cluster::{Cluster, TikvServer, request};
 
 use super::{Api, assert_fails, ctl, start, success, timestamp_of};
 use crate::wire::{Wire, put};

@@ -9,8 +9,8 @@ mod watch;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use integration_tests::{Response, TikvServer, binaries, request};
 use serde_json::Value;
+use test_cluster::{Response, TikvServer, binaries, request};
 
 /// The API of one server.
 #[derive(Clone, Copy)]

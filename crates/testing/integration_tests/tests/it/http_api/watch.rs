@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use integration_tests::{Cluster, Event, EventStream, TikvServer};
 use serde_json::{Value, json};
+use test_cluster::{Cluster, Event, EventStream, TikvServer};
 use test_tools::tier::time_limit;
 use tokio::time::timeout;
 
@@ -148,7 +148,7 @@ async fn time_below_the_gc_safe_point_is_gone() {
     api.put("k", "").await;
 
     let old_time = "2020-01-01T00:00:00Z";
-    let mut pauses = integration_tests::PollPauses::start();
+    let mut pauses = test_cluster::PollPauses::start();
     let is_gone = async {
         while api.get(&format!("/v1/kv/k?at={old_time}")).await.status != 410 {
             pauses.pause().await;

@@ -3,12 +3,12 @@
 use std::fs;
 
 use grpcio::RpcStatusCode;
-use integration_tests::TikvServer;
 use kvproto::brpb::{FileType, Metadata};
 use kvproto::import_sstpb::{ApplyRequest, ImportSstClient};
 use kvproto::kvrpcpb::{FlushRequest, MvccGetByKeyRequest};
 use kvproto::pdpb::{GetMembersRequest, UpdateGCSafePointRequest};
 use protobuf::Message as _;
+use test_cluster::TikvServer;
 
 use super::{Source, pairs_at, run};
 use crate::bulk::store::{files_below, until};

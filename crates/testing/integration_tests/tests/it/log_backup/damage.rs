@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use integration_tests::{TikvServer, binaries};
 use tempfile::TempDir;
+use test_cluster::{TikvServer, binaries};
 
 use super::{Source, has_extension, run};
 use crate::bulk::store::{files_below, until};

@@ -3,8 +3,8 @@
 use std::sync::mpsc;
 
 use client::TimeStamp;
-use integration_tests::TikvServer;
 use kvproto::pdpb::{GetMembersRequest, PdClient, UpdateServiceGCSafePointRequest};
+use test_cluster::TikvServer;
 use test_tools::object_server::{ObjectServer, Response};
 
 use super::{Source, run};

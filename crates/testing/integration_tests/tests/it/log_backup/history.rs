@@ -3,9 +3,9 @@
 use std::fs;
 
 use client::{Error, WatchOptions};
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::CommitRequest;
 use log_format::internal::{decode_metadata, encode_metadata};
+use test_cluster::TikvServer;
 
 use super::{FREQUENT_FLUSHES, Source, run};
 use crate::change_feed::commit;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::{TimeStamp, WatchOptions};
-use integration_tests::TikvServer;
 use kvproto::kvrpcpb::{PrewriteRequest, ResolveLockRequest};
 use kvproto::logbackuppb::{FlushNowRequest, LogBackupClient};
+use test_cluster::TikvServer;
 use test_tools::object_server::{ObjectServer, Response};
 
 use super::Source;

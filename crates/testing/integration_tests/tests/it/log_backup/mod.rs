@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use client::{Client, KeySpan, TimeStamp};
 use futures::TryStreamExt as _;
 use grpcio::Channel;
-use integration_tests::{ServerBuilder, TikvServer, get, request};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_cluster::{ServerBuilder, TikvServer, get, request};
 
 use crate::bulk::store::files_below;
 use crate::change_feed::{connect, text_of};

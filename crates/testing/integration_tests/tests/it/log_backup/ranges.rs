@@ -5,9 +5,9 @@ use std::fs;
 use client::{Error, TimeStamp, WatchOptions};
 use cluster_control::internal::gap_records;
 use futures::{StreamExt as _, stream};
-use integration_tests::TikvServer;
 use kvproto::etcdserverpb::{KvClient, RangeRequest};
 use kvproto::kvrpcpb::DeleteRangeRequest;
+use test_cluster::TikvServer;
 
 use super::{FREQUENT_FLUSHES, Source, run};
 use crate::bulk::store::until;

@@ -4,9 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use client::{TimeStamp, Ttl};
-use integration_tests::{TikvServer, request};
 use kvproto::kvrpcpb::{BatchRollbackRequest, PrewriteRequest};
 use test_case::test_case;
+use test_cluster::{TikvServer, request};
 
 use super::{FREQUENT_FLUSHES, Source, run};
 use crate::bulk::store::files_below;

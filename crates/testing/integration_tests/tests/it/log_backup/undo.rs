@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use client::{TransactionOptions, Ttl};
-use integration_tests::{TikvServer, binaries};
 use kvproto::kvrpcpb::PrewriteRequest;
+use test_cluster::{TikvServer, binaries};
 
 use super::{Source, run};
 use crate::change_feed::protocol::{commit_lock, delete_range};

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use integration_tests::{Process, binaries, free_address};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
 use tempfile::TempDir;
 use test_case::test_case;
+use test_cluster::{Process, binaries, free_address};
 use tikv_client::{RawClient, TransactionClient};
 
 use super::site::Site;

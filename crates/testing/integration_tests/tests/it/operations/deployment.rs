@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use integration_tests::{binaries, free_address};
+use test_cluster::{binaries, free_address};
 
 use super::site::Site;
 use crate::failures::text;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use integration_tests::free_address;
+use test_cluster::free_address;
 
 use super::preload::{DNS_OUTAGE, Library};
 use super::site::Site;

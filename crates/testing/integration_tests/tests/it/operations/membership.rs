@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use integration_tests::binaries;
 use test_case::test_case;
+use test_cluster::binaries;
 
 use super::site::{Site, ctl};
 use crate::failures::text;

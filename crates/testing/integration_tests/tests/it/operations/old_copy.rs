@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use integration_tests::free_address;
 use serde_json::json;
+use test_cluster::free_address;
 
 use super::site::Site;
 use super::unapplied_log::{LOGICAL_BITS, TEN_MINUTES_MS, lose_memtables, save_engine};

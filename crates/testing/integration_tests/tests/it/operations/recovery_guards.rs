@@ -1,10 +1,10 @@
 //! An unsafe recovery removes only stores that are lost, and a removed store serves no more.
 
 use futures::future::join_all;
-use integration_tests::{SmallDisk, free_address, request};
 use kvproto::kvrpcpb::RawPutRequest;
 use kvproto::tikvpb::TikvClient;
 use serde_json::{Value, json};
+use test_cluster::{SmallDisk, free_address, request};
 
 use super::site::{Site, ctl};
 use crate::wire::channel;

@@ -1,7 +1,7 @@
 //! One server with a full disk, a wrong clock or no life at all does not stop the others.
 
-use integration_tests::SmallDisk;
 use serde_json::json;
+use test_cluster::SmallDisk;
 
 use super::preload::Library;
 use super::site::{Site, ctl};

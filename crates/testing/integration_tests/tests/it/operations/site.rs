@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use integration_tests::{Process, binaries, free_address, request};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use test_cluster::{Process, binaries, free_address, request};
 use test_tools::tier::time_limit;
 use tikv_client::RawClient;
 use tokio::runtime::Runtime;

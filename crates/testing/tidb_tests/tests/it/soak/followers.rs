@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use integration_tests::{Process, free_address};
 use runtime::Rng;
+use test_cluster::{Process, free_address};
 use test_tools::mysql::Connection;
 use test_tools::skip::program;
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use integration_tests::Process;
+use test_cluster::Process;
 
 use crate::replicated::wait_until;
 use crate::tidb::Tidb;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use integration_tests::Response;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::Value as Json;
+use test_cluster::Response;
 use tokio::net::TcpStream;
 
 use crate::combined::history::{Content, Interval, NEVER, Order, Outcome, Read, Write, WritePath};

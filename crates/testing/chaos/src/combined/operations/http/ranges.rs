@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use integration_tests::EventStream;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::Value as Json;
+use test_cluster::EventStream;
 use tokio::time::timeout;
 
 use super::exchange::{Exchange, Rows, bytes_of, json_of, timestamp_of};

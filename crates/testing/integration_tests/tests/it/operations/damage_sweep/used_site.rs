@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use integration_tests::PollPauses;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tempfile::TempDir;
+use test_cluster::PollPauses;
 use test_tools::damage::{Damage, OffsetCounts, files_by_kind};
 use tokio::time::Instant;
 

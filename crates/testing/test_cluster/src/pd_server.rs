@@ -102,20 +102,8 @@ impl PdServer {
 
     /// Sends SIGTERM, and expects a clean exit within seconds and no errors in the log.
     pub async fn stop(&mut self) -> anyhow::Result<()> {
-        self.process.terminate()?;
-        let status = self.process.wait(time_limit(STOP_TIMEOUT)).await?;
-        ensure!(
-            status.success(),
-            "pd-server ended with {}",
-            process::describe(status)
-        );
-        let complaints = self.process.complaints();
-        ensure!(
-            complaints.is_empty(),
-            "pd-server logged errors:\n{}",
-            complaints.join("\n")
-        );
-        Ok(())
+        self.process.stop(time_limit(STOP_TIMEOUT)).await?;
+        self.process.check_no_complaints()
     }
 }
 

@@ -15,7 +15,7 @@ use test_tools::tier::time_limit;
 use tokio::time::Instant;
 
 use crate::process::{self, Process};
-use crate::{FixedPorts, Trust, binaries, http, ports, resources};
+use crate::{Addresses, FixedPorts, Trust, binaries, http, ports, resources};
 
 /// Timeout for a server to become ready. The target is 1 s; this allows for a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,13 +79,12 @@ impl ServerBuilder {
     /// 2 join server 0.
     #[must_use]
     pub fn fixed_ports(mut self, ports: &FixedPorts, index: u16) -> Self {
-        let [client, status, pd, pd_peer] = ports.addresses(index);
+        let [store, status, pd, pd_peer] = ports.addresses(index);
         self.fixed_addresses = Some(Addresses {
-            client,
+            store,
             status,
             pd,
             pd_peer,
-            api: None,
         });
         if index == 0 {
             return self;
@@ -159,26 +158,28 @@ impl ServerBuilder {
     }
 }
 
-/// The addresses that a server listens on.
+/// The addresses of one start of a server.
 #[derive(Clone, Copy, Debug)]
-struct Addresses {
-    client: SocketAddr,
-    status: SocketAddr,
-    pd: SocketAddr,
-    pd_peer: SocketAddr,
+struct Ports {
+    listen: Addresses,
     api: Option<SocketAddr>,
 }
 
-impl Addresses {
-    fn choose(builder: &ServerBuilder) -> Addresses {
-        Addresses {
-            client: ports::free_address(),
+impl Ports {
+    fn choose(builder: &ServerBuilder) -> Ports {
+        if let Some(listen) = builder.fixed_addresses {
+            return Ports { listen, api: None };
+        }
+
+        let listen = Addresses {
+            store: ports::free_address(),
             status: ports::free_address(),
             pd: ports::free_address(),
             // Any free port, bound on demand.
             pd_peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
-            api: builder.has_api.then(ports::free_address),
-        }
+        };
+        let api = builder.has_api.then(ports::free_address);
+        Ports { listen, api }
     }
 }
 
@@ -189,7 +190,7 @@ pub struct TikvServer {
     process: Process,
     builder: ServerBuilder,
     home: TempDir,
-    addresses: Addresses,
+    addresses: Ports,
     ready_after: Duration,
 }
 
@@ -206,12 +207,12 @@ impl TikvServer {
 
     /// Returns the address of the `tikvpb.Tikv` service.
     pub fn client_address(&self) -> SocketAddr {
-        self.addresses.client
+        self.addresses.listen.store
     }
 
     /// Returns the address of the status server.
     pub fn status_address(&self) -> SocketAddr {
-        self.addresses.status
+        self.addresses.listen.status
     }
 
     /// Returns the address of the HTTP API. Panics without [`ServerBuilder::with_api`].
@@ -219,11 +220,16 @@ impl TikvServer {
         self.addresses.api.expect("the server has the HTTP API")
     }
 
+    /// Returns the client address of its embedded PD member.
+    pub fn pd_address(&self) -> SocketAddr {
+        self.addresses.listen.pd
+    }
+
     /// Returns the PD endpoints, in the format that clients take.
     pub fn pd_endpoints(&self) -> Vec<String> {
         match &self.builder.pd_endpoints {
             Some(endpoints) => endpoints.split(',').map(str::to_owned).collect(),
-            None => vec![self.addresses.pd.to_string()],
+            None => vec![self.addresses.listen.pd.to_string()],
         }
     }
 
@@ -274,20 +280,8 @@ impl TikvServer {
 
     /// Fails if the server has exited or logged an error.
     pub fn check_healthy(&mut self) -> anyhow::Result<()> {
-        if let Some(status) = self.process.exit_status()? {
-            bail!(
-                "tikv-server ended with {}:\n{}",
-                process::describe(status),
-                self.log_tail()
-            );
-        }
-        let complaints = self.process.complaints();
-        ensure!(
-            complaints.is_empty(),
-            "tikv-server logged errors:\n{}",
-            complaints.join("\n")
-        );
-        Ok(())
+        self.process.check_running()?;
+        self.process.check_no_complaints()
     }
 
     /// Kills the process with SIGKILL.
@@ -318,20 +312,9 @@ impl TikvServer {
     /// Sends SIGTERM, and expects a clean exit within seconds and no errors in the log.
     pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.check_healthy()?;
-        self.terminate()?;
-        let status = self.wait(time_limit(STOP_TIMEOUT)).await?;
-        ensure!(
-            status.success(),
-            "tikv-server ended with {}",
-            process::describe(status)
-        );
-        let complaints = self.process.complaints();
-        ensure!(
-            complaints.is_empty(),
-            "tikv-server logged errors:\n{}",
-            complaints.join("\n")
-        );
-        Ok(())
+
+        self.process.stop(time_limit(STOP_TIMEOUT)).await?;
+        self.process.check_no_complaints()
     }
 
     /// Starts it again after [`TikvServer::kill`] or [`TikvServer::stop`], on the same data.
@@ -395,17 +378,13 @@ fn copy_directory(from: &Path, to: &Path) -> anyhow::Result<()> {
 async fn launch(
     builder: &ServerBuilder,
     home: &Path,
-    previous: Option<Addresses>,
-) -> anyhow::Result<(Process, Addresses, Duration)> {
+    previous: Option<Ports>,
+) -> anyhow::Result<(Process, Ports, Duration)> {
     let binary = match &builder.program {
         Some((program, _)) => program.clone(),
         None => binaries::tikv_server()?,
     };
-    let choose = || {
-        builder
-            .fixed_addresses
-            .unwrap_or_else(|| Addresses::choose(builder))
-    };
+    let choose = || Ports::choose(builder);
     let mut addresses = previous.unwrap_or_else(choose);
     for _ in 0..PORT_ATTEMPTS {
         // A server may have written changes into its file: a restart keeps them.
@@ -419,7 +398,7 @@ async fn launch(
         let mut process = Process::spawn_command("tikv-server", command, &home.join("server.log"))?;
         match until_ready(
             &mut process,
-            addresses.status,
+            addresses.listen.status,
             "/ready?local",
             builder.trust.as_ref(),
         )
@@ -484,14 +463,14 @@ pub(crate) async fn until_ready(
     }
 }
 
-fn arguments(builder: &ServerBuilder, home: &Path, addresses: &Addresses) -> Vec<String> {
+fn arguments(builder: &ServerBuilder, home: &Path, addresses: &Ports) -> Vec<String> {
     let program = builder.program.iter();
     let command = program.filter_map(|(_, command)| command.clone());
     let flags = [
         ("--config", config_file(home).display().to_string()),
         ("--data-dir", data_dir(home).display().to_string()),
-        ("--addr", addresses.client.to_string()),
-        ("--status-addr", addresses.status.to_string()),
+        ("--addr", addresses.listen.store.to_string()),
+        ("--status-addr", addresses.listen.status.to_string()),
     ]
     .into_iter()
     .flat_map(|(flag, value)| [flag.to_owned(), value]);
@@ -499,10 +478,13 @@ fn arguments(builder: &ServerBuilder, home: &Path, addresses: &Addresses) -> Vec
     match &builder.pd_endpoints {
         Some(endpoints) => arguments.extend(["--pd-endpoints".to_owned(), endpoints.clone()]),
         None => {
-            arguments.extend(["--pd-addr".to_owned(), addresses.pd.to_string()]);
+            arguments.extend(["--pd-addr".to_owned(), addresses.listen.pd.to_string()]);
             // Earlier versions have no peer port.
             if builder.program.is_none() {
-                arguments.extend(["--pd-peer-addr".to_owned(), addresses.pd_peer.to_string()]);
+                arguments.extend([
+                    "--pd-peer-addr".to_owned(),
+                    addresses.listen.pd_peer.to_string(),
+                ]);
             }
         }
     }

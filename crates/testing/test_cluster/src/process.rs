@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -78,6 +78,46 @@ impl Process {
         self.child
             .try_wait()
             .with_context(|| format!("wait for {}", self.name))
+    }
+
+    /// Fails if the process has exited.
+    pub fn check_running(&mut self) -> anyhow::Result<()> {
+        match self.exit_status()? {
+            Some(status) => bail!(
+                "{} ended with {}:\n{}",
+                self.name,
+                describe(status),
+                self.log_tail()
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the log has [`complaints`](Self::complaints).
+    pub fn check_no_complaints(&self) -> anyhow::Result<()> {
+        let complaints = self.complaints();
+
+        ensure!(
+            complaints.is_empty(),
+            "{} logged errors:\n{}",
+            self.name,
+            complaints.join("\n")
+        );
+        Ok(())
+    }
+
+    /// Sends SIGTERM, and expects the exit code 0 within `timeout`.
+    pub async fn stop(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        self.terminate()?;
+
+        let status = self.wait(timeout).await?;
+        ensure!(
+            status.success(),
+            "{} ended with {}",
+            self.name,
+            describe(status)
+        );
+        Ok(())
     }
 
     /// Sends SIGKILL and waits until the process is reaped.

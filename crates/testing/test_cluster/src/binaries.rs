@@ -35,12 +35,12 @@ pub fn tikv_ctl() -> anyhow::Result<PathBuf> {
     program("tikv-ctl")
 }
 
-/// Returns the path of an example of this package.
+/// Returns the path of an example of `integration_tests`.
 pub fn example(name: &str) -> anyhow::Result<PathBuf> {
     let place = Place::of_this_process()?;
     let path = place.output.join("examples").join(name);
-    let source = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("examples")
+    let source = workspace_root()?
+        .join("crates/testing/integration_tests/examples")
         .join(name)
         .with_extension("rs");
     if age(&path)? < newest(&source)? {

@@ -1,0 +1,31 @@
+//! Crate root: the modules and their exports. It holds no logic of its own.
+#![doc = include_str!("../README.md")]
+
+mod addresses;
+pub mod binaries;
+mod cluster;
+mod deprecated;
+mod event_stream;
+mod http;
+pub mod pd_api;
+mod pd_server;
+mod poll;
+mod ports;
+mod process;
+mod resources;
+mod small_disk;
+mod tikv_server;
+mod tls;
+
+pub use addresses::Addresses;
+pub use cluster::Cluster;
+pub use event_stream::{Event, EventStream};
+pub use http::{Response, exchange, get, request};
+pub use pd_server::PdServer;
+pub use poll::PollPauses;
+pub use ports::{FixedPorts, free_address, ports_in_a_row};
+pub use process::Process;
+pub use resources::{allocated_bytes, anonymous_bytes, peak_resident_bytes, resident_bytes};
+pub use small_disk::SmallDisk;
+pub use tikv_server::{ServerBuilder, TikvServer};
+pub use tls::Trust;
