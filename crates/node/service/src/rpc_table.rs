@@ -388,9 +388,8 @@ pub fn coverage() -> String {
         "# RPC coverage\n\n\
          Generated from `crates/node/service/src/rpc_table.rs` by `cargo xtask codegen`; do not edit.\n\n\
          `tikvpb.Tikv`: {live} of {} RPCs are served; the others return gRPC `UNIMPLEMENTED`. \
-         The server also offers the next four services, `grpc.health.v1.Health`, \
-         `deadlock.Deadlock`, the `Compact` RPC of \
-         `debugpb.Debug` and, between stores, the store liveness service.\n\n\
+         The server also offers the services below, `grpc.health.v1.Health` \
+         and, between stores, the store liveness service.\n\n\
          | RPC | shape | state | batched | remark |\n|---|---|---|---|---|\n",
         RPCS.len()
     );

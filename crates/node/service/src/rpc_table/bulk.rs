@@ -1,5 +1,4 @@
-//! The coverage tables of the services for imports, backups and change feeds, which
-//! other crates implement.
+//! The coverage tables of a store's other services, which other crates implement.
 //!
 //! Names and shapes come from the schema. An integration test calls every row on a real server.
 
@@ -55,6 +54,12 @@ const LOG_BACKUP: &[Served] = &[
     ("FlushNow", ""),
 ];
 
+const DEADLOCK: &[Served] = &[("GetWaitForEntries", ""), ("Detect", "between stores")];
+
+const DEBUG: &[Served] = &[("Compact", ""), ("CheckRegionConsistency", "")];
+
+const DIAGNOSTICS: &[Served] = &[("search_log", ""), ("server_info", "")];
+
 /// Returns a section of the coverage page for each service.
 pub(super) fn coverage() -> String {
     let schema = FileDescriptorSet::parse_from_bytes(kvproto::FILE_DESCRIPTOR_SET)
@@ -69,6 +74,9 @@ pub(super) fn coverage() -> String {
                 "backup.Backup" => text += &section(&name, service, BACKUP),
                 "cdcpb.ChangeData" => text += &section(&name, service, CHANGE_DATA),
                 "logbackup.LogBackup" => text += &section(&name, service, LOG_BACKUP),
+                "deadlock.Deadlock" => text += &section(&name, service, DEADLOCK),
+                "debugpb.Debug" => text += &section(&name, service, DEBUG),
+                "diagnosticspb.Diagnostics" => text += &section(&name, service, DIAGNOSTICS),
                 _ => {}
             }
         }
