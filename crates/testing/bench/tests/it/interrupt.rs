@@ -21,9 +21,9 @@ fn sigterm_kills_the_child_servers() {
     let server = binaries::tikv_server().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"))
-        // The server of `kv-get` outlives it, and `large-store` keeps the program busy for more
-        // than half a minute on any machine.
-        .args(["--mode", "smoke", "--only", "kv-get", "--only", "large-store"])
+        // The server of `batch-kv-get` outlives it, and the next scenario keeps the program busy.
+        .args(["--mode", "smoke"])
+        .args(["--only", "batch-kv-get", "--only", "rolling-restart"])
         .arg("--out")
         .arg(directory.path())
         .env("TIKV_TEST_BINARIES", server.parent().unwrap())

@@ -1,7 +1,6 @@
 //! Flow control throttles individual writes before the engine stalls all of them.
 //!
 //! All tests run in virtual time. Most use synthetic engine metrics; the last two read RocksDB's.
-//! The `flow-control` scenario of `cargo xtask bench` floods RocksDB in real time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
