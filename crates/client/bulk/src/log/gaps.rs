@@ -30,11 +30,15 @@ pub struct LogGap {
     pub(crate) ended_at: u64,
 }
 
-/// All reports of one gap.
+/// All reports with one start. They may be of several gaps, because a leader reports each gap that
+/// began before its checkpoint as beginning just after it.
 #[derive(Default)]
 struct ReportedGap {
     /// For each key, how far the log was complete by a leader that saw the gap begin.
     witnessed_until: RangeCheckpoints,
+    /// For each key, the latest end that a report names, or zero if none does.
+    ends: RangeCheckpoints,
+    /// The latest end of any key.
     ended_at: u64,
     /// Its parts within the ranges that matter to the caller, each with what its report claims.
     parts: Vec<(KeyRange, TimeStamp)>,
@@ -78,6 +82,9 @@ impl Gaps {
             let complete_until = report.complete_until.into();
             if report.ended_at == 0 {
                 gap.witnessed_until.raise(&report.range, complete_until);
+            } else {
+                gap.ends
+                    .raise(&report.range, report.ended_at.max(report.ts).into());
             }
 
             gap.ended_at = gap.ended_at.max(report.ended_at).max(report.ts);
@@ -91,7 +98,7 @@ impl Gaps {
             let complete_until = claims
                 .map(|(part, claimed)| gap.witnessed_until.min_within(part).max(*claimed))
                 .min()?;
-            let parts: RangeSet = gap.parts.into_iter().map(|(part, _)| part).collect();
+            let parts: RangeSet = gap.parts.iter().map(|(part, _)| part.clone()).collect();
             let keys = user_keys_in(&parts.ranges().iter().cloned().reduce(hull)?);
 
             let gap = LogGap {
@@ -99,7 +106,7 @@ impl Gaps {
                 complete_until: complete_until.min(ts.into()),
                 first_key: keys.start.clone(),
                 keys,
-                copied_from: self.copied_from(parts, gap.ended_at),
+                copied_from: self.all_copied_from(&parts, &gap),
                 ended_at: gap.ended_at,
             };
             let is_bridged = gap
@@ -108,6 +115,22 @@ impl Gaps {
             (!is_bridged).then_some(gap)
         };
         by_ts.into_iter().filter_map(describe).collect()
+    }
+
+    /// Returns from when all `parts` of a gap have copies that were taken after their own ends.
+    fn all_copied_from(&self, parts: &RangeSet, gap: &ReportedGap) -> Option<TimeStamp> {
+        let mut from = TimeStamp::zero();
+
+        for (keys, end) in parts.ranges().iter().flat_map(|part| gap.ends.within(part)) {
+            let ended_at = if end.is_zero() {
+                gap.ended_at
+            } else {
+                end.into_inner()
+            };
+
+            from = from.max(self.copied_from(RangeSet::from_iter([keys]), ended_at)?);
+        }
+        Some(from)
     }
 
     /// Returns from when all `keys` have copies that were taken after `ended_at`.
@@ -219,6 +242,38 @@ mod tests {
 
         let unbridged = gaps.unbridged_in(&[KeyRange::default()]);
         unbridged[0].complete_until.into_inner()
+    }
+
+    /// A leader reports all gaps that began before its checkpoint with the same start.
+    #[test_case(30 => true; "each is copied after its own end")]
+    #[test_case(29 => false; "the later one is copied too early")]
+    fn gaps_with_one_start_are_bridged_apart(second_copied_until: u64) -> bool {
+        let mut gaps = gaps(
+            9,
+            &[("a", "c", 10, 20), ("x", "z", 10, second_copied_until)],
+        );
+        gaps.reports.push(GapReport {
+            range: KeyRange::new(b"x", b"z"),
+            ended_at: 30,
+            ..gaps.reports[0].clone()
+        });
+
+        gaps.unbridged_in(&[KeyRange::default()]).is_empty()
+    }
+
+    #[test]
+    fn part_without_an_end_needs_a_copy_from_after_the_other_parts() {
+        let mut gaps = gaps(9, &[("a", "c", 10, 20), ("c", "d", 10, 15)]);
+        gaps.reports.push(GapReport {
+            range: KeyRange::new(b"c", b"d"),
+            ended_at: 0,
+            ..gaps.reports[0].clone()
+        });
+
+        assert_eq!(
+            gaps.unbridged_in(&[KeyRange::default()])[0].copied_from,
+            None
+        );
     }
 
     #[test_case(9 => vec![None])]
