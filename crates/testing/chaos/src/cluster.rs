@@ -42,12 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Exit codes of `tikv-ctl status` when all regions are available and at most disk space is low.
 const HEALTHY_EXIT_CODES: [i32; 2] = [0, 3];
 /// The conditions that `tikv-ctl status` may report for fewer than three servers, all of them up.
-const SMALL_CLUSTER_CONDITIONS: [&str; 4] = [
-    "pd_at_risk",
-    "region_at_risk",
-    "replica_missing",
-    "low_space",
-];
+const SMALL_CLUSTER_CONDITIONS: [&str; 3] = ["pd_at_risk", "region_at_risk", "replica_missing"];
 
 pub(crate) struct Server {
     process: Process,
@@ -347,15 +342,30 @@ impl Cluster {
 
     /// Returns the reason why the cluster is not healthy, or `None` if it is.
     pub(crate) fn problem(&self, servers: usize) -> anyhow::Result<Option<String>> {
+        self.problem_beside(&[], servers)
+    }
+
+    /// Like [`Cluster::problem`], but the conditions that are `expected` do not count.
+    pub(crate) fn problem_beside(
+        &self,
+        expected: &[&str],
+        servers: usize,
+    ) -> anyhow::Result<Option<String>> {
         let output = self.ctl(&["status"])?;
         let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let code = output.status.code();
         let is_healthy = code.is_some_and(|code| HEALTHY_EXIT_CODES.contains(&code));
         let problems = report["problems"].as_array().into_iter().flatten();
         let others = problems.filter(|it| !it.as_str().is_some_and(|it| it.ends_with("disk left")));
-        let is_expected = |name: &String| SMALL_CLUSTER_CONDITIONS.contains(&name.as_str());
+        let is_expected = |name: &String| {
+            let name = name.as_str();
+            name == "low_space"
+                || expected.contains(&name)
+                || (servers < SERVERS && SMALL_CLUSTER_CONDITIONS.contains(&name))
+        };
         let is_ready = match report["conditions"].as_object() {
-            Some(conditions) if servers < SERVERS => conditions.keys().all(is_expected),
+            Some(conditions) if !conditions.is_empty() => conditions.keys().all(is_expected),
+            // The PD of an earlier release names no conditions, and neither does a lost one.
             _ => is_healthy && others.count() == 0,
         };
         if is_ready && report["servers"] == servers {

@@ -474,7 +474,18 @@ impl<'a> Run<'a> {
 
     async fn until_healthy(&mut self) -> anyhow::Result<()> {
         let began = Instant::now();
-        while let Some(problem) = self.cluster.problem(self.cluster.servers.len())? {
+
+        // The clients start one log after another, and on a slow machine a base takes minutes.
+        let expected: &[&str] = if self.world.is_stopping() {
+            &[]
+        } else {
+            &["log_backup_needs_base"]
+        };
+
+        while let Some(problem) = self
+            .cluster
+            .problem_beside(expected, self.cluster.servers.len())?
+        {
             self.check_healed().await?;
             ensure!(
                 began.elapsed() < CATCH_UP_TIMEOUT,
