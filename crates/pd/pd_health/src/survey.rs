@@ -90,7 +90,7 @@ impl StoreHealth {
     pub fn space(&self) -> (u64, u64) {
         let reported = (self.stats.get_available(), self.stats.get_capacity());
         self.probe()
-            .map_or(reported, |it| (it.available, it.capacity))
+            .map_or(reported, |probe| (probe.available, probe.capacity))
     }
 
     /// Returns whether the store has only its reserve left, and so takes no new data.
@@ -103,8 +103,8 @@ impl StoreHealth {
     pub fn label(&self, key: &str) -> Option<&str> {
         let mut labels = self.store.get_labels().iter();
         labels
-            .find(|it| it.get_key() == key)
-            .map(|it| it.get_value())
+            .find(|label| label.get_key() == key)
+            .map(|label| label.get_value())
     }
 
     pub(crate) fn name(&self) -> String {

@@ -66,7 +66,9 @@ impl Cluster {
         let endpoints = self.pd_endpoints();
         let named = |output: &Value| {
             let url = output["client_urls"][0].as_str()?;
-            endpoints.iter().position(|it| url.ends_with(it))
+            endpoints
+                .iter()
+                .position(|endpoint| url.ends_with(endpoint))
         };
         pd_api::until(self.pd(), "leader", named).await
     }

@@ -48,13 +48,16 @@ impl EmbeddedPd<'_> {
             ),
             Err(_) => (embedded.addr.clone(), advertised.to_owned()),
         };
-        let advertised_peer = Some(&embedded.advertise_peer_addr).filter(|it| !it.is_empty());
+        let advertised_peer = Some(&embedded.advertise_peer_addr).filter(|addr| !addr.is_empty());
         let options = pd_group::Options {
             config: pd::PdConfig {
                 name: self.name(&advertised),
                 client_urls: vec![listen],
                 advertise_client_urls: vec![advertised],
-                peer_urls: advertised_peer.map(|it| self.url(it)).into_iter().collect(),
+                peer_urls: advertised_peer
+                    .map(|addr| self.url(addr))
+                    .into_iter()
+                    .collect(),
                 version: crate::COMPATIBLE_VERSION.to_owned(),
                 git_hash: diagnostics::REVISION.to_owned(),
                 gc_life_time: embedded.gc_life_time.0,
@@ -67,7 +70,7 @@ impl EmbeddedPd<'_> {
                 ..pd::PdConfig::default()
             },
             listen_peer_urls: vec![self.url(&embedded.peer_addr)],
-            join: config.join.iter().map(|it| self.url(it)).collect(),
+            join: config.join.iter().map(|addr| self.url(addr)).collect(),
             engine,
             folder: node.data_dir.pd_member(),
             members_max: embedded.max_members,
@@ -100,7 +103,7 @@ impl EmbeddedPd<'_> {
         let known = server.client_urls().iter().chain(server.member_urls());
         for url in known
             .chain(&self.startup.config.pd.join)
-            .map(|it| self.url(it))
+            .map(|addr| self.url(addr))
         {
             if !urls.contains(&url) {
                 urls.push(url);

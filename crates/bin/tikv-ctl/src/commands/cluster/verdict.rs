@@ -152,11 +152,11 @@ fn ask(target: &Target) -> anyhow::Result<Report> {
         let next = "check --pd; if a server has founded a cluster on an empty disk, stop it, and start it on a new data directory with --join and the address of another server";
         return Ok(Report::down(vec![problem], vec![next.to_owned()]));
     }
-    let has_leader = servers.values().any(|it| it.has_leader);
+    let has_leader = servers.values().any(|server| server.has_leader);
     let is_preferred = |url: &String| {
         servers
             .get(addr_of(url))
-            .is_some_and(|it| it.has_leader == has_leader)
+            .is_some_and(|server| server.has_leader == has_leader)
     };
     let mut quick = target.clone();
     quick.timeout.0 = quick.timeout.0.min(FIRST_ATTEMPT_MAX);
