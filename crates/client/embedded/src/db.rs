@@ -7,7 +7,8 @@ use std::sync::Arc;
 use engine_mem::MemEngine;
 
 use crate::directory::Directory;
-use crate::instance::{Instance, Threads};
+use crate::instance::{Disk, Instance, Threads};
+use crate::reserve::Reserve;
 use crate::{Config, Error, Result, Snapshot, Transaction, TransactionOptions};
 
 /// A database in this process. Clones share it. It has threads of its own, so its futures work
@@ -39,7 +40,7 @@ impl Db {
     /// Creates an empty database without files. Its data is gone when it closes.
     pub fn in_memory() -> Result<Db> {
         let threads = Threads::start()?;
-        let instance = Instance::start(MemEngine::new(), None, threads, &Config::default())?;
+        let instance = Instance::start(None, MemEngine::new(), threads, &Config::default())?;
 
         Ok(Db(Arc::new(instance)))
     }
@@ -91,7 +92,7 @@ impl Db {
     /// Returns a snapshot with every transaction committed so far, for gets and scans.
     pub async fn snapshot(&self) -> Result<Snapshot> {
         let services = &self.0.services;
-        services.check_running()?;
+        services.failure.check()?;
 
         Ok(Snapshot::new(services.oracle.pin()?, self.clone()))
     }
@@ -110,8 +111,13 @@ impl Db {
 
         let directory = Directory::lock(path)?;
         let engine = directory.open_engine(&config.engine)?;
+        let threads = Threads::start()?;
 
-        let instance = Instance::start(engine, Some(directory), Threads::start()?, config)?;
+        let wal_bytes_max = config.engine.max_total_wal_size.0;
+        let reserve = Reserve::new(engine.clone(), directory.engine_path(), wal_bytes_max);
+        let disk = Disk { reserve, directory };
+
+        let instance = Instance::start(Some(disk), engine, threads, config)?;
         Ok(Db(Arc::new(instance)))
     }
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use data_files::internal::{DirAccess, create_dir_durably};
 use engine_rocks::RocksEngine;
 
+use crate::pinned_path::pinned_path;
 use crate::{Error, Result};
 
 const FORMAT: u64 = 1;
@@ -24,6 +25,8 @@ const MARKER_PREFIX: &str = "embedded database, format ";
 const ENGINE: &str = "rocksdb";
 /// The file that every RocksDB database has.
 const ENGINE_CURRENT: &str = "rocksdb/CURRENT";
+/// A file that `engine_rocks` adds, and no other program's RocksDB has.
+const ENGINE_LIVE_LOG: &str = "rocksdb/LIVE-LOG";
 /// The root of an empty ext4 volume has this entry.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -32,12 +35,13 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// The lock is on the directory itself, so that it needs no new file.
     handle: File,
+    /// A duplicate of `handle`, through which RocksDB finds its files.
+    pin: Option<File>,
 }
 
 impl Directory {
     /// Locks a directory, and creates it if it is absent.
     pub(crate) fn lock(path: &Path) -> Result<Directory> {
-        // RocksDB opens files by path, also after the program has changed its working directory.
         let path = std::path::absolute(path)
             .map_err(|error| Error::Invalid(format!("the path {path:?} is invalid: {error}")))?;
         let failed = |error| io_error(&path, &error);
@@ -47,18 +51,32 @@ impl Directory {
         }
         create_dir_durably(&path, DirAccess::Owner).map_err(failed)?;
 
-        let handle = File::open(&path).map_err(failed)?;
+        // The program may later change its working directory, or the target of a symlink.
+        let resolved = path.canonicalize().map_err(failed)?;
+        let handle = File::open(&resolved).map_err(failed)?;
+        let pin = handle.try_clone().map_err(failed)?;
+
         match handle.try_lock() {
-            Ok(()) => Ok(Directory { path, handle }),
+            Ok(()) => Ok(Directory {
+                path: resolved,
+                handle,
+                pin: Some(pin),
+            }),
             Err(TryLockError::WouldBlock) => Err(Error::DirectoryInUse { path }),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
     }
 
+    /// Returns the path of RocksDB, which stays valid if the directory is renamed.
+    pub(crate) fn engine_path(&self) -> PathBuf {
+        let pinned = self.pin.as_ref().and_then(pinned_path);
+        pinned.as_ref().unwrap_or(&self.path).join(ENGINE)
+    }
+
     /// Opens the engine of a database, or creates one in an empty directory.
     pub(crate) fn open_engine(&self, config: &engine_rocks::Config) -> Result<RocksEngine> {
         let failed = |error| io_error(&self.path, &error);
-        let open = || RocksEngine::open(self.path.join(ENGINE), config).map_err(Error::of_engine);
+        let open = || RocksEngine::open(self.engine_path(), config).map_err(Error::of_engine);
 
         match fs::read(self.path.join(MARKER)) {
             Ok(marker) => {
@@ -83,6 +101,7 @@ impl Directory {
         match parse_marker(marker) {
             Some(FORMAT) => {}
             Some(format) if format > FORMAT => return Err(Error::NewerFormat { path, format }),
+            _ if self.has_engine() => return Err(self.damaged_marker()),
             _ => {
                 let reason = format!("its file {MARKER} is that of a server or another program");
                 return Err(foreign(&path, &reason));
@@ -90,10 +109,41 @@ impl Directory {
         }
 
         let current = path.join(ENGINE_CURRENT);
-        match current.try_exists() {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Error::Corrupt(format!("{current:?} is missing"))),
-            Err(error) => Err(io_error(&current, &error)),
+        check_exists(&current)?;
+
+        // RocksDB reports a lost manifest as an I/O error, and a malformed `CURRENT` as corruption.
+        let text = fs::read_to_string(&current).unwrap_or_default();
+        match text.strip_suffix('\n') {
+            Some(manifest) => check_exists(&path.join(ENGINE).join(manifest)),
+            None => Ok(()),
+        }
+    }
+
+    fn has_engine(&self) -> bool {
+        self.path.join(ENGINE_LIVE_LOG).exists()
+    }
+
+    fn damaged_marker(&self) -> Error {
+        let marker = self.path.join(MARKER);
+
+        Error::Corrupt(format!(
+            "{marker:?} is damaged or missing: restore it. If this version has written the \
+             database, its text is \"{MARKER_PREFIX}{FORMAT}\""
+        ))
+    }
+
+    /// Returns whether RocksDB is open. It locks its subdirectory.
+    fn is_engine_open(&self) -> bool {
+        let Ok(subdirectory) = File::open(self.engine_path()) else {
+            return false;
+        };
+
+        match subdirectory.try_lock() {
+            Ok(()) => {
+                unlock(&subdirectory);
+                false
+            }
+            Err(error) => matches!(error, TryLockError::WouldBlock),
         }
     }
 
@@ -101,6 +151,10 @@ impl Directory {
     fn check_unused(&self) -> Result<()> {
         let failed = |error| io_error(&self.path, &error);
         let has_draft = self.path.join(MARKER_DRAFT).exists();
+
+        if !has_draft && self.has_engine() {
+            return Err(self.damaged_marker());
+        }
 
         for entry in fs::read_dir(&self.path).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
@@ -133,11 +187,28 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Closing is not enough while a child process is between `fork` and `exec`: it shares the
-        // handle.
-        if let Err(error) = self.handle.unlock() {
-            tracing::warn!(%error, "failed to unlock the directory");
+        // If a waker drops the last `Db` on a thread of the database, RocksDB closes a moment
+        // later. The number of the pin must not come to name another directory before that.
+        if self.is_engine_open() {
+            std::mem::forget(self.pin.take());
         }
+
+        unlock(&self.handle);
+    }
+}
+
+/// Closing is not enough while a child process is between `fork` and `exec`: it shares the handle.
+fn unlock(directory: &File) {
+    if let Err(error) = directory.unlock() {
+        tracing::warn!(%error, "failed to unlock the directory");
+    }
+}
+
+fn check_exists(path: &Path) -> Result<()> {
+    match path.try_exists() {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Error::Corrupt(format!("{path:?} is missing"))),
+        Err(error) => Err(io_error(path, &error)),
     }
 }
 
@@ -155,4 +226,24 @@ fn foreign(path: &Path, reason: &str) -> Error {
 
 fn io_error(path: &Path, error: &io::Error) -> Error {
     Error::Unavailable(format!("{path:?}: {error}"))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_of_an_engine_that_outlives_the_directory_stays_valid() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = Directory::lock(root.path()).unwrap();
+
+        let config = engine_rocks::Config::default();
+        let _engine = directory.open_engine(&config).unwrap();
+        let engine_path = directory.engine_path();
+
+        drop(directory);
+
+        let expected = root.path().canonicalize().unwrap().join(ENGINE);
+        assert_eq!(engine_path.canonicalize().unwrap(), expected);
+    }
 }

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use kv::WriteOutcome;
 
+use crate::pinned_path::with_real_paths;
+
 /// The result of a call to a database.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -90,9 +92,11 @@ impl Error {
 
     pub(crate) fn of_engine(error: engine_traits::Error) -> Error {
         match error {
-            engine_traits::Error::Corruption(reason) => Error::Corrupt(reason),
-            engine_traits::Error::Locked { path, .. } => Error::DirectoryInUse { path },
-            error => Error::Unavailable(error.to_string()),
+            engine_traits::Error::Corruption(reason) => Error::Corrupt(with_real_paths(&reason)),
+            engine_traits::Error::Locked { path, .. } => Error::DirectoryInUse {
+                path: path.canonicalize().unwrap_or(path),
+            },
+            error => Error::Unavailable(with_real_paths(&error.to_string())),
         }
     }
 
@@ -100,7 +104,9 @@ impl Error {
     pub(crate) fn of_read(error: storage::Error) -> Error {
         match error {
             storage::Error::Kv(kv::Error::Engine(error)) => Error::of_engine(error),
-            storage::Error::Kv(_) | storage::Error::Closed => Error::Unavailable(error.to_string()),
+            storage::Error::Kv(_) | storage::Error::Closed => {
+                Error::Unavailable(with_real_paths(&error.to_string()))
+            }
             storage::Error::Mvcc(
                 mvcc::Error::DefaultNotFound { .. }
                 | mvcc::Error::Corruption { .. }
@@ -115,7 +121,7 @@ impl Error {
         match error {
             storage::Error::Mvcc(mvcc::Error::WriteConflict { key, .. }) => Error::Conflict { key },
             storage::Error::Kv(error) if error.write_outcome() != WriteOutcome::NotWritten => {
-                Error::Undetermined(error.to_string())
+                Error::Undetermined(with_real_paths(&error.to_string()))
             }
             error => Error::of_read(error),
         }

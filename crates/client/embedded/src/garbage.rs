@@ -14,6 +14,7 @@ use gc::{Collector, Data, Pass, Settings};
 use runtime::{Runtime, ShutdownTrigger, shutdown_pair};
 use txn_types::TimeStamp;
 
+use crate::failure::Failure;
 use crate::oracle::Oracle;
 use crate::records::Record;
 use crate::store::REGION_ID;
@@ -29,10 +30,11 @@ pub(crate) fn start(
     engine: impl KvEngine,
     oracle: Arc<Oracle>,
     published: SafePoint,
+    failure: Failure,
     runtime: &Runtime,
 ) -> ShutdownTrigger {
     // The data that GC cannot reach, or has no space to compact, should still open.
-    if let Err(error) = collect_if_doubled(&engine, oracle.safe_point()) {
+    if let Err(error) = collect_if_doubled(&engine, oracle.safe_point(), &failure) {
         tracing::error!(%error, "failed to collect garbage");
     }
 
@@ -44,7 +46,7 @@ pub(crate) fn start(
     let has_polled = AtomicBool::new(false);
     let poll_safe_point = move || {
         if has_polled.swap(true, Ordering::Relaxed)
-            && let Err(error) = record_size(&engine)
+            && let Err(error) = record_size(&engine, &failure)
         {
             tracing::warn!(%error, "failed to record the size of the data");
         }
@@ -58,14 +60,18 @@ pub(crate) fn start(
     trigger
 }
 
-fn collect_if_doubled(engine: &impl KvEngine, safe_point: TimeStamp) -> Result<()> {
+fn collect_if_doubled(
+    engine: &impl KvEngine,
+    safe_point: TimeStamp,
+    failure: &Failure,
+) -> Result<()> {
     let collected_size = Record::CollectedSize.read(engine)?.unwrap_or(0);
     if data_size(engine)? < 2 * collected_size + SIZE_CHANGE_BYTES_MIN {
         return Ok(());
     }
 
     run_pass(engine, safe_point).map_err(Error::of_engine)?;
-    record_size(engine)
+    record_size(engine, failure)
 }
 
 /// Runs a whole pass without pauses.
@@ -83,14 +89,14 @@ fn run_pass(engine: &impl KvEngine, safe_point: TimeStamp) -> engine_traits::Res
     Ok(())
 }
 
-fn record_size(engine: &impl KvEngine) -> Result<()> {
+fn record_size(engine: &impl KvEngine, failure: &Failure) -> Result<()> {
     let recorded_size = Record::CollectedSize.read(engine)?.unwrap_or(0);
     let size = data_size(engine)?;
 
     if size.abs_diff(recorded_size) < SIZE_CHANGE_BYTES_MIN {
         return Ok(());
     }
-    Record::CollectedSize.write(engine, size)
+    Record::CollectedSize.write(engine, size, failure)
 }
 
 fn data_size(engine: &impl KvEngine) -> Result<u64> {

@@ -5,7 +5,7 @@
 
 use std::fmt::Display;
 use std::num::NonZero;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use concurrency_manager::ConcurrencyManager;
@@ -22,7 +22,9 @@ use yatp::{Pool, TaskOptions};
 use crate::backoff::Backoff;
 use crate::directory::Directory;
 use crate::error::is_transient;
+use crate::failure::Failure;
 use crate::oracle::{Oracle, PinnedTimestamp};
+use crate::reserve::Reserve;
 use crate::store::{self, Call, LocalStorage, Store};
 use crate::{Config, Error, Result, garbage};
 
@@ -39,38 +41,47 @@ pub(crate) struct Instance {
     _directory: Option<Directory>,
 }
 
+/// What a database has unless it is in memory. The reserve holds the engine, and is dropped first.
+pub(crate) struct Disk {
+    pub(crate) reserve: Reserve,
+    pub(crate) directory: Directory,
+}
+
 /// What the calls to a database need.
 pub(crate) struct Services {
     pub(crate) oracle: Arc<Oracle>,
     store: Box<dyn Store>,
     runtime: Runtime,
     timeout: Duration,
-    /// Set after a failed sync, which stops the engine.
-    failure: Arc<OnceLock<String>>,
+    pub(crate) failure: Failure,
+    reserve: Option<Reserve>,
 }
 
 impl Instance {
+    /// `disk` is the first argument, so that a failure drops it after the engine.
     pub(crate) fn start(
+        disk: Option<Disk>,
         engine: impl KvEngine,
-        directory: Option<Directory>,
         threads: Threads,
         config: &Config,
     ) -> Result<Instance> {
         let runtime = &threads.runtime;
-        let oracle = Oracle::open(engine.clone(), runtime.clock.clone())?;
+        let failure = Failure::default();
 
-        let failure = Arc::new(OnceLock::new());
+        let oracle = Oracle::open(engine.clone(), runtime.clock.clone(), failure.clone())?;
         let storage = start_storage(engine.clone(), &threads, failure.clone());
 
         let safe_point = storage.concurrency_manager().safe_point().clone();
-        let stop_gc = garbage::start(engine, oracle.clone(), safe_point, runtime);
+        let stop_gc = garbage::start(engine, oracle.clone(), safe_point, failure.clone(), runtime);
 
+        let (reserve, directory) = disk.map(|disk| (disk.reserve, disk.directory)).unzip();
         let services = Services {
             oracle,
             store: Box::new(storage),
             runtime: runtime.clone(),
             timeout: config.timeout,
             failure,
+            reserve,
         };
 
         Ok(Instance {
@@ -81,8 +92,8 @@ impl Instance {
         })
     }
 
-    /// Commits in the command pool, because the oracle may block. The commit then also completes
-    /// and releases its latches if the caller stops polling.
+    /// Commits in the command pool, because the oracle and the reserve may block. The commit then
+    /// also completes and releases its latches if the caller stops polling.
     pub(crate) async fn commit(
         &self,
         start_ts: Arc<PinnedTimestamp>,
@@ -109,16 +120,6 @@ impl Services {
         Backoff::new(&self.runtime, self.timeout)
     }
 
-    /// Fails if the engine has stopped.
-    pub(crate) fn check_running(&self) -> Result<()> {
-        match self.failure.get() {
-            None => Ok(()),
-            Some(reason) => Err(Error::Unavailable(format!(
-                "{reason}; repair the disk, and open the database again"
-            ))),
-        }
-    }
-
     /// Repeats a call while it meets an overload or a commit in flight.
     pub(crate) async fn call<'a, T>(
         &'a self,
@@ -129,7 +130,7 @@ impl Services {
         loop {
             match attempt(self.store.as_ref()).await {
                 // A commit whose sync has failed never releases its memory locks.
-                Err(error) if is_transient(&error) && self.failure.get().is_none() => {
+                Err(error) if is_transient(&error) && !self.failure.is_set() => {
                     backoff.pause_after(error).await?;
                 }
                 result => return result,
@@ -142,7 +143,12 @@ impl Services {
         start_ts: Arc<PinnedTimestamp>,
         mut request: PrewriteRequest,
     ) -> Result<TimeStamp> {
-        self.check_running()?;
+        self.failure.check()?;
+
+        let _admission = match &self.reserve {
+            Some(reserve) => Some(reserve.admit(request.get_mutations(), &self.failure)?),
+            None => None,
+        };
 
         // A snapshot that has not read yet has not raised `max_ts`, but must not see this commit.
         let min_commit_ts = self.oracle.commit_timestamp()?;
@@ -154,11 +160,7 @@ impl Services {
     }
 }
 
-fn start_storage<E: KvEngine>(
-    engine: E,
-    threads: &Threads,
-    failure: Arc<OnceLock<String>>,
-) -> LocalStorage<E> {
+fn start_storage<E: KvEngine>(engine: E, threads: &Threads, failure: Failure) -> LocalStorage<E> {
     let runtime = &threads.runtime;
 
     // The scheduler bounds each commit, and all pending ones together.
@@ -167,9 +169,7 @@ fn start_storage<E: KvEngine>(
         max_pending_bytes: usize::MAX,
         ..kv::Config::default()
     };
-    let on_fatal = Arc::new(move |reason: &str| {
-        failure.get_or_init(|| reason.to_owned());
-    });
+    let on_fatal = Arc::new(move |reason: &str| failure.set(reason));
     let engine = LocalEngine::new(engine, store::region(), runtime, engine_config, on_fatal);
 
     let storage_config = storage::Config {

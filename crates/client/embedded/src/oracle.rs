@@ -16,6 +16,7 @@ use runtime::Clock;
 use txn_types::TimeStamp;
 
 use crate::Result;
+use crate::failure::Failure;
 use crate::records::Record;
 
 /// How far a new limit is ahead of the clock.
@@ -39,10 +40,15 @@ struct State {
 }
 
 impl Oracle {
-    pub(crate) fn open(engine: impl KvEngine, clock: Clock) -> Result<Arc<Oracle>> {
+    pub(crate) fn open(
+        engine: impl KvEngine,
+        clock: Clock,
+        failure: Failure,
+    ) -> Result<Arc<Oracle>> {
         let saved_limit = TimeStamp::new(Record::TimestampLimit.read(&engine)?.unwrap_or(0));
-        let save_limit =
-            move |limit: TimeStamp| Record::TimestampLimit.write(&engine, limit.into_inner());
+        let save_limit = move |limit: TimeStamp| {
+            Record::TimestampLimit.write(&engine, limit.into_inner(), &failure)
+        };
 
         let oracle = Oracle {
             clock,

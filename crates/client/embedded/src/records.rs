@@ -2,6 +2,7 @@
 
 use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 
+use crate::failure::Failure;
 use crate::{Error, Result};
 
 #[derive(Clone, Copy, Debug)]
@@ -26,12 +27,16 @@ impl Record {
     }
 
     /// Returns after the sync.
-    pub(crate) fn write(self, engine: &impl KvEngine, number: u64) -> Result<()> {
+    pub(crate) fn write(
+        self,
+        engine: &impl KvEngine,
+        number: u64,
+        failure: &Failure,
+    ) -> Result<()> {
         let mut batch = engine.write_batch();
         batch.put(Cf::Raft, self.key(), &number.to_be_bytes());
 
-        let written = engine.write(batch, &WriteOptions::SYNCED);
-        written.map_err(Error::of_engine)
+        failure.observe(engine.write(batch, &WriteOptions::SYNCED))
     }
 
     fn key(self) -> &'static [u8] {

@@ -67,8 +67,9 @@ impl<'a> Pager<'a> {
 
     async fn read(&mut self, range: &KeyRange) -> Result<Vec<Pair>> {
         let services = self.snapshot.services();
-        let ts = self.snapshot.timestamp();
+        services.failure.check()?;
 
+        let ts = self.snapshot.timestamp();
         loop {
             let limit = self.page_pairs;
             let page = services.call(|store| store.read_page(range, limit, &self.scan, ts));

@@ -62,8 +62,11 @@ impl Snapshot {
             return Ok(value.clone());
         }
 
+        let services = self.services();
+        services.failure.check()?;
+
         let ts = self.timestamp();
-        let result = self.services().call(|store| store.read(key, ts)).await;
+        let result = services.call(|store| store.read(key, ts)).await;
         result.map_err(Error::of_read)
     }
 

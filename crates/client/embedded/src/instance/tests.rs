@@ -8,6 +8,7 @@ use engine_traits::{Cf, EngineIterator as _, IterOptions};
 use futures::future::{join, join_all};
 use futures::{FutureExt as _, TryStreamExt as _};
 use runtime::{Rng, Stepper};
+use test_case::test_case;
 
 use super::*;
 use crate::{Db, Pair};
@@ -35,7 +36,7 @@ impl Fixture {
             commands: pool("command"),
         };
 
-        let instance = Instance::start(engine.clone(), None, threads, &Config::default());
+        let instance = Instance::start(None, engine.clone(), threads, &Config::default());
         let db = Db(Arc::new(instance.unwrap()));
         Fixture { db, stepper }
     }
@@ -192,22 +193,35 @@ fn reads_go_on_while_the_disk_is_full_and_writes_resume() {
     assert_eq!(fixture.get("key").unwrap(), "new");
 }
 
-#[test]
-fn failed_sync_stops_the_database_until_the_next_open() {
+#[test_case(Duration::ZERO => matches Error::Undetermined(_); "of the commit")]
+#[test_case(GC_PERIOD => matches Error::Unavailable(_); "of the timestamp limit")]
+fn failed_sync_stops_the_database_until_the_next_open(idle_time: Duration) -> Error {
     let engine = MemEngine::new();
     let fixture = Fixture::open(&engine);
+    let Fixture { db, stepper } = &fixture;
+
     fixture.put("key", "old").unwrap();
+    let snapshot = stepper.block_on(db.snapshot()).unwrap();
+    stepper.advance(idle_time);
 
     engine.fail_writes(true);
-    let result = fixture.put("key", "new");
-    assert!(matches!(result, Err(Error::Undetermined(_))), "{result:?}");
+    let commit_error = fixture.put("key", "new").unwrap_err();
 
     engine.fail_writes(false);
-    fixture.stepper.run_until_stalled();
-    let error = fixture.get("key").unwrap_err().to_string();
-    assert!(error.contains("open the database again"), "{error}");
+    stepper.run_until_stalled();
+
+    let read_errors = [
+        fixture.get("key").unwrap_err(),
+        stepper.block_on(snapshot.get("key")).unwrap_err(),
+        stepper.block_on(snapshot.scan(..).try_next()).unwrap_err(),
+    ];
+    for error in read_errors {
+        let message = error.to_string();
+        assert!(message.contains("open the database again"), "{message}");
+    }
 
     assert_eq!(Fixture::open(&engine.crash()).get("key").unwrap(), "old");
+    commit_error
 }
 
 #[test]

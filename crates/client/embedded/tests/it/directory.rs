@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use embedded::{Config, Db, Error, Pair, TryStreamExt as _, block_on};
@@ -83,14 +84,93 @@ fn foreign_directory_is_unchanged(name: &str, text: &str) {
 }
 
 #[test]
-fn rocksdb_without_a_marker_is_foreign() {
+fn subdirectory_of_a_database_is_foreign() {
     let directory = closed_database();
-    fs::remove_file(directory.path().join("FORMAT")).unwrap();
 
-    for path in [directory.path(), &directory.path().join("rocksdb")] {
-        let error = rejection_of(path);
-        assert!(matches!(error, Error::ForeignDirectory { .. }), "{error}");
+    let error = rejection_of(&directory.path().join("rocksdb"));
+    assert!(matches!(error, Error::ForeignDirectory { .. }), "{error}");
+}
+
+#[test_case(None; "removed")]
+#[test_case(Some(""); "empty")]
+#[test_case(Some("embedded datab"); "cut off")]
+fn database_with_a_damaged_marker_is_corrupt(text: Option<&str>) {
+    let directory = closed_database();
+    let marker = directory.path().join("FORMAT");
+    match text {
+        Some(text) => fs::write(marker, text).unwrap(),
+        None => fs::remove_file(marker).unwrap(),
     }
+
+    let error = rejection_of(directory.path());
+    assert!(matches!(error, Error::Corrupt(_)), "{error}");
+}
+
+#[test_case("MANIFEST-"; "manifest")]
+#[test_case(".log"; "wal")]
+fn lost_file_is_reported_with_the_path_of_the_database(name_part: &str) {
+    let directory = closed_database();
+    let root = directory.path().canonicalize().unwrap();
+
+    for entry in fs::read_dir(root.join("rocksdb")).unwrap() {
+        let entry = entry.unwrap();
+        if entry.file_name().to_string_lossy().contains(name_part) {
+            fs::remove_file(entry.path()).unwrap();
+        }
+    }
+
+    let error = rejection_of(&root);
+    assert!(matches!(error, Error::Corrupt(_)), "{error}");
+
+    let message = error.to_string();
+    assert!(message.contains(root.to_str().unwrap()), "{message}");
+}
+
+/// Makes RocksDB create a WAL file and an SST, and delete the previous WAL file.
+fn write_more_than_a_memtable(db: &Db) {
+    put(db, b"large", &vec![7; 33 << 20]).unwrap();
+    put(db, b"key", b"later").unwrap();
+}
+
+#[test]
+fn open_database_ignores_a_new_target_of_its_symlink() {
+    let own = closed_database();
+    let other = closed_database();
+    let other_contents = contents_of(other.path());
+
+    let parent = tempdir().unwrap();
+    let link = parent.path().join("current");
+    symlink(&own, &link).unwrap();
+    let db = Db::open(&link).unwrap();
+
+    fs::remove_file(&link).unwrap();
+    symlink(&other, &link).unwrap();
+    write_more_than_a_memtable(&db);
+    drop(db);
+
+    assert!(contents_of(other.path()) == other_contents);
+    let db = Db::open(&own).unwrap();
+    assert_eq!(block_on(db.get("key")), Ok(Some(b"later".to_vec())));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn open_database_follows_its_directory_through_a_rename() {
+    let parent = tempdir().unwrap();
+    let path = parent.path().join("db");
+    let renamed = parent.path().join("db.old");
+    let db = Db::open(&path).unwrap();
+
+    fs::rename(&path, &renamed).unwrap();
+    drop(Db::open(&path).unwrap());
+    let other_contents = contents_of(&path);
+
+    write_more_than_a_memtable(&db);
+    drop(db);
+
+    assert!(contents_of(&path) == other_contents);
+    let db = Db::open(&renamed).unwrap();
+    assert_eq!(block_on(db.get("key")), Ok(Some(b"later".to_vec())));
 }
 
 #[test]

@@ -5,12 +5,23 @@ use embedded::{Db, Error, TryStreamExt as _, block_on};
 use crate::put;
 
 const MIB: usize = 1 << 20;
+/// The longest key whose encoding fits into 8 KiB.
+const KEY_BYTES_MAX: usize = 7279;
+
+#[test]
+fn longest_key_is_accepted() {
+    let db = Db::in_memory().unwrap();
+    let key = [1; KEY_BYTES_MAX];
+
+    put(&db, &key, b"value").unwrap();
+    assert_eq!(block_on(db.get(key)), Ok(Some(b"value".to_vec())));
+}
 
 #[test]
 fn oversized_commit_is_rejected_and_writes_nothing() {
     let db = Db::in_memory().unwrap();
 
-    for (key_bytes, value_bytes) in [(8192, 1), (1, 64 * MIB)] {
+    for (key_bytes, value_bytes) in [(KEY_BYTES_MAX + 1, 1), (1, 64 * MIB)] {
         let result = block_on(db.transact(async |txn| {
             txn.put("small", "1").await?;
             txn.put(vec![0; key_bytes], vec![0; value_bytes]).await

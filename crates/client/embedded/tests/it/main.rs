@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test code")]
 
 mod directory;
+mod full_disk;
 mod kills;
 mod limits;
 mod portable;

@@ -1,0 +1,65 @@
+//! A database on a small file system, which it fills itself.
+
+use std::time::Duration;
+
+use embedded::{Db, Error};
+use runtime::Rng;
+use test_case::test_case;
+use test_cluster::{PollPauses, SmallDisk};
+use test_tools::tier::time_limit;
+use tokio::time::Instant;
+
+use crate::put;
+
+const VALUE_BYTES: usize = 500_000;
+
+fn incompressible_value() -> Vec<u8> {
+    let mut value = vec![0; VALUE_BYTES];
+    Rng::from_seed(1).fill(&mut value);
+    value
+}
+
+#[test_case(24; "smaller than a memtable")]
+#[test_case(100; "larger than the WAL")]
+#[tokio::test]
+async fn database_that_has_filled_its_disk_opens_and_deletes(disk_mib: u64) {
+    let Some((_disk, home)) = SmallDisk::mount(disk_mib).unwrap() else {
+        return;
+    };
+    let path = home.path().join("data");
+    let value = incompressible_value();
+
+    let db = Db::open(&path).unwrap();
+    let mut key_count = 0_u64;
+    let error = loop {
+        match put(&db, &key_count.to_be_bytes(), &value) {
+            Ok(()) => key_count += 1,
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, Error::Unavailable(_)), "{error}");
+
+    let stored_mib = (key_count * VALUE_BYTES as u64) >> 20;
+    assert!(stored_mib >= disk_mib / 2, "only {stored_mib} MiB fit");
+
+    drop(db);
+    let db = Db::open(&path).unwrap();
+
+    for key in (0..key_count).map(u64::to_be_bytes) {
+        assert!(db.get(key).await.unwrap().unwrap() == value);
+
+        let deletion = db.transact(async |txn| txn.delete(key).await);
+        deletion.await.unwrap();
+    }
+
+    // GC frees the space, so that half as many values fit again.
+    let deadline = Instant::now() + time_limit(Duration::from_secs(60));
+    let mut pauses = PollPauses::start();
+
+    for key in (0..key_count / 2).map(u64::to_be_bytes) {
+        while let Err(error) = put(&db, &key, &value) {
+            assert!(Instant::now() < deadline, "{error}");
+            pauses.pause().await;
+        }
+    }
+}
