@@ -1,7 +1,7 @@
 //! The data directory of a standalone PD: its lock, its verification, and its encryption at rest.
 
 use std::fs::{File, TryLockError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use data_files::internal::{DataFiles, DirAccess, create_dir_durably};
@@ -18,9 +18,13 @@ pub(crate) const MEMBER: &str = "member";
 const ETCD_DATA: [&str; 2] = ["member/snap", "member/wal"];
 /// A file of the PD that a `tikv-server` embeds, and one of a store's `db` itself.
 const TIKV_SERVER_DATA: [&str; 2] = ["pd/CURRENT", "CURRENT"];
+/// A file of a database of the crate `embedded`.
+const EMBEDDED_DATA: &str = "rocksdb/LIVE-LOG";
 
 /// Keeps a data directory locked.
 pub(crate) struct DataDir {
+    /// Has no symlinks. The engines open files by path, and a symlink may get a new target.
+    pub(crate) path: PathBuf,
     /// Encrypts its files, if it has data keys.
     pub(crate) files: DataFiles,
     _lock: File,
@@ -34,16 +38,17 @@ impl DataDir {
 
         // The metadata contains user keys.
         create_dir_durably(path, DirAccess::Owner)?;
+        let path = path.canonicalize()?;
 
         // The engines lock their own subdirectories, but only after the files have been rewritten.
-        let lock = File::open(path)?;
+        let lock = File::open(&path)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => bail!("it is in use by another process"),
             Err(TryLockError::Error(error)) => bail!("cannot lock: {error}"),
         }
 
-        let layout = Layout::below(path, &[META, MEMBER]);
+        let layout = Layout::below(&path, &[META, MEMBER]);
         let keys = Encryption::open(layout, config, Clock::system())?;
         let files = keys.data_files();
 
@@ -57,7 +62,11 @@ impl DataDir {
             tracing::info!(method, rewritten_files, "opened the data keys");
         }
 
-        Ok(DataDir { files, _lock: lock })
+        Ok(DataDir {
+            path,
+            files,
+            _lock: lock,
+        })
     }
 }
 
@@ -70,6 +79,9 @@ fn reject_foreign_data(path: &Path) -> anyhow::Result<()> {
 
     if TIKV_SERVER_DATA.iter().any(|file| path.join(file).exists()) {
         bail!("it belongs to a tikv-server. Nothing was changed. Pass another --data-dir");
+    }
+    if path.join(EMBEDDED_DATA).exists() {
+        bail!("it holds an embedded database. Nothing was changed. Pass another --data-dir");
     }
     if let Some(subdir) = ETCD_DATA.iter().find(|subdir| path.join(subdir).exists()) {
         bail!(
@@ -98,5 +110,27 @@ mod tests {
 
         fs::create_dir(dir.path().join(META)).unwrap();
         open().unwrap();
+    }
+
+    #[test]
+    fn embedded_database_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("rocksdb")).unwrap();
+        fs::write(dir.path().join("rocksdb/LIVE-LOG"), "").unwrap();
+
+        let opened = DataDir::open(dir.path(), &encryption::Config::default());
+        let reason = opened.map(drop).unwrap_err().to_string();
+        assert!(reason.contains("embedded database"), "{reason}");
+    }
+
+    #[test]
+    fn symlink_is_resolved_at_the_start() {
+        let target = tempfile::tempdir().unwrap();
+        let parent = tempfile::tempdir().unwrap();
+        let link = parent.path().join("current");
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+
+        let directory = DataDir::open(&link, &encryption::Config::default()).unwrap();
+        assert_eq!(directory.path, target.path().canonicalize().unwrap());
     }
 }

@@ -115,8 +115,8 @@ fn run(flags: Flags) -> anyhow::Result<()> {
 
     let directory = DataDir::open(&settings.data_dir, &settings.encryption)
         .with_context(|| format!("data directory {}", settings.data_dir.display()))?;
-    open_gate(&pd_config.security, &settings)?;
-    let metadata = settings.data_dir.join(data_dir::META);
+    open_gate(&pd_config.security, &settings, &directory)?;
+    let metadata = directory.path.join(data_dir::META);
     let engine = open_engine(
         &metadata,
         &engine_config(),
@@ -129,7 +129,7 @@ fn run(flags: Flags) -> anyhow::Result<()> {
         listen_peer_urls: settings.members.listen,
         join: settings.members.join,
         engine: engine.clone(),
-        folder: settings.data_dir.join(data_dir::MEMBER),
+        folder: directory.path.join(data_dir::MEMBER),
         members_max: settings.members.max,
         replaces_lost: false,
     };
@@ -162,10 +162,10 @@ fn run(flags: Flags) -> anyhow::Result<()> {
 }
 
 /// Loads the saved access policy. It must precede the opening of any port.
-fn open_gate(security: &Security, settings: &Settings) -> anyhow::Result<()> {
+fn open_gate(security: &Security, settings: &Settings, directory: &DataDir) -> anyhow::Result<()> {
     let opened = Gate::of(security).open(GateSettings {
         node_names: settings.node_names.clone(),
-        directory: settings.data_dir.clone(),
+        directory: directory.path.clone(),
         allows_any_storage: false,
     });
 
