@@ -25,6 +25,8 @@ use crate::cluster_file;
 
 /// The name of the marker file.
 const NAME: &str = "FORMAT";
+/// How the marker of a database of the crate `embedded` begins.
+const EMBEDDED_MARK: &str = "embedded database";
 /// The format of a directory without Raft logs.
 const FIRST: u64 = 1;
 /// The format of a directory with Raft logs.
@@ -250,6 +252,15 @@ fn read(directory: &Path) -> Result<Option<Mark>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("cannot read {NAME}: {error}")),
     };
+
+    if text.starts_with(EMBEDDED_MARK) {
+        return Err(
+            "it holds a database of the crate `embedded`, which no server opens. Use another \
+             directory, and see docs/programs/embedding.md"
+                .to_owned(),
+        );
+    }
+
     let mark: Mark = toml::from_str(&text).map_err(|error| {
         format!(
             "{NAME} does not say which format the directory has: {}",
@@ -324,6 +335,16 @@ mod tests {
         claim(dir.path()).unwrap();
         let kept = fs::read_to_string(dir.path().join(NAME)).unwrap();
         assert_eq!(kept, earlier);
+    }
+
+    #[test]
+    fn embedded_database_is_rejected_by_name() {
+        let dir = TempDir::new().unwrap();
+        fs::write(dir.path().join(NAME), "embedded database, format 1\n").unwrap();
+
+        let reason = claim(dir.path()).unwrap_err();
+        assert!(reason.contains("the crate `embedded`"), "{reason}");
+        assert_eq!(files(dir.path()), [NAME]);
     }
 
     #[test]
