@@ -91,8 +91,14 @@ pub struct ToolClient {
 impl ToolClient {
     /// Connects like [`Client::connect_with`]. The keyspace of `config` need not exist.
     pub async fn connect(config: Config) -> Result<ToolClient> {
+        ToolClient::connect_in(grpc::own_environment(), config).await
+    }
+
+    /// Connects on the gRPC threads of a server. A thread of its own would poll the server's
+    /// sockets too, and then have to wake the server's threads.
+    pub async fn connect_in(env: Arc<Environment>, config: Config) -> Result<ToolClient> {
         config.validate()?;
-        grpc::connect_tool(config).await
+        grpc::connect_tool(config, env).await
     }
 
     /// Returns the name of the keyspace in the configuration.

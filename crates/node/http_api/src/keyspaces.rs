@@ -51,14 +51,18 @@ pub struct Keyspaces {
 }
 
 impl Keyspaces {
-    /// Connects to the cluster. The timeout of `config` is replaced.
-    pub async fn connect(config: client::Config, layout: KeyLayout) -> client::Result<Keyspaces> {
-        Ok(Keyspaces {
-            connection: ToolClient::connect(config.timeout(CLUSTER_TIMEOUT)).await?,
+    /// The timeout that the connection must have.
+    pub const TIMEOUT: Duration = CLUSTER_TIMEOUT;
+
+    /// Serves the keyspaces of the cluster behind `connection`.
+    #[must_use]
+    pub fn new(connection: ToolClient, layout: KeyLayout) -> Keyspaces {
+        Keyspaces {
+            connection,
             layout,
             lookups: Mutex::default(),
             opened: Mutex::default(),
-        })
+        }
     }
 
     /// Returns the id of the cluster that it has reached.

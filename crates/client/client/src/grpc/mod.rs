@@ -8,7 +8,7 @@ mod stores;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grpcio::EnvBuilder;
+use grpcio::{EnvBuilder, Environment};
 use pd_client::RpcClient;
 use runtime::Runtime;
 use security::Security;
@@ -30,7 +30,7 @@ pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects, and loads the keyspace.
 pub(crate) async fn connect(config: Config) -> Result<Client> {
-    let tool = connect_tool(config).await?;
+    let tool = connect_tool(config, own_environment()).await?;
 
     let keyspace_id = match tool.keyspace_name() {
         Some(name) => Some(keyspace_id(tool.pd(), name).await?),
@@ -39,15 +39,19 @@ pub(crate) async fn connect(config: Config) -> Result<Client> {
     Ok(tool.in_keyspace(keyspace_id))
 }
 
-/// Starts the client's threads, and finds the PD leader.
-pub(crate) async fn connect_tool(config: Config) -> Result<ToolClient> {
+/// Starts the gRPC thread of a client that shares none with a server.
+pub(crate) fn own_environment() -> Arc<Environment> {
+    Arc::new(EnvBuilder::new().name_prefix("client").cq_count(1).build())
+}
+
+/// Starts the client's background threads, and finds the PD leader.
+pub(crate) async fn connect_tool(config: Config, env: Arc<Environment>) -> Result<ToolClient> {
     let security = Security::new(&config.certificates);
     let security = security.map_err(|error| Error::Invalid(error.to_string()))?;
 
     let runtime = Runtime::system("client", 1)
         .map_err(|error| Error::Unavailable(format!("failed to start a thread: {error}")))?;
     let owned_runtime = OwnedRuntime(runtime.clone());
-    let env = Arc::new(EnvBuilder::new().name_prefix("client").cq_count(1).build());
 
     let mut pd_config = pd_client::Config::new(config.endpoints.clone());
     pd_config.request_timeout = pd_config.request_timeout.min(config.timeout);

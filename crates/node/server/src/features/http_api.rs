@@ -3,12 +3,14 @@
 use std::net::SocketAddr;
 
 use api_version::ApiVersion;
+use client::internal::ToolClient;
 use http_api::internal::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits};
 use node_config::internal::sys;
 use node_config::{Error, NodeConfig, Result};
 use pd_client::{PdClient as _, RpcClient};
 use store_tasks::internal::{NodeContext, ShutdownPhase};
 
+use crate::grpc::GrpcThreads;
 use crate::startup::Reservation;
 
 const ADDR_KEY: &str = "api.addr";
@@ -30,6 +32,7 @@ pub(crate) fn reserve_port(config: &NodeConfig) -> Result<Option<Reservation>> {
 /// features it starts when the store serves.
 pub(crate) async fn start(
     node: &NodeContext,
+    threads: &GrpcThreads,
     port: Reservation,
     pd: &RpcClient,
     own_endpoints: &[String],
@@ -43,7 +46,7 @@ pub(crate) async fn start(
         threads: config.server.grpc_threads(),
         security: node.security.clone(),
     };
-    let keyspaces = connect(config, &pd_urls(pd, own_endpoints)).await?;
+    let keyspaces = connect(config, threads, &pd_urls(pd, own_endpoints)).await?;
 
     // An old address in `join` may belong to another cluster by now.
     if keyspaces.cluster_id() != pd.cluster_id() {
@@ -81,18 +84,23 @@ fn pd_urls(pd: &RpcClient, own_endpoints: &[String]) -> Vec<String> {
 }
 
 /// Waits for a PD leader without a limit, like the other steps of the start.
-async fn connect(config: &NodeConfig, pd_urls: &[String]) -> Result<Keyspaces> {
+async fn connect(
+    config: &NodeConfig,
+    threads: &GrpcThreads,
+    pd_urls: &[String],
+) -> Result<Keyspaces> {
     let layout = match config.storage.format() {
         ApiVersion::V2 => KeyLayout::Keyspaces,
         _ => KeyLayout::Flat,
     };
     let tls = &config.security.tls;
-    let client_config =
-        client::Config::new(&pd_urls.join(",")).tls(&tls.ca_path, &tls.cert_path, &tls.key_path);
+    let client_config = client::Config::new(&pd_urls.join(","))
+        .tls(&tls.ca_path, &tls.cert_path, &tls.key_path)
+        .timeout(Keyspaces::TIMEOUT);
 
     loop {
-        match Keyspaces::connect(client_config.clone(), layout).await {
-            Ok(keyspaces) => return Ok(keyspaces),
+        match ToolClient::connect_in(threads.env(), client_config.clone()).await {
+            Ok(connection) => return Ok(Keyspaces::new(connection, layout)),
             Err(client::Error::Unavailable(reason)) => {
                 tracing::warn!(reason, "the HTTP API is waiting for PD");
             }

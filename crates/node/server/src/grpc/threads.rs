@@ -21,7 +21,7 @@ const NO_TARGET: &str = "unix:/dev/null";
 /// The deadline of a yield, which is never reached. A near one would wake gRPC's timer thread.
 const YIELD_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The gRPC threads of a node, shared by its server, the embedded PD and the PD client.
+/// The gRPC threads of a node, shared by its server, the embedded PD and all of its clients.
 ///
 /// They share one environment because any idle gRPC thread polls the sockets of all environments:
 /// with several, most events would be found by a thread that must wake another. Their exit can be
