@@ -11,6 +11,8 @@ use std::{
 
 use parking_lot::Mutex;
 
+use crate::wakeups::wake_consumer;
+
 /// The buffers are never shrunk below this many items.
 const MIN_CAPACITY: usize = 1024;
 
@@ -95,7 +97,7 @@ impl<T> ByteQueue<T> {
             state.consumer.take()
         };
         if let Some(waker) = consumer {
-            waker.wake();
+            wake_consumer(waker);
         }
         Ok(())
     }

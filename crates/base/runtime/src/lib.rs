@@ -13,6 +13,7 @@ pub mod task;
 mod threads;
 mod time;
 mod timer;
+mod wakeups;
 
 pub use byte_queue::{ByteQueue, PushError, QueueClosed};
 pub use join::{JoinError, JoinHandle, panic_message};
@@ -23,6 +24,12 @@ pub use spawner::Spawner;
 pub use stepper::{Runnable, Stepper};
 pub use time::{Clock, Instant, VirtualClock};
 pub use timer::{Elapsed, Sleep, Timer};
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::wakeups::{wake_consumer, with_deferred_wakeups};
+}
 
 /// The clock, timer, random source and spawner of a node. Cheap to clone; clones share the runtime.
 #[derive(Clone)]

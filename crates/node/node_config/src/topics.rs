@@ -68,6 +68,11 @@ impl NodeConfig {
         self.extra.split.cpu_threshold
     }
 
+    /// Returns `server.enable-links`.
+    pub fn enable_links(&self) -> bool {
+        self.extra.server.enable_links
+    }
+
     /// Returns `server.status-max-body-size`.
     pub fn status_max_body_size(&self) -> ReadableSize {
         self.extra.server.status_max_body_size

@@ -370,6 +370,7 @@ impl<N: NodeEngine> Heartbeats<N> {
             regions_with_lost_writes: lost_writes.unwrap_or_default(),
             stuck_replicas: stalls.stuck_replicas,
             prepared_merges: stalls.prepared_merges,
+            link_fallbacks: raft_transport::internal::fallbacks(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::RaftClient;
+use raft_transport::internal::send_all;
 use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
 
@@ -9,9 +10,7 @@ pub(crate) struct NetworkTransport(pub(crate) RaftClient);
 
 impl Transport for NetworkTransport {
     fn send(&self, messages: Vec<RaftMessage>) {
-        for message in messages {
-            self.0.send(message);
-        }
+        send_all(&self.0, messages);
     }
 
     fn send_snapshot(&self, message: RaftMessage, files: SnapshotFiles) {

@@ -4,6 +4,7 @@
 mod client;
 mod deprecated;
 mod identity;
+mod link;
 pub mod metrics;
 mod receiver;
 mod service;
@@ -25,6 +26,10 @@ pub use store_liveness::{BYTES, liveness_service};
 /// What only the workspace uses.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::client::{client_with_links, send_all};
+    pub use crate::link::{
+        Frame, FrameDecoder, FrameError, LinkListener, LinkPort, ListenerOptions, fallbacks,
+    };
     pub use crate::service::{set_data_files, set_gate};
     pub use crate::store_liveness::gated_liveness_service;
 }

@@ -4,7 +4,10 @@
 use std::sync::LazyLock;
 
 use prometheus::core::Collector;
-use prometheus::{IntCounter, IntCounterVec, register_int_counter, register_int_counter_vec};
+use prometheus::{
+    IntCounter, IntCounterVec, IntGauge, register_int_counter, register_int_counter_vec,
+    register_int_gauge,
+};
 
 static RAFT_RECEIVED: LazyLock<IntCounter> = LazyLock::new(|| {
     register_int_counter!(
@@ -17,7 +20,7 @@ static RAFT_RECEIVED: LazyLock<IntCounter> = LazyLock::new(|| {
 static RAFT_REJECTED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     register_int_counter_vec!(
         "tikv_server_raft_refused_total",
-        "Raft messages dropped because the inbox was full, and Raft streams rejected as malformed or addressed to another store or cluster",
+        "Raft messages dropped because the inbox was full, and Raft streams rejected as malformed, above the memory quota, or addressed to another store or cluster",
         &["reason"]
     )
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
@@ -40,6 +43,28 @@ static SNAPSHOTS_RESUMED: LazyLock<IntCounter> = LazyLock::new(|| {
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
 });
 
+pub(crate) static LINKS: LazyLock<IntGauge> = LazyLock::new(|| {
+    register_int_gauge!(
+        "tikv_server_links",
+        "Open links on which other servers send Raft messages or liveness heartbeats as plain frames"
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+pub(crate) static LINK_FALLBACKS: LazyLock<IntGauge> = LazyLock::new(|| {
+    register_int_gauge!(
+        "tikv_server_link_fallbacks",
+        "Streams to other servers that stay on gRPC because no link could be opened"
+    )
+    .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
+});
+
+/// Makes a scrape show the gauges of links while they are zero.
+pub(crate) fn register_links() {
+    LazyLock::force(&LINKS);
+    LazyLock::force(&LINK_FALLBACKS);
+}
+
 /// Returns all metrics of this crate.
 pub fn all() -> Vec<&'static dyn Collector> {
     vec![
@@ -47,6 +72,8 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*RAFT_REJECTED,
         &*RAFT_MESSAGES_LOST,
         &*SNAPSHOTS_RESUMED,
+        &*LINKS,
+        &*LINK_FALLBACKS,
     ]
 }
 

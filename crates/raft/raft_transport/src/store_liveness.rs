@@ -5,6 +5,8 @@
 //! finishing a call costs more than its messages. A unary call, on either side, is such a stream
 //! that ends early.
 //!
+//! After the first response, the heartbeats move to a link. They return to gRPC at any failure.
+//!
 //! TiKV does not have this RPC and responds with `UNIMPLEMENTED`.
 
 use std::collections::HashMap;
@@ -28,6 +30,7 @@ use security::internal::{Dial, Gate, Recipient};
 
 use crate::client::{Links, Outage, RaftClient, call_option};
 use crate::identity::{ServiceIdentity, TARGET_HEADER};
+use crate::link::{Dialer, GrpcRoute, HeartbeatLink};
 use crate::receiver::{RecipientCheck, unless_revoked};
 
 /// The reconnect backoff, which bounds the time to notice that a store is back.
@@ -110,15 +113,37 @@ pub fn gated_liveness_service(
 
 /// The connection to a store that heartbeats are sent to.
 struct Connection {
-    channel: Channel,
+    route: GrpcRoute,
     /// A stream whose last heartbeat got a response, ready for reuse.
     idle: Option<HeartbeatStream>,
     failures: u32,
+    /// `None` if the heartbeats stay on gRPC.
+    dialer: Option<Arc<Dialer>>,
+    link: Option<HeartbeatLink>,
+}
+
+impl Connection {
+    fn record_success(&mut self) {
+        self.failures = 0;
+
+        if let Some(dialer) = &self.dialer
+            && self.link.as_ref().is_none_or(HeartbeatLink::has_ended)
+        {
+            self.link = Some(HeartbeatLink::open(dialer, self.route.clone()));
+        }
+    }
+
+    fn record_failure(&mut self) {
+        self.failures += 1;
+        self.idle = None;
+        self.link = None;
+    }
 }
 
 type HeartbeatStream = (ClientDuplexSender<Vec<u8>>, ClientDuplexReceiver<Vec<u8>>);
 
 /// The result of [`RaftClient::liveness_transport`](crate::RaftClient::liveness_transport).
+#[derive(Clone)]
 pub(crate) struct LivenessClient {
     links: Arc<Links>,
     raft: RaftClient,
@@ -133,6 +158,72 @@ impl LivenessClient {
             stores: Arc::default(),
         }
     }
+
+    fn with_connection<T>(
+        &self,
+        store_id: u64,
+        visit: impl FnOnce(&mut Connection) -> T,
+    ) -> Option<T> {
+        self.stores.lock().get_mut(&store_id).map(visit)
+    }
+
+    async fn connect_and_send(
+        &self,
+        store_id: u64,
+        heartbeat: &Heartbeat,
+    ) -> Result<HeartbeatResponse, HeartbeatError> {
+        if !self.stores.lock().contains_key(&store_id) {
+            let route = connect(&self.links, store_id).await;
+            let connection = Connection {
+                route: route.ok_or(HeartbeatError::Lost)?,
+                idle: None,
+                failures: 0,
+                dialer: self.raft.dialer(store_id),
+                link: None,
+            };
+            self.stores.lock().entry(store_id).or_insert(connection);
+        }
+
+        let timer = &self.links.runtime.timer;
+        let sending = timer.timeout(SUPPORT_DURATION_MAX, self.send(store_id, heartbeat));
+        let response = sending.await.unwrap_or(Err(HeartbeatError::Lost));
+
+        let mut stores = self.stores.lock();
+        if let Some(connection) = stores.get_mut(&store_id) {
+            match response {
+                Ok(_) => connection.record_success(),
+                Err(_) => connection.record_failure(),
+            }
+
+            if connection.failures > FAILURES_MAX {
+                stores.remove(&store_id);
+            }
+        }
+        response
+    }
+
+    /// Sends a heartbeat over the link, or over gRPC if there is none or it closes.
+    async fn send(
+        &self,
+        store_id: u64,
+        heartbeat: &Heartbeat,
+    ) -> Result<HeartbeatResponse, HeartbeatError> {
+        let over_link = |connection: &mut Connection| connection.link.as_ref()?.send(heartbeat);
+        if let Some(response) = self.with_connection(store_id, over_link).flatten()
+            && let Ok(response) = response.await
+        {
+            return Ok(response);
+        }
+
+        let grpc = self.with_connection(store_id, |connection| {
+            (connection.route.channel.clone(), connection.idle.take())
+        });
+        let (channel, idle) = grpc.ok_or(HeartbeatError::Lost)?;
+
+        let (response, stream) = call(&self.links, (store_id, channel), idle, heartbeat).await?;
+        self.with_connection(store_id, |connection| connection.idle = Some(stream));
+        Ok(response)
+    }
 }
 
 impl Transport for LivenessClient {
@@ -141,58 +232,18 @@ impl Transport for LivenessClient {
         store_id: u64,
         heartbeat: Heartbeat,
     ) -> BoxFuture<'static, Result<HeartbeatResponse, HeartbeatError>> {
-        let (links, stores) = (self.links.clone(), self.stores.clone());
-        let raft = self.raft.clone();
+        let client = self.clone();
+
         async move {
-            let now = links.runtime.clock.now();
-            if raft.with_outage(store_id, |it| it.stops_heartbeats(now)) == Some(true) {
+            let now = client.links.runtime.clock.now();
+            let is_stopped = |outage: &mut Outage| outage.stops_heartbeats(now);
+            if client.raft.with_outage(store_id, is_stopped) == Some(true) {
                 return Err(HeartbeatError::Lost);
             }
-            let known = stores
-                .lock()
-                .get_mut(&store_id)
-                .map(|it| (it.channel.clone(), it.idle.take()));
-            let (channel, idle) = match known {
-                Some(known) => known,
-                None => {
-                    let Some(channel) = connect(&links, store_id).await else {
-                        raft.with_outage(store_id, Outage::end);
-                        return Err(HeartbeatError::Lost);
-                    };
-                    let connection = Connection {
-                        channel: channel.clone(),
-                        idle: None,
-                        failures: 0,
-                    };
-                    stores.lock().insert(store_id, connection);
-                    (channel, None)
-                }
-            };
-            let calling = call(&links, (store_id, channel), idle, &heartbeat);
-            let (response, idle) = match links
-                .runtime
-                .timer
-                .timeout(SUPPORT_DURATION_MAX, calling)
-                .await
-            {
-                Ok(Ok((response, stream))) => (Ok(response), Some(stream)),
-                Ok(Err(why)) => (Err(why), None),
-                Err(_) => (Err(HeartbeatError::Lost), None),
-            };
+
+            let response = client.connect_and_send(store_id, &heartbeat).await;
             if response.is_err() {
-                raft.with_outage(store_id, Outage::end);
-            }
-            let mut stores = stores.lock();
-            if let Some(connection) = stores.get_mut(&store_id) {
-                connection.idle = idle;
-                connection.failures = if response.is_ok() {
-                    0
-                } else {
-                    connection.failures + 1
-                };
-                if connection.failures > FAILURES_MAX {
-                    stores.remove(&store_id);
-                }
+                client.raft.with_outage(store_id, Outage::end);
             }
             response
         }
@@ -200,7 +251,7 @@ impl Transport for LivenessClient {
     }
 }
 
-async fn connect(links: &Links, store_id: u64) -> Option<Channel> {
+async fn connect(links: &Links, store_id: u64) -> Option<GrpcRoute> {
     // If the address is unknown, the next heartbeat resolves it again.
     let address = links.addresses.address(store_id).await.ok()?;
 
@@ -209,7 +260,7 @@ async fn connect(links: &Links, store_id: u64) -> Option<Channel> {
         .without_bandwidth_probe()
         .reconnect_backoff(RECONNECT_MAX, RECONNECT_MAX)
         .open(&links.security, &address);
-    Some(channel)
+    Some(GrpcRoute { address, channel })
 }
 
 /// Sends a heartbeat on the idle stream, or on a new one if that has ended.

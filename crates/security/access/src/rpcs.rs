@@ -49,6 +49,7 @@ const OWN_RPCS: &[(&str, Need)] = &[
     ("/cluster_control.Store/Floors", Need::NODE),
     ("/pd_group.Members/Hello", Need::NODE),
     ("/pd_group.Members/Register", Need::NODE),
+    ("/tikv_server.Links/Offer", Need::NODE),
     ("/tikv_server.Liveness/Beat", Need::NODE),
     ("/transfer.Transfer/Discard", Need::ADMIN),
     ("/transfer.Transfer/Pull", Need::BACKUP),

@@ -12,6 +12,7 @@ mod grpc;
 mod handle;
 mod http;
 mod http_client;
+mod link;
 mod material;
 mod names;
 mod near_miss;
@@ -38,5 +39,6 @@ pub mod internal {
         CALLER_HEADER, Caller, Gate, GateSettings, Identity, REJECTION_WORDS, Rejection, Tunnel,
     };
     pub use crate::http::identity_of;
+    pub use crate::link::{IncomingLink, LINK_PREFACE, LinkStream, begins_link, connect_link};
     pub use crate::near_miss::near_miss;
 }

@@ -222,6 +222,19 @@ impl Cluster {
             .with_context(|| format!("server {number}"))
     }
 
+    /// Fails if a stream has stayed on gRPC, so that the faults would miss the links.
+    pub(crate) async fn check_no_link_fallback(&self) -> anyhow::Result<()> {
+        for (number, server) in self.servers.iter().enumerate() {
+            let metrics = self.admin.get(server.status, "/metrics").await?.body;
+
+            let has_none = metrics
+                .lines()
+                .any(|line| line == "tikv_server_link_fallbacks 0");
+            ensure!(has_none, "server {number} has failed to open a link");
+        }
+        Ok(())
+    }
+
     /// Starts one more server, which joins the first. Does not wait until it is ready.
     pub(crate) async fn add_server(&mut self, rig: Rig) -> anyhow::Result<()> {
         let number = self.servers.len();
@@ -240,6 +253,7 @@ impl Cluster {
         if rig == Rig::NetworkAndDisk {
             for address in [
                 &mut advertised.store,
+                &mut advertised.status,
                 &mut advertised.pd,
                 &mut advertised.pd_peer,
             ] {

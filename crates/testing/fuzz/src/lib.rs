@@ -7,6 +7,7 @@ mod etcd;
 mod frames;
 mod input;
 mod keys;
+mod link;
 mod raw_values;
 mod records;
 mod sql;
@@ -15,6 +16,7 @@ pub use config::config;
 pub use etcd::etcd;
 pub use frames::{frame_types, frames};
 pub use keys::keys;
+pub use link::link;
 pub use raw_values::raw_values;
 pub use records::{lock, write};
 pub use sql::{sql_json, sql_plan, sql_row};
@@ -44,6 +46,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "keys",
         run: keys,
+    },
+    Target {
+        name: "link",
+        run: link,
     },
     Target {
         name: "lock",

@@ -42,6 +42,7 @@ impl Addresses {
     pub fn advertise_flags(&self) -> Vec<String> {
         vec![
             format!("--advertise-addr={}", self.store),
+            format!("--advertise-status-addr={}", self.status),
             format!("--advertise-pd-addr={}", self.pd),
             format!("--advertise-pd-peer-addr={}", self.pd_peer),
         ]

@@ -39,6 +39,9 @@ pub struct StoreWarnings {
     /// How far PD's ids and timestamps have come, as far as the store has heard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub floors: Option<Floors>,
+    /// The servers that get Raft messages over gRPC instead of a link, each with the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub link_fallbacks: BTreeMap<String, String>,
 }
 
 /// What a store's process has used since its previous heartbeat, and what it may use.

@@ -245,6 +245,8 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         "responses",
         Upstream::Tikv,
     ),
+    ("tikv_server_link_fallbacks", "streams", Upstream::None),
+    ("tikv_server_links", "connections", Upstream::None),
     (
         "tikv_server_raft_message_recv_total",
         "messages",

@@ -22,6 +22,7 @@ use grpcio::Environment;
 use kv::{LocalEngine, OnFatal};
 use node_config::{Config, Error, Result};
 use pd_client::PdClient;
+use raft_transport::internal::client_with_links;
 use raft_transport::{ConnectionSettings, Links, RaftClient, RaftReports, SnapshotLimits};
 use runtime::{Runtime, Shutdown};
 use security::Security;
@@ -57,6 +58,8 @@ pub struct EngineContext<E> {
     /// Stops the Raft transport.
     pub(crate) transport: Shutdown,
     pub(crate) snapshots: Arc<SnapshotLimits>,
+    /// The value of `server.enable-links`.
+    pub(crate) uses_links: bool,
 }
 
 impl<E> EngineContext<E> {
@@ -100,7 +103,11 @@ impl<E> EngineContext<E> {
             reports,
             snapshots: self.snapshots.clone(),
         };
-        RaftClient::new(links)
+
+        match self.uses_links {
+            true => client_with_links(links, raftstore::shard_of),
+            false => RaftClient::new(links),
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::channel::mpsc::UnboundedSender;
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::RaftClient;
+use raft_transport::internal::send_all;
 use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
 use store_tasks::RegionEvent;
@@ -20,9 +21,7 @@ pub(super) struct NodeTransport {
 
 impl Transport for NodeTransport {
     fn send(&self, messages: Vec<RaftMessage>) {
-        for message in messages {
-            self.client.send(message);
-        }
+        send_all(&self.client, messages);
     }
 
     fn send_snapshot(&self, message: RaftMessage, files: SnapshotFiles) {

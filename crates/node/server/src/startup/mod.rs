@@ -10,6 +10,7 @@ mod duplicate_store;
 mod embedded_pd;
 mod first_region;
 mod in_service;
+mod links;
 mod pd_link;
 mod ports;
 mod regions;
@@ -126,7 +127,15 @@ where
         regions::start_regions(startup, &pd, member, kv_engine, &grpc_ports, open).await?;
 
     // 5. Serve clients and other stores.
-    let store = serve::serve(startup, regions, grpc_ports, extensions.services, slow_log)?;
+    let links = links::listen(&regions.store, state, status_addr.map(|addr| addr.port()));
+    let store = serve::serve(
+        startup,
+        regions,
+        grpc_ports,
+        links,
+        extensions.services,
+        slow_log,
+    )?;
     let identity = in_service::wait_for_regions(&store, &pd).await?;
 
     let api_addr = match api_port {

@@ -70,6 +70,7 @@ pub(super) async fn start_regions<'a, N: NodeEngine>(
         env: Arc::downgrade(&raft_threads.env()),
         transport: node.tasks_stop(),
         snapshots: snapshot_limits(startup),
+        uses_links: startup.config.enable_links(),
     };
     let regions = {
         // A program's own `open` may call constructors that have no parameter for the keys.

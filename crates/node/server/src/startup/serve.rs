@@ -11,7 +11,7 @@ use lock_manager::Detector;
 use node_config::Result;
 use node_config::internal::sys;
 use pd_client::PdClient as _;
-use raft_transport::internal::gated_liveness_service;
+use raft_transport::internal::{LinkListener, gated_liveness_service};
 use security::internal::Gate;
 use service::{HealthService, ServiceIdentity, SlowLog};
 use storage::{CausalTs, Storage, TsoSource};
@@ -33,6 +33,7 @@ pub(super) fn serve<'a, N: NodeEngine>(
     startup: &Startup<'_>,
     regions: RunningRegions<'a, N>,
     ports: GrpcPorts,
+    links: Option<Arc<LinkListener>>,
     services: Services,
     slow_log: SlowLog,
 ) -> Result<StoreContext<'a, N>> {
@@ -42,7 +43,7 @@ pub(super) fn serve<'a, N: NodeEngine>(
         // No configuration selects V3.
         ApiVersion::V1 | ApiVersion::V3 => serve_format::<N, ApiV1>,
     };
-    let store = serve_format(startup, regions, &ports, services, slow_log)?;
+    let store = serve_format(startup, regions, &ports, links, services, slow_log)?;
 
     startup.state.set_identity(store.identity.clone());
     Ok(store)
@@ -53,6 +54,7 @@ fn serve_format<'a, N: NodeEngine, F: KvFormat>(
     startup: &Startup<'_>,
     regions: RunningRegions<'a, N>,
     ports: &GrpcPorts,
+    links: Option<Arc<LinkListener>>,
     mut services: Services,
     slow_log: SlowLog,
 ) -> Result<StoreContext<'a, N>> {
@@ -87,6 +89,7 @@ fn serve_format<'a, N: NodeEngine, F: KvFormat>(
         store: &store,
         detector,
         control: control_handler(&store, &storage),
+        links,
         slow_log,
     };
     let setup = server_setup(startup, &port_options, ports, services);
@@ -189,7 +192,7 @@ fn follow_storage_settings<N: NodeEngine, F: KvFormat>(
     }
 }
 
-fn service_identity<N>(store: &StoreContext<'_, N>) -> ServiceIdentity {
+pub(super) fn service_identity<N>(store: &StoreContext<'_, N>) -> ServiceIdentity {
     ServiceIdentity {
         cluster_id: store.identity.cluster_id,
         store_id: store.identity.store_id,
@@ -201,6 +204,7 @@ struct PortOptions<'a, N> {
     store: &'a StoreContext<'a, N>,
     detector: Detector,
     control: ControlHandler,
+    links: Option<Arc<LinkListener>>,
     slow_log: SlowLog,
 }
 
@@ -225,6 +229,10 @@ impl<N: NodeEngine> PortOptions<'_, N> {
             services.add(move || {
                 gated_liveness_service(liveness.clone(), identity, clock.clone(), gate.clone())
             });
+        }
+
+        if let Some(listener) = self.links.clone() {
+            services.add(move || listener.offer_service());
         }
 
         ServerOptions {

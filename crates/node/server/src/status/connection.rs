@@ -3,11 +3,13 @@
 //! The number of open connections is bounded; further ones wait in the listen backlog. A connection
 //! that does not send a complete request head in time, or does not read its response, is closed, so
 //! a slow client cannot hold a slot. Request bodies are bounded where they are read.
+//!
+//! The links of other stores arrive here too. They leave this thread and their slot at once.
 
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
@@ -15,10 +17,13 @@ use axum::extract::Extension;
 use http_port::internal::{Accepted, Http1Limits, accept_all};
 use hyper_util::service::TowerToHyperService;
 use runtime::{Shutdown, Timer};
-use security::internal::identity_of;
+use security::internal::{Gate, IncomingLink, begins_link, identity_of};
 use security::{HttpAcceptor, Peer};
+use tokio::io::AsyncBufReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+
+use super::NodeState;
 
 /// Monitoring needs few connections; more indicate a mistake or an attack.
 const CONNECTIONS_MAX: usize = 64;
@@ -34,11 +39,15 @@ const LIMITS: Http1Limits = Http1Limits {
 pub(super) struct Connections {
     pub(super) router: Router,
     pub(super) acceptor: Option<HttpAcceptor>,
+    pub(super) gate: Gate,
+    pub(super) node: Arc<NodeState>,
+    pub(super) timer: Timer,
 }
 
 impl Connections {
     /// Accepts connections until `stop` is triggered, and serves each in a task of its own.
-    pub(super) async fn accept(self, listener: TcpListener, timer: Timer, stop: Shutdown) {
+    pub(super) async fn accept(self, listener: TcpListener, stop: Shutdown) {
+        let timer = self.timer.clone();
         let connections = Arc::new(self);
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
 
@@ -61,17 +70,43 @@ impl Connections {
 
         // Without TLS every client that reaches the address is trusted.
         let Some(acceptor) = &self.acceptor else {
+            let mut first_byte = [0];
+            self.within_head_timeout(stream.peek(&mut first_byte))
+                .await?;
+            if begins_link(&first_byte) {
+                return self.accept_link(IncomingLink::plain(stream, address));
+            }
+
             let service = service_for(self.router.clone(), Peer::Known);
             return LIMITS.serve(stream, service, pending()).await;
         };
 
-        let accepted = acceptor.accept(stream).await?;
-        let identity = identity_of(&accepted, address);
+        let mut accepted = acceptor.accept(stream).await?;
+        if begins_link(self.within_head_timeout(accepted.stream.fill_buf()).await?) {
+            return self.accept_link(IncomingLink::tls(accepted, address, &self.gate));
+        }
 
+        let identity = identity_of(&accepted, address);
         let service = service_for(
             self.router.clone().layer(Extension(identity)),
             accepted.peer,
         );
         LIMITS.serve(accepted.stream, service, pending()).await
+    }
+
+    async fn within_head_timeout<T>(
+        &self,
+        read: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let outcome = self.timer.timeout(LIMITS.head_timeout, read).await;
+
+        outcome.map_err(|_| io::ErrorKind::TimedOut)?
+    }
+
+    fn accept_link(&self, incoming: IncomingLink) -> io::Result<()> {
+        match self.node.links.get().and_then(Weak::upgrade) {
+            Some(listener) => listener.accept(incoming),
+            None => Err(io::Error::other("this server accepts no links now")),
+        }
     }
 }

@@ -100,16 +100,19 @@ impl StatusServer {
 
         let shared = Shared {
             body_bytes_max: watch_body_limit(options.node.config()),
-            node: options.node,
+            node: options.node.clone(),
             runtime: runtime.clone(),
             heap: options.heap,
         };
         let connections = connection::Connections {
             router: routes::router(shared, &options.gate),
             acceptor: options.acceptor,
+            gate: options.gate,
+            node: options.node,
+            timer: runtime.timer.clone(),
         };
 
-        let accepting = connections.accept(listener, runtime.timer.clone(), stopped);
+        let accepting = connections.accept(listener, stopped);
         event_loop.handle.spawn(accepting);
 
         Ok(StatusServer {

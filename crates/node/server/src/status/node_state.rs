@@ -2,7 +2,7 @@
 //! and shutdown write it; it makes no decisions.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use data_dir::Identity;
 use data_dir::internal::{ClusterFile, DataEncryption, StoredTimestamps};
@@ -11,6 +11,7 @@ use kvproto::metapb;
 use node_config::internal::ConfigController;
 use parking_lot::Mutex;
 use pd_group::Host as _;
+use raft_transport::internal::LinkListener;
 use raftkv::PeerStatus;
 use resource_control::BackgroundLimits;
 use serde_json::{Value, json};
@@ -38,6 +39,8 @@ pub(crate) struct NodeState {
     pub(crate) background_limits: OnceLock<BackgroundLimits>,
     /// Set before the status server starts, if the data directory has data keys.
     pub(crate) encryption: OnceLock<Arc<DataEncryption>>,
+    /// Set when a replicated store starts to serve. Its gRPC server owns the listener.
+    pub(crate) links: OnceLock<Weak<LinkListener>>,
     /// The engine is open.
     pub(crate) engine: AtomicBool,
     /// PD is connected.
@@ -58,6 +61,7 @@ impl NodeState {
             stored_timestamps: StoredTimestamps::default(),
             background_limits: OnceLock::new(),
             encryption: OnceLock::new(),
+            links: OnceLock::new(),
             engine: AtomicBool::default(),
             pd: AtomicBool::default(),
             serving: AtomicBool::default(),

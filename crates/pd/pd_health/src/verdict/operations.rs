@@ -1,6 +1,7 @@
 //! Judges the faults that a probe of the replicas does not show, and that only an operator ends.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_control::store_warnings::StoreWarnings;
@@ -23,6 +24,7 @@ pub(super) fn check(survey: &Survey, found: &mut Findings) {
     check_documents(survey, found);
     note_unfinished_work(survey, found);
     note_encryption(survey, found);
+    note_link_fallbacks(survey, found);
 }
 
 fn check_documents(survey: &Survey, found: &mut Findings) {
@@ -138,5 +140,27 @@ fn note_encryption(survey: &Survey, found: &mut Findings) {
                 "{mib} MiB of {name} are still {state}, until: tikv-ctl encryption rewrite"
             ));
         }
+    }
+}
+
+/// The cause is usually at the receiver, so each receiver gets one note.
+fn note_link_fallbacks(survey: &Survey, found: &mut Findings) {
+    let mut by_receiver = BTreeMap::<_, Vec<String>>::new();
+
+    for store in survey.stores.values().filter(|store| store.is_live()) {
+        for fallback in StoreWarnings::of(&store.stats).link_fallbacks {
+            by_receiver.entry(fallback).or_default().push(store.name());
+        }
+    }
+
+    for ((receiver, reason), senders) in by_receiver {
+        let senders = match senders.as_slice() {
+            [only] => only.clone(),
+            several => format!("{} servers", several.len()),
+        };
+
+        found.note(format!(
+            "{receiver} gets Raft messages from {senders} over gRPC, which takes more CPU than a link: {reason}"
+        ));
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! 1. A store gets 1 to 4 streams, created with the first message to it. A region always uses the
 //!    same stream, so that its messages stay in order. The streams connect on one dedicated thread,
-//!    and each then sends on the gRPC thread of its connection.
+//!    and each then sends on the gRPC thread of its connection. Once a stream has moved to a link,
+//!    the Raft threads write to that themselves (`outbox.rs`).
 //! 2. Each stream has a queue that is bounded in bytes. A message that does not fit is reported to
 //!    [`RaftReports`] and dropped. So is a message above the size limit, which would end the stream
 //!    for all other regions.
@@ -22,6 +23,7 @@
 mod addresses;
 mod executor;
 mod outage;
+mod outbox;
 mod snapshot;
 mod sockets;
 mod stream;
@@ -45,9 +47,10 @@ pub(crate) use self::outage::Outage;
 use self::snapshot::Once;
 pub use self::snapshot::SnapshotLimits;
 pub use self::sockets::{Socket, Sockets};
-use self::target::Target;
-pub(crate) use self::target::call_option;
+use self::target::{StreamOf, Target, take_group};
+pub(crate) use self::target::{call_option, streams_per_store};
 use crate::identity::ServiceIdentity;
+use crate::link::{Dialer, LinkThreads};
 use crate::store_liveness::LivenessClient;
 
 /// Receives delivery reports, on the thread that detected the outcome. No method may block.
@@ -117,6 +120,35 @@ pub struct RaftClient {
     executor: Arc<StreamExecutor>,
     /// `None` for gRPC.
     sockets: Option<Arc<dyn Sockets>>,
+    /// `None` if the streams stay on gRPC.
+    link_threads: Option<Arc<LinkThreads>>,
+    stream_of: StreamOf,
+}
+
+/// Creates a client that moves its streams to links wherever the other server offers them.
+///
+/// `shard_of` assigns the regions to the Raft threads. The streams follow it, so that one thread's
+/// messages to a store share a write.
+#[must_use]
+pub fn client_with_links(links: Links, shard_of: fn(u64, usize) -> usize) -> RaftClient {
+    let threads = LinkThreads::new("link-out", 1, &links.runtime, &links.shutdown);
+
+    RaftClient {
+        link_threads: Some(Arc::new(threads)),
+        stream_of: shard_of,
+        ..RaftClient::new(links)
+    }
+}
+
+/// Like [`RaftClient::send`] for each message, but with one write for each link.
+pub fn send_all(client: &RaftClient, mut messages: Vec<RaftMessage>) {
+    while let Some((store_id, group)) = take_group(&mut messages, recipient_of) {
+        client.target(store_id).send(group);
+    }
+}
+
+fn recipient_of(message: &RaftMessage) -> u64 {
+    message.get_to_peer().get_store_id()
 }
 
 impl RaftClient {
@@ -128,6 +160,8 @@ impl RaftClient {
             stores: Arc::default(),
             executor: Arc::default(),
             sockets: None,
+            link_threads: None,
+            stream_of: |region_id, streams| (region_id % streams as u64) as usize,
         }
     }
 
@@ -143,14 +177,14 @@ impl RaftClient {
     /// Queues `message` for the target peer's store, after earlier messages of the same region.
     /// Never blocks.
     pub fn send(&self, message: RaftMessage) {
-        self.target(&message).send(message);
+        send_all(self, vec![message]);
     }
 
     /// Sends a snapshot to the target peer's store: `message`, followed by the bytes of the files
     /// that it describes, in order. The files are read on a thread that may block. The transfer
     /// fails if the connection breaks; [`RaftClient::send_resumable_snapshot`] resumes it instead.
     pub fn send_snapshot(&self, message: RaftMessage, files: impl Read + Send + 'static) {
-        snapshot::send(self.target(&message), message, Once(files));
+        snapshot::send(self.target(recipient_of(&message)), message, Once(files));
     }
 
     /// Like [`RaftClient::send_snapshot`], but if the connection breaks, sends the missing bytes
@@ -160,7 +194,7 @@ impl RaftClient {
         message: RaftMessage,
         files: impl Read + Seek + Send + 'static,
     ) {
-        snapshot::send(self.target(&message), message, files);
+        snapshot::send(self.target(recipient_of(&message)), message, files);
     }
 
     /// Returns the transport for this store's liveness heartbeats. The other stores respond with
@@ -180,21 +214,24 @@ impl RaftClient {
         Some(visit(&mut stores.get(&store_id)?.outage.lock()))
     }
 
-    /// Returns the target peer's store, creating its streams on first use.
-    fn target(&self, message: &RaftMessage) -> Arc<Target> {
-        let store_id = message.get_to_peer().get_store_id();
+    /// Returns a new dialer, unless this client stays on gRPC.
+    pub(crate) fn dialer(&self, store_id: u64) -> Option<Arc<Dialer>> {
+        let threads = self.link_threads.as_ref()?;
+
+        Some(Dialer::new(store_id, &self.links, threads))
+    }
+
+    /// Returns a store, creating its streams on first use.
+    fn target(&self, store_id: u64) -> Arc<Target> {
         if let Some(known) = self.stores.read().get(&store_id) {
             return known.clone();
         }
-        let mut stores = self.stores.write();
-        let open = || {
-            Target::open(
-                store_id,
-                self.links.clone(),
-                self.sockets.clone(),
-                &self.executor,
-            )
-        };
-        stores.entry(store_id).or_insert_with(open).clone()
+
+        let open = || Target::open(store_id, self);
+        self.stores
+            .write()
+            .entry(store_id)
+            .or_insert_with(open)
+            .clone()
     }
 }

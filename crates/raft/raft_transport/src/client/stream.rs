@@ -1,7 +1,12 @@
 //! One stream of Raft messages to another store, across reconnects.
+//!
+//! Each connection begins as a `BatchRaft` call. When a link is open, the stream ends that call and
+//! waits for its response. The receiver has then delivered all earlier messages, so those on the
+//! link cannot overtake them.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +18,11 @@ use grpcio::{ClientCStreamSender, WriteFlags};
 use kvproto::raft_serverpb::RaftMessage;
 use kvproto::tikvpb::{BatchRaftMessage, TikvClient};
 use protobuf::Message as _;
-use runtime::ByteQueue;
 
+use super::outbox::Outbox;
 use super::target::Target;
 use super::{NoAddress, Sockets};
+use crate::link::{Dialer, Frame, GrpcRoute, Link, LinkReader, LinkTask};
 
 /// Maximum number of messages in a batch.
 const BATCH_MAX: usize = 256;
@@ -53,19 +59,32 @@ impl From<NoAddress> for StreamError {
     }
 }
 
+/// A link, which closes when this is dropped.
+struct OpenLink {
+    link: Arc<Link>,
+    _reader: LinkTask,
+}
+
 /// The task that sends the messages of one queue, and reconnects after failures.
 pub(super) struct Stream {
     target: Arc<Target>,
-    queue: ByteQueue<RaftMessage>,
+    outbox: Arc<Outbox>,
+    /// `None` if the stream stays on gRPC.
+    dialer: Option<Arc<Dialer>>,
     /// Messages taken from the queue but not sent yet.
     waiting: VecDeque<RaftMessage>,
 }
 
 impl Stream {
-    pub(super) fn new(target: Arc<Target>, queue: ByteQueue<RaftMessage>) -> Self {
+    pub(super) fn new(
+        target: Arc<Target>,
+        outbox: Arc<Outbox>,
+        dialer: Option<Arc<Dialer>>,
+    ) -> Self {
         Stream {
             target,
-            queue,
+            outbox,
+            dialer,
             waiting: VecDeque::new(),
         }
     }
@@ -101,7 +120,7 @@ impl Stream {
     /// Waits for messages. Returns `None` when the queue is closed.
     async fn take(&mut self) -> Option<()> {
         let mut taken = Vec::new();
-        self.queue.pop_all(&mut taken).await.ok()?;
+        self.outbox.queue.pop_all(&mut taken).await.ok()?;
         match self.waiting.is_empty() {
             // Replacing the buffer frees the capacity of an earlier burst.
             true => self.waiting = taken.into(),
@@ -110,46 +129,74 @@ impl Stream {
         Some(())
     }
 
-    /// Connects, and sends until the call ends.
+    /// Connects, and sends until the connection fails.
+    async fn connect_and_send(&mut self) -> Result<Infallible, StreamError> {
+        let route = self.target.connect().await?;
+        self.target.outage.lock().end();
+
+        let open = self.send_over_grpc(route).await?;
+        self.send_over_link(&open.link)
+            .await
+            .map_err(StreamError::Broken)
+    }
+
+    /// Sends until a link can take over.
     ///
     /// The sending runs on the gRPC thread of the connection, which receives the completion of each
     /// write anyway. On another thread, each batch would cost three wake-ups instead of one.
-    async fn connect_and_send(&mut self) -> Result<Infallible, StreamError> {
-        let client = TikvClient::new(self.target.connect().await?);
-        self.target.outage.lock().end();
-
+    async fn send_over_grpc(&mut self, route: GrpcRoute) -> Result<OpenLink, StreamError> {
         // The task takes the place of this one as the consumer of the queue, until it has ended.
-        let mut stream = Stream::new(self.target.clone(), self.queue.clone());
+        let mut stream = Stream::new(
+            self.target.clone(),
+            self.outbox.clone(),
+            self.dialer.clone(),
+        );
         stream.waiting = std::mem::take(&mut self.waiting);
 
         let (result_sender, result) = oneshot::channel();
-        let executor = client.clone();
+        let executor = TikvClient::new(route.channel.clone());
         let task = async move {
-            let Err(error) = stream.call(&client).await;
-            let _ = result_sender.send((error, stream.waiting));
+            let outcome = stream.call(route).await;
+            let _ = result_sender.send((outcome, stream.waiting));
         };
         executor.spawn(self.target.until_stop(task));
 
         let stopped = |_| StreamError::Broken("the node is stopping".to_owned());
-        let (error, unsent) = result.await.map_err(stopped)?;
+        let (outcome, unsent) = result.await.map_err(stopped)?;
 
         self.waiting = unsent;
-        Err(error)
+        outcome
     }
 
     /// Makes a `BatchRaft` call, and sends messages until it ends.
-    async fn call(&mut self, client: &TikvClient) -> Result<Infallible, StreamError> {
+    async fn call(&mut self, route: GrpcRoute) -> Result<OpenLink, StreamError> {
+        let client = TikvClient::new(route.channel.clone());
         let (sender, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
 
-        let ended = match select(end, pin!(self.send(sender))).await {
-            Either::Left((ended, _)) => ended,
-            // The status of the call is more informative than the error of sending a message.
-            Either::Right(((), end)) => end.await,
+        // The status of the call is more informative than the error of sending a message.
+        let mut link = None;
+        match select(end, pin!(self.send(sender, route, &mut link))).await {
+            Either::Left((status, _)) => status?,
+            Either::Right(((), end)) => end.await?,
         };
-        ended?;
 
-        let reason = "the other store has ended the stream".to_owned();
-        Err(StreamError::Broken(reason))
+        link.ok_or_else(|| StreamError::Broken("the other store has ended the stream".to_owned()))
+    }
+
+    /// Writes the messages that senders have queued. While there are none, they write their own.
+    async fn send_over_link(&mut self, link: &Arc<Link>) -> Result<Infallible, String> {
+        loop {
+            while !self.waiting.is_empty() {
+                link.writable().await?;
+                link.send(std::iter::from_fn(|| self.waiting.pop_front()).map(Frame::Raft));
+            }
+            self.outbox.bypass_queue(link);
+
+            match select(pin!(link.closed()), pin!(self.take())).await {
+                Either::Left((reason, _)) => return Err(reason),
+                Either::Right((taken, _)) => taken.ok_or("the queue is closed")?,
+            }
+        }
     }
 
     async fn send_over(&mut self, sockets: &dyn Sockets) -> Result<Infallible, String> {
@@ -163,17 +210,57 @@ impl Stream {
         }
     }
 
-    /// Sends pending and new messages until sending fails.
-    async fn send(&mut self, mut sender: ClientCStreamSender<BatchRaftMessage>) {
-        loop {
+    /// Sends pending and new messages until sending fails, or until it has opened `link`.
+    async fn send(
+        &mut self,
+        mut sender: ClientCStreamSender<BatchRaftMessage>,
+        route: GrpcRoute,
+        link: &mut Option<OpenLink>,
+    ) {
+        let mut opening = pin!(open_link(self.dialer.clone(), self.target.clone(), route));
+
+        while link.is_none() {
             while let Some(batch) = next_batch(&mut self.waiting) {
                 if sender.send((batch, WriteFlags::default())).await.is_err() {
                     return;
                 }
             }
-            if self.take().await.is_none() {
-                return;
+
+            match select(opening.as_mut(), pin!(self.take())).await {
+                Either::Left((opened, _)) => *link = Some(opened),
+                Either::Right((Some(()), _)) => {}
+                Either::Right((None, _)) => return,
             }
+        }
+
+        // The status of the call reports a failure.
+        let _ = sender.close().await;
+    }
+}
+
+/// Completes when a link is open, which may be never.
+async fn open_link(dialer: Option<Arc<Dialer>>, target: Arc<Target>, route: GrpcRoute) -> OpenLink {
+    let Some(dialer) = dialer else {
+        return pending().await;
+    };
+
+    loop {
+        let (opened, link) = oneshot::channel();
+        let task = dialer.start(route.clone(), |mut reader: LinkReader| async move {
+            let _ = opened.send(reader.link().clone());
+
+            // Only pings come back.
+            while reader.read(&mut Vec::new()).await.is_ok() {}
+        });
+
+        match link.await {
+            Ok(link) => {
+                return OpenLink {
+                    link,
+                    _reader: task,
+                };
+            }
+            Err(oneshot::Canceled) => target.runtime().timer.sleep(PAUSE_MAX).await,
         }
     }
 }

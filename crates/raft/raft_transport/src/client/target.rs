@@ -6,19 +6,19 @@ use std::thread;
 use std::time::Duration;
 
 use futures::future::{FutureExt as _, select};
-use grpcio::{CallOption, Channel, MetadataBuilder};
+use grpcio::{CallOption, MetadataBuilder};
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
 use protobuf::Message as _;
-use runtime::{ByteQueue, Instant, PushError, Runtime};
+use runtime::{Instant, Runtime};
 use security::internal::{Dial, Recipient, becomes_ready};
 
-use super::executor::StreamExecutor;
+use super::outbox::Outbox;
 use super::stream::{Stream, StreamError};
-use super::{Links, Outage, SnapshotEnd, SnapshotLimits, Sockets};
+use super::{Links, Outage, RaftClient, SnapshotEnd, SnapshotLimits, Sockets};
 use crate::identity::{CLUSTER_HEADER, STORE_HEADER, ServiceIdentity};
+use crate::link::GrpcRoute;
 use crate::metrics;
-use crate::receiver::queued_bytes;
 
 /// Limit on the bytes queued for a store. The same amount again may be in flight.
 const QUEUED_MAX: usize = 64 << 20;
@@ -32,6 +32,16 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// Minimum interval between reports that a store is unreachable.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Returns the index of a region's stream, given its id and the number of streams.
+pub(super) type StreamOf = fn(u64, usize) -> usize;
+
+/// Returns the number of Raft streams from this machine to each other store.
+pub(crate) fn streams_per_store() -> usize {
+    let cpus = thread::available_parallelism().map_or(1, usize::from);
+
+    (cpus / CPUS_PER_STREAM).clamp(1, STREAMS_MAX)
+}
+
 /// The state of a destination store, shared by its streams.
 pub(super) struct Target {
     pub(super) store_id: u64,
@@ -39,8 +49,9 @@ pub(super) struct Target {
     /// `None` for gRPC.
     pub(super) sockets: Option<Arc<dyn Sockets>>,
     pub(super) outage: Mutex<Outage>,
-    /// One queue per stream.
-    queues: Vec<ByteQueue<RaftMessage>>,
+    /// One for each stream.
+    outboxes: Vec<Arc<Outbox>>,
+    stream_of: StreamOf,
     reported: Mutex<Reported>,
 }
 
@@ -55,63 +66,69 @@ struct Reported {
 
 impl Target {
     /// Starts the streams to a store. They connect when they have a message to send.
-    pub(super) fn open(
-        store_id: u64,
-        links: Arc<Links>,
-        sockets: Option<Arc<dyn Sockets>>,
-        executor: &StreamExecutor,
-    ) -> Arc<Target> {
-        let of_machine = || {
-            let cpus = thread::available_parallelism().map_or(1, usize::from);
-            ((cpus / CPUS_PER_STREAM).clamp(1, STREAMS_MAX), QUEUED_MAX)
+    pub(super) fn open(store_id: u64, client: &RaftClient) -> Arc<Target> {
+        let (streams, bytes) = match &client.sockets {
+            Some(sockets) => sockets.limits(),
+            None => (streams_per_store(), QUEUED_MAX),
         };
-        let (streams, bytes) = sockets.as_ref().map_or_else(of_machine, |it| it.limits());
-        let queue = |_| ByteQueue::new(bytes / streams);
+        let outbox = |_| Arc::new(Outbox::new(bytes / streams));
+
         let target = Arc::new(Target {
             store_id,
-            links,
-            sockets,
+            links: client.links.clone(),
+            sockets: client.sockets.clone(),
             outage: Mutex::default(),
-            queues: (0..streams).map(queue).collect(),
+            outboxes: (0..streams).map(outbox).collect(),
+            stream_of: client.stream_of,
             reported: Mutex::default(),
         });
-        for queue in &target.queues {
-            let stream = Stream::new(target.clone(), queue.clone());
-            executor.spawn(&target.links, stream.run().boxed());
+
+        for outbox in &target.outboxes {
+            let stream = Stream::new(target.clone(), outbox.clone(), client.dialer(store_id));
+            client.executor.spawn(&target.links, stream.run().boxed());
         }
         target
     }
 
-    /// Adds a message to the queue of its region.
-    pub(super) fn send(&self, message: RaftMessage) {
-        // All stores are assumed to have the same limit, so the receiver would reject a larger
-        // message.
+    /// Passes each message to the stream of its region.
+    pub(super) fn send(&self, mut messages: Vec<RaftMessage>) {
+        messages.retain(|message| self.check_size(message));
+
+        let stream_of =
+            |message: &RaftMessage| (self.stream_of)(message.get_region_id(), self.outboxes.len());
+
+        while let Some((index, group)) = take_group(&mut messages, stream_of) {
+            for rejected in self.outboxes[index].send(group) {
+                self.lost("full", &rejected);
+            }
+        }
+    }
+
+    /// Returns whether the receiver accepts a message of this size, and reports it as lost if not.
+    /// All stores are assumed to have the same limit.
+    fn check_size(&self, message: &RaftMessage) -> bool {
         let limit = self.links.settings.message_bytes_max.saturating_sub(FRAME);
-        let region_id = message.get_region_id();
-        let bytes = message.compute_size();
-        if usize::try_from(bytes).is_ok_and(|bytes| bytes > limit) {
-            let store_id = self.store_id;
-            tracing::warn!(
-                region_id,
-                store_id,
-                bytes,
-                limit,
-                "raft message too large, dropped"
-            );
-            return self.lost("too_long", &message);
+        let bytes = message.compute_size() as usize;
+        if bytes <= limit {
+            return true;
         }
-        let index = usize::try_from(region_id).unwrap_or(0) % self.queues.len();
-        let queued = queued_bytes(&message);
-        if let Err(PushError::Full(message) | PushError::Closed(message)) =
-            self.queues[index].push(message, queued)
-        {
-            self.lost("full", &message);
-        }
+
+        tracing::warn!(
+            region_id = message.get_region_id(),
+            store_id = self.store_id,
+            bytes,
+            limit,
+            "raft message too large, dropped"
+        );
+        self.lost("too_long", message);
+        false
     }
 
     /// Closes the queues, so that further messages are rejected.
     pub(super) fn close(&self) {
-        self.queues.iter().for_each(ByteQueue::close);
+        for outbox in &self.outboxes {
+            outbox.queue.close();
+        }
     }
 
     /// Runs `future` until it completes or the node stops.
@@ -130,7 +147,7 @@ impl Target {
     }
 
     /// Opens a dedicated connection: streams that shared one would block each other.
-    pub(super) async fn connect(&self) -> Result<Channel, StreamError> {
+    pub(super) async fn connect(&self) -> Result<GrpcRoute, StreamError> {
         let address = self.links.addresses.address(self.store_id).await?;
         let Some(env) = self.links.env.upgrade() else {
             return Err(StreamError::Broken("the node is stopping".to_owned()));
@@ -143,7 +160,7 @@ impl Target {
             .open(&self.links.security, &address);
 
         if becomes_ready(&channel, CONNECT_MAX).await {
-            return Ok(channel);
+            return Ok(GrpcRoute { address, channel });
         }
         Err(StreamError::Broken(format!(
             "failed to connect to {address}"
@@ -191,6 +208,22 @@ impl Target {
             self.links.reports.store_unreachable(store_id);
         }
     }
+}
+
+/// Removes the messages that have the same key as the first one, and keeps their order.
+pub(super) fn take_group<K: PartialEq>(
+    messages: &mut Vec<RaftMessage>,
+    key_of: impl Fn(&RaftMessage) -> K,
+) -> Option<(K, Vec<RaftMessage>)> {
+    let key = key_of(messages.first()?);
+
+    let group = match messages.iter().all(|message| key_of(message) == key) {
+        true => std::mem::take(messages),
+        false => messages
+            .extract_if(.., |message| key_of(message) == key)
+            .collect(),
+    };
+    Some((key, group))
 }
 
 /// Returns call options with the sender's identity headers and the optional header `more`.

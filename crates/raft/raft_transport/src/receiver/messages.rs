@@ -17,6 +17,7 @@ use kvproto::raft_serverpb::{Done, RaftMessage};
 use kvproto::tikvpb::BatchRaftMessage;
 use protobuf::Message as _;
 use runtime::ByteQueue;
+use runtime::internal::with_deferred_wakeups;
 use security::internal::Caller;
 
 use super::recipient::RecipientCheck;
@@ -138,14 +139,28 @@ impl RaftReceiver {
                 // The sender has disconnected, and handles the failure on its side.
                 Err(_) => return Ok(()),
             };
-            for message in batch {
+            self.deliver(peer, batch)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn recipient(&self) -> &RecipientCheck {
+        &self.recipient
+    }
+
+    /// Passes messages to the inbox, up to the first one for another store.
+    pub(crate) fn deliver(&self, peer: &str, messages: Vec<RaftMessage>) -> Result<(), RpcStatus> {
+        // A Raft thread that woke at the first message would sync its log again for the others.
+        with_deferred_wakeups(|| {
+            for message in messages {
                 self.recipient.check(peer, &message)?;
                 metrics::raft_received();
+
                 if self.inbox.receive(message) == Err(InboxFull) {
                     metrics::raft_rejected("full");
                 }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }

@@ -12,7 +12,7 @@ use runtime::Runtime;
 pub(crate) const CLUSTER: u64 = 7;
 pub(crate) const STORE: u64 = 1;
 
-const IDENTITY: ServiceIdentity = ServiceIdentity {
+pub(crate) const IDENTITY: ServiceIdentity = ServiceIdentity {
     cluster_id: CLUSTER,
     store_id: STORE,
 };

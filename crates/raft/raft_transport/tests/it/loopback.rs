@@ -98,8 +98,18 @@ fn client_of(
     fixture: &Fixture,
     reports: Arc<dyn RaftReports>,
 ) -> (RaftClient, ShutdownTrigger) {
+    let (links, trigger) = links_to(cluster_id, fixture, reports);
+
+    (RaftClient::new(links), trigger)
+}
+
+pub(crate) fn links_to(
+    cluster_id: u64,
+    fixture: &Fixture,
+    reports: Arc<dyn RaftReports>,
+) -> (Links, ShutdownTrigger) {
     let (trigger, shutdown) = shutdown_pair();
-    let client = RaftClient::new(Links {
+    let links = Links {
         identity: ServiceIdentity {
             cluster_id,
             store_id: STORE + 1,
@@ -116,8 +126,8 @@ fn client_of(
         shutdown,
         reports,
         snapshots: Arc::new(SnapshotLimits::new(1, 0, fixture.runtime.clone())),
-    });
-    (client, trigger)
+    };
+    (links, trigger)
 }
 
 fn next(events: &mut UnboundedReceiver<Event>) -> Event {

@@ -5,6 +5,7 @@
 //! temporary reason. If DNS responds that the name does not exist, they are forgotten.
 
 use std::collections::HashMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType};
 use parking_lot::Mutex;
 use runtime::{Clock, Instant};
+use tokio::sync::Notify;
 
 /// A lookup that takes longer counts as hanging.
 const LOOKUP_MAX: Duration = Duration::from_millis(300);
@@ -19,6 +21,7 @@ const LOOKUP_MAX: Duration = Duration::from_millis(300);
 /// Like the resolver itself, this belongs to the process: its channels go to the same few hosts.
 static HOSTS: LazyLock<Mutex<HashMap<String, Host>>> = LazyLock::new(Mutex::default);
 static CLOCK: LazyLock<Clock> = LazyLock::new(Clock::system);
+static LOOKUP_ENDED: Notify = Notify::const_new();
 
 enum Lookup {
     /// The list is empty if the name does not exist.
@@ -74,6 +77,34 @@ pub fn fallback_addresses(address: &str) -> Option<Vec<SocketAddr>> {
     Some(ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect())
 }
 
+/// Returns the sockets of `address` (`host:port`), for a connection that gRPC does not make. A
+/// lookup on one of tokio's threads would hold up the shutdown while DNS hangs.
+pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let Some((name, port)) = name_and_port(address) else {
+        return Ok(vec![address.parse().map_err(io::Error::other)?]);
+    };
+
+    // This also starts a lookup.
+    if let Some(sockets) = fallback_addresses(address) {
+        return Ok(sockets);
+    }
+
+    loop {
+        let ended = LOOKUP_ENDED.notified();
+
+        if let Some(host) = HOSTS.lock().get(name)
+            && host.resolving_since.is_none()
+        {
+            return Ok(host
+                .ips
+                .iter()
+                .map(|ip| SocketAddr::new(*ip, port))
+                .collect());
+        }
+        ended.await;
+    }
+}
+
 /// Looks up the host of `address` in the background, for a later dial while DNS is down.
 #[expect(
     clippy::disallowed_methods,
@@ -95,6 +126,7 @@ pub fn remember_host(address: &str) {
     let spawned = thread.spawn(move || {
         let lookup = look_up(&name);
         HOSTS.lock().entry(name).or_default().end_lookup(lookup);
+        LOOKUP_ENDED.notify_waiters();
     });
 
     if spawned.is_err() {

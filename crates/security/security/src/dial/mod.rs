@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use grpcio::{Channel, ChannelBuilder, ConnectivityState, Deadline, Environment};
 
+pub(crate) use self::hosts::resolve;
 pub use self::hosts::{fallback_addresses, remember_host};
 pub use self::recipient::{RECIPIENT_HEADER, Recipient, WrongRecipient};
 use crate::Security;

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use access::internal::{Mode, Policy, Rights, Rule, rpc_rule};
+use access::internal::{Mode, Need, Policy, Rights, Rule, rpc_rule};
 use grpcio::{CheckResult, RpcContext, ServerBuilder, ServerChecker};
 use parking_lot::{Mutex, RwLock};
 use runtime::Clock;
@@ -200,6 +200,17 @@ impl Gate {
     pub fn http_caller(&self, identity: Identity, forwarded: Option<&[u8]>) -> Option<Caller> {
         let state = self.0.as_ref()?;
         Some(Caller::new(state, identity, forwarded, Protocol::Http))
+    }
+
+    /// Checks that the client of a link is a node. Returns `None` without TLS.
+    pub(crate) fn admit_link(&self, identity: Identity) -> Result<Option<Caller>, Rejection> {
+        let Some(state) = &self.0 else {
+            return Ok(None);
+        };
+
+        let mut caller = Caller::new(state, identity, None, Protocol::Grpc);
+        caller.require("a link", Need::NODE)?;
+        Ok(Some(caller))
     }
 
     /// Records whose plaintext `socket` carries. gRPC must get the returned socket in its place.

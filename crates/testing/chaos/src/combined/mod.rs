@@ -289,6 +289,10 @@ impl<'a> Run<'a> {
             test_support::skip::skip(test_support::skip::Missing::Mount);
         }
 
+        if released_server.is_none() {
+            cluster.check_no_link_fallback().await?;
+        }
+
         let layout = Layout::new(profile.api, &mut rng);
         if profile.has_roles {
             tenants::enforce_roles(&cluster, &layout)?;

@@ -22,6 +22,7 @@ pub(crate) fn all() -> Vec<(&'static str, Seeds)> {
         ("etcd", etcd()),
         ("frames", frames()),
         ("keys", keys()),
+        ("link", link()),
         ("lock", lock()),
         ("raw_values", raw_values()),
         ("sql_json", with_torn(named(crate::sql_seeds::json()))),
@@ -51,6 +52,19 @@ fn with_torn(mut seeds: Seeds) -> Seeds {
 
 fn ts() -> TimeStamp {
     TimeStamp::compose(1_700_000_000_000, 7)
+}
+
+fn link() -> Seeds {
+    // The size of reads, a kind, the length of the payload, the payload, and a fault.
+    named([
+        ("ping", vec![0, 0, 0, 0]),
+        ("append", vec![4, 1, 10, 8, 7, 34, 6, 8, 3, 58, 2, 16, 5, 0]),
+        ("heartbeat", [&[9, 2, 48][..], &[0; 49]].concat()),
+        ("response", [&[9, 3, 16][..], &[7; 16], &[0]].concat()),
+        ("half-sent", vec![0, 1, 2, 8, 7, 1, 0, 0, 0, 0x40]),
+        ("oversized", vec![0, 1, 2, 8, 7, 1, 1, 0, 0, 0x40]),
+        ("damaged", vec![0, 1, 2, 8, 7, 2, 17]),
+    ])
 }
 
 fn keys() -> Seeds {

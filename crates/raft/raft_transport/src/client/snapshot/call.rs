@@ -77,7 +77,7 @@ pub(super) async fn query_received(
     target: &Target,
     message: &RaftMessage,
 ) -> Result<(TikvClient, Received), Failure> {
-    let client = TikvClient::new(target.connect().await?);
+    let client = TikvClient::new(target.connect().await?.channel);
     let (mut sender, end) = open(target, &client, Some(SnapshotPart::Ask))?;
     let mut chunk = SnapshotChunk::default();
     chunk.set_message(message.clone());

@@ -135,7 +135,7 @@ impl<R: Read + Seek + Send> Transfer<'_, R> {
     }
 
     async fn begin(&mut self) -> Result<(), Failure> {
-        let client = TikvClient::new(self.target.connect().await?);
+        let client = TikvClient::new(self.target.connect().await?.channel);
         self.send(&client, 0).await
     }
 

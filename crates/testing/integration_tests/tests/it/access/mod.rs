@@ -6,6 +6,7 @@ mod changes;
 mod http_api;
 mod java;
 mod keys;
+mod links;
 mod locks;
 mod pd;
 mod site;

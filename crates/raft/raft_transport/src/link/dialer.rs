@@ -1,0 +1,231 @@
+//! Opens the link for one stream, which meanwhile sends over gRPC.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use grpcio::{Channel, Client, RpcStatusCode};
+use parking_lot::Mutex;
+use runtime::Instant;
+use security::internal::connect_link;
+
+use super::connection::LinkReader;
+use super::fallback::Fallback;
+use super::handshake::{HANDSHAKE_MAX, Hello, Keepalive, OFFER, Offer, read_verdict};
+use super::threads::LinkThreads;
+use crate::client::{Links, call_option};
+use crate::identity::TARGET_HEADER;
+
+/// A dialer receives only pings and the responses to heartbeats.
+const RESPONSE_BYTES_MAX: usize = 1 << 10;
+
+/// The pause before the second attempt. It doubles with each further one.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// From this pause on, a stream whose links keep breaking is reported.
+const REPORTED_PAUSE: Duration = Duration::from_secs(3);
+
+/// A gRPC channel to another server.
+#[derive(Clone)]
+pub(crate) struct GrpcRoute {
+    pub(crate) address: String,
+    pub(crate) channel: Channel,
+}
+
+/// Opens one link after another to the same server.
+pub(crate) struct Dialer {
+    store_id: u64,
+    links: Arc<Links>,
+    threads: Arc<LinkThreads>,
+    backoff: Mutex<Backoff>,
+}
+
+enum NoOffer {
+    /// The server has responded, with this reason.
+    Declined(String),
+    Unreachable,
+}
+
+impl Dialer {
+    pub(crate) fn new(store_id: u64, links: &Arc<Links>, threads: &Arc<LinkThreads>) -> Arc<Self> {
+        Arc::new(Dialer {
+            store_id,
+            links: links.clone(),
+            threads: threads.clone(),
+            backoff: Mutex::default(),
+        })
+    }
+
+    /// Tries in the background until a link is open, and lets `serve` read it. The task ends with
+    /// the link, or if gRPC fails too. Dropping the result ends the task and closes the link.
+    pub(crate) fn start<F>(
+        self: &Arc<Self>,
+        route: GrpcRoute,
+        serve: impl FnOnce(LinkReader) -> F + Send + 'static,
+    ) -> LinkTask
+    where
+        F: Future<Output = ()> + Send,
+    {
+        let dialer = self.clone();
+        let serving = async move {
+            if let Some(reader) = dialer.until_open(route).await {
+                serve(reader).await;
+            }
+        };
+
+        let (running, dropped) = oneshot::channel();
+        let spawned = self.threads.spawn(async move {
+            tokio::select! {
+                biased;
+                () = serving => {}
+                _ = dropped => {}
+            }
+        });
+
+        if let Err(error) = spawned {
+            tracing::debug!(%error, "failed to start the thread for links");
+        }
+        LinkTask(running)
+    }
+
+    async fn until_open(&self, route: GrpcRoute) -> Option<LinkReader> {
+        let runtime = &self.links.runtime;
+        let mut fallback = None;
+
+        loop {
+            let offer = match self.request_offer(&route.channel).await {
+                Ok(offer) => offer,
+                Err(NoOffer::Unreachable) => {
+                    // This paces an owner that starts the next task at once.
+                    runtime.timer.sleep(PAUSE_MIN).await;
+                    return None;
+                }
+                Err(NoOffer::Declined(reason)) => {
+                    fallback = Some(self.fallback(reason));
+                    runtime.timer.sleep(PAUSE_MAX).await;
+                    continue;
+                }
+            };
+
+            let pause = self.backoff.lock().next(offer.token, runtime.clock.now());
+            if pause >= REPORTED_PAUSE && fallback.is_none() {
+                fallback.replace(self.fallback("its links keep breaking".to_owned()));
+            }
+            runtime.timer.sleep(pause).await;
+
+            let address = offer.address(&route.address);
+            let opening = self.open(&address, offer.token);
+            let error = match runtime.timer.timeout(HANDSHAKE_MAX, opening).await {
+                Ok(Ok(reader)) => return Some(reader),
+                Ok(Err(error)) => error,
+                Err(_) => io::ErrorKind::TimedOut.into(),
+            };
+            fallback = Some(self.fallback(format!("no link to {address}: {error}")));
+        }
+    }
+
+    fn fallback(&self, reason: String) -> Fallback {
+        let server = format!("{} {}", self.links.addresses.kind(), self.store_id);
+
+        Fallback::new(server, reason)
+    }
+
+    async fn request_offer(&self, channel: &Channel) -> Result<Offer, NoOffer> {
+        let call = async {
+            let target = self.store_id.to_string();
+            let option = call_option(self.links.identity, Some((TARGET_HEADER, &target)))?;
+
+            let client = Client::new(channel.clone());
+            client
+                .unary_call_async(&OFFER, &Vec::new(), option.timeout(HANDSHAKE_MAX))?
+                .await
+        };
+
+        let declined = |reason: &str| NoOffer::Declined(reason.to_owned());
+        match call.await {
+            Ok(bytes) => {
+                Offer::from_bytes(&bytes).ok_or_else(|| declined("its offer is malformed"))
+            }
+            Err(grpcio::Error::RpcFailure(status)) => Err(match status.code() {
+                RpcStatusCode::UNIMPLEMENTED => declined("it runs TiKV or an earlier release"),
+                RpcStatusCode::UNAVAILABLE
+                | RpcStatusCode::DEADLINE_EXCEEDED
+                | RpcStatusCode::CANCELLED => NoOffer::Unreachable,
+                _ => declined(status.message()),
+            }),
+            Err(_) => Err(NoOffer::Unreachable),
+        }
+    }
+
+    async fn open(&self, address: &str, token: u128) -> io::Result<LinkReader> {
+        let settings = &self.links.settings;
+        let keepalive = Keepalive::new(settings.keepalive_time, settings.keepalive_timeout);
+
+        let mut stream = connect_link(&self.links.security, address).await?;
+        Hello { token, keepalive }.write(&mut *stream).await?;
+        read_verdict(&mut *stream).await?;
+
+        Ok(LinkReader::open(
+            stream,
+            keepalive,
+            RESPONSE_BYTES_MAX,
+            &self.links.runtime,
+        ))
+    }
+}
+
+/// The task of [`Dialer::start`].
+pub(crate) struct LinkTask(oneshot::Sender<()>);
+
+impl LinkTask {
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.is_canceled()
+    }
+}
+
+/// Spaces the attempts, including those that succeed. If a network breaks each link soon after its
+/// handshake, the stream then spends most of its time on gRPC.
+#[derive(Default)]
+struct Backoff {
+    pause: Duration,
+    /// The token and the time of the last attempt.
+    last_attempt: Option<(u128, Instant)>,
+}
+
+impl Backoff {
+    /// Returns the pause before the next attempt. A new token shows that the server has restarted,
+    /// which explains the end of the last link.
+    fn next(&mut self, token: u128, now: Instant) -> Duration {
+        self.pause = match self.last_attempt {
+            Some((last_token, at)) if last_token == token && now < at + PAUSE_MAX => {
+                (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+            }
+            _ => Duration::ZERO,
+        };
+
+        self.last_attempt = Some((token, now + self.pause));
+        self.pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::VirtualClock;
+
+    use super::*;
+
+    #[test]
+    fn backoff_grows_until_a_link_lasts_or_the_server_restarts() {
+        let clock = VirtualClock::new();
+        let mut backoff = Backoff::default();
+
+        let attempts = [(1, 0), (1, 1), (1, 13), (1, 60), (1, 1), (2, 1)];
+        let pauses = attempts.map(|(token, seconds_later)| {
+            clock.advance(Duration::from_secs(seconds_later));
+            backoff.next(token, clock.now()).as_millis()
+        });
+
+        assert_eq!(pauses, [0, 100, 200, 0, 100, 0]);
+    }
+}

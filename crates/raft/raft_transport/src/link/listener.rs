@@ -1,0 +1,252 @@
+//! Offers and accepts links, and passes their frames to the inbox and to store liveness.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use futures::FutureExt as _;
+use grpcio::{RpcContext, RpcStatus, RpcStatusCode, Service, ServiceBuilder, UnarySink};
+use liveness::Liveness;
+use runtime::{Runtime, Shutdown};
+use security::internal::{Caller, IncomingLink};
+use tokio::sync::Semaphore;
+
+use super::connection::{Link, LinkReader, ReadError};
+use super::frame::{BUFFER_BYTES_MAX, Frame};
+use super::handshake::{HANDSHAKE_MAX, Hello, LinkPort, OFFER, Offer, write_verdict};
+use super::threads::LinkThreads;
+use crate::client::streams_per_store;
+use crate::identity::ServiceIdentity;
+use crate::metrics;
+use crate::receiver::{RaftInbox, RaftReceiver, unless_revoked};
+
+/// The connections that have not presented a token yet. Further ones are closed.
+const HANDSHAKES_MAX: usize = 64;
+
+/// The dependencies and limits of a [`LinkListener`].
+pub struct ListenerOptions {
+    /// The identity of this server.
+    pub identity: ServiceIdentity,
+    /// The port to offer, or why there is none.
+    pub port: Result<LinkPort, String>,
+    /// Receives the Raft messages.
+    pub inbox: Arc<dyn RaftInbox>,
+    /// Responds to liveness heartbeats.
+    pub liveness: Option<Arc<Liveness>>,
+    /// The size of the largest message.
+    pub message_bytes_max: usize,
+    /// Bounds the large, incomplete frames of all links together.
+    pub memory_quota: u64,
+    /// Clock, timers and threads.
+    pub runtime: Runtime,
+    /// Closes all links.
+    pub shutdown: Shutdown,
+}
+
+/// The receiving end of a server's links.
+///
+/// The links do not keep it alive. Its inbox may hold an engine, which must close with the server.
+pub struct LinkListener {
+    options: ListenerOptions,
+    token: u128,
+    receiver: RaftReceiver,
+    threads: LinkThreads,
+    handshakes: Arc<Semaphore>,
+    /// The part of the memory quota that is in use.
+    buffered_bytes: Arc<AtomicU64>,
+}
+
+impl LinkListener {
+    /// Creates a listener. It binds no port: the owner of one calls [`accept`](Self::accept).
+    #[must_use]
+    pub fn new(options: ListenerOptions) -> Arc<LinkListener> {
+        metrics::register_links();
+
+        let mut token = [0; size_of::<u128>()];
+        options.runtime.rng.fill(&mut token);
+
+        Arc::new(LinkListener {
+            token: u128::from_be_bytes(token),
+            receiver: RaftReceiver::new(options.inbox.clone(), options.identity),
+            threads: LinkThreads::new(
+                "link-in",
+                streams_per_store(),
+                &options.runtime,
+                &options.shutdown,
+            ),
+            handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            buffered_bytes: Arc::default(),
+            options,
+        })
+    }
+
+    /// Returns the gRPC service that makes the offers.
+    #[must_use]
+    pub fn offer_service(self: &Arc<Self>) -> Service {
+        let listener = self.clone();
+        let handler = move |ctx: RpcContext<'_>, _request, sink: UnarySink<Vec<u8>>| {
+            let responding = match listener.offer(&ctx) {
+                Ok(offer) => sink.success(offer.to_bytes()),
+                Err(status) => sink.fail(status),
+            };
+            ctx.spawn(responding.map(drop));
+        };
+
+        ServiceBuilder::new()
+            .add_unary_handler(&OFFER, handler)
+            .build()
+    }
+
+    fn offer(&self, ctx: &RpcContext<'_>) -> Result<Offer, RpcStatus> {
+        let recipient = self.receiver.recipient();
+        recipient.check_stream(&ctx.peer(), ctx.request_headers())?;
+
+        let declined = |reason| RpcStatus::with_message(RpcStatusCode::FAILED_PRECONDITION, reason);
+        Ok(Offer {
+            port: self.options.port.clone().map_err(declined)?,
+            token: self.token,
+        })
+    }
+
+    /// Serves a connection that begins like a link. It does not block.
+    pub fn accept(self: &Arc<Self>, incoming: IncomingLink) -> io::Result<()> {
+        let slot = self.handshakes.clone().try_acquire_owned();
+        let slot = slot.map_err(|_| io::Error::other("too many handshakes of links"))?;
+
+        let peer = incoming.address.to_string();
+        let handshake = self.handshake(incoming);
+        let timer = self.options.runtime.timer.clone();
+        let listener = Arc::downgrade(self);
+        let buffered_bytes = self.buffered_bytes.clone();
+
+        self.threads.spawn(async move {
+            let accepted = timer.timeout(HANDSHAKE_MAX, handshake).await;
+            drop(slot);
+
+            match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Ok((reader, caller)) => {
+                    let usage = Usage::new(buffered_bytes);
+                    unless_revoked(caller, serve(listener, reader, usage, &peer)).await;
+                }
+                Err(error) => tracing::debug!(peer, %error, "rejected a link"),
+            }
+        })
+    }
+
+    fn handshake(
+        &self,
+        incoming: IncomingLink,
+    ) -> impl Future<Output = io::Result<(LinkReader, Option<Caller>)>> + use<> {
+        let token = self.token;
+        let message_bytes_max = self.options.message_bytes_max;
+        let runtime = self.options.runtime.clone();
+
+        async move {
+            let (mut stream, admission) = incoming.adopt()?;
+            let hello = Hello::read(&mut *stream).await?;
+
+            let admission = admission.and_then(|caller| match hello.token == token {
+                true => Ok(caller),
+                false => Err("this port belongs to another server".to_owned()),
+            });
+            write_verdict(&mut *stream, admission.as_ref().err().map(String::as_str)).await?;
+            let caller = admission.map_err(io::Error::other)?;
+
+            let reader = LinkReader::open(stream, hello.keepalive, message_bytes_max, &runtime);
+            Ok((reader, caller))
+        }
+    }
+
+    /// Handles the frames of one read. An error closes the link.
+    fn deliver(&self, frames: &mut Vec<Frame>, link: &Link, peer: &str) -> Result<(), RpcStatus> {
+        let mut messages = Vec::with_capacity(frames.len());
+
+        for frame in frames.drain(..) {
+            match (frame, &self.options.liveness) {
+                (Frame::Ping, _) => {}
+                (Frame::Raft(message), _) => messages.push(message),
+                (Frame::Heartbeat(heartbeat), Some(liveness)) => {
+                    let now = self.options.runtime.clock.now();
+                    let response = liveness.handle_heartbeat(&heartbeat, now);
+
+                    // Responses are matched by their order, so none may be left out.
+                    if !link.send([Frame::HeartbeatResponse(response)]) {
+                        return Err(RpcStatus::new(RpcStatusCode::UNAVAILABLE));
+                    }
+                }
+                (Frame::Heartbeat(_), None) | (Frame::HeartbeatResponse(_), _) => {
+                    let reason = "unexpected frame of store liveness".to_owned();
+                    return Err(self.receiver.recipient().malformed(peer, reason));
+                }
+            }
+        }
+
+        self.receiver.deliver(peer, messages)
+    }
+}
+
+/// Reads a link until it ends.
+async fn serve(listener: Weak<LinkListener>, mut reader: LinkReader, mut usage: Usage, peer: &str) {
+    let mut frames = Vec::new();
+
+    loop {
+        let read = reader.read(&mut frames).await;
+        let Some(listener) = listener.upgrade() else {
+            return;
+        };
+
+        if let Err(ReadError::BadFrame(error)) = &read {
+            listener
+                .receiver
+                .recipient()
+                .malformed(peer, error.to_string());
+        }
+        if read.is_err() || listener.deliver(&mut frames, reader.link(), peer).is_err() {
+            return;
+        }
+
+        if !usage.fits(reader.pending_bytes(), listener.options.memory_quota) {
+            return metrics::raft_rejected("memory");
+        }
+    }
+}
+
+/// Counts one link, and its part of the memory quota.
+struct Usage {
+    total_bytes: Arc<AtomicU64>,
+    own_bytes: u64,
+}
+
+impl Usage {
+    fn new(total_bytes: Arc<AtomicU64>) -> Usage {
+        metrics::LINKS.inc();
+
+        Usage {
+            total_bytes,
+            own_bytes: 0,
+        }
+    }
+
+    /// Charges an incomplete frame. A small one is free, so heartbeats pass under any pressure.
+    fn fits(&mut self, pending_bytes: usize, quota: u64) -> bool {
+        let bytes = pending_bytes.saturating_sub(BUFFER_BYTES_MAX) as u64;
+        if bytes == self.own_bytes {
+            return true;
+        }
+
+        self.total_bytes
+            .fetch_sub(self.own_bytes, Ordering::Relaxed);
+        let others = self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.own_bytes = bytes;
+
+        bytes == 0 || others + bytes <= quota
+    }
+}
+
+impl Drop for Usage {
+    fn drop(&mut self) {
+        self.total_bytes
+            .fetch_sub(self.own_bytes, Ordering::Relaxed);
+        metrics::LINKS.dec();
+    }
+}

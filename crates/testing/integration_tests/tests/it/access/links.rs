@@ -1,0 +1,109 @@
+//! Links between servers with TLS and roles, and what an operator sees of them.
+
+use std::net::SocketAddr;
+
+use test_cluster::{PollPauses, Trust, pd_api};
+use test_tools::tier::time_limit;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::site::{ROOT, Site, TIMEOUT};
+use crate::failures::eventually;
+
+/// Waits until a gauge of a server has a wanted value.
+async fn until_gauge(site: &Site, server: usize, name: &str, is_wanted: impl Fn(u64) -> bool) {
+    let status = site.servers[server].status_address();
+    let trust = site.trust(ROOT);
+
+    let polling = async {
+        let mut pauses = PollPauses::start();
+
+        loop {
+            let metrics = trust.get(status, "/metrics").await.unwrap().body;
+            let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+            if is_wanted(value.unwrap().trim().parse().unwrap()) {
+                return;
+            }
+            pauses.pause().await;
+        }
+    };
+    let reached = tokio::time::timeout(time_limit(TIMEOUT), polling).await;
+    assert!(reached.is_ok(), "{name}: {}", site.servers[server].log());
+}
+
+/// Returns the verdict on a hello whose token and keepalive are zeros.
+async fn verdict(trust: &Trust, address: SocketAddr) -> String {
+    let mut preface = *b"\xf7link1\r\n";
+
+    let mut stream = trust.connect(address).await.unwrap();
+    stream
+        .write_all(&[&preface[..], &[0; 24]].concat())
+        .await
+        .unwrap();
+    stream.read_exact(&mut preface).await.unwrap();
+
+    let mut text = vec![0; stream.read_u16().await.unwrap().into()];
+    stream.read_exact(&mut text).await.unwrap();
+    String::from_utf8(text).unwrap()
+}
+
+#[tokio::test]
+async fn only_nodes_open_links() {
+    let mut site = Site::start(1, "").await;
+    site.enforce(&[]);
+    for _ in 0..2 {
+        let server = site.server("node", "").start().await.unwrap();
+        site.servers.push(server);
+    }
+    site.until_replicated().await;
+
+    // Both others send it Raft messages, liveness heartbeats and the messages of PD's group.
+    until_gauge(&site, 0, "tikv_server_links", |links| links >= 6).await;
+    until_gauge(&site, 0, "tikv_server_link_fallbacks", |streams| {
+        streams == 0
+    })
+    .await;
+
+    let admin = site.trust(ROOT);
+    let pd = pd_api::Endpoint {
+        address: site.pd_address(0),
+        trust: Some(&admin),
+    };
+    let leader = pd_api::get(pd, "leader").await.unwrap();
+    let peer_url = leader["peer_urls"][0].as_str().unwrap();
+    let peer_port = peer_url.trim_start_matches("https://").parse().unwrap();
+    let status_port = site.servers[0].status_address();
+
+    for address in [status_port, peer_port] {
+        let for_admin = verdict(&admin, address).await;
+        assert!(for_admin.contains("permission denied"), "{for_admin}");
+
+        let for_node = verdict(&site.trust("node"), address).await;
+        assert_eq!(for_node, "this port belongs to another server");
+    }
+
+    let [ca, ..] = site.files(ROOT);
+    let for_stranger = verdict(&Trust::anonymous(&ca).unwrap(), status_port).await;
+    assert!(
+        for_stranger.contains("client certificate"),
+        "{for_stranger}"
+    );
+}
+
+#[tokio::test]
+async fn store_without_links_replicates_over_grpc_and_is_named_by_status() {
+    let mut site = Site::start(2, "").await;
+    let server = site.server("node", "[server]\nenable-links = false");
+    site.servers.push(server.start().await.unwrap());
+    site.until_replicated().await;
+
+    until_gauge(&site, 0, "tikv_server_link_fallbacks", |streams| {
+        streams > 0
+    })
+    .await;
+
+    let is_named = || {
+        let printed = site.ctl(ROOT, "status").stdout;
+        String::from_utf8_lossy(&printed).contains("it has server.enable-links = false")
+    };
+    eventually("a note on the fallback", is_named).await;
+}
