@@ -30,5 +30,5 @@ pub use progress::Progress;
 pub use report::{Amendment, Machine, Report, Saved, table};
 pub use sample::{Percentiles, Sample};
 pub use scenario::{Line, Run, SCENARIOS, Scenario, Target, Verdict, run_scenario};
-pub use target::Alone;
+pub use target::{Alone, serve_cached_gets};
 pub use window::Timing;

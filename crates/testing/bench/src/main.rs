@@ -65,6 +65,9 @@ enum Command {
     /// Run a server without replication, as the baseline for the cost of Raft
     #[command(hide = true)]
     ServeAlone(bench::Alone),
+    /// Read from a store in this process, as often as the standard input asks for it
+    #[command(hide = true)]
+    CachedGets,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -106,8 +109,10 @@ fn main() -> ExitCode {
 }
 
 fn run(flags: Flags) -> anyhow::Result<()> {
-    if let Some(Command::ServeAlone(alone)) = flags.command {
-        return alone.serve();
+    match flags.command {
+        Some(Command::ServeAlone(alone)) => return alone.serve(),
+        Some(Command::CachedGets) => return bench::serve_cached_gets(),
+        None => {}
     }
     if flags.list {
         for scenario in SCENARIOS {

@@ -50,6 +50,28 @@ impl Estimate {
         }
     }
 
+    /// Returns the geometric mean of independent estimates, each of at least two rounds.
+    pub(crate) fn mean_of(parts: &[Estimate]) -> Estimate {
+        let count = parts.len() as f64;
+        let quantile = |freedom: usize| T_QUANTILES[freedom.min(T_QUANTILES.len()) - 1];
+
+        let variance_of =
+            |part: &Estimate| (part.margin.ln_1p() / quantile(part.rounds - 1)).powi(2);
+        let variance: f64 = parts.iter().map(variance_of).sum();
+
+        // Welch and Satterthwaite: a noisy part leaves fewer degrees of freedom than their sum.
+        let weight_of = |part: &Estimate| variance_of(part).powi(2) / (part.rounds - 1) as f64;
+        let freedom = variance.powi(2) / parts.iter().map(weight_of).sum::<f64>();
+        let freedom = (freedom.round() as usize).max(1);
+
+        let values: Vec<f64> = parts.iter().map(|part| part.value).collect();
+        Estimate {
+            value: Estimate::of(&values).value,
+            margin: (quantile(freedom) * variance.sqrt() / count).exp_m1(),
+            rounds: parts.iter().map(|part| part.rounds).sum(),
+        }
+    }
+
     /// Returns the lower and the upper end of the interval.
     pub(crate) fn interval(self) -> (f64, f64) {
         let factor = 1.0 + self.margin;
@@ -124,5 +146,20 @@ mod tests {
             let (low, high) = Estimate::of(values).interval();
             assert!(low < 4.0 && high > 5.0 && high.is_finite(), "{values:?}");
         }
+    }
+
+    #[test]
+    fn mean_of_estimates_pools_their_rounds() {
+        let low = Estimate::of(&[0.9, 1.0, 1.0, 1.0 / 0.9]);
+        let high = Estimate { value: 4.0, ..low };
+
+        let alone = Estimate::mean_of(&[low]);
+        assert!((alone.margin - low.margin).abs() < 1e-9);
+
+        // Half of the standard error, and the quantile for 12 degrees of freedom instead of 3.
+        let mean = Estimate::mean_of(&[low, high, low, high]);
+        let narrowing = mean.margin.ln_1p() / low.margin.ln_1p();
+        assert!((mean.value - 2.0).abs() < 1e-9);
+        assert!((narrowing - 0.5 * 2.935 / 5.392).abs() < 1e-9);
     }
 }

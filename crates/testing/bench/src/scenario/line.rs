@@ -112,6 +112,14 @@ impl Line {
         line.remark(details)
     }
 
+    /// Sets a ratio whose verdict depends on its estimate alone. The remark has the interval.
+    pub(crate) fn judged_by(self, estimate: Estimate) -> Line {
+        let (low, high) = estimate.interval();
+        let remark = format!("{low:.2} to {high:.2} in {}{ROUNDS}", estimate.rounds);
+
+        self.value(estimate.value, "").remark(remark)
+    }
+
     /// Appends to the remark.
     pub(crate) fn remark(mut self, remark: impl Into<String>) -> Line {
         let remark = remark.into();

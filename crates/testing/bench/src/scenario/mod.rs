@@ -9,6 +9,7 @@ mod counts;
 mod experiment;
 mod failover;
 mod feed_latency;
+mod get_scaling;
 mod http_api;
 mod line;
 mod loads;
@@ -20,6 +21,7 @@ mod reads;
 mod region_layer;
 mod regions;
 mod release;
+mod release_cpu;
 mod replication;
 mod rivals;
 mod security;
@@ -64,6 +66,36 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "counts",
         about: "instructions, allocations, system calls and context switches per request",
         run: counts::counts,
+    },
+    Scenario {
+        name: "get-scaling",
+        about: "cached gets of two threads in one process, against one thread and two processes",
+        run: get_scaling::get_scaling,
+    },
+    Scenario {
+        name: "same-build",
+        about: "go-ycsb on two clusters of this build, which shows the error of the method",
+        run: release_cpu::against_itself,
+    },
+    Scenario {
+        name: "release-cpu",
+        about: "CPU per operation under go-ycsb, against the last release",
+        run: release_cpu::all_workloads,
+    },
+    Scenario {
+        name: "release-cpu-pools",
+        about: "the same for A and C, with the thread settings of 8 cores",
+        run: release_cpu::threads_of_8_cores,
+    },
+    Scenario {
+        name: "release-cpu-tls",
+        about: "the same for A, with TLS",
+        run: release_cpu::tls,
+    },
+    Scenario {
+        name: "follower-reads",
+        about: "CPU of a follower read, against the last release",
+        run: region_layer::follower_reads,
     },
     Scenario {
         name: "ycsb",

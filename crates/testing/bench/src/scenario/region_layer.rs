@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::line::{Line, Target};
+use super::release::{NOT_SET, released_server};
 use crate::client::Connections;
 use crate::lab::{Lab, Load};
 use crate::load::{self, Batched};
@@ -40,6 +41,33 @@ fn gets(name: &str, tikv: &Rc<Tikv>, to: &Connections, keyspace: Keyspace) -> Lo
     })
 }
 
+/// At or below the safe timestamp, a follower would need no read index.
+fn by_read_index(keyspace: &Keyspace) -> Keyspace {
+    keyspace
+        .with_context(|context| context.set_replica_read(true))
+        .reading_at(u64::MAX)
+}
+
+/// go-ycsb cannot read from followers, so this is our own load.
+pub(super) fn follower_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
+    let what = "3 nodes: CPU of all servers per batched follower read ÷ the last release";
+    let line = at_most("follower-reads", what, 0.6);
+    let Some(released) = released_server() else {
+        return Ok(vec![line.remark(NOT_SET)]);
+    };
+
+    let start = |name, program| {
+        let tikv = Rc::new(Tikv::start_three_of(&lab.tokio, &lab.env, program)?);
+        let (follower, keyspace) = tikv.follower(&lab.env)?;
+
+        anyhow::Ok(gets(name, &tikv, &follower, by_read_index(&keyspace)))
+    };
+    let ours = start("follower read", None)?;
+    let theirs = start("follower read, last release", Some(&released))?;
+
+    Ok(vec![lab.compare(line, &ours, &theirs, cpu)?])
+}
+
 pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let tikv = Rc::new(lab.progress.during(
         "start three servers and load them",
@@ -53,10 +81,7 @@ pub(super) fn replica_reads(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
         &tikv.connections,
         tikv.keyspace.clone(),
     );
-    // At or below the safe timestamp, a follower would need no read index.
-    let indexed = keyspace
-        .with_context(|it| it.set_replica_read(true))
-        .reading_at(u64::MAX);
+    let indexed = by_read_index(&keyspace);
     let stale = keyspace.with_context(|it| it.set_stale_read(true));
     let rows = [("follower read", indexed, 1.5), ("stale read", stale, 1.05)];
     let compare = |(name, keyspace, goal)| {

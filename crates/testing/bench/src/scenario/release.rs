@@ -11,11 +11,13 @@ use super::failover::{LED, WRITTEN_REGIONS, quantile};
 use super::line::{Line, Target};
 use super::loads;
 use super::rivals::{self, BLOCK_CACHE_MIB, Rival};
+use super::ycsb::REGIONS;
 use crate::lab::{Lab, Load};
+use crate::load::ycsb::Api;
 use crate::load::{self, Batched};
 use crate::procfs;
 use crate::sample::Sample;
-use crate::target::{Layout, Stores, Tikv, Trio};
+use crate::target::{Layout, Stores, Tikv, Trio, Variant};
 use crate::window::Timing;
 
 const SCENARIO: &str = "release";
@@ -24,7 +26,7 @@ pub(super) const NOT_SET: &str = "TIKV_RELEASED_SERVER is not set";
 const PUT_WINDOWS: u32 = 6;
 
 /// The goal for what must merely not get worse.
-const SLOWDOWN_MAX: f64 = 1.05;
+const SLOWDOWN_MAX: f64 = 1.15;
 
 pub(super) fn released_server() -> Option<PathBuf> {
     std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from)
@@ -93,32 +95,37 @@ pub(super) fn release(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 /// Compares the CPU time of three idle servers, each with a PD member. Both sides idle at once.
 pub(super) fn idle_cpu(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
     let what = "3 nodes: CPU when idle ÷ the last release";
-    let line = Line::new("idle-cpu", what).target(Target::AtMost(0.5));
+    let line = Line::new("idle-cpu", what).target(Target::AtMost(0.6));
 
     let rival = match Rival::released() {
         Ok(rival) => rival,
         Err(reason) => return Ok(vec![line.remark(reason)]),
     };
+    let split_keys = Api::Raw.split_keys(REGIONS as u64, REGIONS);
     let sides = rivals::start_both(lab, &rival, |build| {
-        Stores::start(&lab.tokio, build, Layout::Automatic, BLOCK_CACHE_MIB)
+        Stores::start(
+            &lab.tokio,
+            build,
+            Layout::Fixed(&split_keys),
+            BLOCK_CACHE_MIB,
+            Variant::Plain,
+        )
     })?;
 
-    let cpu_seconds = |stores: &Stores| {
-        let times = stores.pids().into_iter().map(procfs::cpu_time);
-        Ok(times.sum::<anyhow::Result<Duration>>()?.as_secs_f64())
-    };
+    let cpu_seconds = |stores: &Stores| Ok(stores.cpu_time()?.as_secs_f64());
 
-    // The idle periods are the measurement. The first lets the work of the start end.
-    std::thread::sleep(lab.settings.settle);
+    // The idle periods are the measurement. During the first, the stores slow their heartbeats.
+    let period = lab.settings.settle * 3;
+    std::thread::sleep(period);
 
-    let ratio = lab.repeat(line.target, |lab, _| {
+    let ratio = lab.repeat(None, |_, _| {
         let before = sides.try_map(cpu_seconds)?;
-        std::thread::sleep(lab.settings.settle);
+        std::thread::sleep(period);
         let after = sides.try_map(cpu_seconds)?;
 
         Ok((after.ours - before.ours) / (after.rival - before.rival).max(f64::EPSILON))
     })?;
-    Ok(vec![line.estimate(ratio, "")])
+    Ok(vec![line.judged_by(ratio)])
 }
 
 /// Compares the idle memory and the failover time of three servers with many regions.

@@ -133,34 +133,36 @@ pub(super) fn start_both<T>(
 pub(super) struct Cost {
     pub(super) sample: Sample,
     pub(super) counts: Counts,
+    /// The part of the CPU time that flushes and compactions have taken.
+    background: Duration,
 }
 
 impl Cost {
-    /// Runs `work`. Its cost includes the flushes and compactions that go on after it, but not the
-    /// idle time of the other threads meanwhile.
+    /// Runs `work`. Its cost includes all flushes and compactions since the cluster's last work,
+    /// and those that go on after this one, but not the idle time of the other threads meanwhile.
     fn of(
         stores: &Stores,
         work: impl FnOnce() -> anyhow::Result<Completed>,
     ) -> anyhow::Result<Cost> {
         let pids = stores.pids();
-        let total = |cpu_time: fn(u32) -> anyhow::Result<Duration>| {
-            let times = pids.iter().map(|pid| cpu_time(*pid));
-            times.sum::<anyhow::Result<Duration>>()
-        };
 
+        let background_before = stores.take_background_cpu()?;
         let counts_before = Counts::of(&pids)?;
-        let cpu_before = total(procfs::cpu_time)?;
+        let cpu_before = stores.cpu_time()?;
         let began = Instant::now();
 
         let completed = work()?;
 
         let elapsed = began.elapsed();
-        let cpu_during = total(procfs::cpu_time)? - cpu_before;
+        let cpu_during = stores.cpu_time()? - cpu_before;
+        let background_during = stores.take_background_cpu()?;
         let switches = Counts::of(&pids)?.since(counts_before).context_switches;
 
-        let rocksdb_cpu_before = total(procfs::rocksdb_cpu_time)?;
-        procfs::until_compactions_end(&pids)?;
-        let cpu_after = total(procfs::rocksdb_cpu_time)?.saturating_sub(rocksdb_cpu_before);
+        // They would slow the other side down.
+        if !background_during.is_zero() {
+            procfs::until_compactions_end(&pids)?;
+        }
+        let cpu_outside = background_before + stores.take_background_cpu()?;
 
         let counts = Counts {
             context_switches: switches,
@@ -170,18 +172,26 @@ impl Cost {
             seconds: elapsed.as_secs_f64(),
             ops: completed.ops,
             items: completed.ops,
-            server_cpu_us: Some((cpu_during + cpu_after).as_secs_f64() * 1e6),
+            server_cpu_us: Some((cpu_during + cpu_outside).as_secs_f64() * 1e6),
             latency_us: Percentiles {
                 p99: completed.p99_us,
                 ..Percentiles::default()
             },
             ..Sample::default()
         };
-        Ok(Cost { sample, counts })
+        Ok(Cost {
+            sample,
+            counts,
+            background: background_during + cpu_outside,
+        })
     }
 
     fn cpu_us(&self) -> f64 {
         self.sample.server_cpu_us.unwrap_or(f64::NAN)
+    }
+
+    fn background_us(&self) -> f64 {
+        self.background.as_secs_f64() * 1e6
     }
 
     fn ops_per_cpu_second(&self) -> f64 {
@@ -256,6 +266,7 @@ impl<T> Work<'_, T> {
         let theirs = per_operation(rounds.iter().map(|costs| &costs.rival));
 
         Ok(Comparison {
+            name: self.name.to_owned(),
             line: line
                 .estimate(efficiency, "")
                 .remark(format!("{ours} against {theirs}")),
@@ -266,11 +277,34 @@ impl<T> Work<'_, T> {
 
 /// The result of [`Work::compare`].
 pub(super) struct Comparison {
+    /// That of the work.
+    pub(super) name: String,
     pub(super) line: Line,
     rounds: Vec<Both<Cost>>,
 }
 
 impl Comparison {
+    /// Returns the ratio of the server CPU time for an operation.
+    ///
+    /// A flush falls into one round, but all rounds have caused it. So each side's background work
+    /// is spread over its rounds.
+    pub(super) fn cpu_ratio(&self) -> Estimate {
+        let per_round = |side: fn(&Both<Cost>) -> &Cost| {
+            let costs = self.rounds.iter().map(side);
+            let background_us: f64 = costs.clone().map(Cost::background_us).sum();
+            let share_us = background_us / self.rounds.len() as f64;
+
+            costs.map(move |cost| {
+                let cpu_us = cost.cpu_us() - cost.background_us() + share_us;
+                cpu_us.max(1.0) / cost.sample.ops as f64
+            })
+        };
+
+        let pairs = per_round(|costs| &costs.ours).zip(per_round(|costs| &costs.rival));
+        let ratios: Vec<f64> = pairs.map(|(ours, theirs)| ours / theirs).collect();
+        Estimate::of(&ratios)
+    }
+
     /// Returns the ratio of another metric in the same rounds.
     pub(super) fn estimate(&self, metric: fn(&Sample) -> f64) -> Estimate {
         let ratio = |costs: &Both<Cost>| costs.ratio(|cost| metric(&cost.sample));

@@ -9,9 +9,9 @@ use crate::load::ycsb::{Api, Workload, Ycsb};
 use crate::procfs;
 use crate::sample::Sample;
 use crate::sequential::Estimate;
-use crate::target::{Layout, Stores};
+use crate::target::{Layout, Stores, Variant};
 
-const REGIONS: usize = 12;
+pub(super) const REGIONS: usize = 12;
 
 /// The threads of the first load, which is not measured.
 const FILL_THREADS: u64 = 128;
@@ -34,17 +34,18 @@ const ALL_WORKLOADS: [(Workload, u64); 7] = [
 
 /// The clusters, the data and the runs of a comparison.
 #[derive(Clone, Copy)]
-struct Plan {
-    scenario: &'static str,
+pub(super) struct Plan {
+    pub(super) scenario: &'static str,
     /// What tells its lines from those of the other plans.
-    label: &'static str,
+    pub(super) label: &'static str,
     /// `None` leaves the regions to the default settings.
     regions: Option<usize>,
     block_cache_mib: u64,
     field_bytes: u64,
     records: u64,
     threads: &'static [u64],
-    workloads: &'static [(Workload, u64)],
+    pub(super) variant: Variant,
+    pub(super) workloads: &'static [(Workload, u64)],
     /// Multiplies the operations of each workload.
     length: u64,
     goal: f64,
@@ -52,7 +53,7 @@ struct Plan {
 
 impl Plan {
     /// Returns the plan for records of 1 KB that fit into the block cache.
-    fn cached(lab: &Lab) -> Plan {
+    pub(super) fn cached(lab: &Lab) -> Plan {
         Plan {
             scenario: "ycsb",
             label: "12 regions",
@@ -61,14 +62,20 @@ impl Plan {
             field_bytes: 100,
             records: scaled(lab.settings, 15_000).max(10_000),
             threads: &[32, 256],
+            variant: Variant::Plain,
             workloads: &ALL_WORKLOADS,
             length: 1,
             goal: 2.0,
         }
     }
 
-    /// Compares all workloads, on new clusters for each API.
-    fn run(&self, lab: &mut Lab, program: &Path, rival: &Rival) -> anyhow::Result<Vec<Comparison>> {
+    /// Compares all workloads, on new clusters for each API. The workload changes fastest.
+    pub(super) fn run(
+        &self,
+        lab: &mut Lab,
+        program: &Path,
+        rival: &Rival,
+    ) -> anyhow::Result<Vec<Comparison>> {
         let mut comparisons = self.run_api(lab, program, rival, Api::Raw)?;
         comparisons.extend(self.run_api(lab, program, rival, Api::Txn)?);
         Ok(comparisons)
@@ -86,6 +93,7 @@ impl Plan {
             pd: stores.pd(),
             api,
             field_bytes: self.field_bytes,
+            tls: stores.client_certificate(),
         };
 
         let split_keys = self
@@ -96,9 +104,16 @@ impl Plan {
             .map_or(Layout::Automatic, Layout::Fixed);
 
         let sides = rivals::start_both(lab, rival, |build| {
-            let stores = Stores::start(&lab.tokio, build, layout, self.block_cache_mib)?;
+            let stores = Stores::start(
+                &lab.tokio,
+                build,
+                layout,
+                self.block_cache_mib,
+                self.variant,
+            )?;
             ycsb(&stores).load(0..self.records, FILL_THREADS)?;
             procfs::until_compactions_end(&stores.pids())?;
+            stores.take_background_cpu()?;
             Ok(stores)
         })?;
 

@@ -48,7 +48,10 @@ impl Protected {
 
         let builder = match protection {
             Protection::None => builder,
-            Protection::Tls | Protection::Roles => with_tls(builder, keys.path())?,
+            Protection::Tls | Protection::Roles => {
+                create_certificates(keys.path())?;
+                with_tls(builder, keys.path())?
+            }
             Protection::Encryption => with_encryption(builder, keys.path())?,
         };
         let server = runtime.block_on(builder.start())?;
@@ -85,11 +88,14 @@ impl Protected {
     }
 }
 
-fn with_tls(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
+/// Creates a CA, and the certificates `node` and `app`.
+pub(super) fn create_certificates(keys: &Path) -> anyhow::Result<()> {
     run_ctl(keys, "cert create-ca")?;
     run_ctl(keys, "cert create-node 127.0.0.1")?;
-    run_ctl(keys, "cert create-client app")?;
+    run_ctl(keys, "cert create-client app")
+}
 
+pub(super) fn with_tls(builder: ServerBuilder, keys: &Path) -> anyhow::Result<ServerBuilder> {
     let files = certificate_files(keys, "node");
     let trust = Trust::anonymous(&files[0])?;
 
@@ -118,7 +124,7 @@ fn enforce_roles(ctl_flags: &str, keys: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the CA, the certificate of `name` and its key.
-fn certificate_files(keys: &Path, name: &str) -> [PathBuf; 3] {
+pub(super) fn certificate_files(keys: &Path, name: &str) -> [PathBuf; 3] {
     let stems = ["ca", name, &format!("{name}-key")];
     stems.map(|stem| keys.join(format!("certs/{stem}.pem")))
 }

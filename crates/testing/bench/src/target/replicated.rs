@@ -41,7 +41,7 @@ impl Tikv {
             Some(program) => TikvServer::builder().installed(program.to_owned()),
             None => TikvServer::builder(),
         };
-        let server = || server().config(NO_SPLITS).config(NO_LOAD_SPLITS);
+        let server = || server().with_api().config(NO_SPLITS).config(NO_LOAD_SPLITS);
         let builder = server().config(CONFIG).one_region();
         let first = tokio.block_on(builder.any_pd_peer_port().start())?;
         let pd_endpoints = first.pd_endpoints().join(",");
