@@ -27,13 +27,15 @@ use crate::external;
 use crate::iterator::RocksIterator;
 use crate::newer_entries::FilteredScan;
 use crate::pressure;
-use crate::reads::{OwnedSnapshot, PinnedValue};
+use crate::reads::{OwnedSnapshot, PinnedValue, ReadSource};
+use crate::snapshot_cache::SnapshotCache;
 
 /// An engine backed by RocksDB. Clones share the database, which closes when the last clone,
 /// snapshot and iterator is dropped.
 #[derive(Clone)]
 pub struct RocksEngine {
     pub(crate) database: Arc<Database>,
+    snapshots: Arc<SnapshotCache>,
 }
 
 /// Opens the database at `path`, and all of its files through `files`.
@@ -45,7 +47,10 @@ pub fn open_engine(
 ) -> Result<RocksEngine> {
     let database = Arc::new(Database::open(path, config, role, files)?);
 
-    Ok(RocksEngine { database })
+    Ok(RocksEngine {
+        database,
+        snapshots: Arc::default(),
+    })
 }
 
 impl RocksEngine {
@@ -151,7 +156,7 @@ impl Iterable for RocksSnapshot {
     type Iter = RocksIterator;
 
     fn iter(&self, cf: Cf, opts: IterOptions) -> Result<RocksIterator> {
-        RocksIterator::new(self.snapshot.database(), Some(&self.snapshot), cf, opts)
+        RocksIterator::new(ReadSource::Snapshot(self.snapshot.clone()), cf, opts)
     }
 }
 
@@ -188,7 +193,7 @@ impl Iterable for RocksEngine {
     type Iter = RocksIterator;
 
     fn iter(&self, cf: Cf, opts: IterOptions) -> Result<RocksIterator> {
-        RocksIterator::new(&self.database, None, cf, opts)
+        RocksIterator::new(ReadSource::Current(self.database.clone()), cf, opts)
     }
 }
 
@@ -198,7 +203,7 @@ impl KvEngine for RocksEngine {
 
     fn snapshot(&self) -> RocksSnapshot {
         RocksSnapshot {
-            snapshot: Arc::new(OwnedSnapshot::new(self.database.clone())),
+            snapshot: self.snapshots.latest(&self.database),
         }
     }
 
@@ -222,8 +227,12 @@ impl KvEngine for RocksEngine {
 
         let deleted = &batch.deleted_ranges;
         let _latch = (!deleted.is_empty()).then(|| self.range_latches().latch_deletions(deleted));
-        self.database
-            .write(batch.finish()?, opts.sync, opts.disable_wal)
+        let written = self
+            .database
+            .write(batch.finish()?, opts.sync, opts.disable_wal);
+
+        self.snapshots.clear();
+        written
     }
 
     fn sync_wal(&self) -> Result<()> {
@@ -320,7 +329,13 @@ impl KvEngine for RocksEngine {
     }
 
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {
-        external::ingest(&self.database, cf, files)
+        // Without a snapshot, files in an empty range keep the sequence number 0, and need no
+        // compaction to get rid of another.
+        self.snapshots.clear();
+        let ingested = external::ingest(&self.database, cf, files);
+
+        self.snapshots.clear();
+        ingested
     }
 
     fn files_lie_within(&self, files: &[PathBuf], start: &[u8], end: &[u8]) -> Result<bool> {

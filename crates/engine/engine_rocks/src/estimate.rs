@@ -12,6 +12,7 @@ use rocksdb::{Range, properties};
 
 use crate::database::Database;
 use crate::iterator::RocksIterator;
+use crate::reads::ReadSource;
 use crate::sst_index::Sst;
 use crate::sst_properties::SstProperties;
 use crate::{blobs, ffi};
@@ -157,7 +158,8 @@ fn is_empty(database: &Arc<Database>, cf: Cf, start: &[u8], end: &[u8]) -> Resul
         fill_cache: false,
         ..IterOptions::between(start, end)
     };
-    Ok(!RocksIterator::new(database, None, cf, opts)?.seek_to_first()?)
+    let source = ReadSource::Current(database.clone());
+    Ok(!RocksIterator::new(source, cf, opts)?.seek_to_first()?)
 }
 
 /// The part of `whole` that `piece` is of `total`; all of it when there is no total.

@@ -1,11 +1,8 @@
 //! The iterator: keeps a cursor from the movements that RocksDB leaves undefined.
 
-use std::sync::Arc;
-
 use engine_traits::{Cf, EngineIterator, IterOptions, Result};
 
-use crate::database::Database;
-use crate::reads::{Cursor, OwnedSnapshot, Seek};
+use crate::reads::{Cursor, ReadSource, Seek};
 
 /// An iterator over a [`RocksEngine`](crate::RocksEngine).
 pub struct RocksIterator {
@@ -16,12 +13,7 @@ pub struct RocksIterator {
 }
 
 impl RocksIterator {
-    pub(crate) fn new(
-        database: &Arc<Database>,
-        snapshot: Option<&Arc<OwnedSnapshot>>,
-        cf: Cf,
-        mut opts: IterOptions,
-    ) -> Result<Self> {
+    pub(crate) fn new(source: ReadSource, cf: Cf, mut opts: IterOptions) -> Result<Self> {
         opts.check(cf)?;
 
         let empty = opts.is_empty_range();
@@ -33,7 +25,7 @@ impl RocksIterator {
         Ok(RocksIterator {
             empty,
             within_prefix: opts.within_prefix,
-            cursor: Cursor::new(database.clone(), snapshot.cloned(), cf, opts),
+            cursor: Cursor::new(source, cf, opts),
         })
     }
 

@@ -27,6 +27,7 @@ mod pressure;
 mod read_errors;
 mod reads;
 mod records;
+mod snapshot_cache;
 mod sst_index;
 mod sst_properties;
 mod sst_totals;

@@ -199,6 +199,28 @@ pub(crate) enum Seek<'a> {
     Last,
 }
 
+/// What a cursor reads, and keeps alive.
+pub(crate) enum ReadSource {
+    Snapshot(Arc<OwnedSnapshot>),
+    Current(Arc<Database>),
+}
+
+impl ReadSource {
+    fn snapshot(&self) -> Option<&OwnedSnapshot> {
+        match self {
+            ReadSource::Snapshot(snapshot) => Some(snapshot),
+            ReadSource::Current(_) => None,
+        }
+    }
+
+    fn database(&self) -> &Database {
+        match self {
+            ReadSource::Snapshot(snapshot) => snapshot.database(),
+            ReadSource::Current(database) => database,
+        }
+    }
+}
+
 /// An iterator of RocksDB. Each movement returns whether it has ended on an entry.
 pub(crate) struct Cursor {
     handle: *mut sys::rocksdb_iterator_t,
@@ -209,8 +231,7 @@ pub(crate) struct Cursor {
     _options: RawOptions,
     /// A move of the cursor does not move the bytes of the bounds.
     _bounds: IterOptions,
-    _snapshot: Option<Arc<OwnedSnapshot>>,
-    database: Arc<Database>,
+    source: ReadSource,
 }
 
 // SAFETY: an iterator of RocksDB may move between threads.
@@ -219,14 +240,9 @@ unsafe impl Send for Cursor {}
 unsafe impl Sync for Cursor {}
 
 impl Cursor {
-    /// Reads at `snapshot`, or in the current state if there is none.
-    pub(crate) fn new(
-        database: Arc<Database>,
-        snapshot: Option<Arc<OwnedSnapshot>>,
-        cf: Cf,
-        opts: IterOptions,
-    ) -> Self {
-        let options = RawOptions::for_cursor(snapshot.as_deref(), &opts);
+    pub(crate) fn new(source: ReadSource, cf: Cf, opts: IterOptions) -> Self {
+        let options = RawOptions::for_cursor(source.snapshot(), &opts);
+        let database = source.database();
         let db = raw(database.db());
         let cf_handle = database.cf(cf).inner();
 
@@ -239,8 +255,7 @@ impl Cursor {
             cf,
             _options: options,
             _bounds: opts,
-            _snapshot: snapshot,
-            database,
+            source,
         }
     }
 
@@ -288,7 +303,11 @@ impl Cursor {
 
         self.invalidate();
         match self.cf {
-            Cf::Lock => self.database.lock_tombstones.watch(|| movement(handle)),
+            Cf::Lock => self
+                .source
+                .database()
+                .lock_tombstones
+                .watch(|| movement(handle)),
             Cf::Default | Cf::Write | Cf::Raft => movement(handle),
         }
 
@@ -310,7 +329,7 @@ impl Cursor {
         // SAFETY: the handle is valid.
         let status = checked(|error| unsafe { sys::rocksdb_iter_get_error(self.handle, error) });
 
-        status.inspect_err(|error| self.database.record_corruption(error))
+        status.inspect_err(|error| self.source.database().record_corruption(error))
     }
 
     /// Leaves the current entry. Only a seek finds another one.
