@@ -165,7 +165,8 @@ impl ConcurrencyManager {
     }
 
     fn raise_max_ts(&self, ts: TimeStamp) {
-        if !ts.is_max() {
+        // The load spares an older read a write to a cache line that all threads share.
+        if !ts.is_max() && ts > self.max_ts() {
             self.shared
                 .max_ts
                 .fetch_max(ts.into_inner(), Ordering::SeqCst);

@@ -3,18 +3,21 @@
 //! An async commit or 1PC transaction takes a commit timestamp above every read so far. From that
 //! moment until its lock is readable from the engine, readers can find it only in this table.
 //!
-//! 1. A writer increments the count, locks the table, loads `max_ts`, publishes its lock, and
-//!    unlocks the table.
-//! 2. A reader raises `max_ts`, loads the count, and if it is not zero locks the table and checks
-//!    it.
+//! A key belongs to one shard, which has its own count and its own lock.
+//!
+//! 1. A writer increments the count, locks the shard, loads `max_ts`, publishes its lock, and
+//!    unlocks the shard.
+//! 2. A reader raises `max_ts`, loads the count, and if it is not zero locks the shard and checks
+//!    it. The reader of a range does that with every shard.
 //! 3. All four atomic operations are sequentially consistent. If the reader finds the count zero,
 //!    the writer increments it later, loads `max_ts` later still, and commits above the read.
-//!    Otherwise one of them locks the table first: if the reader does, the writer commits above it;
+//!    Otherwise one of them locks the shard first: if the reader does, the writer commits above it;
 //!    if the writer does, the reader sees its lock.
 //!
-//! Must never: call anything but the given closure while the table is locked, or store values.
+//! Must never: call anything but the given closure while a shard is locked, or store values.
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +25,9 @@ use std::sync::atomic::Ordering;
 use txn_types::{Key, Lock, TimeStamp};
 
 use crate::sync::{AtomicUsize, RwLock};
+
+/// More shards would slow down the check of a range, which visits all of them.
+const SHARDS: usize = 16;
 
 /// A lock whose write is in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,10 +53,21 @@ impl MemoryLock {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct LockTable {
+pub(crate) struct LockTable([Shard; SHARDS]);
+
+/// The alignment gives it cache lines of its own.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Shard {
     /// Locks published or about to be: never fewer than in the map.
     count: AtomicUsize,
     locks: RwLock<BTreeMap<Arc<Key>, Box<MemoryLock>>>,
+}
+
+impl Shard {
+    fn len(&self) -> usize {
+        self.count.load(Ordering::SeqCst)
+    }
 }
 
 /// An increment of the count, which is undone on drop.
@@ -75,13 +92,26 @@ impl Drop for Counted<'_> {
 }
 
 impl LockTable {
+    fn shard_of(&self, key: &Key) -> &Shard {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(key.as_encoded());
+
+        &self.0[hasher.finish() as usize % SHARDS]
+    }
+
+    fn used_shards(&self) -> impl Iterator<Item = &Shard> {
+        self.0.iter().filter(|shard| shard.len() > 0)
+    }
+
     pub(crate) fn publish(
         &self,
         key: &Key,
         lock: impl FnOnce() -> Option<MemoryLock>,
     ) -> Option<Arc<Key>> {
-        let counted = Counted::new(&self.count);
-        let mut locks = self.locks.write();
+        let shard = self.shard_of(key);
+        let counted = Counted::new(&shard.count);
+
+        let mut locks = shard.locks.write();
         let lock = lock()?;
         let key = Arc::new(key.clone());
         let replaced = locks.insert(Arc::clone(&key), Box::new(lock));
@@ -94,23 +124,21 @@ impl LockTable {
     }
 
     pub(crate) fn remove(&self, key: &Key) {
-        let removed = self.locks.write().remove(key);
+        let shard = self.shard_of(key);
+
+        let removed = shard.locks.write().remove(key);
         assert!(removed.is_some(), "a published lock was removed twice");
-        self.count.fetch_sub(1, Ordering::SeqCst);
+        shard.count.fetch_sub(1, Ordering::SeqCst);
     }
 
     pub(crate) fn raise_min_commit_ts(&self, key: &Key, ts: TimeStamp) {
-        if let Some(found) = self.locks.write().get_mut(key) {
+        if let Some(found) = self.shard_of(key).locks.write().get_mut(key) {
             found.lock.min_commit_ts = found.lock.min_commit_ts.max(ts);
         }
     }
 
-    fn is_empty(&self) -> bool {
-        self.count.load(Ordering::SeqCst) == 0
-    }
-
     pub(crate) fn len(&self) -> usize {
-        self.count.load(Ordering::SeqCst)
+        self.0.iter().map(Shard::len).sum()
     }
 
     pub(crate) fn check_key<E>(
@@ -118,10 +146,12 @@ impl LockTable {
         key: &Key,
         check: impl FnOnce(&MemoryLock) -> Result<(), E>,
     ) -> Result<(), E> {
-        if self.is_empty() {
+        let shard = self.shard_of(key);
+        if shard.len() == 0 {
             return Ok(());
         }
-        match self.locks.read().get(key) {
+
+        match shard.locks.read().get(key) {
             Some(lock) => check(lock),
             None => Ok(()),
         }
@@ -133,23 +163,30 @@ impl LockTable {
         end: Option<&Key>,
         mut check: impl FnMut(&Key, &MemoryLock) -> Result<(), E>,
     ) -> Result<(), E> {
-        if self.is_empty() || start.zip(end).is_some_and(|(start, end)| start >= end) {
+        if start.zip(end).is_some_and(|(start, end)| start >= end) {
             return Ok(());
         }
         let lower = start.map_or(Bound::Unbounded, Bound::Included);
         let upper = end.map_or(Bound::Unbounded, Bound::Excluded);
-        let locks = self.locks.read();
-        for (key, lock) in locks.range::<Key, _>((lower, upper)) {
-            check(key, lock)?;
-        }
-        Ok(())
+
+        // Readers lock the shards in one order, and a writer locks only one.
+        let shards = Vec::from_iter(self.used_shards().map(|shard| shard.locks.read()));
+
+        let in_range = shards
+            .iter()
+            .flat_map(|locks| locks.range::<Key, _>((lower, upper)));
+        let mut in_range = Vec::from_iter(in_range);
+        in_range.sort_by_key(|(key, _)| *key);
+
+        in_range
+            .into_iter()
+            .try_for_each(|(key, lock)| check(key, lock))
     }
 
     pub(crate) fn min_start_ts(&self) -> Option<TimeStamp> {
-        if self.is_empty() {
-            return None;
-        }
-        self.locks.read().values().map(|found| found.lock.ts).min()
+        let min_of = |shard: &Shard| shard.locks.read().values().map(|found| found.lock.ts).min();
+
+        self.used_shards().filter_map(min_of).min()
     }
 }
 

@@ -7,6 +7,8 @@
 //! snapshot.
 //! Must never: run before `max_ts` is raised, or after the snapshot is taken.
 
+use std::cell::LazyCell;
+
 use api_version::KvFormat;
 use concurrency_manager::MemoryLock;
 use kv::Engine;
@@ -68,15 +70,15 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         ts: TimeStamp,
         keys: &[Key],
     ) -> Result<()> {
-        if self.concurrency_manager.memory_lock_count() == 0 {
-            return Ok(());
-        }
-        let Some(checker) = LockChecker::new(ctx, ts) else {
-            return Ok(());
-        };
+        // Few reads meet a memory lock.
+        let checker = LazyCell::new(|| LockChecker::new(ctx, ts));
+
         for key in keys {
             self.concurrency_manager
-                .check_key(key, |found| checker.check(key, found))?;
+                .check_key(key, |found| match &*checker {
+                    Some(checker) => checker.check(key, found),
+                    None => Ok(()),
+                })?;
         }
         Ok(())
     }
