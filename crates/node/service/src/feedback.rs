@@ -49,7 +49,12 @@ impl HealthFeedback {
     pub(crate) fn observe_write(&self, nanos: u64) {
         let now = self.shared.clock.now();
         let took = Duration::from_nanos(nanos);
-        self.shared.score.lock().observe(now, took);
+
+        // The score depends on the share of slow writes, for which a sample is enough. So no write
+        // waits for another thread here.
+        if let Some(mut score) = self.shared.score.try_lock() {
+            score.observe(now, took);
+        }
     }
 
     /// Returns the next feedback message.

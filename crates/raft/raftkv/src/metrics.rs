@@ -2,6 +2,8 @@
 //!
 //! No metric may carry a region label. Stores in the same process share the metrics.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -140,6 +142,10 @@ pub(crate) static REGION_SIZE: LazyLock<Histogram> = LazyLock::new(|| {
     .expect("a series is registered once")
 });
 
+thread_local! {
+    static SENT_BY_KIND: RefCell<BTreeMap<&'static str, IntCounter>> = RefCell::default();
+}
+
 /// Counts a message sent to another store.
 pub(crate) fn sent(message: &RaftMessage) {
     let kind = match message.get_message().get_msg_type() {
@@ -158,7 +164,12 @@ pub(crate) fn sent(message: &RaftMessage) {
         MessageType::MsgReadIndexResp => "read_index_resp",
         _ => "other",
     };
-    MESSAGES.with_label_values(&[kind]).inc();
+
+    // The lookup by label would take a lock that all Raft threads share.
+    SENT_BY_KIND.with_borrow_mut(|counters| {
+        let find = || MESSAGES.with_label_values(&[kind]);
+        counters.entry(kind).or_insert_with(find).inc();
+    });
 }
 
 /// Records the duration of one event loop round.

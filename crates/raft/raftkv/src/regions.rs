@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError};
 
+use crossbeam::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteGuard};
 use kv::Modify;
 use kv::RegionBounds;
 use kv::in_memory_locks::{
@@ -17,7 +18,7 @@ use kv::in_memory_locks::{
 use kv::region_check::PeerState;
 use kvproto::kvrpcpb;
 use kvproto::metapb::{self, Region};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use raft_log_engine::RaftLog;
 use raftstore::{Peer, SharedAppliedIndex, SharedLease};
 use txn_types::{Key, TimeStamp};
@@ -163,10 +164,13 @@ pub(crate) fn stamp(region: &Region, term: u64) -> RegionStamp {
     }
 }
 
+type ViewsById = HashMap<u64, Arc<RegionView>>;
+
 /// All regions of a store.
 pub(crate) struct Regions {
     store_id: u64,
-    views: RwLock<HashMap<u64, Arc<RegionView>>>,
+    /// Every request reads it, each thread under a lock of its own.
+    views: ShardedLock<ViewsById>,
     /// Counts the changes of `views`, after each is made.
     changes: AtomicU64,
     /// The last result of [`Regions::listed`], and the count of changes before it.
@@ -188,7 +192,7 @@ impl Regions {
     pub(crate) fn new(store_id: u64) -> Self {
         Regions {
             store_id,
-            views: RwLock::default(),
+            views: ShardedLock::default(),
             changes: AtomicU64::new(0),
             listed: Mutex::default(),
             quota: LockTableQuota::new(LockTableLimits::default()),
@@ -206,8 +210,16 @@ impl Regions {
         self.store_id
     }
 
+    fn views(&self) -> ShardedLockReadGuard<'_, ViewsById> {
+        self.views.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn views_mut(&self) -> ShardedLockWriteGuard<'_, ViewsById> {
+        self.views.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn get(&self, region_id: u64) -> Option<Arc<RegionView>> {
-        self.views.read().get(&region_id).cloned()
+        self.views().get(&region_id).cloned()
     }
 
     /// Publishes the current state of a peer.
@@ -290,7 +302,7 @@ impl Regions {
             max_ts_synced,
         };
         let view = Arc::new(view);
-        let replaced = self.views.write().insert(region_id, view.clone());
+        let replaced = self.views_mut().insert(region_id, view.clone());
         self.changes.fetch_add(1, Ordering::SeqCst);
         count(replaced.as_deref(), Some(&view));
         self.listeners.view_replaced(&view, peer.leader());
@@ -329,7 +341,7 @@ impl Regions {
     /// Removes the view of a region that was destroyed or must not serve requests.
     pub(crate) fn remove(&self, region_id: u64) {
         self.inherited.lock().remove(&region_id);
-        let removed = self.views.write().remove(&region_id);
+        let removed = self.views_mut().remove(&region_id);
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.safe_ts.remove(region_id);
         count(removed.as_deref(), None);
@@ -377,7 +389,7 @@ impl Regions {
 
     /// Removes all views when the store stops, so that none is used for a read or a write any more.
     pub(crate) fn remove_all(&self) {
-        let mut regions: Vec<_> = self.views.read().keys().copied().collect();
+        let mut regions: Vec<_> = self.views().keys().copied().collect();
         regions.sort_unstable();
         regions
             .into_iter()
@@ -390,7 +402,7 @@ impl Regions {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.views.read().len()
+        self.views().len()
     }
 
     pub(crate) fn set_lock_limits(&self, limits: LockTableLimits) {
@@ -399,7 +411,7 @@ impl Regions {
 
     /// Returns the regions that this store leads, in ascending order.
     pub(crate) fn led(&self) -> Vec<u64> {
-        let views = self.views.read();
+        let views = self.views();
         let led = views.iter().filter(|(_, view)| view.leads);
         let mut led: Vec<u64> = led.map(|(region_id, _)| *region_id).collect();
         drop(views);
@@ -409,7 +421,7 @@ impl Regions {
 
     /// Returns the regions that this store leads and that have other peers.
     pub(crate) fn led_with_others(&self) -> BTreeSet<u64> {
-        let views = self.views.read();
+        let views = self.views();
         let led = views.iter().filter(|(_, view)| view.leads);
         let led = led.filter(|(_, view)| view.region().get_peers().len() > 1);
         led.map(|(region_id, _)| *region_id).collect()
@@ -431,7 +443,7 @@ impl Regions {
 
     /// Returns the views that satisfy `is_wanted`, ordered by region id.
     pub(crate) fn matching(&self, is_wanted: impl Fn(&RegionView) -> bool) -> Vec<Arc<RegionView>> {
-        let views = self.views.read();
+        let views = self.views();
         let wanted = views.iter().filter(|(_, view)| is_wanted(view));
         let mut wanted: Vec<_> = wanted.map(|(id, view)| (*id, view.clone())).collect();
         drop(views);

@@ -54,7 +54,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         start: Vec<u8>,
         end: Vec<u8>,
     ) -> impl Future<Output = Result<()>> + Send + 'static + use<E, L, F> {
-        metrics::COMMAND_TOTAL.with_label_values(&[KIND]).inc();
+        metrics::COMMANDS.add([KIND], 1);
         if let Err(error) = self.check_destroy_range(&start, &end) {
             return Either::Left(ready(Err(error)));
         }

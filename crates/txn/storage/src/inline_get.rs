@@ -61,7 +61,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             Err(error) => error.log_corruption(R::KIND),
             Ok(_) => {}
         }
-        metrics::COMMAND_TOTAL.with_label_values(&[R::KIND]).inc();
+        metrics::COMMANDS.add([R::KIND], 1);
         statistics::record_read(read.tracker(), begun, begun, clock.now());
         Some(result)
     }

@@ -27,6 +27,7 @@ mod reads;
 mod statistics;
 mod storage;
 mod stored_ranges;
+mod thread_metrics;
 pub mod txn;
 
 pub use config::{ActionOnInvalidUpdate, Config, ConfigProblem, FlowControlConfig, MaxTsConfig};

@@ -10,6 +10,8 @@ use prometheus::{
     register_int_gauge_vec,
 };
 
+use crate::thread_metrics::{ThreadCounters, ThreadHistograms};
+
 fn duration_buckets() -> Vec<f64> {
     // 10 µs to about 5 minutes.
     exponential_buckets(0.000_01, 2.0, 25).unwrap_or_default()
@@ -25,11 +27,15 @@ fn histogram(name: &str, help: &str, labels: &[&str]) -> HistogramVec {
 }
 
 /// Requests by command.
-pub static COMMAND_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    counter(
+///
+/// A scrape is exact. Between two, this lacks the last updates of very busy threads.
+pub static COMMAND_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| COMMANDS.shared.clone());
+
+pub(crate) static COMMANDS: LazyLock<ThreadCounters<1>> = LazyLock::new(|| {
+    ThreadCounters::register(
         "tikv_storage_command_total",
         "Total number of commands received.",
-        &["type"],
+        ["type"],
     )
 });
 
@@ -43,11 +49,15 @@ pub static TOO_BUSY_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
 });
 
 /// Stages that write commands passed: `snapshot`, `process`, `write`, `done`, `error`.
-pub static STAGE_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    counter(
+///
+/// A scrape is exact. Between two, this lacks the last updates of very busy threads.
+pub static STAGE_TOTAL: LazyLock<IntCounterVec> = LazyLock::new(|| STAGES.shared.clone());
+
+pub(crate) static STAGES: LazyLock<ThreadCounters<2>> = LazyLock::new(|| {
+    ThreadCounters::register(
         "tikv_scheduler_stage_total",
         "Total number of commands at each stage.",
-        &["type", "stage"],
+        ["type", "stage"],
     )
 });
 
@@ -78,6 +88,9 @@ pub static LATCH_WAIT: LazyLock<HistogramVec> = LazyLock::new(|| {
     )
 });
 
+pub(crate) static LATCH_WAITS: LazyLock<ThreadHistograms> =
+    LazyLock::new(|| ThreadHistograms::of(&LATCH_WAIT));
+
 /// Seconds from the admission of a command to its completion.
 pub static COMMAND_DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
     histogram(
@@ -87,12 +100,19 @@ pub static COMMAND_DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
     )
 });
 
+pub(crate) static COMMAND_DURATIONS: LazyLock<ThreadHistograms> =
+    LazyLock::new(|| ThreadHistograms::of(&COMMAND_DURATION));
+
 /// Entries touched while reading, by command, column family and operation.
-pub static SCAN_DETAILS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    counter(
+///
+/// A scrape is exact. Between two, this lacks the last updates of very busy threads.
+pub static SCAN_DETAILS: LazyLock<IntCounterVec> = LazyLock::new(|| SCANNED.shared.clone());
+
+pub(crate) static SCANNED: LazyLock<ThreadCounters<3>> = LazyLock::new(|| {
+    ThreadCounters::register(
         "tikv_scheduler_kv_scan_details",
         "Entries touched by commands, by column family and operation.",
-        &["req", "cf", "tag"],
+        ["req", "cf", "tag"],
     )
 });
 
@@ -200,14 +220,14 @@ pub fn all() -> Vec<&'static dyn Collector> {
         &*LOCK_WAIT_DURATION,
         &*LOCK_WAIT_ENDS_TOTAL,
         &*IN_MEMORY_LOCKS_TOTAL,
-        &*COMMAND_TOTAL,
+        &*COMMANDS,
         &*TOO_BUSY_TOTAL,
-        &*STAGE_TOTAL,
+        &*STAGES,
         &*WRITING_BYTES,
         &*CONTEXT_TOTAL,
         &*LATCH_WAIT,
         &*COMMAND_DURATION,
-        &*SCAN_DETAILS,
+        &*SCANNED,
         &*THROTTLE_DURATION,
         &*THROTTLE_CF,
         &*THROTTLE_ACTION_TOTAL,

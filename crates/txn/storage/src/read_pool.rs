@@ -102,7 +102,7 @@ impl ReadPool {
         ts: TimeStamp,
         (bytes, keys): (usize, usize),
     ) -> Result<ReadTicket> {
-        metrics::COMMAND_TOTAL.with_label_values(&[kind]).inc();
+        metrics::COMMANDS.add([kind], 1);
         let mut options = TaskOptions {
             is_long: keys > SCAN_YIELD_KEYS,
             ..task_options(ctx, ts.into_inner())

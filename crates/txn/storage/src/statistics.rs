@@ -27,9 +27,7 @@ pub(crate) fn record(kind: &'static str, statistics: &Statistics, tracker: &Trac
             ("processed_keys", counted.processed_keys),
         ] {
             if count > 0 {
-                metrics::SCAN_DETAILS
-                    .with_label_values(&[kind, cf, tag])
-                    .inc_by(count);
+                metrics::SCANNED.add([kind, cf, tag], count);
             }
         }
     }

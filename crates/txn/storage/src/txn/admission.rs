@@ -96,7 +96,7 @@ impl Admission {
                     "error"
                 }
             };
-            metrics::STAGE_TOTAL.with_label_values(&[kind, stage]).inc();
+            metrics::STAGES.add([kind, stage], 1);
         })
     }
 }

@@ -248,9 +248,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         }
         crate::statistics::record(C::KIND, &statistics, tracker);
         for stage in ["snapshot", "process"] {
-            metrics::STAGE_TOTAL
-                .with_label_values(&[C::KIND, stage])
-                .inc();
+            metrics::STAGES.add([C::KIND, stage], 1);
         }
         let before_write = self.shared.clock.now();
         crate::statistics::record_stages(tracker, before_snapshot, before_process, before_write);
@@ -320,9 +318,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
 
     /// Records the latch wait of a command, which excludes the wait for a pool thread.
     pub(super) fn latched(&self, kind: &'static str, waited: Duration, tracker: &TrackerHandle) {
-        metrics::LATCH_WAIT
-            .with_label_values(&[kind])
-            .observe(waited.as_secs_f64());
+        metrics::LATCH_WAITS.observe(kind, waited.as_secs_f64());
         crate::statistics::record_latch_wait(tracker, waited);
     }
 
@@ -386,17 +382,13 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
         }
         fail::fail_point!("storage_before_write", |_| Err(Error::Closed));
         deadline.check(&self.shared.clock)?;
-        metrics::STAGE_TOTAL
-            .with_label_values(&[kind, "write"])
-            .inc();
+        metrics::STAGES.add([kind, "write"], 1);
         Ok(())
     }
 
     /// Records the duration of a command.
     pub(super) fn observe(&self, kind: &'static str, started: Instant) {
         let took = self.shared.clock.now().saturating_duration_since(started);
-        metrics::COMMAND_DURATION
-            .with_label_values(&[kind])
-            .observe(took.as_secs_f64());
+        metrics::COMMAND_DURATIONS.observe(kind, took.as_secs_f64());
     }
 }

@@ -384,7 +384,7 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             return Err(Error::WriteTooLarge { size, limit });
         }
         let bytes = weight.bytes;
-        metrics::COMMAND_TOTAL.with_label_values(&[kind]).inc();
+        metrics::COMMANDS.add([kind], 1);
         let pending_bytes = self.shared.pending_bytes.counter_for(kind);
         let before = pending_bytes.fetch_add(bytes, Ordering::AcqRel);
         metrics::WRITING_BYTES.add(gauge(bytes));
