@@ -27,6 +27,7 @@ use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteE
 use super::directory::{self, Queue};
 use super::log_file::{Cursor, LogFile};
 use super::synced::{Place, Synced};
+use super::zeros::ZerosAhead;
 
 /// The state of the disk under a log.
 pub(super) struct DiskState {
@@ -133,6 +134,7 @@ pub(super) struct File {
 pub(super) struct FileWriter {
     cursor: Cursor,
     file: Arc<File>,
+    zeros: ZerosAhead,
 }
 
 impl FileSystem for Files {
@@ -194,7 +196,11 @@ impl FileSystem for Files {
             let files = self.active().into_iter().chain([Arc::clone(&file)]);
             *self.appended.lock() = files.collect();
         }
-        Ok(FileWriter { cursor, file })
+        Ok(FileWriter {
+            cursor,
+            file,
+            zeros: ZerosAhead::default(),
+        })
     }
 }
 
@@ -255,7 +261,12 @@ impl Write for FileWriter {
         self.file.disk.check()?;
         match self.cursor.write(bytes) {
             Ok(written) => {
-                self.file.end.fetch_add(written as u64, Ordering::Release);
+                let start = self.file.end.fetch_add(written as u64, Ordering::Release);
+
+                if let Some(range) = self.zeros.after_write(start..start + written as u64) {
+                    // The batch is complete without them. A failing disk fails its sync too.
+                    let _ = self.file.inner.read().write_zeros(range);
+                }
                 Ok(written)
             }
             // raft-engine recognizes the unchanged text of this error and retries in a new file. On
@@ -286,6 +297,8 @@ impl Seek for FileWriter {
 
 impl WriteExt for FileWriter {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
+        self.zeros = ZerosAhead::default();
+
         self.cursor.truncate(offset)?;
         self.file.end.store(offset as u64, Ordering::Release);
         Ok(())
@@ -298,6 +311,8 @@ impl WriteExt for FileWriter {
             return Ok(());
         }
 
-        self.cursor.allocate(offset, size)
+        self.cursor.allocate(offset, size)?;
+        self.zeros.allocated((offset + size) as u64);
+        Ok(())
     }
 }

@@ -4,11 +4,14 @@
 //! offset, so a short write leaves no state behind.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use data_files::internal::{Content, DataFiles};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
+
+use super::zeros::ZEROS;
 
 /// An open file.
 pub(super) struct LogFile {
@@ -84,6 +87,15 @@ impl LogFile {
 
     pub(super) fn sync(&self) -> io::Result<()> {
         self.on_disk.sync()
+    }
+
+    /// Writes zeros to preallocated space. They are not encrypted, like the space itself: that
+    /// would reveal the keystream.
+    pub(super) fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
+        let mut writer = DefaultFileSystem.new_writer(self.on_disk.clone())?;
+
+        writer.seek(SeekFrom::Start(self.content.header_bytes() + range.start))?;
+        writer.write_all(&ZEROS[..(range.end - range.start) as usize])
     }
 
     /// Returns a reader and writer at the start of the content.

@@ -26,6 +26,7 @@ mod size_limit;
 mod synced;
 mod tail;
 mod verify;
+mod zeros;
 
 use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
