@@ -46,6 +46,8 @@ pub struct ExtraConfig {
     pub server: ExtraServerConfig,
     /// The HTTP API for keys, transactions and watches.
     pub api: ApiConfig,
+    /// More keys of `[raftstore]`.
+    pub raftstore: ExtraRaftstoreConfig,
     /// More keys of `[split]`.
     pub split: ExtraSplitConfig,
     /// More keys of `[rocksdb]`.
@@ -119,6 +121,26 @@ impl ExtraServerConfig {
             &STATUS_BODY_SIZE_MIN,
             &STATUS_BODY_SIZE_MAX,
         );
+    }
+}
+
+/// The keys of `[raftstore]` beyond those of [`RaftstoreConfig`](super::RaftstoreConfig).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct ExtraRaftstoreConfig {
+    /// A Raft thread writes its log and applies entries itself, which takes the least CPU, until
+    /// its rounds keep taking longer than this. It then uses the pools of `store-io-pool-size` and
+    /// `apply-pool-size`. With 0 it always uses them, so that no write waits for the sync of
+    /// another before it is replicated.
+    pub max_inline_round_time: ReadableDuration,
+}
+
+impl Default for ExtraRaftstoreConfig {
+    fn default() -> Self {
+        ExtraRaftstoreConfig {
+            max_inline_round_time: ReadableDuration::millis(1),
+        }
     }
 }
 

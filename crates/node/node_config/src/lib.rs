@@ -33,8 +33,8 @@ pub use base::{Config, Problem};
 pub use change_feed::{CdcConfig, LogBackupConfig};
 pub use error::{Error, Result};
 pub use extra::{
-    ExtraConfig, ExtraGcConfig, ExtraRocksdbConfig, ExtraSecurityConfig, ExtraServerConfig,
-    ExtraSplitConfig,
+    ExtraConfig, ExtraGcConfig, ExtraRaftstoreConfig, ExtraRocksdbConfig, ExtraSecurityConfig,
+    ExtraServerConfig, ExtraSplitConfig,
 };
 pub use load::Loaded;
 pub use load_split::LoadSplitConfig;

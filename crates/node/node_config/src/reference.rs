@@ -63,7 +63,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("pessimistic-txn", &["lock_manager::Config"]),
     ("gc", &["gc::Config", "ExtraGcConfig"]),
     ("readpool.unified", &["UnifiedReadPoolConfig"]),
-    ("raftstore", &["RaftstoreConfig"]),
+    ("raftstore", &["RaftstoreConfig", "ExtraRaftstoreConfig"]),
     ("raft-engine", &["RaftEngineConfig"]),
     ("coprocessor", &["CoprocessorConfig"]),
     ("split", &["LoadSplitConfig", "ExtraSplitConfig"]),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::time::Duration;
 
-use online_config::ReadableSize;
+use online_config::{ReadableDuration, ReadableSize};
 
 use crate::{ApiConfig, CdcConfig, Config, LogBackupConfig, NodeConfig};
 
@@ -66,6 +66,11 @@ impl NodeConfig {
     /// Returns `split.cpu-threshold`.
     pub fn split_cpu_threshold(&self) -> f64 {
         self.extra.split.cpu_threshold
+    }
+
+    /// Returns `raftstore.max-inline-round-time`.
+    pub fn max_inline_round_time(&self) -> ReadableDuration {
+        self.extra.raftstore.max_inline_round_time
     }
 
     /// Returns `server.enable-links`.

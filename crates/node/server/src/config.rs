@@ -2,9 +2,10 @@
 
 pub use node_config::{
     ApiConfig, BackupConfig, BlockCacheConfig, CdcConfig, Config, CoprocessorConfig,
-    EmbeddedEtcdConfig, EmbeddedPdConfig, ExtraConfig, ExtraGcConfig, ExtraRocksdbConfig,
-    ExtraSecurityConfig, ExtraServerConfig, ExtraSplitConfig, ImportConfig, LoadSplitConfig,
-    Loaded, LogBackupConfig, LogConfig, LogFileConfig, MemoryPlan, NodeConfig, PdConfig, Problem,
-    RaftEngineConfig, RaftstoreConfig, ReadPoolConfig, RedactInfoLog, RedactName, ResolvedTsConfig,
-    SecurityConfig, ServerConfig, StorageConfig, UnifiedReadPoolConfig, reference,
+    EmbeddedEtcdConfig, EmbeddedPdConfig, ExtraConfig, ExtraGcConfig, ExtraRaftstoreConfig,
+    ExtraRocksdbConfig, ExtraSecurityConfig, ExtraServerConfig, ExtraSplitConfig, ImportConfig,
+    LoadSplitConfig, Loaded, LogBackupConfig, LogConfig, LogFileConfig, MemoryPlan, NodeConfig,
+    PdConfig, Problem, RaftEngineConfig, RaftstoreConfig, ReadPoolConfig, RedactInfoLog,
+    RedactName, ResolvedTsConfig, SecurityConfig, ServerConfig, StorageConfig,
+    UnifiedReadPoolConfig, reference,
 };

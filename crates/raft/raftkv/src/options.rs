@@ -1,6 +1,7 @@
 //! The optional settings of a [`RaftEngine`](crate::RaftEngine): its threads and its hooks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use concurrency_manager::ConcurrencyManager;
 use data_files::internal::DataFiles;
@@ -39,6 +40,9 @@ impl Default for Pools {
 pub struct Options<E: KvEngine> {
     /// The sizes of the thread pools.
     pub pools: Pools,
+    /// A Raft thread does the work of the pools itself while its rounds take at most this long.
+    /// With zero, the default, it always uses them.
+    pub inline_round_max: Duration,
     /// Hashes a replica for a consistency check. By default all of its data counts.
     pub hasher: Option<RegionHasher<E::Snapshot>>,
     /// Receives the commands that the regions apply.
@@ -61,6 +65,7 @@ impl<E: KvEngine> Default for Options<E> {
     fn default() -> Self {
         Options {
             pools: Pools::default(),
+            inline_round_max: Duration::ZERO,
             hasher: None,
             observer: None,
             concurrency: None,

@@ -17,7 +17,7 @@ use runtime::{Runtime, shutdown_pair};
 use crate::destroy_range::delete_all;
 use crate::engine::{Inner, RaftEngine};
 use crate::environment::{SplitIds, Transport};
-use crate::event_loop::{EventLoop, Shared};
+use crate::event_loop::{EventLoop, OffloadPolicy, Shared};
 use crate::inbox::Inbox;
 use crate::observation::Dispatcher;
 use crate::options::Options;
@@ -104,6 +104,10 @@ impl<E: KvEngine> RaftEngine<E> {
             Destroyer::new(start.engine.clone(), delete_all, oneshot::channel().0);
         meta.set_destroy_queue(destroy.clone());
         let (disks, made) = ((&start.engine, &start.log), start.snapshots.join("made"));
+        let pooled_stages = Offload {
+            log_writes: options.pools.log_writers > 0,
+            apply: options.pools.appliers > 0,
+        };
         let shared = Arc::new(Shared {
             workers: Workers::start(
                 disks,
@@ -120,10 +124,7 @@ impl<E: KvEngine> RaftEngine<E> {
             transport: start.transport,
             disk: Arc::new(DiskGate::default()),
             config: start.config,
-            offload: Offload {
-                log_writes: options.pools.log_writers > 0,
-                apply: options.pools.appliers > 0,
-            },
+            offload: OffloadPolicy::new(pooled_stages, options.inline_round_max),
             checks_invariants: options.checks_invariants,
         });
         let mut event_loops = Vec::new();

@@ -27,7 +27,8 @@ pub(crate) const CONFIG: &str =
 /// The thread pools of each server: those that suit this machine, and those of larger ones.
 const POOLS: [&str; SERVERS] = [
     "",
-    "store-pool-size = 3\nstore-io-pool-size = 2\napply-pool-size = 2\n",
+    "store-pool-size = 3\nstore-io-pool-size = 2\napply-pool-size = 2\n\
+     max-inline-round-time = '0s'\n",
     "store-io-pool-size = 1\n",
 ];
 /// The data directory below a server's home. Its parent is the mount point of the server's disk.

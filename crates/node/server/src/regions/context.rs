@@ -11,6 +11,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use concurrency_manager::ConcurrencyManager;
 use data_dir::Identity;
@@ -60,6 +61,8 @@ pub struct EngineContext<E> {
     pub(crate) snapshots: Arc<SnapshotLimits>,
     /// The value of `server.enable-links`.
     pub(crate) uses_links: bool,
+    /// The value of `raftstore.max-inline-round-time`.
+    pub(crate) inline_round_max: Duration,
 }
 
 impl<E> EngineContext<E> {

@@ -65,6 +65,7 @@ pub fn replicated_on<E: KvEngine, L: RaftLog>(
     let inbox = Inbox::with_shards(INBOX_BYTES_MAX, shards);
     let mut options = Options::default();
     options.pools = pools;
+    options.inline_round_max = context.inline_round_max;
     options.concurrency = Some(context.concurrency.clone());
     options.merge_hook = Some(format_mark::merge_hook(&context.data_dir));
     options.staged_ssts = Some(open_staged_ssts(

@@ -71,6 +71,7 @@ pub(super) async fn start_regions<'a, N: NodeEngine>(
         transport: node.tasks_stop(),
         snapshots: snapshot_limits(startup),
         uses_links: startup.config.enable_links(),
+        inline_round_max: startup.config.max_inline_round_time().0,
     };
     let regions = {
         // A program's own `open` may call constructors that have no parameter for the keys.

@@ -6,16 +6,15 @@
 //! all replicas write them to disk in parallel. Commands that arrive while the loop is busy form
 //! the batch of the next round, so there is no batching timer to tune.
 //!
-//! A store without pools writes its log and applies entries in the loop, which saves two thread
-//! switches for each. It passes them to the workers too for as long as its disk is slow.
+//! While its rounds are short, the loop also writes the log and applies entries (`offload`).
 
 mod execute;
+mod offload;
 mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use engine_traits::KvEngine;
 use futures::FutureExt as _;
@@ -23,9 +22,10 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use kv::space::DiskGate;
 use raft_log_engine::RaftLog;
-use raftstore::{Config, Event, Offload, Output, Store};
+use raftstore::{Config, Event, Output, Store};
 use runtime::{Clock, Instant, Runtime, Timer};
 
+pub(crate) use self::offload::OffloadPolicy;
 use crate::commands::{Command, CommandQueue};
 use crate::environment::Transport;
 use crate::log_cleaner::Chore;
@@ -39,9 +39,6 @@ use crate::workers::Workers;
 /// Ticks between two Raft log GC checks.
 const LOG_GC_TICKS: u64 = 10;
 
-/// After a round or a log write that took this long, the workers do all writes for some seconds.
-const SLOW_ROUND: Duration = Duration::from_millis(100);
-
 /// What the event loops of a store have in common.
 pub(crate) struct Shared<E: KvEngine> {
     pub(crate) commands: CommandQueue,
@@ -51,8 +48,8 @@ pub(crate) struct Shared<E: KvEngine> {
     pub(crate) disk: Arc<DiskGate>,
     pub(crate) workers: Workers<E>,
     pub(crate) config: Config,
-    /// The stages that the workers do even when the disk is fast.
-    pub(crate) offload: Offload,
+    /// Each event loop begins with a copy.
+    pub(crate) offload: OffloadPolicy,
     pub(crate) checks_invariants: bool,
 }
 
@@ -62,6 +59,7 @@ pub(crate) struct EventLoop<E: KvEngine, L: RaftLog> {
     shared: Arc<Shared<E>>,
     clock: Clock,
     timer: Timer,
+    offload: OffloadPolicy,
     ticks: u64,
     next_tick: Instant,
     /// Regions with a pending leader transfer.
@@ -105,6 +103,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
             shared: shared.clone(),
             clock: runtime.clock.clone(),
             timer: runtime.timer.clone(),
+            offload: shared.offload.clone(),
             ticks: 0,
             next_tick: runtime.clock.now() + shared.config.tick_interval,
             transferring: BTreeMap::new(),
@@ -180,11 +179,9 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
             }
             self.store.run_pending_elections(now);
         }
-        let is_slow = self.store.recent_round_time(now) >= SLOW_ROUND;
-        self.store.set_offload(Offload {
-            log_writes: self.shared.offload.log_writes || is_slow,
-            apply: self.shared.offload.apply || is_slow,
-        });
+
+        let longest_round = self.store.recent_round_time(now);
+        self.store.set_offload(self.offload.stages(longest_round));
         self.round(now)
     }
 
@@ -236,6 +233,7 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
     /// Runs one round: advances the regions, publishes their state changes and sends their
     /// messages.
     pub(crate) fn round(&mut self, now: Instant) -> raftstore::Result<()> {
+        let appended_before = self.store.appended_since_log_gc();
         let output = self.store.run(now)?;
         let (work, workers) = (self.store.take_work(), &self.shared.workers);
         for write in work.log_writes {
@@ -247,6 +245,9 @@ impl<E: KvEngine, L: RaftLog> EventLoop<E, L> {
         let end = self.clock.now();
         metrics::round(end - now);
         self.store.record_round_time(end - now, end);
+        if self.store.appended_since_log_gc() > appended_before {
+            self.offload.record_round(end - now, end);
+        }
         self.publish_all(&output.events);
         for peer in work.new_peers {
             let shard = self.shared.commands.shard_of(peer.region_id());

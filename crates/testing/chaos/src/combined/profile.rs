@@ -304,6 +304,8 @@ impl Profile {
                 "raftstore.store-pool-size = 4",
                 "raftstore.apply-pool-size = 4",
                 "raftstore.store-io-pool-size = 1",
+                // Every round is longer, so the pools work except for regular tries without them.
+                "raftstore.max-inline-round-time = '1us'",
             ],
         };
         let gc_worker: &[_] = match self.gc_worker {

@@ -15,7 +15,8 @@ const MIB_PER_REGION: usize = 14;
 
 /// The backlog's budget is 64 MiB at this memory limit, and the writes come to 448 MiB.
 const CONFIG: &str = "memory-usage-limit = '512MiB'\n\
-    [raftstore]\nstore-pool-size = 4\napply-pool-size = 4\nstore-io-pool-size = 1";
+    [raftstore]\nstore-pool-size = 4\napply-pool-size = 4\nstore-io-pool-size = 1\n\
+    max-inline-round-time = '0s'";
 /// The stall is in the WAL, which a store bypasses after writing an eighth of a memtable. The
 /// memory limit still bounds these memtables, but not their bloom filters.
 const KEEP_WAL: &str = "[rocksdb]\n\

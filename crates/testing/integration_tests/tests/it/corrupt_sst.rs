@@ -214,7 +214,8 @@ async fn only_copy_is_reported_and_keeps_serving_its_other_keys() {
 
 #[tokio::test]
 async fn two_corrupt_replicas_are_replaced_one_after_the_other() {
-    let config = format!("{CONFIG}\nstore-pool-size = 3\napply-pool-size = 2");
+    let config =
+        format!("{CONFIG}\nstore-pool-size = 3\napply-pool-size = 2\nmax-inline-round-time = '0s'");
     let (pd, servers) = three_stores(&config).await;
     let endpoint = pd.address().to_string();
     let pd = [endpoint.clone()];

@@ -49,7 +49,8 @@ async fn destroying_ranges_under_write_load_keeps_the_raft_log() {
     let Some((_disk, home)) = small_disk() else {
         return;
     };
-    let pools = "[raftstore]\nstore-pool-size = 4\napply-pool-size = 4\nstore-io-pool-size = 1";
+    let pools = "[raftstore]\nstore-pool-size = 4\napply-pool-size = 4\nstore-io-pool-size = 1\n\
+        max-inline-round-time = '0s'";
     let builder = TikvServer::builder().one_region().config(pools);
     let mut server = builder.start_in(home).await.unwrap();
     let endpoint = server.pd_endpoints().remove(0);

@@ -92,6 +92,7 @@ async fn snapshot_during_the_pause_of_a_gc_pass_revives_no_row() {
 #[tokio::test]
 async fn follower_that_lacks_a_staged_file_catches_up_after_its_log_was_purged() {
     let config = "[raftstore]\nraft-base-tick-interval = '100ms'\napply-pool-size = 2\n\
+        max-inline-round-time = '0s'\n\
         store-io-pool-size = 1\n[raft-engine]\npurge-threshold = '1MiB'\ntarget-file-size = '256KiB'\n\
         [server]\nsnap-io-max-bytes-per-sec = '512KiB'";
     let (pd, servers) = three_stores(config).await;

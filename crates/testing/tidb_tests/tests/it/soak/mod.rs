@@ -28,6 +28,7 @@ const SERVER_CONFIG: &str = "
 store-pool-size = 4
 apply-pool-size = 4
 store-io-pool-size = 1
+max-inline-round-time = '0s'
 ";
 
 const DEFAULT_MINUTES: u64 = 3;
