@@ -2,10 +2,12 @@
 //! Must never: return more than the configured bytes, or read a column family that is not open to
 //! clients.
 
-use std::future::Future;
+use std::future::{Future, ready};
 
 use api_version::{CommandKind, KvFormat};
 use engine_traits::Cf;
+use futures::FutureExt as _;
+use futures::future::Either;
 use kv::{Engine, MeteredRead, Snapshot};
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
@@ -18,10 +20,15 @@ use super::{RawKvPair, format, raw_cf};
 use crate::get_runs::RawGetCommand;
 use crate::limits::{ReadBudget, request_bytes};
 use crate::reads::yield_now;
-use crate::{Error, Result, Storage};
+use crate::{Error, Result, Storage, metrics, statistics};
 
 /// Number of keys or ranges to look up before yielding to other tasks of the pool.
 const YIELD_LOOKUPS: usize = 256;
+
+/// A scan with at most this limit is first tried inline, like a get: see [`crate::inline_get`].
+const INLINE_PAIRS_MAX: usize = 16;
+/// It moves to the read pool once it has copied this much.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The range and options of a raw scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -200,7 +207,52 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         request: RawScanRequest,
         tracker: TrackerHandle,
     ) -> impl Future<Output = Result<Vec<RawKvPair>>> + Send + 'static + use<E, L, F> {
-        self.raw_scans(CommandKind::RawScan, ctx, cf, vec![request], tracker)
+        match self.raw_scan_from_memory(&ctx, &cf, &request, &tracker) {
+            Some(pairs) => Either::Left(ready(Ok(pairs))),
+            None => {
+                Either::Right(self.raw_scans(CommandKind::RawScan, ctx, cf, vec![request], tracker))
+            }
+        }
+    }
+
+    /// Returns the pairs of a short scan that needs neither waiting nor disk I/O. It leaves any
+    /// error to the read pool, which finds it again.
+    fn raw_scan_from_memory(
+        &self,
+        ctx: &Context,
+        cf: &str,
+        request: &RawScanRequest,
+        tracker: &TrackerHandle,
+    ) -> Option<Vec<RawKvPair>> {
+        const KIND: CommandKind = CommandKind::RawScan;
+
+        if !(1..=INLINE_PAIRS_MAX).contains(&request.limit) {
+            return None;
+        }
+
+        let clock = self.scheduler.clock();
+        let begun = clock.now();
+
+        let (lower, upper) = request.bounds();
+        self.check_raw_range(KIND, ctx, lower, upper).ok()?;
+        let cf = raw_cf::<F>(cf).ok()?;
+
+        let snapshot = self
+            .engine
+            .memory_snapshot(ctx, TimeStamp::zero(), None)?
+            .ok()?;
+        let view = self.raw_view(&snapshot, cf, !ctx.get_not_fill_cache());
+
+        let mut pairs = Vec::new();
+        let mut budget = self.read_budget().at_most(Some(INLINE_BYTES_MAX));
+        collect(&view, request, &mut budget, &mut pairs)
+            .now_or_never()?
+            .ok()?;
+
+        report::<F>(&snapshot, &pairs);
+        metrics::COMMANDS.add([KIND.name()], 1);
+        statistics::record_read(tracker, begun, begun, clock.now());
+        Some(pairs)
     }
 
     /// Scans several ranges on one snapshot and returns their pairs, concatenated in the order of

@@ -5,7 +5,9 @@ use engine_rocks::RocksEngine;
 use engine_traits::{Cf, KvEngine, WriteBatch as _, WriteOptions};
 use futures::FutureExt as _;
 use kvproto_core::kvrpcpb::{Mutation, Op, PessimisticLockRequest};
-use storage::{AcquirePessimisticLock, Error, PessimisticLocked, Result, ValueEntry};
+use storage::{
+    AcquirePessimisticLock, Error, PessimisticLocked, RawScanRequest, Result, ValueEntry,
+};
 use txn_types::{Key, TimeStamp, Write, WriteType};
 
 use crate::harness::{World, tracker};
@@ -125,6 +127,58 @@ fn get_that_needs_disk_io_runs_in_the_pool() {
     assert_eq!(value(found).unwrap(), b"v");
     let found = raw_get(&world, b"r").now_or_never().unwrap();
     assert_eq!(found.unwrap().unwrap(), b"w");
+}
+
+#[test]
+fn raw_scan_is_served_inline_only_if_it_is_short_and_cached() {
+    let directory = tempfile::TempDir::new().unwrap();
+    let open = || RocksEngine::open(directory.path(), &engine_rocks::Config::default()).unwrap();
+    let raw_key = |key: &[u8]| Key::from_encoded(key.to_vec());
+
+    let engine = open();
+    put(&engine, Cf::Default, &raw_key(b"b"), b"on disk");
+    engine.flush(&Cf::DATA).unwrap();
+    engine.compact_range(Cf::Default, None, None).unwrap();
+    drop(engine);
+
+    let world = World::over(open(), 1, &storage::Config::default());
+    put(&world.engine, Cf::Default, &raw_key(b"a"), b"in memory");
+
+    let scan = |limit| {
+        let request = RawScanRequest {
+            limit,
+            ..RawScanRequest::default()
+        };
+        world
+            .storage
+            .raw_scan(world.context(), String::new(), request, tracker())
+    };
+    let scan_in_pool = |limit| {
+        let mut pairs = Box::pin(scan(limit));
+        assert!((&mut pairs).now_or_never().is_none());
+        world.run(pairs).unwrap()
+    };
+
+    // The pair in the memtable must not pass for the whole result.
+    let pairs = scan_in_pool(16);
+    assert_eq!(pairs.len(), 2);
+
+    assert_eq!(scan(16).now_or_never().unwrap().unwrap(), pairs);
+    assert_eq!(scan_in_pool(17), pairs);
+
+    put(
+        &world.engine,
+        Cf::Default,
+        &raw_key(b"c"),
+        &vec![0; 100 << 10],
+    );
+    put(
+        &world.engine,
+        Cf::Default,
+        &raw_key(b"d"),
+        b"after a large value",
+    );
+    assert_eq!(scan_in_pool(16).len(), 4);
 }
 
 #[test]
