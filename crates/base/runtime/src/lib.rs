@@ -28,7 +28,7 @@ pub use timer::{Elapsed, Sleep, Timer};
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::wakeups::{wake_consumer, with_deferred_wakeups};
+    pub use crate::wakeups::{deferrable, with_deferred_wakeups};
 }
 
 /// The clock, timer, random source and spawner of a node. Cheap to clone; clones share the runtime.

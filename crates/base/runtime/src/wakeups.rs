@@ -4,7 +4,8 @@
 //! the fixed cost of a batch twice: a thread switch, a system call or an fsync.
 
 use std::cell::RefCell;
-use std::task::Waker;
+use std::sync::Arc;
+use std::task::{Wake, Waker};
 
 thread_local! {
     /// `Some` within [`with_deferred_wakeups`].
@@ -20,8 +21,8 @@ impl Drop for Deferral {
     }
 }
 
-/// Runs `produce`, and only then wakes the tasks that it has passed to [`wake_consumer`], such as
-/// the consumer of a [`ByteQueue`](crate::ByteQueue). `produce` must be short, and must not block.
+/// Runs `produce`, and only then wakes the consumers of a [`ByteQueue`](crate::ByteQueue) and the
+/// [`deferrable`] tasks that it has woken. `produce` must be short, and must not wait for them.
 pub fn with_deferred_wakeups<T>(produce: impl FnOnce() -> T) -> T {
     if DEFERRED.with_borrow(Option::is_some) {
         return produce();
@@ -32,8 +33,22 @@ pub fn with_deferred_wakeups<T>(produce: impl FnOnce() -> T) -> T {
     produce()
 }
 
+/// Returns a waker for the same task that [`with_deferred_wakeups`] applies to.
+#[must_use]
+pub fn deferrable(waker: &Waker) -> Waker {
+    Arc::new(Deferrable(waker.clone())).into()
+}
+
+struct Deferrable(Waker);
+
+impl Wake for Deferrable {
+    fn wake(self: Arc<Self>) {
+        wake_consumer(self.0.clone());
+    }
+}
+
 /// Wakes a task, at once or at the end of [`with_deferred_wakeups`].
-pub fn wake_consumer(waker: Waker) {
+pub(crate) fn wake_consumer(waker: Waker) {
     let is_deferred = DEFERRED.try_with(|deferred| deferred.borrow().is_some());
 
     match is_deferred {
@@ -44,9 +59,7 @@ pub fn wake_consumer(waker: Waker) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::Wake;
 
     use super::*;
 
@@ -62,7 +75,7 @@ mod tests {
     #[test]
     fn consumer_wakes_at_the_end_of_the_outermost_scope() {
         let consumer = Arc::new(Consumer::default());
-        let wake = || wake_consumer(consumer.clone().into());
+        let wake = || deferrable(&consumer.clone().into()).wake();
         let wakeups = || consumer.0.load(Ordering::Relaxed);
 
         with_deferred_wakeups(|| {

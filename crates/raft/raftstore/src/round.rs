@@ -7,6 +7,7 @@ use engine_traits::{KvEngine, WriteBatch as _, WriteOptions};
 use kvproto_messages::raft_serverpb::RaftMessage;
 use raft_log_engine::{LogBatch, RaftLog};
 use runtime::Instant;
+use runtime::internal::with_deferred_wakeups;
 
 use crate::output::Output;
 use crate::peer::{ApplyTasks, Peer};
@@ -128,12 +129,16 @@ pub(crate) fn proceed<E: KvEngine, L: RaftLog>(
             written => written?,
         }
     }
+
+    // A client's stream then finds all of its responses, and sends them in one message.
     let mut more = Vec::new();
-    for peer in &mut *peers {
-        if peer.end_round(now, output) {
-            more.push(peer.region().get_id());
+    with_deferred_wakeups(|| {
+        for peer in &mut *peers {
+            if peer.end_round(now, output) {
+                more.push(peer.region().get_id());
+            }
         }
-    }
+    });
     Ok(Outcome::Done(more))
 }
 

@@ -64,6 +64,7 @@ use kvproto::tikvpb::{
 };
 use lock_manager::LockManager;
 use runtime::Instant;
+use runtime::internal::{deferrable, with_deferred_wakeups};
 use security::internal::Caller;
 use storage::{GetCommand, RawGetCommand};
 
@@ -168,7 +169,12 @@ pub(crate) async fn serve<E: Engine, L: LockManager, F: KvFormat>(
     mut sink: DuplexSink<BatchCommandsResponse>,
 ) {
     let mut session = Session::new(service, peer, caller);
-    let end = poll_fn(|cx| session.poll(cx, &mut requests, &mut sink)).await;
+
+    // A Raft round wakes the stream once, after its last response. A gRPC task keeps its waker.
+    let waker = poll_fn(|cx| Poll::Ready(deferrable(cx.waker()))).await;
+    let end =
+        poll_fn(|_| session.poll(&mut Context::from_waker(&waker), &mut requests, &mut sink)).await;
+
     let close = async {
         // The client may have disconnected in the meantime.
         let _ = match end {
@@ -228,7 +234,9 @@ impl<E: Engine, L: LockManager, F: KvFormat> Session<E, L, F> {
     ) -> Poll<End> {
         self.replies.register(cx.waker());
         loop {
-            self.gather(cx);
+            // New commands submit their writes here, which should share a Raft round.
+            with_deferred_wakeups(|| self.gather(cx));
+
             let sink_free = match self.poll_send(cx, sink) {
                 Poll::Ready(Ok(())) => true,
                 Poll::Ready(Err(error)) => {
