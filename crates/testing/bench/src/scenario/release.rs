@@ -27,6 +27,7 @@ const PUT_WINDOWS: u32 = 6;
 
 /// The goal for what must merely not get worse.
 const SLOWDOWN_MAX: f64 = 1.15;
+const MEMORY_GROWTH_MAX: f64 = 1.05;
 
 pub(super) fn released_server() -> Option<PathBuf> {
     std::env::var_os("TIKV_RELEASED_SERVER").map(PathBuf::from)
@@ -130,9 +131,13 @@ pub(super) fn idle_cpu(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 
 /// Compares the idle memory and the failover time of three servers with many regions.
 pub(super) fn release_failover(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
-    let lines = ["idle memory", "median failover time"].map(|what| {
+    let goals = [
+        ("idle memory", MEMORY_GROWTH_MAX),
+        ("median failover time", SLOWDOWN_MAX),
+    ];
+    let lines = goals.map(|(what, goal)| {
         let what = format!("3 nodes with {LED} regions: {what} ÷ the last release");
-        Line::new("release-failover", what).target(Target::AtMost(SLOWDOWN_MAX))
+        Line::new("release-failover", what).target(Target::AtMost(goal))
     });
     let Some(released) = released_server() else {
         return Ok(lines.map(|it| it.remark(NOT_SET)).into());
