@@ -3,8 +3,8 @@
 mod moving;
 mod restarts;
 
-use std::net::SocketAddr;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -126,7 +126,11 @@ impl Trio {
         if region.get_leader().get_store_id() != leader {
             let transfer =
                 json!({ "name": "transfer-leader", "region_id": region_id, "to_store_id": leader });
-            tokio.block_on(pd_api::post(endpoint.parse::<SocketAddr>()?, "operators", &transfer))?;
+            tokio.block_on(pd_api::post(
+                endpoint.parse::<SocketAddr>()?,
+                "operators",
+                &transfer,
+            ))?;
         }
         let region = until(TIMEOUT, || {
             let mut found = pd.get_region(&request)?;
@@ -136,7 +140,11 @@ impl Trio {
         })?;
         // Otherwise PD would keep balancing the leaders away.
         let settings = json!({ "leader-schedule-limit": 0 });
-        tokio.block_on(pd_api::post(endpoint.parse::<SocketAddr>()?, "config", &settings))?;
+        tokio.block_on(pd_api::post(
+            endpoint.parse::<SocketAddr>()?,
+            "config",
+            &settings,
+        ))?;
 
         let mut trio = Trio {
             members,
