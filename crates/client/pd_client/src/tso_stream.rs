@@ -21,13 +21,16 @@ use crate::{Error, Result};
 const METHOD: &str = "Tso";
 
 /// Starts the task. It ends when the client is closed, and then fails all waiting callers.
+///
+/// It runs on the gRPC thread of the first connection. On another thread, each batch would switch
+/// threads for its request, for the completion of the write, and for its response.
 pub(crate) fn spawn(inner: &Arc<Inner>) {
     let inner = Arc::clone(inner);
-    let spawner = inner.runtime.spawner.clone();
-    drop(spawner.spawn(async move {
+
+    inner.connection().pd.spawn(async move {
         keep_streaming(&inner, METHOD, run).await;
         inner.tso.lock().fail_all(&Error::Closed);
-    }));
+    });
 }
 
 /// One caller's request; see [`PdClient::get_tso`](crate::PdClient::get_tso).
