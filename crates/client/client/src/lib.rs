@@ -44,7 +44,7 @@ pub mod internal {
     pub use crate::client::over_transport;
     pub use crate::gateway::Gateway;
     pub use crate::group_commit::GroupCommitter;
-    pub use crate::grpc::call_unary;
+    pub use crate::grpc::{PD_BACKOFF_MAX, call_unary};
     pub use crate::lock_collector::{
         Collected, LockCollector, LockOutcome, LockPage, abort_transaction,
     };

@@ -91,14 +91,23 @@ pub struct ToolClient {
 impl ToolClient {
     /// Connects like [`Client::connect_with`]. The keyspace of `config` need not exist.
     pub async fn connect(config: Config) -> Result<ToolClient> {
-        ToolClient::connect_in(grpc::own_environment(), config).await
+        config.validate()?;
+        grpc::connect_tool(config).await
     }
 
-    /// Connects on the gRPC threads of a server. A thread of its own would poll the server's
-    /// sockets too, and then have to wake the server's threads.
-    pub async fn connect_in(env: Arc<Environment>, config: Config) -> Result<ToolClient> {
-        config.validate()?;
-        grpc::connect_tool(config, env).await
+    /// Starts a client that shares a server's connection to PD and its gRPC threads.
+    ///
+    /// A gRPC thread of its own would poll the server's sockets too, and then have to wake the
+    /// server's threads. A connection of its own would double the probes of the PD leader.
+    pub fn within_server(
+        pd: RpcClient,
+        env: Arc<Environment>,
+        security: Security,
+        timeout: Duration,
+    ) -> Result<ToolClient> {
+        let config = Config::new("").timeout(timeout);
+
+        grpc::within_server(config, pd, env, security)
     }
 
     /// Returns the name of the keyspace in the configuration.

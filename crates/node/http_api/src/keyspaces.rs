@@ -7,7 +7,6 @@ use std::time::Duration;
 use client::internal::{Gateway, GroupCommitter, ToolClient};
 use futures::future::join_all;
 use parking_lot::Mutex;
-use pd_client::PdClient as _;
 use runtime::{Instant, Runtime};
 
 use crate::error::{Code, Result, invalid};
@@ -63,12 +62,6 @@ impl Keyspaces {
             lookups: Mutex::default(),
             opened: Mutex::default(),
         }
-    }
-
-    /// Returns the id of the cluster that it has reached.
-    #[must_use]
-    pub fn cluster_id(&self) -> u64 {
-        self.connection.pd().cluster_id()
     }
 
     fn runtime(&self) -> &Runtime {

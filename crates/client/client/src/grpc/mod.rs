@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use grpcio::{EnvBuilder, Environment};
 use pd_client::RpcClient;
-use runtime::Runtime;
 use security::Security;
 
 pub(crate) use self::pd::keyspace_id;
@@ -23,14 +22,15 @@ use crate::{Client, Config, Error, Result};
 
 /// PD elects a leader within a second, and a longer backoff would add to that.
 const PD_BACKOFF_MIN: Duration = Duration::from_millis(50);
-const PD_BACKOFF_MAX: Duration = Duration::from_millis(400);
+/// The longest pause between two searches for the PD leader.
+pub const PD_BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects, and loads the keyspace.
 pub(crate) async fn connect(config: Config) -> Result<Client> {
-    let tool = connect_tool(config, own_environment()).await?;
+    let tool = connect_tool(config).await?;
 
     let keyspace_id = match tool.keyspace_name() {
         Some(name) => Some(keyspace_id(tool.pd(), name).await?),
@@ -39,19 +39,13 @@ pub(crate) async fn connect(config: Config) -> Result<Client> {
     Ok(tool.in_keyspace(keyspace_id))
 }
 
-/// Starts the gRPC thread of a client that shares none with a server.
-pub(crate) fn own_environment() -> Arc<Environment> {
-    Arc::new(EnvBuilder::new().name_prefix("client").cq_count(1).build())
-}
-
-/// Starts the client's background threads, and finds the PD leader.
-pub(crate) async fn connect_tool(config: Config, env: Arc<Environment>) -> Result<ToolClient> {
+/// Starts the client's threads, and finds the PD leader.
+pub(crate) async fn connect_tool(config: Config) -> Result<ToolClient> {
     let security = Security::new(&config.certificates);
     let security = security.map_err(|error| Error::Invalid(error.to_string()))?;
 
-    let runtime = Runtime::system("client", 1)
-        .map_err(|error| Error::Unavailable(format!("failed to start a thread: {error}")))?;
-    let owned_runtime = OwnedRuntime(runtime.clone());
+    let runtime = OwnedRuntime::start()?;
+    let env = Arc::new(EnvBuilder::new().name_prefix("client").cq_count(1).build());
 
     let mut pd_config = pd_client::Config::new(config.endpoints.clone());
     pd_config.request_timeout = pd_config.request_timeout.min(config.timeout);
@@ -59,13 +53,37 @@ pub(crate) async fn connect_tool(config: Config, env: Arc<Environment>) -> Resul
     pd_config.retry_interval = PD_BACKOFF_MIN;
     pd_config.retry_interval_max = PD_BACKOFF_MAX;
 
-    let connected = RpcClient::connect(pd_config, security.clone(), env.clone(), &runtime).await;
+    let connected = RpcClient::connect(pd_config, security.clone(), env.clone(), &runtime.0).await;
     let pd_client = connected.map_err(|error| match error {
         pd_client::Error::Config(_) | pd_client::Error::ClusterIdMismatch { .. } => {
             Error::Invalid(error.to_string())
         }
         _ => Error::Unavailable(error.to_string()),
     })?;
+
+    Ok(assemble(config, pd_client, env, security, runtime))
+}
+
+/// Starts a client on the connection to PD and the gRPC threads of a server.
+pub(crate) fn within_server(
+    config: Config,
+    pd_client: RpcClient,
+    env: Arc<Environment>,
+    security: Security,
+) -> Result<ToolClient> {
+    let runtime = OwnedRuntime::start()?;
+
+    Ok(assemble(config, pd_client, env, security, runtime))
+}
+
+fn assemble(
+    config: Config,
+    pd_client: RpcClient,
+    env: Arc<Environment>,
+    security: Security,
+    owned_runtime: OwnedRuntime,
+) -> ToolClient {
+    let runtime = owned_runtime.0.clone();
 
     let stores = GrpcStores::new(
         pd_client.clone(),
@@ -75,11 +93,11 @@ pub(crate) async fn connect_tool(config: Config, env: Arc<Environment>) -> Resul
     );
     let pd = GrpcPd::new(pd_client.clone(), owned_runtime);
 
-    Ok(ToolClient {
+    ToolClient {
         client: over_transport(&runtime, Arc::new(pd), Arc::new(stores), None, &config),
         pd: pd_client,
         env,
         security,
         config,
-    })
+    }
 }

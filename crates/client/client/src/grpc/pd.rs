@@ -17,6 +17,14 @@ const COMMON_GC_SCOPE: u32 = u32::MAX;
 /// Stops the threads of a runtime when it is dropped.
 pub(super) struct OwnedRuntime(pub(super) Runtime);
 
+impl OwnedRuntime {
+    pub(super) fn start() -> Result<OwnedRuntime> {
+        Runtime::system("client", 1)
+            .map(OwnedRuntime)
+            .map_err(|error| Error::Unavailable(format!("failed to start a thread: {error}")))
+    }
+}
+
 impl Drop for OwnedRuntime {
     fn drop(&mut self) {
         self.0.shutdown();

@@ -7,7 +7,7 @@ use client::internal::ToolClient;
 use http_api::internal::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits};
 use node_config::internal::sys;
 use node_config::{Error, NodeConfig, Result};
-use pd_client::{PdClient as _, RpcClient};
+use pd_client::RpcClient;
 use store_tasks::internal::{NodeContext, ShutdownPhase};
 
 use crate::grpc::GrpcThreads;
@@ -30,12 +30,11 @@ pub(crate) fn reserve_port(config: &NodeConfig) -> Result<Option<Reservation>> {
 
 /// Starts the API, and returns its address. It is a client of the cluster, so unlike the other
 /// features it starts when the store serves.
-pub(crate) async fn start(
+pub(crate) fn start(
     node: &NodeContext,
     threads: &GrpcThreads,
     port: Reservation,
     pd: &RpcClient,
-    own_endpoints: &[String],
 ) -> Result<SocketAddr> {
     let config = &node.controller.config();
 
@@ -46,16 +45,7 @@ pub(crate) async fn start(
         threads: config.server.grpc_threads(),
         security: node.security.clone(),
     };
-    let keyspaces = connect(config, threads, &pd_urls(pd, own_endpoints)).await?;
-
-    // An old address in `join` may belong to another cluster by now.
-    if keyspaces.cluster_id() != pd.cluster_id() {
-        return Err(Error::Pd(pd_client::Error::ClusterIdMismatch {
-            endpoint: format!("one of {own_endpoints:?}"),
-            expected: pd.cluster_id(),
-            got: keyspaces.cluster_id(),
-        }));
-    }
+    let keyspaces = keyspaces(node, threads, pd)?;
 
     let started = ApiServer::start(options, keyspaces, &node.runtime);
     let api = started.map_err(|error| Error::Bind {
@@ -73,40 +63,17 @@ pub(crate) async fn start(
     Ok(addr)
 }
 
-/// Returns the URLs through which the API's client finds PD: the current members, and the node's
-/// own endpoints. A server that is joining has a member which PD does not list yet, and that may be
-/// the only one to outlive the listed ones.
-fn pd_urls(pd: &RpcClient, own_endpoints: &[String]) -> Vec<String> {
-    let members = pd.members().take_members().into_iter();
-    let member_urls = members.flat_map(|mut member| member.take_client_urls());
-
-    member_urls.chain(own_endpoints.iter().cloned()).collect()
-}
-
-/// Waits for a PD leader without a limit, like the other steps of the start.
-async fn connect(
-    config: &NodeConfig,
-    threads: &GrpcThreads,
-    pd_urls: &[String],
-) -> Result<Keyspaces> {
-    let layout = match config.storage.format() {
+fn keyspaces(node: &NodeContext, threads: &GrpcThreads, pd: &RpcClient) -> Result<Keyspaces> {
+    let layout = match node.controller.config().storage.format() {
         ApiVersion::V2 => KeyLayout::Keyspaces,
         _ => KeyLayout::Flat,
     };
-    let tls = &config.security.tls;
-    let client_config = client::Config::new(&pd_urls.join(","))
-        .tls(&tls.ca_path, &tls.cert_path, &tls.key_path)
-        .timeout(Keyspaces::TIMEOUT);
 
-    loop {
-        match ToolClient::connect_in(threads.env(), client_config.clone()).await {
-            Ok(connection) => return Ok(Keyspaces::new(connection, layout)),
-            Err(client::Error::Unavailable(reason)) => {
-                tracing::warn!(reason, "the HTTP API is waiting for PD");
-            }
-            Err(error) => return Err(Error::Grpc(format!("the HTTP API's client: {error}"))),
-        }
-    }
+    let security = node.security.clone();
+    let client = ToolClient::within_server(pd.clone(), threads.env(), security, Keyspaces::TIMEOUT)
+        .map_err(|error| Error::Grpc(format!("the HTTP API's client: {error}")))?;
+
+    Ok(Keyspaces::new(client, layout))
 }
 
 /// Adds the names that the operator has given this server.

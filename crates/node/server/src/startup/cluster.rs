@@ -110,6 +110,7 @@ pub(super) fn pd_link<'a>(
         configured: endpoints,
         embedded_cluster_id: embedded.map(pd_group::Server::cluster_id),
         remembered: file.pd_urls(),
+        serves_http_api: !startup.config.api().addr.is_empty(),
         security: &node.security,
         env: startup.threads.env(),
         runtime: &node.runtime,

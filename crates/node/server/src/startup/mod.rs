@@ -139,9 +139,7 @@ where
     let identity = in_service::wait_for_regions(&store, &pd).await?;
 
     let api_addr = match api_port {
-        Some(port) => {
-            Some(http_api::start(node, &startup.threads, port, &pd.client, &pd.endpoints).await?)
-        }
+        Some(port) => Some(http_api::start(node, &startup.threads, port, &pd.client)?),
         None => None,
     };
 

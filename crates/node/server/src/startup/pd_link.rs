@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::internal::PD_BACKOFF_MAX;
 use grpcio::Environment;
 use node_config::{Error, Result};
 use pd_client::{PdClient as _, RpcClient};
@@ -43,6 +44,8 @@ pub(super) struct PdLink<'a> {
     pub(super) embedded_cluster_id: Option<u64>,
     pub(super) configured: &'a [String],
     pub(super) remembered: Vec<String>,
+    /// Whether the requests of the HTTP API wait for this connection too.
+    pub(super) serves_http_api: bool,
     pub(super) security: &'a Security,
     pub(super) env: Arc<Environment>,
     pub(super) runtime: &'a Runtime,
@@ -127,10 +130,14 @@ impl PdLink<'_> {
         endpoints: Vec<String>,
         cluster_id: Option<u64>,
     ) -> pd_client::Result<RpcClient> {
-        let config = pd_client::Config {
+        let mut config = pd_client::Config {
             connect_timeout: Duration::ZERO,
             ..pd_client::Config::new(endpoints)
         };
+        if self.serves_http_api {
+            config.retry_interval_max = PD_BACKOFF_MAX;
+        }
+
         RpcClient::connect_to(
             cluster_id,
             config,
