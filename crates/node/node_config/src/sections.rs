@@ -178,14 +178,16 @@ pub struct ServerConfig {
     pub grpc_concurrent_stream: u32,
     /// Memory quota for gRPC's buffers. 0 means no limit. When the quota is exhausted, gRPC cancels
     /// arbitrary requests and closes connections. To slow clients down instead, leave it unset and
-    /// use `storage.memory-quota`.
+    /// use `storage.memory-quota`. Links have a second quota of this size for incomplete frames.
     pub grpc_memory_pool_quota: ReadableSize,
     /// Initial gRPC flow control window: the bytes that a peer may send on a stream before it must
     /// wait for the server to read them.
     pub grpc_stream_initial_window_size: ReadableSize,
-    /// Idle time after which the server sends a keepalive ping on a gRPC connection.
+    /// Idle time after which the server sends a keepalive ping on a gRPC connection. A link
+    /// gets a ping at this interval.
     pub grpc_keepalive_time: ReadableDuration,
-    /// Time to wait for the reply to a keepalive ping before closing the gRPC connection.
+    /// Time to wait for the reply to a keepalive ping before closing the gRPC connection. A link
+    /// closes when a ping is this late, or when TCP has not acknowledged its bytes for this long.
     pub grpc_keepalive_timeout: ReadableDuration,
     /// Accepted for compatibility with TiKV, where it limits messages between stores. It is only
     /// validated and has no effect. `storage.max-read-size` limits responses to clients, and

@@ -6,6 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -91,13 +92,58 @@ impl IncomingLink {
 }
 
 /// Connects to `address` (`host:port`), with TLS if that is enabled.
-pub async fn connect_link(security: &Security, address: &str) -> io::Result<Box<dyn LinkStream>> {
-    let sockets = resolve(address).await?;
-    let stream = TcpStream::connect(sockets.as_slice()).await?;
-    stream.set_nodelay(true)?;
+///
+/// The connection fails once sent bytes are unacknowledged for `ack_timeout`, as gRPC's does after
+/// its keepalive timeout. By default TCP would retransmit them for a quarter of an hour.
+pub async fn connect_link(
+    security: &Security,
+    address: &str,
+    ack_timeout: Duration,
+) -> io::Result<Box<dyn LinkStream>> {
+    let stream = connect_tcp(address, ack_timeout).await?;
 
     Ok(match security.is_enabled() {
         true => Box::new(security.connect_http(address, stream).await?),
         false => Box::new(stream),
     })
+}
+
+async fn connect_tcp(address: &str, ack_timeout: Duration) -> io::Result<TcpStream> {
+    let sockets = resolve(address).await?;
+    let stream = TcpStream::connect(sockets.as_slice()).await?;
+
+    stream.set_nodelay(true)?;
+    set_ack_timeout(&stream, ack_timeout)?;
+    Ok(stream)
+}
+
+#[cfg(target_os = "linux")]
+fn set_ack_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+    let millis = u32::try_from(timeout.as_millis()).map_err(io::Error::other)?;
+
+    Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, millis)?)
+}
+
+/// Servers run only on Linux, and clients open no links.
+#[cfg(not(target_os = "linux"))]
+fn set_ack_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn socket_of_a_link_limits_its_retransmissions() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let event_loop = builder.enable_io().build().unwrap();
+        let connecting = connect_tcp(&address, Duration::from_secs(3));
+        let stream = event_loop.block_on(connecting).unwrap();
+
+        assert_eq!(rustix::net::sockopt::tcp_user_timeout(&stream), Ok(3000));
+    }
 }

@@ -37,7 +37,7 @@ use std::time::Duration;
 use grpcio::Environment;
 use kvproto::raft_serverpb::RaftMessage;
 use liveness::Transport;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use runtime::{Runtime, Shutdown};
 use security::Security;
 
@@ -50,7 +50,7 @@ pub use self::sockets::{Socket, Sockets};
 use self::target::{StreamOf, Target, take_group};
 pub(crate) use self::target::{call_option, streams_per_store};
 use crate::identity::ServiceIdentity;
-use crate::link::{Dialer, LinkThreads};
+use crate::link::{Dialer, LinkThreads, Suspension};
 use crate::store_liveness::LivenessClient;
 
 /// Receives delivery reports, on the thread that detected the outcome. No method may block.
@@ -122,6 +122,8 @@ pub struct RaftClient {
     sockets: Option<Arc<dyn Sockets>>,
     /// `None` if the streams stay on gRPC.
     link_threads: Option<Arc<LinkThreads>>,
+    /// By store id.
+    suspensions: Arc<Mutex<HashMap<u64, Arc<Mutex<Suspension>>>>>,
     stream_of: StreamOf,
 }
 
@@ -161,6 +163,7 @@ impl RaftClient {
             executor: Arc::default(),
             sockets: None,
             link_threads: None,
+            suspensions: Arc::default(),
             stream_of: |region_id, streams| (region_id % streams as u64) as usize,
         }
     }
@@ -217,8 +220,9 @@ impl RaftClient {
     /// Returns a new dialer, unless this client stays on gRPC.
     pub(crate) fn dialer(&self, store_id: u64) -> Option<Arc<Dialer>> {
         let threads = self.link_threads.as_ref()?;
+        let suspension = self.suspensions.lock().entry(store_id).or_default().clone();
 
-        Some(Dialer::new(store_id, &self.links, threads))
+        Some(Dialer::new(store_id, &self.links, threads, suspension))
     }
 
     /// Returns a store, creating its streams on first use.

@@ -3,6 +3,10 @@
 //! Each connection begins as a `BatchRaft` call. When a link is open, the stream ends that call and
 //! waits for its response. The receiver has then delivered all earlier messages, so those on the
 //! link cannot overtake them.
+//!
+//! A second call stays open beside the link, without messages, and the link ends with it. A leader
+//! whose gRPC port has become unreachable serves no client. It must stop getting Raft responses, so
+//! that it steps down.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -34,6 +38,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The maximum backoff, for which a restarted store may miss messages. If another store fails
 /// meanwhile, writes stall.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// After a link has failed, gRPC must respond within this time to count as working.
+const GRPC_CHECK_MAX: Duration = Duration::from_secs(1);
 
 /// The reason why a stream cannot send.
 #[derive(Debug)]
@@ -42,6 +48,12 @@ pub(super) enum StreamError {
     Broken(String),
     /// The store was removed from the cluster.
     Removed,
+}
+
+impl StreamError {
+    fn ended() -> StreamError {
+        StreamError::Broken("the other store has ended the stream".to_owned())
+    }
 }
 
 impl From<grpcio::Error> for StreamError {
@@ -134,10 +146,38 @@ impl Stream {
         let route = self.target.connect().await?;
         self.target.outage.lock().end();
 
-        let open = self.send_over_grpc(route).await?;
-        self.send_over_link(&open.link)
-            .await
-            .map_err(StreamError::Broken)
+        let open = self.send_over_grpc(route.clone()).await?;
+        self.send_beside_idle_call(&open.link, route).await
+    }
+
+    /// Sends over `link` until it fails, or the gRPC connection does.
+    async fn send_beside_idle_call(
+        &mut self,
+        link: &Arc<Link>,
+        route: GrpcRoute,
+    ) -> Result<Infallible, StreamError> {
+        let client = TikvClient::new(route.channel);
+        let (mut idle_call, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
+
+        let (reason, end) = match select(end, pin!(self.send_over_link(link))).await {
+            Either::Left((Ok(_), _)) => return Err(StreamError::ended()),
+            Either::Left((Err(error), _)) => return Err(error.into()),
+            Either::Right((Err(reason), end)) => (reason, end),
+        };
+
+        // In a partition, or after a crash of the other store, this call fails too.
+        let ending = async {
+            idle_call.close().await?;
+            end.await
+        };
+        let timer = &self.target.runtime().timer;
+        if let Ok(Ok(_)) = timer.timeout(GRPC_CHECK_MAX, ending).await
+            && let Some(dialer) = &self.dialer
+        {
+            dialer.suspend(&reason);
+        }
+
+        Err(StreamError::Broken(reason))
     }
 
     /// Sends until a link can take over.
@@ -180,7 +220,7 @@ impl Stream {
             Either::Right(((), end)) => end.await?,
         };
 
-        link.ok_or_else(|| StreamError::Broken("the other store has ended the stream".to_owned()))
+        link.ok_or_else(StreamError::ended)
     }
 
     /// Writes the messages that senders have queued. While there are none, they write their own.

@@ -157,6 +157,7 @@ impl Target {
         let settings = &self.links.settings;
         let channel = Dial::new(env, Recipient::ANY)
             .keepalive(settings.keepalive_time, settings.keepalive_timeout)
+            .ping_without_data()
             .open(&self.links.security, &address);
 
         if becomes_ready(&channel, CONNECT_MAX).await {

@@ -13,6 +13,7 @@ use security::internal::connect_link;
 use super::connection::LinkReader;
 use super::fallback::Fallback;
 use super::handshake::{HANDSHAKE_MAX, Hello, Keepalive, OFFER, Offer, read_verdict};
+use super::suspension::Suspension;
 use super::threads::LinkThreads;
 use crate::client::{Links, call_option};
 use crate::identity::TARGET_HEADER;
@@ -39,6 +40,7 @@ pub(crate) struct Dialer {
     links: Arc<Links>,
     threads: Arc<LinkThreads>,
     backoff: Mutex<Backoff>,
+    suspension: Arc<Mutex<Suspension>>,
 }
 
 enum NoOffer {
@@ -48,13 +50,29 @@ enum NoOffer {
 }
 
 impl Dialer {
-    pub(crate) fn new(store_id: u64, links: &Arc<Links>, threads: &Arc<LinkThreads>) -> Arc<Self> {
+    pub(crate) fn new(
+        store_id: u64,
+        links: &Arc<Links>,
+        threads: &Arc<LinkThreads>,
+        suspension: Arc<Mutex<Suspension>>,
+    ) -> Arc<Self> {
         Arc::new(Dialer {
             store_id,
             links: links.clone(),
             threads: threads.clone(),
             backoff: Mutex::default(),
+            suspension,
         })
+    }
+
+    /// Records that its last link has failed while gRPC still worked.
+    pub(crate) fn suspend(&self, reason: &str) {
+        let now = self.links.runtime.clock.now();
+        let last_attempt = self.backoff.lock().last_attempt;
+
+        if let Some((token, _)) = last_attempt {
+            self.suspension.lock().record_failure(token, reason, now);
+        }
     }
 
     /// Tries in the background until a link is open, and lets `serve` read it. The task ends with
@@ -108,7 +126,15 @@ impl Dialer {
                 }
             };
 
-            let pause = self.backoff.lock().next(offer.token, runtime.clock.now());
+            let now = runtime.clock.now();
+            let suspended_for = self.suspension.lock().reason(offer.token, now);
+            if let Some(reason) = suspended_for {
+                fallback = Some(self.fallback(reason));
+                runtime.timer.sleep(PAUSE_MAX).await;
+                continue;
+            }
+
+            let pause = self.backoff.lock().next(offer.token, now);
             if pause >= REPORTED_PAUSE && fallback.is_none() {
                 fallback.replace(self.fallback("its links keep breaking".to_owned()));
             }
@@ -162,7 +188,7 @@ impl Dialer {
         let settings = &self.links.settings;
         let keepalive = Keepalive::new(settings.keepalive_time, settings.keepalive_timeout);
 
-        let mut stream = connect_link(&self.links.security, address).await?;
+        let mut stream = connect_link(&self.links.security, address, keepalive.timeout).await?;
         Hello { token, keepalive }.write(&mut *stream).await?;
         read_verdict(&mut *stream).await?;
 

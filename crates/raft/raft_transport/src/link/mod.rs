@@ -14,7 +14,8 @@
 //!    long (`connection`). The sender then starts again at step 1.
 //!
 //! Without an offer, or after a failed handshake, the sender stays on gRPC, reports that
-//! (`fallback`) and tries again later.
+//! (`fallback`) and tries again later. If a link fails while gRPC works, that is much later
+//! (`suspension`).
 
 mod connection;
 mod dialer;
@@ -23,6 +24,7 @@ mod frame;
 mod handshake;
 mod heartbeats;
 mod listener;
+mod suspension;
 mod threads;
 
 pub(crate) use self::connection::{Link, LinkReader};
@@ -32,4 +34,5 @@ pub use self::frame::{Frame, FrameDecoder, FrameError};
 pub use self::handshake::LinkPort;
 pub(crate) use self::heartbeats::HeartbeatLink;
 pub use self::listener::{LinkListener, ListenerOptions};
+pub(crate) use self::suspension::Suspension;
 pub(crate) use self::threads::LinkThreads;

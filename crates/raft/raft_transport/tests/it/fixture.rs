@@ -93,11 +93,19 @@ impl Fixture {
             server,
         }
     }
+
+    /// Ends the calls that the store is serving, and accepts no others.
+    pub(crate) fn close_grpc_port(&mut self) {
+        let closed = self.server.shutdown();
+
+        self.server.cancel_all_calls();
+        futures::executor::block_on(closed).unwrap();
+    }
 }
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        futures::executor::block_on(self.server.shutdown()).unwrap();
+        self.close_grpc_port();
         self.runtime.shutdown();
     }
 }

@@ -6,17 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use futures::executor::block_on;
+use futures::future::BoxFuture;
 use grpcio::{CallOption, Client, MethodType};
 use http_port::internal::{Accepted, EventLoop, accept_all};
 use kvproto::raft_serverpb::RaftMessage;
-use liveness::{Heartbeat, Liveness, Settings};
+use liveness::{Heartbeat, HeartbeatError, Liveness, Settings};
 use parking_lot::Mutex;
 use raft_transport::internal::{
     Frame, LinkListener, LinkPort, ListenerOptions, client_with_links, fallbacks, send_all,
 };
 use raft_transport::{
-    InboxFull, RaftClient, RaftInbox, RaftReports, SnapshotEnd, liveness_service,
+    Addresses, InboxFull, NoAddress, RaftClient, RaftInbox, RaftReports, SnapshotEnd,
+    liveness_service,
 };
 use runtime::{ShutdownTrigger, shutdown_pair};
 use security::internal::IncomingLink;
@@ -70,6 +73,18 @@ impl RaftReports for Losses {
     fn snapshot_ended(&self, _: &RaftMessage, _: SnapshotEnd) {}
 }
 
+struct OfKind(&'static str, Arc<dyn Addresses>);
+
+impl Addresses for OfKind {
+    fn address(&self, store_id: u64) -> BoxFuture<'static, Result<String, NoAddress>> {
+        self.1.address(store_id)
+    }
+
+    fn kind(&self) -> &'static str {
+        self.0
+    }
+}
+
 /// A store that accepts links, and the client of another.
 struct Pair {
     client: RaftClient,
@@ -87,6 +102,11 @@ struct Pair {
 
 impl Pair {
     fn start() -> Pair {
+        Pair::start_as("store")
+    }
+
+    /// The tests of a process share the record of fallbacks, whose keys begin with `kind`.
+    fn start_as(kind: &'static str) -> Pair {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let link_port = socket.local_addr().unwrap().port();
         let is_port_broken = Arc::<AtomicBool>::default();
@@ -141,6 +161,8 @@ impl Pair {
 
         let losses = Arc::<Losses>::default();
         let (mut links, stop_client) = links_to(CLUSTER, &fixture, losses.clone());
+        links.addresses = Arc::new(OfKind(kind, links.addresses));
+        links.settings.message_bytes_max = MESSAGE_BYTES_MAX;
         links.settings.keepalive_timeout = time_limit(TIMEOUT);
 
         Pair {
@@ -346,4 +368,65 @@ fn heartbeats_move_to_a_link_and_back_without_a_loss() {
 
     pair.stop_links.trigger();
     pair.until(|| takes(Path::Grpc));
+}
+
+#[test]
+fn link_carries_no_heartbeat_of_a_store_whose_grpc_thread_hangs() {
+    let pair = Pair::start();
+    let transport = pair.client.liveness_transport();
+    let ask = || block_on(transport.ask(STORE, Heartbeat::default()));
+    pair.until(|| ask().is_ok_and(|response| response.life == Path::Link as u64));
+
+    // The first poll is on this thread, and the second on the only gRPC thread.
+    let (start, started) = oneshot::channel::<()>();
+    let (resume, resumed) = mpsc::channel::<()>();
+    pair.fixture.client.spawn(async move {
+        let _ = started.await;
+        let _ = resumed.recv();
+    });
+    drop(start);
+
+    let response = ask();
+    drop(resume);
+
+    assert_eq!(response, Err(HeartbeatError::Lost));
+}
+
+#[test]
+fn link_ends_with_the_grpc_port_of_its_store() {
+    let mut pair = Pair::start();
+    pair.until(|| pair.path() == Path::Link);
+
+    pair.fixture.close_grpc_port();
+
+    // Each message either arrives over the link that is about to close, or is reported as lost.
+    pair.until(|| {
+        pair.client.send(message(0, 0));
+        let _ = pair.arrivals.recv_timeout(Duration::from_millis(10));
+
+        !pair.losses.0.lock().is_empty()
+    });
+}
+
+#[test]
+fn link_that_fails_while_grpc_works_is_reported_and_not_opened_again() {
+    let pair = Pair::start_as("suspended");
+    let server = format!("suspended {STORE}");
+    pair.until(|| pair.path() == Path::Link);
+
+    // The store closes the link, because this frame exceeds its memory quota.
+    pair.client.send(message(1, 2 * MEMORY_QUOTA));
+
+    // Messages are lost until the stream has reconnected.
+    let is_suspended = |reason: &String| reason.contains("although gRPC works");
+    pair.until(|| {
+        pair.client.send(message(0, 0));
+        let _ = pair.arrivals.recv_timeout(Duration::from_millis(10));
+
+        fallbacks().get(&server).is_some_and(is_suspended)
+    });
+
+    for _ in 0..100 {
+        assert_eq!(pair.path(), Path::Grpc);
+    }
 }

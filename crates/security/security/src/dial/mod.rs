@@ -50,6 +50,11 @@ impl Dial {
         Dial(self.0.keepalive_time(interval).keepalive_timeout(timeout))
     }
 
+    /// Keeps pinging while the calls send no data. By default gRPC stops after two such pings.
+    pub fn ping_without_data(self) -> Dial {
+        Dial(self.0.http2_max_pings_without_data(0))
+    }
+
     /// Bounds the pause between two attempts to connect.
     pub fn reconnect_backoff(self, min: Duration, max: Duration) -> Dial {
         let builder = self.0.initial_reconnect_backoff(min);
