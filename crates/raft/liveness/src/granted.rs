@@ -6,6 +6,7 @@ use std::time::Duration;
 use runtime::Instant;
 
 use crate::messages::Heartbeat;
+use crate::reachability::Reachability;
 use crate::settings::SUPPORT_DURATION_MAX;
 
 /// Support is no longer renewed when the sender has missed the responses to more heartbeats than
@@ -30,6 +31,16 @@ struct Grant {
     went_back: Option<(u64, Instant)>,
     /// The stores that the sender supports, according to its last heartbeat.
     supports: Vec<(u64, u64)>,
+    /// Whether the heartbeats of this store reach the sender.
+    reachability: Reachability,
+}
+
+impl Grant {
+    /// Returns whether the sender has been silent for longer than any support lasts.
+    fn is_silent(&self, now: Instant) -> bool {
+        self.received_at
+            .is_none_or(|received_at| now > received_at + SUPPORT_DURATION_MAX)
+    }
 }
 
 /// The granted support, by the id of the supported store.
@@ -90,10 +101,18 @@ impl GrantedSupport {
                 "liveness heartbeat sequence went backwards; if this repeats, check for a cloned machine with the same store id"
             );
         }
+
+        // The losses during a crash or a full partition say nothing about the sender's port now.
+        if grant.is_silent(now) {
+            grant.reachability = Reachability::Reachable;
+        }
+
         grant.number = heartbeat.number;
         grant.received_at = Some(now);
         grant.supports.clone_from(&heartbeat.supports);
-        if heartbeat.number.saturating_sub(heartbeat.answered) > UNACKED_MAX {
+
+        let unacked = heartbeat.number.saturating_sub(heartbeat.answered);
+        if unacked > UNACKED_MAX || grant.reachability.is_unreachable(now) {
             return 0;
         }
         if grant.until.is_none() {
@@ -102,6 +121,30 @@ impl GrantedSupport {
         let until = now + heartbeat.promise.min(SUPPORT_DURATION_MAX);
         grant.until = grant.until.max(Some(until));
         grant.generation
+    }
+
+    /// Records that a store has responded to a heartbeat of this one.
+    pub(crate) fn record_response(&mut self, store_id: u64) {
+        if let Some(grant) = self.to.get_mut(&store_id) {
+            grant.reachability = Reachability::Reachable;
+        }
+    }
+
+    /// Records that a heartbeat to a store has got no response.
+    pub(crate) fn record_loss(&mut self, store_id: u64, now: Instant) {
+        let Some(grant) = self.to.get_mut(&store_id) else {
+            return;
+        };
+
+        let was_unreachable = grant.reachability.is_unreachable(now);
+        grant.reachability.record_loss(now);
+
+        if !was_unreachable && grant.reachability.is_unreachable(now) && !grant.is_silent(now) {
+            tracing::warn!(
+                store_id,
+                "store is running but unreachable, so it loses its support; check its advertised address and the firewall"
+            );
+        }
     }
 
     /// Returns the supported incarnation of a store and the generation of the support.

@@ -79,12 +79,13 @@ async fn ask(liveness: &Liveness, transport: &dyn Transport, runtime: &Runtime, 
     match transport.ask(store_id, heartbeat).await {
         Ok(response) => {
             let now = runtime.clock.now();
+            liveness.record_response(store_id);
             liveness.record_round_trip(store_id, number, (sent_at, now), response);
             let since = counted_since(sent_at, now);
             liveness.handle_response_at(store_id, number, (since, now), response);
         }
         Err(HeartbeatError::Foreign) => liveness.mark_lacks_liveness(store_id),
-        Err(HeartbeatError::Lost) => {}
+        Err(HeartbeatError::Lost) => liveness.record_loss(store_id, runtime.clock.now()),
     }
 }
 

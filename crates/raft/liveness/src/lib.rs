@@ -7,6 +7,7 @@ mod granted;
 mod heartbeats;
 mod messages;
 mod pacing;
+mod reachability;
 mod received;
 mod settings;
 mod store;

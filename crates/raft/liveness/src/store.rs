@@ -294,6 +294,16 @@ impl Liveness {
         sent_at + self.settings.lease_duration_of(requested)
     }
 
+    /// Records that a store has responded to a heartbeat, with or without support.
+    pub(crate) fn record_response(&self, store_id: u64) {
+        self.state.lock().granted.record_response(store_id);
+    }
+
+    /// Records that a heartbeat to a store has got no response.
+    pub(crate) fn record_loss(&self, store_id: u64, now: Instant) {
+        self.state.lock().granted.record_loss(store_id, now);
+    }
+
     /// Records that a store does not implement store liveness.
     pub fn mark_lacks_liveness(&self, store_id: u64) {
         self.state.lock().received.mark_lacks_liveness(store_id);

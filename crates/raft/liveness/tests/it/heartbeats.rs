@@ -14,6 +14,8 @@ struct Network {
     clock: Clock,
     stores: Vec<Arc<Liveness>>,
     partitioned: Mutex<Vec<u64>>,
+    /// The stores that can send heartbeats, but receive none.
+    closed_ports: Mutex<Vec<u64>>,
     heartbeats: Mutex<u64>,
 }
 
@@ -25,6 +27,7 @@ impl Network {
             clock: clock.clone(),
             stores: stores.to_vec(),
             partitioned: Mutex::default(),
+            closed_ports: Mutex::default(),
             heartbeats: Mutex::default(),
         })
     }
@@ -38,8 +41,9 @@ impl Transport for Network {
     ) -> BoxFuture<'static, Result<HeartbeatResponse, HeartbeatError>> {
         *self.heartbeats.lock() += 1;
         let partitioned = self.partitioned.lock();
-        let is_partitioned =
-            partitioned.contains(&store_id) || partitioned.contains(&heartbeat.store_id);
+        let is_partitioned = partitioned.contains(&store_id)
+            || partitioned.contains(&heartbeat.store_id)
+            || self.closed_ports.lock().contains(&store_id);
         let response =
             match store_id {
                 4 => Err(HeartbeatError::Foreign),
@@ -149,6 +153,13 @@ impl Trio {
         *self.network.heartbeats.lock()
     }
 
+    /// Returns whether store 2 supports store 1 after `duration`.
+    fn has_support_after(&self, duration: Duration) -> bool {
+        self.stepper.advance(duration);
+
+        !self.network.stores[1].has_withdrawn_support(2, (1, 1))
+    }
+
     /// Partitions store 1, and returns after how many milliseconds store 2 withdraws its support.
     fn millis_to_detect_failure(&self) -> u32 {
         self.network.partitioned.lock().push(1);
@@ -198,4 +209,44 @@ fn store_keeps_its_pace_if_its_support_cannot_be_extended() {
     });
 
     assert_eq!(trio.heartbeats_after_idling(), 180);
+}
+
+#[test]
+fn store_has_no_support_while_its_port_is_unreachable() {
+    let trio = Trio::start(&Settings::default());
+    assert!(trio.has_support_after(Duration::from_secs(1)));
+
+    trio.network.closed_ports.lock().push(1);
+    assert!(trio.has_support_after(Duration::from_secs(5)));
+    for _ in 0..60 {
+        assert!(!trio.has_support_after(Duration::from_secs(1)));
+    }
+
+    trio.network.closed_ports.lock().clear();
+    assert!(trio.has_support_after(Duration::from_millis(200)));
+}
+
+#[test]
+fn store_has_support_after_a_partition_before_its_port_is_reachable() {
+    let trio = Trio::start(&Settings::default());
+    assert!(trio.has_support_after(Duration::from_secs(1)));
+
+    trio.network.partitioned.lock().push(1);
+    trio.network.closed_ports.lock().push(1);
+    assert!(!trio.has_support_after(Duration::from_secs(60)));
+
+    trio.network.partitioned.lock().clear();
+    assert!(trio.has_support_after(Duration::from_millis(200)));
+}
+
+#[test]
+fn stuck_store_forgets_that_a_port_was_unreachable() {
+    let trio = Trio::start(&Settings::default());
+    trio.network.closed_ports.lock().push(1);
+    assert!(!trio.has_support_after(Duration::from_secs(10)));
+
+    // Store 2 sends no further heartbeats, so none of them can succeed.
+    trio.network.stores[1].begin_work(trio.network.clock.now());
+
+    assert!(trio.has_support_after(Duration::from_secs(5)));
 }
