@@ -5,7 +5,8 @@
 //! finishing a call costs more than its messages. A unary call, on either side, is such a stream
 //! that ends early.
 //!
-//! After the first response, the heartbeats move to a link. They return to gRPC at any failure.
+//! After the first response, the heartbeats move to a link. They return to gRPC at any failure. One
+//! in a few seconds still takes gRPC, or the link would hide a port that the clients cannot reach.
 //!
 //! TiKV does not have this RPC and responds with `UNIMPLEMENTED`.
 
@@ -25,7 +26,7 @@ use liveness::{
     Heartbeat, HeartbeatError, HeartbeatResponse, Liveness, SUPPORT_DURATION_MAX, Transport,
 };
 use parking_lot::Mutex;
-use runtime::Clock;
+use runtime::{Clock, Instant};
 use security::internal::{Dial, Gate, Recipient};
 
 use crate::client::{Links, Outage, RaftClient, call_option};
@@ -37,6 +38,8 @@ use crate::receiver::{RecipientCheck, unless_revoked};
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
 /// Number of consecutive failed calls after which the address is resolved again.
 const FAILURES_MAX: u32 = 20;
+/// The interval between the heartbeats that take gRPC although a link is open.
+const GRPC_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A gRPC marshaller that passes messages as raw bytes.
 pub const BYTES: Marshaller<Vec<u8>> = Marshaller {
@@ -120,9 +123,20 @@ struct Connection {
     /// `None` if the heartbeats stay on gRPC.
     dialer: Option<Arc<Dialer>>,
     link: Option<HeartbeatLink>,
+    next_grpc_check: Instant,
 }
 
 impl Connection {
+    /// Returns the link for a heartbeat at `now`, or `None` if that heartbeat takes gRPC.
+    fn choose_link(&mut self, now: Instant) -> Option<&HeartbeatLink> {
+        if now < self.next_grpc_check {
+            return self.link.as_ref();
+        }
+
+        self.next_grpc_check = now + GRPC_CHECK_INTERVAL;
+        None
+    }
+
     fn record_success(&mut self) {
         self.failures = 0;
 
@@ -180,6 +194,7 @@ impl LivenessClient {
                 failures: 0,
                 dialer: self.raft.dialer(store_id),
                 link: None,
+                next_grpc_check: self.links.runtime.clock.now(),
             };
             self.stores.lock().entry(store_id).or_insert(connection);
         }
@@ -208,7 +223,8 @@ impl LivenessClient {
         store_id: u64,
         heartbeat: &Heartbeat,
     ) -> Result<HeartbeatResponse, HeartbeatError> {
-        let over_link = |connection: &mut Connection| connection.link.as_ref()?.send(heartbeat);
+        let now = self.links.runtime.clock.now();
+        let over_link = |connection: &mut Connection| connection.choose_link(now)?.send(heartbeat);
         if let Some(response) = self.with_connection(store_id, over_link).flatten()
             && let Ok(response) = response.await
         {

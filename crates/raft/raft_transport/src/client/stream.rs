@@ -146,8 +146,7 @@ impl Stream {
         let route = self.target.connect().await?;
         self.target.outage.lock().end();
 
-        let open = self.send_over_grpc(route.clone()).await?;
-        self.send_beside_idle_call(&open.link, route).await
+        self.send_on_grpc_thread(route).await
     }
 
     /// Sends over `link` until it fails, or the gRPC connection does.
@@ -180,11 +179,11 @@ impl Stream {
         Err(StreamError::Broken(reason))
     }
 
-    /// Sends until a link can take over.
+    /// Sends over gRPC and then over a link, until either fails.
     ///
     /// The sending runs on the gRPC thread of the connection, which receives the completion of each
     /// write anyway. On another thread, each batch would cost three wake-ups instead of one.
-    async fn send_over_grpc(&mut self, route: GrpcRoute) -> Result<OpenLink, StreamError> {
+    async fn send_on_grpc_thread(&mut self, route: GrpcRoute) -> Result<Infallible, StreamError> {
         // The task takes the place of this one as the consumer of the queue, until it has ended.
         let mut stream = Stream::new(
             self.target.clone(),
@@ -196,7 +195,10 @@ impl Stream {
         let (result_sender, result) = oneshot::channel();
         let executor = TikvClient::new(route.channel.clone());
         let task = async move {
-            let outcome = stream.call(route).await;
+            let outcome = match stream.call(route.clone()).await {
+                Ok(open) => stream.send_beside_idle_call(&open.link, route).await,
+                Err(error) => Err(error),
+            };
             let _ = result_sender.send((outcome, stream.waiting));
         };
         executor.spawn(self.target.until_stop(task));
@@ -230,7 +232,9 @@ impl Stream {
                 link.writable().await?;
                 link.send(std::iter::from_fn(|| self.waiting.pop_front()).map(Frame::Raft));
             }
-            self.outbox.bypass_queue(link);
+
+            let now = self.target.runtime().clock.now();
+            self.outbox.bypass_queue(link, now);
 
             match select(pin!(link.closed()), pin!(self.take())).await {
                 Either::Left((reason, _)) => return Err(reason),

@@ -97,8 +97,9 @@ impl Target {
         let stream_of =
             |message: &RaftMessage| (self.stream_of)(message.get_region_id(), self.outboxes.len());
 
+        let now = self.links.runtime.clock.now();
         while let Some((index, group)) = take_group(&mut messages, stream_of) {
-            for rejected in self.outboxes[index].send(group) {
+            for rejected in self.outboxes[index].send(group, now) {
                 self.lost("full", &rejected);
             }
         }

@@ -200,6 +200,21 @@ impl Pair {
         }
     }
 
+    /// Blocks the only gRPC thread until the result is dropped.
+    fn hang_grpc_thread(&self) -> mpsc::Sender<()> {
+        let (start, started) = oneshot::channel::<()>();
+        let (resume, resumed) = mpsc::channel();
+
+        // The first poll is on this thread, and the second on the gRPC thread.
+        self.fixture.client.spawn(async move {
+            let _ = started.await;
+            let _ = resumed.recv();
+        });
+        drop(start);
+
+        resume
+    }
+
     fn token(&self) -> Vec<u8> {
         let method = bytes_rpc::method(MethodType::Unary, "/tikv_server.Links/Offer");
         let client = Client::new(self.fixture.channel.clone());
@@ -366,8 +381,9 @@ fn heartbeats_move_to_a_link_and_back_without_a_loss() {
     assert!(takes(Path::Grpc));
     pair.until(|| takes(Path::Link));
 
+    // A single heartbeat on gRPC might only be the periodic check.
     pair.stop_links.trigger();
-    pair.until(|| takes(Path::Grpc));
+    pair.until(|| takes(Path::Grpc) && takes(Path::Grpc));
 }
 
 #[test]
@@ -377,19 +393,39 @@ fn link_carries_no_heartbeat_of_a_store_whose_grpc_thread_hangs() {
     let ask = || block_on(transport.ask(STORE, Heartbeat::default()));
     pair.until(|| ask().is_ok_and(|response| response.life == Path::Link as u64));
 
-    // The first poll is on this thread, and the second on the only gRPC thread.
-    let (start, started) = oneshot::channel::<()>();
-    let (resume, resumed) = mpsc::channel::<()>();
-    pair.fixture.client.spawn(async move {
-        let _ = started.await;
-        let _ = resumed.recv();
-    });
-    drop(start);
-
+    let hang = pair.hang_grpc_thread();
     let response = ask();
-    drop(resume);
+    drop(hang);
 
     assert_eq!(response, Err(HeartbeatError::Lost));
+}
+
+#[test]
+fn link_holds_the_messages_of_a_store_whose_grpc_thread_hangs() {
+    let pair = Pair::start();
+    pair.until(|| pair.path() == Path::Link);
+
+    let hang = pair.hang_grpc_thread();
+    pair.until(|| {
+        pair.client.send(message(1, 0));
+        pair.arrivals.recv_timeout(Duration::from_secs(1)).is_err()
+    });
+    drop(hang);
+
+    assert_eq!(pair.next_arrival(), (1, Path::Link));
+}
+
+#[test]
+fn link_does_not_hide_a_closed_grpc_port_from_heartbeats() {
+    let mut pair = Pair::start();
+    let transport = pair.client.liveness_transport();
+    let ask = || block_on(transport.ask(STORE, Heartbeat::default()));
+    pair.until(|| ask().is_ok_and(|response| response.life == Path::Link as u64));
+
+    pair.fixture.close_grpc_port();
+    pair.until(|| ask().is_err());
+
+    assert_eq!(ask(), Err(HeartbeatError::Lost));
 }
 
 #[test]
