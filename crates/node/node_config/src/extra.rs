@@ -96,10 +96,10 @@ pub struct ExtraServerConfig {
     /// fails with status 413. Raise it if a profiler sends more addresses to `/debug/pprof/symbol`
     /// than fit.
     pub status_max_body_size: ReadableSize,
-    /// Whether this store exchanges Raft messages and liveness heartbeats with other stores as
-    /// plain frames, through their status ports. That takes less CPU than gRPC, which remains in
-    /// use wherever a status port cannot be reached. Turn it off if these messages must stay on the
-    /// gRPC port, for example because a tunnel encrypts only that one.
+    /// Whether this store exchanges Raft messages with other stores as plain frames, through their
+    /// status ports. That takes less CPU than gRPC, which remains in use wherever a status port
+    /// cannot be reached, and without store liveness. Turn it off if these messages must stay on
+    /// the gRPC port, for example because a tunnel encrypts only that one.
     pub enable_links: bool,
 }
 

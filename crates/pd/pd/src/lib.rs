@@ -47,7 +47,6 @@ pub mod internal {
     pub use crate::http::http_rules;
     pub use crate::instance::latest_timestamp;
     pub use crate::old_copy::{catch_up_with_stores, hold_health_checks};
-    pub use crate::port::serve_links;
     pub use crate::recipient::guard_routes;
 }
 

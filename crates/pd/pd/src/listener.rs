@@ -2,7 +2,7 @@
 //! every connection until its protocol is known, and HTTP/1.1 connections until they close.
 //!
 //! 1. The first bytes identify the protocol: HTTP/2 begins with a preface that is not an HTTP/1.1
-//!    request, and so does a link from another member. The bytes are peeked, not consumed.
+//!    request. The bytes are peeked, not consumed.
 //! 2. A plaintext HTTP/2 connection is passed to gRPC by its descriptor. None of its bytes pass
 //!    through here afterwards, so the shared port adds no cost to TSO streams.
 //! 3. A TLS connection is terminated here, where the handshake and the allow lists are checked. For
@@ -34,9 +34,7 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, Shutdown, Timer};
 use security::HttpAcceptor;
-use security::internal::{
-    CALLER_HEADER, Caller, Gate, Identity, IncomingLink, begins_link, identity_of,
-};
+use security::internal::{CALLER_HEADER, Caller, Gate, Identity, identity_of};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -73,13 +71,6 @@ const HTTP_LIMITS: Http1Limits = Http1Limits {
 
 /// The gRPC server that connections are handed to.
 pub(crate) type SharedGrpc = Arc<Mutex<grpcio::Server>>;
-
-/// What a client speaks.
-enum Protocol {
-    Http1,
-    Http2,
-    Link,
-}
 
 /// The state shared by all connections.
 struct Dispatcher {
@@ -178,36 +169,31 @@ impl Dispatcher {
     ) -> io::Result<()> {
         if let Some(acceptor) = &self.acceptor {
             let mut accepted = acceptor.accept(stream).await?;
-            let protocol = match accepted.is_http2 {
-                true => Protocol::Http2,
-                false => self.encrypted_protocol(&mut accepted.stream).await?,
-            };
+            let is_http2 = accepted.is_http2 || self.sends_preface(&mut accepted.stream).await?;
             drop(slot);
 
             let identity = identity_of(&accepted, peer);
-            let backend = self.backend().await?;
-            match protocol {
-                Protocol::Http1 => self.serve_http(accepted.stream, Some(identity)),
-                Protocol::Http2 => self.tunnel(accepted.stream, identity, backend.grpc())?,
-                Protocol::Link => {
-                    backend.accept_link(IncomingLink::tls(accepted, peer, &self.gate))?
-                }
+            if is_http2 {
+                let backend = self.backend().await?;
+                return self.tunnel(accepted.stream, identity, backend.grpc());
             }
+            self.backend().await?;
+            self.serve_http(accepted.stream, Some(identity));
             return Ok(());
         }
-
-        let peeking = self
-            .timer
-            .timeout(FIRST_BYTES_MAX, self.plain_protocol(&stream));
-        let protocol = peeking.await.map_err(|_| io::ErrorKind::TimedOut)??;
+        let first = self.timer.timeout(FIRST_BYTES_MAX, self.is_http2(&stream));
+        let is_http2 = match first.await {
+            Ok(outcome) => outcome?,
+            Err(_) => return Err(io::ErrorKind::TimedOut.into()),
+        };
         drop(slot);
-
         let backend = self.backend().await?;
-        match protocol {
-            Protocol::Http1 => self.serve_http(stream, None),
+        if is_http2 {
             // Taken out of the event loop: gRPC watches it from now on.
-            Protocol::Http2 => adopt(backend.grpc(), stream.into_std()?.into()),
-            Protocol::Link => backend.accept_link(IncomingLink::plain(stream, peer))?,
+            let stream = stream.into_std()?;
+            adopt(backend.grpc(), stream.into());
+        } else {
+            self.serve_http(stream, None);
         }
         Ok(())
     }
@@ -222,36 +208,29 @@ impl Dispatcher {
         }
     }
 
-    /// A client may speak HTTP/2, although its handshake has not chosen that. TiDB's gRPC offers
-    /// HTTP/1.1 too, once its HTTP client has used the same TLS configuration.
-    async fn encrypted_protocol(
-        &self,
-        stream: &mut (impl AsyncBufRead + Unpin),
-    ) -> io::Result<Protocol> {
+    /// Returns whether a client speaks HTTP/2, although its handshake has not chosen that. TiDB's
+    /// gRPC offers HTTP/1.1 too, once its HTTP client has used the same TLS configuration.
+    async fn sends_preface(&self, stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<bool> {
         let first_record = self.timer.timeout(FIRST_BYTES_MAX, stream.fill_buf());
 
-        match first_record.await.map_err(|_| io::ErrorKind::TimedOut)?? {
-            bytes if bytes.starts_with(PREFACE_METHOD) => Ok(Protocol::Http2),
-            bytes if begins_link(bytes) => Ok(Protocol::Link),
-            _ => Ok(Protocol::Http1),
+        match first_record.await {
+            Ok(bytes) => Ok(bytes?.starts_with(PREFACE_METHOD)),
+            Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 
-    async fn plain_protocol(&self, stream: &TcpStream) -> io::Result<Protocol> {
+    async fn is_http2(&self, stream: &TcpStream) -> io::Result<bool> {
         let mut seen = [0; PREFACE.len()];
         loop {
             let length = stream.peek(&mut seen).await?;
             if length == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if begins_link(&seen) {
-                return Ok(Protocol::Link);
-            }
             if seen[..length] != PREFACE[..length] {
-                return Ok(Protocol::Http1);
+                return Ok(false);
             }
             if length == PREFACE.len() {
-                return Ok(Protocol::Http2);
+                return Ok(true);
             }
             // The socket stays readable, so there is nothing to wait for but time.
             self.timer.sleep(PIECE_PAUSE).await;

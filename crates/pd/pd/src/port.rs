@@ -1,7 +1,6 @@
 //! PD's port. It stays open while its backend changes between the local PD leader and a proxy to
 //! another member.
 
-use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use axum::Router;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 use runtime::{JoinHandle, Runtime, ShutdownTrigger, Timer, shutdown_pair};
-use security::internal::{Gate, IncomingLink};
+use security::internal::Gate;
 use security::{ClientCertificate, HttpVersions};
 use tokio::sync::watch;
 
@@ -23,24 +22,11 @@ const GRACE: Duration = Duration::from_secs(1);
 /// The grace period for cancelled calls to finish.
 const CANCEL_GRACE: Duration = Duration::from_secs(2);
 
-/// Takes over a connection that begins like a link.
-type AcceptLink = Arc<dyn Fn(IncomingLink) -> io::Result<()> + Send + Sync>;
-
 /// The gRPC server and HTTP router that serve a [`Port`].
 #[derive(Clone)]
 pub struct Backend {
     grpc: SharedGrpc,
     pub(crate) router: Router,
-    /// Only the port for other members has links.
-    accept_link: Option<AcceptLink>,
-}
-
-/// Makes `backend` pass the links of other members to `accept`, which must not block.
-pub fn serve_links(
-    backend: &mut Backend,
-    accept: impl Fn(IncomingLink) -> io::Result<()> + Send + Sync + 'static,
-) {
-    backend.accept_link = Some(Arc::new(accept));
 }
 
 impl Backend {
@@ -51,7 +37,6 @@ impl Backend {
         Backend {
             grpc: Arc::new(Mutex::new(grpc)),
             router,
-            accept_link: None,
         }
     }
 
@@ -64,13 +49,6 @@ impl Backend {
 
     pub(crate) fn grpc(&self) -> &SharedGrpc {
         &self.grpc
-    }
-
-    pub(crate) fn accept_link(&self, incoming: IncomingLink) -> io::Result<()> {
-        match &self.accept_link {
-            Some(accept) => accept(incoming),
-            None => Err(io::Error::other("this port accepts no links")),
-        }
     }
 
     /// Waits for open calls to finish, then cancels the rest. Clients reconnect.

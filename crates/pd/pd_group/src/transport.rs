@@ -2,7 +2,6 @@
 
 use kvproto::raft_serverpb::RaftMessage;
 use raft_transport::RaftClient;
-use raft_transport::internal::send_all;
 use raftkv::Transport;
 use raftstore::{Event, SnapshotFiles};
 
@@ -10,7 +9,9 @@ pub(crate) struct NetworkTransport(pub(crate) RaftClient);
 
 impl Transport for NetworkTransport {
     fn send(&self, messages: Vec<RaftMessage>) {
-        send_all(&self.0, messages);
+        for message in messages {
+            self.0.send(message);
+        }
     }
 
     fn send_snapshot(&self, message: RaftMessage, files: SnapshotFiles) {

@@ -28,7 +28,7 @@ pub use store_liveness::{BYTES, liveness_service};
 pub mod internal {
     pub use crate::client::{client_with_links, send_all};
     pub use crate::link::{
-        Frame, FrameDecoder, FrameError, LinkListener, LinkPort, ListenerOptions, fallbacks,
+        Frame, FrameDecoder, FrameError, LinkListener, ListenerOptions, fallbacks,
     };
     pub use crate::service::{set_data_files, set_gate};
     pub use crate::store_liveness::gated_liveness_service;

@@ -46,7 +46,7 @@ static SNAPSHOTS_RESUMED: LazyLock<IntCounter> = LazyLock::new(|| {
 pub(crate) static LINKS: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!(
         "tikv_server_links",
-        "Open links on which other servers send Raft messages or liveness heartbeats as plain frames"
+        "Open links on which other stores send Raft messages as plain frames"
     )
     .unwrap_or_else(|error| panic!("a metric is registered twice: {error}"))
 });

@@ -5,8 +5,7 @@
 //! finishing a call costs more than its messages. A unary call, on either side, is such a stream
 //! that ends early.
 //!
-//! After the first response, the heartbeats move to a link. They return to gRPC at any failure. One
-//! in a few seconds still takes gRPC, or the link would hide a port that the clients cannot reach.
+//! Heartbeats never take a link, which would hide the faults of gRPC that stop the clients.
 //!
 //! TiKV does not have this RPC and responds with `UNIMPLEMENTED`.
 
@@ -26,20 +25,17 @@ use liveness::{
     Heartbeat, HeartbeatError, HeartbeatResponse, Liveness, SUPPORT_DURATION_MAX, Transport,
 };
 use parking_lot::Mutex;
-use runtime::{Clock, Instant};
+use runtime::Clock;
 use security::internal::{Dial, Gate, Recipient};
 
-use crate::client::{Links, Outage, RaftClient, call_option};
+use crate::client::{Links, NoAddress, Outage, RaftClient, call_option};
 use crate::identity::{ServiceIdentity, TARGET_HEADER};
-use crate::link::{Dialer, GrpcRoute, HeartbeatLink};
 use crate::receiver::{RecipientCheck, unless_revoked};
 
 /// The reconnect backoff, which bounds the time to notice that a store is back.
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
 /// Number of consecutive failed calls after which the address is resolved again.
 const FAILURES_MAX: u32 = 20;
-/// The interval between the heartbeats that take gRPC although a link is open.
-const GRPC_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A gRPC marshaller that passes messages as raw bytes.
 pub const BYTES: Marshaller<Vec<u8>> = Marshaller {
@@ -116,41 +112,31 @@ pub fn gated_liveness_service(
 
 /// The connection to a store that heartbeats are sent to.
 struct Connection {
-    route: GrpcRoute,
+    channel: Channel,
     /// A stream whose last heartbeat got a response, ready for reuse.
     idle: Option<HeartbeatStream>,
     failures: u32,
-    /// `None` if the heartbeats stay on gRPC.
-    dialer: Option<Arc<Dialer>>,
-    link: Option<HeartbeatLink>,
-    next_grpc_check: Instant,
 }
 
 impl Connection {
-    /// Returns the link for a heartbeat at `now`, or `None` if that heartbeat takes gRPC.
-    fn choose_link(&mut self, now: Instant) -> Option<&HeartbeatLink> {
-        if now < self.next_grpc_check {
-            return self.link.as_ref();
-        }
-
-        self.next_grpc_check = now + GRPC_CHECK_INTERVAL;
-        None
-    }
-
-    fn record_success(&mut self) {
+    fn record_success(&mut self, stream: HeartbeatStream) {
+        self.idle = Some(stream);
         self.failures = 0;
-
-        if let Some(dialer) = &self.dialer
-            && self.link.as_ref().is_none_or(HeartbeatLink::has_ended)
-        {
-            self.link = Some(HeartbeatLink::open(dialer, self.route.clone()));
-        }
     }
 
     fn record_failure(&mut self) {
-        self.failures += 1;
         self.idle = None;
-        self.link = None;
+        self.failures += 1;
+    }
+
+    /// Returns whether this heartbeat resolves the address again. The next ones do not wait for it.
+    fn take_due_lookup(&mut self) -> bool {
+        let is_due = self.failures > FAILURES_MAX;
+
+        if is_due {
+            self.failures = 0;
+        }
+        is_due
     }
 }
 
@@ -181,64 +167,66 @@ impl LivenessClient {
         self.stores.lock().get_mut(&store_id).map(visit)
     }
 
-    async fn connect_and_send(
-        &self,
-        store_id: u64,
-        heartbeat: &Heartbeat,
-    ) -> Result<HeartbeatResponse, HeartbeatError> {
-        if !self.stores.lock().contains_key(&store_id) {
-            let route = connect(&self.links, store_id).await;
-            let connection = Connection {
-                route: route.ok_or(HeartbeatError::Lost)?,
-                idle: None,
-                failures: 0,
-                dialer: self.raft.dialer(store_id),
-                link: None,
-                next_grpc_check: self.links.runtime.clock.now(),
-            };
-            self.stores.lock().entry(store_id).or_insert(connection);
-        }
-
-        let timer = &self.links.runtime.timer;
-        let sending = timer.timeout(SUPPORT_DURATION_MAX, self.send(store_id, heartbeat));
-        let response = sending.await.unwrap_or(Err(HeartbeatError::Lost));
-
-        let mut stores = self.stores.lock();
-        if let Some(connection) = stores.get_mut(&store_id) {
-            match response {
-                Ok(_) => connection.record_success(),
-                Err(_) => connection.record_failure(),
+    /// Connects to the store's current address. While PD cannot name it, the last one stays: a
+    /// failed lookup must not make a reachable store lose its support.
+    async fn reconnect(&self, store_id: u64) {
+        let address = match self.links.addresses.address(store_id).await {
+            Ok(address) => address,
+            Err(NoAddress::Unknown(_)) => return,
+            Err(NoAddress::Removed) => {
+                self.stores.lock().remove(&store_id);
+                return;
             }
+        };
+        let Some(env) = self.links.env.upgrade() else {
+            return;
+        };
 
-            if connection.failures > FAILURES_MAX {
-                stores.remove(&store_id);
-            }
-        }
-        response
+        // The headers of each call name the cluster and the store.
+        let channel = Dial::new(env, Recipient::ANY)
+            .without_bandwidth_probe()
+            .reconnect_backoff(RECONNECT_MAX, RECONNECT_MAX)
+            .open(&self.links.security, &address);
+
+        let connection = Connection {
+            channel,
+            idle: None,
+            failures: 0,
+        };
+        self.stores.lock().insert(store_id, connection);
     }
 
-    /// Sends a heartbeat over the link, or over gRPC if there is none or it closes.
     async fn send(
         &self,
         store_id: u64,
         heartbeat: &Heartbeat,
     ) -> Result<HeartbeatResponse, HeartbeatError> {
-        let now = self.links.runtime.clock.now();
-        let over_link = |connection: &mut Connection| connection.choose_link(now)?.send(heartbeat);
-        if let Some(response) = self.with_connection(store_id, over_link).flatten()
-            && let Ok(response) = response.await
-        {
-            return Ok(response);
+        if self.with_connection(store_id, Connection::take_due_lookup) != Some(false) {
+            self.reconnect(store_id).await;
         }
 
-        let grpc = self.with_connection(store_id, |connection| {
-            (connection.route.channel.clone(), connection.idle.take())
+        let taken = self.with_connection(store_id, |connection| {
+            (connection.channel.clone(), connection.idle.take())
         });
-        let (channel, idle) = grpc.ok_or(HeartbeatError::Lost)?;
+        let (channel, idle) = taken.ok_or(HeartbeatError::Lost)?;
 
-        let (response, stream) = call(&self.links, (store_id, channel), idle, heartbeat).await?;
-        self.with_connection(store_id, |connection| connection.idle = Some(stream));
-        Ok(response)
+        let calling = call(&self.links, (store_id, channel), idle, heartbeat);
+        let outcome = self
+            .links
+            .runtime
+            .timer
+            .timeout(SUPPORT_DURATION_MAX, calling);
+
+        match outcome.await.unwrap_or(Err(HeartbeatError::Lost)) {
+            Ok((response, stream)) => {
+                self.with_connection(store_id, |connection| connection.record_success(stream));
+                Ok(response)
+            }
+            Err(error) => {
+                self.with_connection(store_id, Connection::record_failure);
+                Err(error)
+            }
+        }
     }
 }
 
@@ -251,32 +239,24 @@ impl Transport for LivenessClient {
         let client = self.clone();
 
         async move {
-            let now = client.links.runtime.clock.now();
-            let is_stopped = |outage: &mut Outage| outage.stops_heartbeats(now);
+            let sent_at = client.links.runtime.clock.now();
+            let is_stopped = |outage: &mut Outage| outage.stops_heartbeats(sent_at);
             if client.raft.with_outage(store_id, is_stopped) == Some(true) {
                 return Err(HeartbeatError::Lost);
             }
 
-            let response = client.connect_and_send(store_id, &heartbeat).await;
-            if response.is_err() {
+            let response = client.send(store_id, &heartbeat).await;
+            if response.is_ok() {
+                client
+                    .raft
+                    .allow_links(store_id, sent_at + heartbeat.promise);
+            } else {
                 client.raft.with_outage(store_id, Outage::end);
             }
             response
         }
         .boxed()
     }
-}
-
-async fn connect(links: &Links, store_id: u64) -> Option<GrpcRoute> {
-    // If the address is unknown, the next heartbeat resolves it again.
-    let address = links.addresses.address(store_id).await.ok()?;
-
-    // The headers of each call name the cluster and the store.
-    let channel = Dial::new(links.env.upgrade()?, Recipient::ANY)
-        .without_bandwidth_probe()
-        .reconnect_backoff(RECONNECT_MAX, RECONNECT_MAX)
-        .open(&links.security, &address);
-    Some(GrpcRoute { address, channel })
 }
 
 /// Sends a heartbeat on the idle stream, or on a new one if that has ended.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use node_config::ServerConfig;
-use raft_transport::internal::{LinkListener, LinkPort, ListenerOptions};
+use raft_transport::internal::{LinkListener, ListenerOptions};
 use store_tasks::NodeEngine;
 use store_tasks::internal::{ShutdownPhase, StoreContext};
 
@@ -18,16 +18,18 @@ pub(super) fn listen<N: NodeEngine>(
     status_port: Option<u16>,
 ) -> Option<Arc<LinkListener>> {
     let server = &store.config.server;
-    let port = match store.config.enable_links() {
-        true => offered_port(server, status_port),
-        false => Err("it has server.enable-links = false"),
+    let port = if !store.config.enable_links() {
+        Err("it has server.enable-links = false")
+    } else if !store.config.raftstore.store_liveness {
+        Err("it has raftstore.store-liveness = false")
+    } else {
+        offered_port(server, status_port)
     };
 
     let listener = LinkListener::new(ListenerOptions {
         identity: service_identity(store),
-        port: port.map(LinkPort::Other).map_err(str::to_owned),
+        port: port.map_err(str::to_owned),
         inbox: store.regions.raft_inbox()?,
-        liveness: store.regions.liveness(),
         message_bytes_max: usize::try_from(server.max_grpc_recv_msg_len.0).unwrap_or(usize::MAX),
         memory_quota: store.config.memory_plan().grpc,
         runtime: store.node.runtime.clone(),

@@ -70,7 +70,7 @@ pub(super) async fn start_regions<'a, N: NodeEngine>(
         env: Arc::downgrade(&raft_threads.env()),
         transport: node.tasks_stop(),
         snapshots: snapshot_limits(startup),
-        uses_links: startup.config.enable_links(),
+        uses_links: startup.config.enable_links() && startup.config.raftstore.store_liveness,
         inline_round_max: startup.config.max_inline_round_time().0,
     };
     let regions = {

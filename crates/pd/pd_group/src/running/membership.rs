@@ -11,10 +11,10 @@ use pd::metrics::{HAS_LEADER, WAL_FSYNC_SECONDS};
 use pd::{Backend, Error, Frontend, PdInstance, Result};
 use raft_log_engine::TimedLog;
 use raft_log_engine::internal::open_log;
-use raft_transport::internal::{
-    LinkListener, LinkPort, ListenerOptions, client_with_links, set_data_files,
+use raft_transport::internal::set_data_files;
+use raft_transport::{
+    ConnectionSettings, Links, RaftClient, RaftService, ServiceIdentity, SnapshotLimits,
 };
-use raft_transport::{ConnectionSettings, Links, RaftService, ServiceIdentity, SnapshotLimits};
 use raftkv::Inbox;
 use raftstore::internal::old_copy;
 use runtime::{Shutdown, shutdown_pair};
@@ -225,7 +225,7 @@ impl<E: KvEngine> Running<E> {
             store_id: roster.identity.member_id,
         };
         let config = &self.options.config;
-        let links = Links {
+        let client = RaftClient::new(Links {
             identity,
             addresses: Arc::clone(roster) as _,
             security: config.security.clone(),
@@ -236,21 +236,9 @@ impl<E: KvEngine> Running<E> {
                 keepalive_timeout: Duration::from_secs(3),
             },
             runtime: self.runtime.clone(),
-            shutdown: shutdown.clone(),
+            shutdown,
             reports: Arc::clone(&tracker) as _,
             snapshots: Arc::new(SnapshotLimits::new(SNAPSHOTS_MAX, 0, self.runtime.clone())),
-        };
-        let client = client_with_links(links, raftstore::shard_of);
-
-        let listener = LinkListener::new(ListenerOptions {
-            identity,
-            port: Ok(LinkPort::Shared),
-            inbox: Arc::clone(&tracker) as _,
-            liveness: None,
-            message_bytes_max: MESSAGE_BYTES_MAX,
-            memory_quota: config.grpc_memory_quota as u64,
-            runtime: self.runtime.clone(),
-            shutdown,
         });
 
         let mut service = RaftService::new(identity).with_raft_inbox(tracker);
@@ -261,14 +249,9 @@ impl<E: KvEngine> Running<E> {
         let grpc = pd::grpc_server(config, MESSAGE_BYTES_MAX, Arc::clone(&self.env))
             .register_service(kvproto::tikvpb::create_tikv(service))
             .register_service(local_api::hello_service(roster))
-            .register_service(listener.offer_service())
             .build()
             .map_err(|error| failed(&error))?;
-
-        let mut handlers = Backend::new(grpc, pd::local_routes());
-        pd::internal::serve_links(&mut handlers, move |incoming| listener.accept(incoming));
-        self.replace_handlers(self.peers.as_ref(), handlers);
-
+        self.replace_handlers(self.peers.as_ref(), Backend::new(grpc, pd::local_routes()));
         let start = Start {
             id: identity.store_id,
             engine: self.options.engine.clone(),

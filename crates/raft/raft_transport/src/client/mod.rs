@@ -38,7 +38,7 @@ use grpcio::Environment;
 use kvproto::raft_serverpb::RaftMessage;
 use liveness::Transport;
 use parking_lot::{Mutex, RwLock};
-use runtime::{Runtime, Shutdown};
+use runtime::{Instant, Runtime, Shutdown};
 use security::Security;
 
 pub use self::addresses::{Addresses, NoAddress};
@@ -127,7 +127,8 @@ pub struct RaftClient {
     stream_of: StreamOf,
 }
 
-/// Creates a client that moves its streams to links wherever the other server offers them.
+/// Creates a client that moves its streams to links wherever the other store offers them. It uses
+/// them only while the heartbeats of its [`RaftClient::liveness_transport`] get responses.
 ///
 /// `shard_of` assigns the regions to the Raft threads. The streams follow it, so that one thread's
 /// messages to a store share a write.
@@ -215,6 +216,13 @@ impl RaftClient {
     ) -> Option<T> {
         let stores = self.stores.read();
         Some(visit(&mut stores.get(&store_id)?.outage.lock()))
+    }
+
+    /// Records that a store has responded to a liveness heartbeat, whose support ends at `until`.
+    pub(crate) fn allow_links(&self, store_id: u64, until: Instant) {
+        if self.link_threads.is_some() {
+            self.target(store_id).allow_links(until);
+        }
     }
 
     /// Returns a new dialer, unless this client stays on gRPC.

@@ -4,9 +4,9 @@
 //! waits for its response. The receiver has then delivered all earlier messages, so those on the
 //! link cannot overtake them.
 //!
-//! A second call stays open beside the link, without messages, and the link ends with it. A leader
-//! whose gRPC port has become unreachable serves no client. It must stop getting Raft responses, so
-//! that it steps down.
+//! A second call stays open beside the link, and each ends with the other. It carries the messages
+//! while no liveness heartbeat shows that gRPC works. At those changes a message may overtake
+//! another, as after a reconnect.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -26,7 +26,7 @@ use protobuf::Message as _;
 use super::outbox::Outbox;
 use super::target::Target;
 use super::{NoAddress, Sockets};
-use crate::link::{Dialer, Frame, GrpcRoute, Link, LinkReader, LinkTask};
+use crate::link::{Dialer, Frame, GrpcRoute, Link, OpenLink};
 
 /// Maximum number of messages in a batch.
 const BATCH_MAX: usize = 256;
@@ -69,12 +69,6 @@ impl From<NoAddress> for StreamError {
             NoAddress::Unknown(reason) => StreamError::Broken(reason),
         }
     }
-}
-
-/// A link, which closes when this is dropped.
-struct OpenLink {
-    link: Arc<Link>,
-    _reader: LinkTask,
 }
 
 /// The task that sends the messages of one queue, and reconnects after failures.
@@ -158,13 +152,19 @@ impl Stream {
         let client = TikvClient::new(route.channel);
         let (mut idle_call, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
 
-        let (reason, end) = match select(end, pin!(self.send_over_link(link))).await {
+        let sending = self.send_over_link(link, &mut idle_call);
+        let (reason, end) = match select(end, Box::pin(sending)).await {
             Either::Left((Ok(_), _)) => return Err(StreamError::ended()),
             Either::Left((Err(error), _)) => return Err(error.into()),
             Either::Right((Err(reason), end)) => (reason, end),
         };
 
-        // In a partition, or after a crash of the other store, this call fails too.
+        // A partition is no fault of the link, even if it ends in a moment.
+        if !self.target.may_use_links() {
+            return Err(StreamError::Broken(reason));
+        }
+
+        // After a crash of the other store, this call fails too.
         let ending = async {
             idle_call.close().await?;
             end.await
@@ -226,15 +226,22 @@ impl Stream {
     }
 
     /// Writes the messages that senders have queued. While there are none, they write their own.
-    async fn send_over_link(&mut self, link: &Arc<Link>) -> Result<Infallible, String> {
+    async fn send_over_link(
+        &mut self,
+        link: &Arc<Link>,
+        idle_call: &mut ClientCStreamSender<BatchRaftMessage>,
+    ) -> Result<Infallible, String> {
         loop {
             while !self.waiting.is_empty() {
-                link.writable().await?;
-                link.send(std::iter::from_fn(|| self.waiting.pop_front()).map(Frame::Raft));
+                if self.target.may_use_links() {
+                    link.writable().await?;
+                    link.send(std::iter::from_fn(|| self.waiting.pop_front()).map(Frame::Raft));
+                } else if let Some(batch) = next_batch(&mut self.waiting) {
+                    let sent = idle_call.send((batch, WriteFlags::default())).await;
+                    sent.map_err(|error| error.to_string())?;
+                }
             }
-
-            let now = self.target.runtime().clock.now();
-            self.outbox.bypass_queue(link, now);
+            self.outbox.bypass_queue(link);
 
             match select(pin!(link.closed()), pin!(self.take())).await {
                 Either::Left((reason, _)) => return Err(reason),
@@ -289,22 +296,9 @@ async fn open_link(dialer: Option<Arc<Dialer>>, target: Arc<Target>, route: Grpc
     };
 
     loop {
-        let (opened, link) = oneshot::channel();
-        let task = dialer.start(route.clone(), |mut reader: LinkReader| async move {
-            let _ = opened.send(reader.link().clone());
-
-            // Only pings come back.
-            while reader.read(&mut Vec::new()).await.is_ok() {}
-        });
-
-        match link.await {
-            Ok(link) => {
-                return OpenLink {
-                    link,
-                    _reader: task,
-                };
-            }
-            Err(oneshot::Canceled) => target.runtime().timer.sleep(PAUSE_MAX).await,
+        match dialer.dial(route.clone()).await {
+            Some(open) => return open,
+            None => target.runtime().timer.sleep(PAUSE_MAX).await,
         }
     }
 }

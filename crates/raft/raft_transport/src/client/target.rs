@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -52,6 +53,8 @@ pub(super) struct Target {
     /// One for each stream.
     outboxes: Vec<Arc<Outbox>>,
     stream_of: StreamOf,
+    /// In nanoseconds of the clock. See [`may_use_links`](Self::may_use_links).
+    links_allowed_until: AtomicU64,
     reported: Mutex<Reported>,
 }
 
@@ -80,6 +83,7 @@ impl Target {
             outage: Mutex::default(),
             outboxes: (0..streams).map(outbox).collect(),
             stream_of: client.stream_of,
+            links_allowed_until: AtomicU64::new(0),
             reported: Mutex::default(),
         });
 
@@ -97,12 +101,32 @@ impl Target {
         let stream_of =
             |message: &RaftMessage| (self.stream_of)(message.get_region_id(), self.outboxes.len());
 
-        let now = self.links.runtime.clock.now();
         while let Some((index, group)) = take_group(&mut messages, stream_of) {
-            for rejected in self.outboxes[index].send(group, now) {
-                self.lost("full", &rejected);
+            let outbox = &self.outboxes[index];
+            let rejected = match self.may_use_links() {
+                true => outbox.send(group),
+                false => outbox.enqueue(group),
+            };
+
+            for message in rejected {
+                self.lost("full", &message);
             }
         }
+    }
+
+    pub(super) fn allow_links(&self, until: Instant) {
+        self.links_allowed_until
+            .store(until.as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Returns whether a liveness heartbeat has just shown that gRPC works between the two stores.
+    ///
+    /// Otherwise the messages take gRPC too. On a link, a store that serves no client would go on
+    /// to disturb the elections that replace its leaders, or even win them.
+    pub(super) fn may_use_links(&self) -> bool {
+        let now = self.links.runtime.clock.now();
+
+        now.as_nanos() < self.links_allowed_until.load(Ordering::Relaxed)
     }
 
     /// Returns whether the receiver accepts a message of this size, and reports it as lost if not.

@@ -245,7 +245,7 @@ impl LinkReader {
 
     /// Waits for bytes, and adds the frames that they complete. An error has closed the link.
     pub(crate) async fn read(&mut self, frames: &mut Vec<Frame>) -> Result<(), ReadError> {
-        // The liveness heartbeats of other links share this thread.
+        // Other links share this thread.
         if self.has_backlog {
             tokio::task::yield_now().await;
         }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use runtime::Instant;
 use security::internal::connect_link;
 
-use super::connection::LinkReader;
+use super::connection::{Link, LinkReader};
 use super::fallback::Fallback;
 use super::handshake::{HANDSHAKE_MAX, Hello, Keepalive, OFFER, Offer, read_verdict};
 use super::suspension::Suspension;
@@ -18,7 +18,7 @@ use super::threads::LinkThreads;
 use crate::client::{Links, call_option};
 use crate::identity::TARGET_HEADER;
 
-/// A dialer receives only pings and the responses to heartbeats.
+/// A dialer receives only pings.
 const RESPONSE_BYTES_MAX: usize = 1 << 10;
 
 /// The pause before the second attempt. It doubles with each further one.
@@ -75,21 +75,19 @@ impl Dialer {
         }
     }
 
-    /// Tries in the background until a link is open, and lets `serve` read it. The task ends with
-    /// the link, or if gRPC fails too. Dropping the result ends the task and closes the link.
-    pub(crate) fn start<F>(
-        self: &Arc<Self>,
-        route: GrpcRoute,
-        serve: impl FnOnce(LinkReader) -> F + Send + 'static,
-    ) -> LinkTask
-    where
-        F: Future<Output = ()> + Send,
-    {
+    /// Tries until a link is open. Returns `None` if gRPC fails too.
+    pub(crate) async fn dial(self: &Arc<Self>, route: GrpcRoute) -> Option<OpenLink> {
+        let (opened, link) = oneshot::channel();
+
         let dialer = self.clone();
         let serving = async move {
-            if let Some(reader) = dialer.until_open(route).await {
-                serve(reader).await;
-            }
+            let Some(mut reader) = dialer.until_open(route).await else {
+                return;
+            };
+            let _ = opened.send(reader.link().clone());
+
+            // Only pings come back.
+            while reader.read(&mut Vec::new()).await.is_ok() {}
         };
 
         let (running, dropped) = oneshot::channel();
@@ -104,7 +102,11 @@ impl Dialer {
         if let Err(error) = spawned {
             tracing::debug!(%error, "failed to start the thread for links");
         }
-        LinkTask(running)
+
+        Some(OpenLink {
+            link: link.await.ok()?,
+            _reader: running,
+        })
     }
 
     async fn until_open(&self, route: GrpcRoute) -> Option<LinkReader> {
@@ -114,11 +116,7 @@ impl Dialer {
         loop {
             let offer = match self.request_offer(&route.channel).await {
                 Ok(offer) => offer,
-                Err(NoOffer::Unreachable) => {
-                    // This paces an owner that starts the next task at once.
-                    runtime.timer.sleep(PAUSE_MIN).await;
-                    return None;
-                }
+                Err(NoOffer::Unreachable) => return None,
                 Err(NoOffer::Declined(reason)) => {
                     fallback = Some(self.fallback(reason));
                     runtime.timer.sleep(PAUSE_MAX).await;
@@ -201,13 +199,10 @@ impl Dialer {
     }
 }
 
-/// The task of [`Dialer::start`].
-pub(crate) struct LinkTask(oneshot::Sender<()>);
-
-impl LinkTask {
-    pub(crate) fn has_ended(&self) -> bool {
-        self.0.is_canceled()
-    }
+/// A link, which closes when this is dropped.
+pub(crate) struct OpenLink {
+    pub(crate) link: Arc<Link>,
+    _reader: oneshot::Sender<()>,
 }
 
 /// Spaces the attempts, including those that succeed. If a network breaks each link soon after its

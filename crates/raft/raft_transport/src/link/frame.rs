@@ -5,15 +5,12 @@
 //! length would make the receiver wait for bytes that belong to later frames.
 
 use kvproto::raft_serverpb::RaftMessage;
-use liveness::{Heartbeat, HeartbeatResponse};
 use protobuf::{CodedOutputStream, Message as _};
 
 const HEADER_BYTES: usize = 16;
 
 const PING: u32 = 0;
 const RAFT: u32 = 1;
-const HEARTBEAT: u32 = 2;
-const HEARTBEAT_RESPONSE: u32 = 3;
 
 /// The buffer of a new link. Most links carry only small messages.
 const BUFFER_BYTES_MIN: usize = 4 << 10;
@@ -27,10 +24,6 @@ pub enum Frame {
     Ping,
     /// A Raft message.
     Raft(RaftMessage),
-    /// A liveness heartbeat.
-    Heartbeat(Heartbeat),
-    /// The response to the oldest heartbeat that has none yet.
-    HeartbeatResponse(HeartbeatResponse),
 }
 
 /// Why the bytes of a link cannot be decoded.
@@ -95,14 +88,6 @@ impl Frame {
                 encode_raft(message, out);
                 RAFT
             }
-            Frame::Heartbeat(heartbeat) => {
-                out.extend(heartbeat.to_bytes());
-                HEARTBEAT
-            }
-            Frame::HeartbeatResponse(response) => {
-                out.extend(response.to_bytes());
-                HEARTBEAT_RESPONSE
-            }
         };
 
         let (header_bytes, payload) = out[start..].split_at_mut(HEADER_BYTES);
@@ -118,10 +103,6 @@ impl Frame {
         match kind {
             PING => Some(Frame::Ping),
             RAFT => kvproto::bounded::parse(payload).ok().map(Frame::Raft),
-            HEARTBEAT => Heartbeat::from_bytes(payload).map(Frame::Heartbeat),
-            HEARTBEAT_RESPONSE => {
-                HeartbeatResponse::from_bytes(payload).map(Frame::HeartbeatResponse)
-            }
             _ => None,
         }
     }
@@ -275,9 +256,8 @@ mod tests {
         let frames = [
             Frame::Ping,
             raft_frame(BUFFER_BYTES_MIN),
-            Frame::Heartbeat(Heartbeat::default()),
             raft_frame(3 * BUFFER_BYTES_MAX),
-            Frame::HeartbeatResponse(HeartbeatResponse::default()),
+            Frame::Ping,
         ];
 
         for read_bytes in [7, HEADER_BYTES, BUFFER_BYTES_MIN, LIMIT] {
@@ -326,10 +306,6 @@ mod tests {
         assert_eq!(
             outcome_of(RAFT, limit + 1),
             Err(FrameError::TooLarge(limit + 1))
-        );
-        assert_eq!(
-            outcome_of(HEARTBEAT, 0),
-            Err(FrameError::Malformed(HEARTBEAT))
         );
         assert_eq!(outcome_of(99, 0), Err(FrameError::Malformed(99)));
     }

@@ -29,39 +29,23 @@ pub(super) const OFFER: Method<Vec<u8>, Vec<u8>> = Method {
     resp_mar: BYTES,
 };
 
-/// The port on which a server accepts links.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LinkPort {
-    /// The port of its gRPC service.
-    Shared,
-    /// Another port of the same host.
-    Other(u16),
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Offer {
-    pub(super) port: LinkPort,
+    /// On the host that has made the offer.
+    pub(super) port: u16,
     /// Random, and the same for all offers of one listener.
     pub(super) token: u128,
 }
 
 impl Offer {
     pub(super) fn to_bytes(self) -> Vec<u8> {
-        let port = match self.port {
-            LinkPort::Shared => 0,
-            LinkPort::Other(port) => port,
-        };
-
-        [&port.to_be_bytes()[..], &self.token.to_be_bytes()].concat()
+        [&self.port.to_be_bytes()[..], &self.token.to_be_bytes()].concat()
     }
 
     /// Ignores what a later version may append.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Offer> {
         let (port, rest) = bytes.split_first_chunk()?;
-        let port = match u16::from_be_bytes(*port) {
-            0 => LinkPort::Shared,
-            port => LinkPort::Other(port),
-        };
+        let port = u16::from_be_bytes(*port);
 
         let token = u128::from_be_bytes(*rest.first_chunk()?);
         Some(Offer { port, token })
@@ -69,10 +53,11 @@ impl Offer {
 
     /// Returns where to connect, given the address that has made the offer.
     pub(super) fn address(self, grpc_address: &str) -> String {
-        match (self.port, grpc_address.rsplit_once(':')) {
-            (LinkPort::Other(port), Some((host, _))) => format!("{host}:{port}"),
-            _ => grpc_address.to_owned(),
-        }
+        let host = grpc_address
+            .rsplit_once(':')
+            .map_or(grpc_address, |(host, _)| host);
+
+        format!("{host}:{}", self.port)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Offers and accepts links, and passes their frames to the inbox and to store liveness.
+//! Offers and accepts links, and passes their frames to the inbox.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,14 +6,13 @@ use std::sync::{Arc, Weak};
 
 use futures::FutureExt as _;
 use grpcio::{RpcContext, RpcStatus, RpcStatusCode, Service, ServiceBuilder, UnarySink};
-use liveness::Liveness;
 use runtime::{Runtime, Shutdown};
 use security::internal::{Caller, IncomingLink};
 use tokio::sync::Semaphore;
 
-use super::connection::{Link, LinkReader, ReadError};
+use super::connection::{LinkReader, ReadError};
 use super::frame::{BUFFER_BYTES_MAX, Frame};
-use super::handshake::{HANDSHAKE_MAX, Hello, LinkPort, OFFER, Offer, write_verdict};
+use super::handshake::{HANDSHAKE_MAX, Hello, OFFER, Offer, write_verdict};
 use super::threads::LinkThreads;
 use crate::client::streams_per_store;
 use crate::identity::ServiceIdentity;
@@ -28,11 +27,9 @@ pub struct ListenerOptions {
     /// The identity of this server.
     pub identity: ServiceIdentity,
     /// The port to offer, or why there is none.
-    pub port: Result<LinkPort, String>,
+    pub port: Result<u16, String>,
     /// Receives the Raft messages.
     pub inbox: Arc<dyn RaftInbox>,
-    /// Responds to liveness heartbeats.
-    pub liveness: Option<Arc<Liveness>>,
     /// The size of the largest message.
     pub message_bytes_max: usize,
     /// Bounds the large, incomplete frames of all links together.
@@ -158,26 +155,13 @@ impl LinkListener {
     }
 
     /// Handles the frames of one read. An error closes the link.
-    fn deliver(&self, frames: &mut Vec<Frame>, link: &Link, peer: &str) -> Result<(), RpcStatus> {
+    fn deliver(&self, frames: &mut Vec<Frame>, peer: &str) -> Result<(), RpcStatus> {
         let mut messages = Vec::with_capacity(frames.len());
 
         for frame in frames.drain(..) {
-            match (frame, &self.options.liveness) {
-                (Frame::Ping, _) => {}
-                (Frame::Raft(message), _) => messages.push(message),
-                (Frame::Heartbeat(heartbeat), Some(liveness)) => {
-                    let now = self.options.runtime.clock.now();
-                    let response = liveness.handle_heartbeat(&heartbeat, now);
-
-                    // Responses are matched by their order, so none may be left out.
-                    if !link.send([Frame::HeartbeatResponse(response)]) {
-                        return Err(RpcStatus::new(RpcStatusCode::UNAVAILABLE));
-                    }
-                }
-                (Frame::Heartbeat(_), None) | (Frame::HeartbeatResponse(_), _) => {
-                    let reason = "unexpected frame of store liveness".to_owned();
-                    return Err(self.receiver.recipient().malformed(peer, reason));
-                }
+            match frame {
+                Frame::Ping => {}
+                Frame::Raft(message) => messages.push(message),
             }
         }
 
@@ -201,7 +185,7 @@ async fn serve(listener: Weak<LinkListener>, mut reader: LinkReader, mut usage: 
                 .recipient()
                 .malformed(peer, error.to_string());
         }
-        if read.is_err() || listener.deliver(&mut frames, reader.link(), peer).is_err() {
+        if read.is_err() || listener.deliver(&mut frames, peer).is_err() {
             return;
         }
 
@@ -227,7 +211,7 @@ impl Usage {
         }
     }
 
-    /// Charges an incomplete frame. A small one is free, so heartbeats pass under any pressure.
+    /// Charges an incomplete frame. A small one is free, so it passes under any pressure.
     fn fits(&mut self, pending_bytes: usize, quota: u64) -> bool {
         let bytes = pending_bytes.saturating_sub(BUFFER_BYTES_MAX) as u64;
         if bytes == self.own_bytes {

@@ -1,9 +1,9 @@
-//! Links: connections with plain frames, which replace gRPC streams between our own servers.
+//! Links: connections with plain frames, which replace gRPC streams between our own stores.
 //!
 //! A message on gRPC passes through a gRPC thread at each end, and causes a window update. On a
 //! link, its sender writes it to the socket, and one thread reads it.
 //!
-//! 1. Raft streams and liveness heartbeats always begin on gRPC, so they never wait for a link.
+//! 1. A Raft stream always begins on gRPC, so it never waits for a link.
 //! 2. Meanwhile the sender asks over gRPC for an offer: a port and a token (`handshake`). That call
 //!    passes the same checks of identity and role as the stream.
 //! 3. The sender connects to that port on the same host, and presents the token (`dialer`). So it
@@ -22,17 +22,14 @@ mod dialer;
 mod fallback;
 mod frame;
 mod handshake;
-mod heartbeats;
 mod listener;
 mod suspension;
 mod threads;
 
-pub(crate) use self::connection::{Link, LinkReader};
-pub(crate) use self::dialer::{Dialer, GrpcRoute, LinkTask};
+pub(crate) use self::connection::Link;
+pub(crate) use self::dialer::{Dialer, GrpcRoute, OpenLink};
 pub use self::fallback::fallbacks;
 pub use self::frame::{Frame, FrameDecoder, FrameError};
-pub use self::handshake::LinkPort;
-pub(crate) use self::heartbeats::HeartbeatLink;
 pub use self::listener::{LinkListener, ListenerOptions};
 pub(crate) use self::suspension::Suspension;
 pub(crate) use self::threads::LinkThreads;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::executor::block_on;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all, ready};
 use grpcio::{CallOption, Client, MethodType};
 use http_port::internal::{Accepted, EventLoop, accept_all};
 use kvproto::raft_serverpb::RaftMessage;
-use liveness::{Heartbeat, HeartbeatError, Liveness, Settings};
+use liveness::{Heartbeat, Liveness, Settings};
 use parking_lot::Mutex;
 use raft_transport::internal::{
-    Frame, LinkListener, LinkPort, ListenerOptions, client_with_links, fallbacks, send_all,
+    Frame, LinkListener, ListenerOptions, client_with_links, fallbacks, send_all,
 };
 use raft_transport::{
     Addresses, InboxFull, NoAddress, RaftClient, RaftInbox, RaftReports, SnapshotEnd,
@@ -33,13 +33,14 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const MEMORY_QUOTA: usize = 1 << 20;
 const PREFACE: &[u8] = b"\xf7link1\r\n";
+const HOUR: Duration = Duration::from_secs(3600);
 const HOUR_MS: u32 = 3_600_000;
 
-/// How a message has arrived. The store's incarnation in a heartbeat's response tells that too.
+/// How a message has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Path {
-    Grpc = 1,
-    Link = 2,
+    Grpc,
+    Link,
 }
 
 /// Reports the region id of each message, which the tests use as its number.
@@ -73,28 +74,36 @@ impl RaftReports for Losses {
     fn snapshot_ended(&self, _: &RaftMessage, _: SnapshotEnd) {}
 }
 
-struct OfKind(&'static str, Arc<dyn Addresses>);
+struct StoreAddresses {
+    kind: &'static str,
+    known: Arc<dyn Addresses>,
+    is_pd_down: AtomicBool,
+}
 
-impl Addresses for OfKind {
+impl Addresses for StoreAddresses {
     fn address(&self, store_id: u64) -> BoxFuture<'static, Result<String, NoAddress>> {
-        self.1.address(store_id)
+        match self.is_pd_down.load(Ordering::SeqCst) {
+            true => Box::pin(ready(Err(NoAddress::Unknown("PD is down".to_owned())))),
+            false => self.known.address(store_id),
+        }
     }
 
     fn kind(&self) -> &'static str {
-        self.0
+        self.kind
     }
 }
 
 /// A store that accepts links, and the client of another.
 struct Pair {
     client: RaftClient,
+    addresses: Arc<StoreAddresses>,
     losses: Arc<Losses>,
     arrivals: mpsc::Receiver<(u64, Path)>,
     reading: Arc<Mutex<()>>,
     link_port: u16,
     /// While it is set, the port closes each connection.
     is_port_broken: Arc<AtomicBool>,
-    stop_links: ShutdownTrigger,
+    _stop_links: ShutdownTrigger,
     _stop_client: ShutdownTrigger,
     /// The last field, because it waits for the threads that the triggers stop.
     fixture: Fixture,
@@ -121,21 +130,19 @@ impl Pair {
                 reading: reading.clone(),
             })
         };
-        let liveness = |path| Arc::new(Liveness::new(STORE, path as u64, Settings::default()));
+        let liveness = Arc::new(Liveness::new(STORE, 1, Settings::default()));
 
         let fixture = Fixture::serve(|service, runtime, server| {
             let listener = LinkListener::new(ListenerOptions {
                 identity: IDENTITY,
-                port: Ok(LinkPort::Other(link_port)),
+                port: Ok(link_port),
                 inbox: inbox(Path::Link),
-                liveness: Some(liveness(Path::Link)),
                 message_bytes_max: MESSAGE_BYTES_MAX,
                 memory_quota: MEMORY_QUOTA as u64,
                 runtime: runtime.clone(),
                 shutdown: shutdown.clone(),
             });
-            let heartbeats =
-                liveness_service(liveness(Path::Grpc), IDENTITY, runtime.clock.clone());
+            let heartbeats = liveness_service(liveness, IDENTITY, runtime.clock.clone());
             let server = server
                 .register_service(listener.offer_service())
                 .register_service(heartbeats);
@@ -161,21 +168,42 @@ impl Pair {
 
         let losses = Arc::<Losses>::default();
         let (mut links, stop_client) = links_to(CLUSTER, &fixture, losses.clone());
-        links.addresses = Arc::new(OfKind(kind, links.addresses));
+        let addresses = Arc::new(StoreAddresses {
+            kind,
+            known: links.addresses,
+            is_pd_down: AtomicBool::new(false),
+        });
+        links.addresses = addresses.clone();
         links.settings.message_bytes_max = MESSAGE_BYTES_MAX;
         links.settings.keepalive_timeout = time_limit(TIMEOUT);
 
-        Pair {
+        let pair = Pair {
             client: client_with_links(links, |_, _| 0),
+            addresses,
             losses,
             arrivals,
             reading,
             link_port,
             is_port_broken,
-            stop_links,
+            _stop_links: stop_links,
             _stop_client: stop_client,
             fixture,
-        }
+        };
+
+        pair.exchange_heartbeat(HOUR);
+        pair
+    }
+
+    /// Lets the client use links for this long.
+    fn exchange_heartbeat(&self, promise: Duration) {
+        let heartbeat = Heartbeat {
+            promise,
+            ..Heartbeat::default()
+        };
+
+        // A heartbeat has only a second, also on a busy machine.
+        let transport = self.client.liveness_transport();
+        self.until(|| block_on(transport.ask(STORE, heartbeat.clone())).is_ok());
     }
 
     fn next_arrival(&self) -> (u64, Path) {
@@ -204,13 +232,16 @@ impl Pair {
     fn hang_grpc_thread(&self) -> mpsc::Sender<()> {
         let (start, started) = oneshot::channel::<()>();
         let (resume, resumed) = mpsc::channel();
+        let (report_hang, has_hung) = mpsc::channel();
 
         // The first poll is on this thread, and the second on the gRPC thread.
         self.fixture.client.spawn(async move {
             let _ = started.await;
+            report_hang.send(()).unwrap();
             let _ = resumed.recv();
         });
         drop(start);
+        has_hung.recv().unwrap();
 
         resume
     }
@@ -369,63 +400,33 @@ fn failed_handshake_is_reported_until_a_later_one_succeeds() {
 }
 
 #[test]
-fn heartbeats_move_to_a_link_and_back_without_a_loss() {
-    let pair = Pair::start();
-    let transport = pair.client.liveness_transport();
-
-    let takes = |path: Path| {
-        let response = block_on(transport.ask(STORE, Heartbeat::default()));
-        response.unwrap().life == path as u64
-    };
-
-    assert!(takes(Path::Grpc));
-    pair.until(|| takes(Path::Link));
-
-    // A single heartbeat on gRPC might only be the periodic check.
-    pair.stop_links.trigger();
-    pair.until(|| takes(Path::Grpc) && takes(Path::Grpc));
-}
-
-#[test]
-fn link_carries_no_heartbeat_of_a_store_whose_grpc_thread_hangs() {
-    let pair = Pair::start();
-    let transport = pair.client.liveness_transport();
-    let ask = || block_on(transport.ask(STORE, Heartbeat::default()));
-    pair.until(|| ask().is_ok_and(|response| response.life == Path::Link as u64));
-
-    let hang = pair.hang_grpc_thread();
-    let response = ask();
-    drop(hang);
-
-    assert_eq!(response, Err(HeartbeatError::Lost));
-}
-
-#[test]
-fn link_holds_the_messages_of_a_store_whose_grpc_thread_hangs() {
+fn messages_take_grpc_while_no_heartbeat_shows_that_it_works() {
     let pair = Pair::start();
     pair.until(|| pair.path() == Path::Link);
 
-    let hang = pair.hang_grpc_thread();
-    pair.until(|| {
-        pair.client.send(message(1, 0));
-        pair.arrivals.recv_timeout(Duration::from_secs(1)).is_err()
-    });
-    drop(hang);
+    pair.exchange_heartbeat(Duration::ZERO);
+    for _ in 0..10 {
+        assert_eq!(pair.path(), Path::Grpc);
+    }
 
-    assert_eq!(pair.next_arrival(), (1, Path::Link));
+    pair.exchange_heartbeat(HOUR);
+    assert_eq!(pair.path(), Path::Link);
 }
 
 #[test]
-fn link_does_not_hide_a_closed_grpc_port_from_heartbeats() {
-    let mut pair = Pair::start();
+fn heartbeats_keep_the_last_address_while_it_cannot_be_resolved() {
+    let pair = Pair::start();
     let transport = pair.client.liveness_transport();
-    let ask = || block_on(transport.ask(STORE, Heartbeat::default()));
-    pair.until(|| ask().is_ok_and(|response| response.life == Path::Link as u64));
+    let ask = || transport.ask(STORE, Heartbeat::default());
+    pair.until(|| block_on(ask()).is_ok());
 
-    pair.fixture.close_grpc_port();
-    pair.until(|| ask().is_err());
+    pair.addresses.is_pd_down.store(true, Ordering::SeqCst);
+    let hang = pair.hang_grpc_thread();
+    let responses = block_on(join_all((0..30).map(|_| ask())));
+    drop(hang);
 
-    assert_eq!(ask(), Err(HeartbeatError::Lost));
+    assert!(responses.iter().all(Result::is_err));
+    pair.until(|| block_on(ask()).is_ok());
 }
 
 #[test]

@@ -59,8 +59,7 @@ fn link() -> Seeds {
     named([
         ("ping", vec![0, 0, 0, 0]),
         ("append", vec![4, 1, 10, 8, 7, 34, 6, 8, 3, 58, 2, 16, 5, 0]),
-        ("heartbeat", [&[9, 2, 48][..], &[0; 49]].concat()),
-        ("response", [&[9, 3, 16][..], &[7; 16], &[0]].concat()),
+        ("unknown-kind", vec![9, 2, 0, 0]),
         ("half-sent", vec![0, 1, 2, 8, 7, 1, 0, 0, 0, 0x40]),
         ("oversized", vec![0, 1, 2, 8, 7, 1, 1, 0, 0, 0x40]),
         ("damaged", vec![0, 1, 2, 8, 7, 2, 17]),

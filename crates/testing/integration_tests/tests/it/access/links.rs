@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use test_cluster::{PollPauses, Trust, pd_api};
+use test_cluster::{PollPauses, Trust};
 use test_tools::tier::time_limit;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -56,30 +56,20 @@ async fn only_nodes_open_links() {
     }
     site.until_replicated().await;
 
-    // Both others send it Raft messages, liveness heartbeats and the messages of PD's group.
-    until_gauge(&site, 0, "tikv_server_links", |links| links >= 6).await;
+    // Both others send it Raft messages.
+    until_gauge(&site, 0, "tikv_server_links", |links| links >= 2).await;
     until_gauge(&site, 0, "tikv_server_link_fallbacks", |streams| {
         streams == 0
     })
     .await;
 
-    let admin = site.trust(ROOT);
-    let pd = pd_api::Endpoint {
-        address: site.pd_address(0),
-        trust: Some(&admin),
-    };
-    let leader = pd_api::get(pd, "leader").await.unwrap();
-    let peer_url = leader["peer_urls"][0].as_str().unwrap();
-    let peer_port = peer_url.trim_start_matches("https://").parse().unwrap();
     let status_port = site.servers[0].status_address();
 
-    for address in [status_port, peer_port] {
-        let for_admin = verdict(&admin, address).await;
-        assert!(for_admin.contains("permission denied"), "{for_admin}");
+    let for_admin = verdict(&site.trust(ROOT), status_port).await;
+    assert!(for_admin.contains("permission denied"), "{for_admin}");
 
-        let for_node = verdict(&site.trust("node"), address).await;
-        assert_eq!(for_node, "this port belongs to another server");
-    }
+    let for_node = verdict(&site.trust("node"), status_port).await;
+    assert_eq!(for_node, "this port belongs to another server");
 
     let [ca, ..] = site.files(ROOT);
     let for_stranger = verdict(&Trust::anonymous(&ca).unwrap(), status_port).await;
