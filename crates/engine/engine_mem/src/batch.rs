@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine_traits::internal::EngineRange;
+use engine_traits::internal::{BatchChanges, EngineRange};
 use engine_traits::{Cf, Error, Result, WriteBatch};
 
 use crate::versions::Bytes;
@@ -29,6 +29,14 @@ impl Op {
         match self {
             Op::DeleteRange(_, start, end) => Some(start.to_vec()..end.to_vec()),
             Op::Put(..) | Op::Delete(..) => None,
+        }
+    }
+
+    pub(crate) fn record_change(&self, keys: &mut BatchChanges) {
+        match self {
+            Op::Put(cf, key, _) | Op::Delete(cf, key) => keys.add(*cf, key, key),
+            Op::DeleteRange(cf, start, end) if start < end => keys.add(*cf, start, end),
+            Op::DeleteRange(..) => {}
         }
     }
 

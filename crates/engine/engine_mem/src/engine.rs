@@ -8,7 +8,9 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use engine_traits::internal::{RangeLatches, WalBypassState};
+use engine_traits::internal::{
+    BatchChanges, EmptySpans, RangeLatches, SnapshotSpans, WalBypassState,
+};
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, EngineStats, Error, IterOptions, Iterable, KvEngine,
     Peekable, ReadOptions, Result, Snapshot, Verdict, WriteBatch, WriteOptions, WritePressure,
@@ -57,6 +59,7 @@ pub(crate) struct Shared {
     /// By column family.
     filters: [OnceLock<CompactionFilterFactory>; Cf::ALL.len()],
     range_latches: RangeLatches,
+    empty_spans: EmptySpans,
 }
 
 /// An in-memory engine that can simulate crashes and disk faults. Clones share the engine.
@@ -96,6 +99,7 @@ impl MemEngine {
             memory_reads: AtomicU64::new(0),
             filters: Default::default(),
             range_latches: RangeLatches::default(),
+            empty_spans: EmptySpans::default(),
         };
         // A crash falls back to the contents at the WAL's base, so the base is registered as a
         // reader.
@@ -197,6 +201,22 @@ impl Shared {
             return Err(Error::NotCached);
         }
         Ok(())
+    }
+
+    fn apply(&self, batch: MemWriteBatch, opts: &WriteOptions) {
+        let mut state = self.state.write();
+
+        if !batch.is_empty() {
+            let seq = state.store.apply(&batch.ops, &self.horizon);
+            state.log.append(seq, batch.ops.into(), !opts.disable_wal);
+            self.writes.fetch_add(1, Ordering::Relaxed);
+        }
+
+        if opts.sync {
+            self.make_durable(&mut state, Log::sync);
+        } else if state.log.bytes() > self.config.flush_after_bytes {
+            self.make_durable(&mut state, |log| log.flush(&Cf::ALL));
+        }
     }
 
     /// Changes durability and moves the registration of the log's base along.
@@ -306,7 +326,11 @@ impl Iterable for MemSnapshot {
     }
 }
 
-impl Snapshot for MemSnapshot {}
+impl Snapshot for MemSnapshot {
+    fn empty_spans(&self) -> Option<SnapshotSpans<'_>> {
+        Some(self.reader.shared.empty_spans.at(self.reader.seq))
+    }
+}
 
 impl Peekable for MemEngine {
     fn get_with<R>(
@@ -352,17 +376,15 @@ impl KvEngine for MemEngine {
         let deleted: Vec<_> = batch.ops.iter().filter_map(Op::deleted_range).collect();
         let _latch = (!deleted.is_empty()).then(|| shared.range_latches.latch_deletions(&deleted));
 
-        let mut state = shared.state.write();
-        if !batch.is_empty() {
-            let seq = state.store.apply(&batch.ops, &shared.horizon);
-            state.log.append(seq, batch.ops.into(), !opts.disable_wal);
-            shared.writes.fetch_add(1, Ordering::Relaxed);
+        let mut changed_keys = BatchChanges::default();
+        for op in &batch.ops {
+            op.record_change(&mut changed_keys);
         }
-        if opts.sync {
-            shared.make_durable(&mut state, Log::sync);
-        } else if state.log.bytes() > shared.config.flush_after_bytes {
-            shared.make_durable(&mut state, |log| log.flush(&Cf::ALL));
-        }
+
+        let sequence = || shared.state.read().store.last_seq();
+        shared
+            .empty_spans
+            .track_write(changed_keys, || shared.apply(batch, opts), sequence);
         Ok(())
     }
 

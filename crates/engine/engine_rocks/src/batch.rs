@@ -10,7 +10,7 @@
 //! A test compares the result with batches that RocksDB builds.
 
 use codec::number::{decode_var_u64, encode_var_u64};
-use engine_traits::internal::EngineRange;
+use engine_traits::internal::{BatchChanges, EngineRange};
 use engine_traits::{Cf, Error, Result, WriteBatch};
 
 const HEADER_LEN: usize = 12;
@@ -51,6 +51,8 @@ pub struct RocksWriteBatch {
     oversized: bool,
     /// The ranges that the write latches. Those of rolled back deletions stay, which is harmless.
     pub(crate) deleted_ranges: Vec<EngineRange>,
+    /// Likewise with the keys of rolled back operations.
+    pub(crate) changed_keys: BatchChanges,
 }
 
 impl RocksWriteBatch {
@@ -63,6 +65,7 @@ impl RocksWriteBatch {
             cf_ids,
             oversized: false,
             deleted_ranges: Vec::new(),
+            changed_keys: BatchChanges::default(),
         }
     }
 
@@ -124,16 +127,19 @@ pub(crate) fn cf_id_of_probe(rep: &[u8]) -> Option<u32> {
 impl WriteBatch for RocksWriteBatch {
     fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]) {
         self.push(PUT, cf, &[key, value]);
+        self.changed_keys.add(cf, key, key);
     }
 
     fn delete(&mut self, cf: Cf, key: &[u8]) {
         self.push(DELETE, cf, &[key]);
+        self.changed_keys.add(cf, key, key);
     }
 
     fn delete_range(&mut self, cf: Cf, start: &[u8], end: &[u8]) {
         if start < end {
             self.push(DELETE_RANGE, cf, &[start, end]);
             self.deleted_ranges.push(start.to_vec()..end.to_vec());
+            self.changed_keys.add(cf, start, end);
         }
     }
 
@@ -155,6 +161,7 @@ impl WriteBatch for RocksWriteBatch {
         self.count += other.count;
         self.oversized |= other.oversized;
         self.deleted_ranges.extend(other.deleted_ranges);
+        self.changed_keys.append(&other.changed_keys);
     }
 
     fn set_save_point(&mut self) {

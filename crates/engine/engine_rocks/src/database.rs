@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use data_files::internal::DataFiles;
-use engine_traits::internal::RangeLatches;
+use engine_traits::internal::{EmptySpans, RangeLatches};
 use engine_traits::{Cf, CompactionFilterFactory, Error, Result};
 use rocksdb::properties::{
     CUR_SIZE_ALL_MEM_TABLES, CURRENT_SUPER_VERSION_NUMBER, TOTAL_SST_FILES_SIZE,
@@ -102,6 +102,7 @@ pub(crate) struct Database {
     disk_usage: DiskUsage,
     disk_full: disk_full::DiskFull,
     pub(crate) range_latches: RangeLatches,
+    pub(crate) empty_spans: EmptySpans,
     /// `None` unless the database was opened with the fence, for replicated regions. Other data has
     /// no replica to be repaired from, so a corrupt SST stops all writes at its next compaction.
     pub(crate) corrupt_files: Option<Arc<CorruptFiles>>,
@@ -232,6 +233,7 @@ impl Database {
             disk_usage: DiskUsage::default(),
             disk_full: Default::default(),
             range_latches: RangeLatches::default(),
+            empty_spans: EmptySpans::default(),
             corrupt_files,
             _lock: lock,
         };
@@ -285,10 +287,22 @@ impl Database {
             return Ok(());
         };
 
-        let deleted = self
-            .db()
-            .delete_file_in_range_cf(self.cf(cf), start, &last[..]);
-        deleted.map_err(|error| from_rocks(&error))
+        let delete = || {
+            self.db()
+                .delete_file_in_range_cf(self.cf(cf), start, &last[..])
+        };
+        self.change_files(cf, delete)
+            .map_err(|error| from_rocks(&error))
+    }
+
+    /// Runs `change`, which adds or deletes files of `cf`.
+    pub(crate) fn change_files<T>(&self, cf: Cf, change: impl FnOnce() -> T) -> T {
+        let sequence = || self.db().latest_sequence_number();
+
+        match cf {
+            Cf::Write => self.empty_spans.track_files(change, sequence),
+            Cf::Default | Cf::Lock | Cf::Raft => change(),
+        }
     }
 
     /// Returns the options for writing an SST that another engine will ingest.

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use data_files::internal::DataFiles;
 use engine_traits::internal::{
-    BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches, SpaceNeed,
-    WalBypassState,
+    BlobGc, CompactionEstimate, CorruptFile, EngineRange, NewerEntries, RangeLatches,
+    SnapshotSpans, SpaceNeed, WalBypassState,
 };
 use engine_traits::{
     Cf, CfStats, CompactionFilterFactory, Compression, EngineIterator, EngineStats, EntryVisitor,
@@ -165,6 +165,11 @@ impl Snapshot for RocksSnapshot {
         crate::thread_counters::read_counts()
     }
 
+    fn empty_spans(&self) -> Option<SnapshotSpans<'_>> {
+        let spans = &self.snapshot.database().empty_spans;
+        Some(spans.at(self.snapshot.sequence_number()))
+    }
+
     fn newer_entries(&self, cf: Cf, range: EngineRange, ts: u64) -> Result<Box<dyn NewerEntries>> {
         if range.is_empty() {
             return Err(Error::InvalidArgument("the range is empty".to_owned()));
@@ -227,9 +232,16 @@ impl KvEngine for RocksEngine {
 
         let deleted = &batch.deleted_ranges;
         let _latch = (!deleted.is_empty()).then(|| self.range_latches().latch_deletions(deleted));
-        let written = self
-            .database
-            .write(batch.finish()?, opts.sync, opts.disable_wal);
+
+        let database = &self.database;
+        let changed_keys = batch.changed_keys.clone();
+        let rep = batch.finish()?;
+
+        let written = database.empty_spans.track_write(
+            changed_keys,
+            || database.write(rep, opts.sync, opts.disable_wal),
+            || database.db().latest_sequence_number(),
+        );
 
         self.snapshots.clear();
         written

@@ -51,7 +51,10 @@ pub(crate) fn write(
 
 pub(crate) fn ingest(database: &Database, cf: Cf, files: &[PathBuf]) -> Result<()> {
     // RocksDB also reads its own SSTs, to find the level for the new ones.
-    take(database.db(), database.cf(cf), files, Verify::BeforeIngest)
+    let ingest = || take(database.db(), database.cf(cf), files, Verify::BeforeIngest);
+
+    database
+        .change_files(cf, ingest)
         .inspect_err(|error| database.record_corruption(error))
 }
 

@@ -144,6 +144,12 @@ pub trait Snapshot: Peekable + Iterable + Clone + Send + Sync + 'static {
         crate::internal::ReadCounts::default()
     }
 
+    /// Returns the spans that scans may skip, if the engine keeps track of its writes for that.
+    #[doc(hidden)]
+    fn empty_spans(&self) -> Option<crate::internal::SnapshotSpans<'_>> {
+        None
+    }
+
     /// Scans `range`, which must not be empty, for the keys that end in a timestamp above `ts`. An
     /// engine with files skips those that have no such key. The scan does not fill the block cache.
     #[doc(hidden)]

@@ -236,6 +236,12 @@ pub trait Snapshot: Clone + Send + Sync + 'static {
         engine_traits::internal::ReadCounts::default()
     }
 
+    /// Returns the spans that scans may skip, if the engine keeps track of its writes for that.
+    #[doc(hidden)]
+    fn empty_spans(&self) -> Option<crate::internal::RegionSpans<'_>> {
+        None
+    }
+
     /// Returns the receiver of the region's client reads, if the engine counts them.
     fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {
         None

@@ -13,6 +13,7 @@ mod read_meter;
 pub mod region_check;
 pub mod region_error;
 mod region_snapshot;
+mod region_spans;
 pub mod space;
 
 pub use deprecated::*;
@@ -26,3 +27,9 @@ pub use region_snapshot::{RegionBounds, RegionIterator, RegionSnapshot};
 /// The names of the region snapshot types as used by [`LocalEngine`].
 pub use region_snapshot::{RegionIterator as LocalIterator, RegionSnapshot as LocalSnapshot};
 pub use space::DiskStatus;
+
+/// What only the workspace uses. It may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::region_spans::{KeyBounds, RegionSpans};
+}

@@ -17,6 +17,7 @@ use protobuf::Message as _;
 use txn_types::{Key, TimeStamp};
 
 use crate::in_memory_locks::SnapshotLocks;
+use crate::region_spans::RegionSpans;
 use crate::{ReadMeter, Result, Snapshot, region_error};
 
 /// Limits of a cache-only iterator: its number of movements, and the tombstones that one movement
@@ -239,6 +240,14 @@ impl<S: engine_traits::Snapshot> Snapshot for RegionSnapshot<S> {
 
     fn thread_read_counts() -> engine_traits::internal::ReadCounts {
         S::thread_read_counts()
+    }
+
+    fn empty_spans(&self) -> Option<RegionSpans<'_>> {
+        Some(RegionSpans {
+            spans: self.snapshot.empty_spans()?,
+            lower: &self.bounds.lower,
+            upper: &self.bounds.upper,
+        })
     }
 
     fn read_meter(&self) -> Option<&Arc<dyn ReadMeter>> {

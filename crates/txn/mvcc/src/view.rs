@@ -203,7 +203,7 @@ pub(crate) fn load_long_value<S: Snapshot>(
 /// unless the GC fence of a scanned record applies at `fence_ts`.
 pub(crate) fn newest_data<S: Snapshot>(
     snapshot: &S,
-    cursor: &mut Cursor<S::Iter>,
+    cursor: &mut Cursor<impl EngineIterator>,
     user_key: &[u8],
     fence_ts: TimeStamp,
     options: &ReadOptions,

@@ -1,5 +1,6 @@
 //! Items that only the workspace needs. They are not part of the public API.
 
+mod empty_spans;
 mod newer_entries;
 mod range_latch;
 mod read_counts;
@@ -7,6 +8,7 @@ mod read_counts;
 use std::ops::Range;
 
 use crate::Cf;
+pub use empty_spans::{BatchChanges, EmptySpans, ScanFrom, SnapshotSpans};
 pub(crate) use newer_entries::AllEntries;
 pub use newer_entries::NewerEntries;
 pub use range_latch::{RangeLatch, RangeLatches, ReplacedRanges, ReplacementWatch};

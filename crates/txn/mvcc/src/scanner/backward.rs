@@ -62,6 +62,13 @@ pub(super) fn lend_unlocked<S: Snapshot, B>(
         *keys -= 1;
 
         let Stepped { visible, end } = step_versions(cursors, oldest_commit_ts)?;
+        match (end, visible) {
+            (End::PreviousKey, None) => cursors.deleted_run.add_deleted(&cursors.user_key),
+            _ => cursors
+                .deleted_run
+                .end_at(&cursors.snapshot, &cursors.user_key),
+        }
+
         let flow = match (end, visible) {
             (End::TooFar, _) => {
                 let version = seek_version(cursors)?;

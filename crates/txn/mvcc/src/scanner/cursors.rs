@@ -2,12 +2,16 @@
 
 use std::cmp::Ordering;
 
-use engine_traits::{Cf, IterOptions};
+use engine_traits::internal::ScanFrom;
+use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
+use kv::internal::KeyBounds;
 use txn_types::{Key, TimeStamp, Write};
 
+use super::deleted_run::DeletedRun;
 use super::long_values::LongValues;
 use super::ranges::ScanRange;
+use super::skipping::{SkippingIterator, Span};
 use super::{Direction, Row};
 use crate::cursor::Cursor;
 use crate::{Error, IsolationLevel, ReadView, Result, Statistics, ValueEntry};
@@ -23,13 +27,25 @@ pub(super) enum Distance {
     Far,
 }
 
+/// What a scanner reads between its bounds.
+#[derive(Clone, Copy)]
+pub(super) enum Extent {
+    OneRange(Direction),
+    /// Forward, and with gaps. So it cannot tell that a span is empty.
+    ManyRanges {
+        /// See [`IterOptions::max_skipped_internal`].
+        skipped_max: u64,
+    },
+}
+
 /// The state of a scan in either direction.
 pub(super) struct Cursors<S: Snapshot> {
     pub(super) snapshot: S,
     pub(super) view: ReadView,
     /// `None` if the read ignores locks.
     pub(super) lock: Option<Cursor<S::Iter>>,
-    pub(super) write: Cursor<S::Iter>,
+    pub(super) write: Cursor<SkippingIterator<S::Iter>>,
+    pub(super) deleted_run: DeletedRun,
     pub(super) statistics: Statistics,
     /// Whether the cursors were positioned.
     started: bool,
@@ -64,14 +80,19 @@ pub(super) struct Present {
 }
 
 impl<S: Snapshot> Cursors<S> {
-    /// Both cursors over `[lower, upper)`, not yet positioned. See
-    /// [`IterOptions::max_skipped_internal`].
+    /// Both cursors over `[lower, upper)`, not yet positioned.
     pub(super) fn new(
         snapshot: S,
         view: ReadView,
         (lower, upper): (Option<Key>, Option<Key>),
-        max_skipped_internal: u64,
+        extent: Extent,
     ) -> Result<Self> {
+        // A span from the maximum timestamp on would serve no other scan.
+        let (direction, report_ts, max_skipped_internal) = match extent {
+            Extent::OneRange(direction) => (direction, (!view.ts.is_max()).then_some(view.ts), 0),
+            Extent::ManyRanges { skipped_max } => (Direction::Forward, None, skipped_max),
+        };
+
         let options = IterOptions {
             lower: lower.map(Key::into_encoded),
             upper: upper.map(Key::into_encoded),
@@ -85,11 +106,22 @@ impl<S: Snapshot> Cursors<S> {
                 Some(Cursor::new(snapshot.iter(Cf::Lock, options.clone())?))
             }
         };
+
+        let bounds = KeyBounds {
+            lower: options.lower.clone(),
+            upper: options.upper.clone(),
+        };
+        let spans = empty_spans_in(&snapshot, &bounds, view.ts, direction);
+
         Ok(Self {
             lock,
+            deleted_run: DeletedRun::new(direction, report_ts, bounds),
             long_values: LongValues::new(options.lower.clone(), options.upper.clone()),
             met_newer_version: false,
-            write: Cursor::new(snapshot.iter(Cf::Write, options)?),
+            write: Cursor::new(SkippingIterator::new(
+                snapshot.iter(Cf::Write, options)?,
+                spans,
+            )),
             snapshot,
             view,
             statistics: Statistics::default(),
@@ -107,14 +139,28 @@ impl<S: Snapshot> Cursors<S> {
         if self.started {
             return Ok(());
         }
-        for cursor in self.lock.iter_mut().chain([&mut self.write]) {
-            match direction {
-                Direction::Forward => cursor.seek_to_first()?,
-                Direction::Backward => cursor.seek_to_last()?,
-            };
+        if let Some(lock) = &mut self.lock {
+            seek_to_start(lock, direction)?;
         }
+
+        let tombstones_before = S::thread_read_counts().tombstones_skipped;
+        let first_key = match seek_to_start(&mut self.write, direction)? {
+            true => Some(self.write.version()?.0),
+            false => None,
+        };
+
+        let tombstones = S::thread_read_counts()
+            .tombstones_skipped
+            .saturating_sub(tombstones_before);
+        self.deleted_run
+            .report_start(&self.snapshot, first_key, tombstones);
+
         self.started = true;
         Ok(())
+    }
+
+    pub(super) fn report_deleted_run(&mut self) {
+        self.deleted_run.report(&self.snapshot);
     }
 
     /// Moves forward to the next of several ranges, and returns how far that was.
@@ -251,6 +297,32 @@ impl<S: Snapshot> Cursors<S> {
             .add(&self.long_values.take_statistics());
         self.statistics.write.add(&self.write.take_statistics());
         std::mem::take(&mut self.statistics)
+    }
+}
+
+fn empty_spans_in(
+    snapshot: &impl Snapshot,
+    bounds: &KeyBounds<Vec<u8>>,
+    ts: TimeStamp,
+    direction: Direction,
+) -> Vec<Span> {
+    let range = KeyBounds {
+        lower: bounds.lower.as_deref(),
+        upper: bounds.upper.as_deref(),
+    };
+    let from = match direction {
+        Direction::Forward => ScanFrom::Start,
+        Direction::Backward => ScanFrom::End,
+    };
+
+    let spans = snapshot.empty_spans();
+    spans.map_or_else(Vec::new, |spans| spans.find(&range, ts, from))
+}
+
+fn seek_to_start(cursor: &mut Cursor<impl EngineIterator>, direction: Direction) -> Result<bool> {
+    match direction {
+        Direction::Forward => cursor.seek_to_first(),
+        Direction::Backward => cursor.seek_to_last(),
     }
 }
 

@@ -55,6 +55,7 @@ pub(super) fn lend_newest<S: Snapshot, B>(
         *keys -= 1;
         statistics.write.processed_keys += 1;
         statistics.processed_size += (key.len() + value.len()) as u64;
+        cursors.deleted_run.end_at(&cursors.snapshot, key);
         user_key.clear();
         user_key.extend_from_slice(key);
         let flow = visit(Row {

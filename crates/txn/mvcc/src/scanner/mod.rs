@@ -8,9 +8,11 @@
 
 mod backward;
 mod cursors;
+mod deleted_run;
 mod forward;
 mod long_values;
 pub(crate) mod ranges;
+mod skipping;
 
 use std::ops::ControlFlow;
 
@@ -18,7 +20,7 @@ use kv::Snapshot;
 use txn_types::{Key, TimeStamp};
 
 use crate::{ReadView, Result, Statistics, ValueEntry};
-use cursors::{Cursors, LockRead, Present};
+use cursors::{Cursors, Extent, LockRead, Present};
 
 /// The direction of a scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,7 +94,7 @@ impl<S: Snapshot> Scanner<S> {
     ) -> Result<Self> {
         Ok(Self {
             direction,
-            cursors: Cursors::new(snapshot, view, range, 0)?,
+            cursors: Cursors::new(snapshot, view, range, Extent::OneRange(direction))?,
         })
     }
 
@@ -140,10 +142,13 @@ impl<S: Snapshot> Scanner<S> {
                 return Ok(Stop::Break(value));
             }
 
+            // A scan that runs out of time has still made the next one cheaper.
             if *keys == 0 {
+                self.cursors.report_deleted_run();
                 return Ok(Stop::Pause);
             }
             let Some(present) = self.cursors.take_next_key(self.direction)? else {
+                self.cursors.report_deleted_run();
                 return Ok(Stop::End);
             };
             *keys -= 1;
@@ -164,7 +169,19 @@ impl<S: Snapshot> Scanner<S> {
         present: Present,
         visit: &mut impl FnMut(Row<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>> {
-        match self.read_key(present)? {
+        let had_newer_version = std::mem::take(&mut self.cursors.met_newer_version);
+        let entry = self.read_key(present);
+
+        let cursors = &mut self.cursors;
+        match matches!(entry, Ok(None)) && !present.lock && !cursors.met_newer_version {
+            true => cursors.deleted_run.add_deleted(&cursors.user_key),
+            false => cursors
+                .deleted_run
+                .end_at(&cursors.snapshot, &cursors.user_key),
+        }
+        cursors.met_newer_version |= had_newer_version;
+
+        match entry? {
             Some(entry) => self.cursors.lend_entry(&entry, visit),
             None => Ok(ControlFlow::Continue(())),
         }

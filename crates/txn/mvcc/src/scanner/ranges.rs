@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use kv::Snapshot;
 use txn_types::Key;
 
-use super::cursors::{Cursors, Distance, decode};
+use super::cursors::{Cursors, Distance, Extent, decode};
 use super::{Direction, Row, Scanner, Stop};
 use crate::{Error, PointGetter, ReadView, Result, Statistics};
 
@@ -95,8 +95,8 @@ impl<S: Snapshot> RangesScanner<S> {
                 let upper = ranges[ranges.len() - 1].upper.clone();
                 let skipped_max = SKIPPED_MAX.min(ranges.len() * SKIPPED_PER_RANGE) as u64;
 
-                let cursors =
-                    Cursors::new(snapshot.clone(), view.clone(), (lower, upper), skipped_max)?;
+                let extent = Extent::ManyRanges { skipped_max };
+                let cursors = Cursors::new(snapshot.clone(), view.clone(), (lower, upper), extent)?;
                 shared = Some(Box::new(Scanner { direction, cursors }));
             }
             ranges.reverse();

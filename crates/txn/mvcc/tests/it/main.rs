@@ -2,6 +2,7 @@
 // In a test a panic is the report.
 #![allow(clippy::unwrap_used)]
 
+mod empty_spans;
 mod histories;
 mod model;
 mod ranges;

@@ -661,9 +661,12 @@ fn a_scan_that_finds_nothing_stops_when_its_deadline_has_passed() {
         }
         world.run(scan).unwrap().map(|pairs| pairs.len())
     };
-    assert_eq!(scan(1000).unwrap(), 0);
+
+    // A scan after a complete one would skip the deleted keys.
     let late = scan(5);
     assert!(matches!(late, Err(Error::DeadlineExceeded)), "{late:?}");
+    assert_eq!(scan(1000).unwrap(), 0);
+
     let search = |within_ms| {
         let mut ctx = world.context();
         ctx.set_max_execution_duration_ms(within_ms);
