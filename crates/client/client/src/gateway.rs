@@ -35,19 +35,8 @@ impl Gateway {
         ts: TimeStamp,
         pair_bytes_max: Option<usize>,
     ) -> Result<Option<BTreeMap<Vec<u8>, Versioned>>> {
-        let mut snapshot = Snapshot::new(self.0.clone(), ts);
-        snapshot.pair_bytes_max = pair_bytes_max;
-        let keys = self.0.keyspace().request_keys(keys);
-
-        match snapshot.batch_get_versioned(&keys).await {
-            Ok(pairs) => Ok(Some(pairs.collect())),
-            Err(Error::Rejected(reason))
-                if pair_bytes_max.is_some() && reason.contains("max read size exceeded") =>
-            {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        let snapshot = Snapshot::new(self.0.clone(), ts);
+        snapshot.batch_get_within(keys, pair_bytes_max).await
     }
 
     /// A transaction of a gateway begins and ends within one request of its caller.

@@ -53,6 +53,7 @@ pub mod internal {
     pub use crate::snapshot::Versioned;
     pub use crate::time_spec::{InvalidTime, TimeSpec};
     pub use crate::tool::{KeyForm, Located, Resolution, ToolClient, resolve_lock};
+    pub use crate::transaction::ReadSet;
     pub use crate::transport::{CallError, GcBarrier, PlacementDriver, Transport};
     pub use crate::watch::wire::{
         FEATURES_HEADER, FeedFailure, MULTIPLEXING_FEATURE, WatchHeaders, set_old_value,

@@ -46,7 +46,9 @@ pub struct Snapshot {
     ts: TimeStamp,
     read_from: ReadFrom,
     /// A batch get fails if its pairs are larger than this on average.
-    pub(crate) pair_bytes_max: Option<usize>,
+    pair_bytes_max: Option<usize>,
+    /// The start timestamp of the prewritten transaction whose reads it validates.
+    pub(crate) validates: Option<TimeStamp>,
 }
 
 impl Snapshot {
@@ -56,6 +58,7 @@ impl Snapshot {
             ts,
             read_from: ReadFrom::Leader,
             pair_bytes_max: None,
+            validates: None,
         }
     }
 
@@ -145,8 +148,32 @@ impl Snapshot {
         Ok(pairs.map(|(key, stored)| (key, stored.value)).collect())
     }
 
+    /// Reads user keys, and returns those that have a value. Returns `None` instead of pairs that
+    /// exceed `pair_bytes_max` on average.
+    pub(crate) async fn batch_get_within(
+        &self,
+        keys: &[&[u8]],
+        pair_bytes_max: Option<usize>,
+    ) -> Result<Option<BTreeMap<Vec<u8>, Versioned>>> {
+        let snapshot = Snapshot {
+            pair_bytes_max,
+            ..self.clone()
+        };
+        let keys = self.client.keyspace().request_keys(keys);
+
+        match snapshot.batch_get_versioned(&keys).await {
+            Ok(pairs) => Ok(Some(pairs.collect())),
+            Err(Error::Rejected(reason))
+                if pair_bytes_max.is_some() && reason.contains("max read size exceeded") =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Reads sorted request keys. Returns those that have a value, as user keys.
-    pub(crate) async fn batch_get_versioned(
+    async fn batch_get_versioned(
         &self,
         keys: &[Vec<u8>],
     ) -> Result<impl Iterator<Item = (Vec<u8>, Versioned)>> {
@@ -208,7 +235,8 @@ impl Snapshot {
 /// however busy the keys are.
 pub(crate) struct Reader<'a> {
     pub(crate) snapshot: &'a Snapshot,
-    /// The start timestamps of live transactions that will commit above the snapshot.
+    /// The start timestamps of live transactions that will commit above the snapshot, and of the
+    /// one that is being validated.
     pushed: Vec<u64>,
 }
 
@@ -216,7 +244,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn new(snapshot: &'a Snapshot) -> Reader<'a> {
         Reader {
             snapshot,
-            pushed: Vec::new(),
+            pushed: Vec::from_iter(snapshot.validates.map(TimeStamp::into_inner)),
         }
     }
 
@@ -242,6 +270,21 @@ impl<'a> Reader<'a> {
 
         let remaining = resolver.resolve(locks, Some(self.snapshot.ts)).await?;
         self.pushed.extend(remaining.pushed);
+
+        // That transaction may in turn wait for a lock of the one that is being validated.
+        if let Some(start_ts) = self.snapshot.validates.map(TimeStamp::into_inner)
+            && let Some(younger) = remaining
+                .alive
+                .iter()
+                .find(|lock| lock.lock_version > start_ts)
+        {
+            let key = self
+                .snapshot
+                .client
+                .keyspace()
+                .user_key(younger.key.clone());
+            return Err(Error::Conflict { key });
+        }
 
         let alive = remaining.alive.first();
         let error = alive.map_or(first_met, |lock| resolver.timed_out_on(lock));

@@ -33,11 +33,11 @@ use txn_types::TimeStamp;
 
 use super::prewrite::Prewritten;
 use super::primary_lock::PrimaryLock;
-use super::{TransactionOptions, Write, Writes};
+use super::{ReadSet, TransactionOptions, Write, Writes};
 use crate::batches::concurrently;
 use crate::lock_resolver::{Outcome, rejected};
 use crate::router::Router;
-use crate::{Error, Result};
+use crate::{Error, Result, Snapshot};
 
 /// With async commit the primary lock lists all other keys, and each reader of it copies the list.
 const ASYNC_COMMIT_KEYS_MAX: usize = 256;
@@ -85,6 +85,8 @@ pub(super) struct Committer {
     pub(super) primary: PrimaryLock,
     /// Sorted by key, and not empty.
     pub(super) mutations: Vec<Mutation>,
+    /// Empty unless the transaction commits with 2PC.
+    pub(super) read_set: ReadSet,
     /// Set if the transaction holds a pessimistic lock on each key.
     pub(super) for_update_ts: Option<TimeStamp>,
     pub(super) options: TransactionOptions,
@@ -100,6 +102,7 @@ impl Committer {
     pub(super) fn new(
         primary: PrimaryLock,
         writes: Writes,
+        read_set: ReadSet,
         for_update_ts: Option<TimeStamp>,
         options: TransactionOptions,
     ) -> Committer {
@@ -112,6 +115,7 @@ impl Committer {
         Committer {
             primary,
             mutations: writes.into_iter().map(mutation).collect(),
+            read_set,
             for_update_ts,
             options,
             uses_async_commit: options.allows_async_commit && fits_async_commit,
@@ -223,6 +227,10 @@ impl Committer {
 
         loop {
             let commit_ts = router.timestamp().await?;
+            if !self.read_set.is_empty() {
+                // The box keeps the future of every other commit small.
+                Box::pin(self.validate_reads(commit_ts)).await?;
+            }
 
             let request = || {
                 self.may_be_committed.store(true, Ordering::Relaxed);
@@ -241,6 +249,22 @@ impl Committer {
                 Some(error) => return Err(rejected(error)),
             }
         }
+    }
+
+    async fn validate_reads(&self, commit_ts: TimeStamp) -> Result<()> {
+        let client = &self.primary.client;
+
+        let mut snapshot = Snapshot::new(client.clone(), commit_ts);
+        snapshot.validates = Some(self.primary.start_ts);
+
+        let is_written = |user_key: &[u8]| {
+            let key = client.keyspace().request_key(user_key);
+            let position = self
+                .mutations
+                .binary_search_by(|mutation| mutation.key.cmp(&key));
+            position.is_ok()
+        };
+        self.read_set.validate(&snapshot, &is_written).await
     }
 
     fn commit_request(&self, keys: &[Vec<u8>], commit_ts: TimeStamp) -> CommitRequest {

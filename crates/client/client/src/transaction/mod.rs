@@ -7,6 +7,7 @@ mod commit;
 mod pessimistic;
 mod prewrite;
 mod primary_lock;
+mod read_set;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +19,7 @@ use txn_types::TimeStamp;
 use self::commit::Committer;
 use self::pessimistic::{LockAt, PessimisticLocks};
 use self::primary_lock::PrimaryLock;
+pub use self::read_set::ReadSet;
 use crate::scan::{self, Source};
 use crate::snapshot::Reader;
 use crate::{Client, Error, Pairs, Result, Scan, Snapshot};
@@ -140,6 +142,8 @@ pub struct Transaction {
     started_at: Instant,
     options: TransactionOptions,
     writes: Writes,
+    /// What the commit validates. Only a gateway has one.
+    read_set: ReadSet,
     /// Set from the first lock request of a pessimistic transaction.
     locks: Option<PessimisticLocks>,
     /// The error of a lock request, after which the transaction cannot commit.
@@ -157,6 +161,7 @@ impl Transaction {
             started_at,
             options,
             writes: Writes::new(),
+            read_set: ReadSet::default(),
             locks: None,
             failure: None,
         }
@@ -290,7 +295,19 @@ impl Transaction {
         // From here on the committer sends the heartbeats, and releases the locks.
         let for_update_ts = self.locks.take().map(PessimisticLocks::hand_over);
 
-        let committer = Committer::new(primary, self.writes, for_update_ts, self.options);
+        let keyspace = primary.client.keyspace();
+        self.read_set
+            .forget_keys(|key| self.writes.contains_key(&keyspace.request_key(key)));
+
+        let options = match self.read_set.is_empty() {
+            true => self.options,
+            false => self
+                .options
+                .without_one_phase_commit()
+                .without_async_commit(),
+        };
+
+        let committer = Committer::new(primary, self.writes, self.read_set, for_update_ts, options);
         committer.commit().await.map(Some)
     }
 

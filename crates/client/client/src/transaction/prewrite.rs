@@ -182,9 +182,13 @@ impl Committer {
         request.set_start_version(self.primary.start_ts.into_inner());
         request.set_lock_ttl(self.primary.lock_ttl_ms());
         request.set_txn_size(self.mutations.len() as u64);
-        request.set_min_commit_ts(min_commit_ts.into_inner());
         request.set_try_one_pc(tries_one_phase);
         request.set_use_async_commit(self.uses_async_commit);
+
+        // No reader can push a lock without a minimum commit timestamp.
+        if self.read_set.is_empty() {
+            request.set_min_commit_ts(min_commit_ts.into_inner());
+        }
 
         if self.uses_async_commit && mutations.iter().any(|mutation| mutation.key == *primary) {
             let keys = self.mutations.iter().map(|mutation| &mutation.key);

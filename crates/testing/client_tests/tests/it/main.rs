@@ -8,4 +8,5 @@ mod group_commit;
 mod locks;
 mod model;
 mod raw;
+mod read_set;
 mod world;
