@@ -160,6 +160,20 @@ impl Authorizer {
         Ok(caller.check(&Authorizer::name(self.route), check)?)
     }
 
+    pub(crate) fn check_ranges(&mut self, role: Role, ranges: &[KeyRange]) -> Result<()> {
+        let Some(caller) = &mut self.caller else {
+            return Ok(());
+        };
+
+        for range in ranges {
+            let KeyRange { start, end } = self.gateway.request_range(range);
+            let check = |roles: &Roles| roles.keys(role).check_range(KeyKind::Txn, &start, &end);
+
+            caller.check_details(&Authorizer::name(self.route), check)?;
+        }
+        Ok(())
+    }
+
     /// Fails unless the caller has the route's role on all of `range`, by the latest policy.
     pub(crate) fn check_range(&mut self, range: &KeyRange, attempt: Attempt) -> Result<()> {
         let role = self.role();

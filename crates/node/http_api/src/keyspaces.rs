@@ -11,6 +11,7 @@ use runtime::{Instant, Runtime};
 
 use crate::error::{Code, Result, invalid};
 use crate::limits::CLUSTER_TIMEOUT;
+use crate::txn::KeyTurns;
 use crate::watch::SharedFeeds;
 
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
@@ -32,6 +33,7 @@ pub(crate) struct Keyspace {
     pub(crate) gateway: Gateway,
     pub(crate) group_committer: GroupCommitter,
     pub(crate) feeds: SharedFeeds,
+    pub(crate) turns: KeyTurns,
 }
 
 struct Lookup {
@@ -85,6 +87,7 @@ impl Keyspaces {
                 gateway: Gateway(client.clone()),
                 group_committer: GroupCommitter::new(client),
                 feeds: SharedFeeds::new(),
+                turns: KeyTurns::new(self.runtime().timer.clone()),
             })
         };
         let mut opened = self.opened.lock();

@@ -8,8 +8,13 @@ pub(crate) const OPERATIONS_MAX: usize = 128;
 /// The keys and values that a transaction reads, and those that it returns.
 pub(crate) const TXN_READ_BYTES_MAX: usize = 16 << 20;
 
+/// The keys in all ranges of a transaction.
+pub(crate) const TXN_RANGE_KEYS_MAX: usize = 1000;
+
 pub(crate) const PAGE_ITEMS_DEFAULT: usize = 100;
 pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
+/// The keys that one page counts.
+pub(crate) const PAGE_COUNT_MAX: usize = 100_000;
 /// A page ends with the item that reaches this size.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use client::internal::Gateway;
 use client::{Scan, Snapshot};
-use futures::TryStreamExt as _;
+use futures::{Stream, TryStreamExt as _};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::Semaphore;
@@ -18,15 +18,22 @@ use txn_types::{KeyRange, TimeStamp};
 use crate::batch_reader::BatchReader;
 use crate::call::{Attempt, Call};
 use crate::error::{Result, invalid};
-use crate::limits::{PAGE_BYTES, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
+use crate::limits::{PAGE_BYTES, PAGE_COUNT_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::query::{Query, span_of};
 use crate::shares::take_turn;
-use crate::wire::{self, Item, Timestamp};
+use crate::wire::{self, Data, Item, Timestamp};
 
 /// A page of a range.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Page {
+    /// Empty with `keys_only` or `count`.
     items: Vec<Item>,
+    /// Only with `keys_only`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<Vec<Data>>,
+    /// Only with `count`: the number of keys in this page, which has up to 100,000 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<usize>,
     /// The snapshot of all pages. A watch `after` it has every later change.
     timestamp: Timestamp,
     /// Null on the last page. Otherwise repeat the request with this as its `cursor`.
@@ -86,8 +93,28 @@ impl Cursor {
     }
 }
 
-fn page_size(query: &Query) -> Result<usize> {
+/// What a page says about its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Items,
+    Keys,
+    Count,
+}
+
+impl Content {
+    fn of(query: &Query) -> Result<Content> {
+        match (query.flag("keys_only")?, query.flag("count")?) {
+            (false, false) => Ok(Content::Items),
+            (true, false) => Ok(Content::Keys),
+            (false, true) => Ok(Content::Count),
+            (true, true) => Err(invalid("name only one of keys_only and count")),
+        }
+    }
+}
+
+fn page_size(query: &Query, content: Content) -> Result<usize> {
     match query.text("limit")?.map(str::parse) {
+        None if content == Content::Count => Ok(PAGE_COUNT_MAX),
         None => Ok(PAGE_ITEMS_DEFAULT),
         Some(Ok(limit @ 1..=PAGE_ITEMS_MAX)) => Ok(limit),
         Some(_) => Err(invalid(format!("limit must be from 1 to {PAGE_ITEMS_MAX}"))),
@@ -98,7 +125,8 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
     let mut range = call.query.range()?;
     call.authorizer.check_range(&range, Attempt::First)?;
 
-    let limit = page_size(&call.query)?;
+    let content = Content::of(&call.query)?;
+    let limit = page_size(&call.query, content)?;
     let direction = match call.query.flag("reverse")? {
         true => Direction::Reverse,
         false => Direction::Forward,
@@ -125,7 +153,15 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
 
     let own_turns = call.share.as_ref().map(|share| &share.lists);
     let _turn = take_turn(own_turns, turns).await;
-    let page = read_page(call.gateway(), &snapshot, &range, direction, limit).await?;
+
+    let reader = PageReader {
+        gateway: call.gateway(),
+        snapshot: &snapshot,
+        range: &range,
+        direction,
+        limit,
+    };
+    let page = reader.read(content).await?;
     if let Some(ts) = read_ts {
         call.require_no_gap_since(&range, ts).await?;
     }
@@ -134,54 +170,128 @@ pub(crate) async fn list(mut call: Call, turns: &Semaphore) -> Result<Response> 
     Ok(wire::response(wire::JSON, body))
 }
 
-/// A scan returns no versions. So it finds the keys, and batch reads fetch their values.
-async fn read_page(
-    gateway: &Gateway,
-    snapshot: &Snapshot,
-    range: &KeyRange,
+/// Reads one page of a range.
+struct PageReader<'a> {
+    gateway: &'a Gateway,
+    snapshot: &'a Snapshot,
+    range: &'a KeyRange,
     direction: Direction,
     limit: usize,
-) -> Result<Page> {
-    let ts = snapshot.timestamp();
+}
 
-    // The extra key tells whether another page follows.
-    let mut scan = Scan::from(span_of(range)).keys_only().limit(limit + 1);
-    if direction == Direction::Reverse {
-        scan = scan.reverse();
-    }
-    let pairs: Vec<_> = snapshot.scan(scan).try_collect().await?;
-    let keys = Vec::from_iter(pairs.iter().map(|(key, _)| key.as_slice()));
-
-    let mut items = Vec::new();
-    let mut page_bytes = 0;
-    let mut keys_done = 0;
-
-    let page_keys = &keys[..keys.len().min(limit)];
-    let mut reader = BatchReader::new(gateway, page_keys, ts);
-
-    while page_bytes < PAGE_BYTES && keys_done < page_keys.len() {
-        for (_, item) in reader.next_batch().await? {
-            if page_bytes >= PAGE_BYTES {
-                break;
-            }
-
-            // A range deletion since the scan also removes the versions of this snapshot.
-            keys_done += 1;
-            page_bytes += item.as_ref().map_or(0, Item::bytes);
-            items.extend(item);
+impl PageReader<'_> {
+    async fn read(&self, content: Content) -> Result<Page> {
+        match content {
+            Content::Items => self.read_items().await,
+            Content::Keys => self.read_keys().await,
+            Content::Count => self.count().await,
         }
     }
 
-    let next = (keys_done < keys.len()).then(|| Cursor {
-        direction,
-        ts,
-        last_key: keys[keys_done - 1].to_vec(),
-    });
-    Ok(Page {
-        items,
-        timestamp: Timestamp(ts),
-        next: next.as_ref().map(Cursor::encode),
-    })
+    /// Returns the keys of the page. One more tells that another page follows.
+    fn scan(&self) -> impl Stream<Item = client::Result<Vec<u8>>> + Unpin {
+        let mut scan = Scan::from(span_of(self.range)).keys_only();
+        if self.direction == Direction::Reverse {
+            scan = scan.reverse();
+        }
+
+        let pairs = self.snapshot.scan(scan.limit(self.limit + 1));
+        pairs.map_ok(|(key, _)| key)
+    }
+
+    /// Returns a page without content. Another one follows `last_key`, if that is given.
+    fn page_ending_at(&self, last_key: Option<&[u8]>) -> Page {
+        let ts = self.snapshot.timestamp();
+        let next = last_key.map(|last_key| Cursor {
+            direction: self.direction,
+            ts,
+            last_key: last_key.to_vec(),
+        });
+
+        Page {
+            items: Vec::new(),
+            keys: None,
+            count: None,
+            timestamp: Timestamp(ts),
+            next: next.as_ref().map(Cursor::encode),
+        }
+    }
+
+    /// A scan returns no versions. So it finds the keys, and batch reads fetch their values.
+    async fn read_items(&self) -> Result<Page> {
+        let keys: Vec<Vec<u8>> = self.scan().try_collect().await?;
+        let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
+
+        let mut items = Vec::new();
+        let mut page_bytes = 0;
+        let mut keys_done = 0;
+
+        let page_keys = &keys[..keys.len().min(self.limit)];
+        let mut reader = BatchReader::new(self.gateway, page_keys, self.snapshot.timestamp());
+
+        while page_bytes < PAGE_BYTES && keys_done < page_keys.len() {
+            for (_, item) in reader.next_batch().await? {
+                if page_bytes >= PAGE_BYTES {
+                    break;
+                }
+
+                // A range deletion since the scan also removes the versions of this snapshot.
+                keys_done += 1;
+                page_bytes += item.as_ref().map_or(0, Item::bytes);
+                items.extend(item);
+            }
+        }
+
+        let last_key = (keys_done < keys.len()).then(|| keys[keys_done - 1]);
+        Ok(Page {
+            items,
+            ..self.page_ending_at(last_key)
+        })
+    }
+
+    async fn read_keys(&self) -> Result<Page> {
+        let mut scan = self.scan();
+        let mut keys: Vec<Data> = Vec::new();
+        let mut page_bytes = 0;
+        let mut last_key = None;
+
+        while let Some(key) = scan.try_next().await? {
+            if keys.len() == self.limit || page_bytes >= PAGE_BYTES {
+                last_key = keys.last().map(|key| key.0.clone());
+                break;
+            }
+
+            page_bytes += key.len();
+            keys.push(Data(key));
+        }
+
+        Ok(Page {
+            keys: Some(keys),
+            ..self.page_ending_at(last_key.as_deref())
+        })
+    }
+
+    async fn count(&self) -> Result<Page> {
+        let mut scan = self.scan();
+        let mut count = 0;
+        let mut last_key = Vec::new();
+        let mut has_more = false;
+
+        while let Some(key) = scan.try_next().await? {
+            if count == self.limit {
+                has_more = true;
+                break;
+            }
+
+            count += 1;
+            last_key = key;
+        }
+
+        Ok(Page {
+            count: Some(count),
+            ..self.page_ending_at(has_more.then_some(&last_key))
+        })
+    }
 }
 
 #[cfg(test)]

@@ -92,7 +92,14 @@ fn own_errors(operation: Operation) -> &'static [Code] {
             &[Conflict, Compacted, PreconditionFailed, OutcomeUnknown]
         }
         Operation::List => &[Conflict, Compacted, Code::Reset],
-        Operation::Txn => &[Conflict, Compacted, OutcomeUnknown],
+        Operation::Txn => &[
+            Conflict,
+            Compacted,
+            Code::RangeTooLarge,
+            Code::NotANumber,
+            Code::Overflow,
+            OutcomeUnknown,
+        ],
         Operation::Watch => &[Compacted],
         Operation::Health | Operation::Describe => &[],
     }

@@ -93,22 +93,34 @@ impl Query {
     /// Returns the keys that `key`, `prefix`, or `start` and `end` name. Without any of them, that
     /// is all keys. The range is empty only if `start` equals `end`.
     pub(crate) fn range(&self) -> Result<KeyRange> {
-        let bounds = (self.get("start"), self.get("end"));
+        let prefix = self.get("prefix");
+        let start = self.get("start");
+        let end = self.get("end");
 
-        match (self.get("key"), self.get("prefix"), bounds) {
-            (Some([]), ..) => Err(invalid("the key is empty")),
-            (Some(key), None, (None, None)) => Ok(KeyRange::new(key, &[key, &[0]].concat())),
-            (None, Some(prefix), (None, None)) => Ok(KeyRange::with_prefix(prefix)),
-            (None, None, (start, end)) => {
-                let range = KeyRange::new(start.unwrap_or_default(), end.unwrap_or_default());
-
-                match range.end.is_empty() || range.start <= range.end {
-                    true => Ok(range),
-                    false => Err(invalid("start is above end; swap them, also with reverse")),
-                }
-            }
-            _ => Err(invalid("name only one of a key, a prefix and a range")),
+        match (self.get("key"), prefix.or(start).or(end)) {
+            (None, _) => range_of(prefix, start, end),
+            (Some([]), _) => Err(invalid("the key is empty")),
+            (Some(key), None) => Ok(KeyRange::new(key, &[key, &[0]].concat())),
+            (Some(_), Some(_)) => Err(invalid("name only one of a key, a prefix and a range")),
         }
+    }
+}
+
+/// Returns the keys that have `prefix`, or else those from `start` up to `end`.
+pub(crate) fn range_of(
+    prefix: Option<&[u8]>,
+    start: Option<&[u8]>,
+    end: Option<&[u8]>,
+) -> Result<KeyRange> {
+    let range = match (prefix, start.or(end)) {
+        (Some(prefix), None) => KeyRange::with_prefix(prefix),
+        (Some(_), Some(_)) => return Err(invalid("name only one of a prefix and a range")),
+        (None, _) => KeyRange::new(start.unwrap_or_default(), end.unwrap_or_default()),
+    };
+
+    match range.end.is_empty() || range.start <= range.end {
+        true => Ok(range),
+        false => Err(invalid("start is above end; swap them, also with reverse")),
     }
 }
 

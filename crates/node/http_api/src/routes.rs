@@ -74,6 +74,14 @@ const fn text(name: &'static str, description: &'static str) -> Parameter {
     }
 }
 
+const fn flag(name: &'static str, description: &'static str) -> Parameter {
+    Parameter {
+        name,
+        kind: Kind::Flag,
+        description,
+    }
+}
+
 const KEYSPACE: Parameter = text("keyspace", "Only under API V2. The default is DEFAULT.");
 const AT: Parameter = text("at", "Reads at this past timestamp, time or age.");
 const PREFIX: Parameter = text("prefix", "The keys that start with these bytes.");
@@ -84,11 +92,9 @@ const LIST_PARAMETERS: &[Parameter] = &[
     PREFIX,
     START,
     END,
-    Parameter {
-        name: "reverse",
-        kind: Kind::Flag,
-        description: "Begins with the highest key.",
-    },
+    flag("reverse", "Begins with the highest key."),
+    flag("keys_only", "Returns `keys` instead of items."),
+    flag("count", "Returns `count` instead of items."),
     Parameter {
         name: "limit",
         kind: Kind::PageSize,
@@ -105,6 +111,7 @@ pub(crate) const WATCH_PARAMETERS: &[Parameter] = &[
     START,
     END,
     text("after", "Begins after this past timestamp, time or age."),
+    flag("previous", "Adds the previous value to each change."),
     KEYSPACE,
 ];
 

@@ -4,6 +4,7 @@
 //! value takes its memory only once.
 
 use axum::body::Bytes;
+use client::WatchOptions;
 use schemars::JsonSchema;
 use serde::Serialize;
 use txn_types::TimeStamp;
@@ -17,12 +18,36 @@ const CHANGE_OVERHEAD_BYTES: usize = 96;
 /// The parts of one event, in order.
 pub(super) type Event = Vec<Bytes>;
 
+/// What the changes of a watch have beside their keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Values {
+    New,
+    /// This costs a store one read for each change.
+    NewAndPrevious,
+}
+
+impl Values {
+    pub(super) fn request(self, options: WatchOptions) -> WatchOptions {
+        match self {
+            Values::New => options,
+            Values::NewAndPrevious => options.with_previous(),
+        }
+    }
+}
+
+/// A value, or null for an absent key.
+#[derive(Serialize, JsonSchema)]
+struct Previous(Option<Data>);
+
 /// A put or a deletion.
 #[derive(Serialize, JsonSchema)]
 struct Change {
     key: Data,
     /// Null for a deletion.
     value: Option<Data>,
+    /// Only with the parameter `previous`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous: Option<Previous>,
 }
 
 /// The data of the event `changes`.
@@ -61,12 +86,18 @@ pub(super) struct EncodedChange {
 }
 
 impl EncodedChange {
+    #[cfg(test)]
     pub(super) fn new(commit_ts: TimeStamp, key: Vec<u8>, value: Option<Vec<u8>>) -> Self {
         let change = Change {
             key: Data(key),
             value: value.map(Data),
+            previous: None,
         };
 
+        EncodedChange::of(commit_ts, change)
+    }
+
+    fn of(commit_ts: TimeStamp, change: Change) -> Self {
         let mut json = vec![b','];
         wire::write_json(&mut json, &change);
         json.shrink_to_fit();
@@ -82,10 +113,18 @@ impl EncodedChange {
     pub(super) fn all(
         commit_ts: TimeStamp,
         changes: Vec<client::Change>,
+        values: Values,
     ) -> impl Iterator<Item = EncodedChange> {
-        let encode =
-            move |change: client::Change| EncodedChange::new(commit_ts, change.key, change.value);
-        changes.into_iter().map(encode)
+        changes.into_iter().map(move |change| {
+            let previous = Previous(change.previous.map(Data));
+            let change = Change {
+                key: Data(change.key),
+                value: change.value.map(Data),
+                previous: (values == Values::NewAndPrevious).then_some(previous),
+            };
+
+            EncodedChange::of(commit_ts, change)
+        })
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -159,6 +198,7 @@ mod tests {
             changes: Vec::from(pairs.map(|(key, value)| Change {
                 key: Data(key.into()),
                 value: value.map(|value| Data(value.into())),
+                previous: None,
             })),
         };
 

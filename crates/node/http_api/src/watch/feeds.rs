@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use txn_types::{KeyRange, TimeStamp};
 
-use super::events::EncodedChange;
+use super::events::{EncodedChange, Values};
 use crate::error::Result;
 use crate::query::span_of;
 
@@ -105,6 +105,8 @@ struct FeedState {
 
 struct Feed {
     range: KeyRange,
+    /// A change is serialized once, so all subscribers get the same values.
+    values: Values,
     state: Mutex<FeedState>,
 }
 
@@ -145,7 +147,7 @@ impl Drop for Subscription {
 }
 
 impl Feed {
-    fn new(range: KeyRange, position: TimeStamp) -> Arc<Feed> {
+    fn new(range: KeyRange, values: Values, position: TimeStamp) -> Arc<Feed> {
         let state = FeedState {
             position,
             ..FeedState::default()
@@ -153,6 +155,7 @@ impl Feed {
 
         Arc::new(Feed {
             range,
+            values,
             state: Mutex::new(state),
         })
     }
@@ -247,7 +250,7 @@ impl Feed {
             match watch.next().await {
                 Some(Ok(WatchEvent::Changes {
                     commit_ts, changes, ..
-                })) => unresolved.extend(EncodedChange::all(commit_ts, changes)),
+                })) => unresolved.extend(EncodedChange::all(commit_ts, changes, self.values)),
                 Some(Ok(WatchEvent::Resolved { ts, .. })) => {
                     self.publish(std::mem::take(&mut unresolved), ts);
                 }
@@ -280,8 +283,9 @@ impl FeedQuota {
     }
 }
 
-/// The keys of a watcher. Each range contains the one before it.
+/// What a watcher needs of a feed. Each range contains the one before it.
 pub(super) struct Scope {
+    pub(super) values: Values,
     pub(super) range: KeyRange,
     /// Its feed should have no keys outside of these.
     pub(super) bounds: KeyRange,
@@ -311,23 +315,24 @@ impl SharedFeeds {
         own_quota: Option<&FeedQuota>,
     ) -> Result<Subscription> {
         let Scope {
+            values,
             range,
             bounds,
             granted,
         } = scope;
-        if let Some(subscription) = self.join(range, bounds) {
+        if let Some(subscription) = self.join(scope, bounds) {
             return Ok(subscription);
         }
 
         let quota = own_quota.unwrap_or(&self.common_quota);
         let starting = quota.starting.lock().await;
-        if let Some(subscription) = self.join(range, bounds) {
+        if let Some(subscription) = self.join(scope, bounds) {
             return Ok(subscription);
         }
 
         let slot = quota.slots.clone().try_acquire_owned().ok();
         if slot.is_none()
-            && let Some(mut subscription) = self.join(range, granted)
+            && let Some(mut subscription) = self.join(scope, granted)
         {
             drop(starting);
 
@@ -348,12 +353,12 @@ impl SharedFeeds {
             bounds.clone()
         };
 
-        let options = WatchOptions::now().buffer_bytes(BUFFER_BYTES);
+        let options = values.request(WatchOptions::now().buffer_bytes(BUFFER_BYTES));
         let watch = gateway.watch(span_of(&covered), options).await?;
         let position = watch.position().expect("only a snapshot has no position");
 
         // The first subscriber joins before the task can find the feed unused.
-        let feed = Feed::new(covered, position);
+        let feed = Feed::new(covered, *values, position);
         let subscription = feed.subscribe(range).expect("a new feed covers its range");
 
         self.feeds.lock().push(feed.clone());
@@ -364,7 +369,7 @@ impl SharedFeeds {
         Ok(subscription)
     }
 
-    fn join(&self, range: &KeyRange, bounds: &KeyRange) -> Option<Subscription> {
+    fn join(&self, scope: &Scope, bounds: &KeyRange) -> Option<Subscription> {
         let mut feeds = self.feeds.lock();
         feeds.retain(|feed| !feed.state.lock().has_ended);
 
@@ -373,7 +378,8 @@ impl SharedFeeds {
         feeds
             .iter()
             .filter(is_within)
-            .find_map(|feed| feed.subscribe(range))
+            .filter(|feed| feed.values == scope.values)
+            .find_map(|feed| feed.subscribe(&scope.range))
     }
 }
 
@@ -394,7 +400,7 @@ mod tests {
 
     #[test]
     fn change_wakes_only_the_subscribers_of_its_key() {
-        let feed = Feed::new(KeyRange::new(b"a", b"c"), 1.into());
+        let feed = Feed::new(KeyRange::new(b"a", b"c"), Values::New, 1.into());
         let of_a = subscribe(&feed, "a").unwrap();
         let of_b = subscribe(&feed, "b").unwrap();
         assert!(subscribe(&feed, "c").is_none());
@@ -410,7 +416,7 @@ mod tests {
 
     #[test]
     fn slow_subscriber_is_evicted_and_an_idle_one_is_not() {
-        let feed = Feed::new(KeyRange::default(), 1.into());
+        let feed = Feed::new(KeyRange::default(), Values::New, 1.into());
         let slow = subscribe(&feed, "a").unwrap();
         let idle = subscribe(&feed, "b").unwrap();
 
@@ -423,7 +429,7 @@ mod tests {
 
     #[test]
     fn failed_feed_delivers_its_batches_before_its_end() {
-        let feed = Feed::new(KeyRange::default(), 1.into());
+        let feed = Feed::new(KeyRange::default(), Values::New, 1.into());
         let subscription = subscribe(&feed, "a").unwrap();
 
         publish(&feed, "a1", 1, 2);

@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use txn_types::{KeyRange, TimeStamp};
 
 use super::Watches;
-use super::events::{self, EncodedChange, Event};
+use super::events::{self, EncodedChange, Event, Values};
 use super::feeds::{BUFFER_BYTES, Batch, Cause, Delivery, Lock, Scope, Subscription};
 use crate::call::{Attempt, Authorizer, Call};
 use crate::error::{Code, Result};
@@ -86,6 +86,10 @@ impl Watcher {
         range: KeyRange,
         after: Option<TimeStamp>,
     ) -> Result<Watcher> {
+        let values = match call.query.flag("previous")? {
+            true => Values::NewAndPrevious,
+            false => Values::New,
+        };
         let Call {
             keyspace,
             authorizer,
@@ -95,6 +99,7 @@ impl Watcher {
 
         let granted = authorizer.granted_around(&range);
         let scope = Scope {
+            values,
             range,
             bounds: granted.clone(),
             granted,
@@ -173,7 +178,8 @@ impl Watcher {
             return Ok(Phase::Reporting);
         };
 
-        let options = WatchOptions::after(self.position).buffer_bytes(BUFFER_BYTES);
+        let values = self.scope.values;
+        let options = values.request(WatchOptions::after(self.position).buffer_bytes(BUFFER_BYTES));
         let client = &self.keyspace.gateway.0;
         let mut watch = client.watch(span_of(&self.scope.range), options).await?;
 
@@ -182,7 +188,7 @@ impl Watcher {
             match watch.next().await.expect("a watch ends with an error")? {
                 WatchEvent::Changes {
                     commit_ts, changes, ..
-                } => collected.extend(EncodedChange::all(commit_ts, changes)),
+                } => collected.extend(EncodedChange::all(commit_ts, changes, values)),
                 // Changes come just before their resolved timestamp, so none is lost here.
                 WatchEvent::Stalled(stall) => {
                     return Ok(stall.lock.map_or(Phase::Reporting, Phase::Stalled));

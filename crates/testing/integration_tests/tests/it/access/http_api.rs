@@ -84,6 +84,36 @@ async fn transaction_needs_its_role_on_every_key_of_both_lists() {
         ("writer", r#","failure":[{"delete":{"key":"a/1"}}]"#, false),
         ("writer", r#","failure":[{"get":{"key":"b/1"}}]"#, true),
         (
+            "reader",
+            r#","failure":[{"add":{"key":"a/1","delta":1}}]"#,
+            true,
+        ),
+        (
+            "reader",
+            r#","failure":[{"get_range":{"prefix":"a/"}}]"#,
+            false,
+        ),
+        (
+            "reader",
+            r#","failure":[{"get_range":{"start":"a/"}}]"#,
+            true,
+        ),
+        (
+            "reader",
+            r#","failure":[{"delete_range":{"prefix":"a/"}}]"#,
+            true,
+        ),
+        (
+            "writer",
+            r#","failure":[{"delete_range":{"prefix":"a/"}}]"#,
+            false,
+        ),
+        (
+            "writer",
+            r#","failure":[{"delete_range":{"prefix":"a"}}]"#,
+            true,
+        ),
+        (
             "writer",
             r#","compare":[{"key":"b/1","value":"guess"}]"#,
             true,

@@ -3,6 +3,7 @@
 mod bad_input;
 mod examples;
 mod keys;
+mod operations;
 mod transactions;
 mod watch;
 

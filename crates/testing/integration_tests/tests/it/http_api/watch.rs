@@ -76,6 +76,38 @@ async fn watches_of_one_region_get_only_their_own_commits() {
 }
 
 #[tokio::test]
+async fn only_a_watch_that_asks_gets_previous_values() {
+    let (mut server, api) = start("").await;
+
+    let mut plain = open(api, "key=k", None).await;
+    let mut live = open(api, "key=k&previous=true", None).await;
+
+    let first_version = api.put("k", "").await;
+    api.put("k", "two").await;
+    api.send("DELETE /v1/kv/k", &[], b"").await;
+
+    let expected = [
+        json!([{ "key": "k", "value": "", "previous": null }]),
+        json!([{ "key": "k", "value": "two", "previous": "" }]),
+        json!([{ "key": "k", "value": null, "previous": "two" }]),
+    ];
+    for changes in &expected {
+        assert_eq!(next_commit(&mut live).await.1, *changes);
+    }
+
+    let mut resumed = open(api, "key=k&previous=true", Some(first_version)).await;
+    for changes in &expected[1..] {
+        assert_eq!(next_commit(&mut resumed).await.1, *changes);
+    }
+
+    assert_eq!(
+        next_commit(&mut plain).await.1,
+        json!([{ "key": "k", "value": "" }])
+    );
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn watch_resumes_on_another_server_without_a_gap() {
     let mut cluster = Cluster::start_with_api().await.unwrap();
     let first = Api(cluster.servers[0].api_address());
