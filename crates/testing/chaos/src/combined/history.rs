@@ -35,7 +35,7 @@ pub(super) enum Content {
     /// A raw value with a TTL.
     Expiring(Value, Duration),
     Delete,
-    /// Only a lock, which keeps the value that the transaction has read until its commit.
+    /// A value that the transaction has read, and has locked or validated until its commit.
     Lock(Option<Value>),
     /// What a read of the key at `ts` would have returned during `read`. Flashbacks, undos and
     /// restores write this.

@@ -100,7 +100,7 @@ impl Exchange<'_> {
     }
 
     /// Puts or deletes a key without a precondition.
-    async fn write(&self, server: SocketAddr, key: Key, content: Content) {
+    pub(super) async fn write(&self, server: SocketAddr, key: Key, content: Content) {
         let (method, body) = match content {
             Content::Put(value) => ("PUT", self.world.client.layout.value(value)),
             Content::Delete => ("DELETE", Vec::new()),

@@ -20,16 +20,18 @@ enum Request {
     Writes,
     CompareAndSwap,
     Transaction,
+    RangeTransaction,
     List,
     Watch,
 }
 
 /// A watch takes seconds, and so is rare.
-const REQUEST_WEIGHTS: [(Request, u32); 6] = [
+const REQUEST_WEIGHTS: [(Request, u32); 7] = [
     (Request::Gets, 8),
     (Request::Writes, 6),
     (Request::CompareAndSwap, 6),
     (Request::Transaction, 7),
+    (Request::RangeTransaction, 2),
     (Request::List, 4),
     (Request::Watch, 1),
 ];
@@ -51,6 +53,9 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
         Request::Writes => exchange.write_at_once(table, rng).await,
         Request::CompareAndSwap => exchange.compare_and_swap(table.random_key(rng), rng).await,
         Request::Transaction => exchange.transact(table.random_key(rng), rng).await,
+        Request::RangeTransaction => {
+            exchange.take_span(&table.random_span(rng), rng).await;
+        }
         Request::List => {
             exchange.list(&table.random_span(rng), None, rng).await;
         }

@@ -1,20 +1,25 @@
-//! Lists and watches of a span.
+//! Lists, watches and transactions of a span.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::future::join;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 use test_cluster::EventStream;
 use tokio::time::timeout;
 
 use super::exchange::{Exchange, Rows, bytes_of, json_of, timestamp_of};
 use crate::POLL_INTERVAL;
 use crate::combined::client::{BACKOFF, pause};
+use crate::combined::history::Content;
 use crate::combined::layout::{Key, Span};
 use crate::combined::operations::reads::parse_value;
 
 const PAGE_ITEMS_MAX: usize = 40;
+/// Enough deleted keys that a scan remembers them, and few enough values for one transaction.
+const TAKEN_ROWS_MAX: usize = 40;
 const WATCH_LENGTH_MAX: Duration = Duration::from_secs(6);
 /// A watch moves to another server at one event in this many.
 const EVENTS_PER_MOVE: u32 = 10;
@@ -80,6 +85,76 @@ impl Exchange<'_> {
         self.check_real_time(ts).await;
         self.record_read(span, ts, &rows);
         Some(rows)
+    }
+
+    /// Reads and deletes the start of a span in one transaction, while another request puts a key
+    /// there. Then it lists those rows before and after one more put.
+    pub(super) async fn take_span(&self, span: &Span, rng: &mut StdRng) -> Option<()> {
+        let rows = span.rows.start..span.rows.end.min(span.rows.start + TAKEN_ROWS_MAX);
+        let span = Span {
+            table: span.table,
+            rows,
+        };
+        let server = self.pick_server(rng).await;
+
+        join(self.take(server, &span), self.put_within(&span, rng)).await;
+
+        self.list(&span, None, rng).await?;
+        self.put_within(&span, rng).await;
+        self.list(&span, None, rng).await.map(drop)
+    }
+
+    async fn put_within(&self, span: &Span, rng: &mut StdRng) {
+        let key = span.table.key(rng.random_range(span.rows.clone()));
+        let content = Content::Put(self.world.random_value(key, rng));
+
+        self.write(self.pick_server(rng).await, key, content).await;
+    }
+
+    async fn take(&self, server: SocketAddr, span: &Span) {
+        let range =
+            json!({ "start": span.first().to_string(), "end": format!("{}\0", span.last()) });
+        let body = json!({ "success": [{ "get_range": range }, { "delete_range": range }] });
+        let body = body.to_string();
+
+        let result = self
+            .send(server, ("POST", "/v1/txn"), &[], body.as_bytes())
+            .await;
+
+        // A range deletion between the two reads hides some of the keys that are deleted.
+        let names_all_keys = |response: &Json| {
+            let results = &response["results"];
+            results[0]["items"]
+                .as_array()
+                .is_some_and(|items| results[1]["deleted"] == items.len())
+        };
+        let Some(response) = result.as_ref().ok().map(json_of).filter(names_all_keys) else {
+            let all_deleted = span.keys().map(|key| (key, Content::Delete));
+            self.record_write(all_deleted.collect(), result).await;
+            return;
+        };
+
+        let mut rows = Rows::new();
+        for item in response["results"][0]["items"]
+            .as_array()
+            .expect("a range has items")
+        {
+            self.apply(span, &mut rows, item);
+        }
+
+        // Without a write, the transaction has taken effect at its snapshot.
+        if rows.is_empty() {
+            self.check_real_time(timestamp_of(&response)).await;
+            return self.record_read(span, timestamp_of(&response), &rows);
+        }
+
+        // An absent key must still be absent at the commit.
+        let read = span
+            .keys()
+            .map(|key| (key, Content::Lock(rows.get(&key).copied())));
+        let deleted = rows.keys().map(|key| (*key, Content::Delete));
+        self.record_write(read.chain(deleted).collect(), result)
+            .await;
     }
 
     /// Keeps a replica of a span, which goes into the history at each event. Returns `None` after a
