@@ -7,7 +7,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
@@ -108,15 +108,30 @@ pub(crate) fn send_each(
     Ok(())
 }
 
-/// Keeps `in_flight` random ones of `requests` running.
+/// Sends `requests` one after the other, with a pause between them.
+pub(crate) async fn send_paced(
+    server: SocketAddr,
+    requests: impl Iterator<Item = Vec<u8>>,
+    pause: Duration,
+) -> anyhow::Result<()> {
+    let mut connection = Connection::open(&[server], 0).await?;
+
+    for request in requests {
+        connection.exchange(&request).await?;
+        tokio::time::sleep(pause).await;
+    }
+    Ok(())
+}
+
+/// Keeps `in_flight` random ones of `requests` running. The sample has the CPU of `server_pid`.
 pub(crate) fn run(
     runtime: &Handle,
-    servers: &[SocketAddr],
+    (servers, server_pid): (&[SocketAddr], Option<u32>),
     requests: &Arc<Vec<Vec<u8>>>,
     in_flight: usize,
     timing: Timing,
 ) -> anyhow::Result<Sample> {
-    measure(timing, None, |workers| {
+    measure(timing, server_pid, |workers| {
         for number in 0..in_flight {
             let mut connection = runtime.block_on(Connection::open(servers, number))?;
             let mut worker = workers.worker();

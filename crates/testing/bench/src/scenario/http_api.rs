@@ -101,7 +101,7 @@ pub(super) fn throughput(lab: &mut Lab) -> anyhow::Result<Vec<Line>> {
 
             let requests = Arc::new(requests(api, kind, records));
             anyhow::Ok(Load::new(format!("{side}, {name}"), move |timing| {
-                http::run(&runtime, &endpoints, &requests, IN_FLIGHT, timing)
+                http::run(&runtime, (&endpoints, None), &requests, IN_FLIGHT, timing)
             }))
         };
         let our_load = load_of("HTTP API", Api::Ours, &ours)?;

@@ -11,6 +11,7 @@ mod failover;
 mod feed_latency;
 mod get_scaling;
 mod http_api;
+mod http_patterns;
 mod line;
 mod loads;
 mod lock_memory;
@@ -256,6 +257,16 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "http-watches",
         about: "memory and CPU of 10,000 idle HTTP watches",
         run: http_api::idle_watches,
+    },
+    Scenario {
+        name: "http-fencing",
+        about: "CPU of HTTP transactions that all compare the same key",
+        run: http_patterns::fencing,
+    },
+    Scenario {
+        name: "http-queue",
+        about: "CPU to read the head of a queue over HTTP after a million deletions",
+        run: http_patterns::queue,
     },
     Scenario {
         name: "lock-memory",

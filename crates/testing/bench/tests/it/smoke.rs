@@ -25,6 +25,8 @@ fn every_load_produces_a_result() {
         "pessimistic-lock",
         "log-age",
         "http-api",
+        "http-fencing",
+        "http-queue",
     ];
     for name in names {
         let lines =
