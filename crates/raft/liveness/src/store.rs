@@ -325,9 +325,11 @@ impl Liveness {
     }
 
     /// Returns whether a store has sent heartbeats before and this store's support for it has
-    /// expired.
+    /// expired. A store that has since restarted without store liveness is not silent.
     pub fn is_silent(&self, store_id: u64) -> bool {
-        self.state.lock().granted.has_expired(store_id)
+        let state = self.state.lock();
+
+        state.granted.has_expired(store_id) && !state.received.lacks_liveness(store_id)
     }
 
     /// Returns the stores that are sent heartbeats but give no support, except those that do not

@@ -188,3 +188,17 @@ fn bogus_sequence_number_does_not_block_support_forever() {
     assert!(supports_at(&two, second, later));
     assert!(!supports_at(&two, first, later));
 }
+
+#[test]
+fn store_that_has_restarted_without_liveness_is_not_silent() {
+    let one = store(1);
+    let two = store(2);
+    let start = VirtualClock::new().now();
+
+    exchange(&one, &two, start);
+    two.expire(start + SUPPORT_DURATION_MAX);
+    assert!(two.is_silent(1));
+
+    two.mark_lacks_liveness(1);
+    assert!(!two.is_silent(1));
+}
