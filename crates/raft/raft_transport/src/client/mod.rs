@@ -218,10 +218,10 @@ impl RaftClient {
         Some(visit(&mut stores.get(&store_id)?.outage.lock()))
     }
 
-    /// Records that a store has responded to a liveness heartbeat, whose support ends at `until`.
-    pub(crate) fn allow_links(&self, store_id: u64, until: Instant) {
+    /// Records that a store has responded to a liveness heartbeat that requested `support`.
+    pub(crate) fn allow_links(&self, store_id: u64, sent_at: Instant, support: Duration) {
         if self.link_threads.is_some() {
-            self.target(store_id).allow_links(until);
+            self.target(store_id).allow_links(sent_at, support);
         }
     }
 

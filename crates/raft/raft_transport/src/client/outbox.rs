@@ -3,7 +3,7 @@
 //! Senders write to the link themselves only while nothing is queued, which keeps the order. When
 //! the link is congested they queue again, until the stream's task has caught up.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use kvproto::raft_serverpb::RaftMessage;
 use parking_lot::Mutex;
@@ -17,6 +17,8 @@ pub(super) struct Outbox {
     pub(super) queue: ByteQueue<RaftMessage>,
     /// Set while senders bypass the queue. They hold this lock also while they queue.
     direct: Mutex<Option<Arc<Link>>>,
+    /// The stream's last link, also while that is congested.
+    pub(super) link: Mutex<Weak<Link>>,
 }
 
 impl Outbox {
@@ -24,6 +26,7 @@ impl Outbox {
         Outbox {
             queue: ByteQueue::new(queued_bytes_max),
             direct: Mutex::default(),
+            link: Mutex::default(),
         }
     }
 

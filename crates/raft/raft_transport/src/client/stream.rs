@@ -152,6 +152,8 @@ impl Stream {
         let client = TikvClient::new(route.channel);
         let (mut idle_call, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
 
+        *self.outbox.link.lock() = Arc::downgrade(link);
+
         let sending = self.send_over_link(link, &mut idle_call);
         let (reason, end) = match select(end, Box::pin(sending)).await {
             Either::Left((Ok(_), _)) => return Err(StreamError::ended()),

@@ -114,9 +114,24 @@ impl Target {
         }
     }
 
-    pub(super) fn allow_links(&self, until: Instant) {
-        self.links_allowed_until
-            .store(until.as_nanos(), Ordering::Relaxed);
+    /// Records the response to a liveness heartbeat, and closes the links that have stalled.
+    pub(super) fn allow_links(&self, sent_at: Instant, support: Duration) {
+        let now = self.links.runtime.clock.now();
+        let has_grpc_worked = self.may_use_links();
+
+        let until = (sent_at + support).as_nanos();
+        self.links_allowed_until.store(until, Ordering::Relaxed);
+
+        for outbox in &self.outboxes {
+            let Some(link) = outbox.link.lock().upgrade() else {
+                continue;
+            };
+
+            match has_grpc_worked {
+                true => link.check_progress(sent_at, now),
+                false => link.restart_probe(),
+            }
+        }
     }
 
     /// Returns whether a liveness heartbeat has just shown that gRPC works between the two stores.

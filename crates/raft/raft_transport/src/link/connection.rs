@@ -6,12 +6,16 @@
 //!
 //! The reader is a task on a link thread. The socket wakes only that task, whichever thread has
 //! found it full.
+//!
+//! The receiver acknowledges what it reads with a few pings a second. The sender checks for them on
+//! another thread, so it also notices if its own link thread hangs.
 
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use futures::future::select;
 use parking_lot::Mutex;
@@ -22,6 +26,13 @@ use tokio::sync::Notify;
 
 use super::frame::{BUFFER_BYTES_MAX, Frame, FrameDecoder, FrameError};
 use super::handshake::Keepalive;
+
+/// The receiver acknowledges a read unless it has done so within this time.
+pub(super) const ACK_INTERVAL: Duration = Duration::from_millis(200);
+/// This long after the last acknowledgement, the receiver is certain to acknowledge a probe.
+const PROBE_AFTER: Duration = Duration::from_millis(300);
+/// A link has stalled if it is slower than gRPC by this much.
+const STALL_MAX: Duration = Duration::from_secs(1);
 
 /// The writing side of a link. It closes with its [`LinkReader`].
 pub(crate) struct Link {
@@ -39,6 +50,10 @@ struct Socket {
     written_bytes: usize,
     reader: Waker,
     last_received: Instant,
+    /// Whether frames were written since the last probe.
+    has_written: bool,
+    /// Set from a probe until the next bytes arrive.
+    probed_at: Option<Instant>,
 }
 
 impl Socket {
@@ -72,6 +87,8 @@ impl Socket {
 
     /// Returns whether `frames` has ended before the link became congested.
     fn write(&mut self, mut frames: impl Iterator<Item = Frame>) -> io::Result<bool> {
+        self.has_written = true;
+
         while !self.is_congested() {
             while self.outgoing.len() < BUFFER_BYTES_MAX {
                 match frames.next() {
@@ -120,6 +137,42 @@ impl Link {
             self.close(&error.to_string());
             false
         })
+    }
+
+    /// Closes the link if it has stalled. The caller has just got the response to a gRPC request
+    /// that it sent at `sent_at`, so a long round trip is no stall.
+    pub(crate) fn check_progress(&self, sent_at: Instant, now: Instant) {
+        let mut state = self.socket.lock();
+        let Ok(socket) = &mut *state else {
+            return;
+        };
+
+        if let Some(probed_at) = socket.probed_at {
+            drop(state);
+
+            if sent_at >= probed_at + STALL_MAX {
+                self.close(&format!("nothing acknowledged for {STALL_MAX:?}"));
+            }
+            return;
+        }
+
+        // The last acknowledgement may precede the last write, so a pause ends with a probe.
+        let is_in_doubt = socket.has_written || socket.is_congested();
+        if is_in_doubt && now >= socket.last_received + PROBE_AFTER {
+            // After an error no acknowledgement comes.
+            let _ = socket.write([Frame::Ping].into_iter());
+
+            socket.has_written = false;
+            socket.probed_at = Some(now);
+        }
+    }
+
+    /// Does not blame the link for a time in which gRPC has stalled too.
+    pub(crate) fn restart_probe(&self) {
+        if let Ok(socket) = &mut *self.socket.lock() {
+            socket.has_written = true;
+            socket.probed_at = None;
+        }
     }
 
     /// Closes the socket. Only the first reason is kept.
@@ -217,6 +270,8 @@ impl LinkReader {
             written_bytes: 0,
             reader: Waker::noop().clone(),
             last_received: runtime.clock.now(),
+            has_written: false,
+            probed_at: None,
         };
         let link = Arc::new(Link {
             socket: Mutex::new(Ok(socket)),
@@ -278,6 +333,7 @@ impl LinkReader {
 
         let count = ready!(socket.poll_read(self.decoder.space()))?;
         socket.last_received = self.clock.now();
+        socket.probed_at = None;
         Poll::Ready(Ok(count))
     }
 }

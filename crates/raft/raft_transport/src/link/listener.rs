@@ -10,7 +10,7 @@ use runtime::{Runtime, Shutdown};
 use security::internal::{Caller, IncomingLink};
 use tokio::sync::Semaphore;
 
-use super::connection::{LinkReader, ReadError};
+use super::connection::{ACK_INTERVAL, LinkReader, ReadError};
 use super::frame::{BUFFER_BYTES_MAX, Frame};
 use super::handshake::{HANDSHAKE_MAX, Hello, OFFER, Offer, write_verdict};
 use super::threads::LinkThreads;
@@ -172,6 +172,7 @@ impl LinkListener {
 /// Reads a link until it ends.
 async fn serve(listener: Weak<LinkListener>, mut reader: LinkReader, mut usage: Usage, peer: &str) {
     let mut frames = Vec::new();
+    let mut last_ack = None;
 
     loop {
         let read = reader.read(&mut frames).await;
@@ -191,6 +192,12 @@ async fn serve(listener: Weak<LinkListener>, mut reader: LinkReader, mut usage: 
 
         if !usage.fits(reader.pending_bytes(), listener.options.memory_quota) {
             return metrics::raft_rejected("memory");
+        }
+
+        let now = listener.options.runtime.clock.now();
+        if last_ack.is_none_or(|at| now >= at + ACK_INTERVAL) {
+            reader.link().send([Frame::Ping]);
+            last_ack = Some(now);
         }
     }
 }

@@ -62,14 +62,19 @@ impl RaftInbox for Inbox {
 }
 
 #[derive(Default)]
-struct Losses(Mutex<Vec<u64>>);
+struct Losses {
+    numbers: Mutex<Vec<u64>>,
+    has_stream_ended: AtomicBool,
+}
 
 impl RaftReports for Losses {
     fn message_lost(&self, message: &RaftMessage) {
-        self.0.lock().push(message.get_region_id());
+        self.numbers.lock().push(message.get_region_id());
     }
 
-    fn store_unreachable(&self, _: u64) {}
+    fn store_unreachable(&self, _: u64) {
+        self.has_stream_ended.store(true, Ordering::SeqCst);
+    }
 
     fn snapshot_ended(&self, _: &RaftMessage, _: SnapshotEnd) {}
 }
@@ -333,7 +338,7 @@ fn store_that_stops_reading_blocks_no_sender_and_takes_bounded_memory() {
     let stalled = pair.reading.lock();
     let first_lost = (0..HELD_MAX).find(|number| {
         pair.client.send(message(*number, MESSAGE_BYTES));
-        pair.losses.0.lock().contains(number)
+        pair.losses.numbers.lock().contains(number)
     });
     drop(stalled);
 
@@ -441,7 +446,7 @@ fn link_ends_with_the_grpc_port_of_its_store() {
         pair.client.send(message(0, 0));
         let _ = pair.arrivals.recv_timeout(Duration::from_millis(10));
 
-        !pair.losses.0.lock().is_empty()
+        !pair.losses.numbers.lock().is_empty()
     });
 }
 
@@ -466,4 +471,23 @@ fn link_that_fails_while_grpc_works_is_reported_and_not_opened_again() {
     for _ in 0..100 {
         assert_eq!(pair.path(), Path::Grpc);
     }
+}
+
+#[test]
+fn link_that_stalls_while_heartbeats_get_responses_is_left_for_grpc() {
+    let pair = Pair::start_as("stalled");
+    pair.until(|| pair.path() == Path::Link);
+
+    let stalled = pair.reading.lock();
+    pair.client.send(message(0, 0));
+
+    // The keepalive of this link would take longer than the test may.
+    pair.until(|| {
+        pair.exchange_heartbeat(HOUR);
+        pair.losses.has_stream_ended.load(Ordering::SeqCst)
+    });
+    drop(stalled);
+
+    assert_eq!(pair.next_arrival(), (0, Path::Link));
+    assert_eq!(pair.path(), Path::Grpc);
 }
