@@ -108,7 +108,7 @@ async fn check_rpc(route: &Route, caller: &str, path: &str, need: &str) -> bool 
             text.contains(&format!("for {caller:?}"))
                 && text.contains(&format!("needs the role {need}"))
         }
-        Outcome::Admitted => is_allowed,
+        Outcome::Admitted(_) => is_allowed,
         Outcome::Unimplemented => true,
     };
     assert!(

@@ -385,7 +385,7 @@ async fn assert_verdicts(site: &Site, samples: Vec<Sample>, is_granted: bool) {
                     )
                     .await;
                 let is_expected = match outcome {
-                    Outcome::Admitted => is_granted,
+                    Outcome::Admitted(_) => is_granted,
                     Outcome::Rejected(_) => !is_granted,
                     Outcome::Unimplemented => false,
                 };

@@ -7,10 +7,10 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{SinkExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use grpcio::{
     CallOption, Channel, ChannelBuilder, ChannelCredentialsBuilder, Environment, MetadataBuilder,
-    MethodType, RpcStatusCode, WriteFlags,
+    MethodType, RpcStatusCode,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -239,7 +239,7 @@ pub(super) enum Outcome {
     Rejected(String),
     Unimplemented,
     /// Anything else, including other errors and no response at all.
-    Admitted,
+    Admitted(#[expect(dead_code, reason = "a failed assertion prints it")] String),
 }
 
 impl Route {
@@ -258,27 +258,25 @@ impl Route {
         let options = CallOption::default().headers(headers.build());
         let options = options.timeout(timeout).wait_for_ready(true);
 
-        let method = bytes_rpc::method(MethodType::Duplex, path);
+        // This sends the message and the end of the requests together, as a unary client does.
+        // Otherwise the server may reset the stream in between.
+        let method = bytes_rpc::method(MethodType::ServerStreaming, path);
         let client = grpcio::Client::new(self.channel.clone());
-        let (mut requests, mut responses) = client.duplex_streaming(&method, options).unwrap();
-
-        // If these fail, the responses say why.
-        let _ = requests.send((message, WriteFlags::default())).await;
-        let _ = requests.close().await;
+        let mut responses = client.server_streaming(&method, &message, options).unwrap();
 
         let text = match responses.next().await {
             Some(Ok(bytes)) => String::from_utf8_lossy(&bytes).into_owned(),
             Some(Err(grpcio::Error::RpcFailure(status))) => match status.code() {
                 RpcStatusCode::UNIMPLEMENTED => return Outcome::Unimplemented,
                 RpcStatusCode::PERMISSION_DENIED => status.message().to_owned(),
-                _ => return Outcome::Admitted,
+                _ => return Outcome::Admitted(status.to_string()),
             },
-            Some(Err(_)) | None => return Outcome::Admitted,
+            other => return Outcome::Admitted(format!("{other:?}")),
         };
 
         match text.contains("permission denied") {
             true => Outcome::Rejected(text),
-            false => Outcome::Admitted,
+            false => Outcome::Admitted(text),
         }
     }
 }
