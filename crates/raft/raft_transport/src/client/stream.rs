@@ -144,17 +144,17 @@ impl Stream {
     }
 
     /// Sends over `link` until it fails, or the gRPC connection does.
-    async fn send_beside_idle_call(
+    async fn send_beside_grpc_call(
         &mut self,
         link: &Arc<Link>,
         route: GrpcRoute,
     ) -> Result<Infallible, StreamError> {
         let client = TikvClient::new(route.channel);
-        let (mut idle_call, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
+        let (mut grpc_call, end) = client.batch_raft_opt(self.target.call_option(None)?)?;
 
         *self.outbox.link.lock() = Arc::downgrade(link);
 
-        let sending = self.send_over_link(link, &mut idle_call);
+        let sending = self.send_over_link(link, &mut grpc_call);
         let (reason, end) = match select(end, Box::pin(sending)).await {
             Either::Left((Ok(_), _)) => return Err(StreamError::ended()),
             Either::Left((Err(error), _)) => return Err(error.into()),
@@ -168,7 +168,7 @@ impl Stream {
 
         // After a crash of the other store, this call fails too.
         let ending = async {
-            idle_call.close().await?;
+            grpc_call.close().await?;
             end.await
         };
         let timer = &self.target.runtime().timer;
@@ -198,7 +198,7 @@ impl Stream {
         let executor = TikvClient::new(route.channel.clone());
         let task = async move {
             let outcome = match stream.call(route.clone()).await {
-                Ok(open) => stream.send_beside_idle_call(&open.link, route).await,
+                Ok(open) => stream.send_beside_grpc_call(&open.link, route).await,
                 Err(error) => Err(error),
             };
             let _ = result_sender.send((outcome, stream.waiting));
@@ -231,7 +231,7 @@ impl Stream {
     async fn send_over_link(
         &mut self,
         link: &Arc<Link>,
-        idle_call: &mut ClientCStreamSender<BatchRaftMessage>,
+        grpc_call: &mut ClientCStreamSender<BatchRaftMessage>,
     ) -> Result<Infallible, String> {
         loop {
             while !self.waiting.is_empty() {
@@ -239,7 +239,7 @@ impl Stream {
                     link.writable().await?;
                     link.send(std::iter::from_fn(|| self.waiting.pop_front()).map(Frame::Raft));
                 } else if let Some(batch) = next_batch(&mut self.waiting) {
-                    let sent = idle_call.send((batch, WriteFlags::default())).await;
+                    let sent = grpc_call.send((batch, WriteFlags::default())).await;
                     sent.map_err(|error| error.to_string())?;
                 }
             }
