@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use cluster_control::internal::{Contents, DigestRequest};
 use kv::Snapshot;
 use mvcc::{Direction, IsolationLevel, PointGetter, ReadView, Row, Scanner, Stop};
+use txn_types::internal::reserved::is_reserved;
 use txn_types::{Key, KeyRange, TimeStamp};
 
 use crate::error::Result;
@@ -92,7 +93,7 @@ impl<S: Snapshot> TxnDigest<'_, S> {
         let mut contents = Contents::default();
         let mut add = |row: Row<'_>| {
             let commit_ts = row.commit_ts.unwrap_or_default();
-            if self.request.counts(commit_ts.into_inner()) {
+            if self.request.counts(commit_ts.into_inner()) && !is_reserved(row.key) {
                 self.request.add_to(&mut contents, row.key, row.value, None);
             }
             ControlFlow::<Infallible>::Continue(())

@@ -8,6 +8,7 @@ use engine_traits::{Cf, EngineIterator, IterOptions};
 use kv::Snapshot;
 use mvcc::internal::POINTER_DISTANCE_MIN;
 use mvcc::{IsolationLevel, ReplicaRead, check_lock_conflict};
+use txn_types::internal::reserved::is_encoded_reserved;
 use txn_types::{
     Key, KeyRange, LastChange, Lock, LockValue, TimeStamp, TsSet, WriteRef, WriteType,
 };
@@ -114,6 +115,10 @@ impl TxnScan {
     }
 
     pub(crate) fn check_lock(&self, key: &Key, lock: &Lock) -> Result<()> {
+        if is_encoded_reserved(key.as_encoded()) {
+            return Ok(());
+        }
+
         let (level, reader) = (IsolationLevel::Si, ReplicaRead::Yes);
         Ok(check_lock_conflict(
             lock,
@@ -153,7 +158,7 @@ impl TxnScan {
                 return Ok(Some(key));
             }
 
-            if self.find_change(&mut records, &key)? {
+            if !is_encoded_reserved(&key) && self.find_change(&mut records, &key)? {
                 let record = WriteRef::parse(records.value())?;
                 self.copy(records.key(), record, &mut values, part, on_copy)?;
             }

@@ -7,6 +7,7 @@ use concurrency_manager::BelowSafePoint;
 use engine_traits::Cf;
 use kvproto::raft_cmdpb::{CmdType, RaftCmdRequest};
 use raftkv::internal::Unobservable;
+use txn_types::internal::reserved::is_encoded_reserved;
 use txn_types::{KeyRange, Lock, TimeStamp, Write};
 
 /// The flag in a command's header that marks a commit without earlier locks.
@@ -195,7 +196,7 @@ pub struct Mutation<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Returns the puts and deletes of a command, in order.
+/// Returns the puts and deletes of a command, in order, except those of reserved keys.
 pub fn puts_and_deletes(command: &RaftCmdRequest) -> impl Iterator<Item = Mutation<'_>> {
     command.get_requests().iter().filter_map(|request| {
         let put = request.get_put();
@@ -206,6 +207,9 @@ pub fn puts_and_deletes(command: &RaftCmdRequest) -> impl Iterator<Item = Mutati
             CmdType::Delete => (delete.get_cf(), delete.get_key(), None),
             _ => return None,
         };
+        if is_encoded_reserved(key) {
+            return None;
+        }
 
         // The default column family may have the empty name.
         let cf = Cf::DATA.into_iter().find(|cf| cf.name() == cf_name);

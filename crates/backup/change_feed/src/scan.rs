@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use engine_traits::internal::{EngineRange, NewerEntries};
 use engine_traits::{Cf, ReadOptions, Snapshot};
 use mvcc::internal::POINTER_DISTANCE_MIN;
+use txn_types::internal::reserved::is_encoded_reserved;
 use txn_types::{Key, KeyRange, LastChange, LockType, TimeStamp, Write, WriteType};
 
 use crate::event::{End, KeyKinds, RangeRead, ReadPurpose, Request, Scanned};
@@ -188,6 +189,7 @@ impl<S: Snapshot> IncrementalScan<S> {
 
             let key = keys::origin_key(data_key).map_err(End::unreadable)?;
             let scanned = match cf {
+                _ if is_encoded_reserved(key) => None,
                 Cf::Lock => scanned_lock(&self.snapshot, key, value)?,
                 Cf::Write => scanned_commit(&self.snapshot, key, value, &mut self.versions)?,
                 _ => scanned_raw(key, value, &mut self.versions)?,

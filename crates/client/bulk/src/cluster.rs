@@ -120,12 +120,8 @@ impl Cluster {
         self.has_revision(REVISION_WITH_INGEST)
     }
 
-    /// A store appends the revision of its protocol to its version, as in `8.5.5+raft.4`.
     fn has_revision(&self, wanted: u32) -> bool {
-        self.stores.iter().all(|store| {
-            let suffix = store.get_version().rsplit_once("+raft.");
-            suffix.is_some_and(|(_, revision)| revision.parse().unwrap_or(0) >= wanted)
-        })
+        pd_client::internal::have_revision(&self.stores, wanted)
     }
 }
 

@@ -54,6 +54,20 @@ impl Gateway {
         self.0.transact_with_commit_ts(options, body).await
     }
 
+    /// Begins a transaction whose commit fails at any lock, instead of waiting for it.
+    pub async fn begin_giving_way(&self) -> Result<Transaction> {
+        let options = Gateway::transaction_options().giving_way_to_locks();
+        self.0.begin_with(options).await
+    }
+
+    /// Returns a snapshot whose scans also return reserved keys. `ts` is not in the future.
+    #[must_use]
+    pub fn snapshot_with_reserved_keys(&self, ts: TimeStamp) -> Snapshot {
+        let mut snapshot = Snapshot::new(self.0.clone(), ts);
+        snapshot.scans_reserved_keys = true;
+        snapshot
+    }
+
     /// Like [`Client::snapshot_at`], but waits for a time that PD is about to reach.
     pub async fn snapshot_at(&self, ts: TimeStamp) -> Result<Snapshot> {
         let now = self.0.timestamp().await?;

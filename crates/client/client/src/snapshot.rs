@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kvproto::kvrpcpb::{BatchGetRequest, Context, GetRequest, KeyError, KvPair, LockInfo};
 use txn_types::TimeStamp;
+use txn_types::internal::reserved;
 use txn_types::internal::set_read_limit;
 
 use crate::attempts::Attempts;
@@ -49,6 +50,7 @@ pub struct Snapshot {
     pair_bytes_max: Option<usize>,
     /// The start timestamp of the prewritten transaction whose reads it validates.
     pub(crate) validates: Option<TimeStamp>,
+    pub(crate) scans_reserved_keys: bool,
 }
 
 impl Snapshot {
@@ -59,6 +61,7 @@ impl Snapshot {
             read_from: ReadFrom::Leader,
             pair_bytes_max: None,
             validates: None,
+            scans_reserved_keys: false,
         }
     }
 
@@ -256,6 +259,10 @@ impl<'a> Reader<'a> {
     pub(crate) fn context(&self) -> Context {
         let mut context = Context::default();
         context.set_resolved_locks(self.pushed.clone());
+
+        if self.snapshot.scans_reserved_keys {
+            context.set_request_source(reserved::SCAN_SOURCE.to_owned());
+        }
         context
     }
 

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grpcio::{Channel, Environment};
+use kvproto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use kvproto::kvrpcpb::{Context, LockInfo, Op, ScanLockRequest};
 use kvproto::metapb::{Peer, Region};
+use pd_client::internal::{all_keyspaces, have_revision};
 use pd_client::{PdClient as _, RpcClient};
 use runtime::Runtime;
 use security::Security;
@@ -18,7 +20,7 @@ use crate::lock_collector::LockCollector;
 use crate::lock_resolver::{Remaining, holders_of};
 use crate::region_cache::Route;
 use crate::router::{Router, Sent};
-use crate::{Client, Config, Result, grpc};
+use crate::{Client, Config, Error, Result, grpc};
 
 /// The most locks that one call of [`ToolClient::resolve_from`] scans.
 const LOCK_PAGE_LIMIT: u32 = 1024;
@@ -146,6 +148,24 @@ impl ToolClient {
         grpc::keyspace_id(&self.pd, name).await
     }
 
+    /// Returns the ids of all enabled keyspaces.
+    pub async fn enabled_keyspace_ids(&self) -> Result<Vec<u32>> {
+        let keyspaces = all_keyspaces(&self.pd).await.map_err(pd_is_unavailable)?;
+
+        let enabled = keyspaces
+            .iter()
+            .filter(|keyspace| keyspace.get_state() == KeyspaceState::ENABLED);
+        Ok(enabled.map(KeyspaceMeta::get_id).collect())
+    }
+
+    /// Returns whether all stores have this revision of the protocol, or a later one.
+    pub async fn has_revision(&self, revision: u32) -> Result<bool> {
+        let excludes_tombstones = true;
+        let stores = self.pd.get_all_stores(excludes_tombstones).await;
+
+        Ok(have_revision(&stores.map_err(pd_is_unavailable)?, revision))
+    }
+
     /// Opens a new connection to the store or the PD member with this id.
     #[must_use]
     pub fn dial(&self, server_id: u64, address: &str) -> Channel {
@@ -246,6 +266,10 @@ impl ToolClient {
             }
         }
     }
+}
+
+fn pd_is_unavailable(error: pd_client::Error) -> Error {
+    Error::Unavailable(format!("PD: {error}"))
 }
 
 /// Returns the first locks in `range` that block a read at `read_ts`, from the region of its start.

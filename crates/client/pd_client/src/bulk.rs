@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use grpcio::CallOption;
 use kvproto::resource_manager::{ListResourceGroupsRequest, ResourceGroup};
-use kvproto::{keyspacepb, pdpb};
+use kvproto::{keyspacepb, metapb, pdpb};
 use protobuf::Message as _;
 use txn_types::TimeStamp;
 
@@ -141,4 +141,14 @@ pub async fn global_config_names(client: &RpcClient, prefix: &str) -> Result<Vec
 
 pub(crate) fn no_header() -> &'static pdpb::ResponseHeader {
     pdpb::ResponseHeader::default_instance()
+}
+
+/// Returns whether all `stores` have this revision of the protocol, or a later one. A store appends
+/// it to its version, as in `8.5.5+raft.4`.
+#[must_use]
+pub fn have_revision(stores: &[metapb::Store], wanted: u32) -> bool {
+    stores.iter().all(|store| {
+        let suffix = store.get_version().rsplit_once("+raft.");
+        suffix.is_some_and(|(_, revision)| revision.parse().unwrap_or(0) >= wanted)
+    })
 }

@@ -26,7 +26,7 @@ pub use rpc_client::RpcClient;
 /// What only the workspace uses. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::bulk::{all_keyspaces, global_config_names};
+    pub use crate::bulk::{all_keyspaces, global_config_names, have_revision};
     pub use crate::gc_barrier::{
         GcScope, delete_gc_barrier, gc_states_with_barriers, set_gc_barrier,
     };

@@ -12,8 +12,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use kvproto_messages::metapb::Store;
 use parking_lot::RwLock;
 
-/// The revision of this implementation: that of its newest [`Feature`].
-const REVISION: u32 = 4;
+/// The revision of this implementation. Revision 5 adds no [`Feature`]: from there on a store hides
+/// the reserved keys.
+const REVISION: u32 = 5;
 
 /// Separates the revision from the version. Semantic versioning treats it as build metadata.
 const SEPARATOR: &str = "+raft.";

@@ -2,6 +2,7 @@
 //! with the prefix of their keyspace.
 
 use txn_types::KeyRange;
+use txn_types::internal::reserved;
 
 use crate::denial::Denial;
 use crate::grant::{Grant, KeyKind};
@@ -110,7 +111,11 @@ impl Keys {
     /// Returns whether `key` is granted.
     #[must_use]
     pub fn contains(&self, kind: KeyKind, key: &[u8]) -> bool {
-        self.set(kind).contains(key)
+        // A reserved key may hold any value of its keyspace, or make a server delete any key there.
+        match reserved::is_reserved(key) {
+            true => self.is_everything(),
+            false => self.set(kind).contains(key),
+        }
     }
 
     /// Fails at the first key that is not granted.
@@ -224,6 +229,14 @@ mod tests {
         assert_eq!(granted.check_column_family(""), Ok(()));
         assert!(granted.check_column_family("lock").is_err());
         assert_eq!(keys(None, &[]).check_column_family("lock"), Ok(()));
+    }
+
+    #[test]
+    fn reserved_keys_need_a_role_on_all_keys() {
+        let key = [reserved::PREFIX, b"record"].concat();
+
+        assert!(!keys(None, &[b"\xff"]).contains(KeyKind::Txn, &key));
+        assert!(keys(None, &[]).contains(KeyKind::Txn, &key));
     }
 
     /// Returns short keys of few bytes, so that they often share a prefix.

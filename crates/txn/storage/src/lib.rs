@@ -2,6 +2,7 @@
 #![doc = include_str!("../README.md")]
 
 mod api;
+mod client_scanner;
 mod config;
 mod deadline;
 mod deprecated;

@@ -15,8 +15,10 @@ use kv::Engine;
 use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use mvcc::{IsolationLevel, ReplicaRead, check_lock_conflict};
+use txn_types::internal::reserved;
 use txn_types::{Key, TimeStamp, TsSet};
 
+use crate::client_scanner::ReservedKeys;
 use crate::{Result, Storage};
 
 /// The parameters of a read that determine whether a lock blocks it.
@@ -93,7 +95,14 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
         let Some(checker) = LockChecker::new(ctx, ts) else {
             return Ok(());
         };
-        let check = |key: &Key, found: &MemoryLock| checker.check(key, found);
+
+        let skips_reserved = ReservedKeys::of(ctx) == ReservedKeys::Skipped;
+        let check = |key: &Key, found: &MemoryLock| {
+            if skips_reserved && reserved::is_encoded_reserved(key.as_encoded()) {
+                return Ok(());
+            }
+            checker.check(key, found)
+        };
         Ok(self.concurrency_manager.check_range(lower, upper, check)?)
     }
 

@@ -21,14 +21,15 @@ use kv::{Engine, MeteredRead, Snapshot as _, SnapshotContext};
 use kvproto_core::kvrpcpb::{Context, LockInfo};
 use lock_manager::LockManager;
 use mvcc::{
-    Direction, KvPair, PointGetter, ReadView, ReplicaRead, Row, ScannedLocks, Scanner,
-    SnapshotReader, Statistics, Stop, ValueEntry,
+    Direction, KvPair, PointGetter, ReadView, ReplicaRead, Row, ScannedLocks, SnapshotReader,
+    Statistics, Stop, ValueEntry,
 };
 use tracker::TrackerHandle;
 use txn_types::internal::read_limit_of;
 use txn_types::{Key, TimeStamp, TsSet};
 
 use crate::api::check_txn_range;
+use crate::client_scanner::{ClientScanner, ReservedKeys};
 use crate::get_runs::GetCommand;
 use crate::limits::{
     ReadBudget, check_key_range, error_bytes, lock_bytes, pair_bytes, request_bytes,
@@ -380,6 +381,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 true => vec![(open(&lower), open(&upper))],
                 false => Vec::new(),
             };
+            let reserved_keys = ReservedKeys::of(&ctx);
             let snapshot = this.read_snapshot(ctx, ts, ranges, &tracker).await?;
             let direction = if options.reverse {
                 Direction::Backward
@@ -387,7 +389,8 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
                 Direction::Forward
             };
             let metered = MeteredRead::begin(&snapshot);
-            let mut scanner = Scanner::new(snapshot, view, direction, (lower, upper))?;
+            let mut scanner =
+                ClientScanner::new(snapshot, view, direction, (lower, upper), reserved_keys)?;
             let rows = this.collect_rows(&mut scanner, options, metered).await;
             statistics::record(KIND, &scanner.take_statistics(), &tracker);
             this.end_reading_at(span, ts)?;
@@ -397,7 +400,7 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
 
     async fn collect_rows<S: kv::Snapshot, R: ScanRows>(
         &self,
-        scanner: &mut Scanner<S>,
+        scanner: &mut ClientScanner<S>,
         options: ScanOptions,
         mut metered: MeteredRead,
     ) -> Result<R> {

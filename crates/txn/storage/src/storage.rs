@@ -17,7 +17,8 @@ use kvproto_core::kvrpcpb::Context;
 use lock_manager::LockManager;
 use runtime::Runtime;
 use tracker::TrackerHandle;
-use txn_types::{Key, TimeStamp};
+use txn_types::internal::reserved;
+use txn_types::{Key, KeyRange, TimeStamp};
 use yatp::Pool;
 
 use crate::api::check_txn_range;
@@ -360,12 +361,13 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
             if start == end {
                 return Ok(());
             }
-            if notify_only {
+
+            let modifies = range_deletions(F::TAG, &start, &end);
+            if notify_only || modifies.is_empty() {
                 let deadline = Deadline::of(&ctx, this.scheduler.clock());
                 let view = SnapshotContext::new(ctx);
                 return this.scheduler.snapshot(view, &deadline).await.map(drop);
             }
-            let modifies = range_deletions(F::TAG, start, end);
             this.scheduler
                 .run_blind(DELETE_RANGE, ctx, (modifies, Stamp::None), &[], tracker)
                 .await
@@ -431,8 +433,24 @@ impl<E: Engine, L: LockManager, F: KvFormat> Storage<E, L, F> {
     }
 }
 
-/// Returns the deletions of a transactional range. The first has the range as it is.
-fn range_deletions(api_version: ApiVersion, start: Key, end: Key) -> Vec<Modify> {
+/// Returns the deletions of a transactional range, without its reserved keys.
+fn range_deletions(api_version: ApiVersion, start: &Key, end: &Key) -> Vec<Modify> {
+    let (Ok(user_start), Ok(user_end)) = (start.to_raw(), end.to_raw()) else {
+        return deletions_of_part(api_version, start.clone(), end.clone());
+    };
+
+    let mut modifies = Vec::new();
+    for part in reserved::parts_around(KeyRange::new(&user_start, &user_end)) {
+        let start = Key::from_raw(&part.start);
+        let end = Key::from_raw(&part.end);
+
+        modifies.extend(deletions_of_part(api_version, start, end));
+    }
+    modifies
+}
+
+/// The deletion of locks has the range as it is.
+fn deletions_of_part(api_version: ApiVersion, start: Key, end: Key) -> Vec<Modify> {
     let mut modifies = vec![
         Modify::DeleteRange(Cf::Lock, start.clone(), end.clone()),
         Modify::DeleteRange(Cf::Write, start.clone(), end.clone()),

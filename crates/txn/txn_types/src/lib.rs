@@ -11,6 +11,7 @@ mod lock;
 mod lock_value;
 mod mutation;
 mod read_limit;
+mod reserved;
 mod timestamp;
 mod write;
 
@@ -30,6 +31,13 @@ pub mod internal {
     pub use crate::boundary::{first_key_from, hull, user_keys_in};
     pub use crate::key_range::successor;
     pub use crate::read_limit::{read_limit_of, set_read_limit};
+
+    /// The keys under which servers keep records of their own.
+    pub mod reserved {
+        pub use crate::reserved::{
+            PREFIX, SCAN_SOURCE, is_encoded_reserved, is_reserved, parts_around, range_near,
+        };
+    }
 
     /// Stores cache the timestamps of raw writes. A write that begins this long after PD has
     /// allocated a timestamp gets a higher one.

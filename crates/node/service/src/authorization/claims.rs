@@ -7,6 +7,7 @@ use access::internal::{Denial, KeyKind, Keys, Role, Roles};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kvproto::kvrpcpb as pb;
+use txn_types::internal::reserved;
 
 use super::Hints;
 use crate::rpcs::messages::CoprocessorRequest;
@@ -55,7 +56,12 @@ claims! {
     pb::BatchGetRequest: |req, granted| granted.check(Txn, req.get_keys());
     pb::BufferBatchGetRequest: |req, granted| granted.check(Txn, req.get_keys());
     pb::MvccGetByKeyRequest: |req, granted| granted.check(Txn, [&req.key]);
-    pb::ScanRequest: |req, granted| check_scan(granted, Txn, &req.start_key, &req.end_key, req.reverse);
+    pb::ScanRequest: |req, granted| {
+        if req.get_context().get_request_source() == reserved::SCAN_SOURCE {
+            granted.check(Txn, [reserved::PREFIX])?;
+        }
+        check_scan(granted, Txn, &req.start_key, &req.end_key, req.reverse)
+    };
     pb::ScanLockRequest: |req, granted| granted.check_range(Txn, &req.start_key, &req.end_key);
     pb::ReadIndexRequest: |req, granted| check_ranges(granted, Txn, req.get_ranges());
     CoprocessorRequest: |req, granted| check_coprocessor(granted, req);

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use concurrency_manager::KeySpan;
 use concurrency_manager::internal::{TsOrigin, check_ts, confirm_ts};
+use engine_traits::Cf;
 use futures::future::join;
 use kv::{Engine, Modify, Snapshot, SnapshotContext, WriteData};
 use kvproto_core::kvrpcpb::Context;
@@ -25,6 +26,7 @@ use lock_manager::LockManager;
 use mvcc::Statistics;
 use runtime::Instant;
 use tracker::TrackerHandle;
+use txn_types::internal::hull;
 use txn_types::{Key, KeyRange};
 
 use super::command::{Stamp, WriteCommand, WriteContext, WriteResult};
@@ -281,13 +283,16 @@ impl<E: Engine, L: LockManager> Scheduler<E, L> {
             Stamp::Causal => self.synced_term(&env.ctx, &env.deadline).await?,
         };
         self.stamp(stamp, &mut modifies, &mut guard).await?;
-        let _registration = match modifies.first() {
-            Some(Modify::DeleteRange(_, start, end)) if env.kind == DELETE_RANGE => {
-                let range = KeyRange::new(start.as_encoded(), end.as_encoded());
-                Some(self.shared.range_deletions.register(range))
+
+        let deleted_ranges = modifies.iter().filter_map(|modify| match modify {
+            Modify::DeleteRange(Cf::Lock, start, end) if env.kind == DELETE_RANGE => {
+                Some(KeyRange::new(start.as_encoded(), end.as_encoded()))
             }
             _ => None,
-        };
+        });
+        let deleted_range = deleted_ranges.reduce(hull);
+        let _registration = deleted_range.map(|range| self.shared.range_deletions.register(range));
+
         let data = WriteData {
             modifies,
             term,

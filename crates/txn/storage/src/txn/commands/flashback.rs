@@ -1,5 +1,5 @@
 //! KvPrepareFlashbackToVersion and KvFlashbackToVersion: restore a range of a region to its state
-//! at `version`, by writing new versions at one commit timestamp.
+//! at `version`, by writing new versions at one commit timestamp. Reserved keys stay as they are.
 //!
 //! *Prepare* excludes all other writers:
 //! 1. The region enters the flashback state: commands that were processed earlier but are not
@@ -36,6 +36,7 @@ use kvproto_core::kvrpcpb::{self, Context};
 use lock_manager::LockManager;
 use mvcc::{ChangedKeys, ScannedLocks, SnapshotReader};
 use tracker::TrackerHandle;
+use txn_types::internal::reserved::{is_encoded_reserved, range_near};
 use txn_types::{Key, KeyRange, LockValue, TimeStamp, Write};
 
 use super::flashback_steps::{CommitFirst, LockFirst, RewriteKeys, RollbackLocks};
@@ -264,6 +265,18 @@ impl TxnCommand for Flashback {
     }
 }
 
+/// Also moves the next key beyond the reserved ones, which may be millions.
+fn without_reserved_keys(mut changed: ChangedKeys) -> Result<ChangedKeys> {
+    let is_reserved = |key: &Key| is_encoded_reserved(key.as_encoded());
+    changed.keys.retain(|(key, _)| !is_reserved(key));
+
+    if let Some(next) = changed.next.as_mut().filter(|next| is_reserved(next)) {
+        let reserved_key = next.to_raw().map_err(mvcc::Error::InvalidKey)?;
+        *next = Key::from_raw(&range_near(&reserved_key).end);
+    }
+    Ok(changed)
+}
+
 /// How far a flashback has come.
 enum Progress {
     /// The first key is locked for it.
@@ -385,7 +398,9 @@ impl<E: Engine, L: LockManager> Work<E, L> {
         loop {
             let mut reader = self.reader().await?;
             let range = (from.as_ref(), self.target.end.as_ref());
-            let foreign = |_: &Key, lock: &txn_types::Lock| lock.ts != start_ts;
+            let foreign = |key: &Key, lock: &txn_types::Lock| {
+                lock.ts != start_ts && !is_encoded_reserved(key.as_encoded())
+            };
             let scanned = reader.scan_all_locks(range.0, range.1, foreign, BATCH_KEYS);
             crate::statistics::record(PREPARE, &reader.take_statistics(), &self.tracker);
             drop(reader);
@@ -421,7 +436,8 @@ impl<E: Engine, L: LockManager> Work<E, L> {
         let range = (from, end.as_ref());
         let changed = reader.scan_changed_keys(range, *version, (limit, BATCH_PASSED));
         crate::statistics::record(kind, &reader.take_statistics(), &self.tracker);
-        Ok((reader, changed?))
+
+        Ok((reader, without_reserved_keys(changed?)?))
     }
 
     /// False if nothing has changed.
