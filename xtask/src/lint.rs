@@ -28,6 +28,12 @@ const JAVASCRIPT: &[&str] = &[
 ];
 
 const PYTHON: &[&str] = &[
+    "crates/node/http_api/examples/recipes/cache.py",
+    "crates/node/http_api/examples/recipes/counter.py",
+    "crates/node/http_api/examples/recipes/election.py",
+    "crates/node/http_api/examples/recipes/lock.py",
+    "crates/node/http_api/examples/recipes/store.py",
+    "crates/node/http_api/examples/recipes/work_queue.py",
     "crates/node/http_api/examples/tour.py",
     "scripts/deploy/check",
 ];

@@ -65,7 +65,7 @@ pub(crate) fn install_for_tests(machine: &Machine, selection: &Selection) -> Tes
         tools.variables.push(("CHROMIUM", chromium));
     }
 
-    for program in ["go", "node", "python3"] {
+    for program in ["go", "nginx", "node", "python3"] {
         if process::find_program(program).is_none() {
             tools.unavailable.insert(program);
         }

@@ -7,9 +7,10 @@ use axum::http::HeaderMap;
 use client::internal::Gateway;
 use cluster_control::internal::gap_records;
 use security::internal::{Caller, Rejection};
+use txn_types::internal::reserved::is_reserved;
 use txn_types::{KeyRange, TimeStamp};
 
-use crate::error::{ApiError, Code, Result};
+use crate::error::{ApiError, Code, Result, invalid};
 use crate::keyspaces::Keyspace;
 use crate::memory::MemoryBudget;
 use crate::query::Query;
@@ -130,6 +131,10 @@ impl Authorizer {
         }
     }
 
+    pub(crate) fn operation(&self) -> Operation {
+        self.route.operation
+    }
+
     /// Returns the names in the caller's certificate, and none without TLS.
     pub(crate) fn caller_names(&self) -> &[String] {
         self.caller.as_ref().map_or(&[], Caller::names)
@@ -151,6 +156,10 @@ impl Authorizer {
     }
 
     pub(crate) fn check_keys(&mut self, role: Role, keys: &[&[u8]]) -> Result<()> {
+        if keys.iter().any(|key| is_reserved(key)) {
+            return Err(invalid("the key is reserved for the server's own records"));
+        }
+
         let Some(caller) = &mut self.caller else {
             return Ok(());
         };

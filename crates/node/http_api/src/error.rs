@@ -3,7 +3,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{metrics, wire};
 
@@ -14,7 +14,7 @@ const TOO_LARGE_WORDS: [&str; 2] = ["too large", "max read size exceeded"];
 const COMPACTED_WORDS: &str = "below the safe point";
 
 /// What has gone wrong. Later versions may add codes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Code {
     InvalidRequest,
@@ -35,6 +35,7 @@ pub(crate) enum Code {
     RangeTooLarge,
     NotANumber,
     Overflow,
+    IdempotencyKeyReused,
     TooManyRequests,
     Internal,
     Unavailable,
@@ -55,7 +56,9 @@ impl Code {
             Code::Compacted | Code::Reset | Code::Backlog => StatusCode::GONE,
             Code::PreconditionFailed => StatusCode::PRECONDITION_FAILED,
             Code::TooLarge | Code::RangeTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Code::NotANumber | Code::Overflow => StatusCode::UNPROCESSABLE_ENTITY,
+            Code::NotANumber | Code::Overflow | Code::IdempotencyKeyReused => {
+                StatusCode::UNPROCESSABLE_ENTITY
+            }
             Code::TooManyRequests => StatusCode::TOO_MANY_REQUESTS,
             Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
@@ -78,7 +81,7 @@ impl Code {
 }
 
 /// A failed request. It has changed nothing, unless its code is `outcome_unknown`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Error")]
 pub(crate) struct ApiError {
     pub(crate) code: Code,

@@ -1,5 +1,7 @@
 //! `GET`, `PUT` and `DELETE /v1/kv/{key}`.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
@@ -11,6 +13,7 @@ use txn_types::{KeyRange, TimeStamp};
 use crate::call::Call;
 use crate::error::{ApiError, Code, Result, invalid};
 use crate::precondition::{Preconditions, Verdict, entity_tag};
+use crate::records::{IDEMPOTENCY_KEY, Ttl, expire_after, transact_once};
 use crate::wire::{self, Timestamp, version_of};
 
 /// The type of every value. A browser renders none of them, whatever they contain.
@@ -21,6 +24,15 @@ pub(crate) const OCTET_STREAM: &str = "application/octet-stream";
 pub(crate) struct Commit {
     /// The timestamp of the commit. After a put it is the version of the key.
     timestamp: Timestamp,
+}
+
+#[derive(Clone, Copy)]
+enum Change<'a> {
+    Put {
+        value: &'a [u8],
+        ttl: Option<Duration>,
+    },
+    Delete,
 }
 
 /// Checks the key and the caller's role, and returns the preconditions.
@@ -70,7 +82,11 @@ pub(crate) async fn get(mut call: Call, key: Vec<u8>) -> Result<Response> {
 
 pub(crate) async fn put(mut call: Call, key: Vec<u8>) -> Result<Response> {
     let preconditions = admit(&mut call, &key)?;
-    let version = write(&call, &preconditions, &key, Some(&call.body)).await?;
+    let change = Change::Put {
+        value: &call.body,
+        ttl: call.query.text("ttl")?.map(Ttl::parse).transpose()?,
+    };
+    let version = write(&call, &preconditions, &key, change).await?;
 
     let mut response = committed(version);
     let headers = response.headers_mut();
@@ -80,7 +96,7 @@ pub(crate) async fn put(mut call: Call, key: Vec<u8>) -> Result<Response> {
 
 pub(crate) async fn delete(mut call: Call, key: Vec<u8>) -> Result<Response> {
     let preconditions = admit(&mut call, &key)?;
-    let commit_ts = write(&call, &preconditions, &key, None).await?;
+    let commit_ts = write(&call, &preconditions, &key, Change::Delete).await?;
 
     Ok(committed(commit_ts))
 }
@@ -91,46 +107,58 @@ fn committed(commit_ts: TimeStamp) -> Response {
     })
 }
 
-/// Puts `value`, or deletes the key. Returns the commit timestamp.
+/// Returns the commit timestamp.
 async fn write(
     call: &Call,
     preconditions: &Preconditions,
     key: &[u8],
-    value: Option<&[u8]>,
+    change: Change<'_>,
 ) -> Result<TimeStamp> {
-    if !preconditions.is_empty() {
-        return Box::pin(compare_and_swap(call, preconditions, key, value)).await;
-    }
-
     let committer = &call.keyspace.group_committer;
     let caller = call.authorizer.caller_names();
-    Ok(committer.write(caller, key, value).await?)
+    let is_plain = preconditions.is_empty() && !call.headers.contains_key(IDEMPOTENCY_KEY);
+
+    match change {
+        Change::Put { value, ttl: None } if is_plain => {
+            Ok(committer.write(caller, key, Some(value)).await?)
+        }
+        Change::Delete if is_plain => Ok(committer.write(caller, key, None).await?),
+        _ => Box::pin(write_alone(call, preconditions, key, change)).await,
+    }
 }
 
 /// Judges the preconditions at the transaction's snapshot. A later write of the key is a conflict,
 /// after which they are judged again.
-async fn compare_and_swap(
+async fn write_alone(
     call: &Call,
     preconditions: &Preconditions,
     key: &[u8],
-    value: Option<&[u8]>,
+    change: Change<'_>,
 ) -> Result<TimeStamp> {
-    let gateway = call.gateway();
-
     let attempt = async |transaction: &mut Transaction| {
-        let stored = gateway.get(key, transaction.start_timestamp()).await?;
-        let version = stored.as_ref().map(version_of).transpose()?;
+        if !preconditions.is_empty() {
+            let ts = transaction.start_timestamp();
+            let stored = call.gateway().get(key, ts).await?;
+            let version = stored.as_ref().map(version_of).transpose()?;
 
-        if preconditions.judge(version) != Verdict::Holds {
-            return Err(precondition_failed(version));
+            if preconditions.judge(version) != Verdict::Holds {
+                return Err(precondition_failed(version));
+            }
         }
 
-        match value {
-            Some(value) => Ok(transaction.put(key, value).await?),
-            None => Ok(transaction.delete(key).await?),
+        let Change::Put { value, ttl } = change else {
+            return Ok(transaction.delete(key).await?);
+        };
+
+        if let Some(ttl) = ttl {
+            expire_after(call, transaction, key, ttl).await?;
         }
+        Ok(transaction.put(key, value).await?)
     };
 
-    let ((), commit_ts) = gateway.transact(attempt).await?;
+    // Behind a proxy that adds idempotency keys, the puts of one key would keep conflicting.
+    let _turn = call.keyspace.turns.take(key).await;
+
+    let ((), commit_ts) = transact_once(call, key, attempt).await?;
     Ok(commit_ts.expect("the transaction has written a key"))
 }

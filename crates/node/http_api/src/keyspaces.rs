@@ -1,4 +1,4 @@
-//! The connection to the cluster, and a client for each keyspace that requests have named.
+//! The connection to the cluster, and a client for each keyspace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use runtime::{Instant, Runtime};
 
 use crate::error::{Code, Result, invalid};
 use crate::limits::CLUSTER_TIMEOUT;
+use crate::records::{DeadlineQueue, RecordLimits, Records, Sweeper};
 use crate::txn::KeyTurns;
 use crate::watch::SharedFeeds;
 
@@ -34,6 +35,8 @@ pub(crate) struct Keyspace {
     pub(crate) group_committer: GroupCommitter,
     pub(crate) feeds: SharedFeeds,
     pub(crate) turns: KeyTurns,
+    pub(crate) records: Arc<Records>,
+    pub(crate) deadlines: Arc<DeadlineQueue>,
 }
 
 struct Lookup {
@@ -43,8 +46,10 @@ struct Lookup {
 
 /// The API's connection to its cluster.
 pub struct Keyspaces {
-    connection: ToolClient,
+    connection: Arc<ToolClient>,
     layout: KeyLayout,
+    records: Arc<Records>,
+    sweeper: Sweeper,
     /// By name. Only keyspaces that exist get an entry.
     lookups: Mutex<BTreeMap<String, Lookup>>,
     /// By id, which is `None` in a cluster without keyspaces.
@@ -57,8 +62,12 @@ impl Keyspaces {
 
     /// Serves the keyspaces of the cluster behind `connection`.
     #[must_use]
-    pub fn new(connection: ToolClient, layout: KeyLayout) -> Keyspaces {
+    pub fn new(connection: ToolClient, layout: KeyLayout, limits: RecordLimits) -> Keyspaces {
+        let connection = Arc::new(connection);
+
         Keyspaces {
+            records: Arc::new(Records::new(connection.clone(), limits)),
+            sweeper: Sweeper::new(),
             connection,
             layout,
             lookups: Mutex::default(),
@@ -66,7 +75,7 @@ impl Keyspaces {
         }
     }
 
-    fn runtime(&self) -> &Runtime {
+    pub(crate) fn runtime(&self) -> &Runtime {
         self.connection.runtime()
     }
 
@@ -80,18 +89,39 @@ impl Keyspaces {
             (KeyLayout::Keyspaces, _) => Some(self.id_of(name.unwrap_or(DEFAULT_KEYSPACE)).await?),
         };
 
+        Ok(self.open(keyspace_id))
+    }
+
+    /// Returns all keyspaces that are enabled.
+    pub(crate) async fn all(&self) -> Result<Vec<Arc<Keyspace>>> {
+        if self.layout == KeyLayout::Flat {
+            return Ok(vec![self.open(None)]);
+        }
+
+        let ids = self.connection.enabled_keyspace_ids().await?;
+        Ok(ids.into_iter().map(|id| self.open(Some(id))).collect())
+    }
+
+    /// Deletes the keys that expire, until it is dropped.
+    pub(crate) async fn sweep(&self) {
+        self.sweeper.run(self).await;
+    }
+
+    fn open(&self, keyspace_id: Option<u32>) -> Arc<Keyspace> {
         let open = || {
             let client = self.connection.in_keyspace(keyspace_id);
 
             Arc::new(Keyspace {
                 gateway: Gateway(client.clone()),
+                records: self.records.clone(),
+                deadlines: self.sweeper.queue_of(Gateway(client.clone())),
                 group_committer: GroupCommitter::new(client),
                 feeds: SharedFeeds::new(),
                 turns: KeyTurns::new(self.runtime().timer.clone()),
             })
         };
         let mut opened = self.opened.lock();
-        Ok(opened.entry(keyspace_id).or_insert_with(open).clone())
+        opened.entry(keyspace_id).or_insert_with(open).clone()
     }
 
     async fn id_of(&self, name: &str) -> Result<u32> {

@@ -16,6 +16,7 @@ mod openapi;
 mod origin;
 mod precondition;
 mod query;
+mod records;
 mod routes;
 mod shares;
 mod txn;
@@ -31,5 +32,6 @@ pub mod internal {
     pub use crate::metrics::all as metrics;
     pub use crate::openapi::document as openapi_document;
     pub use crate::origin::is_host_pattern;
+    pub use crate::records::RecordLimits;
     pub use crate::routes::roles;
 }

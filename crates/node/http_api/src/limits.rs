@@ -11,6 +11,9 @@ pub(crate) const TXN_READ_BYTES_MAX: usize = 16 << 20;
 /// The keys in all ranges of a transaction.
 pub(crate) const TXN_RANGE_KEYS_MAX: usize = 1000;
 
+/// The response to a request with an idempotency key.
+pub(crate) const RECORDED_RESPONSE_BYTES_MAX: usize = 1 << 20;
+
 pub(crate) const PAGE_ITEMS_DEFAULT: usize = 100;
 pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
 /// The keys that one page counts.

@@ -1,16 +1,17 @@
 //! The threads and the connections of the API.
 //!
-//! Each thread runs a tokio runtime of its own. The first one also accepts, and deals the
-//! connections out in turn.
+//! Each thread runs a tokio runtime of its own. The first one also accepts, deals the connections
+//! out in turn, and deletes expired keys.
 
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use futures::future::join_all;
+use futures::future::{join_all, select};
 use http_port::internal::{Accepted, EventLoop, Http1Limits, accept_all};
 use hyper::service::service_fn;
 use runtime::{JoinHandle, Runtime, Shutdown, ShutdownTrigger, shutdown_pair};
@@ -107,6 +108,7 @@ impl ApiServer {
 
         let connections = Arc::new(Connections::new(options, keyspaces, runtime, draining));
         first_thread.spawn(connections.clone().accept(listener, handles));
+        first_thread.spawn(connections.clone().sweep());
 
         Ok(ApiServer {
             addr,
@@ -194,6 +196,11 @@ impl Connections {
             slots: Arc::new(Semaphore::new(limits.connections_max)),
             draining,
         }
+    }
+
+    async fn sweep(self: Arc<Self>) {
+        let sweeping = pin!(self.api.keyspaces.sweep());
+        select(sweeping, self.draining.wait()).await;
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, threads: Vec<Handle>) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use access::internal::Role;
 use schemars::r#gen::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -10,6 +11,7 @@ use crate::error::{ApiError, Code};
 use crate::key::{Commit, OCTET_STREAM};
 use crate::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
 use crate::list::Page;
+use crate::records::{IDEMPOTENCY_KEY, TTL_SECS_MAX};
 use crate::routes::{KEY_PLACEHOLDER, Kind, Operation, ROUTES, Route};
 use crate::txn::{TxnRequest, TxnResponse};
 use crate::watch::{ChangesEvent, EVENT_STREAM, LAST_EVENT_ID, ProgressEvent, StalledEvent};
@@ -88,9 +90,13 @@ fn own_errors(operation: Operation) -> &'static [Code] {
 
     match operation {
         Operation::Get => &[KeyNotFound, Conflict, Compacted, PreconditionFailed],
-        Operation::Put | Operation::Delete => {
-            &[Conflict, Compacted, PreconditionFailed, OutcomeUnknown]
-        }
+        Operation::Put | Operation::Delete => &[
+            Conflict,
+            Compacted,
+            PreconditionFailed,
+            Code::IdempotencyKeyReused,
+            OutcomeUnknown,
+        ],
         Operation::List => &[Conflict, Compacted, Code::Reset],
         Operation::Txn => &[
             Conflict,
@@ -98,6 +104,7 @@ fn own_errors(operation: Operation) -> &'static [Code] {
             Code::RangeTooLarge,
             Code::NotANumber,
             Code::Overflow,
+            Code::IdempotencyKeyReused,
             OutcomeUnknown,
         ],
         Operation::Watch => &[Compacted],
@@ -147,6 +154,13 @@ fn parameters(route: &Route) -> Vec<Value> {
         parameters.push(header("If-Match", "An ETag that the key must have, or *."));
         parameters.push(header("If-None-Match", "* if the key must have no value."));
     }
+    if route.operation.role() == Some(Role::Write) {
+        let description = "A repeat of the request with this key returns the first response.";
+
+        let mut parameter = header(IDEMPOTENCY_KEY, description);
+        parameter["schema"]["minLength"] = json!(1);
+        parameters.push(parameter);
+    }
     if route.operation == Operation::Watch {
         parameters.push(header(LAST_EVENT_ID, "Resumes after this event."));
     }
@@ -155,6 +169,7 @@ fn parameters(route: &Route) -> Vec<Value> {
         let schema = match parameter.kind {
             Kind::Text => json!({ "type": "string" }),
             Kind::Flag => json!({ "type": "boolean", "default": false }),
+            Kind::Ttl => json!({ "type": "integer", "minimum": 1, "maximum": TTL_SECS_MAX }),
             Kind::PageSize => json!({
                 "type": "integer",
                 "minimum": 1,

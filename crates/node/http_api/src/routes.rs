@@ -57,6 +57,7 @@ pub(crate) enum Kind {
     Text,
     Flag,
     PageSize,
+    Ttl,
 }
 
 /// A parameter in the query string. All are optional.
@@ -87,6 +88,12 @@ const AT: Parameter = text("at", "Reads at this past timestamp, time or age.");
 const PREFIX: Parameter = text("prefix", "The keys that start with these bytes.");
 const START: Parameter = text("start", "The lowest key of a range.");
 const END: Parameter = text("end", "The first key above the range.");
+
+const TTL: Parameter = Parameter {
+    name: "ttl",
+    kind: Kind::Ttl,
+    description: "The seconds after which the key is deleted, unless it has been written again.",
+};
 
 const LIST_PARAMETERS: &[Parameter] = &[
     PREFIX,
@@ -140,7 +147,7 @@ pub(crate) const HEALTH_PATH: &str = "/v1/health";
 
 pub(crate) const ROUTES: &[Route] = &[
     route("/v1/kv/{key}", "GET", Operation::Get, &[AT, KEYSPACE]),
-    route("/v1/kv/{key}", "PUT", Operation::Put, &[KEYSPACE]),
+    route("/v1/kv/{key}", "PUT", Operation::Put, &[TTL, KEYSPACE]),
     route("/v1/kv/{key}", "DELETE", Operation::Delete, &[KEYSPACE]),
     route("/v1/kv", "GET", Operation::List, LIST_PARAMETERS),
     route("/v1/txn", "POST", Operation::Txn, &[KEYSPACE]),

@@ -128,7 +128,7 @@ impl JsonSchema for Timestamp {
 }
 
 /// A key that has a value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Item {
     pub(crate) key: Data,
     pub(crate) value: Data,

@@ -2,7 +2,7 @@
 
 use api_version::ApiVersion;
 use http_api::internal::is_host_pattern;
-use online_config::ReadableSize;
+use online_config::{ReadableDuration, ReadableSize};
 use serde::{Deserialize, Serialize};
 
 use super::sections::{Empty, address, within};
@@ -26,6 +26,13 @@ pub struct ApiConfig {
     /// Maximum number of open watches on this server. A further one fails with status 429. A low
     /// limit of open files lowers it, which the log says at the start.
     pub max_watches: usize,
+    /// How long a repeat of a write with an `Idempotency-Key` gets the first response, from 1s to
+    /// 24h. It must exceed the time for which clients and proxies repeat a request.
+    pub idempotency_ttl: ReadableDuration,
+    /// Size of the records for TTLs and idempotency keys that each caller may write through this
+    /// server in 10 minutes, from 1 KiB to 1 TiB. A TTL takes about 100 bytes, and an idempotency
+    /// key 250 and the response. A further write fails with status 429.
+    pub record_quota: ReadableSize,
 }
 
 impl Default for ApiConfig {
@@ -35,6 +42,8 @@ impl Default for ApiConfig {
             allowed_hosts: Vec::new(),
             max_body_size: ReadableSize::mb(4),
             max_watches: 20_000,
+            idempotency_ttl: ReadableDuration::minutes(10),
+            record_quota: ReadableSize::gb(1),
         }
     }
 }
@@ -68,6 +77,20 @@ impl ApiConfig {
             &self.max_watches,
             &0,
             &1_000_000,
+        );
+        within(
+            problems,
+            "api.idempotency-ttl",
+            &self.idempotency_ttl,
+            &ReadableDuration::secs(1),
+            &ReadableDuration::hours(24),
+        );
+        within(
+            problems,
+            "api.record-quota",
+            &self.record_quota,
+            &ReadableSize::kb(1),
+            &ReadableSize::gb(1024),
         );
     }
 }

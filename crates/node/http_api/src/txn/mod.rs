@@ -13,7 +13,7 @@ use access::internal::Role;
 use axum::response::Response;
 use client::Transaction;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 pub(crate) use self::request::TxnRequest;
 use self::request::{Comparison, Operation};
@@ -22,10 +22,11 @@ use self::view::{OperationResult, UNCOMMITTED, View, check_read_size};
 use crate::call::Call;
 use crate::error::Result;
 use crate::memory::Reservation;
+use crate::records::transact_once;
 use crate::wire::{self, Timestamp};
 
 /// The outcome of a transaction.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct TxnResponse {
     /// Whether all comparisons have held, so that `success` has run.
     succeeded: bool,
@@ -34,6 +35,9 @@ pub(crate) struct TxnResponse {
     /// One entry for each operation that has run. It is null for a put, a delete, and a get of an
     /// absent key.
     results: Vec<Option<OperationResult>>,
+    /// Its memory, which must not be refused after the commit. A recorded response has none yet.
+    #[serde(skip)]
+    reservation: Option<Reservation>,
 }
 
 pub(crate) async fn txn(mut call: Call) -> Result<Response> {
@@ -54,9 +58,15 @@ pub(crate) async fn txn(mut call: Call) -> Result<Response> {
     };
 
     let attempt = async |transaction: &mut Transaction| run(&request, &call, transaction).await;
-    let ((mut response, reservation), commit_ts) = call.gateway().transact(attempt).await?;
 
-    if let Some(commit_ts) = commit_ts.map(Timestamp) {
+    // A proxy may add an idempotency key to every request. One that cannot write needs none.
+    let (mut response, commit_ts) = match role {
+        Role::Write => transact_once(&call, &[], attempt).await?,
+        _ => call.gateway().transact(attempt).await?,
+    };
+
+    if response.timestamp == UNCOMMITTED {
+        let commit_ts = Timestamp(commit_ts.expect("the transaction has written a key"));
         response.timestamp = commit_ts;
 
         let results = response.results.iter_mut().flatten();
@@ -66,19 +76,20 @@ pub(crate) async fn txn(mut call: Call) -> Result<Response> {
         }
     }
 
-    let body = reservation.into_body(wire::json_body(&response));
+    let json = wire::json_body(&response);
+    let body = match response.reservation {
+        Some(reservation) => reservation.into_body(json),
+        None => call.memory.body(json)?,
+    };
     Ok(wire::response(wire::JSON, body))
 }
 
-/// Makes one attempt, up to its commit. It also reserves the memory of the response, which must not
-/// fail after the commit.
+/// Makes one attempt, up to its commit.
 async fn run(
     request: &TxnRequest,
     call: &Call,
     transaction: &mut Transaction,
-) -> Result<(TxnResponse, Reservation)> {
-    let timestamp = Timestamp(transaction.start_timestamp());
-
+) -> Result<TxnResponse> {
     let mut view = View::new(call, transaction);
     view.load(request.compared_keys().collect()).await?;
 
@@ -101,12 +112,11 @@ async fn run(
         check_read_size(result_bytes)?;
         results.push(result);
     }
-    view.finish();
 
-    let response = TxnResponse {
+    Ok(TxnResponse {
         succeeded,
-        timestamp,
+        timestamp: view.finish().await?,
         results,
-    };
-    Ok((response, call.memory.reserve(result_bytes)?))
+        reservation: Some(call.memory.reserve(result_bytes)?),
+    })
 }

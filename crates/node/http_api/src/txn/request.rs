@@ -9,6 +9,7 @@ use txn_types::{KeyRange, TimeStamp};
 use crate::error::{Code, Result, invalid};
 use crate::limits::{OPERATIONS_MAX, TXN_RANGE_KEYS_MAX};
 use crate::query::range_of;
+use crate::records::Ttl;
 use crate::wire::{Data, Item, Timestamp};
 
 /// The type that the schema needs.
@@ -62,6 +63,7 @@ pub(super) enum Operation {
     Put {
         key: Data,
         value: Data,
+        ttl: Option<Ttl>,
     },
     Delete {
         key: Data,
@@ -162,6 +164,14 @@ impl Operation {
         }
     }
 
+    fn validate(&self) -> Result<()> {
+        match self {
+            Operation::Put { ttl: Some(ttl), .. } => ttl.duration().map(drop),
+            Operation::GetRange(range) | Operation::DeleteRange(range) => range.validate(),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the single key whose value it needs.
     pub(super) fn read_key(&self) -> Option<&[u8]> {
         match self {
@@ -227,8 +237,8 @@ impl TxnRequest {
             }
         }
 
-        for range in self.operations().filter_map(Operation::range) {
-            range.validate()?;
+        for operation in self.operations() {
+            operation.validate()?;
         }
 
         match self.keys().iter().any(|key| key.is_empty()) {
@@ -269,7 +279,8 @@ mod tests {
     }
 
     #[test_case(r#"{"sucess":[]}"#, "unknown field `sucess`"; "unknown list")]
-    #[test_case(r#"{"success":[{"put":{"key":"k","value":"v","ttl":1}}]}"#, "success[0].put.ttl"; "unknown option")]
+    #[test_case(r#"{"success":[{"put":{"key":"k","value":"v","lease":1}}]}"#, "success[0].put.lease"; "unknown option")]
+    #[test_case(r#"{"failure":[{"put":{"key":"k","value":"v","ttl":0}}]}"#, "ttl must be"; "ttl of zero")]
     #[test_case(r#"{"compare":[{"key":"k","version":7}]}"#, "compare[0].version"; "number")]
     #[test_case(r#"{"compare":[{"key":"k"}]}"#, "compare[0] needs"; "nothing to compare")]
     #[test_case(r#"{"failure":[{"get":{"key":""}}]}"#, "empty"; "empty key")]

@@ -1,4 +1,4 @@
-//! Lets the transactions of one server that update the same counter or queue run one at a time.
+//! Lets the transactions of one server that update the same key or queue run one at a time.
 //!
 //! Of the optimistic transactions on one key, all but one fail and start again. With turns, only
 //! one for each server competes. No guarantee rests on them.
@@ -27,7 +27,7 @@ struct Queue {
 }
 
 /// A place in the queue of a key. Dropping it passes the turn on.
-pub(super) struct Turn<'a> {
+pub(crate) struct Turn<'a> {
     turns: &'a KeyTurns,
     key: &'a [u8],
     permit: Option<OwnedSemaphorePermit>,
@@ -42,7 +42,7 @@ impl KeyTurns {
     }
 
     /// Waits for the earlier transactions on `key`. Returns `None` if they take too long.
-    pub(super) async fn take<'a>(&'a self, key: &'a [u8]) -> Option<Turn<'a>> {
+    pub(crate) async fn take<'a>(&'a self, key: &'a [u8]) -> Option<Turn<'a>> {
         let semaphore = self.join(key);
         let mut turn = Turn {
             turns: self,

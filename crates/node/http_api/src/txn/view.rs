@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::slice;
+use std::time::Duration;
 
 use client::internal::ReadSet;
 use client::{Scan, Transaction};
 use futures::TryStreamExt as _;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use txn_types::TimeStamp;
 use txn_types::internal::successor;
 
@@ -18,13 +19,14 @@ use crate::error::{Code, Result};
 use crate::limits::{TXN_RANGE_KEYS_MAX, TXN_READ_BYTES_MAX};
 use crate::memory::Reservation;
 use crate::query::span_of;
+use crate::records::{Ttl, expire_after};
 use crate::wire::{Data, Item, Timestamp};
 
 /// The version of a value that the transaction itself has put, until the commit is known.
 pub(super) const UNCOMMITTED: Timestamp = Timestamp(TimeStamp::max());
 
 /// What an operation returns.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub(super) enum OperationResult {
     /// Of `get`, and of `add` with the sum.
@@ -66,6 +68,8 @@ pub(super) struct View<'a> {
     transaction: &'a mut Transaction,
     /// `None` for an absent key.
     items: BTreeMap<Vec<u8>, Option<Item>>,
+    /// The keys that it has written, each with the TTL of its last write.
+    written: BTreeMap<Vec<u8>, Option<Duration>>,
     read_set: ReadSet,
     loaded_bytes: usize,
     /// The keys that its ranges have had so far.
@@ -79,6 +83,7 @@ impl<'a> View<'a> {
             call,
             transaction,
             items: BTreeMap::new(),
+            written: BTreeMap::new(),
             read_set: ReadSet::default(),
             loaded_bytes: 0,
             range_keys: 0,
@@ -86,9 +91,20 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Makes the commit depend on all that was read.
-    pub(super) fn finish(self) {
+    /// Makes the commit depend on all that was read. Returns when the request takes effect.
+    pub(super) async fn finish(self) -> Result<Timestamp> {
+        if self.written.is_empty() {
+            return Ok(Timestamp(self.transaction.start_timestamp()));
+        }
+
+        for (key, ttl) in self.written {
+            if let Some(ttl) = ttl {
+                expire_after(self.call, self.transaction, &key, ttl).await?;
+            }
+        }
+
         self.read_set.bind(self.transaction);
+        Ok(UNCOMMITTED)
     }
 
     /// The key must be loaded.
@@ -135,8 +151,10 @@ impl<'a> View<'a> {
     pub(super) async fn apply(&mut self, operation: &Operation) -> Result<Option<OperationResult>> {
         match operation {
             Operation::Get { key } => Ok(self.get(&key.0).cloned().map(OperationResult::Item)),
-            Operation::Put { key, value } => {
-                self.put(key, value.clone()).await?;
+            Operation::Put { key, value, ttl } => {
+                let ttl = ttl.map(Ttl::duration).transpose()?;
+
+                self.put(key, value.clone(), ttl).await?;
                 Ok(None)
             }
             Operation::Delete { key } => {
@@ -147,7 +165,8 @@ impl<'a> View<'a> {
                 let stored = self.get(&key.0).map(|item| item.value.0.as_slice());
                 let sum = add(&key.0, stored, *delta)?;
 
-                self.put(key, Data(sum.to_string().into_bytes())).await?;
+                let value = Data(sum.to_string().into_bytes());
+                self.put(key, value, None).await?;
                 Ok(self.get(&key.0).cloned().map(OperationResult::Item))
             }
             Operation::GetRange(range) => {
@@ -172,8 +191,9 @@ impl<'a> View<'a> {
         }
     }
 
-    async fn put(&mut self, key: &Data, value: Data) -> Result<()> {
+    async fn put(&mut self, key: &Data, value: Data, ttl: Option<Duration>) -> Result<()> {
         self.transaction.put(&key.0, value.0.clone()).await?;
+        self.written.insert(key.0.clone(), ttl);
 
         let item = Item {
             key: key.clone(),
@@ -186,6 +206,7 @@ impl<'a> View<'a> {
 
     async fn delete(&mut self, key: Vec<u8>) -> Result<()> {
         self.transaction.delete(&key).await?;
+        self.written.insert(key.clone(), None);
 
         self.items.insert(key, None);
         Ok(())

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use api_version::ApiVersion;
 use client::internal::ToolClient;
-use http_api::internal::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits};
+use http_api::internal::{ApiOptions, ApiServer, KeyLayout, Keyspaces, Limits, RecordLimits};
 use node_config::internal::sys;
 use node_config::{Error, NodeConfig, Result};
 use pd_client::RpcClient;
@@ -64,7 +64,8 @@ pub(crate) fn start(
 }
 
 fn keyspaces(node: &NodeContext, threads: &GrpcThreads, pd: &RpcClient) -> Result<Keyspaces> {
-    let layout = match node.controller.config().storage.format() {
+    let config = node.controller.config();
+    let layout = match config.storage.format() {
         ApiVersion::V2 => KeyLayout::Keyspaces,
         _ => KeyLayout::Flat,
     };
@@ -73,7 +74,11 @@ fn keyspaces(node: &NodeContext, threads: &GrpcThreads, pd: &RpcClient) -> Resul
     let client = ToolClient::within_server(pd.clone(), threads.env(), security, Keyspaces::TIMEOUT)
         .map_err(|error| Error::Grpc(format!("the HTTP API's client: {error}")))?;
 
-    Ok(Keyspaces::new(client, layout))
+    let limits = RecordLimits {
+        idempotency_ttl: config.api().idempotency_ttl.0,
+        quota_bytes: config.api().record_quota.0,
+    };
+    Ok(Keyspaces::new(client, layout, limits))
 }
 
 /// Adds the names that the operator has given this server.

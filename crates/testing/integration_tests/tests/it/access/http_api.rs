@@ -1,8 +1,12 @@
 //! The caller's role in the HTTP API, whose own client has the certificate of a node.
 
+use client::KeySpan;
+use client::internal::Gateway;
+use futures::StreamExt as _;
 use serde_json::Value;
 use test_cluster::{Trust, get};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use txn_types::internal::reserved;
 
 use super::locks::hold_lock;
 use super::site::{ROOT, Site, reference_table};
@@ -286,4 +290,37 @@ async fn watches_of_one_name_share_few_feeds_and_pass_the_locks_between_them() {
         (1..=8).contains(&site.run(ROOT, "--json gc").matches("watch-").count())
     })
     .await;
+}
+
+#[tokio::test]
+async fn idempotency_keys_and_records_belong_to_their_caller() {
+    let site = start_site().await;
+    site.run(ROOT, r"access grant top write --prefix \xff");
+    let address = site.servers[0].api_address();
+
+    // With the first caller's record, the second request would be rejected as another one.
+    for (name, path) in [("writer", "/v1/kv/a/k"), ("top", "/v1/kv/%ff")] {
+        let trust = site.trust(name);
+        let response =
+            trust.request_with_headers(address, "PUT", path, &[("Idempotency-Key", "1")], b"");
+        assert_eq!(response.await.unwrap().status, 200);
+    }
+
+    // The records lie within this grant.
+    let gateway = Gateway(site.client("top").await);
+    let ts = gateway.0.timestamp().await.unwrap();
+    let span = || KeySpan::prefix(b"\xff");
+
+    let visible = gateway.0.snapshot_at(ts).await.unwrap();
+    assert_eq!(visible.scan(span()).count().await, 1);
+
+    let with_records = gateway.snapshot_with_reserved_keys(ts);
+    let scanned = with_records.scan(span()).next().await.unwrap().map(drop);
+    let forged = gateway
+        .0
+        .transact(async |txn| txn.put(reserved::PREFIX, "").await);
+
+    for error in [scanned.unwrap_err(), forged.await.unwrap_err()] {
+        assert!(error.to_string().contains("permission denied"), "{error}");
+    }
 }

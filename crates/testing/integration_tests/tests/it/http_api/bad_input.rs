@@ -16,7 +16,7 @@ async fn mistakes_get_their_code() {
     let invalid_requests = [
         ("PUT /v1/kv/", "v"),
         ("PUT /v1/kv/100%", "v"),
-        ("PUT /v1/kv/k?ttl=5", "v"),
+        ("PUT /v1/kv/k?lease=5", "v"),
         ("PUT /v1/kv/k?keyspace=shop", "v"),
         ("DELETE /v1/kv/k", "v"),
         ("GET /v1/kv?limit=0", ""),

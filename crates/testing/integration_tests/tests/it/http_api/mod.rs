@@ -2,16 +2,25 @@
 
 mod bad_input;
 mod examples;
+mod expiry;
+mod idempotency;
 mod keys;
 mod operations;
+mod recipes;
+mod records;
 mod transactions;
 mod watch;
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::Value;
-use test_cluster::{Response, TikvServer, binaries, request};
+use test_cluster::{PollPauses, Response, TikvServer, binaries, request};
+use test_tools::tier::time_limit;
+use tokio::time::Instant;
+
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The API of one server.
 #[derive(Clone, Copy)]
@@ -79,6 +88,30 @@ impl Api {
     async fn put(self, key: &str, value: impl AsRef<[u8]>) -> u64 {
         let line = format!("PUT /v1/kv/{key}");
         timestamp_of(&success(&self.send(&line, &[], value.as_ref()).await))
+    }
+
+    /// Returns the version.
+    async fn put_with_ttl(self, key: &str, ttl_secs: u64) -> u64 {
+        self.put(&format!("{key}?ttl={ttl_secs}"), "expiring").await
+    }
+
+    async fn until_absent(self, key: &str) {
+        let deadline = Instant::now() + time_limit(EXPIRY_TIMEOUT);
+        let mut pauses = PollPauses::start();
+
+        while self.get(&format!("/v1/kv/{key}")).await.status != 404 {
+            assert!(Instant::now() < deadline, "{key} has not expired");
+            pauses.pause().await;
+        }
+    }
+
+    /// Returns when all deadlines within this many seconds have been reviewed.
+    async fn outlive(self, ttl_secs: u64) {
+        // The second key is in a later sweep than all that were due with the first.
+        for ttl_secs in [ttl_secs, 1] {
+            self.put_with_ttl("marker", ttl_secs).await;
+            self.until_absent("marker").await;
+        }
     }
 
     async fn txn(self, body: Value) -> Value {

@@ -13,7 +13,7 @@ use crate::wire::Wire;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn open(api: Api, parameters: &str, last_event_id: Option<u64>) -> EventStream {
+pub(super) async fn open(api: Api, parameters: &str, last_event_id: Option<u64>) -> EventStream {
     let path = format!("/v1/watch?{parameters}");
     EventStream::open(api.0, &path, last_event_id)
         .await
@@ -34,7 +34,7 @@ async fn next_news(stream: &mut EventStream) -> Option<Event> {
 }
 
 /// Returns the id and the changes of the next commit.
-async fn next_commit(stream: &mut EventStream) -> (u64, Value) {
+pub(super) async fn next_commit(stream: &mut EventStream) -> (u64, Value) {
     let mut event = next_news(stream).await.unwrap();
 
     assert_eq!(event.name, "changes", "{event:?}");

@@ -1,0 +1,119 @@
+//! The records that the API keeps in the cluster, under the reserved keys of each keyspace.
+//!
+//! An *outcome* is the response to a request with an idempotency key ([`outcome`]). A *deadline*
+//! says when one version of a key expires ([`deadline`]); an outcome has one too. Both commit in
+//! the transaction of their request. Every server looks for deadlines that are due ([`sweeper`]).
+
+mod deadline;
+mod outcome;
+mod quota;
+mod review;
+mod sweeper;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use client::Transaction;
+use client::internal::ToolClient;
+
+use self::deadline::Deadline;
+pub(crate) use self::deadline::{TTL_SECS_MAX, Ttl};
+pub(crate) use self::outcome::{IDEMPOTENCY_KEY, transact_once};
+use self::quota::Quota;
+pub(crate) use self::sweeper::{DeadlineQueue, Sweeper};
+use crate::call::Call;
+use crate::error::{Code, Result};
+
+/// An older store would show the records to clients, and copy them into backups.
+const REVISION_WITH_RESERVED_KEYS: u32 = 5;
+
+/// The limits on the records of each caller.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordLimits {
+    /// How long an outcome is kept.
+    pub idempotency_ttl: Duration,
+    /// The bytes of records that a caller may write through one server in ten minutes.
+    pub quota_bytes: u64,
+}
+
+/// What all keyspaces of a server share.
+pub(crate) struct Records {
+    connection: Arc<ToolClient>,
+    idempotency_ttl: Duration,
+    quota: Quota,
+    are_stores_upgraded: AtomicBool,
+}
+
+impl Records {
+    pub(crate) fn new(connection: Arc<ToolClient>, limits: RecordLimits) -> Records {
+        Records {
+            connection,
+            idempotency_ttl: limits.idempotency_ttl,
+            quota: Quota::new(limits.quota_bytes),
+            are_stores_upgraded: AtomicBool::new(false),
+        }
+    }
+
+    async fn require_upgraded_stores(&self) -> Result<()> {
+        if self.are_stores_upgraded.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        let connection = &self.connection;
+        if !connection.has_revision(REVISION_WITH_RESERVED_KEYS).await? {
+            return Err(Code::Unavailable.because(
+                "a ttl or an Idempotency-Key works only after all stores have been upgraded",
+            ));
+        }
+
+        self.are_stores_upgraded.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+async fn put_record(
+    call: &Call,
+    transaction: &mut Transaction,
+    key: Vec<u8>,
+    value: Vec<u8>,
+) -> Result<()> {
+    let records = &call.keyspace.records;
+    records.require_upgraded_stores().await?;
+
+    let caller = call.authorizer.caller_names();
+    let now = call.gateway().runtime().clock.now();
+    records.quota.take(caller, key.len() + value.len(), now)?;
+
+    Ok(transaction.put(key, value).await?)
+}
+
+/// Makes the version of `key` that `transaction` puts expire after `ttl`.
+pub(crate) async fn expire_after(
+    call: &Call,
+    transaction: &mut Transaction,
+    key: &[u8],
+    ttl: Duration,
+) -> Result<()> {
+    let now_ms = call.gateway().runtime().clock.unix_millis();
+    let deadline = Deadline::new(key, ttl, now_ms);
+
+    let record_key = deadline.first_record_key(transaction.start_timestamp());
+    put_record(call, transaction, record_key, deadline.encode()).await?;
+
+    call.keyspace.deadlines.activate();
+    Ok(())
+}
+
+/// Returns the SHA-256 of `parts`. Their lengths count, so no bytes can move from one to the next.
+fn digest_of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> [u8; 32] {
+    // Otherwise OpenSSL frees its state at exit, while other threads may still use it.
+    openssl::init();
+
+    let mut hasher = openssl::sha::Sha256::new();
+    for part in parts {
+        hasher.update(&(part.len() as u64).to_be_bytes());
+        hasher.update(part);
+    }
+    hasher.finish()
+}

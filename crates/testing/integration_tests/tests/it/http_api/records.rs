@@ -1,0 +1,210 @@
+//! The API's own records are no data of users: nothing shows them, copies them or removes them.
+
+use client::{Client, Scan, WatchEvent, WatchOptions};
+use futures::TryStreamExt as _;
+use kvproto::kvrpcpb::{
+    DeleteRangeRequest, FlashbackToVersionRequest, PrepareFlashbackToVersionRequest,
+};
+use serde_json::json;
+use test_case::test_case;
+use test_cluster::{Response, TikvServer};
+use txn_types::internal::reserved;
+
+use super::watch::{next_commit, open};
+use super::{Api, assert_fails, ctl, start, success};
+use crate::wire::Wire;
+
+/// It sorts above the records.
+const HIGH_KEY: &[u8] = b"\xff\xff\xff";
+const HIGH_PATH: &str = "%ff%ff%ff";
+
+const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
+
+async fn start_with_one_region() -> (TikvServer, Api) {
+    let builder = TikvServer::builder().with_api().one_region();
+    let server = builder.start().await.unwrap();
+
+    let api = Api(server.api_address());
+    (server, api)
+}
+
+/// Writes the key `low` and all kinds of records.
+async fn put_once(api: Api) -> Response {
+    let headers = [("Idempotency-Key", "once")];
+    api.send("PUT /v1/kv/low?ttl=3600", &headers, b"v").await
+}
+
+async fn connect(server: &TikvServer, config: &str) -> Client {
+    let mut options = client::Config::new(&server.pd_endpoints().join(","));
+    if config == API_V2 {
+        options = options.keyspace("DEFAULT");
+    }
+    Client::connect_with(options).await.unwrap()
+}
+
+async fn scan(client: &Client, scan: Scan) -> Vec<Vec<u8>> {
+    let snapshot = client.snapshot().await.unwrap();
+    let keys = snapshot.scan(scan).map_ok(|(key, _)| key);
+
+    keys.try_collect().await.unwrap()
+}
+
+#[test_case(""; "flat keys")]
+#[test_case(API_V2; "keyspaces")]
+#[tokio::test]
+async fn no_list_watch_or_export_has_a_record(config: &str) {
+    let (mut server, api) = start(config).await;
+    let client = connect(&server, config).await;
+
+    let before = client.timestamp().await.unwrap();
+    let mut live = open(api, "", None).await;
+    success(&put_once(api).await);
+    api.put(HIGH_PATH, "v").await;
+
+    let low_change = json!([{ "key": "low", "value": "v" }]);
+    assert_eq!(next_commit(&mut live).await.1, low_change);
+
+    let mut resumed = client.watch(.., WatchOptions::after(before)).await.unwrap();
+    let changes = loop {
+        if let Some(WatchEvent::Changes { changes, .. }) = resumed.try_next().await.unwrap() {
+            break changes;
+        }
+    };
+    assert_eq!(changes.len(), 1, "{changes:?}");
+
+    assert_eq!(scan(&client, Scan::from(..)).await, [b"low", HIGH_KEY]);
+    assert_eq!(
+        scan(&client, Scan::from(..).reverse()).await,
+        [HIGH_KEY, b"low"]
+    );
+    assert_eq!(success(&api.get("/v1/kv?count=true").await)["count"], 2);
+
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("pairs.jsonl");
+    let keyspace = if config == API_V2 {
+        " --keyspace DEFAULT"
+    } else {
+        ""
+    };
+    ctl(&server, &format!("export {}{keyspace}", file.display()));
+
+    assert_eq!(std::fs::read_to_string(file).unwrap().lines().count(), 2);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn region_with_only_records_looks_empty() {
+    let (mut server, api) = start_with_one_region().await;
+    let client = connect(&server, "").await;
+
+    // The right half keeps the id.
+    let region_id = Wire::connect(&server).await.ctx().region_id;
+    for suffix in [b"a", b"e", b"z"] {
+        let key = hex::encode([reserved::PREFIX, suffix].concat());
+        ctl(&server, &format!("--hex split-region {region_id} {key}"));
+    }
+    let first = success(&put_once(api).await);
+    api.put(HIGH_PATH, "v").await;
+
+    assert_eq!(scan(&client, Scan::from(..)).await, [b"low", HIGH_KEY]);
+    assert_eq!(
+        scan(&client, Scan::from(..).reverse()).await,
+        [HIGH_KEY, b"low"]
+    );
+
+    assert_eq!(success(&put_once(api).await), first);
+    api.outlive(1).await;
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn request_cannot_name_a_record() {
+    let (mut server, api) = start("").await;
+    let path: String = reserved::PREFIX
+        .iter()
+        .map(|byte| format!("%{byte:02x}"))
+        .collect();
+
+    for method in ["GET", "PUT", "DELETE"] {
+        let response = api
+            .send(&format!("{method} /v1/kv/{path}d"), &[], b"")
+            .await;
+        assert_fails(&response, 400, "invalid_request");
+    }
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn range_deletion_of_all_keys_leaves_the_records() {
+    let (mut server, api) = start_with_one_region().await;
+    let first = success(&put_once(api).await);
+    api.put(HIGH_PATH, "v").await;
+
+    let mut request = DeleteRangeRequest::default();
+    request.set_end_key(vec![0xff; 4]);
+    let response = Wire::connect(&server).await.call(request).await;
+    assert_eq!(response, Default::default());
+
+    assert_eq!(success(&put_once(api).await), first);
+    assert_eq!(success(&api.get("/v1/kv").await)["items"], json!([]));
+    server.stop().await.unwrap();
+}
+
+/// With its old deadline and the flashback's version, the key would be deleted.
+#[tokio::test]
+async fn flashback_brings_back_no_record() {
+    let (mut server, api) = start_with_one_region().await;
+    let client = connect(&server, "").await;
+
+    api.put_with_ttl("key", 2).await;
+    let version = api.put("key", "lasting").await;
+    api.outlive(2).await;
+    api.put("key", "mistake").await;
+
+    let wire = Wire::connect(&server).await;
+    let start_ts = client.timestamp().await.unwrap().into_inner();
+
+    let mut prepare = PrepareFlashbackToVersionRequest::default();
+    prepare.set_version(version);
+    prepare.set_start_ts(start_ts);
+    assert_eq!(wire.call(prepare).await, Default::default());
+
+    let mut flashback = FlashbackToVersionRequest::default();
+    flashback.set_version(version);
+    flashback.set_start_ts(start_ts);
+    flashback.set_commit_ts(client.timestamp().await.unwrap().into_inner());
+    assert_eq!(wire.call(flashback).await, Default::default());
+
+    api.outlive(2).await;
+    assert_eq!(api.get("/v1/kv/key").await.body, "lasting");
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn restore_brings_back_keys_without_their_ttl() {
+    let (mut source, source_api) = start("").await;
+    let (mut target, target_api) = start("").await;
+
+    let home = tempfile::tempdir().unwrap();
+    let backup = home.path().join("backup").display().to_string();
+
+    success(&put_once(source_api).await);
+    ctl(&source, &format!("backup {backup}"));
+
+    // Its own records leave the target empty.
+    let headers = [("Idempotency-Key", "other")];
+    success(&target_api.send("DELETE /v1/kv/none", &headers, b"").await);
+    assert!(ctl(&target, &format!("restore {backup}")).contains("the checksum matches"));
+
+    let gateway = client::internal::Gateway(connect(&target, "").await);
+    let ts = gateway.0.timestamp().await.unwrap();
+    let snapshot = gateway.snapshot_with_reserved_keys(ts);
+    let pairs: Vec<client::Pair> = snapshot.scan(..).try_collect().await.unwrap();
+
+    // The restored key, and the target's own outcome with its deadline.
+    assert_eq!(pairs.len(), 3, "{pairs:?}");
+    assert_eq!(target_api.get("/v1/kv/low").await.body, "v");
+
+    source.stop().await.unwrap();
+    target.stop().await.unwrap();
+}
