@@ -34,6 +34,8 @@ pub(super) enum Content {
     Put(Value),
     /// A raw value with a TTL.
     Expiring(Value, Duration),
+    /// A transactional value that a server may delete from this timestamp on.
+    Until(Value, u64),
     Delete,
     /// A value that the transaction has read, and has locked or validated until its commit.
     Lock(Option<Value>),
@@ -124,6 +126,8 @@ pub(super) struct BrokenRead {
 pub(super) struct History {
     pub(super) writes: Vec<Write>,
     pub(super) wipes: Vec<Wipe>,
+    /// What has gone wrong with a write: a violation, unless the write may have committed in part.
+    pub(super) anomalies: Vec<(Write, String)>,
     pub(super) reads: Vec<Read>,
     pub(super) broken_reads: Vec<BrokenRead>,
     /// The periods whose acknowledged writes an unsafe recovery may have lost. The survivors have
@@ -158,6 +162,19 @@ impl History {
             }
         }
         shared
+    }
+
+    /// Returns the number of acknowledged transactional puts with a TTL.
+    pub(super) fn expiring_puts(&self) -> usize {
+        let applied = self
+            .writes
+            .iter()
+            .filter(|write| write.outcome == Outcome::Applied);
+        let contents = applied.flat_map(|write| &write.contents);
+
+        contents
+            .filter(|(_, content)| matches!(content, Content::Until(..)))
+            .count()
     }
 
     /// Returns the size of the values that the last read of each key has returned.

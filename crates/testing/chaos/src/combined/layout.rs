@@ -22,6 +22,8 @@ const FILLER_BYTES: usize = 4 << 20;
 /// Recurs in all values but the shortest, so that a search of the servers' files can find them.
 pub(super) const VALUE_MARKER: &[u8] = b"a-written-value";
 const MARKER_INTERVAL_BYTES: usize = 512;
+/// The counters of the HTTP API lie below all tables.
+pub(super) const COUNTER_PREFIX: &str = "counter/";
 /// A value starts with its serial number and its length.
 const HEADER_BYTES: usize = 8;
 /// The id of the keyspace `DEFAULT`, as it follows the mode in an API V2 key.

@@ -216,9 +216,11 @@ async fn run_seed(
     let restored_tables = world.history.lock().reads_from(operations::LOG_SOURCE);
     let http_reads = world.history.lock().reads_from(operations::HTTP_SOURCE);
     let grouped_writes = world.history.lock().shared_commits(Operation::Http);
+    let expiring_puts = world.history.lock().expiring_puts();
     run.log(&format!(
         "passed: {} values agree with the model, with {marks} marks of watches, {restored_tables} \
-         tables from logs, and over HTTP {http_reads} reads and {grouped_writes} grouped writes",
+         tables from logs, and over HTTP {http_reads} reads, {grouped_writes} grouped writes and \
+         {expiring_puts} with a TTL",
         precision.checked,
     ));
     Ok(SeedReport {

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::ensure;
 use test_cluster::binaries;
 
-use super::layout::{Api, KeyMode, Layout};
+use super::layout::{Api, COUNTER_PREFIX, KeyMode, Layout};
 use crate::cluster::Cluster;
 use crate::identity::Identity;
 
@@ -74,6 +74,8 @@ pub(super) fn enforce_roles(cluster: &Cluster, layout: &Layout) -> anyhow::Resul
         command.args(layout.api.keyspace_flag());
         run(command.args((mode == KeyMode::Raw).then_some("--raw")))
     };
+
+    grant(APPLICATION, "write", COUNTER_PREFIX, KeyMode::Txn)?;
 
     for table in layout.tables() {
         if table.mode == KeyMode::Txn {

@@ -98,6 +98,11 @@ pub(super) fn check(history: &History) -> anyhow::Result<Precision> {
         );
     }
 
+    let flashbacks = flashbacks_of(history);
+    for (write, description) in &history.anomalies {
+        ensure!(is_disturbed(write, history, &flashbacks), "{description}");
+    }
+
     check_versions_are_distinct(&models)?;
     let locked_reads = locked_reads(history);
 
@@ -342,6 +347,16 @@ impl<'a> KeyModel<'a> {
                     copied.insert(None);
                     copied.extend(self.versions.iter().filter_map(Version::value).map(Some));
                 }
+
+                // A key that is found unchanged is not written, and so keeps its TTL.
+                let keeps_ttl = |version: &Version<'_>| {
+                    matches!(version.content, Content::Until(..))
+                        && copied.contains(&version.value())
+                };
+                if self.versions.iter().any(keeps_ttl) {
+                    copied.insert(None);
+                }
+
                 has_grown |= copied.len() > self.versions[index].copied.len();
                 self.versions[index].copied = copied;
             }
@@ -377,7 +392,7 @@ impl<'a> KeyModel<'a> {
             };
 
             if !is_hidden && version.is_possible(ts, read) {
-                version.add_results(read, &mut allowed);
+                version.add_results(ts, read, &mut allowed);
             }
         }
         allowed
@@ -412,7 +427,9 @@ impl<'a> KeyModel<'a> {
 impl Version<'_> {
     fn value(&self) -> Option<Value> {
         match self.content {
-            Content::Put(value) | Content::Expiring(value, _) => Some(value),
+            Content::Put(value) | Content::Expiring(value, _) | Content::Until(value, _) => {
+                Some(value)
+            }
             Content::Delete | Content::Lock(_) | Content::CopyOf { .. } => None,
         }
     }
@@ -435,7 +452,7 @@ impl Version<'_> {
             && self.may_be_wiped_at > read.ended
     }
 
-    fn add_results(&self, read: Interval, allowed: &mut Allowed) {
+    fn add_results(&self, ts: u64, read: Interval, allowed: &mut Allowed) {
         // GC may have removed the older version that the pointer leads to.
         if self.may_be_skipped {
             allowed.insert(None);
@@ -443,6 +460,10 @@ impl Version<'_> {
 
         match self.content {
             Content::Put(value) => allowed.extend([Some(value)]),
+            Content::Until(value, deadline_ts) => {
+                allowed.insert(Some(value));
+                allowed.extend((ts >= deadline_ts).then_some(None));
+            }
             Content::Delete => allowed.extend([None]),
             Content::Lock(_) => unreachable!("a lock is no version"),
             Content::CopyOf { .. } => allowed.extend(&self.copied),

@@ -227,3 +227,30 @@ fn write_of_an_abandoned_history_is_gone_after_it() {
     assert_eq!(history.accepted(7, 30), [1, 2]);
     assert_eq!(history.accepted(10, 30), [1]);
 }
+
+#[test]
+fn expiry_comes_neither_early_nor_for_a_later_version() {
+    let mut history = History::default();
+    history.commit(1..=2, 10, Content::Until(value(1), 30));
+
+    assert_eq!(history.accepted(9, 29), [1]);
+    assert_eq!(history.accepted(9, 30), [ABSENT, 1]);
+
+    history.commit(3..=4, 20, put(2));
+    assert_eq!(history.accepted(9, 40), [2]);
+}
+
+#[test]
+fn anomaly_is_excused_only_by_what_may_tear_its_write() {
+    let mut history = History::default();
+    history.commit(3..=4, 10, put(1));
+    history
+        .anomalies
+        .push((history.writes[0].clone(), "two responses".to_owned()));
+
+    history.delete_range(1..=2);
+    assert!(check(&history).is_err());
+
+    history.delete_range(4..=5);
+    assert!(check(&history).is_ok());
+}

@@ -98,7 +98,9 @@ fn encode(world: &World, (key, content): &(Key, Content)) -> (KvPair, u64) {
     let (value, ttl) = match *content {
         Content::Put(value) => (value, 0),
         Content::Expiring(value, ttl) => (value, ttl.as_secs()),
-        Content::Delete | Content::Lock(_) | Content::CopyOf { .. } => return (pair, 0),
+        Content::Delete | Content::Until(..) | Content::Lock(_) | Content::CopyOf { .. } => {
+            return (pair, 0);
+        }
     };
     pair.set_value(layout.value(value));
     (pair, ttl)

@@ -17,7 +17,7 @@ use crate::combined::operations::{HTTP_SOURCE, Operation, application};
 use crate::combined::world::{Snapshot, World};
 
 /// The statuses that no fault explains.
-const STATUSES_OF_BAD_REQUESTS: [u16; 4] = [400, 403, 405, 413];
+const STATUSES_OF_BAD_REQUESTS: [u16; 5] = [400, 403, 405, 413, 422];
 const OUTCOME_UNKNOWN: u16 = 504;
 pub(super) const NOT_FOUND: u16 = 404;
 

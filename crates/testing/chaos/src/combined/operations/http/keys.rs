@@ -21,9 +21,9 @@ const TRANSACTION_KEYS_MAX: usize = 4;
 
 /// What a get has found.
 #[derive(Clone, Copy)]
-struct Stored {
+pub(super) struct Stored {
     /// 0 for an absent key.
-    version: u64,
+    pub(super) version: u64,
     value: Option<Value>,
 }
 
@@ -32,7 +32,7 @@ const ABSENT: Stored = Stored {
     value: None,
 };
 
-fn path_of(key: Key) -> String {
+pub(super) fn path_of(key: Key) -> String {
     format!("/v1/kv/{key}")
 }
 
@@ -70,7 +70,7 @@ impl Exchange<'_> {
     }
 
     /// Gets a key and records the result. The response does not name the timestamp of the read.
-    async fn get(&self, key: Key, rng: &mut StdRng) -> Option<Stored> {
+    pub(super) async fn get(&self, key: Key, rng: &mut StdRng) -> Option<Stored> {
         let stored = self.fetch(key, rng).await?;
 
         // The value was the latest from its version until the read, which is after the request.

@@ -7,6 +7,7 @@
 mod exchange;
 mod keys;
 mod ranges;
+mod records;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -21,17 +22,23 @@ enum Request {
     CompareAndSwap,
     Transaction,
     RangeTransaction,
+    RepeatedPut,
+    Counter,
+    Expiry,
     List,
     Watch,
 }
 
-/// A watch takes seconds, and so is rare.
-const REQUEST_WEIGHTS: [(Request, u32); 7] = [
+/// A watch and an expiry take seconds, and so are rare.
+const REQUEST_WEIGHTS: [(Request, u32); 10] = [
     (Request::Gets, 8),
     (Request::Writes, 6),
     (Request::CompareAndSwap, 6),
     (Request::Transaction, 7),
     (Request::RangeTransaction, 2),
+    (Request::RepeatedPut, 4),
+    (Request::Counter, 2),
+    (Request::Expiry, 2),
     (Request::List, 4),
     (Request::Watch, 1),
 ];
@@ -56,6 +63,9 @@ pub(super) async fn run(world: &World, rng: &mut StdRng) {
         Request::RangeTransaction => {
             exchange.take_span(&table.random_span(rng), rng).await;
         }
+        Request::RepeatedPut => exchange.put_repeatedly(table.random_key(rng), rng).await,
+        Request::Counter => exchange.count(rng).await,
+        Request::Expiry => exchange.put_and_outlive(table.random_key(rng), rng).await,
         Request::List => {
             exchange.list(&table.random_span(rng), None, rng).await;
         }
