@@ -11,6 +11,7 @@ mod failover;
 mod feed_latency;
 mod get_scaling;
 mod http_api;
+mod http_expiry;
 mod http_patterns;
 mod line;
 mod loads;
@@ -267,6 +268,11 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "http-queue",
         about: "CPU to read the head of a queue over HTTP after a million deletions",
         run: http_patterns::queue,
+    },
+    Scenario {
+        name: "http-expiry",
+        about: "how late 100,000 keys with a TTL are deleted, on three nodes",
+        run: http_expiry::expiry,
     },
     Scenario {
         name: "lock-memory",

@@ -27,6 +27,7 @@ fn every_load_produces_a_result() {
         "http-api",
         "http-fencing",
         "http-queue",
+        "http-expiry",
     ];
     for name in names {
         let lines =
