@@ -20,8 +20,9 @@ const SCENARIO: &str = "counts";
 type Workload = fn(&Rc<Tikv>) -> Load<'static>;
 
 /// With one request in flight, no timing decides how many share a message or a Raft round.
-const WORKLOADS: [(&str, Workload); 3] = [
+const WORKLOADS: [(&str, Workload); 4] = [
     ("KvGet", |tikv| loads::batched(tikv, 1, Batched::KvGet)),
+    ("KvScan", |tikv| loads::kv_scan(tikv, 1)),
     ("RawPut", |tikv| loads::batched(tikv, 1, Batched::RawPut)),
     ("prewrite and commit", |tikv| loads::txn(tikv, 1)),
 ];
