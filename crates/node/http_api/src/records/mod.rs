@@ -11,11 +11,12 @@ mod review;
 mod sweeper;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Transaction;
 use client::internal::ToolClient;
+use parking_lot::Mutex;
+use runtime::Instant;
 
 use self::deadline::Deadline;
 pub(crate) use self::deadline::{TTL_SECS_MAX, Ttl};
@@ -27,6 +28,9 @@ use crate::error::{Code, Result};
 
 /// An older store would show the records to clients, and copy them into backups.
 const REVISION_WITH_RESERVED_KEYS: u32 = 5;
+
+/// The stores are checked again after this time, because one may have been downgraded.
+const REVISION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The limits on the records of each caller.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +46,8 @@ pub(crate) struct Records {
     connection: Arc<ToolClient>,
     idempotency_ttl: Duration,
     quota: Quota,
-    are_stores_upgraded: AtomicBool,
+    /// When all stores were last found to have the revision.
+    revision_checked_at: Mutex<Option<Instant>>,
 }
 
 impl Records {
@@ -51,12 +56,13 @@ impl Records {
             connection,
             idempotency_ttl: limits.idempotency_ttl,
             quota: Quota::new(limits.quota_bytes),
-            are_stores_upgraded: AtomicBool::new(false),
+            revision_checked_at: Mutex::new(None),
         }
     }
 
-    async fn require_upgraded_stores(&self) -> Result<()> {
-        if self.are_stores_upgraded.load(Ordering::Relaxed) {
+    async fn require_upgraded_stores(&self, now: Instant) -> Result<()> {
+        let checked_at = *self.revision_checked_at.lock();
+        if checked_at.is_some_and(|time| now < time + REVISION_CHECK_INTERVAL) {
             return Ok(());
         }
 
@@ -67,7 +73,7 @@ impl Records {
             ));
         }
 
-        self.are_stores_upgraded.store(true, Ordering::Relaxed);
+        *self.revision_checked_at.lock() = Some(now);
         Ok(())
     }
 }
@@ -79,10 +85,10 @@ async fn put_record(
     value: Vec<u8>,
 ) -> Result<()> {
     let records = &call.keyspace.records;
-    records.require_upgraded_stores().await?;
+    let now = call.gateway().runtime().clock.now();
+    records.require_upgraded_stores(now).await?;
 
     let caller = call.authorizer.caller_names();
-    let now = call.gateway().runtime().clock.now();
     records.quota.take(caller, key.len() + value.len(), now)?;
 
     Ok(transaction.put(key, value).await?)

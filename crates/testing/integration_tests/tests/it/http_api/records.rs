@@ -1,24 +1,31 @@
 //! The API's own records are no data of users: nothing shows them, copies them or removes them.
 
+use std::time::Duration;
+
 use client::{Client, Scan, WatchEvent, WatchOptions};
 use futures::TryStreamExt as _;
 use kvproto::kvrpcpb::{
     DeleteRangeRequest, FlashbackToVersionRequest, PrepareFlashbackToVersionRequest,
 };
+use kvproto::pdpb::PutStoreRequest;
 use serde_json::json;
 use test_case::test_case;
-use test_cluster::{Response, TikvServer};
+use test_cluster::{PollPauses, Response, TikvServer, free_address};
+use test_tools::tier::time_limit;
+use tokio::time::Instant;
 use txn_types::internal::reserved;
 
 use super::watch::{next_commit, open};
 use super::{Api, assert_fails, ctl, start, success};
-use crate::wire::Wire;
+use crate::wire::{Wire, pd_client};
 
 /// It sorts above the records.
 const HIGH_KEY: &[u8] = b"\xff\xff\xff";
 const HIGH_PATH: &str = "%ff%ff%ff";
 
 const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
+
+const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start_with_one_region() -> (TikvServer, Api) {
     let builder = TikvServer::builder().with_api().one_region();
@@ -130,6 +137,51 @@ async fn request_cannot_name_a_record() {
             .send(&format!("{method} /v1/kv/{path}d"), &[], b"")
             .await;
         assert_fails(&response, 400, "invalid_request");
+    }
+    server.stop().await.unwrap();
+}
+
+/// Makes PD believe in a second store, with this revision of the protocol.
+async fn register_store(server: &TikvServer, revision: u32) {
+    let cluster_id = Wire::connect(server).await.ctx().cluster_id;
+
+    let mut request = PutStoreRequest::default();
+    request.mut_header().set_cluster_id(cluster_id);
+
+    let store = request.mut_store();
+    store.set_id(1_000_000);
+    store.set_address(free_address().to_string());
+    store.set_version(format!("8.5.5+raft.{revision}"));
+
+    let response = pd_client(server).put_store(&request).unwrap();
+    assert!(!response.get_header().has_error(), "{response:?}");
+}
+
+#[tokio::test]
+async fn no_record_is_written_beside_a_store_that_would_show_it() {
+    let (mut server, api) = start("").await;
+    let put_with_ttl = async || api.send("PUT /v1/kv/key?ttl=3600", &[], b"").await;
+
+    register_store(&server, 4).await;
+    assert_fails(&put_with_ttl().await, 503, "unavailable");
+
+    let headers = [("Idempotency-Key", "once")];
+    let response = api.send("PUT /v1/kv/key", &headers, b"").await;
+    assert_fails(&response, 503, "unavailable");
+
+    assert_fails(&api.get("/v1/kv/key").await, 404, "key_not_found");
+    api.put("plain", "").await;
+
+    register_store(&server, 5).await;
+    success(&put_with_ttl().await);
+
+    register_store(&server, 4).await;
+    let deadline = Instant::now() + time_limit(DOWNGRADE_TIMEOUT);
+    let mut pauses = PollPauses::start();
+
+    while put_with_ttl().await.status != 503 {
+        assert!(Instant::now() < deadline, "the downgrade went unnoticed");
+        pauses.pause().await;
     }
     server.stop().await.unwrap();
 }
