@@ -70,6 +70,13 @@ const NOTES: &[(&str, &str, Upstream)] = &[
         Upstream::Pd,
     ),
     ("tikv_api_errors_total", "errors", Upstream::None),
+    ("tikv_api_expiry_delay_seconds", "seconds", Upstream::None),
+    ("tikv_api_expiry_failures_total", "failures", Upstream::None),
+    (
+        "tikv_api_repeated_requests_total",
+        "requests",
+        Upstream::None,
+    ),
     (
         "tikv_api_request_duration_seconds",
         "seconds",
