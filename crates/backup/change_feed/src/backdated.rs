@@ -10,6 +10,7 @@ use engine_traits::Cf;
 use kv::Modify;
 use kvproto::raft_cmdpb::{RaftCmdRequest, Request};
 use txn_types::internal::hull;
+use txn_types::internal::reserved::is_encoded_reserved;
 use txn_types::{Key, KeyRange, TimeStamp, Write};
 
 /// A rollback writes an old record again, with a GC fence.
@@ -49,6 +50,11 @@ fn is_backdated(
         return false;
     }
 
+    // No feed has these keys, so its resolved timestamp passes their locks.
+    if is_encoded_reserved(put.get_key()) {
+        return false;
+    }
+
     Key::decode_ts_from(put.get_key()).is_ok_and(|commit_ts| {
         commit_ts <= closed_ts
             && Write::parse(put.get_value())
@@ -74,4 +80,32 @@ pub(crate) fn split_off(
     rest.requests
         .retain(|request| !is_backdated(request, closed_ts, &floor_of));
     Some((range, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use txn_types::WriteType;
+    use txn_types::internal::reserved;
+
+    use super::*;
+
+    #[test]
+    fn late_commit_of_a_reserved_key_is_not_backdated() {
+        let is_split_off = |key: &[u8]| {
+            let mut request = Request::default();
+            let put = request.mut_put();
+            put.set_cf(Cf::Write.name().to_owned());
+            put.set_key(Key::from_raw(key).append_ts(5.into()).into_encoded());
+            put.set_value(Write::new(WriteType::Put, 4.into(), None).to_bytes());
+
+            let mut command = RaftCmdRequest::default();
+            command.mut_requests().push(request);
+
+            let resolved_ts = TimeStamp::new(10);
+            split_off(&command, resolved_ts, |_| resolved_ts).is_some()
+        };
+
+        assert!(is_split_off(b"key"));
+        assert!(!is_split_off(reserved::PREFIX));
+    }
 }

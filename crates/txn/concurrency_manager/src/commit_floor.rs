@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use txn_types::internal::reserved::is_encoded_reserved;
 use txn_types::{Key, KeyRange, TimeStamp};
 
 /// The checkpoint of a log, and the keys to which it applies.
@@ -37,6 +38,11 @@ impl CommitFloor {
             return None;
         }
 
+        // No log has these keys, so its checkpoint passes their locks.
+        if is_encoded_reserved(key.as_encoded()) {
+            return None;
+        }
+
         let ranges = self.ranges.lock();
         let is_logged = ranges.iter().any(|range| range.contains(key.as_encoded()));
         (is_logged && commit_ts <= checkpoint()).then(|| checkpoint().next())
@@ -45,7 +51,21 @@ impl CommitFloor {
 
 #[cfg(test)]
 mod tests {
+    use txn_types::internal::reserved;
+
     use super::*;
+
+    #[test]
+    fn reserved_key_has_no_floor() {
+        let floor = CommitFloor::default();
+        floor.set(10.into(), &[KeyRange::default()]);
+
+        assert!(floor.above(5.into(), &Key::from_raw(b"a")).is_some());
+        assert_eq!(
+            floor.above(5.into(), &Key::from_raw(reserved::PREFIX)),
+            None
+        );
+    }
 
     #[test]
     fn floor_applies_to_the_keys_of_the_log_up_to_its_checkpoint() {

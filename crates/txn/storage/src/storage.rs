@@ -449,7 +449,7 @@ fn range_deletions(api_version: ApiVersion, start: &Key, end: &Key) -> Vec<Modif
     modifies
 }
 
-/// The deletion of locks has the range as it is.
+/// Returns the deletions of one range in each column family.
 fn deletions_of_part(api_version: ApiVersion, start: Key, end: Key) -> Vec<Modify> {
     let mut modifies = vec![
         Modify::DeleteRange(Cf::Lock, start.clone(), end.clone()),
