@@ -1,8 +1,10 @@
 //! The keys on which a caller has one role. They are keys as requests name them: not encoded, and
 //! with the prefix of their keyspace.
 
-use txn_types::KeyRange;
+use std::sync::LazyLock;
+
 use txn_types::internal::reserved;
+use txn_types::{Key, KeyRange};
 
 use crate::denial::Denial;
 use crate::grant::{Grant, KeyKind};
@@ -51,6 +53,23 @@ impl RangeSet {
 /// Returns whether the end bound `end` is at or below that of `range`.
 fn ends_within(end: &[u8], range: &KeyRange) -> bool {
     range.end.is_empty() || (!end.is_empty() && *end <= *range.end)
+}
+
+/// Returns whether a raw request for this range reaches the long values of reserved keys, as it
+/// does under API V1. Its handler may read the bounds in either order.
+fn reaches_reserved_values(start: &[u8], end: &[u8]) -> bool {
+    static STORED: LazyLock<KeyRange> = LazyLock::new(|| {
+        let KeyRange { start, end } = reserved::range_near(b"");
+        let [start, end] = [start, end].map(|bound| Key::from_raw(&bound).into_encoded());
+
+        KeyRange { start, end }
+    });
+
+    let range = match end.is_empty() || start <= end {
+        true => KeyRange::new(start, end),
+        false => KeyRange::new(end, start),
+    };
+    range.intersection(&STORED).is_some()
 }
 
 /// The raw and the transactional keys of one role.
@@ -112,7 +131,9 @@ impl Keys {
     #[must_use]
     pub fn contains(&self, kind: KeyKind, key: &[u8]) -> bool {
         // A reserved key may hold any value of its keyspace, or make a server delete any key there.
-        match reserved::is_reserved(key) {
+        let is_stored_form = kind == KeyKind::Raw && reserved::is_encoded_reserved(key);
+
+        match is_stored_form || reserved::is_reserved(key) {
             true => self.is_everything(),
             false => self.set(kind).contains(key),
         }
@@ -134,7 +155,9 @@ impl Keys {
 
     /// Fails unless the whole range is granted. An empty `end` is unbounded.
     pub fn check_range(&self, kind: KeyKind, start: &[u8], end: &[u8]) -> Result<(), Denial> {
-        if self.set(kind).covers(start, end) {
+        let is_reserved = || kind == KeyKind::Raw && reaches_reserved_values(start, end);
+
+        if self.set(kind).covers(start, end) && (!is_reserved() || self.is_everything()) {
             return Ok(());
         }
 
@@ -237,6 +260,25 @@ mod tests {
 
         assert!(!keys(None, &[b"\xff"]).contains(KeyKind::Txn, &key));
         assert!(keys(None, &[]).contains(KeyKind::Txn, &key));
+    }
+
+    #[test]
+    fn raw_prefix_does_not_reach_the_stored_form_of_a_reserved_key() {
+        let record = Key::from_raw(&[reserved::PREFIX, b"record"].concat()).into_encoded();
+
+        let mut granted = Keys::none(Role::Read);
+        granted.raw.insert(KeyRange::with_prefix(b"\xff"));
+        let covers =
+            |start: &[u8], end: &[u8]| granted.check_range(KeyKind::Raw, start, end).is_ok();
+
+        assert!(!granted.contains(KeyKind::Raw, &record));
+        assert!(!covers(b"\xff", b""));
+        assert!(!covers(b"\xff\xff\xff", b"\xff"));
+        assert!(covers(b"\xff", b"\xff\xff"));
+        assert!(covers(b"\xff\xff\xff", b""));
+
+        assert!(keys(None, &[]).contains(KeyKind::Raw, &record));
+        assert_eq!(keys(None, &[]).check_range(KeyKind::Raw, b"", b""), Ok(()));
     }
 
     /// Returns short keys of few bytes, so that they often share a prefix.
