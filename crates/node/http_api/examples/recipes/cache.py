@@ -3,13 +3,14 @@
 import json
 import sys
 import time
+from base64 import b64decode
 from collections.abc import Iterator
 from http.client import HTTPException
 from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
-from store import PAUSE_SECONDS, TRANSIENT_STATUSES, Json, Store
+from store import PAUSE_SECONDS, TRANSIENT_STATUSES, Json, RequestError, Store
 
 # After these errors some changes are gone.
 ERRORS_THAT_NEED_A_LIST = {"reset", "compacted", "backlog"}
@@ -19,6 +20,13 @@ GONE = 410
 SILENCE_SECONDS_MAX = 60
 
 
+def name_of(key: str | Json) -> str:
+    """A key that is not UTF-8 arrives as base64. Python keeps such bytes as surrogates."""
+    if isinstance(key, str):
+        return key
+    return b64decode(key["base64"]).decode(errors="surrogateescape")
+
+
 def load(store: Store, prefix: str) -> tuple[Json, str]:
     """Returns all pairs, and the timestamp of their snapshot."""
     parameters = {"prefix": prefix}
@@ -26,7 +34,7 @@ def load(store: Store, prefix: str) -> tuple[Json, str]:
 
     while True:
         page = store.page(parameters)
-        pairs.update((item["key"], item["value"]) for item in page["items"])
+        pairs.update((name_of(item["key"]), item["value"]) for item in page["items"])
 
         if page["next"] is None:
             return pairs, page["timestamp"]
@@ -65,15 +73,22 @@ def commits(store: Store, prefix: str, after: str) -> Iterator[list[Json]]:
 def states(store: Store, prefix: str) -> Iterator[Json]:
     """Each state is one that the keys have had together."""
     while True:
-        pairs, timestamp = load(store, prefix)
+        try:
+            pairs, timestamp = load(store, prefix)
+        except RequestError as error:
+            # The snapshot of the first page is gone.
+            if error.status == GONE:
+                continue
+            raise
+
         yield pairs
 
         for changes in commits(store, prefix, timestamp):
             for change in changes:
                 if change["value"] is None:
-                    pairs.pop(change["key"], None)
+                    pairs.pop(name_of(change["key"]), None)
                 else:
-                    pairs[change["key"]] = change["value"]
+                    pairs[name_of(change["key"])] = change["value"]
             yield pairs
 
 

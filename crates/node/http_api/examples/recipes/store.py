@@ -21,6 +21,14 @@ PAUSE_SECONDS = 0.1
 REQUEST_TIMEOUT_SECONDS = 40
 
 
+class RequestError(Exception):
+    """A response that a repeat would not change."""
+
+    def __init__(self, status: int, body: str) -> None:
+        super().__init__(body)
+        self.status = status
+
+
 @dataclass
 class Store:
     url: str
@@ -38,7 +46,7 @@ class Store:
                     return document
             except HTTPError as error:
                 if error.code not in TRANSIENT_STATUSES:
-                    raise RuntimeError(error.read().decode()) from error
+                    raise RequestError(error.code, error.read().decode()) from error
             except (OSError, HTTPException):
                 pass
             time.sleep(PAUSE_SECONDS)
