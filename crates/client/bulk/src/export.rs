@@ -2,9 +2,10 @@
 
 use client::{Pair, Pairs, Scan};
 use cluster_control::internal::gap_records;
+use futures::future::ready;
 use futures::{StreamExt as _, TryStreamExt as _};
 use runtime::Instant;
-use txn_types::internal::successor;
+use txn_types::internal::{reserved, successor};
 use txn_types::{KeyRange, TimeStamp};
 
 use crate::barrier::{Barrier, RESUME_TIME};
@@ -150,7 +151,7 @@ impl<'a> Selection<'a> {
             session,
             open: &|scan| match self.kind {
                 KeyKind::Txn => snapshot.scan(scan),
-                KeyKind::Raw => raw.scan(scan),
+                KeyKind::Raw => without_reserved_values(raw.scan(scan)),
             },
             hold_gc: &|| match self.kind {
                 KeyKind::Txn => barrier.hold(session, ts),
@@ -165,6 +166,13 @@ impl<'a> Selection<'a> {
         barrier.release(session);
         result
     }
+}
+
+/// Under API V1, a raw scan also finds the long values of the servers' own records.
+fn without_reserved_values(pairs: Pairs<'_>) -> Pairs<'_> {
+    let is_of_a_user = |(key, _): &Pair| ready(!reserved::is_encoded_reserved(key));
+
+    pairs.try_filter(is_of_a_user).boxed()
 }
 
 /// A scan that goes on behind its last pair after a failure.

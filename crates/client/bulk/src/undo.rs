@@ -6,10 +6,12 @@
 //!    Nothing has changed so far.
 //! 3. It writes the differences as a client does. So watches and the log see ordinary commits, and
 //!    the undo can itself be undone.
-//! 4. It reads the range again, and compares it with the past.
+//! 4. It reads the range again, and compares it with the past. Keys that it has left as they were
+//!    may have expired meanwhile.
 //!
 //! GC barriers keep the retained versions from step 1 on, so an interrupted undo can be repeated.
 
+use client::internal::Gateway;
 use client::{Pair, Ttl};
 use cluster_control::internal::Digest;
 use external_storage::sha256;
@@ -73,6 +75,8 @@ pub struct Undo<'a> {
     /// A deletion has an empty value. Any other has the expiry in 8 bytes, and then the value.
     differences: Sorted,
     past_digest: Digest,
+    /// The present of step 2.
+    compared_at: TimeStamp,
     /// `None` if the past comes from a log.
     preview_hold: Option<PreviewHold<'a>>,
     /// What it will do.
@@ -210,6 +214,7 @@ impl<'a> Planner<'a, '_> {
                     .finish()
                     .map_err(temporary_file_error)?,
                 past_digest: comparison.past_digest,
+                compared_at,
                 counts: comparison.counts,
                 preview_hold: None,
                 log_name: None,
@@ -391,28 +396,91 @@ impl<'a> Undo<'a> {
 
         self.write(&session, &selection, hold_gc)?;
 
+        let checked_at = session.timestamp()?;
         let mut found = Digest::default();
-        selection.export(session.timestamp()?, |key, value| {
+        selection.export(checked_at, |key, value| {
             found.add_pair(key, value, 0);
             Result::<()>::Ok(())
         })?;
 
-        // A raw key may have expired since, which only a new comparison can tell.
-        let is_equal = found == self.past_digest
-            || (selection.kind == KeyKind::Raw
-                && Undo::prepare(self.cluster, self.options)?
-                    .counts
-                    .differences()
-                    == 0);
-
-        if !is_equal {
-            let text =
-                "the range still differs from that time: a client has written to it meanwhile";
-            return Err(Error::Mismatch(text.to_owned()));
+        if found != self.past_digest {
+            self.require_only_expiries(&session, &selection, found, checked_at)?;
         }
 
         barrier.release(&session);
         Ok(())
+    }
+
+    /// Fails unless expired keys are the whole difference between the past and `found`.
+    fn require_only_expiries(
+        &self,
+        session: &Session<'_>,
+        selection: &Selection<'_>,
+        mut found: Digest,
+        checked_at: TimeStamp,
+    ) -> Result<()> {
+        let mismatch = |cause: &str| {
+            Error::Mismatch(format!("the range still differs from that time: {cause}"))
+        };
+
+        let is_explained = match selection.kind {
+            // Only a new comparison can tell.
+            KeyKind::Raw => {
+                Undo::prepare(self.cluster, self.options)?
+                    .counts
+                    .differences()
+                    == 0
+            }
+            KeyKind::Txn => {
+                let expired = self.expired_pairs(session, selection, checked_at);
+
+                found.add(expired.map_err(|error| {
+                    mismatch(&format!(
+                        "a client has written to it meanwhile, or keys have expired (failed to \
+                         read their deadlines: {error})"
+                    ))
+                })?);
+                found == self.past_digest
+            }
+        };
+
+        match is_explained {
+            true => Ok(()),
+            false => Err(mismatch("a client has written to it meanwhile")),
+        }
+    }
+
+    /// Returns the digest of the pairs that the undo has kept, and that have expired since.
+    fn expired_pairs(
+        &self,
+        session: &Session<'_>,
+        selection: &Selection<'_>,
+        checked_at: TimeStamp,
+    ) -> Result<Digest> {
+        let gateway = Gateway(session.client().in_keyspace(selection.keyspace_id));
+
+        let search = || gateway.keys_expired_between(selection.range, self.compared_at, checked_at);
+        let mut keys = session.retry(|| session.wait_for(RESUME_TIME, search()))?;
+
+        self.differences.for_each(|written_key, _| {
+            keys.remove(written_key);
+            Ok(())
+        })?;
+
+        let mut digest = Digest::default();
+        for key in keys {
+            let stored = session.retry(|| session.wait(gateway.get(&key, self.compared_at)))?;
+
+            if let Some(stored) = stored {
+                digest.add_pair(&key, &stored.value, 0);
+            }
+        }
+
+        if digest.pairs > 0 {
+            let text = format!("{} keys with a TTL have expired meanwhile", digest.pairs);
+            session.monitor().notice(&text);
+        }
+        Ok(digest)
     }
 
     /// Returns a name that only a repetition of this undo has.

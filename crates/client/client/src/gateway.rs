@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use txn_types::{KeyRange, TimeStamp};
 
+use crate::passed_locks::PassedLocks;
 use crate::snapshot::Versioned;
 use crate::{
     Client, Error, KeySpan, Pair, Result, Snapshot, Transaction, TransactionOptions, Watch,
@@ -65,6 +66,15 @@ impl Gateway {
     pub fn snapshot_with_reserved_keys(&self, ts: TimeStamp) -> Snapshot {
         let mut snapshot = Snapshot::new(self.0.clone(), ts);
         snapshot.scans_reserved_keys = true;
+        snapshot
+    }
+
+    /// Like [`Gateway::snapshot_with_reserved_keys`], but its scans leave out each locked key,
+    /// and add its lock to `passed_locks`.
+    #[must_use]
+    pub fn snapshot_passing_locks(&self, ts: TimeStamp, passed_locks: &PassedLocks) -> Snapshot {
+        let mut snapshot = self.snapshot_with_reserved_keys(ts);
+        snapshot.passed_locks = Some(passed_locks.clone());
         snapshot
     }
 

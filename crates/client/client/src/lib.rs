@@ -6,6 +6,7 @@ mod background;
 mod batches;
 mod client;
 mod config;
+mod deadline;
 mod error;
 mod gateway;
 mod group_commit;
@@ -14,6 +15,7 @@ mod keyspace;
 mod lock_collector;
 mod lock_resolver;
 mod message;
+mod passed_locks;
 mod raw;
 mod region_cache;
 mod router;
@@ -42,6 +44,7 @@ pub mod internal {
     pub use security::internal::REJECTION_WORDS;
 
     pub use crate::client::over_transport;
+    pub use crate::deadline::Deadline;
     pub use crate::gateway::Gateway;
     pub use crate::group_commit::GroupCommitter;
     pub use crate::grpc::{PD_BACKOFF_MAX, call_unary};
@@ -50,6 +53,7 @@ pub mod internal {
     };
     pub use crate::lock_resolver::Remaining;
     pub use crate::message::{Request, Response};
+    pub use crate::passed_locks::PassedLocks;
     pub use crate::snapshot::Versioned;
     pub use crate::time_spec::{InvalidTime, TimeSpec};
     pub use crate::tool::{KeyForm, Located, Resolution, ToolClient, resolve_lock};

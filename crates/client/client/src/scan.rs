@@ -110,8 +110,10 @@ impl<'a> Pager<'a> {
         let (stored, covered) = self.fetch(&unread).await?;
         self.unread = self.beyond(&covered, unread);
 
+        // Only a scan that passes locks has pairs with an error.
         let mut page: Vec<Pair> = stored
             .into_iter()
+            .filter(|pair| !pair.has_error())
             .map(|pair| (pair.key, pair.value))
             .collect();
         if let Source::Snapshot(_, Some(writes)) = self.source {
@@ -217,7 +219,12 @@ impl<'a> Pager<'a> {
 
         let mut sent = router.send(route, request, attempts).await?;
         if let Sent::Served(response) = &mut sent {
-            let locks = locks_in(response.error.take(), &mut response.pairs)?;
+            let pairs: &mut [KvPair] = match &reader.snapshot.passed_locks {
+                Some(passed_locks) if passed_locks.collect(&mut response.pairs) => &mut [],
+                _ => &mut response.pairs,
+            };
+
+            let locks = locks_in(response.error.take(), pairs)?;
             if !locks.is_empty() {
                 reader.resolve_or_wait(locks, attempts).await?;
                 return Ok(Sent::Retry);

@@ -10,6 +10,7 @@ use txn_types::internal::set_read_limit;
 use crate::attempts::Attempts;
 use crate::batches::concurrently;
 use crate::lock_resolver::rejected;
+use crate::passed_locks::PassedLocks;
 use crate::scan::{self, Source};
 use crate::{Client, Error, Pairs, Result, Scan};
 
@@ -51,6 +52,8 @@ pub struct Snapshot {
     /// The start timestamp of the prewritten transaction whose reads it validates.
     pub(crate) validates: Option<TimeStamp>,
     pub(crate) scans_reserved_keys: bool,
+    /// If it is set, scans leave locked keys out, and put their locks here.
+    pub(crate) passed_locks: Option<PassedLocks>,
 }
 
 impl Snapshot {
@@ -62,6 +65,7 @@ impl Snapshot {
             pair_bytes_max: None,
             validates: None,
             scans_reserved_keys: false,
+            passed_locks: None,
         }
     }
 

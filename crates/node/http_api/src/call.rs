@@ -1,6 +1,7 @@
 //! A request as its handler gets it, and the check of the caller's role.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use access::internal::{KeyKind, Need, Role, Roles};
 use axum::http::HeaderMap;
@@ -27,6 +28,8 @@ pub(crate) struct Call {
     /// For a response that has values.
     pub(crate) memory: MemoryBudget,
     pub(crate) share: Option<Arc<Share>>,
+    /// Whether the caller's quota of records has admitted it.
+    pub(crate) is_within_quota: AtomicBool,
 }
 
 impl Call {

@@ -117,6 +117,7 @@ impl Api {
             body,
             memory,
             share,
+            is_within_quota: false.into(),
         };
 
         // With boxes, a get does not allocate and move the large future of a transaction.

@@ -71,26 +71,14 @@ impl<'a> Destination<'a> {
             session.require_empty(self.keys, &[range], skips_txn_values)?;
         }
 
-        let ts = session.timestamp()?;
-        let barrier = Barrier::new(session, format!("tikv-ctl-import-{ts}"), self.keyspace_id);
+        let began_at = session.timestamp()?;
+        let barrier_id = format!("tikv-ctl-import-{began_at}");
+        let barrier = Barrier::new(session, barrier_id, self.keyspace_id);
 
         // The checksum of an earlier version reads the changes after the timestamp before.
-        let renew = || barrier.hold(session, TimeStamp::new(ts.into_inner() - 1));
-        let load = Load {
-            session,
-            keys: self.keys,
-            runs,
-            ts,
-            others: match self.overwrites || self.keys.have_versions() {
-                true => OtherKeys::beside(self.keys),
-                false => OtherKeys::None,
-            },
-            renew: &renew,
-        };
+        let renew = || barrier.hold(session, TimeStamp::new(began_at.into_inner() - 1));
 
-        let check = renew()
-            .and_then(|()| load.ingest())
-            .and_then(|()| load.check());
+        let check = renew().and_then(|()| self.load_until_equal(runs, began_at, &renew));
         barrier.release(session);
 
         let mut totals = Totals::default();
@@ -102,15 +90,71 @@ impl<'a> Destination<'a> {
             check: check?,
         })
     }
+
+    /// An old version may expire above the timestamp of the import, and so hide the imported one.
+    /// That cannot happen again once the imported version is there, so two loads are enough.
+    fn load_until_equal(
+        &self,
+        runs: &[impl Run],
+        mut ts: TimeStamp,
+        renew: &Renew<'_>,
+    ) -> Result<Check> {
+        let mut pending = Vec::from_iter(runs);
+        let mut may_repeat = self.overwrites && self.keys.kind == KeyKind::Txn;
+        let mut check = Check::default();
+
+        loop {
+            let load = Load {
+                session: &self.session,
+                keys: self.keys,
+                runs: &pending,
+                ts,
+                others: match self.overwrites || self.keys.have_versions() {
+                    true => OtherKeys::beside(self.keys),
+                    false => OtherKeys::None,
+                },
+                keeps_runs: may_repeat,
+                renew,
+            };
+            load.ingest()?;
+
+            let mut different = Vec::new();
+            for (run, verdict) in pending.iter().zip(load.compare()?) {
+                match verdict {
+                    Verdict::Equal => {}
+                    Verdict::Unproven(caveat) => check.add(caveat),
+                    Verdict::Different(_) if may_repeat => different.push(*run),
+                    Verdict::Different(difference) => {
+                        return Err(mismatch(self.keys, &run.summary().range(), &difference));
+                    }
+                }
+            }
+
+            if different.is_empty() {
+                return Ok(check);
+            }
+            let warning = format!(
+                "{} ranges have changed during the import; loading them again",
+                different.len()
+            );
+            self.session.monitor().warn(&warning);
+
+            pending = different;
+            may_repeat = false;
+            ts = self.session.timestamp()?;
+        }
+    }
 }
 
 /// Loads sorted runs.
 struct Load<'a, R> {
     session: &'a Session<'a>,
     keys: Keys,
-    runs: &'a [R],
+    runs: &'a [&'a R],
     ts: TimeStamp,
     others: OtherKeys,
+    /// Whether a later load may read them again.
+    keeps_runs: bool,
     renew: &'a Renew<'a>,
 }
 
@@ -130,10 +174,12 @@ impl<R: Run> Load<'_, R> {
                 loader.load(
                     self.keys,
                     &run.summary().range(),
-                    &|channel, identity, range| self.stage(channel, identity, run, range),
+                    &|channel, identity, range| self.stage(channel, identity, *run, range),
                 )?;
 
-                run.release();
+                if !self.keeps_runs {
+                    run.release();
+                }
                 bytes.fetch_add(run.summary().totals.bytes, Ordering::Relaxed);
                 Ok(())
             })?;
@@ -142,25 +188,14 @@ impl<R: Run> Load<'_, R> {
         Ok(())
     }
 
-    fn check(&self) -> Result<Check> {
+    /// Returns a verdict for each run.
+    fn compare(&self) -> Result<Vec<Verdict>> {
         let ranges: Vec<KeyRange> = self.runs.iter().map(|run| run.summary().range()).collect();
 
-        let verdicts = match self.session.cluster.computes_digests() {
-            true => self.compare_digests(&ranges)?,
-            false => self.compare_totals(&ranges)?,
-        };
-
-        let mut check = Check::default();
-        for (range, verdict) in ranges.iter().zip(verdicts) {
-            match verdict {
-                Verdict::Equal => {}
-                Verdict::Unproven(caveat) => check.add(caveat),
-                Verdict::Different(difference) => {
-                    return Err(mismatch(self.keys, range, &difference));
-                }
-            }
+        match self.session.cluster.computes_digests() {
+            true => self.compare_digests(&ranges),
+            false => self.compare_totals(&ranges),
         }
-        Ok(check)
     }
 
     fn compare_digests(&self, ranges: &[KeyRange]) -> Result<Vec<Verdict>> {

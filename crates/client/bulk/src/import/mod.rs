@@ -85,7 +85,8 @@ impl<'a> Import<'a> {
     }
 
     /// Loads the pairs. They get one timestamp, but regions are loaded one by one. No transaction
-    /// may use the range meanwhile.
+    /// may use the range meanwhile. Where an overwritten key has expired during the load, its range
+    /// is loaded again with a later timestamp.
     ///
     /// # Errors
     ///

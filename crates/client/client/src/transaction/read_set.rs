@@ -35,6 +35,7 @@ const KEY_OVERHEAD_BYTES: usize = 1 << 10;
 pub struct ReadSet {
     keys: BTreeMap<Vec<u8>, KeyRead>,
     ranges: Vec<RangeRead>,
+    validates_written_keys: bool,
 }
 
 #[derive(Debug)]
@@ -67,6 +68,12 @@ impl ReadSet {
         self.ranges.push(RangeRead { span, keys });
     }
 
+    /// Also validates the keys that the transaction writes. A prewrite misses a version that was
+    /// ingested after the read, if its timestamp lies below the transaction's start.
+    pub fn validate_written_keys(&mut self) {
+        self.validates_written_keys = true;
+    }
+
     /// Lets `transaction` commit only if these reads have the same results at its commit timestamp.
     /// Otherwise its commit fails with [`Error::Conflict`].
     pub fn bind(self, transaction: &mut Transaction) {
@@ -78,7 +85,9 @@ impl ReadSet {
     }
 
     pub(super) fn forget_keys(&mut self, is_written: impl Fn(&[u8]) -> bool) {
-        self.keys.retain(|key, _| !is_written(key));
+        if !self.validates_written_keys {
+            self.keys.retain(|key, _| !is_written(key));
+        }
     }
 
     /// Repeats the reads at `snapshot`, which has no write of the transaction itself.

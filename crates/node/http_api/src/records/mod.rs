@@ -11,14 +11,15 @@ mod review;
 mod sweeper;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::Transaction;
-use client::internal::ToolClient;
+use client::internal::{Deadline, ToolClient};
 use parking_lot::Mutex;
 use runtime::Instant;
 
-use self::deadline::Deadline;
+use self::deadline::first_record_key;
 pub(crate) use self::deadline::{TTL_SECS_MAX, Ttl};
 pub(crate) use self::outcome::{IDEMPOTENCY_KEY, transact_once};
 use self::quota::Quota;
@@ -89,7 +90,14 @@ async fn put_record(
     records.require_upgraded_stores(now).await?;
 
     let caller = call.authorizer.caller_names();
-    records.quota.take(caller, key.len() + value.len(), now)?;
+
+    // Only its first record can fail a request. Otherwise that one would use up each refill, and no
+    // request with two records would succeed.
+    if !call.is_within_quota.load(Ordering::Relaxed) {
+        records.quota.check(caller, now)?;
+        call.is_within_quota.store(true, Ordering::Relaxed);
+    }
+    records.quota.charge(caller, key.len() + value.len(), now);
 
     Ok(transaction.put(key, value).await?)
 }
@@ -104,7 +112,7 @@ pub(crate) async fn expire_after(
     let now_ms = call.gateway().runtime().clock.unix_millis();
     let deadline = Deadline::new(key, ttl, now_ms);
 
-    let record_key = deadline.first_record_key(transaction.start_timestamp());
+    let record_key = first_record_key(&deadline, transaction.start_timestamp());
     put_record(call, transaction, record_key, deadline.encode()).await?;
 
     call.keyspace.deadlines.activate();

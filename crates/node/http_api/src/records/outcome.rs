@@ -39,7 +39,7 @@ const RECORDED_ERRORS: [Code; 5] = [
     Code::TooLarge,
 ];
 
-/// What a transaction has to say about its request.
+/// The outcome of a request: that of this attempt, or that of an earlier one with its version.
 enum Found<T> {
     New(Result<T>),
     Recorded(Result<T>, TimeStamp),

@@ -27,21 +27,26 @@ impl Quota {
         }
     }
 
-    /// Fails if the bucket is empty. Otherwise it may be overdrawn, so any record fits in time.
-    pub(super) fn take(&self, caller: &[String], bytes: usize, now: Instant) -> Result<()> {
-        let mut buckets = self.full_at.lock();
-        let full_at = buckets.entry(caller.to_vec()).or_insert(now);
+    /// Fails if the bucket is empty.
+    pub(super) fn check(&self, caller: &[String], now: Instant) -> Result<()> {
+        let full_at = self.full_at.lock().get(caller).copied();
 
-        if *full_at >= now + PERIOD {
+        if full_at.is_some_and(|time| time >= now + PERIOD) {
             return Err(Code::TooManyRequests.because(
                 "this caller writes too much with a ttl or an Idempotency-Key; the limit is \
                  api.record-quota",
             ));
         }
+        Ok(())
+    }
+
+    /// It may overdraw the bucket, so any request fits in time.
+    pub(super) fn charge(&self, caller: &[String], bytes: usize, now: Instant) {
+        let mut buckets = self.full_at.lock();
+        let full_at = buckets.entry(caller.to_vec()).or_insert(now);
 
         let refill_time = PERIOD.mul_f64(bytes as f64 / self.bytes_per_period as f64);
         *full_at = now.max(*full_at) + refill_time;
-        Ok(())
     }
 }
 
@@ -55,7 +60,12 @@ mod tests {
     fn caller_waits_for_its_own_bucket_to_refill() {
         let start = Stepper::new(1).runtime().clock.now();
         let quota = Quota::new(1000);
-        let take = |name: &str, bytes, now| quota.take(&[name.to_owned()], bytes, now).is_ok();
+        let take = |name: &str, bytes, now| {
+            let caller = [name.to_owned()];
+            let checked = quota.check(&caller, now);
+
+            checked.map(|()| quota.charge(&caller, bytes, now)).is_ok()
+        };
 
         assert!(take("busy", 750, start));
         assert!(take("busy", 750, start));

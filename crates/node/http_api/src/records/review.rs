@@ -5,15 +5,17 @@
 //!    the record again for a later review.
 //! 3. It commits like any transaction. A write of the key since the snapshot is a conflict, so it
 //!    never deletes a later version. So is another server's review of the same record.
+//! 4. Before the commit it reads the expired keys again, in case an import or a restore has
+//!    ingested them. An ingest after that finds the deletion in its own check, and is repeated.
 
 use std::collections::BTreeMap;
 
 use client::Transaction;
-use client::internal::Gateway;
+use client::internal::{Deadline, Gateway, ReadSet};
 use txn_types::TimeStamp;
 use txn_types::internal::reserved;
 
-use super::deadline::Deadline;
+use super::deadline::{next_record_key, postponed_record_key};
 use crate::batch_reader::BatchReader;
 use crate::error::Result;
 use crate::metrics;
@@ -23,6 +25,12 @@ use crate::metrics;
 pub(super) enum Competition {
     None,
     Seen,
+}
+
+/// The value of a key, without its bytes.
+struct Stored {
+    version: TimeStamp,
+    value_bytes: usize,
 }
 
 /// Returns the time by which keys expire. Timestamps run seconds ahead after PD's leader changes,
@@ -40,27 +48,38 @@ pub(super) async fn review(
     let now_ms = time_at(gateway, ts);
 
     let deadlines = take_records(gateway, &mut transaction, record_keys).await?;
-    let versions = versions_of(gateway, &deadlines, ts).await?;
+    let stored_keys = read_keys(gateway, &deadlines, ts).await?;
+
+    let mut read_set = ReadSet::default();
+    read_set.validate_written_keys();
 
     let mut expired = Vec::new();
     for deadline in &deadlines {
-        if versions.get(&deadline.key) != Some(&deadline.version) {
+        let stored = stored_keys.get(&deadline.key);
+        let Some(stored) = stored.filter(|stored| stored.version == deadline.version) else {
             continue;
-        }
+        };
 
         if deadline.expires_at_ms() <= now_ms {
             transaction.delete(&deadline.key).await?;
-            expired.push(deadline);
+
+            // An outcome is no data of users, so nothing ingests it.
+            if !reserved::is_reserved(&deadline.key) {
+                read_set.add_key(&deadline.key, Some(stored.version), stored.value_bytes);
+                expired.push(deadline);
+            }
         } else {
-            let record_key = deadline.next_record_key(now_ms);
+            let record_key = next_record_key(deadline, now_ms);
             transaction.put(record_key, deadline.encode()).await?;
         }
     }
 
+    read_set.bind(&mut transaction);
     if let Some(commit_ts) = transaction.commit().await? {
         observe_delays(&expired, commit_ts);
     }
 
+    // The scan of the queue has just found these records, so another server has taken the rest.
     match deadlines.len() == record_keys.len() {
         true => Ok(Competition::None),
         false => Ok(Competition::Seen),
@@ -73,7 +92,7 @@ pub(super) async fn postpone(gateway: &Gateway, record_keys: &[Vec<u8>]) -> Resu
     let now_ms = time_at(gateway, transaction.start_timestamp());
 
     for deadline in take_records(gateway, &mut transaction, record_keys).await? {
-        let record_key = deadline.postponed_record_key(now_ms);
+        let record_key = postponed_record_key(&deadline, now_ms);
         transaction.put(record_key, deadline.encode()).await?;
     }
 
@@ -103,35 +122,36 @@ async fn take_records(
     Ok(deadlines)
 }
 
-/// Returns the version of each key that has a value.
-async fn versions_of(
+/// Returns those keys of `deadlines` that have a value.
+async fn read_keys(
     gateway: &Gateway,
     deadlines: &[Deadline],
     ts: TimeStamp,
-) -> Result<BTreeMap<Vec<u8>, TimeStamp>> {
+) -> Result<BTreeMap<Vec<u8>, Stored>> {
     let mut keys = Vec::from_iter(deadlines.iter().map(|deadline| deadline.key.as_slice()));
     keys.sort_unstable();
     keys.dedup();
 
     let mut reader = BatchReader::new(gateway, &keys, ts);
-    let mut versions = BTreeMap::new();
+    let mut stored_keys = BTreeMap::new();
     loop {
         let batch = reader.next_batch().await?;
         if batch.is_empty() {
-            return Ok(versions);
+            return Ok(stored_keys);
         }
 
-        let items = batch.into_iter().filter_map(|(_, item)| item);
-        versions.extend(items.map(|item| (item.key.0, item.version.0)));
+        for item in batch.into_iter().filter_map(|(_, item)| item) {
+            let stored = Stored {
+                version: item.version.0,
+                value_bytes: item.value.0.len(),
+            };
+            stored_keys.insert(item.key.0, stored);
+        }
     }
 }
 
 fn observe_delays(expired: &[&Deadline], commit_ts: TimeStamp) {
     for deadline in expired {
-        if reserved::is_reserved(&deadline.key) {
-            continue;
-        }
-
         let delay_ms = commit_ts.physical() - deadline.expires_at_ms();
         metrics::EXPIRY_DELAY_SECONDS.observe(delay_ms as f64 / 1000.0);
     }

@@ -8,21 +8,24 @@
 //!
 //! A key that is locked or unavailable must not hold up the others. The records of a batch that has
 //! failed are reviewed one by one, and one that fails again moves back in the queue.
+//!
+//! A record is itself locked while its put waits for such a key. So scans of the queue pass locks,
+//! and a loop beside the sweeps releases those of ended transactions.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::Scan;
-use client::internal::Gateway;
+use client::internal::{Deadline, Gateway, PassedLocks};
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, select};
 use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use runtime::{Instant, Runtime};
 
-use super::deadline::due_at;
 use super::review::{Competition, postpone, review, time_at};
 use crate::error::{Code, Result};
 use crate::keyspaces::Keyspaces;
@@ -48,6 +51,7 @@ const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// The deadlines of one keyspace.
 pub(crate) struct DeadlineQueue {
     gateway: Gateway,
+    locked_records: PassedLocks,
     /// `None` while the sweeper does not have the queue.
     active_until: Mutex<Option<Instant>>,
     activations: UnboundedSender<Arc<DeadlineQueue>>,
@@ -80,6 +84,7 @@ impl Sweeper {
     pub(crate) fn queue_of(&self, gateway: Gateway) -> Arc<DeadlineQueue> {
         Arc::new(DeadlineQueue {
             gateway,
+            locked_records: PassedLocks::default(),
             active_until: Mutex::new(None),
             activations: self.sender.clone(),
         })
@@ -88,7 +93,7 @@ impl Sweeper {
     /// Runs until it is dropped.
     pub(crate) async fn run(&self, keyspaces: &Keyspaces) {
         let activations = self.receiver.lock().take().expect("it runs only once");
-        let sweeps = activations.for_each_concurrent(None, DeadlineQueue::sweep_while_active);
+        let sweeps = activations.for_each_concurrent(None, DeadlineQueue::run_while_active);
 
         let surveys = async {
             loop {
@@ -107,7 +112,8 @@ async fn survey(keyspaces: &Keyspaces) -> Result<()> {
         let queue = &keyspace.deadlines;
         let near_records = note_failure(queue.due_within(SURVEY_HORIZON_MS, 1).await);
 
-        if near_records.is_some_and(|records| !records.is_empty()) {
+        let has_near_record = near_records.is_some_and(|records| !records.is_empty());
+        if has_near_record || !queue.locked_records.is_empty() {
             queue.activate();
         }
         timer.sleep(SURVEY_PAUSE_PER_KEYSPACE).await;
@@ -135,8 +141,9 @@ impl DeadlineQueue {
 
     pub(super) fn activate(self: &Arc<Self>) {
         let until = self.runtime().clock.now() + ACTIVE_TIME;
+        let was_active = self.active_until.lock().replace(until).is_some();
 
-        if self.active_until.lock().replace(until).is_none() {
+        if !was_active {
             // The sweeper is gone while the server stops.
             let _ = self.activations.unbounded_send(self.clone());
         }
@@ -150,7 +157,23 @@ impl DeadlineQueue {
         active_until.take_if(|until| *until <= now).is_some()
     }
 
-    async fn sweep_while_active(self: Arc<Self>) {
+    async fn run_while_active(self: Arc<Self>) {
+        select(pin!(self.sweep_while_active()), pin!(self.resolve_locks())).await;
+    }
+
+    async fn resolve_locks(&self) {
+        let timer = &self.runtime().timer;
+
+        loop {
+            // The next scan finds the locks that remain.
+            let resolution = self.locked_records.resolve(&self.gateway.0);
+            let _ = timer.timeout(REVIEW_TIMEOUT, resolution).await;
+
+            timer.sleep(SWEEP_INTERVAL).await;
+        }
+    }
+
+    async fn sweep_while_active(&self) {
         let mut suspects = BTreeSet::new();
 
         loop {
@@ -167,12 +190,14 @@ impl DeadlineQueue {
         }
     }
 
-    /// Returns the keys of the first records whose review is due within `horizon_ms`.
+    /// Returns the keys of the first unlocked records whose review is due within `horizon_ms`.
     async fn due_within(&self, horizon_ms: u64, limit: usize) -> Result<Vec<Vec<u8>>> {
         let ts = self.gateway.0.timestamp().await?;
-        let span = due_at(time_at(&self.gateway, ts) + horizon_ms);
+        let span = Deadline::due_at(time_at(&self.gateway, ts) + horizon_ms);
 
-        let snapshot = self.gateway.snapshot_with_reserved_keys(ts);
+        let snapshot = self
+            .gateway
+            .snapshot_passing_locks(ts, &self.locked_records);
         let pairs = snapshot.scan(Scan::from(span).keys_only().limit(limit));
         Ok(pairs.map_ok(|(key, _)| key).try_collect().await?)
     }
@@ -185,13 +210,13 @@ impl DeadlineQueue {
             _ => NextSweep::AfterInterval,
         };
 
-        let (singles, others): (Vec<_>, Vec<_>) =
+        let (retried, others): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|key| suspects.contains(key));
         suspects.clear();
 
         let batches = others.chunks(BATCH_RECORDS);
         let batch_reviews = join_all(batches.clone().map(|batch| self.review_batch(batch)));
-        let (outcomes, ()) = join(batch_reviews, self.review_each(singles)).await;
+        let (outcomes, ()) = join(batch_reviews, self.review_each(retried)).await;
 
         for (batch, outcome) in batches.zip(outcomes) {
             match note_failure(outcome) {
@@ -230,7 +255,7 @@ impl DeadlineQueue {
         }
 
         for batch in failed.chunks(BATCH_RECORDS) {
-            note_failure(postpone(&self.gateway, batch).await);
+            note_failure(self.in_time(postpone(&self.gateway, batch)).await);
         }
     }
 

@@ -60,8 +60,9 @@ pub(crate) async fn txn(mut call: Call) -> Result<Response> {
     let attempt = async |transaction: &mut Transaction| run(&request, &call, transaction).await;
 
     // A proxy may add an idempotency key to every request. One that cannot write needs none.
+    let no_path_key = &[];
     let (mut response, commit_ts) = match role {
-        Role::Write => transact_once(&call, &[], attempt).await?,
+        Role::Write => transact_once(&call, no_path_key, attempt).await?,
         _ => call.gateway().transact(attempt).await?,
     };
 

@@ -103,6 +103,28 @@ fn transaction_that_writes_its_read_key_commits_in_one_phase() {
     assert_eq!(*names.lock(), ["Get", "Prewrite"]);
 }
 
+/// An ingest below the start of the transaction makes its read outdated in the same way.
+#[test]
+fn written_key_is_validated_on_request() {
+    let world = World::new(1, &[]);
+    let client = world.client();
+    world.run(put_all(&client, &["key"], "ingested"));
+
+    let mut read_set = ReadSet::default();
+    read_set.validate_written_keys();
+    read_set.add_key(b"key", Some(TimeStamp::new(1)), 0);
+
+    let mut transaction = world.run(client.begin()).unwrap();
+    world.run(transaction.delete("key")).unwrap();
+    read_set.bind(&mut transaction);
+
+    assert!(has_conflict(&world.run(transaction.commit())));
+    assert_eq!(
+        world.run(text_of(&client, "key")).as_deref(),
+        Some("ingested")
+    );
+}
+
 /// The commit request is held up after the validation.
 #[test]
 fn later_write_of_a_read_key_is_ordered_after_the_commit() {

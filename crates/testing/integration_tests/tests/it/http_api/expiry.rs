@@ -1,12 +1,19 @@
 //! Keys with a TTL.
 
+use std::time::Duration;
+
+use client::internal::Deadline;
+use kvproto::kvrpcpb::PrewriteRequest;
 use serde_json::json;
-use test_cluster::Cluster;
+use test_cluster::{Cluster, TikvServer};
 use txn_types::TimeStamp;
 
 use super::watch::{next_commit, open};
-use super::{Api, assert_fails, start, success, timestamp_of};
-use crate::wire::Wire;
+use super::{Api, assert_fails, start, start_with_one_region, success, timestamp_of};
+use crate::change_feed::protocol::commit_lock;
+use crate::wire::{self, Wire};
+
+const DAY_MS: u64 = 86_400_000;
 
 fn millis_between(earlier: u64, later: u64) -> u64 {
     TimeStamp::new(later).physical() - TimeStamp::new(earlier).physical()
@@ -134,7 +141,7 @@ async fn locked_key_holds_up_no_other_and_expires_when_it_is_free() {
 
     let start_ts = api.put("clock", "").await;
     let wire = Wire::connect(&server).await;
-    wire.prewrite(b"locked", &[b"locked"], start_ts, 86_400_000)
+    wire.prewrite(b"locked", &[b"locked"], start_ts, DAY_MS)
         .await;
 
     api.until_absent("a").await;
@@ -145,5 +152,45 @@ async fn locked_key_holds_up_no_other_and_expires_when_it_is_free() {
     super::ctl(&server, &format!("abort-txn {start_ts}"));
 
     api.until_absent("locked").await;
+    server.stop().await.unwrap();
+}
+
+/// Prewrites a key and its deadline, as a server does that then fails. Returns the start timestamp.
+async fn prewrite_with_ttl(server: &TikvServer, key: &str) -> u64 {
+    let start_ts = Api(server.api_address()).put("clock", "").await;
+    let now_ms = TimeStamp::new(start_ts).physical();
+
+    let deadline = Deadline::new(key.as_bytes(), Duration::from_secs(1), now_ms);
+    let record_key = [&Deadline::record_prefix(now_ms), key.as_bytes()].concat();
+
+    let mutations = vec![
+        wire::put(key.as_bytes(), b""),
+        wire::put(&record_key, &deadline.encode()),
+    ];
+    let mut request = PrewriteRequest::default();
+    request.set_mutations(mutations.into());
+    request.set_primary_lock(key.into());
+    request.set_start_version(start_ts);
+    request.set_lock_ttl(DAY_MS);
+
+    let response = Wire::connect(server).await.call(request).await;
+    assert_eq!(response.get_errors(), []);
+    assert!(!response.has_region_error(), "{response:?}");
+    start_ts
+}
+
+#[tokio::test]
+async fn locked_deadline_holds_up_no_other_and_counts_once_its_key_has_committed() {
+    let (mut server, api) = start_with_one_region().await;
+
+    prewrite_with_ttl(&server, "stuck").await;
+    let start_ts = prewrite_with_ttl(&server, "committed").await;
+    api.outlive(1).await;
+
+    let commit_ts = api.put("clock", "").await;
+    let wire = Wire::connect(&server).await;
+    commit_lock(&wire, "committed", start_ts, commit_ts).await;
+
+    api.until_absent("committed").await;
     server.stop().await.unwrap();
 }

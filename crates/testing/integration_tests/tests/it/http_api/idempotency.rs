@@ -159,3 +159,16 @@ async fn records_beyond_a_limit_are_refused_with_their_write() {
     api.put("plain", "").await;
     server.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn request_that_uses_up_the_quota_gets_all_of_its_records() {
+    let (mut server, api) = start("api.record-quota = '1KiB'").await;
+
+    // The first record is the deadline, which contains the key.
+    let line = format!("PUT /v1/kv/{}?ttl=60", "k".repeat(2000));
+    success(&api.send_once("first", &line, "").await);
+
+    let refusal = api.send_once("second", "PUT /v1/kv/a?ttl=60", "").await;
+    assert_fails(&refusal, 429, "too_many_requests");
+    server.stop().await.unwrap();
+}

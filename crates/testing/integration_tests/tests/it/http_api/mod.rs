@@ -1,6 +1,7 @@
 //! The HTTP API of real servers. This file has the client that the tests share.
 
 mod bad_input;
+mod bulk_jobs;
 mod examples;
 mod expiry;
 mod idempotency;
@@ -29,6 +30,14 @@ struct Api(SocketAddr);
 /// Starts one server with the API, and with more of a configuration file.
 async fn start(config: &str) -> (TikvServer, Api) {
     let builder = TikvServer::builder().with_api().config(config);
+    let server = builder.start().await.unwrap();
+
+    let api = Api(server.api_address());
+    (server, api)
+}
+
+async fn start_with_one_region() -> (TikvServer, Api) {
+    let builder = TikvServer::builder().with_api().one_region();
     let server = builder.start().await.unwrap();
 
     let api = Api(server.api_address());

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use txn_types::internal::reserved;
 
 use super::watch::{next_commit, open};
-use super::{Api, assert_fails, ctl, start, success};
+use super::{Api, assert_fails, ctl, start, start_with_one_region, success};
 use crate::wire::{Wire, pd_client};
 
 /// It sorts above the records.
@@ -26,14 +26,6 @@ const HIGH_PATH: &str = "%ff%ff%ff";
 const API_V2: &str = "storage.api-version = 2\nstorage.enable-ttl = true";
 
 const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(30);
-
-async fn start_with_one_region() -> (TikvServer, Api) {
-    let builder = TikvServer::builder().with_api().one_region();
-    let server = builder.start().await.unwrap();
-
-    let api = Api(server.api_address());
-    (server, api)
-}
 
 /// Writes the key `low` and all kinds of records.
 async fn put_once(api: Api) -> Response {
@@ -96,6 +88,20 @@ async fn no_list_watch_or_export_has_a_record(config: &str) {
     ctl(&server, &format!("export {}{keyspace}", file.display()));
 
     assert_eq!(std::fs::read_to_string(file).unwrap().lines().count(), 2);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn raw_export_has_no_long_record() {
+    let (mut server, api) = start("").await;
+    api.put("short", [b'v'; 200]).await;
+
+    let get = json!({ "get": { "key": "short" } });
+    let body = json!({ "success": [get, get, { "delete": { "key": "none" } }] }).to_string();
+    let headers = [("Idempotency-Key", "once")];
+    success(&api.send("POST /v1/txn", &headers, body.as_bytes()).await);
+
+    assert_eq!(ctl(&server, "export - --raw --format jsonl"), "");
     server.stop().await.unwrap();
 }
 
