@@ -52,7 +52,7 @@ pub(crate) async fn txn(mut call: Call) -> Result<Response> {
     call.authorizer.check_keys(role, &request.keys())?;
     call.authorizer.check_ranges(role, &request.ranges()?)?;
 
-    let _turn = match request.operations().find_map(Operation::contended_key) {
+    let _turn = match request.contended_key() {
         Some(key) => call.keyspace.turns.take(key).await,
         None => None,
     };

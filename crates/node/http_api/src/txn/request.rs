@@ -181,7 +181,7 @@ impl Operation {
     }
 
     /// Returns the key of a counter, or the start of a queue.
-    pub(super) fn contended_key(&self) -> Option<&[u8]> {
+    fn contended_key(&self) -> Option<&[u8]> {
         match self {
             Operation::Add { key, .. } => Some(&key.0),
             Operation::DeleteRange(range) => {
@@ -205,6 +205,12 @@ impl TxnRequest {
 
     pub(super) fn operations(&self) -> impl Iterator<Item = &Operation> {
         self.success.iter().chain(&self.failure)
+    }
+
+    /// Returns the key on which it takes turns with others. `failure` is the rare case: a counter
+    /// of failed comparisons must not make all transactions wait for each other.
+    pub(super) fn contended_key(&self) -> Option<&[u8]> {
+        self.success.iter().find_map(Operation::contended_key)
     }
 
     pub(super) fn keys(&self) -> Vec<&[u8]> {
@@ -276,6 +282,15 @@ mod tests {
             version: Timestamp(7.into()),
         };
         comparison.holds(is_present.then_some(&item))
+    }
+
+    #[test_case(r#"{"success":[{"add":{"key":"k","delta":1}}]}"# => true; "counter")]
+    #[test_case(r#"{"success":[{"delete_range":{"prefix":"q"}}]}"# => true; "queue")]
+    #[test_case(r#"{"failure":[{"add":{"key":"k","delta":1}}]}"# => false; "counter of failures")]
+    fn takes_turns(body: &str) -> bool {
+        let request: TxnRequest = wire::parse_json(body.as_bytes()).unwrap();
+
+        request.contended_key().is_some()
     }
 
     #[test_case(r#"{"sucess":[]}"#, "unknown field `sucess`"; "unknown list")]
