@@ -78,7 +78,7 @@ impl Users {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Returns the results of one user, who acts at least once.
+    /// Runs `action` at least once, and until the test stops. Returns its results.
     async fn repeat<T>(&self, action: impl AsyncFn(usize) -> T) -> Vec<T> {
         let mut results = Vec::new();
 
